@@ -89,11 +89,7 @@ func (r *trial) step() {
 		r.t.Log("down", id)
 		r.down(id)
 	case n < 14:
-		id, how, at := pick(r.rng, inSync), pick(r.rng, slices.Sorted(maps.Keys(flips))), pick(r.rng, spots)
-		if len(r.written[at]) > 0 {
-			r.t.Log("flip", how, "of", id, at)
-			r.corrupt(id, flips[how], at, r.content[pick(r.rng, r.views())][at])
-		}
+		r.flip(inSync)
 	case n < 17 && len(out) > 0:
 		r.bringBack(pick(r.rng, out))
 	case n < 19:
@@ -101,6 +97,21 @@ func (r *trial) step() {
 	default:
 		r.lead(pick(r.rng, inSync))
 		r.checkReads()
+	}
+}
+
+// flip corrupts one block or its record, on one of the members or on all.
+func (r *trial) flip(members []chunk.ChunkserverID) {
+	at := pick(r.rng, spots)
+	version := r.content[pick(r.rng, r.views())][at]
+	if r.rng.IntN(2) == 0 {
+		members = []chunk.ChunkserverID{pick(r.rng, members)}
+	}
+	for _, id := range members {
+		if how := pick(r.rng, slices.Sorted(maps.Keys(flips))); version != 0 {
+			r.t.Log("flip", how, "of", id, at)
+			r.corrupt(id, flips[how], at, version)
+		}
 	}
 }
 
@@ -244,7 +255,7 @@ func (r *trial) finish() {
 
 // TestMutants shows that the tests of stale replicas see the faults that they guard against.
 func TestMutants(t *testing.T) {
-	mutants.Hunt{Test: "TestFlipsWithOutages", Args: []string{"-seeds", "40", "-test.failfast"}}.Catch(t, []mutants.Mutant{
+	mutants.Hunt{Test: "TestFlipsWithOutages", Args: []string{"-seeds", "40"}}.Catch(t, []mutants.Mutant{
 		{Name: "erase the older blocks", File: "store/execute.go",
 			Old: "if stale && c.Lost != 0 {", New: "if false {"},
 		{Name: "vouch for a layer that has changed", File: "older.go",

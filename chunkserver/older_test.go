@@ -430,12 +430,17 @@ func TestAbandonedWriteIsNotSupplied(t *testing.T) {
 func TestBlockIsRescuedFromDeletedParent(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		s := newStory(t, 3, 3)
-		s.write(first, 1)
+		const chunks = 16 // so many that the first is deleted before the clone is copied
+		for index := range uint32(chunks) {
+			s.write(spot{index, 0}, 1+index)
+		}
 		clone := chunk.Ref{Volume: volume + 1}
 		view := chunk.NewView(clone.Volume, chunk.NewLineage(), s.snapshot())
 		s.down(3)
 		s.order(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Len: chunk.PartSize, Views: []*chunk.View{view}})
-		s.order(chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: volume}, UpTo: chunk.MaxSeq})
+		for index := range uint32(chunks) {
+			s.order(chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: volume, Index: index}, UpTo: chunk.MaxSeq})
+		}
 		s.down(2)
 		s.mustCorrupt(1, flipData, first, 1)
 		s.resync(3)

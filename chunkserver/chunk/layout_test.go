@@ -134,3 +134,21 @@ func TestLocateSpreads(t *testing.T) {
 		}
 	}
 }
+
+// Extents leads back to the offsets from which Locate came.
+func TestExtentsInvertLocate(t *testing.T) {
+	t.Parallel()
+	for _, l := range []Layout{{}, {Unit: BlockSize, Count: 1}, {Unit: 2 * BlockSize, Count: 3}, {Unit: Size, Count: 2}} {
+		const index, first, length = 4, 3 * BlockSize, 6 * BlockSize
+		next := uint32(first)
+		for off, n := range l.Extents(index, first, length) {
+			if i, in, run := l.Locate(off); i != index || in != next || uint64(run) < n {
+				t.Errorf("%+v: %d bytes at %d are in chunk %d at %d, with %d contiguous; want chunk %d at %d", l, n, off, i, in, run, index, next)
+			}
+			next += uint32(n)
+		}
+		if next != first+length {
+			t.Errorf("%+v: the extents end at %d, want %d", l, next, first+length)
+		}
+	}
+}

@@ -50,14 +50,17 @@ func targets(releases []string) []target {
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 13, goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
-			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants")),
+			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^Test(Soak|GuestSurvivesMigrations)$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
 		}),
-		repeated("resync", 1, 15*time.Second, func(seed uint64) []step {
-			return []step{goTest("chunkserver/resync", "TestAttempt TestOutReplicaShedsFreedBlocks", "-seed %d -seeds 2000", seed)}
+		repeated("resync", 1, 30*time.Second, func(seed uint64) []step {
+			return []step{
+				goTest("chunkserver/resync", "TestAttempt TestOutReplicaShedsFreedBlocks", "-seed %d -seeds 2000", seed),
+				goTest("chunkserver", "TestFlipsWithOutages", "-seed %d -seeds 15", seed),
+			}
 		}),
 		repeated("lease", 1, 15*time.Second, func(seed uint64) []step {
 			return []step{goTest("cluster/lease", "TestRandomFailures TestPairs", "-seed %d -seeds 1000", seed)}
