@@ -22,11 +22,15 @@ type plannedCopyset struct {
 }
 
 // plannedCopysets returns the copysets of all pools.
-func plannedCopysets(s *fsm.State) (all []plannedCopyset) {
+func plannedCopysets(s *fsm.State) []plannedCopyset {
+	copysets := s.AllCopysets()
+	all := make([]plannedCopyset, 0, len(copysets))
 	for _, p := range s.AllPools() {
-		for _, set := range s.Copysets(p.Name) {
-			set.SetReplicaCount(max(set.ReplicaCount(), p.Replicas))
-			all = append(all, plannedCopyset{set, p.Class, p.Restored})
+		for _, r := range p.Ranges {
+			for _, set := range r.Of(copysets) {
+				set.SetReplicaCount(max(set.ReplicaCount(), p.Replicas))
+				all = append(all, plannedCopyset{set, p.Class, p.Restored})
+			}
 		}
 	}
 	return all

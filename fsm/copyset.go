@@ -86,7 +86,15 @@ func (s *State) copysetsIn(name string, ranges []chunk.CopysetRange) []chunk.Cop
 }
 
 func (s *State) copyset(pool string, id chunk.CopysetID) (copyset, bool) {
-	return load[copyset](s, copyset{Pool: pool, Copyset: chunk.Copyset{ID: id}}.key())
+	wanted := copyset{Pool: pool, Copyset: chunk.Copyset{ID: id}}
+	if s.decoded == nil {
+		return load[copyset](s, wanted.key())
+	}
+	data := s.bucket(wanted.table()).Get(wanted.key())
+	if data == nil {
+		return copyset{}, false
+	}
+	return s.decoded.decode(id, data), true
 }
 
 func (c CreatePool) apply(s *State) (any, error) {

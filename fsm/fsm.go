@@ -65,6 +65,7 @@ type FSM struct {
 	applied atomic.Uint64
 	taken   atomic.Pointer[Digest] // see Taken
 	taking  sync.Mutex             // held while a digest is computed
+	decoded copysetCache
 
 	mu sync.RWMutex // held for writing while db is replaced
 	db *bolt.DB
@@ -271,7 +272,7 @@ func (f *FSM) Applied() uint64 { return f.applied.Load() }
 func (f *FSM) View(fn func(*State) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx}) })
+	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: &f.decoded}) })
 }
 
 // WriteTo writes a consistent copy of the state that includes every entry applied before the call.

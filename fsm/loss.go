@@ -73,7 +73,7 @@ type AffectedVolume struct {
 // Fallbacks returns the Fallback of each copyset that has one.
 func (s *State) Fallbacks() map[chunk.CopysetID]Fallback {
 	fallbacks := make(map[chunk.CopysetID]Fallback)
-	for _, c := range all[copyset](s) {
+	for c := range s.copysetRecords() {
 		if c.Fallback != nil {
 			fallbacks[c.ID] = *c.Fallback
 		}

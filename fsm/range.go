@@ -78,7 +78,7 @@ func (s *State) AllCopysets() []chunk.Copyset {
 			copysets[id] = chunk.Copyset{ID: id, Epoch: u.Epoch}
 		}
 	}
-	for set := range recordsFrom[copyset](s, nil) {
+	for set := range s.copysetRecords() {
 		copysets[set.ID] = set.Copyset
 	}
 	return copysets

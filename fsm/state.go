@@ -7,9 +7,10 @@ import "go.etcd.io/bbolt"
 // that received it returns.
 type State struct {
 	tx      *bbolt.Tx
-	trial   *Trial // used instead of tx if not nil
-	index   uint64 // log index of the command being applied
-	compare bool   // set by a command after which servers compare digests
+	trial   *Trial        // used instead of tx if not nil
+	decoded *copysetCache // nil unless the State is a read-only view
+	index   uint64        // log index of the command being applied
+	compare bool          // set by a command after which servers compare digests
 }
 
 // Root is the superuser. The cluster's own queries run as Root.
