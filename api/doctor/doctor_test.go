@@ -52,17 +52,16 @@ func (e *Evidence) locate(hosts ...string) {
 	}
 }
 
-func TestDoctorFindsWhatIsWrong(t *testing.T) {
-	t.Parallel()
-	if found := Judge(healthy()); len(found) != 0 {
-		t.Fatalf("found in a healthy cluster: %+v", found)
-	}
+// A fault changes the evidence of a healthy cluster.
+type fault struct {
+	name  string
+	plant func(*Evidence)
+	want  []string // "severity: what", in order
+}
+
+func faults() []fault {
 	down := errors.New("dial tcp 10.0.0.1:5555: connect: connection refused")
-	for _, tt := range []struct {
-		name  string
-		plant func(*Evidence)
-		want  []string // "severity: what", in order
-	}{
+	return []fault{
 		{"a server is down", func(e *Evidence) { e.Servers.Servers[1], e.Servers.MayFail = client.Server{ID: "s2", Address: "m2"}, 0 },
 			[]string{"problem: server s2 (m2) is unreachable from the leader"}},
 		{"a server has exited", func(e *Evidence) {
@@ -264,7 +263,15 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		{"a gateway is full", func(e *Evidence) { e.Roles[2].Clients = 2048 },
 			[]string{"problem: the gateway in /var/lib/localsnap/gateway has reached its limit of 2048 client connections"}},
 		{"trash", func(e *Evidence) { e.Trash = 2 }, []string{"note: deleted volumes in /RecycleBin: 2"}},
-	} {
+	}
+}
+
+func TestDoctorFindsWhatIsWrong(t *testing.T) {
+	t.Parallel()
+	if found := Judge(healthy()); len(found) != 0 {
+		t.Fatalf("found in a healthy cluster: %+v", found)
+	}
+	for _, tt := range faults() {
 		e := healthy()
 		tt.plant(e)
 		var got []string

@@ -1,0 +1,173 @@
+package doctor
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// silentChecks are the checks that never cause a message, and why.
+var silentChecks = map[string]string{
+	"leader":       "without a leader no event is recorded, so each server sends this message itself",
+	"clocks":       localCheck,
+	"local-roles":  localCheck,
+	"local-ca":     localCheck,
+	"provisioning": onlyNotes,
+	"trash":        onlyNotes,
+}
+
+const (
+	localCheck = "it concerns the machine that runs doctor"
+	onlyNotes  = "it finds only notes"
+)
+
+// silentFindings are the problems and warnings that cause no message however long they last, by title, and why.
+var silentFindings = map[string]string{
+	"node m1 is in maintenance":        "the operator has asked for it, and it ends by itself",
+	"node m1 (10.0.0.1) is restarting": "the operator has asked for it, and a restart that stops has its own finding",
+	"copysets are resyncing":           "a resync that stalls has its own finding",
+	"deliveries to the webhook fail":   "the message would not arrive; the heartbeat stops instead",
+}
+
+// faultsOfNodes change the evidence of three healthy nodes with one pool. Together with faults, they reach all checks.
+var faultsOfNodes = map[string]func(*Evidence){
+	"a dead node":       func(e *Evidence) { e.stopNode(client.NodeDown) },
+	"a maintenance":     func(e *Evidence) { e.stopNode(client.NodeMaintenance) },
+	"a restart":         func(e *Evidence) { e.stopNode(client.NodeRestarting) },
+	"a failed drive":    func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveFailed },
+	"an endless replay": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveStarting },
+	"a hung drive":      func(e *Evidence) { e.Fleet.Chunkservers[0].Hung = 9e6 },
+	"an empty restore":  func(e *Evidence) { e.Pool.Copysets = []client.Copyset{{}} },
+
+	"a blocked pool":   func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolUnavailable },
+	"a full pool":      func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolFull },
+	"a filling pool":   func(e *Evidence) { e.Pools.Pools[0].Used = 900 },
+	"a degraded pool":  func(e *Evidence) { e.Pools.Pools[0].Degraded = 1 },
+	"a colocated pool": func(e *Evidence) { e.Pools.Pools[0].Colocated = 1 },
+	"a restored pool":  func(e *Evidence) { e.Pools.Pools[0].Unconfirmed = true },
+	"a narrowed pool":  func(e *Evidence) { e.Pools.Pools[0].Narrowed = true },
+	"an empty class":   func(e *Evidence) { e.Pools.Pools[0].Class = "none" },
+	"unknown copysets": func(e *Evidence) { e.Pools.Unknown = []client.CopysetRange{{First: 64, Count: 64}} },
+
+	"the only replica is down": func(e *Evidence) {
+		e.stopNode(client.NodeMaintenance)
+		set := &e.Pool.Copysets[0]
+		set.Replicas, set.Members = 1, set.Members[:1]
+	},
+	"all drives are rolled back": func(e *Evidence) {
+		for i := range e.Fleet.Chunkservers {
+			e.Fleet.Chunkservers[i].Behind = []uint64{0}
+		}
+	},
+	"lost data": func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/db", Length: 4096}} },
+	"a last copy": func(e *Evidence) {
+		e.Fleet.Chunkservers[0].Draining, e.Fleet.Chunkservers[0].LastCopies = true, []string{"/db"}
+	},
+
+	"a stalled rebuild":    func(e *Evidence) { e.Fleet.Rebuild = &client.Rebuild{Missing: true, Copysets: 1} },
+	"a stalled conversion": func(e *Evidence) { e.Fleet.Chunkservers[0].Converting = true },
+	"a stalled removal":    func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveRemoving },
+	"a stalled retirement": func(e *Evidence) { e.Nodes.Nodes[0].State = client.NodeRetiring },
+	"a stalled restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Pending: []string{"m1"}} },
+	"a stopped restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Failure: "m1 is not back"} },
+	"a stalled move":       func(e *Evidence) { e.Pools.Pools[0].Moving = 1 },
+	"a failing flatten": func(e *Evidence) {
+		e.Watch.FailingJobs = []client.FailingJob{{Job: "flatten", File: "/db", Age: twoDays}}
+	},
+
+	"no runner":        func(e *Evidence) { e.BackupJobs.Jobs[0].Runners = nil },
+	"a missed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobMissed },
+	"a failed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobFailed },
+	"a hung run":       func(e *Evidence) { e.BackupJobs.Jobs[0].Current = &client.BackupRun{State: client.RunRunning} },
+	"a lagging follow": func(e *Evidence) { e.BackupJobs.Jobs[0].Last.Lag = "a set is incomplete" },
+	"a restored job":   func(e *Evidence) { e.BackupJobs.Jobs[0].Paused = client.PausedByRestore },
+	"overdue backups":  func(e *Evidence) { e.Backups.TotalCount = 1 },
+	"doubtful backups": func(e *Evidence) { e.Backups.DoubtfulCount = 1 },
+
+	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },
+	"a failing heartbeat":   func(e *Evidence) { e.Watch.HeartbeatFailure = "refused" },
+	"a suspended heartbeat": func(e *Evidence) { e.Watch.HeartbeatSuspended = true },
+}
+
+const twoDays = uint64(48 * time.Hour / time.Microsecond)
+
+// stopNode stops all roles of the first node.
+func (e *Evidence) stopNode(state client.NodeState) {
+	n := &e.Nodes.Nodes[0]
+	n.State, n.Up, n.Drives[0].State = state, false, client.DriveDown
+	e.Servers.Servers[0].Connected, e.Fleet.Chunkservers[0].Connected = false, false
+}
+
+// leadersVerdict returns the verdict of a leader that has seen the same evidence for two days.
+func leadersVerdict(e *Evidence) Verdict {
+	e.Asked, e.Roles, e.CADir = nil, nil, "" // only the command collects these
+	e.Watch.Term = twoDays
+	for range 3 { // the age of one observation can lead to another
+		observed := Assess(e).Observed
+		e.Watch.Observations = nil
+		for name, value := range observed {
+			e.Watch.Observations = append(e.Watch.Observations, client.Observation{Name: name, Value: value, Age: twoDays})
+		}
+	}
+	return Assess(e)
+}
+
+// faultyClusters returns the evidence of each fault that leaves the cluster a leader, by name.
+func faultyClusters() map[string]*Evidence {
+	clusters := make(map[string]*Evidence)
+	for _, f := range faults() {
+		e := healthy()
+		e.Watch = new(client.WatchReply)
+		f.plant(e)
+		if e.Refusal == nil {
+			clusters[f.name] = e
+		}
+	}
+	for name, plant := range faultsOfNodes {
+		e := onNodes(systemd)
+		e.Watch = new(client.WatchReply)
+		e.Pools.Pools = []client.Pool{{Name: "p", Replicas: 3, Copysets: 64, Free: 100, Health: client.PoolHealthy}}
+		e.BackupJobs.Jobs = []client.BackupJob{{Name: "nightly", Runners: []string{"m1", "m2"}, Last: new(client.BackupRun)}}
+		plant(e)
+		clusters[name] = e
+	}
+	return clusters
+}
+
+// TestEveryFaultCausesAMessage walks through all checks. A lasting problem or warning must be Reported,
+// which makes the leader record an event, or its cause must be. Each exception states its reason.
+func TestEveryFaultCausesAMessage(t *testing.T) {
+	t.Parallel()
+	reporting := make(map[string]bool) // by check
+	for name, e := range faultyClusters() {
+		verdict := leadersVerdict(e)
+		if faultsOfNodes[name] != nil && Healthy(verdict.Findings()) {
+			t.Errorf("%s: nothing is found", name)
+		}
+		for _, s := range verdict.Subjects {
+			if s.Severity != Problem && s.Severity != Warning {
+				continue
+			}
+			if s.Status == Absorbed {
+				cause := slices.IndexFunc(verdict.Subjects, func(other Subject) bool { return other.Key == s.Reason })
+				s = verdict.Subjects[cause]
+			}
+			switch {
+			case silentFindings[s.Title] != "":
+			case s.Status != Reported || s.Severity == Note:
+				t.Errorf("%s: %q causes no message (%s)", name, s.Title, s.Reason)
+			case s.Why == "" || len(s.Actions) == 0:
+				t.Errorf("%s: the message %q has no effect or no step", name, s.Title)
+			default:
+				reporting[s.Check] = true
+			}
+		}
+	}
+	for _, check := range Checks() {
+		if reason := silentChecks[check]; reporting[check] == (reason != "") {
+			t.Errorf("check %s needs either a fault that causes a message, or a reason in silentChecks", check)
+		}
+	}
+}
