@@ -108,7 +108,7 @@ func checkBackupRuns(e *examination) {
 		period := min(max(time.Duration(j.Every)*time.Second, minRunPause), maxRunPause)
 		checkRun(e, j.Current, Finding{Key: key("stalled-run", j.Name), Title: jobKey(j), Why: "Later runs do not start. " + impactOf(j)}, period)
 		if r := j.Restoring; r != nil {
-			checkRun(e, r, Finding{Key: key("stalled-restore", j.Name), Title: "the restore of " + r.File, Why: "The volume stays incomplete."}, stallLimit)
+			checkRun(e, r, Finding{Key: key("stalled-restore", j.Name), Title: "the restore of " + abridge(r.File), Why: "The volume stays incomplete."}, stallLimit)
 		}
 		if j.Last == nil || j.Last.Lag == "" || j.Paused != "" {
 			continue
@@ -126,10 +126,12 @@ func checkBackupRuns(e *examination) {
 
 // checkRun reports r if it has made no progress for limit. f has the key, the run's name as its title, and the effect.
 func checkRun(e *examination, r *client.BackupRun, f Finding, limit time.Duration) {
+	name := f.Title
+	resolved := name + " is no longer stalled"
 	if r == nil {
+		e.sound(f.Key, resolved)
 		return
 	}
-	name := f.Title
 	// A run that passes from runner to runner has stalled too.
 	idle, stalled := e.stalled(f.Key, fmt.Sprint(r.Number, r.Total, r.Done, r.Sent), limit)
 	switch {
@@ -145,7 +147,7 @@ func checkRun(e *examination, r *client.BackupRun, f Finding, limit time.Duratio
 		f.Actions = steps(at.hand("check that the repository accepts reads and writes"), at.logs("read the runner's log"))
 		e.add(f)
 	default:
-		e.sound(f.Key, name+" makes progress again")
+		e.sound(f.Key, resolved)
 	}
 }
 

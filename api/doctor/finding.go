@@ -1,8 +1,10 @@
 package doctor
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -78,7 +80,20 @@ func (s Subject) Since8() bool {
 }
 
 // key returns the key of a finding about a subject, which is empty for the whole cluster.
-func key(kind, subject string) string { return kind + ":" + subject }
+func key(kind, subject string) string { return kind + ":" + abridge(subject) }
+
+// maxName is the number of characters of a name that a key or a title shows. The event log cuts texts
+// that are much longer, and a finding would then no longer match its own event.
+const maxName = 120
+
+// abridge returns a long name's beginning and a hash of all of it, and a short name unchanged.
+func abridge(name string) string {
+	if utf8.RuneCountInString(name) <= maxName {
+		return name
+	}
+	sum := sha256.Sum256([]byte(name))
+	return fmt.Sprintf("%.*s...%x", maxName, name, sum[:8])
+}
 
 // keyOf returns the key of a finding about a chunkserver.
 func keyOf(kind string, c client.Chunkserver) string { return key(kind, fmt.Sprint(c.ID)) }

@@ -48,7 +48,7 @@ func reportLostData(e *examination, k, volume string, ranges []client.Unreadable
 		accept.GivesUp = true
 		do = append(do, accept)
 	}
-	title := "volume " + volume + " has unreadable data"
+	title := "volume " + abridge(volume) + " has unreadable data"
 	e.add(Finding{
 		Key: k, Severity: Problem, Title: title, What: title + ": " + firstFew(places),
 		Why: "These ranges are corrupt on all in-sync replicas, so reads of them fail in the volume or in its snapshots and clones.", Actions: do,

@@ -3,6 +3,7 @@ package events
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -76,9 +77,21 @@ func withVanished(subjects []doctor.Subject, open map[string]fsm.Event) []doctor
 		delete(vanished, s.Key)
 	}
 	for _, key := range slices.Sorted(maps.Keys(vanished)) {
-		subjects = append(subjects, doctor.Subject{Finding: doctor.Finding{Key: key, Title: "no longer applies: " + open[key].What}, Status: doctor.Sound})
+		subjects = append(subjects, doctor.Subject{Finding: doctor.Finding{Key: key, Title: vanishedTitle(open[key])}, Status: doctor.Sound})
 	}
 	return subjects
+}
+
+// memberKey matches the key of a finding that a node, a drive or a server is down. Each member of the
+// cluster has a subject with that key, also while it is sound.
+var memberKey = regexp.MustCompile(`^(node|drive|server) \S+$`)
+
+// vanishedTitle announces the end of an event whose subject the checks no longer see.
+func vanishedTitle(open fsm.Event) string {
+	if memberKey.MatchString(open.Key) {
+		return open.Key + " was removed from the cluster"
+	}
+	return "no longer applies: " + open.What
 }
 
 func severityOf(s doctor.Subject) fsm.Severity {

@@ -62,6 +62,19 @@ func TestAbsorbedOrUnknownFindingIsNotResolved(t *testing.T) {
 	})
 }
 
+// The log cuts long texts. A finding must still match its event, and no other.
+func TestLongPathsAreReportedOnce(t *testing.T) {
+	run(t, func(r *rig) {
+		long := strings.Repeat("/é", 1200)
+		r.after(time.Minute, func() {
+			r.fleet.Unreadable = []client.UnreadableRange{{File: long + "a", Length: 4096}, {File: long + "b", Length: 4096}}
+		})
+		r.expect(func() {}, "problem: volume /é", "problem: volume /é")
+		r.expect(func() {})
+		r.expect(func() { r.fleet.Unreadable = r.fleet.Unreadable[:1] }, "resolved: volume /é")
+	})
+}
+
 // Only one leader sees that a drive has lost writes.
 func TestLostWritesOutliveTheLeader(t *testing.T) {
 	run(t, func(r *rig) {
@@ -87,7 +100,7 @@ func TestStalledRunOutlivesTheLeader(t *testing.T) {
 		r.expect(func() {}, "problem: backup job n makes no progress: backup job n has made no progress on a for 1m35s: it is pruning")
 		r.newLeader()
 		r.expect(func() {})
-		r.expect(func() { current.Done++ }, "resolved: backup job n makes progress again")
+		r.expect(func() { current.Done++ }, "resolved: backup job n is no longer stalled")
 	})
 }
 
