@@ -280,8 +280,10 @@ func (o *operator) do(a doctor.Action) {
 			cs.leaving, cs.left = true, true
 		}
 	case doctor.Drain, doctor.Keep:
-		for _, cs := range named {
-			w.drain(cs.id, a.Do == doctor.Drain)
+		for _, known := range w.state.State().Chunkservers() { // also those whose directory is gone
+			if slices.Contains(a.IDs, fmt.Sprint(known.ID)) {
+				w.drain(known.ID, a.Do == doctor.Drain)
+			}
 		}
 	case doctor.Remove:
 		o.remove(a, named)
