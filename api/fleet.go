@@ -69,6 +69,10 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 				unreachable = append(unreachable, uint64(id))
 			}
 		}
+		var links []client.Link
+		for _, l := range p.Links {
+			links = append(links, client.Link(l))
+		}
 		var behind []uint64
 		for _, id := range p.Behind {
 			behind = append(behind, uint64(id))
@@ -79,7 +83,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
 			Full: p.Full, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
-			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind,
+			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(s, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),

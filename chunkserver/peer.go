@@ -42,6 +42,8 @@ type peer struct {
 	pinging atomic.Bool   // a ping is in flight
 	missed  atomic.Int32  // ping periods since the last reply
 
+	answered atomic.Pointer[time.Time] // when the last answered ping was sent
+
 	// Guarded by Server.mu.
 	address string
 	conn    *wire.Conn // the latest; nil before the first
@@ -101,10 +103,12 @@ func (p *peer) sendPing(conn *wire.Conn) {
 	if conn == nil || !p.pinging.CompareAndSwap(false, true) {
 		return
 	}
+	sent := time.Now()
 	conn.Start(wire.KindPing, nil, nil, func(sign []byte, err error) {
 		p.pinging.Store(false)
 		if err == nil {
 			p.missed.Store(0)
+			p.answered.Store(&sent)
 			p.server.recordPeerSpace(p, sign)
 		}
 	})
@@ -155,12 +159,14 @@ func (s *Server) due(period int) (due []*peer) {
 	return due
 }
 
+func (p *peer) silent() bool { return p.missed.Load() >= maxMissedPings }
+
 // silent returns the unresponsive peers. The metadata leader determines which of them are down.
 func (s *Server) silent() (silent []chunk.ChunkserverID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, p := range s.peers {
-		if p.missed.Load() >= maxMissedPings {
+		if p.silent() {
 			silent = append(silent, id)
 		}
 	}

@@ -10,7 +10,8 @@
 //   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go). It
 //     has a timer only while it is not idle (tick.go).
 //   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go). The
-//     data of large writes takes the shortcuts of package relay (stream.go).
+//     data of large writes takes the shortcuts of package relay (stream.go). Probes of the network
+//     use separate connections (links.go).
 //   - Clients send requests on their own connections (data.go, read.go).
 //   - A syncing member compares its parts with the primary's and pulls the differences, as package
 //     resync directs (resync.go, pull.go). The primary supplies them (supply.go). Under client
@@ -66,6 +67,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/netprobe"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/resync"
@@ -102,6 +104,7 @@ type Server struct {
 	log          *slog.Logger
 	views        views
 	router       *relay.Router
+	prober       netprobe.Prober
 	payloads     relay.Payloads
 	reading      *semaphore.Weighted               // bytes held by reads in flight
 	pulling      [critical + 1]*semaphore.Weighted // concurrent resyncs, by urgency
@@ -220,6 +223,7 @@ func (s *Server) Run(ctx context.Context) error {
 	})
 	s.running.Go(s.keepRegistered)
 	s.running.Go(s.watchPeers)
+	s.running.Go(s.probeLinks)
 	s.running.Go(s.measure)
 	s.running.Go(s.restoreRecords)
 	s.running.Go(s.reclaimSpace)

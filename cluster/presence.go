@@ -48,6 +48,9 @@ type Presence struct {
 	// Unreachable lists the Connected chunkservers that it cannot reach, or that cannot reach it.
 	Unreachable []chunk.ChunkserverID
 
+	// Links has the results of its network probes.
+	Links []meter.Link
+
 	// Behind lists the copysets, in order, in which the metadata has it in sync although its directory
 	// is an older copy. It serves none of them.
 	Behind []chunk.CopysetID

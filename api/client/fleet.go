@@ -149,6 +149,9 @@ type Chunkserver struct {
 	// Unreachable lists connected chunkservers that this one cannot reach, or that cannot reach it.
 	Unreachable []uint64 `json:",omitempty"`
 
+	// Links has the results of its network probes. One chunkserver of each machine probes up to three others.
+	Links []Link `json:",omitempty"`
+
 	// Behind lists the copysets in which it had a current replica, but now runs on an older copy of its
 	// directory. It serves none of them.
 	Behind []uint64 `json:",omitempty"`

@@ -26,6 +26,9 @@ type WatchReply struct {
 	DeliveryFailure    string `json:",omitempty"` // why the last message to the webhook failed, if it did
 	HeartbeatFailure   string `json:",omitempty"` // the same for the heartbeat URL
 	HeartbeatSuspended bool   `json:",omitempty"` // the metadata was restored since that URL was set
+
+	// OldFormat means that the metadata is not upgraded yet, so only the events of version 0.4.0 are recorded.
+	OldFormat bool `json:",omitempty"`
 }
 
 // Observation is a value that the leader compares at each look. Names and values may change between releases.

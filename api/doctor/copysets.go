@@ -95,13 +95,13 @@ func checkCopysets(e *examination) {
 		e.add(Finding{
 			Key: resyncKey, Severity: Warning, Title: "copysets are resyncing", What: e.count(syncing, "is resyncing", "are resyncing") + e.inPools(syncing),
 			Why: "They tolerate one failure fewer until the resync finishes.", Actions: steps(wait("wait, and do not restart chunkservers meanwhile", "localsnap top")),
-		}).quiet(copying).absorbedBy(e.outage(anyChunkserver))
+		}).quiet(copying).absorbedBy(cmp.Or(e.outage(anyChunkserver), e.networkCause(syncing)))
 	}
 	if alone.copysets > 0 {
 		e.add(Finding{
 			Key: singleKey, Severity: Problem, Title: "data has only one replica", What: e.count(alone, "has only one of two replicas in sync", "have only one of two replicas in sync"),
 			Why: e.alone(alone), Actions: append(e.complete(alone), checkReplicas),
-		}).absorbedBy(e.outage(alone.has)).quiet(e.whileCopying()).quietFor(maxResyncDelay)
+		}).absorbedBy(cmp.Or(e.outage(alone.has), e.networkCause(alone))).quiet(e.whileCopying()).quietFor(maxResyncDelay)
 	}
 	if lacking.copysets > 0 {
 		e.add(Finding{
@@ -130,7 +130,7 @@ func reportSeeking(e *examination, seeking group, sparse bool) {
 
 // whyLacking returns the key of a finding that explains why g is not being resynced, or "".
 func (e *examination) whyLacking(g group) string {
-	cause := e.outage(g.has)
+	cause := cmp.Or(e.outage(g.has), e.networkCause(g))
 	for _, c := range e.filter(func(c client.Chunkserver) bool { return g.members[c.ID] == client.MemberOut }) {
 		cause = cmp.Or(cause, e.shown(keyOf("slow", c)))
 		if c.Full || c.Crowded > 0 {

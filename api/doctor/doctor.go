@@ -22,6 +22,7 @@ type check struct {
 var checks = []check{
 	{"leader", checkLeader},
 	{"certificates", checkCertificates},
+	{"links", checkLinks},
 	{"nodes", checkNodes},
 	{"drives", checkDrives},
 	{"servers", checkServers},
@@ -77,7 +78,7 @@ func Checks() (names []string) {
 // ConcernsPools reports whether the finding is about the availability, redundancy or space of pools.
 func (f Finding) ConcernsPools() bool {
 	return strings.HasPrefix(f.Check, "pool") ||
-		slices.Contains([]string{"nodes", "drives", "drive-space", "stranded", "rolled-back", "copysets", "placement", "narrow-classes"}, f.Check)
+		slices.Contains([]string{"links", "nodes", "drives", "drive-space", "stranded", "rolled-back", "copysets", "placement", "narrow-classes"}, f.Check)
 }
 
 // Judge returns the findings for e, most severe first.

@@ -17,10 +17,14 @@ type examination struct {
 	check   string // the one that is running
 	entries []*entry
 	byKey   map[string]*entry
+	causes  map[string]string // the keys of findings that absorb later ones, by the keys of those
 }
 
 func examine(evidence *Evidence) *examination {
-	return &examination{Evidence: evidence, index: newIndex(evidence), history: newHistory(evidence.Watch), byKey: make(map[string]*entry)}
+	return &examination{
+		Evidence: evidence, index: newIndex(evidence), history: newHistory(evidence.Watch),
+		byKey: make(map[string]*entry), causes: make(map[string]string),
+	}
 }
 
 // An entry is a subject whose check is still free to qualify it.
@@ -36,7 +40,7 @@ func (e *examination) add(f Finding) *entry {
 	added := &entry{Subject: Subject{Finding: f}}
 	e.entries = append(e.entries, added)
 	e.byKey[f.Key] = added
-	return added
+	return added.absorbedBy(e.causes[f.Key])
 }
 
 // sound records that a subject has no fault. title announces the end of one that was reported.

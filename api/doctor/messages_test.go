@@ -40,6 +40,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"an endless replay": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveStarting },
 	"a hung drive":      func(e *Evidence) { e.Fleet.Chunkservers[0].Hung = 9e6 },
 	"an empty restore":  func(e *Evidence) { e.Pool.Copysets = []client.Copyset{{}} },
+	"a wrong MTU":       func(e *Evidence) { e.Fleet.Chunkservers[0].Links = []client.Link{{To: 2, Stalls: minStalls}} },
 
 	"a blocked pool":   func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolUnavailable },
 	"a full pool":      func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolFull },

@@ -14,7 +14,8 @@ import (
 const maxReconnect = 20 * time.Second
 
 // checkNetwork reports chunkservers that reach the leader but not each other. A
-// chunkserver that is partitioned from several others gets a single finding.
+// chunkserver that is partitioned from several others gets a single finding. checkLinks absorbs it if they
+// are on different nodes.
 func checkNetwork(e *examination) {
 	var most []client.Chunkserver
 	for _, c := range e.Fleet.Chunkservers {

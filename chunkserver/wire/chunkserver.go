@@ -102,6 +102,9 @@ type Heartbeat struct {
 	System bool `json:",omitempty"`
 
 	Unreadable *Unreadable `json:",omitempty"` // nil before version 0.5.0
+
+	// Links has the results of its network probes. No decision of the leader depends on them.
+	Links []meter.Link `json:",omitempty"`
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

@@ -31,6 +31,8 @@ type Hello struct {
 	Callee chunk.ChunkserverID `json:",omitempty"`
 	// Rechecks is set by chunkservers, except older ones. See replica.Message.
 	Rechecks bool `json:",omitempty"`
+	// Padding makes the handshake of a network probe larger than a jumbo frame. The callee ignores it.
+	Padding string `json:",omitempty"`
 }
 
 // welcome is the reply to a Hello. It is empty from older versions.

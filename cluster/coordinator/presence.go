@@ -45,7 +45,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			FreeFiles: sign.FreeFiles, Files: sign.Files, Traffic: sign.Traffic,
 			Damaged: sign.Damage.Found, Unmended: sign.Damage.Unmended, Search: (*cluster.Search)(sign.Damage.Search),
 			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,
-			Rebuild: cluster.Rebuild(sign.Rebuild),
+			Rebuild: cluster.Rebuild(sign.Rebuild), Links: sign.Links,
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung, Behind: seen.Behind,
 		}

@@ -267,6 +267,7 @@ func Listen(address string) (net.Listener, error) {
 
 // Dial connects to a TCP address with d.
 func Dial(ctx context.Context, d *net.Dialer, address string) (net.Conn, error) {
+	d = limitSegments(ctx, d)
 	t, host, port := split(address)
 	if t == nil {
 		return d.DialContext(ctx, "tcp", address)

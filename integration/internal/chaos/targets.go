@@ -47,11 +47,12 @@ func targets(releases []string) []target {
 	}
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
+		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 13, goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
-		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^Test(Soak|GuestSurvivesMigrations)$")),
+		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^Test(Soak|LinkFaults|GuestSurvivesMigrations)$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}

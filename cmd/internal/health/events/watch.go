@@ -156,6 +156,7 @@ func (w *Watcher) Watch() (client.WatchReply, error) {
 	}
 	err := w.Metadata.ReadLocal(func(s *fsm.State) error {
 		reply.HeartbeatSuspended = s.Heartbeat().Suspended
+		reply.OldFormat = s.Format() < 8
 		open := w.log.read(s)
 		for _, key := range slices.Sorted(maps.Keys(open)) {
 			e := open[key]

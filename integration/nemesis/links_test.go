@@ -1,0 +1,135 @@
+package nemesis
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/integration"
+)
+
+// A watchedFleet is three nodes with TLS and jumbo frames, whose webhook the test receives.
+type watchedFleet struct {
+	*fleet
+	messages chan string
+}
+
+func startWatchedFleet(t *testing.T) watchedFleet {
+	f := watchedFleet{&fleet{network: newNetwork(t), dir: t.TempDir(), program: os.Getenv(binaryVariable)}, make(chan string, 100)}
+	ca, admin := filepath.Join(f.dir, "ca"), filepath.Join(f.dir, "admin")
+	f.command("cert ca --out %s", ca)
+	f.command("cert user root --admin --ca %s --out %s", ca, admin)
+	for i := range 3 {
+		f.servers = append(f.servers, f.newProcess(fmt.Sprint("m", i+1)))
+	}
+	for i, n := range f.servers {
+		must(t, ip("link", "set", n.port, "mtu", "9000"))
+		must(t, ip("-n", n.name, "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1")) // a bundle of packets would pass any MTU
+		must(t, integration.BeginSmall(filepath.Join(n.dir, "chunkserver")))
+		f.command("cert node %s --ca %s --role server,chunkserver,gateway --host %s --out %s.tls", n.name, ca, n.address, n.dir)
+		n.args = strings.Fields(fmt.Sprintf("node --role server,chunkserver --id %[1]s --host %[1]s --data %[2]s --tls %[2]s.tls --address %s --servers %s --bootstrap=%t",
+			n.name, n.dir, n.address, f.addresses(), i == 0))
+		n.start()
+	}
+	l, err := net.Listen("tcp", f.address(254)+":0")
+	must(t, err)
+	hook := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		var message struct{ Text string }
+		if json.NewDecoder(r.Body).Decode(&message) == nil {
+			f.messages <- message.Text
+		}
+	})}
+	go hook.Serve(l)
+	t.Cleanup(func() { hook.Close() })
+	access := fmt.Sprintf("--tls %s --timeout 1m --servers %s", admin, f.addresses())
+	f.command("copyset list --wait %s", access)
+	f.command("notify set http://%s %s", l.Addr(), access)
+	f.expect("test")
+	return f
+}
+
+func (f watchedFleet) command(format string, args ...any) {
+	f.t.Helper()
+	_, err := run(f.t.Context(), "", f.program, strings.Fields(fmt.Sprintf(format, args...))...)
+	must(f.t, err)
+}
+
+// expect requires that the next message arrives within the promised minute, and reports only one event.
+func (f watchedFleet) expect(title string) {
+	f.t.Helper()
+	began := time.Now()
+	select {
+	case text := <-f.messages:
+		f.t.Logf("after %v: %s", time.Since(began).Round(time.Second), text)
+		events := 0
+		for _, severity := range []string{"problem", "warning", "resolved"} {
+			events += strings.Count(strings.ToLower(text), severity+":")
+		}
+		if !strings.Contains(text, title) || events > 1 {
+			f.t.Fatalf("want only %q", title)
+		}
+	case <-time.After(time.Minute):
+		f.t.Fatalf("no message says %q", title)
+	}
+}
+
+// shape limits both directions of the host's link.
+func (h *host) shape(rate string) error {
+	limit := "root tbf rate " + rate + " burst 128k latency 20ms"
+	if err := tool("", "tc", strings.Fields("qdisc replace dev "+h.port+" "+limit)...); err != nil {
+		return err
+	}
+	return tool("", "tc", strings.Fields("-n "+h.name+" qdisc replace dev eth0 "+limit)...)
+}
+
+// Each fault of the network sends one message that names it, and one when it ends.
+func TestLinkFaults(t *testing.T) {
+	needLong(t)
+	const recovered = "the network of node %s works again"
+	type change func(n, first *process) error
+	heal := func(n, _ *process) error { return n.heal() }
+	for _, tt := range []struct {
+		name, begins, ends string
+		plant, repair      change
+	}{
+		{"mtu", "the network of node %s drops large packets", recovered,
+			func(n, _ *process) error {
+				n.kill() // its next process cannot even complete a TLS handshake
+				defer n.start()
+				return ip("link", "set", n.port, "mtu", "1500")
+			},
+			func(n, _ *process) error { return ip("link", "set", n.port, "mtu", "9000") }},
+		{"slow", "the network of node %s is slow", recovered,
+			func(n, _ *process) error { return n.shape("100mbit") },
+			func(n, _ *process) error { return n.shape("10gbit") }},
+		{"loss", "the network of node %s loses packets", recovered,
+			func(n, _ *process) error { return n.filter("numgen random mod 100 < 2 drop", "accept") }, heal},
+		{"one way", "the network of node %s is partly cut", recovered,
+			func(n, first *process) error { return n.deafen(first.host) }, heal},
+		{"dead", "node %s is down", "node %s is back",
+			func(n, _ *process) error {
+				defer n.kill()
+				return n.cut()
+			},
+			func(n, _ *process) error {
+				defer n.start()
+				return n.heal()
+			}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			f := startWatchedFleet(t)
+			first, n := f.servers[0], f.servers[2]
+			must(t, tt.plant(n, first))
+			f.expect(fmt.Sprintf(tt.begins, n.name))
+			must(t, tt.repair(n, first))
+			f.expect(fmt.Sprintf(tt.ends, n.name))
+		})
+	}
+}
