@@ -25,9 +25,10 @@ type Evidence struct {
 	BackupJobs client.BackupJobsReply // empty if the leader predates them
 	Machines   client.MachinesReply
 
-	// Watch is how the cluster has changed over time. It is nil if the leader predates it. Nothing then
-	// counts as recent, or as stalled.
+	// Watch is how the cluster has changed over time. Without it, nothing counts as recent or as stalled.
 	Watch *client.WatchReply
+	// Undated means that the leader predates Watch, so any finding may be only seconds old.
+	Undated bool
 
 	Asked []Asked              // metadata servers, queried directly
 	Ends  map[string]time.Time // certificate expiry times, by address

@@ -61,7 +61,9 @@ func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Ev
 	e.Machines = optional(q, c.ListMachines, client.ListMachinesRequest{})
 	if watch, err := c.GetWatch(ctx, client.WatchRequest{}); err == nil {
 		e.Watch = &watch
-	} else if !predated(err) {
+	} else if predated(err) {
+		e.Undated = true
+	} else {
 		q.err = errors.Join(q.err, err)
 	}
 	if e.Refusal = q.err; e.Refusal != nil {

@@ -1,0 +1,57 @@
+package doctor
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+func advises(found []Finding, which func(Action) bool) bool {
+	return slices.ContainsFunc(found, func(f Finding) bool { return slices.ContainsFunc(f.Actions, which) })
+}
+
+func givesUp(a Action) bool { return a.GivesUp }
+
+// These states last for some seconds after a crash, or after the rebuild of an index.
+func TestFreshEvidenceAdvisesToWait(t *testing.T) {
+	t.Parallel()
+	waits := func(a Action) bool { return a.Do == Wait }
+	acts := func(a Action) bool { return a.Do != Wait }
+	for check, plant := range map[string]func(*Evidence){
+		"drives":     func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveStarting },
+		"links":      func(e *Evidence) { e.Fleet.Chunkservers[0].Unreachable = []uint64{2} },
+		"corruption": func(e *Evidence) { e.Fleet.Chunkservers[0].Search = &client.Search{Left: 9} },
+		"lost-data":  func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/a", Retained: true}} },
+		"rolled-back": func(e *Evidence) {
+			for i := range e.Fleet.Chunkservers {
+				e.Fleet.Chunkservers[i].Behind = []uint64{0}
+			}
+		},
+	} {
+		e := onNodes(systemd)
+		plant(e)
+		if found := aged(check, e, 5*time.Second); !advises(found, waits) || advises(found, acts) {
+			t.Errorf("%s, after five seconds: %+v", check, found)
+		}
+		e.Watch, e.Undated = nil, true
+		if found := judgeBy(check, e); !advises(found, waits) || advises(found, givesUp) {
+			t.Errorf("%s, under an old leader: %+v", check, found)
+		}
+	}
+}
+
+func TestOldLeaderDatesALossByTheDowntime(t *testing.T) {
+	t.Parallel()
+	e := healthy()
+	e.Undated = true
+	c := &e.Fleet.Chunkservers[0]
+	c.Connected, c.Awaited = false, true
+	for away, want := range map[uint64]bool{5e6: false, 90e6: true} {
+		c.Away = away
+		if found := Judge(e); advises(found, givesUp) != want {
+			t.Errorf("after %v: %+v", micros(away), found)
+		}
+	}
+}
