@@ -70,12 +70,12 @@ func listNodes(*params) operation {
 func renderNode(n inventory.NodeStatus) client.Node {
 	rendered := client.Node{
 		Name: n.Name, Address: n.Address, Version: n.Version, State: client.NodeState(n.State), Up: n.Up, Reports: n.Reports,
-		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics, Outdated: n.Outdated,
+		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics, Outdated: n.Outdated, Retirable: n.Retirable,
 		Maintenance: uint64(n.Maintenance.Microseconds()), Waiting: n.Waiting, Drives: []client.Drive{},
 	}
 	for _, d := range n.Drives {
 		rendered.Drives = append(rendered.Drives, client.Drive{
-			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address,
+			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address, Removable: d.Removable,
 			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System,
 			Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
 		})

@@ -103,6 +103,7 @@ type Node struct {
 	Metrics     string `json:",omitempty"` // HOST:PORT that serves the metrics of all its roles
 	Maintenance uint64 `json:",omitempty"` // microseconds until its maintenance ends
 	Waiting     string `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
+	Retirable   bool   `json:",omitempty"` // it is down, and the leader would retire it as dead
 	Drives      []Drive
 
 	// Outdated has its machine's other systemd units that have run since before the program was installed.
@@ -145,6 +146,7 @@ type Drive struct {
 	State      DriveState
 	LastError  string `json:",omitempty"` // remains after the drive has recovered
 	Waiting    string `json:",omitempty"` // what its removal waits for
+	Removable  bool   `json:",omitempty"` // it is missing or has failed, and the leader would remove it
 }
 
 // DriveState is the state of a drive.

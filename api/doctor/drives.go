@@ -78,7 +78,7 @@ func checkBroken(e *examination, n client.Node, d client.Drive) *entry {
 	}
 	if c := e.chunkservers[d.Chunkserver]; !c.Awaited && !e.holdsLast(c) { // these have findings of their own, with the risk
 		f.Actions = append(f.Actions, replaceDrive(n, d).in(Lost))
-		if e.spare(d, []client.Drive{d}) {
+		if d.Removable {
 			f.Actions = append(f.Actions, removeDrive(d).in(Lost).or())
 		}
 	}

@@ -172,8 +172,7 @@ func (e *examination) replaceNode(n client.Node) []Action {
 		token.Command += " --role " + strings.Join(roles, ",")
 	}
 	join := run("on its successor", "localsnap node join"+strings.Repeat(" --drive DEVICE", len(n.Drives))).in(Lost)
-	needed := func(d client.Drive) bool { return !e.spare(d, n.Drives) }
-	if n.Server != "" && len(e.Servers.Servers) <= 3 || slices.ContainsFunc(n.Drives, needed) {
+	if !n.Retirable {
 		return steps(token, join)
 	}
 	return steps(run("", fmt.Sprintf("localsnap node retire %s --dead", quote.Argument(n.Name))).in(Lost), token.or(), join)
@@ -188,24 +187,4 @@ func (e *examination) replaceRoles(n client.Node) (do []Action) {
 		do = append(do, e.replaceLost(c)...)
 	}
 	return do
-}
-
-// spare reports whether the replicas of d fit on enough machines without the drives in leaving.
-func (e *examination) spare(d client.Drive, leaving []client.Drive) bool {
-	c, registered := e.chunkservers[d.Chunkserver]
-	if !registered {
-		return true
-	}
-	var hosts []string
-	for _, o := range e.Fleet.Chunkservers {
-		leaves := slices.ContainsFunc(leaving, func(d client.Drive) bool { return d.Chunkserver == o.ID })
-		if o.Class == c.Class && o.Crowded > 0 && !leaves {
-			return false
-		}
-		if o.Class == c.Class && o.Connected && !o.Draining && !o.Full && !leaves {
-			hosts = append(hosts, o.Host)
-		}
-	}
-	slices.Sort(hosts)
-	return len(slices.Compact(hosts)) >= e.replicas(c)
 }

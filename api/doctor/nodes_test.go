@@ -45,6 +45,7 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 	}
 	fourth := func(e *Evidence) {
 		e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Host: "c4", Connected: true, Free: 1})
+		e.Nodes.Nodes[2].Retirable, e.Nodes.Nodes[2].Drives[0].Removable = true, true
 	}
 	maintained := func(e *Evidence) { e.Nodes.Nodes[2].State, e.Nodes.Nodes[2].Maintenance = client.NodeMaintenance, 60e6 }
 	corrupt := func(e *Evidence) { e.Fleet.Chunkservers[2].Search = &client.Search{Left: 1, Done: 1} }

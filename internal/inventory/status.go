@@ -13,7 +13,7 @@ type NodeStatus struct {
 	Name, Address, Version            string
 	Holder                            string // name in the certificate with which it reports
 	State                             string // a client.NodeState
-	Up, Reports                       bool
+	Up, Reports, Retirable            bool
 	Manager, Server, Gateway, Metrics string
 	Outdated                          []string
 	Maintenance                       time.Duration
@@ -28,6 +28,7 @@ type DriveStatus struct {
 	Chunkserver uint64
 	Used, Free  uint64
 	Replicas    int
+	Removable   bool
 	Waiting     string
 }
 

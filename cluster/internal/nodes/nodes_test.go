@@ -126,6 +126,40 @@ func TestRemovalNeedsSpace(t *testing.T) {
 	r.want(job, "")
 }
 
+func TestStatusAgreesWithTheCheckOfARemoval(t *testing.T) {
+	r := newRig(t)
+	report := reportOf("m3", r.stores[2])
+	report.Drives[0].State = inventory.Failed
+	r.report(report)
+	r.fleet.Close(r.fleet.Sessions()[3])
+	want := func(why string) {
+		t.Helper()
+		r.want(inventory.Job{Kind: inventory.Remove, Name: "m3:1"}, why)
+		if d := r.view().Status().Nodes[2].Drives[0]; d.Removable != (why == "") {
+			t.Errorf("%+v, although the obstacle is %q", d, why)
+		}
+	}
+	want("no other drive")
+	r.register(1, 5586, 0, 900)
+	want("share a machine")
+	r.register(4, 5585, 0, 100)
+	want("too little space")
+	r.register(4, 5586, 0, 900)
+	want("")
+	r.fleet.Lose(3)
+	r.Receive(r.now.Add(-time.Hour), report)
+	for range 100 {
+		r.now = r.now.Add(Silence / 50)
+		r.fleet.Stir(r.now)
+	}
+	for _, s := range r.fleet.Sessions() {
+		r.fleet.Hear(r.now, s)
+	}
+	if n := r.view().Status().Nodes[2]; !n.Retirable {
+		t.Errorf("the dead node is not retirable: %+v", n)
+	}
+}
+
 func TestEraseNeedsOtherReplicas(t *testing.T) {
 	r := newRig(t)
 	job := inventory.Job{Kind: inventory.Erase, Name: r.stores[0]}

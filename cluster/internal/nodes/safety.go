@@ -7,17 +7,13 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-const (
-	// headroomShare is the inverse of the fraction of a drive that a removal must leave free, as in
-	// package fleet.
-	headroomShare = 8
-	// tolerantServers is the least number of metadata servers that tolerates a failure.
-	tolerantServers = 3
-)
+// tolerantServers is the least number of metadata servers that tolerates a failure.
+const tolerantServers = 3
 
 var errRestoring = refuse("the cluster was restored and is waiting for its chunkservers: run localsnap doctor to list them")
 
@@ -112,42 +108,35 @@ func (v *View) checkServerRemoval(n *node, removal fsm.Removal, replacements int
 	return nil
 }
 
-// checkPlacement simulates the moves of all drives that are draining, and of those in requested. It
+// checkPlacement forecasts the moves of all drives that are draining, and of those in requested. It
 // returns the first obstacle of each drive. retiring is the node that would leave with them, or nil.
 func (v *View) checkPlacement(requested map[*drive]fsm.Removal, retiring *node) map[*drive]error {
-	p := placement{View: v, retiring: retiring, leaving: make(map[*drive]fsm.Removal), spare: make(map[*drive]float64)}
-	for _, n := range v.nodes {
-		for _, d := range n.drives {
-			switch removal, asked := requested[d]; {
-			case d.cs == nil:
-			case asked:
-				p.leaving[d] = removal
-			case d.cs.Draining:
-				p.leaving[d] = d.cs.Removal
-			case d.cs.present:
-				p.targets = append(p.targets, d)
-				p.spare[d] = float64(d.cs.free) - float64(d.cs.used+d.cs.free)/headroomShare
-			}
+	leaving := make(map[chunk.ChunkserverID]fsm.Removal)
+	for id, cs := range v.chunkservers {
+		if removal, asked := requested[cs.drive]; asked || cs.Draining {
+			leaving[id] = cmp.Or(removal, cs.Removal)
 		}
 	}
-	if len(p.leaving) == 0 {
+	if len(leaving) == 0 {
 		return nil
 	}
-	obstacles := make(map[*drive]error)
+	stays := func(m chunk.Member) bool {
+		_, leaves := leaving[m.Chunkserver]
+		return !leaves
+	}
+	forecast, obstacles := v.forecast.Without(leaving), make(map[*drive]error)
 	for _, config := range v.copysets {
-		var staying, leaving []*drive
+		next := config
 		for _, m := range config.Members {
-			d := v.chunkserver(m.Chunkserver).drive
-			if _, leaves := p.leaving[d]; leaves {
-				leaving = append(leaving, d)
-			} else if d.cs != nil {
-				staying = append(staying, d)
+			if stays(m) {
+				continue
 			}
-		}
-		for i, d := range leaving {
-			to, err := p.relocate(config, d, staying, leaving[i+1:])
-			if to != nil {
-				staying = append(staying, to)
+			d := v.chunkserver(m.Chunkserver).drive
+			err := v.checkCurrent(config, d)
+			if err == nil && len(only(next, stays).Members) < config.ReplicaCount() {
+				var obstacle fleet.Obstacle
+				next, obstacle = forecast.Move(next, m.Chunkserver, v.replicaSize(config, d))
+				err = v.checkObstacle(obstacle, only(next, stays), d, leaving[m.Chunkserver], retiring)
 			}
 			obstacles[d] = cmp.Or(obstacles[d], err)
 		}
@@ -155,61 +144,30 @@ func (v *View) checkPlacement(requested map[*drive]fsm.Removal, retiring *node) 
 	return obstacles
 }
 
-// A placement tracks the space of the drives while moves are simulated.
-type placement struct {
-	*View
-	leaving  map[*drive]fsm.Removal
-	retiring *node
-	targets  []*drive
-	spare    map[*drive]float64 // bytes of each target beyond its headroom
+// only returns config with the members that satisfy keep.
+func only(config chunk.Copyset, keep func(chunk.Member) bool) chunk.Copyset {
+	config.Members = slices.DeleteFunc(slices.Clone(config.Members), func(m chunk.Member) bool { return !keep(m) })
+	return config
 }
 
-// whereToAdd names the machines on which a new drive could take over from one that leaves.
-func (p *placement) whereToAdd(from *drive) string {
-	if from.node == p.retiring {
-		return "a new machine"
+// checkObstacle returns an error unless a removal can continue. rest has the members that would remain.
+func (v *View) checkObstacle(obstacle fleet.Obstacle, rest chunk.Copyset, from *drive, removal fsm.Removal, retiring *node) error {
+	class, where := cmp.Or(v.classOf(rest.ID), fsm.DefaultClass), "a new machine"
+	if from.node != retiring {
+		where = from.node.Name + " or to " + where
 	}
-	return from.node.Name + " or to a new machine"
-}
-
-// relocate returns the drive that takes over the replica on from, or nil if none has to. The members in
-// later leave too, but have not been relocated yet.
-func (p *placement) relocate(config chunk.Copyset, from *drive, staying, later []*drive) (*drive, error) {
-	if err := p.checkCurrent(config, from); err != nil || len(staying) >= config.ReplicaCount() {
-		return nil, err
+	switch {
+	case obstacle == fleet.NoObstacle:
+	case obstacle == fleet.NoSpace:
+		return refuse("the other drives have too little space for the replicas of %s: first add a drive of class %s, or delete data", from.name(), class)
+	case obstacle == fleet.NoSpread:
+		return refuse("without %s, some replicas would share a machine or zone: first add a drive of class %s to %s, or accept that with --allow-degraded", from.name(), class, where)
+	case removal != fsm.DegradingRemoval:
+		return refuse("no other drive can take the replicas of %s: first add a drive of class %s to %s, or accept fewer replicas with --allow-degraded", from.name(), class, where)
+	case v.countCurrent(rest, func(d *drive) bool { return v.dependable(d.node) }) < rest.WriteMinimum():
+		return refuse("without %s, copyset %d would have too few replicas for writes: %s", from.name(), rest.ID, v.remedy(from.node, "first add a drive of class "+class))
 	}
-	class, degrading := p.classOf(config.ID), p.leaving[from] == fsm.DegradingRemoval
-	others := slices.Concat(staying, later)
-	var best *drive
-	narrower := false
-	for _, d := range p.targets {
-		switch {
-		case d.cs.Class != class || slices.Contains(staying, d):
-		case !degrading && narrows(from, d, others):
-			narrower = true
-		case best == nil || p.spare[d] > p.spare[best]:
-			best = d
-		}
-	}
-	class = cmp.Or(class, fsm.DefaultClass)
-	switch size := p.replicaSize(config, from); {
-	case best != nil && p.spare[best] >= size:
-		p.spare[best] -= size
-		return best, nil
-	case best != nil:
-		return nil, refuse("the other drives have too little space for the replicas of %s: first add a drive of class %s, or delete data", from.name(), class)
-	case narrower:
-		return nil, refuse("without %s, some replicas would share a machine or zone: first add a drive of class %s to %s, or accept that with --allow-degraded", from.name(), class, p.whereToAdd(from))
-	case !degrading:
-		return nil, refuse("no other drive can take the replicas of %s: first add a drive of class %s to %s, or accept fewer replicas with --allow-degraded", from.name(), class, p.whereToAdd(from))
-	}
-	// Members that the simulation has added are not in config.
-	added := len(slices.DeleteFunc(slices.Clone(staying), func(d *drive) bool { return config.Member(d.cs.ID) != nil }))
-	remaining := added + p.countCurrent(config, func(d *drive) bool { return slices.Contains(staying, d) && p.dependable(d.node) })
-	if remaining < config.WriteMinimum() {
-		return nil, refuse("without %s, copyset %d would have too few replicas for writes: %s", from.name(), config.ID, p.remedy(from.node, "first add a drive of class "+class))
-	}
-	return nil, nil
+	return nil
 }
 
 // checkCurrent returns an error if no replica of a copyset can be copied.
@@ -218,17 +176,6 @@ func (v *View) checkCurrent(config chunk.Copyset, from *drive) error {
 		return nil
 	}
 	return refuse("copyset %d has no current replica that is running, so %s may be needed: start the drives that are down or, if they are lost, see localsnap copyset accept-loss --help", config.ID, from.name())
-}
-
-// narrows reports whether a replica would share more hosts or zones with others on to than on from.
-func narrows(from, to *drive, others []*drive) bool {
-	hosts, zones := 0, 0
-	shares := func(a, b string) int { return count(a != "" && a == b) }
-	for _, other := range others {
-		hosts += shares(to.cs.Host, other.cs.Host) - shares(from.cs.Host, other.cs.Host)
-		zones += shares(to.cs.Zone, other.cs.Zone) - shares(from.cs.Zone, other.cs.Zone)
-	}
-	return hosts > 0 || zones > 0
 }
 
 func (v *View) classOf(id chunk.CopysetID) string {

@@ -24,6 +24,7 @@ func (v *View) Status() inventory.Status {
 			Name: n.Name, Address: n.Address, Version: n.Version, Holder: n.Holder, State: v.nodeState(n), Up: n.up, Reports: n.Reports,
 			Manager: n.Manager, Gateway: n.Gateway, Metrics: n.Metrics,
 		}
+		s.Retirable = s.State == "down" && v.accepts(inventory.Job{Kind: inventory.Retire, Name: n.Name, Dead: true})
 		if n.report != nil {
 			s.Outdated = n.report.Outdated
 		}
@@ -79,7 +80,14 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 	if d.removal() != fsm.NoRemoval {
 		s.State, s.Waiting = "removing", cmp.Or(reason(obstacle), v.removalWaits(d))
 	}
+	broken := s.State == inventory.Missing || s.State == inventory.Failed
+	s.Removable = broken && v.accepts(inventory.Job{Kind: inventory.Remove, Name: s.Name})
 	return s
+}
+
+func (v *View) accepts(job inventory.Job) bool {
+	_, err := v.Start(job)
+	return err == nil
 }
 
 // state returns the state of a drive, apart from its removal.

@@ -26,6 +26,7 @@ type View struct {
 	restart fsm.Restart
 
 	chunkservers map[chunk.ChunkserverID]*chunkserver
+	forecast     *fleet.Forecast
 	pools        []fsm.Pool
 	copysets     []chunk.Copyset // those with members
 	restoring    bool            // after a metadata restore, the locations of some replicas are unknown
@@ -68,7 +69,7 @@ type chunkserver struct {
 func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways []Gateway) *View {
 	v := &View{
 		now: now, clock: f.Clock(now), format: state.Format(), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
-		restoring: !state.Settled() || len(f.Orphans()) > 0,
+		restoring: !state.Settled() || len(f.Orphans()) > 0, forecast: f.Forecast(now),
 	}
 	v.records = state.NodeRecords()
 	for _, record := range v.records {
