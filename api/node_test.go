@@ -18,7 +18,7 @@ import (
 
 // Nodes reports m1, which is in maintenance, and the separate roles of another host.
 func (w *world) Nodes() (inventory.Status, error) {
-	drive := inventory.Drive{Store: exampleUUID, Address: "10.0.0.1:5585", Dir: "/d", Device: "/dev/sdb", Model: "M", Serial: "S", State: "ok", Error: "earlier"}
+	drive := inventory.Drive{Store: exampleUUID, Address: "10.0.0.1:5585", Dir: "/d", Hardware: inventory.Hardware{Device: "/dev/sdb", Model: "M", Serial: "S"}, State: "ok", Error: "earlier"}
 	return inventory.Status{
 		Nodes: []inventory.NodeStatus{
 			{Name: "10.0.0.2", Address: "10.0.0.2", State: "down"},

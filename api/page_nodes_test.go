@@ -24,7 +24,7 @@ type oneNode struct {
 }
 
 func (oneNode) Nodes() (inventory.Status, error) {
-	failed := inventory.Drive{Device: "/dev/sdb", Model: "<b>model", State: inventory.Failed, Error: "<b>I/O error"}
+	failed := inventory.Drive{Hardware: inventory.Hardware{Device: "/dev/sdb", Model: "<b>model"}, State: inventory.Failed, Error: "<b>I/O error"}
 	return inventory.Status{Nodes: []inventory.NodeStatus{{
 		Name: "m1", State: "up", Up: true, Reports: true, Gateway: "g", Drives: []inventory.DriveStatus{{Name: "m1:2", Drive: failed}},
 	}}}, nil

@@ -96,7 +96,7 @@ var imports = map[string][]string{
 	"cluster/local":                 {"internal/hosts"},
 	"cluster/retention":             {},
 	"cmd/internal/backup/allowlist": {"api/client", "chunkserver/backup", "chunkserver/backup/place", "cluster/durable", "cluster/identity", "cluster/retention", "fsm", "internal/envfile"},
-	"cmd/internal/node/blockdev":    {"internal/poll", "internal/program"},
+	"cmd/internal/node/blockdev":    {"internal/inventory", "internal/poll", "internal/program"},
 	"cmd/internal/health/bundle":    {"api/client", "api/doctor", "internal/envfile", "internal/program"},
 	"cmd/internal/node/drives":      {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.

@@ -238,8 +238,7 @@ func (d *drive) observe(ctx context.Context, found string) (result drives.Record
 			t.Found(r, found)
 		}
 		if err == nil {
-			r.MountPoint, r.System = at.MountPoint, at.System
-			r.Device, r.Model, r.Serial = at.Device, at.Model, at.Serial
+			r.MountPoint, r.System, r.Hardware = at.MountPoint, at.System, at.Hardware
 		}
 		if !r.System { // the store may have been moved
 			r.KeepFree = 0
@@ -291,6 +290,6 @@ func (d *drive) report(r drives.Record) inventory.Drive {
 	}
 	return inventory.Drive{
 		Number: r.Number, Store: r.Store, Address: d.template.Listen.String(), Dir: r.Dir, Class: d.template.Class,
-		Device: r.Device, Model: r.Model, Serial: r.Serial, System: r.System, State: state.State, Error: state.Fault,
+		Hardware: r.Hardware, System: r.System, State: state.State, Error: state.Fault,
 	}
 }

@@ -29,14 +29,15 @@ type Drive struct {
 	Dir     string
 	Class   string `json:",omitempty"`
 
-	// As last seen. They are only displayed.
-	Device string `json:",omitempty"`
-	Model  string `json:",omitempty"`
-	Serial string `json:",omitempty"`
+	Hardware      // as last seen
+	System   bool `json:",omitempty"` // it is on the system's own file system
+	State    State
+	Error    string `json:",omitempty"` // the last one; it remains after the drive has recovered
+}
 
-	System bool `json:",omitempty"` // it is on the system's own file system
-	State  State
-	Error  string `json:",omitempty"` // the last one; it remains after the drive has recovered
+// Hardware describes a block device for display. Each field may be empty.
+type Hardware struct {
+	Device, Model, Serial string `json:",omitempty"`
 }
 
 // State is the state of a drive's chunkserver.

@@ -67,8 +67,8 @@ func (v *View) nodeState(n *node) string {
 
 func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 	s := inventory.DriveStatus{Name: d.name(), Drive: inventory.Drive{
-		Number: d.Number, Address: d.Address, Dir: d.Dir, Class: d.Class, Device: d.Device, Model: d.Model, Serial: d.Serial,
-		System: d.System, State: d.state(), Error: d.Error,
+		Number: d.Number, Address: d.Address, Dir: d.Dir, Class: d.Class, System: d.System, State: d.state(), Error: d.Error,
+		Hardware: inventory.Hardware{Device: d.Device, Model: d.Model, Serial: d.Serial},
 	}}
 	if d.store() != uuid.Nil {
 		s.Store = d.store().String()

@@ -11,13 +11,15 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Device is a block device.
 type Device struct {
 	Path string // of its node, without symbolic links
 	Size int64  // bytes
-	Hardware
+	inventory.Hardware
 
 	number uint64
 	sysfs  sysfs

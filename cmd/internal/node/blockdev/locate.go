@@ -16,6 +16,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -23,13 +24,10 @@ import (
 type Location struct {
 	MountPoint string
 	System     bool // it is the file system of / or /var
-	Hardware
+	inventory.Hardware
 
 	sysfs sysfs
 }
-
-// Hardware describes a block device for display. Each field may be empty.
-type Hardware struct{ Device, Model, Serial string }
 
 // Locate returns the file system that has, or would have, an absolute path. It needs no privileges, and
 // blocks if the drive hangs.
@@ -124,14 +122,14 @@ func (s sysfs) whole() sysfs {
 	return s
 }
 
-func (s sysfs) hardware() Hardware {
+func (s sysfs) hardware() inventory.Hardware {
 	if s == "" {
-		return Hardware{}
+		return inventory.Hardware{}
 	}
 	const vpdHeader = 4 // bytes before the serial number in a SCSI device's page 0x80
 	whole := s.whole()
 	page := whole.read("device/vpd_pg80")
-	h := Hardware{
+	h := inventory.Hardware{
 		Device: s.node(),
 		Model:  printable(whole.read("device/model")),
 		Serial: printable(cmp.Or(whole.read("serial"), whole.read("device/serial"), page[min(vpdHeader, len(page)):])),

@@ -18,6 +18,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Max is the number of drives that a node can have, and of the ports that their chunkservers use.
@@ -41,10 +42,8 @@ type Record struct {
 	KeepFree   uint64 `json:",omitempty"` // bytes of the file system that the store leaves to others
 
 	// As last seen.
-	Device string `json:",omitempty"`
-	Model  string `json:",omitempty"`
-	Serial string `json:",omitempty"`
-	System bool   `json:",omitempty"` // it is on the system's own file system
+	inventory.Hardware
+	System bool `json:",omitempty"` // it is on the system's own file system
 }
 
 // Table holds the records of a node. A record that is not Removed is live.
