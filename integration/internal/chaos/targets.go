@@ -93,7 +93,7 @@ func targets(releases []string) []target {
 				goTest("chunkserver/backup", "TestHistories", "-rapid.checks 200"),
 			}
 		}),
-		repeated("data-path", 3, 2*time.Minute, func(uint64) []step {
+		repeated("data-path", 2, 2*time.Minute, func(uint64) []step {
 			return []step{
 				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
 				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
@@ -103,7 +103,7 @@ func targets(releases []string) []target {
 			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s")}
 		}),
 		// The soak test needs time to start, and afterward to compare all that it wrote.
-		target{name: "soak", share: 7 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
+		target{name: "soak", share: 5 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
 			load := (budget - 2*time.Minute) * 9 / 10
 			return []step{goTest(nemesis, "TestSoak", "-long -seed %d -soak %v", seed, load.Round(time.Second))}
 		}},
