@@ -139,7 +139,7 @@ func (s survey) describe(fault linkFault, n client.Node, others []client.Node) F
 		f.What = fmt.Sprintf("%.1f%% of the packets between %s are lost", 100*worst, ends)
 		f.Actions = steps(at.run("look for errors and drops", "ip -s link"), hand("check the cables and switch ports between them"))
 	case lowSpeed:
-		f.What = fmt.Sprintf("the link of %s carries about %.0f Mbit/s, and those of other nodes several times as much", nodeName(n), float64(s.speed(n.Name))/megabit)
+		f.What = fmt.Sprintf("probes of the link of %s reach at most %.0f Mbit/s, and other links are several times as fast", nodeName(n), float64(s.bestRate(n.Name))/megabit)
 		f.Actions = steps(at.run("read the negotiated speed", "ethtool INTERFACE"), hand("check its cable and its switch port"))
 	}
 	return f

@@ -134,17 +134,15 @@ func (s survey) lossy() []link {
 // slow returns the links of the nodes whose connection to the network is slow.
 func (s survey) slow() (links []link) {
 	for _, n := range s.Nodes.Nodes {
-		if s.isSlow(n.Name) {
+		if n.Up && s.isSlow(n.Name) {
 			links = append(links, s.byNode[n.Name]...)
 		}
 	}
 	return links
 }
 
-// speed returns the highest throughput that a node has recently achieved, in probes or in other traffic.
-// A busy link thus counts with all that it carries.
-func (s survey) speed(node string) uint64 {
-	best := s.traffic[node]
+// bestRate returns the highest throughput of the probes from and to a node.
+func (s survey) bestRate(node string) (best uint64) {
 	for _, l := range s.byNode[node] {
 		best = max(best, l.Rate)
 	}
@@ -154,17 +152,20 @@ func (s survey) speed(node string) uint64 {
 // isSlow reports whether a node is slow in both directions, while a node that probes it has a faster link
 // elsewhere. A node that lacks CPU time receives slowly, but its kernel sends at full speed.
 func (s survey) isSlow(node string) bool {
-	speed := s.speed(node)
+	rate := s.bestRate(node)
+	if s.open[networkKey(node)].What == lowSpeed.title(node) { // only a clearly faster probe ends it
+		return 0 < rate && rate < 2*maxSlowRate
+	}
+	speed := max(rate, s.traffic[node]) // a busy link counts with all that it carries
 	if speed >= maxSlowRate {
 		return false
 	}
-	reported := s.open[networkKey(node)].What == lowSpeed.title(node)
-	faster := func(l link) bool { return reported || l.Rate >= max(maxSlowRate, slowFactor*speed) }
+	faster := func(l link) bool { return l.Rate >= max(maxSlowRate, slowFactor*speed) }
 	sends, receives := false, false
 	for _, l := range s.byNode[node] {
 		switch {
 		case l.Rate == 0:
-		case l.Queued && s.traffic[node] < l.Rate/2 && !reported: // it shares the link with traffic that it cannot see
+		case l.Queued && s.traffic[node] < l.Rate/2: // it shares the link with traffic that it cannot see
 		case l.from == node:
 			sends = true
 		case slices.ContainsFunc(s.byNode[l.from], faster):

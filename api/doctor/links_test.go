@@ -130,3 +130,13 @@ func TestOnlyMeasurementsEndALinkFault(t *testing.T) {
 		}
 	}
 }
+
+func TestTrafficOnAnotherInterfaceDoesNotEndASlowLink(t *testing.T) {
+	t.Parallel()
+	e := probed()
+	e.Watch = &client.WatchReply{Open: []client.OpenEvent{{Key: networkKey("m3"), What: lowSpeed.title("m3")}}}
+	onLinks(0, 0, func(l *client.Link) { l.Rate, l.Traffic = 95*megabit, 900*megabit })(e)
+	if found := Judge(e); len(found) != 1 || found[0].Title != lowSpeed.title("m3") {
+		t.Errorf("found %+v", found)
+	}
+}
