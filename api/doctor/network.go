@@ -11,7 +11,7 @@ import (
 )
 
 // maxReconnect is how long chunkservers may take to find each other after a restart.
-const maxReconnect = 20 * time.Second
+const maxReconnect = 15 * time.Second
 
 // checkNetwork reports chunkservers that reach the leader but not each other. A
 // chunkserver that is partitioned from several others gets a single finding. checkLinks absorbs it if they

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A watchedFleet is three nodes with TLS and jumbo frames, whose webhook the test receives.
@@ -51,13 +52,18 @@ func startWatchedFleet(t *testing.T) watchedFleet {
 	f.command("copyset list --wait %s", access)
 	f.command("notify set http://%s %s", l.Addr(), access)
 	f.expect("test")
+	polltest.AwaitWithin(t, patient, "the probes of all six links", func() bool {
+		time.Sleep(time.Second) // each query starts a process
+		return strings.Count(f.command("chunkserver list --json %s", access), "Settled") == 6
+	})
 	return f
 }
 
-func (f watchedFleet) command(format string, args ...any) {
+func (f watchedFleet) command(format string, args ...any) string {
 	f.t.Helper()
-	_, err := run(f.t.Context(), "", f.program, strings.Fields(fmt.Sprintf(format, args...))...)
+	out, err := run(f.t.Context(), "", f.program, strings.Fields(fmt.Sprintf(format, args...))...)
 	must(f.t, err)
+	return out
 }
 
 // expect requires that the next message arrives within the promised minute, and reports only one event.
@@ -81,7 +87,7 @@ func (f watchedFleet) expect(title string) {
 
 // shape limits both directions of the host's link.
 func (h *host) shape(rate string) error {
-	limit := "root tbf rate " + rate + " burst 128k latency 20ms"
+	limit := "root tbf rate " + rate + " burst 32k latency 20ms"
 	if err := tool("", "tc", strings.Fields("qdisc replace dev "+h.port+" "+limit)...); err != nil {
 		return err
 	}
