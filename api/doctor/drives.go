@@ -13,6 +13,8 @@ import (
 const (
 	// maxSilence is the longest normal gap between a connected chunkserver's heartbeats.
 	maxSilence = 2 * time.Second
+	// maxReportAge exceeds the time for which a node counts as up after its last report.
+	maxReportAge = 5 * time.Second
 	// maxStart is how long a drive may take to start before that is a message.
 	maxStart = time.Minute
 )
@@ -107,6 +109,8 @@ func checkDisconnected(e *examination, c client.Chunkserver) *entry {
 		if e.isOpen(f.Key) {
 			quiet = "its failure has been reported"
 		}
+	case placed.node.Reports && placed.node.Up && 0 < c.Away && micros(c.Away) < maxReportAge:
+		f.Actions = steps(checkAgain) // its node may be restarting, and has not reported a reason yet
 	case c.Copysets > 0:
 	case e.needed(c):
 		f.What += ", and too few others can accept replicas"

@@ -55,3 +55,16 @@ func TestOldLeaderDatesALossByTheDowntime(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashOfANodeBlamesNoDrive(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	c := &e.Fleet.Chunkservers[0]
+	c.Connected, e.Nodes.Nodes[0].Drives[0].State = false, client.DriveDown
+	for away, waits := range map[uint64]bool{1e6: true, 9e6: false} {
+		c.Away = away
+		if found := judgeBy("drives", e); len(found) != 1 || (found[0].Do == checkAgain.String()) != waits {
+			t.Errorf("after %v: %+v", micros(away), found)
+		}
+	}
+}
