@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/internal/backoff"
@@ -119,6 +120,8 @@ func (s *supervisor) failed(err error, delays *backoff.Delays) <-chan time.Time 
 			s.log.Error("a role waits for its drive; the node's other roles continue", "err", err)
 		}
 		return time.After(minRestartPause)
+	case errors.Is(err, store.ErrReopen): // the next run rebuilds the database, so the operator only has to wait
+		after.State = inventory.Starting
 	case errors.Is(err, cluster.ErrExpelled), errors.Is(err, wire.ErrDuplicate):
 		s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
 		return nil
