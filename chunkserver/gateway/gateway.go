@@ -132,9 +132,16 @@ func (c Client) mayUse(v wire.Volume) bool { return c.User == v.User || c.User =
 // name is a parsed "/path" or "/path@snapshot". If path is empty, snapshot is a UUID.
 type name struct{ path, snapshot string }
 
+// backupPrefix and the UUID of a snapshot form the name under which a backup reads that snapshot. A rename
+// does not affect that name, and an administrator's reads from it are exempt from the volume's rate limit.
+const backupPrefix = "backup:"
+
 // parseName parses an export name. The leading slash is optional, because NBD URIs drop it. An @
 // in a directory name has no special meaning.
 func parseName(s string) name {
+	if id, ok := uuidAfter(backupPrefix, s); ok {
+		return name{snapshot: id}
+	}
 	if !strings.HasPrefix(s, "/") {
 		s = "/" + s
 	}

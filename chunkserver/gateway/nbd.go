@@ -123,7 +123,9 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	if err != nil {
 		return nil, nbdError(err)
 	}
-	return device{use: d, close: func(bool) error { return d.Close() }}, nil
+	_, isBackup := uuidAfter(backupPrefix, name)
+	unlimited := isBackup && e.client.User == fsm.Root
+	return device{use: d, unlimited: unlimited, close: func(bool) error { return d.Close() }}, nil
 }
 
 // use is the methods that Device and Disk share with the underlying volume.
@@ -144,8 +146,9 @@ type use interface {
 // device adapts a Device or Disk to nbd.Device.
 type device struct {
 	use
-	single bool
-	close  func(done bool) error
+	single    bool
+	unlimited bool // the volume's rate limit does not apply
+	close     func(done bool) error
 }
 
 func (d device) Info() nbd.Info {
@@ -171,7 +174,12 @@ func (d device) StartWrite(ctx context.Context, p []byte, off int64, done func(e
 	return startWrite(ctx, d.use, p, uint64(off), nbdError, done)
 }
 
-func (d device) Pace(ctx context.Context, n int64) error { return nbdError(d.use.Pace(ctx, uint64(n))) }
+func (d device) Pace(ctx context.Context, n int64) error {
+	if d.unlimited {
+		return nil
+	}
+	return nbdError(d.use.Pace(ctx, uint64(n)))
+}
 
 func (d device) Flush(ctx context.Context) error { return nbdError(d.Sync(ctx)) }
 

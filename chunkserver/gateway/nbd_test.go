@@ -236,3 +236,23 @@ func TestDiskFlushed(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyAdministratorsBackupsAreUnlimited(t *testing.T) {
+	const backup = "backup:8f14e45f-ceea-467f-a0e6-1c3f4a5b6c7d"
+	v := wire.Volume{ID: 1, User: "ann"}
+	for _, tt := range []struct {
+		user, export string
+		limited      bool
+	}{{fsm.Root, backup, false}, {"ann", backup, true}, {fsm.Root, "/v@s", true}} {
+		volumes := &fakeVolumes{stat: map[string]wire.Volume{"": v, "/v": v}}
+		d, err := exports{gateway: newGateway(volumes, DefaultReconnectTime), client: Client{User: tt.user}}.Open(t.Context(), tt.export)
+		if err != nil {
+			t.Fatal(err)
+		}
+		volumes.last.err = errors.New("paced")
+		if err := d.(nbd.Paced).Pace(t.Context(), 4096); (err != nil) != tt.limited {
+			t.Errorf("%s reads %s: %v", tt.user, tt.export, err)
+		}
+		d.Close(true)
+	}
+}
