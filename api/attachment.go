@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -73,3 +74,17 @@ func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[
 
 // fileID returns the ID of a volume in replies. v.ID alone repeats in other clusters.
 func fileID(v fsm.Volume) string { return fmt.Sprintf("%d-%d", v.ID, v.Time) }
+
+// volumeWithID returns the volume of a user whose fileID is id. It may be in the recycle bin.
+func volumeWithID(s *fsm.State, user, id string) (fsm.Volume, error) {
+	missing := refuse(client.NotExist, "%.64s has no volume with the ID %.64q", user, id)
+	var internal chunk.VolumeID
+	if _, err := fmt.Sscanf(id, "%d-", &internal); err != nil {
+		return fsm.Volume{}, missing
+	}
+	v, err := s.VolumeByID(internal)
+	if err != nil || fileID(v) != id || v.Purging || user != v.User && user != fsm.Root {
+		return fsm.Volume{}, missing
+	}
+	return v, nil
+}

@@ -14,6 +14,15 @@ func createDir(p *params) operation {
 
 func listFile(p *params) operation {
 	user, file, dir, page, now := p.required("User"), p.optional("File"), p.optional("Dir"), p.page(), p.now
+	if id := p.optional("ID"); id != "" {
+		return survey(func(m Metadata, s *fsm.State) (reply, error) {
+			v, err := volumeWithID(s, user, id)
+			if err != nil {
+				return nil, err
+			}
+			return renderFiles(m, s, now, pageOf([]fsm.File{{Volume: &v}}, page), 1), nil
+		})
+	}
 	if file == "" && dir == "" {
 		p.fail("one of the parameters Dir and File is required and must not be empty")
 	}

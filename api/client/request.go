@@ -42,6 +42,8 @@ type ListFileRequest struct {
 	Dir  string
 	File string
 	Page
+
+	ID string // selects a volume by its FileInfo.ID, instead of File or Dir
 }
 
 // RenameRequest is the request of [Client.Rename].
