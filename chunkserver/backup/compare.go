@@ -54,15 +54,20 @@ func (c *creation) compared(region int) []span {
 }
 
 // compare returns the blocks of a region that differ from the base's pieces old, although they are
-// not in changed. It compares the holes in the share, and the pieces whose first unchanged block is
-// in the share. That block can only move forward, so the cursor misses no piece.
+// not in changed. It compares the pieces whose first unchanged block is in the share. That block can
+// only move forward, so the cursor misses no piece. Of the base's holes in the share, it reads only
+// those that the volume has allocated, so its work does not grow with the volume's empty space.
 func (c *creation) compare(ctx context.Context, region int, old []stored, changed []span) ([]span, error) {
 	compared := c.compared(region)
 	if len(compared) == 0 {
 		return nil, nil
 	}
+	allocated, err := c.allocated(ctx, region, compared)
+	if err != nil || len(allocated) == 0 && len(old) == 0 {
+		return nil, err
+	}
 	p := newPlanner(old, changed)
-	parts := p.holes(compared)
+	parts := p.holes(allocated)
 	for _, piece := range p.keep() {
 		first := slices.MinFunc(piece.runs, func(a, b run) int { return a.at - b.at }).at
 		due := slices.ContainsFunc(compared, func(s span) bool { return s.at <= first && first < s.at+s.count })
@@ -72,7 +77,7 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 	}
 	c.work.plan(blocksIn(parts) * blockSize)
 	wrong := make([][]span, len(parts))
-	err := c.r.eachInSlot(ctx, len(parts), func(ctx context.Context, i int) (err error) {
+	err = c.r.eachInSlot(ctx, len(parts), func(ctx context.Context, i int) (err error) {
 		wrong[i], err = c.comparePiece(ctx, region, parts[i])
 		return err
 	})
@@ -88,6 +93,22 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 	defer c.mu.Unlock()
 	c.wrongBlocks += blocksInSpans(all)
 	return all, nil
+}
+
+// allocated returns those of some blocks of a region that may hold data. The answer depends on no earlier
+// snapshot, so it does not repeat an error in the changes since one.
+func (c *creation) allocated(ctx context.Context, region int, among []span) ([]span, error) {
+	start := int64(region) * regionSize
+	var all []Range
+	for _, s := range among {
+		off := start + int64(s.at)*blockSize
+		ranges, err := c.from.Changed(ctx, "", off, min(int64(s.count)*blockSize, int64(c.made.Size)-off))
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, ranges...)
+	}
+	return spansByRegion(all, start, regionSize)[0], nil
 }
 
 // holes returns the unchanged holes among some blocks, as pieces without a name.

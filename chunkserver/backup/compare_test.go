@@ -223,9 +223,11 @@ func TestComparisonObeysTheLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, began := newNightly(t), time.Now()
+		n.write(0, 3*pieceBlocks)
+		n.backUp(-1, new(Work))
 		n.backUp(-1, &Work{Full: true, Limit: pieceBlocks * blockSize})
 		if took := time.Since(began); took < 2*time.Second {
-			t.Errorf("three pieces of holes took %v at one per second", took)
+			t.Errorf("three unchanged pieces took %v at one per second", took)
 		}
 	})
 }

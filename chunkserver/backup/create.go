@@ -56,6 +56,7 @@ func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work)
 	if err := r.CheckSize(b.Size); err != nil {
 		return b, err
 	}
+	defer w.begin(b.Volume)()
 	check, full := false, w.Full
 	for left := attempts; ; {
 		made, err := r.create(ctx, &creation{r: r, from: from, work: w, made: b, checks: check, full: full})
@@ -303,7 +304,8 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	}
 	changed = append(changed, wrong...)
 	hasDamage := slices.ContainsFunc(old, func(s stored) bool { return c.isDamaged(s.name) })
-	if len(changed) == 0 && !hasDamage && len(old) > 0 {
+	intact := !hasDamage && (len(old) > 0 || had.name == "")
+	if len(changed) == 0 && intact {
 		c.done(region, had, 0)
 		return nil
 	}

@@ -53,6 +53,7 @@ func (e *DamageError) Unwrap() []error { return []error{ErrDamaged, e.Err} }
 // Restore skips damaged pieces, records them for the next backup to repair, and returns a
 // [DamageError] at the end.
 func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) error {
+	defer w.begin(b.Volume)()
 	w.plan(int(b.Data()))
 	job := &restoration{r: r, to: to, size: int64(b.Size), work: w, damaged: make(map[string]error)}
 	group, inner := errgroup.WithContext(ctx)

@@ -32,6 +32,7 @@ type UpdateTarget interface {
 // those that differ, so a clone keeps sharing the others with its parent. An interrupted Update can be
 // repeated, with any backup. Damage is handled as in [Repository.Restore].
 func (r *Repository) Update(ctx context.Context, base *Backup, b Backup, to UpdateTarget, size int64, w *Work) error {
+	defer w.begin(b.Volume)()
 	job := &update{restoration: restoration{r: r, to: sparing{to}, size: size, work: w, damaged: make(map[string]error)}, volume: to}
 	diverged := to.Written
 	if base != nil {

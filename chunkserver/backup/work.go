@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +24,28 @@ type Work struct {
 	done  uint64
 	sent  uint64
 	next  time.Time // when the rate limit admits the next piece
+
+	volumes []string // see Volumes
+}
+
+// Volumes returns the paths of the volumes that are being transferred, in the order in which they began.
+func (w *Work) Volumes() []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.volumes)
+}
+
+// begin records that a volume is being transferred, until the caller calls end.
+func (w *Work) begin(volume string) (end func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.volumes = append(w.volumes, volume)
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		i := slices.Index(w.volumes, volume)
+		w.volumes = slices.Delete(w.volumes, i, i+1)
+	}
 }
 
 // Progress returns the bytes to process as far as known, the bytes processed, and the bytes uploaded.

@@ -18,8 +18,10 @@ import (
 // BackupAll backs up the volumes below dir that c.User can access, and writes a catalog from which
 // [Cluster.RestoreAll] recreates them with their directories and settings. It also records which
 // volumes the cluster has deleted. A volume that fails does not stop the others, but causes an error.
+// A volume that is renamed meanwhile is still backed up, and one that is deleted is skipped.
 //
-// The members of a group are backed up from one instant, including those outside dir.
+// The volumes with the least work go first (schedule.go). The members of a group are backed up from one
+// instant, including those outside dir.
 func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Repository, w *backup.Work) ([]Result, error) {
 	patient := *c
 	patient.readTimeout = c.Patience // or a volume whose replicas are down would block the others
@@ -35,7 +37,6 @@ type clusterBackup struct {
 	results results
 	catalog *catalog
 	files   map[string]client.FileInfo // the volumes of the catalog, by ID
-	groups  map[groupKey][]volumeEntry
 
 	mu       sync.Mutex
 	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
@@ -55,9 +56,7 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	stages := throttledLast(job.catalog.generations())
-	job.groups = job.byGroups(stages)
-	if err := each(ctx, stages, job.backUp); err != nil {
+	if err := runInOrder(ctx, job.schedule(ctx), job.backUp); err != nil {
 		return err
 	}
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
@@ -74,28 +73,6 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 			"delete some, or back up the directories separately", strings.Join(omitted, ", "), maxEntries>>20))
 	}
 	return err
-}
-
-// A volume counts as throttled below these rate limits, per second.
-const (
-	throttledIOPS      = 100
-	throttledBandwidth = 16 << 20
-)
-
-// throttledLast moves the throttled volumes to stages of their own, at the end. Any owner can lower a
-// rate limit, which also applies to backups, and such volumes would occupy all workers for hours.
-func throttledLast(stages [][]volumeEntry) [][]volumeEntry {
-	first, last := make([][]volumeEntry, len(stages)), make([][]volumeEntry, len(stages))
-	for i, volumes := range stages {
-		for _, v := range volumes {
-			if v.IOPS > 0 && v.IOPS < throttledIOPS || v.Bandwidth > 0 && v.Bandwidth < throttledBandwidth {
-				last[i] = append(last[i], v)
-			} else {
-				first[i] = append(first[i], v)
-			}
-		}
-	}
-	return append(first, last...)
 }
 
 // previous returns the catalog that this run replaces, or nil if there is no readable one.
@@ -126,9 +103,11 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 	c := &catalog{Format: catalogFormat, Cluster: who.cluster, Directory: dir, User: job.User, Time: time.Now().UTC()}
 	job.catalog = c
 	unlisted := make(map[string]bool)
-	files, err := job.walk(ctx, dir, func(dir string, err error) {
+	files, err := job.walkUntilStable(ctx, dir, func(dir string, err error) {
+		if !unlisted[dir] {
+			job.results.unlisted(dir, err)
+		}
 		unlisted[dir] = true
-		job.results.unlisted(dir, err)
 	})
 	if err != nil {
 		return err
@@ -246,12 +225,8 @@ func (job *clusterBackup) describeQuotas(ctx context.Context) error {
 	return err
 }
 
-// backUp backs up a volume, or the group that it stands for, and records the results.
-func (job *clusterBackup) backUp(ctx context.Context, last volumeEntry) error {
-	entries := job.groups[last.group()]
-	if entries == nil {
-		entries = []volumeEntry{last}
-	}
+// backUp backs up one volume, or the members of one group, and records the results.
+func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) error {
 	var attempts []attempt
 	for _, v := range entries {
 		f := job.files[v.ID]
@@ -274,39 +249,56 @@ func (job *clusterBackup) backUp(ctx context.Context, last volumeEntry) error {
 		job.results.add(r, err)
 	}
 	for _, a := range attempts {
-		if _, listed := job.files[a.volume.ID]; !listed {
+		if _, listed := job.files[a.volume.ID]; !listed && !job.deleted(ctx, a) {
 			job.results.add(Result{Volume: a.volume.File, Outcome: BackedUp, Time: a.made.Time.UTC(), Note: "in group " + a.volume.Group}, a.err)
 		}
 	}
 	return nil
 }
 
-// attempt backs up a volume of the catalog together with the group that it is in by now.
+// maxRenames is how often the backup of a volume starts over because the volume was renamed.
+const maxRenames = 2
+
+// attempt backs up a volume of the catalog, under the path and with the group that it has by now.
 func (job *clusterBackup) attempt(ctx context.Context, listed client.FileInfo) ([]attempt, error) {
-	f, err := job.volume(ctx, listed.File)
-	if err == nil && f.ID != listed.ID {
-		err = errors.New("another volume has taken its path")
-	}
+	f, err := job.current(ctx, listed)
 	if err != nil {
 		return []attempt{{volume: listed, err: err}}, nil
 	}
-	return job.backUpHead(ctx, f, job.to, job.work)
+	for renames := 0; ; renames++ {
+		attempts, err := job.backUpHead(ctx, f, job.to, job.work)
+		if err != nil || attemptOf(f, attempts).err == nil || renames == maxRenames {
+			return attempts, err
+		}
+		now, err := job.current(ctx, f)
+		if err != nil || now.File == f.File {
+			return attempts, nil // they have the error
+		}
+		f = now
+	}
+}
+
+// deleted reports whether an attempt has failed only because its volume no longer exists.
+func (job *clusterBackup) deleted(ctx context.Context, a attempt) bool {
+	if a.err == nil {
+		return false
+	}
+	_, err := job.current(ctx, a.volume)
+	return errors.Is(err, errDeleted)
 }
 
 // complete follows the backup of a volume with those of the snapshots from which it was cloned. In that
 // order, the latest backup is never an old snapshot.
 func (job *clusterBackup) complete(ctx context.Context, v volumeEntry, a attempt) (Result, error) {
-	f, made, err := job.files[v.ID], a.made, a.err
-	if err != nil {
-		if now, again := job.volume(ctx, v.Path); client.Refused(again, client.NotExist) || again == nil && now.ID != v.ID {
-			return job.skip(f, "deleted or renamed meanwhile"), nil
-		}
+	if job.deleted(ctx, a) {
+		return job.skip(job.files[v.ID], errDeleted.Error()), nil
 	}
-	if err != nil {
-		return Result{}, err
+	if a.err != nil {
+		return Result{}, a.err
 	}
+	made := a.made
 	for _, base := range v.Bases {
-		b, err := job.Backup(ctx, v.Path, base.Name, job.to, job.work)
+		b, err := job.Backup(ctx, a.volume.File, base.Name, job.to, job.work)
 		if err == nil {
 			err = job.to.Retain(ctx, b, job.catalog.holder())
 		}

@@ -49,6 +49,9 @@ func (c *Cluster) backUpHead(ctx context.Context, v client.FileInfo, to *backup.
 	}
 	members = slices.DeleteFunc(members, func(f client.FileInfo) bool { return !inSets(f) })
 	taken, ids, err := c.snapshotGroup(ctx, v, members, to)
+	if err != nil && c.checkPath(ctx, v) != nil { // only v is at fault, so the other members can still get a set
+		return []attempt{{volume: v, err: err}}, nil
+	}
 	if err != nil {
 		return c.backUpApart(ctx, members, fmt.Errorf("snapshot group %s: %w", v.Group, err), to, w)
 	}
@@ -157,23 +160,4 @@ func attemptOf(v client.FileInfo, attempts []attempt) attempt {
 		return attempts[i]
 	}
 	return attempt{volume: v, err: fmt.Errorf("%s has left group %s meanwhile: repeat the backup", v.File, v.Group)}
-}
-
-// byGroups reduces each group to its last member, and returns the members that each remaining entry stands for.
-func (job *clusterBackup) byGroups(stages [][]volumeEntry) map[groupKey][]volumeEntry {
-	groups := make(map[groupKey][]volumeEntry)
-	for _, volumes := range stages {
-		for _, v := range volumes {
-			if v.Group != "" {
-				groups[v.group()] = append(groups[v.group()], v)
-			}
-		}
-	}
-	for i := range stages {
-		stages[i] = slices.DeleteFunc(stages[i], func(v volumeEntry) bool {
-			members := groups[v.group()]
-			return len(members) > 0 && members[len(members)-1].ID != v.ID
-		})
-	}
-	return groups
 }

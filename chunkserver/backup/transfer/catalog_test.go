@@ -45,15 +45,3 @@ func TestCatalogOfEmptyEntries(t *testing.T) {
 		}
 	}
 }
-
-func TestThrottledVolumesComeLast(t *testing.T) {
-	t.Parallel()
-	c := &catalog{Volumes: []volumeEntry{{ID: "slow", IOPS: 10}, {ID: "narrow", Bandwidth: 1 << 20}, {ID: "clone", Parent: "fast"}, {ID: "fast", IOPS: 5000}}}
-	var order []string
-	for _, v := range slices.Concat(throttledLast(c.generations())...) {
-		order = append(order, v.ID)
-	}
-	if want := []string{"fast", "clone", "slow", "narrow"}; !slices.Equal(order, want) {
-		t.Errorf("the order is %v, want %v", order, want)
-	}
-}

@@ -177,6 +177,35 @@ func (c *Cluster) walk(ctx context.Context, dir string, unlisted func(dir string
 	return all, nil
 }
 
+// maxWalks bounds the listings of walkUntilStable, because a busy cluster may never be stable.
+const maxWalks = 3
+
+// walkUntilStable is walk for a caller that must miss no volume. One listing can: a volume may move from
+// a directory that has not been listed yet to one that has. So it repeats the listing until two in a row
+// have the same volumes. If they never do, it adds the volumes that only an earlier listing has.
+func (c *Cluster) walkUntilStable(ctx context.Context, dir string, unlisted func(dir string, err error)) ([]client.FileInfo, error) {
+	var earlier, last []client.FileInfo
+	for i := range maxWalks {
+		files, err := c.walk(ctx, dir, unlisted)
+		if err != nil {
+			return nil, err
+		}
+		if i > 0 && slices.EqualFunc(files, last, func(a, b client.FileInfo) bool { return a.ID == b.ID }) {
+			return files, nil
+		}
+		earlier, last = append(earlier, last...), files
+	}
+	ids, taken := make(map[string]bool), make(map[string]bool)
+	var all []client.FileInfo
+	for _, f := range slices.Concat(last, earlier) {
+		if !taken[f.File] && (f.Type != client.Volume || !ids[f.ID]) {
+			ids[f.ID], taken[f.File] = true, true
+			all = append(all, f)
+		}
+	}
+	return all, nil
+}
+
 // stateOf returns the state of a restored volume, or "" for another.
 func stateOf(f client.FileInfo) client.RestoreState {
 	if f.Restored == nil {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,8 +22,9 @@ import (
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
 type device struct {
-	cluster *Cluster
-	export  string
+	cluster  *Cluster
+	export   string
+	fallback string // if set, the name of the same data on a gateway that does not know export
 
 	mu     sync.Mutex
 	open   *nbd.Remote // nil until connected; guarded by mu
@@ -113,6 +113,9 @@ func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 	}
 	if d.open == nil {
 		r, err := d.cluster.Gateway.Open(ctx, d.export)
+		if errors.Is(err, nbd.ErrUnknownExport) && d.fallback != "" {
+			r, err = d.cluster.Gateway.Open(ctx, d.fallback)
+		}
 		if silent := errors.As(err, new(net.Error)) || errors.Is(err, io.EOF); !silent {
 			atomic.StoreUint32(&d.cluster.reached, 1)
 		}
@@ -162,77 +165,6 @@ func join(to []backup.Range, off, n int64) []backup.Range {
 		return to
 	}
 	return append(to, backup.Range{Offset: off, Length: n})
-}
-
-// snapshot implements backup.Source.
-type snapshot struct {
-	*device
-	cluster *Cluster
-	volume  client.FileInfo
-	uuid    string
-}
-
-func (s *snapshot) Read(ctx context.Context, off, n int64) (data []byte, err error) {
-	if limit := s.cluster.readTimeout; limit > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("a read did not complete within %v: run localsnap doctor", limit))
-		defer cancel()
-	}
-	err = s.do(ctx, func(r *nbd.Remote) (err error) { data, err = r.Read(ctx, off, n); return err })
-	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
-	return data, err
-}
-
-// Knows probes the base snapshot by requesting the changes of the first block.
-func (s *snapshot) Knows(ctx context.Context, since string) (bool, error) {
-	_, err := s.ask(ctx, since, 0, 4096)
-	if errors.As(err, new(*client.Error)) { // the snapshot is deleted or unrelated, or the servers are too old
-		return false, nil
-	}
-	return err == nil, err
-}
-
-func (s *snapshot) ask(ctx context.Context, since string, off, n int64) (client.ChangedRangesReply, error) {
-	return get(ctx, s.cluster, s.cluster.API.GetChangedRanges, client.ChangedRangesRequest{
-		User: s.cluster.User, UUID: s.uuid, Base: since, Offset: uint64(off), Length: uint64(n),
-	})
-}
-
-func (s *snapshot) Changed(ctx context.Context, since string, off, n int64) (ranges []backup.Range, err error) {
-	for end := off + n; ; {
-		found, err := s.ask(ctx, since, off, end-off)
-		if since == "" && unsupported(err) { // older servers or chunkservers: fall back to NBD block status
-			more, err := s.extents(ctx, off, end-off)
-			return append(ranges, more...), err
-		}
-		if err != nil {
-			return nil, err
-		}
-		for _, r := range found.Ranges {
-			ranges = join(ranges, int64(r.Offset), int64(r.Length))
-		}
-		if found.Next == 0 {
-			return ranges, nil
-		}
-		off = int64(found.Next)
-	}
-}
-
-// Origins stops at the first ancestor that belongs to another user. On older servers it returns nothing.
-func (s *snapshot) Origins(ctx context.Context) (ids []string, err error) {
-	found, err := get(ctx, s.cluster, s.cluster.API.GetFamily, client.FamilyRequest{User: s.cluster.User, File: s.volume.File})
-	if unsupported(err) {
-		return nil, nil
-	}
-	for _, relative := range found.Family { // ordered from the oldest ancestor, through the volume, to its clones
-		if relative.ID == s.volume.ID {
-			break
-		}
-		ids = slices.Insert(ids, 0, relative.ID)
-	}
-	return ids, err
 }
 
 // target implements backup.Target.

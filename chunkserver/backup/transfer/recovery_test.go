@@ -219,7 +219,7 @@ func TestRecovery(t *testing.T) {
 		run  func(t *testing.T, a, b *site)
 	}{
 		{"all", testRestoreAll}, {"follow", testFollow}, {"killed", testKilledUpdate}, {"failures", testFailingVolume}, {"single", testSingleRestore},
-		{"healing", testHealing}, {"encrypted", testEncrypted},
+		{"healing", testHealing}, {"meddled", testMeddling}, {"member", testDeletedMember}, {"sparse", testSparseAndLimited}, {"encrypted", testEncrypted},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
 		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet},

@@ -24,6 +24,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -125,11 +126,14 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		stop()
 		<-done
 		// A failed cleanup does not fail the backup: holds expire, and the next backup deletes old snapshots.
-		if err := c.finishSnapshot(ctx, h, s, to, own, err == nil); err != nil {
+		if err := c.finishSnapshot(ctx, h, v, s, to, own, err == nil); err != nil {
 			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", volume+"@"+name, "error", err)
 		}
 	}()
-	from := &snapshot{device: c.open(volume + "@" + name), cluster: c, volume: v, uuid: s.UUID}
+	if err := c.checkPath(ctx, v); err != nil { // or s may be of another volume
+		return made, err
+	}
+	from := c.openSnapshot(v, s)
 	defer from.close(true)
 	b := backup.Backup{
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
@@ -167,8 +171,43 @@ func (c *Cluster) volume(ctx context.Context, path string) (client.FileInfo, err
 	return found.FileInfos[0], nil
 }
 
+// checkPath fails unless a volume still has its path.
+func (c *Cluster) checkPath(ctx context.Context, v client.FileInfo) error {
+	now, err := c.volume(ctx, v.File)
+	if err == nil && now.ID != v.ID {
+		return fmt.Errorf("another volume has taken the path %s: repeat the backup", v.File)
+	}
+	return err
+}
+
+// errDeleted means that a volume was deleted after it was listed.
+var errDeleted = errors.New("deleted meanwhile")
+
+// current returns the present state of a volume that was listed earlier, under whatever path it has now.
+func (c *Cluster) current(ctx context.Context, listed client.FileInfo) (client.FileInfo, error) {
+	// A leader before version 0.5.0 ignores ID. It reports a renamed volume as missing.
+	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, ID: listed.ID, File: listed.File})
+	if client.Refused(err, client.NotExist) {
+		return listed, errDeleted
+	}
+	if err != nil {
+		return listed, err
+	}
+	if len(found.FileInfos) != 1 || found.FileInfos[0].ID != listed.ID {
+		return listed, errors.New("another volume has taken its path")
+	}
+	f := found.FileInfos[0]
+	if f.Deleting || paths.Within(f.File, client.RecycleBin) {
+		return listed, errDeleted
+	}
+	return f, nil
+}
+
 // prefix returns the name prefix of the snapshots taken for a repository.
-func prefix(to *backup.Repository) string { return "backup-" + to.ID()[:8] + "-" }
+func prefix(to *backup.Repository) string { return SnapshotPrefix(to.ID()) }
+
+// SnapshotPrefix returns the name prefix of the snapshots that backups take for the repository with an ID.
+func SnapshotPrefix(repositoryID string) string { return fmt.Sprintf("backup-%.8s-", repositoryID) }
 
 // snapshot takes a snapshot for a backup and returns its name.
 func (c *Cluster) snapshot(ctx context.Context, volume string, to *backup.Repository) (string, error) {
@@ -218,7 +257,7 @@ var errFrozenTimeout = errors.New("no metadata server responded while the volume
 
 // finishSnapshot cleans up after a backup. A user's snapshot is released. A snapshot taken for the backup
 // (own) is deleted if the backup failed; otherwise it replaces the earlier ones as the next base.
-func (c *Cluster) finishSnapshot(ctx context.Context, h hold, s client.Snapshot, to *backup.Repository, own, complete bool) error {
+func (c *Cluster) finishSnapshot(ctx context.Context, h hold, v client.FileInfo, s client.Snapshot, to *backup.Repository, own, complete bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
 	switch {
@@ -230,7 +269,11 @@ func (c *Cluster) finishSnapshot(ctx context.Context, h hold, s client.Snapshot,
 	if err := h.renew(ctx, baseTime); err != nil {
 		return err
 	}
-	return c.deleteSnapshots(ctx, s.File, to, func(other client.Snapshot) bool { return other.SeqNum < s.SeqNum })
+	v, err := c.current(ctx, v) // its old path may be another volume's by now
+	if err != nil {
+		return err
+	}
+	return c.deleteSnapshots(ctx, v.File, to, func(other client.Snapshot) bool { return other.SeqNum < s.SeqNum })
 }
 
 // deleteOrphans deletes the snapshots that were taken for a repository but belong to none of its backups.
