@@ -102,11 +102,12 @@ func checkRunners(e *examination, j client.BackupJob) {
 	e.add(f).absorbedBy(cause).quietFor(maxRunnerPause)
 }
 
-// checkBackupRuns reports the runs that make no progress, and the follow jobs that succeed but lag.
+// checkBackupRuns reports the runs that make no progress or take too long, and the follow jobs that succeed but lag.
 func checkBackupRuns(e *examination) {
 	for _, j := range e.BackupJobs.Jobs {
 		period := min(max(time.Duration(j.Every)*time.Second, minRunPause), maxRunPause)
 		checkRun(e, j.Current, Finding{Key: key("stalled-run", j.Name), Title: jobKey(j), Why: "Later runs do not start. " + impactOf(j)}, period)
+		checkRunTime(e, j)
 		if r := j.Restoring; r != nil {
 			checkRun(e, r, Finding{Key: key("stalled-restore", j.Name), Title: "the restore of " + abridge(r.File), Why: "The volume stays incomplete."}, stallLimit)
 		}
@@ -122,6 +123,27 @@ func checkBackupRuns(e *examination) {
 		}
 		e.add(f)
 	}
+}
+
+// checkRunTime reports a run that has outlasted the interval of its job.
+func checkRunTime(e *examination, j client.BackupJob) {
+	k, r := key("long-run", j.Name), j.Current
+	interval := time.Duration(j.Every) * time.Second
+	if r == nil || r.Began == 0 || e.Now.Sub(time.UnixMicro(int64(r.Began))) <= interval {
+		if r != nil && j.Last != nil && micros(j.Last.Ended)-micros(j.Last.Began) > interval {
+			e.unknown(k) // this run may take as long as the last one
+		} else {
+			e.sound(k, jobKey(j)+" is on schedule again")
+		}
+		return
+	}
+	title := "a run of " + jobKey(j) + " outlasts its interval"
+	e.add(Finding{
+		Key: k, Severity: Warning, Title: title, What: fmt.Sprintf("%s of %v: %s", title, interval, cmp.Or(r.Summary, "it waits for a runner")),
+		Why: "The next run of all volumes waits for this one. " + impactOf(j),
+		Actions: steps(wait("if this is the volume's first transfer, wait", "localsnap backup job list "+quote.Argument(j.Name)),
+			run("raise the job's --limit or --every", "localsnap backup job set --help").or()),
+	}).absorbedBy(e.shown(key("stalled-run", j.Name))).quietFor(maxRunnerPause) // a hung run is reported as stalled by then
 }
 
 // checkRun reports r if it has made no progress for limit. f has the key, the run's name as its title, and the effect.

@@ -82,6 +82,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a missed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobMissed },
 	"a failed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobFailed },
 	"a hung run":       func(e *Evidence) { e.BackupJobs.Jobs[0].Current = &client.BackupRun{State: client.RunRunning} },
+	"a long run":       func(e *Evidence) { e.BackupJobs.Jobs[0].Current = &client.BackupRun{Began: 1} },
 	"a lagging follow": func(e *Evidence) { e.BackupJobs.Jobs[0].Last.Lag = "a set is incomplete" },
 	"a restored job":   func(e *Evidence) { e.BackupJobs.Jobs[0].Paused = client.PausedByRestore },
 	"overdue backups":  func(e *Evidence) { e.Backups.TotalCount = 1 },

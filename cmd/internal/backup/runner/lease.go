@@ -33,7 +33,7 @@ func (l *lease) hold(ctx context.Context) {
 	defer stop()
 	results := make(chan result, 1)
 	l.confirm = func(ctx context.Context) error {
-		return l.update(ctx, result{state: client.RunRunning, summary: *l.phase.Load()})
+		return l.update(ctx, result{state: client.RunRunning, summary: l.activity()})
 	}
 	go func() { results <- l.execute(working) }()
 	r, err := l.renew(ctx, results)

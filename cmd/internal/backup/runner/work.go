@@ -61,8 +61,18 @@ func (r *Runner) newTask(claim client.ClaimReply, allowed allowlist.Entry) *task
 	return t
 }
 
-// enter records the phase that begins. The leader receives it as the summary of the unfinished run.
+const transferring = "it is transferring data between the volumes and the repository"
+
+// enter records the phase that begins.
 func (t *task) enter(phase string) { t.phase.Store(&phase) }
+
+// activity says what the task is doing. The leader receives it as the summary of the unfinished run.
+func (t *task) activity() string {
+	if volumes := t.work.Volumes(); len(volumes) > 0 {
+		return "it is transferring " + strings.Join(volumes, ", ")
+	}
+	return *t.phase.Load()
+}
 
 func (t *task) execute(ctx context.Context) result {
 	if err := t.openAndRun(ctx); err != nil {
@@ -81,7 +91,7 @@ func (t *task) openAndRun(ctx context.Context) error {
 		return fmt.Errorf("%v is not the job's repository: check what is mounted there", r)
 	}
 	t.repository = r
-	t.enter("it is transferring data between the volumes and the repository")
+	t.enter(transferring)
 	switch t.run.Kind {
 	case client.RunBackup:
 		return t.backUp(ctx)
@@ -113,12 +123,14 @@ func (t *task) backUp(ctx context.Context) error {
 	if slices.Contains(t.allowed.Adopt, job.Name) {
 		job.Adopt = t.plan.Directory
 	}
-	results, err := t.cluster.BackupAll(ctx, t.plan.Directory, t.repository, t.work)
-	t.done = append(t.done, transfer.Summary(results))
-	if t.plan.Directory == "/" {
-		err = errors.Join(err, t.saveMetadata(ctx, job))
+	var unsaved error
+	if t.plan.Directory == "/" { // first, because the volumes can take days
+		unsaved = t.saveMetadata(ctx, job)
 	}
-	return errors.Join(err, t.prune(ctx, job))
+	t.enter(transferring)
+	results, err := t.cluster.BackupAll(ctx, t.plan.Directory, t.repository, t.work)
+	t.done = slices.Insert(t.done, 0, transfer.Summary(results))
+	return errors.Join(err, unsaved, t.prune(ctx, job))
 }
 
 func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
