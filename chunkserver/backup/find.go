@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -11,13 +12,15 @@ import (
 // latestName stands for the time of a volume's latest backup.
 const latestName = "latest"
 
+// fraction completes the layout of a time to the precision of a backup's.
+const fraction = ".000000"
+
 // matches reports whether text selects b; see [Repository.Find].
 func (b Backup) matches(text string, local *time.Location) bool {
 	when, ok := strings.CutPrefix(text, b.Volume+"@")
 	if !ok || when == latestName {
 		return ok || text == b.Volume
 	}
-	const fraction = ".000000"
 	if strings.Contains(when, " ") {
 		return hasFields(b.Time.In(local).Format(time.DateTime+fraction), when)
 	}
@@ -46,9 +49,15 @@ func Identifies(text string, found []Backup) bool {
 
 // dropPredecessors removes the backups of an owner's earlier volumes with the same path, as they exist
 // after a volume has been restored under its old name. It fails if the newest backup is of a volume that
-// another one has replaced, as when a lost site returns after a failover and its timer runs.
-func (r *Repository) dropPredecessors(matches []*entry) ([]*entry, error) {
+// another one has replaced, as when a lost site returns after a failover and its timer runs. It also
+// fails if unrelated clusters have used the path, unless the newest backup is of the caller's cluster.
+func (r *Repository) dropPredecessors(matches []*entry, cluster string) ([]*entry, error) {
 	newest := slices.MaxFunc(matches, func(a, b *entry) int { return a.Time.Compare(b.Time) })
+	if cluster == "" || newest.Cluster != cluster {
+		if err := checkOneLineage(matches, newest, cluster); err != nil {
+			return nil, err
+		}
+	}
 	isOther := func(e *entry) bool { return e.ID != newest.ID && e.User == newest.User }
 	// The volume has been in service since its oldest backup, or since it last took over.
 	since := matches[slices.IndexFunc(matches, func(e *entry) bool { return e.ID == newest.ID })].Time
@@ -73,17 +82,59 @@ func (r *Repository) dropPredecessors(matches []*entry) ([]*entry, error) {
 	return slices.DeleteFunc(matches, isOther), nil
 }
 
+// checkOneLineage fails, and lists the latest backup of each cluster, unless all matches are related to newest.
+// Volumes are related if they are of one cluster, or if one was restored from the other. Backups of versions
+// that did not record their cluster count as related. own is the caller's cluster, if it has one.
+func checkOneLineage(matches []*entry, newest *entry, own string) error {
+	clusters, volumes := map[string]bool{newest.Cluster: true}, make(map[string]bool)
+	for known := -1; known < len(clusters)+len(volumes); {
+		known = len(clusters) + len(volumes)
+		for _, e := range matches {
+			if clusters[e.Cluster] || volumes[e.ID] || e.Source != "" && volumes[e.Source] {
+				clusters[e.Cluster], volumes[e.ID], volumes[e.Source] = true, true, true
+			}
+		}
+	}
+	if !slices.ContainsFunc(matches, func(e *entry) bool { return e.Cluster != "" && !clusters[e.Cluster] }) {
+		return nil
+	}
+	latest := make(map[string]*entry) // by cluster
+	for _, e := range matches {
+		if last := latest[e.Cluster]; last == nil || e.Time.After(last.Time) {
+			latest[e.Cluster] = e
+		}
+	}
+	var candidates []string
+	for cluster, e := range latest {
+		origin := "cluster " + cmp.Or(cluster, "unknown")
+		if cluster == own && own != "" {
+			origin = "this cluster"
+		}
+		// Two clusters with the same schedule take their snapshots in the same second.
+		candidates = append(candidates, fmt.Sprintf("%s@%sZ (%s)", e.Volume, e.Time.UTC().Format(displayLayout+fraction), origin))
+	}
+	slices.Sort(candidates)
+	return fmt.Errorf("unrelated clusters have backed up a volume named %s; select one of %s", newest.Volume, strings.Join(candidates, ", "))
+}
+
 // Find returns the backups that match text, which is VOLUME, VOLUME@latest, or VOLUME@ followed by a
 // time or its leading fields. A time is in UTC as in [Backup.String], or in RFC 3339 with a zone offset,
 // or local if a space separates it from the date. The result has at least one element, and the latest
 // backup is last.
 //
 // Matches from different volumes that had the same path are an error, except that VOLUME@latest selects
-// among those of one owner the volume that was backed up last, unless another one has replaced that.
+// among those of one owner the volume that was backed up last, unless another one has replaced that
+// or is of an unrelated cluster.
 //
 // Find never substitutes an older backup. It returns a [ManifestError] if the latest match is
 // unreadable, and an error if a wrong date leaves open which match is the latest.
 func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
+	return r.FindFor(ctx, "", text)
+}
+
+// FindFor is [Repository.Find] for a restore into the cluster with the given UUID. If that cluster has made the
+// newest backup, VOLUME@latest selects it even if unrelated clusters have used the path.
+func (r *Repository) FindFor(ctx context.Context, cluster, text string) ([]Backup, error) {
 	m, err := r.readManifests(ctx, backups)
 	if err != nil {
 		return nil, err
@@ -99,7 +150,7 @@ func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 		}
 	}
 	if len(matches) > 0 && text == matches[0].Volume+"@"+latestName {
-		matches, err = r.dropPredecessors(matches)
+		matches, err = r.dropPredecessors(matches, cluster)
 		if err != nil {
 			return nil, err
 		}

@@ -124,3 +124,43 @@ func TestFindLatestOfTwoSites(t *testing.T) {
 		}
 	}
 }
+
+// @latest never chooses between unrelated clusters, except for the one that has made the newest backup.
+func TestFindLatestOfUnrelatedClusters(t *testing.T) {
+	t.Parallel()
+	r := open(t, new(placetest.Memory), nil)
+	at := time.Now().Add(-time.Hour).Truncate(time.Second)
+	backUp := func(id, cluster, source string) {
+		v := newVolume(id, 1)
+		b := v.snapshot()
+		b.Volume, b.Cluster, b.Source, b.SourceTime = "/db", cluster, source, at
+		at = at.Add(time.Millisecond)
+		b.Time = at
+		_, err := r.Create(t.Context(), b, v.source(b), new(Work))
+		check(t, err)
+	}
+	find := func(cluster, text, want string) {
+		t.Helper()
+		if found, err := r.FindFor(t.Context(), cluster, text); err != nil || found[0].ID != want {
+			t.Errorf("cluster %s finds %v, %v; want volume %s", cluster, found, err, want)
+		}
+	}
+	backUp("deleted", "lost", "")
+	backUp("original", "lost", "")
+	find("new", "/db@latest", "original")
+	backUp("restored", "new", "original")
+	find("newer", "/db@latest", "restored")
+	backUp("unrelated", "other", "")
+	find("other", "/db@latest", "unrelated")
+	for _, cluster := range []string{"", "newer"} {
+		if found, err := r.FindFor(t.Context(), cluster, "/db@latest"); err == nil {
+			t.Errorf("cluster %q finds %v", cluster, found)
+		}
+	}
+	_, err := r.FindFor(t.Context(), "new", "/db@latest")
+	if err == nil {
+		t.Fatal("a cluster gets the volume of another one")
+	}
+	before, _, _ := strings.Cut(err.Error(), " (this cluster)")
+	find("new", before[strings.LastIndex(before, "/db@"):], "restored")
+}

@@ -413,7 +413,7 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	if c.All {
 		return c.runAll(ctx, a, cluster, from)
 	}
-	found, err := from.Find(ctx, c.Backup)
+	found, err := cluster.Find(ctx, from, c.Backup)
 	if _, unreadable := errors.AsType[*backup.ManifestError](err); unreadable {
 		err = fmt.Errorf("%w; to restore an older backup, name it as VOLUME@TIME: localsnap backup list %s", err, argument(c.Place))
 	}

@@ -286,7 +286,7 @@ func (c *groupRestore) Run(ctx context.Context, k *kong.Context, a *access) erro
 	if err != nil {
 		return err
 	}
-	found, err := from.Find(ctx, c.Backup)
+	found, err := cluster.Find(ctx, from, c.Backup)
 	if err != nil {
 		return err
 	}

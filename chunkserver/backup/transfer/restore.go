@@ -41,6 +41,15 @@ func (c *Cluster) Choose(ctx context.Context, candidates []backup.Backup, volume
 	return latest, nil
 }
 
+// Find is [backup.Repository.FindFor] for this cluster.
+func (c *Cluster) Find(ctx context.Context, from *backup.Repository, text string) ([]backup.Backup, error) {
+	who, err := c.identify(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return from.FindFor(ctx, who.cluster, text)
+}
+
 // warnIfReplaced warns if b has data that a site wrote or saved after this cluster took over from it.
 func (c *Cluster) warnIfReplaced(ctx context.Context, b backup.Backup) {
 	f, err := c.volume(ctx, b.Volume)

@@ -208,7 +208,8 @@ func lagOf(results []transfer.Result) string {
 	return fmt.Sprintf("%s stays at its backup of %s, because its newer backups are not part of a complete set of its group", oldest.Volume, oldest.Time.Format(time.RFC3339))
 }
 
-// find lists the backups that were made at a path, and those of the volume that has the path now.
+// find lists the backups that were made at a path, and those of the volume that has the path now. The list
+// does not show clusters, so it has those of other clusters only if this one has made none at that path.
 func (t *task) find(ctx context.Context) error {
 	files, err := ask(ctx, t.cluster.API.ListFile, client.ListFileRequest{User: fsm.Root, File: t.run.File})
 	if err != nil && !client.Refused(err, client.NotExist) {
@@ -220,10 +221,17 @@ func (t *task) find(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
+	who, err := ask(ctx, t.cluster.API.GetCaller, client.CallerRequest{})
+	if err != nil {
+		return err
+	}
+	hasOwn := slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Volume == t.run.File && b.Cluster == who.Cluster })
 	var found []client.StoredBackup
 	for _, b := range all {
 		at := uint64(b.Time.UnixMicro())
-		matches := b.Volume == t.run.File || slices.ContainsFunc(files.FileInfos, func(f client.FileInfo) bool { return f.ID == b.ID })
+		foreign := hasOwn && b.Cluster != "" && b.Cluster != who.Cluster
+		continues := func(f client.FileInfo) bool { return f.ID == b.ID || f.Restored != nil && f.Restored.Source == b.ID }
+		matches := b.Volume == t.run.File && !foreign || slices.ContainsFunc(files.FileInfos, continues)
 		if matches && (t.run.Time == 0 || at < t.run.Time) {
 			found = append(found, client.StoredBackup{Source: b.ID, Time: at, Size: b.Size, Data: b.Data(), Doubtful: b.Doubtful})
 		}
