@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -142,12 +143,30 @@ func (b *bucket) classify(err error) error {
 	case reply.Code == "RequestTimeTooSkewed":
 		return fmt.Errorf("%w: this machine's clock (%s) differs too much from the S3 server's (%s); synchronize the clocks, for example with NTP",
 			ErrDenied, time.Now().UTC().Format(time.RFC3339), reply.Code)
+	case isFull(reply): // before the next cases, because some servers reply with 403
+		return fmt.Errorf("%w: %s (%s)", ErrFull, strings.TrimSuffix(reply.Message, "."), reply.Code)
+	case status == http.StatusMovedPermanently || slices.Contains(wrongRegion, reply.Code):
+		return fmt.Errorf("%w: %s (%s); set AWS_REGION to %s, and check AWS_ENDPOINT_URL",
+			ErrDenied, strings.TrimSuffix(reply.Message, "."), reply.Code, cmp.Or(reply.Region, "the bucket's region"))
+	case reply.Code == minio.InvalidBucketName:
+		return fmt.Errorf("%w: %q is not a valid name for a bucket", ErrDenied, b.name)
 	case expired || status == http.StatusForbidden || status == http.StatusUnauthorized || strings.HasPrefix(reply.Code, "InvalidAccessKey"):
 		return fmt.Errorf("%w: %s (%s); %s", ErrDenied, strings.TrimSuffix(reply.Message, "."), reply.Code, b.keys.advice())
 	case status == http.StatusMethodNotAllowed: // a read-only gateway
 		return fmt.Errorf("%w: %w", ErrDenied, err)
-	case status == http.StatusInsufficientStorage || strings.Contains(reply.Code, "QuotaExceeded") || strings.Contains(reply.Code, "StorageFull"):
-		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	return err
+}
+
+// wrongRegion has the codes with which servers reject a request that is signed for, or sent to, another region.
+var wrongRegion = []string{"AuthorizationHeaderMalformed", "InvalidRegion", "InvalidRegionName", "IllegalLocationConstraintException", "IncorrectEndpoint"}
+
+// isFull reports whether a server has rejected a request for lack of space. S3 has no standard code for that,
+// and some servers say it only in the message of an AccessDenied.
+func isFull(reply minio.ErrorResponse) bool {
+	if reply.StatusCode == http.StatusInsufficientStorage || strings.Contains(reply.Code, "QuotaExceeded") || strings.Contains(reply.Code, "StorageFull") {
+		return true
+	}
+	message := strings.ToLower(reply.Message)
+	return reply.StatusCode == http.StatusForbidden && (strings.Contains(message, " quota ") || strings.Contains(message, "storage cap "))
 }

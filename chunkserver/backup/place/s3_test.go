@@ -145,3 +145,27 @@ func TestCredentialRenewalFails(t *testing.T) {
 		t.Errorf("Put without any credentials: got %v, want the reason", err)
 	}
 }
+
+// A lack of space and a wrong region are named as such, and are not retried.
+func TestPermanentRejections(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		status        int
+		code, message string
+		want          error
+		advice        string
+	}{
+		{403, "QuotaExceeded", "no", place.ErrFull, ""},
+		{403, "AccessDenied", "The storage cap is exceeded.", place.ErrFull, ""},
+		{400, "AuthorizationHeaderMalformed", "no", place.ErrDenied, "AWS_REGION to eu-west-1"},
+		{301, "PermanentRedirect", "no", place.ErrDenied, "AWS_REGION to eu-west-1"},
+	} {
+		p := openS3(t, serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(tt.status)
+			w.Write([]byte("<Error><Code>" + tt.code + "</Code><Message>" + tt.message + "</Message><Region>eu-west-1</Region></Error>"))
+		}), nil)
+		if err := p.Put(t.Context(), "x", []byte("x")); !errors.Is(err, tt.want) || !strings.Contains(err.Error(), tt.advice) {
+			t.Errorf("%s: %v", tt.code, err)
+		}
+	}
+}
