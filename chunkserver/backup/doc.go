@@ -42,7 +42,7 @@
 //   - A manifest is published only after all pieces that it references are stored.
 //   - Only Prune deletes pieces, and only those that no manifest, unfinished manifest or pin
 //     references. Locks keep Create and Prune from running together. A backup that may have lost
-//     its lock starts over.
+//     its lock starts over. full.go describes how Prune gets its lock on a full backend.
 //   - Nothing is deleted because something could not be read. Prune stops if it cannot determine
 //     which pieces are referenced, and a damaged backup never displaces an intact one.
 //   - A piece's name determines its content, so concurrent uploads of a piece are harmless, and

@@ -123,7 +123,7 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 		}
 		for err == nil && len(others) > 0 {
 			if time.Since(began) > r.lockTimeout {
-				err = fmt.Errorf("%v is in use by %s, which is running a %s: try again later", r, others[0].owner.Who, others[0].purpose.command())
+				err = r.inUse(others[0])
 				break
 			}
 			if err = sleep.For(ctx, lockPause/2+rand.N(lockPause)); err == nil {
@@ -137,6 +137,10 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 			return nil, errors.Join(err, l.remove(ctx))
 		}
 	}
+}
+
+func (r *Repository) inUse(by other) error {
+	return fmt.Errorf("%v is in use by %s, which is running a %s: try again later", r, by.owner.Who, by.purpose.command())
 }
 
 // command returns the name of the command that has this purpose.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -60,17 +61,12 @@ func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []b
 func (r *Repository) PruneWith(ctx context.Context, o PruneOptions) (Pruned, error) {
 	p := &pruner{r: r, PruneOptions: o}
 	if o.DryRun {
-		dry := *r
-		dry.backend, p.r = discardWrites{r.backend}, &dry
-		err := p.run(ctx, noLock{})
+		_, err := p.rehearse(ctx, time.Now()) // reading the backend's clock takes a write
 		return p.done, err
 	}
-	l, err := r.lock(ctx, pruning)
+	l, err := p.lock(ctx)
 	if errors.Is(err, place.ErrFull) {
-		// Deleting manifests needs no lock, and frees the space for one.
-		if err = p.deleteManifests(ctx, time.Time{}); err == nil {
-			l, err = r.lock(ctx, pruning)
-		}
+		l, err = p.makeSpaceForLock(ctx)
 	}
 	if err != nil {
 		return p.done, err
@@ -80,12 +76,30 @@ func (r *Repository) PruneWith(ctx context.Context, o PruneOptions) (Pruned, err
 	return p.done, err
 }
 
-// discardWrites is a backend on which Put and Delete have no effect.
-type discardWrites struct{ place.Backend }
+// rehearse runs p without a lock and without changing the repository. It returns the objects that p would delete.
+func (p *pruner) rehearse(ctx context.Context, now time.Time) (deleted map[string]bool, err error) {
+	backend := &discardWrites{Backend: p.r.backend, deleted: make(map[string]bool)}
+	dry := *p.r
+	dry.backend, p.r = backend, &dry
+	err = p.run(ctx, noLock{now})
+	return backend.deleted, err
+}
 
-func (discardWrites) Put(context.Context, string, []byte) error { return nil }
+// discardWrites is a backend on which Put has no effect, and Delete only records the name.
+type discardWrites struct {
+	place.Backend
+	mu      sync.Mutex
+	deleted map[string]bool
+}
 
-func (discardWrites) Delete(context.Context, string) error { return nil }
+func (*discardWrites) Put(context.Context, string, []byte) error { return nil }
+
+func (d *discardWrites) Delete(_ context.Context, name string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.deleted[name] = true
+	return nil
+}
 
 // pruneLock is the part of a lock that a pruner uses.
 type pruneLock interface {
@@ -93,10 +107,10 @@ type pruneLock interface {
 	during(context.Context, func(context.Context) error) error
 }
 
-// noLock is the lock of a dry run. Reading the backend's clock takes a write, so it uses the local one.
-type noLock struct{}
+// noLock is the lock of a dry run.
+type noLock struct{ time time.Time }
 
-func (noLock) now() time.Time { return time.Now() }
+func (l noLock) now() time.Time { return l.time }
 
 func (noLock) during(ctx context.Context, do func(context.Context) error) error { return do(ctx) }
 
@@ -176,10 +190,9 @@ func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup
 	return drafts, nil
 }
 
-// deleteManifests applies the retention policy. Now is the backend's time. Without a lock it is
-// zero, no volume expires, and no pin counts as expired.
+// deleteManifests applies the retention policy. Now is the backend's time.
 func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
-	if p.ExpireDeleted != nil && !now.IsZero() {
+	if p.ExpireDeleted != nil {
 		if p.deletions, err = p.r.readDeletions(ctx); err != nil {
 			return err
 		}
@@ -187,11 +200,7 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	if err := p.applyPolicy(ctx, now); err != nil {
 		return err
 	}
-	if now.IsZero() {
-		p.done.Touched = p.r.recordDamage(ctx, p.selection.damaged, p.retained.damageOf)
-	} else {
-		p.done.Touched = p.r.recordCheck(ctx, p.retained, p.selection.damaged, now)
-	}
+	p.done.Touched = p.r.recordCheck(ctx, p.retained, p.selection.damaged, now)
 	if err := firstError(p.retained.unreadable); err != nil {
 		return fmt.Errorf("nothing was pruned: cannot read a block list: %w; back up the volume again to repair it, or delete the damaged backups: %v",
 			err, p.done.Touched)
@@ -329,7 +338,7 @@ func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error 
 // sweep deletes the pieces that are not referenced.
 func (p *pruner) sweep(ctx context.Context, l pruneLock, referenced *pieceSet) error {
 	var freed atomic.Int64
-	defer func() { p.done.Freed = uint64(freed.Load()) }()
+	defer func() { p.done.Freed += uint64(freed.Load()) }()
 	return inParallel(ctx, p.retained.inventory.garbage, func(ctx context.Context, unused listed) error {
 		piece := unused.name()
 		if referenced.has(piece) {
