@@ -134,6 +134,23 @@ func (c SetBackupJob) Check() error {
 	return cmp.Or(checkPath(p.Directory), checkGiven(p.Keep, checkPolicy))
 }
 
+// CheckCopy refuses a copy of a repository that another job backs up to. A copy has the ID of its original, and
+// backups name their snapshots after that ID, so the two jobs would delete each other's. A paused job
+// does not count, so that several jobs can follow a repository that has moved.
+func (c SetBackupJob) CheckCopy(jobs []BackupJob) error {
+	if c.Plan.Follow || c.Plan.RepositoryID == uuid.Nil {
+		return nil
+	}
+	for _, j := range jobs {
+		active := j.Name != c.Name && !j.Follow && j.Paused == ""
+		if active && j.RepositoryID == c.Plan.RepositoryID && j.Repository != c.Plan.Repository {
+			return refuse(BadStatus, "%s is a copy of %s, which job %s uses, and the jobs would delete each other's snapshots. To give the copy its own ID, "+
+				"delete its file localsnap-backups, and set the job with --init. If the repository has only moved, pause job %[3]s first", c.Plan.Repository, j.Repository, j.Name)
+		}
+	}
+	return nil
+}
+
 func checkPolicy(keep string) error {
 	if len(keep) > maxName {
 		return refuse(InvalidArgument, "retention policy of %d bytes: at most %d are allowed", len(keep), maxName)
@@ -162,6 +179,11 @@ func (c SetBackupJob) apply(s *State) (any, error) {
 		p.RepositoryID = j.RepositoryID
 	}
 	if p.Repository != j.Repository || p.RepositoryID != j.RepositoryID || p.Follow != j.Follow {
+		if s.Format() >= 8 {
+			if err := c.CheckCopy(s.BackupJobs()); err != nil {
+				return nil, err
+			}
+		}
 		s.cancelRuns(&j, c.Time, func(BackupRun) bool { return true })
 		j.Last, j.Succeeded = nil, 0
 	}

@@ -151,3 +151,13 @@ func TestFailoverAndRevivalPauseJobs(t *testing.T) {
 		t.Errorf("after a revival: %+v", w.job("a"))
 	}
 }
+
+func TestCopyOfRepositoryIsRefused(t *testing.T) {
+	w := newJobWorld(t)
+	copied := SetBackupJob{Name: "b", Plan: planOf(false), Time: 1}
+	copied.Plan.Repository = "/copy"
+	if _, err := apply(t, w.f, copied); kind(t, err) != BadStatus {
+		t.Errorf("a job for the copy: %v", err)
+	}
+	do(t, w.f, PauseBackupJob{Name: "a", Reason: PausedByOperator, Time: 2}, copied)
+}

@@ -28,6 +28,7 @@ func checkBackupJobs(e *examination) {
 		checkLastRun(e, j)
 		if j.Paused == "" {
 			checkRunners(e, j)
+			checkCopy(e, j)
 		}
 	}
 }
@@ -74,6 +75,23 @@ func checkLastRun(e *examination, j client.BackupJob) {
 	default:
 		e.unknown(k)
 	}
+}
+
+// checkCopy reports a job that backs up to a copy of another job's repository. Setting such a job is refused,
+// but resuming one is not, and earlier versions accepted it.
+func checkCopy(e *examination, j client.BackupJob) {
+	i := slices.IndexFunc(e.BackupJobs.Jobs, func(other client.BackupJob) bool {
+		return other.Name < j.Name && other.Paused == "" && !other.Follow && other.RepositoryID == j.RepositoryID && other.Repository != j.Repository
+	})
+	if i < 0 || j.Follow || j.RepositoryID == "" {
+		return
+	}
+	e.add(Finding{
+		Key: key("copied-repository", j.Name), Severity: Warning, What: fmt.Sprintf("backup jobs %s and %s use copies of one repository", e.BackupJobs.Jobs[i].Name, j.Name),
+		Why: "They delete each other's snapshots, so each run reads all data, and can fail.",
+		Actions: steps(hand("delete the file localsnap-backups in "+j.Repository),
+			run("give that copy its own ID", "localsnap backup job set "+quote.Argument(j.Name)+" REPOSITORY --init")),
+	})
 }
 
 func checkRunners(e *examination, j client.BackupJob) {

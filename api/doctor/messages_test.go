@@ -87,6 +87,11 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a restored job":   func(e *Evidence) { e.BackupJobs.Jobs[0].Paused = client.PausedByRestore },
 	"overdue backups":  func(e *Evidence) { e.Backups.TotalCount = 1 },
 	"doubtful backups": func(e *Evidence) { e.Backups.DoubtfulCount = 1 },
+	"a copied repository": func(e *Evidence) {
+		e.BackupJobs.Jobs[0].RepositoryID = "id"
+		e.BackupJobs.Jobs = append(e.BackupJobs.Jobs, e.BackupJobs.Jobs[0])
+		e.BackupJobs.Jobs[1].Name, e.BackupJobs.Jobs[1].Repository = "offsite", "/copy"
+	},
 
 	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },
 	"a failing heartbeat":   func(e *Evidence) { e.Watch.HeartbeatFailure = "refused" },

@@ -197,7 +197,9 @@ var resumeJobAction = action{
 }
 
 var removeJobAction = action{
-	Title: "Remove the job", Says: "The job no longer runs. Its backups remain in the repository.", Danger: true, done: "Job removed.", home: "/backups",
+	Title: "Remove the job", Danger: true, done: "Job removed.", home: "/backups",
+	Says: "The job no longer runs. Its backups remain in the repository. Its last snapshot of each volume remains too, and uses space until you delete it. " +
+		"To get the commands that delete them, use localsnap backup job remove instead.",
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		return "/backups", v.api.RemoveBackupJob(ctx, client.BackupJobRequest{Name: form.Get("Name")})
 	},

@@ -96,6 +96,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.run(append(o.cover("localsnap backup create --all --full REPOSITORY")[:4], "--help")...) // a comparison needs a gateway
 	o.follow("localsnap volume list -r")
 	o.run(append(o.cover("localsnap backup job set"), "nightly", repository, "--repositories="+filepath.Join(dir, "repositories.conf"))...)
+	o.follow("localsnap backup job set --help")
 	o.run("backup", "job", "pause", "nightly")
 	o.run(append(o.cover("localsnap backup job resume"), "nightly")...)
 	o.run(append(o.cover("localsnap backup job run"), "nightly", "--no-wait")...)

@@ -77,7 +77,8 @@ func (f *repository) applyTimeout(k *kong.Context) {
 	f.explicit = given["timeout"] != nil || given["patience"] != nil
 }
 
-// open opens a repository. If create is set, it first creates one if there is none.
+// open opens a repository. If create is set, it first creates one if there is none. If the caller
+// gives no key or no S3 settings, it uses those of this machine's allow-list.
 func (f repository) open(ctx context.Context, where string, create bool, log *slog.Logger) (*backup.Repository, error) {
 	var key *backup.Key
 	if f.Key != "" {
@@ -89,7 +90,12 @@ func (f repository) open(ctx context.Context, where string, create bool, log *sl
 			return nil, fmt.Errorf("--key: %w", err)
 		}
 	}
-	at, err := place.Open(where, os.Getenv)
+	getenv := os.Getenv
+	allowed, listed := allowedHere(where)
+	if listed && os.Getenv("AWS_ACCESS_KEY_ID") == "" && os.Getenv("AWS_PROFILE") == "" && os.Getenv("AWS_ENDPOINT_URL") == "" {
+		getenv = allowed.Getenv
+	}
+	at, err := place.Open(where, getenv)
 	if err != nil {
 		return nil, err
 	}
@@ -100,6 +106,11 @@ func (f repository) open(ctx context.Context, where string, create bool, log *sl
 		}
 	}
 	r, err := backup.Open(ctx, at, key, f.Waiting, log)
+	if errors.Is(err, backup.ErrKey) && key == nil && listed {
+		if key, err = allowed.Key(); err == nil {
+			r, err = backup.Open(ctx, at, key, f.Waiting, log)
+		}
+	}
 	if errors.Is(err, backup.ErrNone) {
 		return nil, fmt.Errorf("%w: check the path and that it is mounted, or create one with localsnap backup create --init", err)
 	}

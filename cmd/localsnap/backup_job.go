@@ -184,6 +184,9 @@ type jobName struct {
 type backupJobRun struct {
 	jobName
 	NoWait bool `help:"Return once the run is queued."`
+
+	began  time.Time
+	warned bool // that no runner claims the run
 }
 
 func (c *backupJobRun) Run(ctx context.Context, a *access) error {
@@ -195,6 +198,7 @@ func (c *backupJobRun) Run(ctx context.Context, a *access) error {
 	if c.NoWait {
 		return a.say(r, "queued run %d of job %s", r.Number, c.Name)
 	}
+	c.began = time.Now()
 	bar := progress{w: a.err, what: "job " + c.Name, terminal: isTerminal(a.err), next: time.Now().Add(waitLine)}
 	err = poll.Until(ctx, jobPoll, func() (done bool, err error) {
 		if r, err = c.examine(ctx, a, r); err != nil || r.Ended != 0 {
@@ -227,10 +231,21 @@ func (c *backupJobRun) examine(ctx context.Context, a *access, r client.BackupRu
 		return r, nil
 	}
 	j, err := getJob(ctx, a, c.Name)
-	if j.Fault == client.JobMissed {
+	unclaimed := j.Claimable && r.Attempts == 0 && time.Since(c.began) > 2*runnerWait
+	switch {
+	case j.Fault == client.JobMissed:
 		err = errors.New(j.Trouble)
+	case unclaimed && len(j.Runners) == 0:
+		err = fmt.Errorf("no runner can serve job %s: %s", c.Name, whyNoRunner(j))
+	case unclaimed && !c.warned: // the leader lists a runner for some time after it has stopped
+		c.warned = true
+		fmt.Fprintf(a.err, "note: no runner has taken the run yet; check systemctl status localsnap-runner on %s\n", plain(strings.Join(j.Runners, ", ")))
 	}
 	return r, err
+}
+
+func whyNoRunner(j client.BackupJob) string {
+	return cmp.Or(strings.Join(j.Unable, "; "), "start one with systemctl enable --now localsnap-runner")
 }
 
 type backupJobPause struct{ jobName }
@@ -265,6 +280,7 @@ func (c *backupJobRemove) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RemoveBackupJob, client.BackupJobRequest{Name: c.Name}); err != nil {
 		return err
 	}
+	noteLeftovers(ctx, a, j)
 	return a.say(c.jobName, "removed job %s; its backups remain in %s", c.Name, j.Repository)
 }
 

@@ -29,7 +29,7 @@ import (
 
 const (
 	defaultKeep = "7d,4w,12mo"
-	// runnerWait is how long job set waits for the runners to open a repository.
+	// runnerWait is how long a command waits for the runners to open a repository.
 	runnerWait = 4 * time.Second
 )
 
@@ -183,18 +183,22 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	p, err := c.plan(findJob(jobs, c.Name))
+	former := findJob(jobs, c.Name)
+	p, err := c.plan(former)
 	if err != nil {
 		return err
 	}
 	var notes []string
 	if c.Place != "" {
-		if notes, err = c.allow(ctx, a, &p); err != nil {
+		if notes, err = c.allow(ctx, a, &p, jobs.Jobs); err != nil {
 			return err
 		}
 	}
 	if err := tell(ctx, a, a.api.SetBackupJob, client.SetBackupJobRequest{Name: c.Name, BackupPlan: p}); err != nil {
 		return err
+	}
+	if former != nil {
+		noteLeftovers(ctx, a, *former)
 	}
 	j, err := c.awaitRunners(ctx, a)
 	if err != nil {
@@ -211,7 +215,7 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 
 // allow opens or creates the repository, records its identity in p, and adds it to the allow-list. It
 // returns notes for the operator.
-func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPlan) (notes []string, err error) {
+func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPlan, jobs []client.BackupJob) (notes []string, err error) {
 	list, err := allowlist.Read(c.allowList())
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w: run this command as root", err)
@@ -234,6 +238,9 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 	if p.RepositoryID, err = c.identify(ctx, a, allowed, *p); err != nil {
 		return nil, err
 	}
+	if err := c.checkCopy(*p, jobs); err != nil {
+		return nil, err
+	}
 	if !c.NoAllow {
 		if err := list.Write(); err != nil {
 			return nil, fmt.Errorf("allow the repository, which needs root: %w", err)
@@ -246,6 +253,19 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 		notes = append(notes, "keep a copy of the key outside the cluster: the backups cannot be restored without it")
 	}
 	return notes, nil
+}
+
+// checkCopy makes the leader's check for a copied repository before the allow-list is written.
+func (c *backupJobSet) checkCopy(p client.BackupPlan, jobs []client.BackupJob) error {
+	stored := func(p client.BackupPlan) fsm.BackupPlan {
+		id, _ := uuid.Parse(p.RepositoryID) // a job that has never run may have none
+		return fsm.BackupPlan{Follow: p.Follow, Repository: p.Repository, RepositoryID: id}
+	}
+	var all []fsm.BackupJob
+	for _, j := range jobs {
+		all = append(all, fsm.BackupJob{Name: j.Name, BackupPlan: stored(j.BackupPlan), Paused: fsm.Pause(j.Paused)})
+	}
+	return fsm.SetBackupJob{Name: c.Name, Plan: stored(p)}.CheckCopy(all)
 }
 
 // minimum returns the limits of pruning that the flags ask for.
@@ -301,7 +321,7 @@ func (c *backupJobSet) adviseRunners(ctx context.Context, a *access, j client.Ba
 	if len(j.Runners) > 0 {
 		lines = append(lines, "runners that can open the repository: "+strings.Join(j.Runners, ", "))
 	} else {
-		lines = append(lines, "warning: no runner can open the repository yet: "+cmp.Or(strings.Join(j.Unable, "; "), "start one with systemctl enable --now localsnap-runner"))
+		lines = append(lines, "warning: no runner can open the repository yet: "+whyNoRunner(j))
 	}
 	if c.Place == "" || c.NoAllow {
 		return lines

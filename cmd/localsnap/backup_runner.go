@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
@@ -21,6 +22,19 @@ type allowListFlag struct {
 
 func (f allowListFlag) allowList() string {
 	return cmp.Or(f.Repositories, filepath.Join(setup.Installed().ConfigDir, "repositories.conf"))
+}
+
+// allowedHere returns the entry of a repository in this machine's allow-list, if the caller may read that.
+func allowedHere(where string) (allowed allowlist.Entry, listed bool) {
+	list, err := allowlist.Read(allowListFlag{os.Getenv("LOCALSNAP_REPOSITORIES")}.allowList())
+	if err != nil {
+		return allowed, false
+	}
+	location, err := allowlist.Location(where)
+	if err != nil {
+		return allowed, false
+	}
+	return list.Find(location)
 }
 
 type backupRunner struct {

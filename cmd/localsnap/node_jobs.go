@@ -126,6 +126,10 @@ func (c *nodeRetire) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	jobs, err := visibleJobs(ctx, a)
+	if err != nil {
+		return err
+	}
 	if err := tell(ctx, a, a.api.RetireNode, client.RetireNodeRequest{Name: c.Name, Dead: c.Dead, AllowDegraded: c.AllowDegraded, Cancel: c.Cancel}); err != nil {
 		return err
 	}
@@ -133,6 +137,7 @@ func (c *nodeRetire) Run(ctx context.Context, a *access) error {
 		return a.say(struct{ Name string }{c.Name}, "node %s stays in service", c.Name)
 	}
 	warnOfIssuer(a.err, c.Name, machines.Machines)
+	warnOfLastRunner(a, jobs, c.Name)
 	if err := (nodeJob{what: "the retirement of node " + c.Name, again: "node list", examine: c.examine}).follow(ctx, a); err != nil {
 		return err
 	}

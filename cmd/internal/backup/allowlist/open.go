@@ -18,9 +18,9 @@ import (
 // three minutes.
 const lockTimeout = 10 * time.Minute
 
-// getenv returns a setting from the section, the shared file, or the environment. The parts of a
+// Getenv returns a setting from the section, the shared file, or the environment. The parts of a
 // credential all come from the same one.
-func (a Entry) getenv(name string) string {
+func (a Entry) Getenv(name string) string {
 	decisive := name
 	if name == "AWS_SECRET_ACCESS_KEY" || name == "AWS_SESSION_TOKEN" {
 		decisive = "AWS_ACCESS_KEY_ID"
@@ -35,11 +35,23 @@ func (a Entry) getenv(name string) string {
 
 // KeyText returns the encryption key, or "" if there is none.
 func (a Entry) KeyText() (string, error) {
-	if a.Settings[varKey] != "" || a.getenv(VarKeyFile) == "" {
+	if a.Settings[varKey] != "" || a.Getenv(VarKeyFile) == "" {
 		return a.Settings[varKey], nil
 	}
-	text, err := identity.ReadSecret(a.getenv(VarKeyFile))
+	text, err := identity.ReadSecret(a.Getenv(VarKeyFile))
 	return string(text), err
+}
+
+// Key returns the parsed encryption key, or nil if there is none.
+func (a Entry) Key() (key *backup.Key, err error) {
+	text, err := a.KeyText()
+	if err == nil && text != "" {
+		key, err = backup.ParseKey(text)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the key of %s: %w", a.Location, err)
+	}
+	return key, nil
 }
 
 // OpenOptions controls [Entry.Open].
@@ -51,15 +63,11 @@ type OpenOptions struct {
 
 // Open opens the repository. The caller must call release, or its disk cannot be unmounted.
 func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, release func(), err error) {
-	var key *backup.Key
-	text, err := a.KeyText()
-	if err == nil && text != "" {
-		key, err = backup.ParseKey(text)
-	}
+	key, err := a.Key()
 	if err != nil {
-		return nil, nil, fmt.Errorf("the key of %s: %w", a.Location, err)
+		return nil, nil, err
 	}
-	backend, err := place.Open(a.Location, a.getenv)
+	backend, err := place.Open(a.Location, a.Getenv)
 	if err != nil {
 		return nil, nil, err
 	}

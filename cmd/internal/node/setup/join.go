@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -58,7 +59,22 @@ func (s *Node) Join(ctx context.Context, token enroll.Token, newCertificate bool
 			return err
 		}
 	}
-	return s.finish(ctx, e, reply, first)
+	if err := s.finish(ctx, e, reply, first); err != nil {
+		return err
+	}
+	s.noteAllowList(reply.Roles)
+	return nil
+}
+
+// noteAllowList says what a node with a backup runner still needs to run the cluster's jobs.
+func (s *Node) noteAllowList(roles []string) {
+	if !slices.Contains(roles, string(identity.Server)) || !slices.Contains(roles, string(identity.Gateway)) {
+		return
+	}
+	list := filepath.Join(s.ConfigDir, "repositories.conf")
+	if _, err := os.Stat(list); err != nil {
+		fmt.Fprintf(s.Err, "note: if the cluster has backup jobs, copy the allow-list %s from another node, so that this one can run them\n", list)
+	}
 }
 
 // inspect checks this machine before the token is used, and describes it for the leader's checks.
