@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -50,10 +51,18 @@ func checkDrive(e *examination, n client.Node, d client.Drive) {
 	case !registered:
 		e.unknown(k)
 	case c.Connected:
-		e.sound(k, k+" is back")
+		e.sound(k, k+" is back"+e.catchingUp(d))
 	default:
 		checkDisconnected(e, c).absorbedBy(e.absence(n))
 	}
+}
+
+// catchingUp continues the announcement that some drives are back, if the data is not as safe as before yet.
+func (e *examination) catchingUp(drives ...client.Drive) string {
+	if slices.ContainsFunc(e.chunkserversOf(drives...), e.degraded) {
+		return ", but not all replicas are in sync yet"
+	}
+	return ""
 }
 
 func checkStarting(e *examination, n client.Node, d client.Drive) *entry {
@@ -95,6 +104,7 @@ func checkDisconnected(e *examination, c client.Chunkserver) *entry {
 		Why: e.risk(c), Actions: append(e.start(c), e.replaceLost(c)...),
 	}
 	quiet, cause := excuse(placed.node), e.expiry(c.Address)
+	var patience time.Duration
 	switch {
 	case c.Unheard:
 		f.Severity, f.What = Note, "the leader was just elected and has no heartbeat yet from "+e.name(c)
@@ -106,6 +116,8 @@ func checkDisconnected(e *examination, c client.Chunkserver) *entry {
 		f.Actions = e.start(c) // checkStranded has the steps for its loss
 	case placed.drive.State == client.DriveRemoving:
 		f.What, f.Actions = f.What+", and being removed", append(steps(watchDrives), e.start(c)...)
+		// The operator has given up this drive, as after the replacement of a dead machine.
+		quiet, patience = cmp.Or(quiet, e.whileCopying()), maxResyncDelay
 		if e.isOpen(f.Key) {
 			quiet = "its failure has been reported"
 		}
@@ -122,7 +134,7 @@ func checkDisconnected(e *examination, c client.Chunkserver) *entry {
 			f.Severity, f.Actions = Note, e.remove(c)
 		}
 	}
-	return e.add(f).quiet(quiet).absorbedBy(cause)
+	return e.add(f).quiet(quiet).absorbedBy(cause).quietFor(patience)
 }
 
 // replaceLost returns the steps for a chunkserver that is permanently lost.

@@ -38,7 +38,7 @@ func (e *examination) checkStall(job stall) {
 	reason, quiet := job.reason, ""
 	if cause := e.obstacle(); cause != nil {
 		reason, f.Actions = cmp.Or(reason, cause.Title), append(steps(wait("first resolve that "+cause.Title, "")), job.steps...)
-		if job.reason == "" {
+		if job.reason == "" && e.announced(cause) {
 			quiet = "its cause has been reported"
 		}
 	} else if short := e.filter(tight); reason == "" && len(short) > 0 {
@@ -63,6 +63,9 @@ func (e *examination) obstacle() *entry {
 	}
 	return nil
 }
+
+// announced reports whether the event log has a finding, or is about to get it.
+func (e *examination) announced(n *entry) bool { return n.Status != Quiet || e.isOpen(n.Key) }
 
 // copied returns a value that changes while any replica is being copied. Jobs share the resyncs, so
 // each counts as advancing then.
@@ -199,7 +202,7 @@ func checkVolumeJobs(e *examination) {
 			continue
 		}
 		quiet := ""
-		if e.obstacle() != nil {
+		if cause := e.obstacle(); cause != nil && e.announced(cause) {
 			quiet = "its cause has been reported"
 		}
 		e.add(Finding{

@@ -38,7 +38,7 @@ func checkNode(e *examination, n client.Node) {
 	case n.State == client.NodeMaintenance, n.State == client.NodeRetiring && n.Up:
 		e.unknown(k)
 	case n.Up:
-		e.sound(k, k+" is back")
+		e.sound(k, k+" is back"+e.catchingUp(n.Drives...))
 	case n.State == client.NodeRetiring:
 		e.add(Finding{
 			Key: k, Severity: Problem, Title: k + " is down", What: name + " is down, and being retired",

@@ -75,6 +75,19 @@ func TestLongPathsAreReportedOnce(t *testing.T) {
 	})
 }
 
+// The drives of a replaced machine are down until they are rebuilt. That is a message only if the rebuild stalls.
+func TestRemovalOfDeadDriveIsQuietWhileItAdvances(t *testing.T) {
+	run(t, func(r *rig) {
+		r.expect(func() {
+			c := &r.fleet.Chunkservers[0]
+			r.nodes.Nodes[0].Drives[0].State, c.Connected, c.Copysets = client.DriveRemoving, false, 1
+			r.fleet.Rebuild = &client.Rebuild{Missing: true, Copysets: 1}
+		}, "note: a rebuild began")
+		r.after(10*time.Minute, func() {})
+		r.expect(func() {}, "problem: the rebuild makes no progress")
+	})
+}
+
 // Only one leader sees that a drive has lost writes.
 func TestLostWritesOutliveTheLeader(t *testing.T) {
 	run(t, func(r *rig) {
