@@ -27,6 +27,10 @@ var decisions = []string{
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 
+// corruption are the files among those that decide about corrupt blocks, which simulated disks do not have.
+// TestFlipsWithOutages in package chunkserver, and the tests of last copies in package role, use real stores.
+var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable.go"}
+
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
@@ -67,11 +71,17 @@ var untried = map[string]string{
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
 
-	"chunkservers.go: if n, d, ok := e.driveOf(c.ID); ok {":           "the simulated doctor gets no list of nodes",
-	"chunkservers.go: if c.Search != nil && c.Search.Differing > 0 {": "simulated chunkservers do not compare their replicas",
+	"blocked.go: if after := o.nextState(next, m); after.State != chunk.InSync { // that report came from the former primary": "a completed resync is recorded before its primary is given up",
+
+	"chunkservers.go: if e.byKey[f.Key] == nil { // several directories may have been tried at one address": "no schedule has two rejected directories at one address",
+	"space.go: case percent >= fullPercent, percent >= spaciousPercent && e.isOpen(k):":                     unmeasured,
+	"space.go: default:": unmeasured,
+	"space.go: case float64(c.Free) < enoughSpace*float64(c.Used+c.Free) && e.open[k].Severity == string(Warning):": "simulated leaders record no events",
+	"space.go: if e.Trash > 0 {": "the simulated doctor does not list the recycle bin",
 }
 
 const (
+	unmeasured    = "simulated leaders do not measure pools"
 	notDeciding   = "it tells others what is known"
 	classSurvives = "no scenario loses all disks of a class"
 	withoutSpans  = "only unit tests have copysets outside all ranges"
@@ -81,7 +91,7 @@ const (
 // that no random schedule has, such as an accepted loss.
 const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds)"
 
-// TestBranches: the simulator alone takes every branch of the decisions, and passes it by.
+// TestBranches: the simulator and its scenarios take every branch of the decisions, and pass it by.
 func TestBranches(t *testing.T) {
 	if !*branches {
 		t.Skip("without -branches")
@@ -101,6 +111,7 @@ func TestBranches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	maps.DeleteFunc(counts, func(name string, _ stretches) bool { return slices.Contains(corruption, name) })
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		for _, found := range oneSided(t, name, counts[name]) {
