@@ -34,13 +34,15 @@ type chunkRequest struct {
 	full           time.Time // when the primary first reported that it is full
 
 	// State of the latest attempt.
-	sent    bool // to a chunkserver that may apply it
-	now     wire.Stamp
-	known   *wire.Map
-	copyset chunk.CopysetID
-	epoch   chunk.Epoch
-	local   bool // sent to a secondary in this process
-	head    []byte
+	sent     bool // to a chunkserver that may apply it
+	now      wire.Stamp
+	known    *wire.Map
+	copyset  chunk.CopysetID
+	epoch    chunk.Epoch
+	local    bool   // sent to a secondary in this process
+	diverted bool   // sent to the primary instead; see balance.go
+	source   string // address of the chunkserver
+	head     []byte
 }
 
 // newRequest returns a request that has not been sent yet.
@@ -87,9 +89,11 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if e.local { // the dial counts too
+	e.beginAttempt()
+	defer e.endAttempt()
+	if e.local || e.diverted { // the dial counts too
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, s.localTimeout)
+		ctx, cancel = context.WithTimeout(ctx, e.nextTimeout())
 		defer cancel()
 	}
 	conn, err := s.links.connect(ctx, to)
@@ -113,17 +117,21 @@ func (e *chunkRequest) ready() *wire.Conn {
 
 // start sends the first attempt at the end of the caller's turn (see package turn). done
 // receives the result and then owns the request. It must not block, so after an error it must
-// call retry in another goroutine.
+// call retry in another goroutine. It must first call endAttempt.
 func (e *chunkRequest) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
 	e.sent = true
 	kind := e.deposit(conn)
+	e.beginAttempt()
 	conn.StartLater(ctx, e.nextTimeout(), kind, e.head, e.data(), done)
 }
 
 // nextTimeout returns the timeout of the attempt that is being sent.
 func (e *chunkRequest) nextTimeout() time.Duration {
-	if e.local {
+	switch {
+	case e.local:
 		return e.volume.session.localTimeout
+	case e.diverted:
+		return e.volume.session.divertTimeout
 	}
 	return e.timeout.Next()
 }
@@ -143,7 +151,7 @@ func (v *Volume) copysets(m *wire.Map) chunk.CopysetRange {
 // address prepares an attempt, and returns where to send it.
 func (e *chunkRequest) address() (to endpoint, err error) {
 	v := e.volume
-	e.sent, e.local = false, false
+	e.sent, e.local, e.diverted = false, false, false
 	e.now, e.known = v.attachment.now(), v.session.mapCache.newest.Load()
 	e.copyset = v.copysets(e.known).Locate(v.volume.Root, e.index)
 	config := routeOf(e.known, e.copyset)
@@ -158,10 +166,13 @@ func (e *chunkRequest) address() (to endpoint, err error) {
 		return to, nil
 	}
 	r := wire.Read{Copyset: e.copyset, Epoch: config.Epoch, Index: e.index, Off: e.off, Len: e.n, View: e.now.View}
-	if held, ok := e.localPermit(); ok {
+	held, permitted := e.localPermit()
+	e.diverted = permitted && e.diverts(held.address, to.address)
+	if permitted && !e.diverted {
 		to, e.local = endpoint{cluster: to.cluster, address: held.address}, true
 		r.Local, r.Committed = true, held.committed
 	}
+	e.source = to.address
 	if !v.readOnly {
 		r.Token = e.now.Token
 	}
@@ -176,13 +187,17 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	e.retried = true
 	e.unknown = e.unknown || e.sent && errors.Is(err, wire.ErrUnavailable)
 	switch {
-	case e.local && ctx.Err() != nil:
+	case (e.local || e.diverted) && ctx.Err() != nil:
 		return fmt.Errorf("chunk %d/%d: %w: %w", v.volume.ID, e.index, ctx.Err(), err)
 	case e.local:
 		e.failedLocally(err)
 		return nil
 	case errors.Is(err, chunk.ErrFenced):
 		v.attachment.fenced(e.now.Token, err)
+		return nil
+	case e.diverted:
+		v.session.balancer.avoid(e.source)
+		v.session.missed(err)
 		return nil
 	case errors.Is(err, chunk.ErrNoSpace) && e.full.IsZero():
 		e.full = time.Now()
@@ -263,4 +278,5 @@ func (s *Session) leaveOthers() {
 		primaries[m.Peers[r.Primary]] = true
 	}
 	s.links.retain(primaries)
+	s.balancer.forgetIdle()
 }

@@ -65,6 +65,8 @@ type Session struct {
 	// For local reads.
 	secondary                func(chunk.CopysetID, chunk.Epoch) string // see Config
 	localLease, localTimeout time.Duration
+	divertTimeout            time.Duration
+	balancer                 balancer
 	localReads               atomic.Uint64
 	localStall               time.Time // when one last timed out; guarded by mu
 
@@ -127,6 +129,7 @@ func Connect(cfg Config) (*Session, error) {
 	s.timeout, s.full = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}, fullTimeout
 	s.lease = readersLease
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
+	s.divertTimeout = divertTimeout
 	s.mapCache.readings.pause = mapPause
 	s.mapCache.ask = func(ctx context.Context) (m wire.Map, err error) {
 		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)

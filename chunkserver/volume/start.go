@@ -135,6 +135,7 @@ func (s *started) free() {
 // take handles the result of the first attempt.
 func (s *started) take(reply []byte, err error) {
 	v := s.volume
+	s.endAttempt()
 	switch {
 	case err != nil:
 	case s.read == nil:

@@ -73,9 +73,10 @@ type Volume struct {
 	readOnly   bool
 	attachment *attachment
 	locks      *rangeLock
-	permits    permits // for local reads
-	data       *Diff   // the ranges that hold data
-	requests   tally   // in flight, including changes that their callers have canceled
+	permits    permits       // for local reads
+	readEnd    atomic.Uint64 // chunk index and offset at which the last read ended; see diverts
+	data       *Diff         // the ranges that hold data
+	requests   tally         // in flight, including changes that their callers have canceled
 	traffic    meter.Traffic
 	pace       atomic.Pointer[pace] // nil: there is no limit
 
