@@ -142,7 +142,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	defer cancel()
 	sign := wire.Heartbeat{
 		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(minFreeSpace) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
-		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.read(), Positions: positions,
+		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.Load(), Positions: positions,
 		System: s.cfg.System, Links: s.linkReports(),
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()

@@ -324,8 +324,8 @@ func (c *copyset) drop() error {
 
 // awaitStore starts an asynchronous store operation and waits for its result.
 func (c *copyset) awaitStore(do func(done func(error)) error) error {
-	c.server.disk.start(0)
-	defer c.server.disk.done()
+	c.server.disk.StartWrite(0)
+	defer c.server.disk.EndWrite()
 	done := make(chan error, 1)
 	if err := do(func(err error) { done <- err }); err != nil {
 		return err
@@ -345,7 +345,7 @@ func (c *copyset) journal(entries []chunk.Entry) error {
 	for i := range entries {
 		bytes += len(entries[i].Op.Data)
 	}
-	c.server.disk.start(bytes)
+	c.server.disk.StartWrite(bytes)
 	return c.server.store.AppendLater(c.server.ctx, entries, j.done)
 }
 
@@ -362,7 +362,7 @@ func (j *journaling) ended(err error) {
 	c, last := j.of, j.last
 	j.of = nil
 	journalings.Put(j)
-	c.server.disk.done()
+	c.server.disk.EndWrite()
 	if err != nil {
 		return // a store failure stops the server
 	}

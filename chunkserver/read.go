@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -19,8 +20,9 @@ type readRequest struct {
 	c      *copyset
 	view   *chunk.View
 	ref    chunk.Ref
-	weight int64  // acquired from Server.reading
-	data   []byte // result, withheld until committed; nil if the epoch was not served
+	weight int64     // acquired from Server.reading
+	began  time.Time // when start passed it to the store
+	data   []byte    // result, withheld until committed; nil if the epoch was not served
 
 	// Method values, allocated once.
 	started func(filled bool)   // ended
@@ -75,12 +77,19 @@ func (q *readRequest) start(reader *store.Reader) {
 		q.readAsync(q.blocks)
 		return
 	}
-	q.data = buffer.Take(int(q.Len))
+	began, ok := q.c.server.disk.TryRead()
+	if !ok {
+		q.c.server.reading.Release(q.weight)
+		q.readAsync(q.blocks)
+		return
+	}
+	q.began, q.data = began, buffer.Take(int(q.Len))
 	reader.Start(q.view, q.ref, q.data, q.Off, q.started)
 }
 
 // ended completes a read begun by start. Work that may block moves to another goroutine.
 func (q *readRequest) ended(filled bool) {
+	q.c.server.disk.EndRead(q.began, int(q.Len))
 	switch {
 	case !filled:
 		buffer.Give(q.data)
@@ -114,6 +123,8 @@ func (q *readRequest) readAsync(read func() error) {
 }
 
 func (q *readRequest) blocks() error {
+	began := q.c.server.disk.StartRead()
+	defer q.c.server.disk.EndRead(began, int(q.Len))
 	q.data = buffer.Take(int(q.Len))
 	return q.c.server.store.ReadAt(q.view, q.ref, q.data, q.Off)
 }

@@ -67,6 +67,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/diskload"
 	"github.com/localsnap/localsnap/chunkserver/internal/netprobe"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/meter"
@@ -122,7 +123,7 @@ type Server struct {
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
 	clients      meter.Traffic
 	writes       meter.Durations
-	disk         diskTimer
+	disk         diskload.Tracker
 	room         *resync.Room
 	flattenings  flattenings
 	full         atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write

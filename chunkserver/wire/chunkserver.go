@@ -115,6 +115,11 @@ type DiskLoad struct {
 	Busy    time.Duration // their total duration
 	Bytes   uint64        // data submitted
 	Pending bool          // a round is in progress
+
+	// Reads counts the client reads that the disk served during the rounds, and ReadBytes their data.
+	// Chunkservers before version 0.5.0 omit both.
+	Reads     uint64 `json:",omitempty"`
+	ReadBytes uint64 `json:",omitempty"`
 }
 
 // Alive is the reply to a ping between chunkservers.

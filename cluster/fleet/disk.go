@@ -17,6 +17,9 @@ import (
 // the same work. It first loses its primaries, and then leaves the in-sync sets that can spare it.
 // Only one disk of a class is evicted at a time. An evicted disk receives no writes and cannot be
 // measured, so it is resynced after a backoff and judged again.
+//
+// Writes are the same on all replicas, but reads are not. A disk is therefore slow only if it also takes
+// many times longer per request when the reads that it served meanwhile count as work.
 
 const (
 	// A disk is busy once a round of writes has lasted for busyAfter, and for busyMemory afterward.
@@ -47,6 +50,10 @@ const (
 	stillSlowFactor = 4
 	minSlowLatency  = 5 * time.Millisecond
 
+	// A healthy hard disk or consumer SSD takes up to healthyLatency per sync. Among faster disks it is
+	// demoted, but not evicted: it would never become faster, so its copysets would stay degraded.
+	healthyLatency = 20 * time.Millisecond
+
 	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses
 	// its primaries and leaves the in-sync sets.
 	demoteAfter = 3
@@ -65,10 +72,11 @@ type diskWatch struct {
 	earlier   time.Duration // how long the consecutive stalled rounds before it lasted
 	busyUntil time.Time
 
-	base    wire.DiskLoad // counters at the start of the next sample
-	sampled time.Time     // when the last sample ended
-	latency time.Duration // of that sample, per sync; 0 if there is none
-	strikes int           // consecutive slow samples
+	base       wire.DiskLoad // counters at the start of the next sample
+	sampled    time.Time     // when the last sample ended
+	latency    time.Duration // of that sample, per sync; 0 if there is none
+	perRequest time.Duration // the same, per sync or read
+	strikes    int           // consecutive slow samples
 }
 
 // slowDisk is the record of a disk that was found to be slow.
@@ -104,7 +112,10 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	case d.sampled.IsZero(), now.Sub(d.sampled) > sampleExpiry: // the counters may include old rounds
 		d.base, d.sampled, d.latency, d.strikes = load, now, 0, 0
 	case now.Sub(d.sampled) >= samplePeriod && rounds >= minRounds:
-		d.latency = (load.Busy - d.base.Busy) / time.Duration(rounds+(load.Bytes-d.base.Bytes)/syncBytes)
+		busy := load.Busy - d.base.Busy
+		syncs := rounds + (load.Bytes-d.base.Bytes)/syncBytes
+		reads := load.Reads - d.base.Reads + (load.ReadBytes-d.base.ReadBytes)/syncBytes
+		d.latency, d.perRequest = busy/time.Duration(syncs), busy/time.Duration(syncs+reads)
 		d.base, d.sampled = load, now
 		f.judgeDisk(now, s)
 	}
@@ -124,6 +135,9 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 	}
 	record := f.slowDisks[id]
 	record.latency, record.usual, record.demotedUntil = d.latency, usual, now.Add(demotion)
+	if d.perRequest <= healthyLatency {
+		d.strikes = demoteAfter
+	}
 	if d.strikes >= evictAfter && !f.evicting(now, id) {
 		record.eviction = record.eviction.extend(now, minEviction)
 		d.strikes = demoteAfter
@@ -136,29 +150,36 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 // counters omit that work.
 func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bool) {
 	id := s.Chunkserver.ID
-	if f.cfg.KeepSlowDisks || s.Sign.Converting || s.disk.latency < minSlowLatency {
+	if f.cfg.KeepSlowDisks || s.Sign.Converting || s.disk.perRequest < minSlowLatency {
 		return 0, false
 	}
-	var others []time.Duration
+	var others, othersPerRequest []time.Duration
 	for other, o := range f.sessions {
 		if other != id && f.sameClass(id, other) && o.disk.latency > 0 && now.Sub(o.disk.sampled) < sampleExpiry {
 			others = append(others, o.disk.latency)
+			othersPerRequest = append(othersPerRequest, o.disk.perRequest)
 		}
 	}
 	if len(others) == 0 {
 		return 0, false
 	}
-	slices.Sort(others)
-	usual = others[len(others)/2]
-	limit := slowFactor * usual
+	factor := time.Duration(slowFactor)
 	if s.disk.strikes >= demoteAfter {
-		limit = stillSlowFactor * usual
+		factor = stillSlowFactor
 	}
-	return usual, s.disk.latency >= limit && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+	usual = median(others)
+	slow = s.disk.latency >= factor*usual && s.disk.perRequest >= factor*median(othersPerRequest)
+	return usual, slow && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
 		return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && (m.Chunkserver == id || config.Primary == id)
 		})
 	})
+}
+
+// median sorts values, and returns the middle one.
+func median(values []time.Duration) time.Duration {
+	slices.Sort(values)
+	return values[len(values)/2]
 }
 
 // sameClass reports whether two chunkservers have the same class.

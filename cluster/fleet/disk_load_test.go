@@ -116,3 +116,40 @@ func TestBacklogIsNoPartition(t *testing.T) {
 		}
 	}
 }
+
+func TestSlowDiskUnderReads(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	type round struct {
+		took             time.Duration
+		reads, readBytes uint64
+	}
+	healthy, demoted, evicted := diskStatus{}, diskStatus{demoted: true}, diskStatus{demoted: true, evicted: true}
+	for name, test := range map[string]struct {
+		first, others round
+		want          diskStatus
+	}{
+		"random reads":              {round{130 * ms, 30, 0}, round{took: 8 * ms}, healthy},
+		"a backup":                  {round{200 * ms, 2, 32 << 20}, round{took: 8 * ms}, healthy},
+		"only the others read":      {round{took: 25 * ms}, round{25 * ms, 30, 0}, healthy},
+		"limps, and reads":          {round{300 * ms, 2, 0}, round{took: 8 * ms}, evicted},
+		"limps while all read":      {round{300 * ms, 2, 0}, round{24 * ms, 2, 0}, evicted},
+		"hard disk among SSDs":      {round{took: 12 * ms}, round{took: ms / 5}, demoted},
+		"limping drive, among SSDs": {round{took: 100 * ms}, round{took: ms / 5}, evicted},
+	} {
+		b := newBeating()
+		b.run(time.Minute, func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
+			r := test.others
+			if id == 1 {
+				r = test.first
+			}
+			sign.Disk.Rounds++
+			sign.Disk.Busy += r.took
+			sign.Disk.Reads += r.reads
+			sign.Disk.ReadBytes += r.readBytes
+		})
+		if got := b.statuses(b.now)[1].disk; got != test.want {
+			t.Errorf("%s: the verdict is %+v, want %+v", name, got, test.want)
+		}
+	}
+}

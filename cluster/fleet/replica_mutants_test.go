@@ -54,7 +54,7 @@ var replicaMutants = []mutants.Mutant{
 	{Name: "resync a slow disk at once", File: "decide.go",
 		Old: "(seen.disk.evicted || o.refuses(", New: "(o.refuses(", By: "TestSlowDisk"},
 	{Name: "evict a disk when all are slow", File: "disk.go",
-		Old: "s.disk.latency >= limit && ", New: "limit >= 0 && ", By: "TestSlowDiskTolerated"},
+		Old: "return usual, slow && ", New: "return usual, ", By: "TestSlowDiskTolerated"},
 	{Name: "evict a stalled disk when all are busy", File: "disk.go",
 		Old: " && !o.chunkservers[m.Chunkserver].disk.busy", New: "", By: "TestSlowDiskTolerated"},
 	{Name: "evict a slow disk without a reason", File: "explain.go",

@@ -1,0 +1,98 @@
+package diskload
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// drive serves one request at a time, in order of arrival.
+type drive struct {
+	Tracker
+	head chan struct{}
+}
+
+func (d *drive) work(cost time.Duration) {
+	d.head <- struct{}{}
+	time.Sleep(cost)
+	<-d.head
+}
+
+// run keeps 32 reads in flight for the time of 2,000, beside one writer unless flush is 0. It returns
+// the share of the reads that had to wait.
+func (d *drive) run(read, flush time.Duration) (delayed float64) {
+	const depth, total = 32, 2000
+	d.head = make(chan struct{}, 1)
+	end := time.Now().Add(total * read)
+	var clients sync.WaitGroup
+	var waits [depth]int
+	for i := range depth {
+		clients.Go(func() {
+			for time.Now().Before(end) {
+				began, ok := d.TryRead()
+				if !ok {
+					waits[i]++
+					began = d.StartRead()
+				}
+				d.work(read)
+				d.EndRead(began, 4096)
+			}
+		})
+	}
+	for flush > 0 && time.Now().Before(end) {
+		d.StartWrite(4096)
+		d.work(flush)
+		d.EndWrite()
+		time.Sleep(flush / 2) // the other replicas
+	}
+	clients.Wait()
+	for _, n := range waits {
+		delayed += float64(n) / total
+	}
+	return delayed
+}
+
+func TestReaderDoesNotStarveWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const seek = 8 * time.Millisecond
+		var d drive
+		d.run(seek, seek)
+		load := d.Load()
+		if round := load.Busy / time.Duration(load.Rounds); round > 4*seek {
+			t.Errorf("a write takes %v, and a read %v", round, seek)
+		}
+		if load.Reads < load.Rounds {
+			t.Errorf("%d writes let only %d reads pass", load.Rounds, load.Reads)
+		}
+		if each := load.Busy / time.Duration(load.Rounds+load.Reads); each > seek {
+			t.Errorf("the counters show %v per request, but the drive takes %v", each, seek)
+		}
+		time.Sleep(memory)
+		if delayed := d.run(seek, 0); delayed > 0 {
+			t.Errorf("%.2f of the reads waited after the writer had stopped", delayed)
+		}
+	})
+}
+
+func TestReadsOfSSDAreNotLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if delayed := new(drive).run(20*time.Microsecond, 3*time.Millisecond); delayed > 0 {
+			t.Errorf("%.2f of the reads waited", delayed)
+		}
+	})
+}
+
+// Otherwise reads from the page cache would hide a drive whose flushes are slow.
+func TestFastReadsAreNoWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var d Tracker
+		d.StartWrite(4096)
+		began := d.StartRead()
+		time.Sleep(slowRead / 2)
+		d.EndRead(began, 4096)
+		if load := d.Load(); load.Reads > 0 {
+			t.Errorf("the counters are %+v", load)
+		}
+	})
+}

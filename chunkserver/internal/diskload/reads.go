@@ -1,0 +1,83 @@
+package diskload
+
+import "time"
+
+const (
+	// A read is slow if it takes at least slowRead. A faster one was served by a cache or an idle SSD,
+	// and has not kept a write waiting.
+	slowRead = 2 * time.Millisecond
+
+	// While clients write, the reads in flight may hold readBudget of work for the drive. That is two
+	// or three reads on a hard disk, and hundreds of small ones on an SSD.
+	readBudget = 16 * time.Millisecond
+	// minReads is the lowest limit. With a second read in its queue, the drive never waits for the CPU.
+	minReads = 2
+
+	// memory is how long the limit outlasts the last write and the last slow read. It covers the time
+	// between two writes of one client, in which that client waits for the other replicas.
+	memory = 250 * time.Millisecond
+
+	// smoothing is the number of reads over which their cost is averaged.
+	smoothing = 16
+)
+
+// TryRead admits a read unless that would have to wait. If it does, the caller must call EndRead.
+func (t *Tracker) TryRead() (began time.Time, ok bool) {
+	now := time.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return now, len(t.waiting) == 0 && t.admitLocked(now)
+}
+
+// StartRead waits until a read is admitted. The caller must call EndRead. Like the read itself, the wait
+// depends only on the drive, and cannot be canceled.
+func (t *Tracker) StartRead() (began time.Time) {
+	if admitted := t.enqueue(); admitted != nil {
+		<-admitted
+	}
+	return time.Now()
+}
+
+// enqueue returns a channel that is closed when a read is admitted, or nil if it is admitted at once.
+func (t *Tracker) enqueue() <-chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.waiting) == 0 && t.admitLocked(time.Now()) {
+		return nil
+	}
+	admitted := make(chan struct{})
+	t.waiting = append(t.waiting, admitted)
+	return admitted
+}
+
+// EndRead records the end of a read of n bytes, and admits waiting ones. It does not block.
+func (t *Tracker) EndRead(began time.Time, n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	t.reads--
+	if took := now.Sub(began); took >= slowRead {
+		// Concurrent reads share the drive, so each is charged only the time since the previous one ended.
+		cost := min(took, now.Sub(t.lastSlow), readBudget)
+		t.readCost += (cost - t.readCost) / smoothing
+		t.lastSlow = now
+		if t.writes > 0 {
+			t.load.Reads++
+			t.load.ReadBytes += uint64(n)
+		}
+	}
+	for len(t.waiting) > 0 && t.admitLocked(now) {
+		close(t.waiting[0])
+		t.waiting = t.waiting[1:]
+	}
+}
+
+// admitLocked counts another read as in flight, and reports true, if the limit allows that.
+func (t *Tracker) admitLocked(now time.Time) bool {
+	full := t.reads >= minReads && time.Duration(t.reads+1)*t.readCost > readBudget
+	if full && now.Sub(t.lastSlow) < memory && (t.writes > 0 || now.Sub(t.began) < memory) {
+		return false
+	}
+	t.reads++
+	return true
+}
