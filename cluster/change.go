@@ -170,7 +170,7 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (chang
 	if err := n.barrier(ctx); err != nil { // a follower's configuration may be stale
 		return err
 	}
-	future, err := n.submit(ctx, func() raft.Future {
+	future, err := n.submitChange(ctx, func() raft.Future {
 		n.changing <- struct{}{}
 		defer func() { <-n.changing }()
 		begin, err := decide(n.raftMembers())

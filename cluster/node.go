@@ -42,9 +42,8 @@
 //     log. So no write waits for an fsync of fsm.db.
 //   - The log contains only entries that every member has reported it supports (see [fsm.Upgrade]).
 //   - A snapshot is exactly the state at its index.
-//   - A Read waits for an entry that was committed after the call. Verifying leadership by
-//     heartbeat would be cheaper, but the Raft library accepts replies to earlier heartbeats, so a
-//     leader that was paused could serve a stale read.
+//   - A Read waits for a quorum to accept a heartbeat or an entry that was sent after the call, so a
+//     leader that was paused serves no stale state (confirm.go).
 //   - A disk write that fails or hangs is the last. The member acknowledges nothing after it,
 //     disconnects, and reports the error on [Node.Failed]. Otherwise its heartbeats, which need no
 //     disk, would keep it leader indefinitely.
@@ -72,6 +71,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -104,6 +104,7 @@ type Node struct {
 	secret   string // see Credential
 	stream   *stream
 	raft     *raft.Raft
+	machine  *machine
 	shutdown func() raft.Future // raft.Shutdown, once
 	yield    func()             // Yield, once
 	close    func() error       // Close, once
@@ -118,6 +119,11 @@ type Node struct {
 	running sync.WaitGroup        // watch, watchRemoval, compare, maintain and announceFailure
 
 	addressBook addressBook
+
+	// For reads without a log entry; see confirm.go.
+	transport   *ackTransport
+	changes     atomic.Int32  // commands and membership changes in flight
+	settledTerm atomic.Uint64 // a Raft term in which a barrier of this member has succeeded
 
 	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
 	// clock of a test, and the holder may be waiting for a timeout.
@@ -154,7 +160,7 @@ func (n *Node) Failed() <-chan error { return n.failed }
 // before the command was submitted. If ctx ends later, the error wraps both ErrUnknown and the
 // context's error.
 func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
-	future, err := n.submit(ctx, func() raft.Future {
+	future, err := n.submitChange(ctx, func() raft.Future {
 		known, err := n.state.Admit(c)
 		if err != nil {
 			return unchanged{err}
@@ -174,8 +180,10 @@ func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 // Read calls fn with a state that includes every command acknowledged before the call, and returns
 // fn's error. If it returns ErrNotLeader or the context's error instead, fn was not called.
 func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
-	if err := n.barrier(ctx); err != nil {
-		return fmt.Errorf("read: %w", err)
+	if !n.confirm(ctx) {
+		if err := n.barrier(ctx); err != nil {
+			return fmt.Errorf("read: %w", err)
+		}
 	}
 	return n.ReadLocal(fn)
 }
@@ -192,7 +200,11 @@ func (n *Node) ReadLocal(fn func(*fsm.State) error) error {
 // barrier commits a new entry and waits until it, and therefore every earlier one, is applied
 // locally.
 func (n *Node) barrier(ctx context.Context) error {
+	term := n.raft.CurrentTerm()
 	_, err := n.submit(ctx, func() raft.Future { return n.raft.Barrier(0) })
+	if err == nil {
+		n.settledTerm.Store(term) // if the barrier ran in a later term, this one never matches again
+	}
 	if !errors.Is(err, ErrUnknown) {
 		return err
 	}

@@ -79,11 +79,13 @@ func (n *Node) start() (err error) {
 		// Bounds a request that is lost in a partition. Raft scales it for large snapshots.
 		Timeout: 5 * n.config.Timeout,
 	})
+	n.transport = newAckTransport(transport)
+	n.machine = &machine{state: n.state, disk: n.disk}
 	disk := raftDisk{n.disk, n.snapshots}
 	begun := make(chan struct{})
 	go func() { // the goroutine exits if the disk fails; see raftDisk
 		defer close(begun)
-		n.raft, err = raft.NewRaft(conf, &machine{state: n.state, disk: n.disk}, disk, disk, n.snapshots, transport)
+		n.raft, err = raft.NewRaft(conf, n.machine, disk, disk, n.snapshots, n.transport)
 	}()
 	<-begun
 	if n.raft == nil && err == nil {

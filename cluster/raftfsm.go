@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/localsnap/localsnap/fsm"
@@ -18,6 +20,8 @@ type machine struct {
 	disk    *guard   // failed when the state file fails
 	reached uint64   // index of the last entry seen
 	capture *capture // the latest, or nil
+
+	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
 }
 
 // Apply implements raft.FSM.
@@ -48,6 +52,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	if !slices.ContainsFunc(entries, fsm.LogEntry.Long) {
 		defer m.disk.watch("apply commands")()
 	}
+	m.changed.Store(new(time.Now()))
 	results := m.state.Apply(entries)
 	if refusal, err := (*fsm.Error)(nil), results[len(results)-1].Err; err != nil && !errors.As(err, &refusal) {
 		m.disk.fail(fmt.Errorf("apply commands: %w", advise(err, stateDamaged)))
@@ -81,6 +86,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		m.disk.fail(err)
 		return err
 	}
+	m.changed.Store(new(time.Now()))
 	m.reached = m.state.Applied()
 	m.disk.commits(m.reached)
 	return nil

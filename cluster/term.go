@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -43,6 +44,16 @@ func (n *Node) lead(ctx context.Context, t *term, fn func(context.Context)) {
 	if n.barrier(leading) == nil {
 		fn(leading)
 	}
+}
+
+// QuietBeforeTerm returns how long the previous leader is known to have led after its last command. It
+// is valid from the start of a term of [Node.Lead] until that term's first command, and 0 afterward.
+func (n *Node) QuietBeforeTerm() time.Duration {
+	changed := n.machine.changed.Load()
+	if changed == nil {
+		return 0
+	}
+	return max(0, n.raft.LastContact().Sub(*changed))
 }
 
 // awaitTerm waits until this member is the leader. It returns nil if ctx ends or the member closes.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -23,6 +24,19 @@ type Tick struct {
 
 // Clock returns the cluster clock as of the last Tick, in microseconds, or 0 before format 3.
 func (s *State) Clock() uint64 { return s.meta(metaClock) }
+
+// TickDeadline returns the earliest cluster clock at which a Tick ends a hold or expires a snapshot.
+// If there is none, the result is math.MaxUint64.
+func (s *State) TickDeadline() uint64 {
+	deadline := uint64(math.MaxUint64)
+	for _, timers := range []index{byHold, byEnd} {
+		s.scan(timers, "", "", func(key, _ []byte) bool {
+			deadline = min(deadline, fromNumber(key))
+			return false
+		})
+	}
+	return deadline
+}
 
 // Time returns the reading, wall or clock, that is comparable with the times stored in the state.
 func (s *State) Time(wall, clock uint64) uint64 {

@@ -33,6 +33,7 @@ type leader struct {
 
 // newLeader starts a term. A cluster's first term assigns the cluster ID.
 func newLeader(ctx context.Context, cfg Config) (*leader, error) {
+	unrecorded := cfg.Node.QuietBeforeTerm()
 	value, err := cfg.Node.Apply(ctx, fsm.InitCluster{Time: now(), Settings: fsm.DefaultSettings(uuid.New())})
 	if err != nil {
 		return nil, fmt.Errorf("initialize the cluster ID: %w", err)
@@ -42,7 +43,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.chunkservers = newChunkservers(t, fleet.Config{
 		Copies: copies, Copysets: poolSize, ReplicasPerDisk: replicasPerDisk,
 		Patience: cfg.Patience, ReplaceAfter: cfg.ReplaceAfter, Gather: cfg.Gather,
-		KeepSlowDisks: cfg.KeepSlowDisks,
+		KeepSlowDisks: cfg.KeepSlowDisks, Unrecorded: unrecorded,
 	})
 	l.gateways = newGateways(t, l.chunkservers)
 	l.reconciler = &reconciler{chunkservers: l.chunkservers, gateways: l.gateways}

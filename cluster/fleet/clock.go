@@ -6,11 +6,14 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// The metadata clock is advanced every tickPeriod, and at least ticks times per ReplaceAfter. A
-// leader failover loses only the time since the last tick.
+// The metadata clock is advanced every tickPeriod, and at least ticks times per ReplaceAfter. Each
+// tick makes all servers flush their disks, so an idle cluster ticks only every idleTickPeriod. The next
+// leader adds the time for which it followed this one after the last command. A failover therefore loses
+// at most tickPeriod, unless the next leader has itself restarted since the last tick.
 const (
-	tickPeriod = 10 * time.Second
-	ticks      = 60
+	tickPeriod     = 10 * time.Second
+	idleTickPeriod = time.Minute
+	ticks          = 60
 )
 
 // clock is a leader's reading of the metadata clock (see fsm.Tick): a base value, plus the time
@@ -18,6 +21,27 @@ const (
 type clock struct {
 	shown uint64        // microseconds; 0 if the metadata has no clock yet
 	ran   time.Duration // this process's run time when shown was read
+}
+
+// activity tells whether the metadata changes between ticks. A tick must soon follow any other command,
+// because a server records that an entry is committed only with the next one. It needs that record to
+// notice that the other servers were rolled back.
+type activity struct {
+	applied  uint64 // index of the last command
+	earlier  uint64 // applied as of the previous call of Tick; the followers know by now that it is committed
+	idleAt   uint64 // the value of applied if the last tick is the only command since then
+	deadline uint64 // see fsm.State.TickDeadline
+}
+
+// learnClock reads the metadata clock, and the facts that decide when the next tick is due.
+func (f *Fleet) learnClock(now time.Time, state *fsm.State) {
+	f.kept = state.Clock()
+	if f.Clock(now) < f.kept {
+		unrecorded := min(f.cfg.Unrecorded, idleTickPeriod)
+		f.clock = clock{shown: f.kept + uint64(unrecorded.Microseconds()), ran: f.Ran(now)}
+	}
+	f.cfg.Unrecorded = 0 // it applies only to the first reading
+	f.activity.applied, f.activity.deadline = state.Last().Index, state.TickDeadline()
 }
 
 // Clock returns the metadata clock in microseconds, or 0 if the metadata has none yet.
@@ -34,7 +58,6 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 	if next.Clock = f.Clock(now); next.Clock == 0 {
 		return next, false
 	}
-	due = next.Clock >= f.kept+uint64(min(tickPeriod, f.cfg.ReplaceAfter/ticks).Microseconds())
 	for i := range f.known {
 		id, before := f.known[i].ID, f.known[i].Away != 0
 		standing := f.standing(now, id)
@@ -44,5 +67,14 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 		}
 		due = due || away != before
 	}
+	a, period := &f.activity, min(tickPeriod, f.cfg.ReplaceAfter/ticks)
+	if a.applied == a.idleAt && len(next.Away) == 0 && next.Clock < a.deadline {
+		period = idleTickPeriod
+	}
+	due = due || next.Clock >= f.kept+uint64(period.Microseconds())
+	if due {
+		a.idleAt = a.earlier + 1
+	}
+	a.earlier = a.applied
 	return next, due
 }

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"errors"
 	"path/filepath"
 	"testing"
 	"time"
@@ -32,4 +33,43 @@ func TestClockIsAdvancedHoweverLongChunkserversMayStayAway(t *testing.T) {
 			return
 		}
 	}
+}
+
+// An idle cluster ticks once a minute, but no command or deadline waits longer for a tick than in a busy one.
+func TestIdleTicks(t *testing.T) {
+	t.Parallel()
+	metadata, err := fsm.Open(filepath.Join(t.TempDir(), "state"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer metadata.Close()
+	f, now := New(Config{Copies: copies, Patience: 2 * time.Second, ReplaceAfter: time.Hour}), time.Now()
+	apply := func(c fsm.Command) {
+		t.Helper()
+		result := metadata.Apply([]fsm.LogEntry{{Index: metadata.Applied() + 1, Data: fsm.Encode(c)}})[0]
+		if err := errors.Join(result.Err, metadata.View(func(state *fsm.State) error { f.Learn(now, state); return nil })); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect := func(when string, gaps ...time.Duration) {
+		t.Helper()
+		for _, want := range gaps {
+			began := now
+			next, due := f.Tick(now)
+			for !due {
+				now = now.Add(awake.Beat)
+				next, due = f.Tick(now)
+			}
+			apply(next)
+			if got := now.Sub(began); got != want {
+				t.Errorf("%s: a tick after %v, want %v", when, got, want)
+			}
+		}
+	}
+	apply(fsm.Upgrade{Format: fsm.Format})
+	expect("in a new term", tickPeriod, idleTickPeriod, idleTickPeriod)
+	apply(fsm.Sweep{})
+	expect("after a command", tickPeriod, idleTickPeriod)
+	f.activity.deadline = f.Clock(now) + 25e6
+	expect("before a deadline", 25*time.Second, idleTickPeriod)
 }

@@ -122,6 +122,9 @@ type Config struct {
 
 	// KeepSlowDisks disables the demotion and eviction of disks that are slower than their class.
 	KeepSlowDisks bool
+
+	// Unrecorded is how long the previous leader is known to have led after its last tick.
+	Unrecorded time.Duration
 }
 
 // Fleet is a leader's view of the chunkservers and copysets.
@@ -143,6 +146,7 @@ type Fleet struct {
 	moves        int    // version of addresses
 	kept         uint64 // the metadata clock
 	clock        clock
+	activity     activity
 
 	sessions    map[chunk.ChunkserverID]*Session  // of connected chunkservers
 	lastContact map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
@@ -206,9 +210,7 @@ func set[K comparable, V any](m *map[K]V, key K, value V) {
 // new map.
 func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	known := state.Chunkservers()
-	if f.kept = state.Clock(); f.Clock(now) < f.kept {
-		f.clock = clock{shown: f.kept, ran: f.Ran(now)}
-	}
+	f.learnClock(now, state)
 	changed, f.format6, f.positions.supported = f.learnPools(state), state.Format() >= 6, state.Format() >= 7
 	f.format8 = state.Format() >= 8
 	if !slices.Equal(f.known, known) {
