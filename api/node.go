@@ -77,7 +77,7 @@ func renderNode(n inventory.NodeStatus) client.Node {
 		rendered.Drives = append(rendered.Drives, client.Drive{
 			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address, Removable: d.Removable,
 			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System,
-			Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
+			Medium: d.Medium, Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
 		})
 	}
 	return rendered

@@ -97,7 +97,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	ctx, cancel := context.WithTimeout(s.ctx, registerTimeout)
 	defer cancel()
 	req := wire.Register{
-		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build,
+		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build, Medium: s.cfg.Medium,
 		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
 		Class: s.cfg.Class, Pools: true, CatchesUp: true,
 	}

@@ -86,6 +86,7 @@ type Config struct {
 	Host      string         // machine name; defaults to the host of Address
 	Zone      string         // failure domain that the machine shares with others
 	Class     string         // kind of disk, which selects the pools that use it; empty for the default
+	Medium    string         // see wire.Register
 	System    bool           // Dir is on the system's own file system
 	Dial      wire.Dialer    // default wire.DialTCP
 	Store     store.Options  // its Log defaults to this one

@@ -140,6 +140,7 @@ type Drive struct {
 	Serial string `json:",omitempty"`
 
 	Class      string `json:",omitempty"` // empty for the default class
+	Medium     string `json:",omitempty"` // "hdd" or "ssd", if its chunkserver is connected and its kernel can tell
 	System     bool   `json:",omitempty"` // it is on the system's own file system
 	Used, Free uint64 // bytes, if its chunkserver is connected
 	Replicas   int    // number of copysets that it is a member of

@@ -31,6 +31,7 @@ var checks = []check{
 	{"empty-restore", checkDataLoss},
 	{"chunkservers", checkChunkservers},
 	{"stalled-drives", checkStalledDrives},
+	{"mixed-classes", checkMixedClasses},
 	{"slow-drives", checkSlowDrives},
 	{"network", checkNetwork},
 	{"pools", checkPools},

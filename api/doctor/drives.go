@@ -198,9 +198,13 @@ func checkSlowDrives(e *examination) {
 		default:
 			f.What, f.Why = e.name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour."
 		}
+		mixed := e.shown(keyOf("mixed", c))
 		if !out {
-			e.add(f).quiet("it may fall behind again")
+			e.add(f).quiet("it may fall behind again").absorbedBy(mixed)
 			return
+		}
+		if mixed != "" {
+			f.Actions = append(steps(e.at(c).smart()), e.reclassify(c)...)
 		}
 		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its copysets run degraded without it, and the delay before each resync grows."
 		e.add(f).quiet(excuse(e.drives[c.ID].node))

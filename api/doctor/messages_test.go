@@ -42,6 +42,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"an empty restore":  func(e *Evidence) { e.Pool.Copysets = []client.Copyset{{}} },
 	"a wrong MTU":       func(e *Evidence) { e.Fleet.Chunkservers[0].Links = []client.Link{{To: 2, Stalls: minStalls}} },
 
+	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
+	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },
+
 	"a blocked pool":   func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolUnavailable },
 	"a full pool":      func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolFull },
 	"a filling pool":   func(e *Evidence) { e.Pools.Pools[0].Used = 900 },

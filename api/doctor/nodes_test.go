@@ -53,6 +53,12 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		refused := errors.New("refused")
 		*e = Evidence{Refusal: refused, Asked: []Asked{{Address: e.Servers.Servers[2].Address, Err: refused}}, OnNode: e.Nodes.Nodes[0].Manager == systemd}
 	}
+	mixed := func(e *Evidence) {
+		e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[2].Drives[0].Medium = "ssd", "hdd"
+	}
+	demoted := func(e *Evidence) { e.Fleet.Chunkservers[2].Latency, e.Fleet.Chunkservers[2].UsualLatency = 9000, 200 }
+	const reclassify = "add a drive of the faster kind, if the class cannot spare this one: localsnap drive add DEVICE; " +
+		"localsnap drive remove m3:2; on m3: give it a class of its own: localsnap drive add DEVICE --wipe --class NAME"
 	type plants = []func(*Evidence)
 	for _, tt := range []struct {
 		manager string
@@ -60,6 +66,9 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		want    string // "severity: what -> advice" of each finding
 	}{
 		{systemd, nil, ""},
+		{systemd, plants{mixed, demoted}, "warning: drive m3:2 (/dev/sdb) is a hard disk, but its class default has SSDs -> " + reclassify},
+		{systemd, plants{demoted}, "warning: drive m3:2 (/dev/sdb) takes 9.0 ms per sync, like a hard disk or a consumer SSD, but the others of class default take 0.2 ms -> " +
+			"on m3: check the drive: smartctl -a /dev/sdb; " + reclassify},
 		{systemd, plants{drive(client.DriveFailed, "I/O error")}, "problem: drive m3:2 (/dev/sdb) has failed: I/O error -> on m3: the node retries by itself; find why the drive fails: " +
 			"journalctl -u localsnap-node   (if it is permanently lost: on m3: localsnap drive replace m3:2 DEVICE)"},
 		{systemd, plants{drive(client.DriveMissing, ""), fourth}, "problem: drive m3:2 (/dev/sdb) is missing -> on m3: connect the drive, or mount it at '/a b'; the node then starts it" +

@@ -22,6 +22,9 @@ type Register struct {
 	Class string `json:",omitempty"` // kind of disk; empty for the default class
 	Pools bool   `json:",omitempty"` // it supports pools and ranges; older chunkservers omit it
 
+	// Medium is "hdd" or "ssd", if the kernel can tell. Older chunkservers omit it.
+	Medium string `json:",omitempty"`
+
 	// CatchesUp means that it follows the rules for current members (see chunk.Member). Older
 	// chunkservers omit it.
 	CatchesUp bool `json:",omitempty"`

@@ -27,7 +27,7 @@ var imports = map[string][]string{
 	// An ordinary client of the cluster.
 	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
 	// Evaluates data that its caller collected.
-	"api/doctor":   {"api/bytesize", "api/client"},
+	"api/doctor":   {"api/bytesize", "api/client", "internal/inventory"},
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess"},

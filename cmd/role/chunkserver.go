@@ -103,9 +103,10 @@ func (c *Chunkserver) open() (err error) {
 	if err != nil {
 		return err
 	}
+	at := locationOf(c.Dir)
 	c.server, err = chunkserver.New(chunkserver.Config{
 		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone, Class: c.Class,
-		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version, System: onSystemDisk(c.Dir),
+		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version, System: at.System, Medium: at.Medium(),
 	})
 	if err != nil {
 		hangUp(listeners...)

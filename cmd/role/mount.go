@@ -97,14 +97,14 @@ func (n *Node) locate(dir string) (blockdev.Location, error) {
 	return at, err
 }
 
-// onSystemDisk reports whether dir is known to be on the system's own file system.
-func onSystemDisk(dir string) bool {
+// locationOf returns the file system of dir, or the zero Location if that is unknown.
+func locationOf(dir string) blockdev.Location {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
-		return false
+		return blockdev.Location{}
 	}
-	at, err := blockdev.Locate(dir)
-	return err == nil && at.System
+	at, _ := blockdev.Locate(dir) // zero after an error
+	return at
 }
 
 // isEmpty reports whether dir is missing or has no entries, except that of a new ext4 file system.

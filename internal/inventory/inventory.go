@@ -40,6 +40,12 @@ type Hardware struct {
 	Device, Model, Serial string `json:",omitempty"`
 }
 
+// The media of a drive, as its kernel reports them.
+const (
+	HardDisk = "hdd"
+	SSD      = "ssd"
+)
+
 // State is the state of a drive's chunkserver.
 type State string
 

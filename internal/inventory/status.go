@@ -26,6 +26,7 @@ type DriveStatus struct {
 	Drive              // its State is a client.DriveState
 	Name        string // NODE:NUMBER or NODE:cID
 	Chunkserver uint64
+	Medium      string // HardDisk, SSD, or empty
 	Used, Free  uint64
 	Replicas    int
 	Removable   bool

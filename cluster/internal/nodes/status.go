@@ -74,7 +74,7 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 		s.Store = d.store().String()
 	}
 	if cs := d.cs; cs != nil {
-		s.Address, s.Class = cs.Address, cs.Class
+		s.Address, s.Class, s.Medium = cs.Address, cs.Class, cs.medium
 		s.Chunkserver, s.Used, s.Free, s.Replicas = uint64(cs.ID), cs.used, cs.free, cs.replicas
 	}
 	if d.removal() != fsm.NoRemoval {

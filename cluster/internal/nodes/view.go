@@ -58,7 +58,7 @@ type chunkserver struct {
 	connected, present bool
 	failed             bool // it is known to be down, which a new leader cannot know at once
 	incarnation        chunk.Incarnation
-	version            string
+	version, medium    string
 	used, free         uint64
 	behind             []chunk.CopysetID
 	lastCopy, kept     bool // see fleet.LastCopy
@@ -117,7 +117,7 @@ func (v *View) addChunkservers(records []fsm.Chunkserver, f *fleet.Fleet, machin
 		cs.failed = f.Failed(v.now, record.ID) || !p.Present && record.Away != 0
 		if p.Session != nil {
 			cs.connected, cs.incarnation, cs.version = true, p.Chunkserver.Incarnation, p.Said.Build
-			cs.used, cs.free = p.Sign.Used, p.Sign.Free
+			cs.used, cs.free, cs.medium = p.Sign.Used, p.Sign.Free, p.Said.Medium
 		}
 		d := v.claimant(cs)
 		if d == nil {

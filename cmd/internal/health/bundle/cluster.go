@@ -32,7 +32,7 @@ const (
 // that the API gains is therefore left out until it is listed here.
 var textFields = set(`
 	Code Message RequestId Cluster ID Name Address Addresses RaftAddress Host Zone Class Version State Health Fault Roles
-	Manager Server Gateway Metrics Waiting Outdated Done Pending Failure Store Dir Device Model Serial LastError
+	Manager Server Gateway Metrics Waiting Outdated Done Pending Failure Store Dir Device Model Serial Medium LastError
 	Pool Poolset Pools File Snapshot User Src SrcName
 	Repository RepositoryID Location Directory At Keep MinKeep From Paused Trouble Runner Runners Unable Job Kind Summary Lag
 	Severity What Why Do`)

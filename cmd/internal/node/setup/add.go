@@ -144,6 +144,7 @@ func (n *localNode) announce(ctx context.Context, p *drivesetup.Plan, dir string
 	limited, cancel := context.WithTimeout(ctx, n.Timeout)
 	defer cancel()
 	var drive drives.Running
+	var listed *client.Drive
 	failures := 0
 	err := poll.Until(limited, drivePoll, func() (bool, error) {
 		status, err := n.admin.Status(limited)
@@ -161,7 +162,7 @@ func (n *localNode) announce(ctx context.Context, p *drivesetup.Plan, dir string
 			return false, nil
 		}
 		reply, err := n.Leader.Nodes(limited)
-		listed := FindDrive(reply, func(_ string, d client.Drive) bool {
+		listed = FindDrive(reply, func(_ string, d client.Drive) bool {
 			return d.Name == status.Name(drive.Number) && d.Chunkserver != 0 && (d.State == client.DriveOK || d.State == client.DriveRemoving)
 		})
 		return listed != nil, err
@@ -176,6 +177,7 @@ func (n *localNode) announce(ctx context.Context, p *drivesetup.Plan, dir string
 	if drive.System {
 		fmt.Fprintf(n.Err, "warning: drive %s is on the system's own file system, which suits only a trial\n", name)
 	}
+	fmt.Fprint(n.Err, mixedClassWarning(n.cluster, *listed, p.Path()))
 	switch p.Action {
 	case drivesetup.Keep:
 		return n.say("%s is already drive %s", p.Path(), name)
