@@ -204,7 +204,7 @@ bench: bench-scale ## run bench-scale and the packages' benchmarks, and print th
 bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and aged, and rebuild rates; takes hours, or less with SCALEFLAGS="-sizes 1G,16G"
 	GODEBUG=madvdontneed=0 $(GO) run ./integration/internal/scale $(SCALEFLAGS)
 
-bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
+bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links, and on model drives; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
 clean: ## remove build outputs and the data of make run

@@ -130,7 +130,7 @@ var imports = map[string][]string{
 	"fsm": {"chunkserver/bolt", "chunkserver/chunk", "cluster/durable", "cluster/retention", "internal/paths", "internal/size"},
 	// Drives the binary; uses store only to create small journals.
 	"integration":                  {"api/client", "chunkserver/store", "internal/launch", "internal/program"},
-	"integration/bench":            {"api/client", "internal/launch"},
+	"integration/bench":            {"api/client", "integration/internal/modeldrive", "internal/launch", "internal/poll"},
 	"integration/demo":             {"integration"},
 	"integration/figures":          {"integration/internal/columns"},
 	"integration/internal/chaos":   {"integration/internal/columns"},
@@ -138,6 +138,8 @@ var imports = map[string][]string{
 	"integration/internal/mounts":  {},
 	"integration/internal/qemu":    {"internal/launch", "internal/poll/polltest"},
 	// Plays the leader and the gateway for real chunkservers.
+	"integration/internal/modeldrive": {},
+
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire", "integration/internal/columns", "internal/poll"},
 	"integration/mutants":        {},
 	"integration/nemesis":        {},

@@ -25,9 +25,13 @@ type setup struct {
 	gigabit  bool // the links are shaped to 1 GbE
 	tls      bool
 	separate bool // a process per role, instead of localsnap node
+
+	// For model drives. Both are empty on the machine's own disk.
+	medium     string // hdd or ssd
+	fileSystem string
 }
 
-var setups = []setup{
+var setups = append([]setup{
 	{name: "three", drives: 3},
 	{name: "three-tls", drives: 3, tls: true},
 	{name: "three-1gbe", drives: 3, gigabit: true},
@@ -37,7 +41,7 @@ var setups = []setup{
 	{name: "witness", drives: 2},
 	{name: "witness-1gbe", drives: 2, gigabit: true},
 	{name: "separate", drives: 3, separate: true},
-}
+}, modelSetups()...)
 
 // servers is the number of metadata servers. They run on the first machines.
 const servers = 3
@@ -60,19 +64,21 @@ type cluster struct {
 	setup
 	binary    string
 	dir       string
+	cache     string // --cache-size, if any
+	models    modelDrives
 	network   network
 	processes []*launch.Process
 	api       *client.Client
 }
 
-// start runs the setup in a new directory below parent, with unshaped links, and waits until it is
+// startCluster runs a setup in a new directory, with unshaped links, and waits until it is
 // balanced and in sync.
-func (s setup) start(ctx context.Context, binary, parent string) (_ *cluster, err error) {
-	c := &cluster{setup: s}
+func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cluster, err error) {
+	c := &cluster{setup: s, cache: b.cache, models: b.newModelDrives(s)}
 	if c.binary, err = filepath.Abs(binary); err != nil {
 		return nil, err
 	}
-	if c.dir, err = os.MkdirTemp(parent, ""); err != nil {
+	if c.dir, err = os.MkdirTemp(b.dir, ""); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -106,24 +112,40 @@ func (c *cluster) machine(i int) string { return filepath.Join(c.dir, fmt.Sprint
 
 func (c *cluster) adminSocket() string { return filepath.Join(c.machine(0), "server", "admin.sock") }
 
-// startMachine starts the processes of machine i.
+func (c *cluster) modelDrives() *modelDrives { return &c.models }
+
+// startMachine sets up machine i, and boots it.
 func (c *cluster) startMachine(ctx context.Context, i int) error {
 	dir := c.machine(i)
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	security := "--insecure"
 	if c.tls {
-		security = "--tls=tls"
 		err := execute(ctx, c.binary, "cert", "node", fmt.Sprint("m", i), "--ca", filepath.Join(c.dir, "ca"),
 			"--role="+c.roles(i), "--host="+address(i), "--out", filepath.Join(dir, "tls"))
 		if err != nil {
 			return err
 		}
 	}
+	return c.boot(ctx, i)
+}
+
+// boot gives machine i a new model drive, if the setup has those, and starts its processes.
+func (c *cluster) boot(ctx context.Context, i int) error {
+	dir := c.machine(i)
+	if err := c.models.mount(ctx, filepath.Join(dir, "chunkserver")); err != nil {
+		return err
+	}
+	security := "--insecure"
+	if c.tls {
+		security = "--tls=tls"
+	}
 	for _, args := range c.commands(i) {
+		if c.cache != "" && (args[0] == "node" || args[0] == "chunkserver") {
+			args = append(args, "--cache-size="+c.cache)
+		}
 		enter := []string{"netns", "exec", c.network.namespace(i), c.binary}
-		cmd := exec.CommandContext(ctx, "ip", slices.Concat(enter, args, []string{security, "--log-level=error"})...)
+		cmd := exec.Command("ip", slices.Concat(enter, args, []string{security, "--log-level=error"})...)
 		cmd.Dir, cmd.Stderr = dir, os.Stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		process, err := launch.Start(cmd, "")
@@ -227,6 +249,7 @@ func (c *cluster) stop() {
 	for _, process := range c.processes {
 		process.Kill()
 	}
+	c.models.close()
 	c.network.remove()
 	os.RemoveAll(c.dir)
 }

@@ -21,6 +21,7 @@ type result struct {
 	cpu       time.Duration // CPU time per operation
 	network   float64       // bytes on all links per byte read or written
 	drive     float64       // bytes that the drive of each replica writes per byte written
+	work      work          // of a model drive, per operation
 }
 
 // beginning is fio's startup CPU time, which is mostly clock calibration.
@@ -66,12 +67,14 @@ func beside(ctx context.Context, args []string) (stop func() error) {
 type counters struct {
 	cpu           time.Duration
 	sent, written float64 // see target.traffic
+	work          work
 }
 
 func count(ctx context.Context, t target) (counters, error) {
 	sent, written, err1 := t.traffic(ctx)
 	cpu, err2 := busy()
-	return counters{cpu, sent, written}, errors.Join(err1, err2)
+	work, err3 := workOf(t.modelDrives().mounted)
+	return counters{cpu, sent, written, work}, errors.Join(err1, err2, err3)
 }
 
 // runFio runs fio, and measures what that cost the target.
@@ -104,6 +107,7 @@ func runFio(ctx context.Context, t target, options []string) (r result, err erro
 		r.p99 += time.Duration(max(f.Read.Latency.Percentile["99.000000"], f.Write.Latency.Percentile["99.000000"]) / n)
 	}
 	r.cpu = time.Duration(float64(after.cpu-before.cpu-begins) / total)
+	r.work = after.work.perOperation(before.work, total)
 	r.network = (after.sent - before.sent) / moved
 	if written > 0 {
 		r.drive = (after.written - before.written) / written

@@ -17,6 +17,8 @@ type job struct {
 	partial bool   // it writes parts of 4 KiB blocks
 	beside  string // options of an unmeasured background job
 	rotate  bool   // snapshots are created and deleted meanwhile
+	fresh   bool   // each run writes to a new, empty volume
+	rebuild bool   // it replaces a drive, instead of running fio
 	// volume returns the volume for one run, if that is not plainVolume.
 	volume func(*localsnap, context.Context) (string, error)
 }
@@ -28,12 +30,39 @@ func (j job) writes() bool {
 // journals reports whether the job's data may pass through the journal.
 func (j job) journals() bool { return j.writes() && !strings.Contains(j.options, "--bs=1m") }
 
+// Options of several jobs.
+const (
+	write1  = "--rw=randwrite --bs=4k"
+	write32 = "--rw=randwrite --bs=4k --iodepth=32"
+	read32  = "--rw=randread --bs=4k --iodepth=32"
+	// A log moves to the next chunk after 32 writes, so that a short run does not depend on where one primary is.
+	log = "--rw=write --fsync=1 --zonemode=strided --zonerange=16m"
+)
+
+// modelJobs returns the jobs for model drives. The rebuild precedes the new volumes, so that it copies the
+// same amount in each system.
+func modelJobs() []job {
+	return []job{
+		{name: "4k read d1", options: "--rw=randread --bs=4k"},
+		{name: "4k read d32", options: read32},
+		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
+		{name: "1m write d1", options: "--rw=write --bs=1m"},
+		{name: "1m write d8", options: "--rw=write --bs=1m --iodepth=8"},
+		{name: "128k write d8", options: "--rw=write --bs=128k --iodepth=8"},
+		{name: "128k write d64", options: "--rw=write --bs=128k --iodepth=64"},
+		{name: "log 8k fsync", options: log + " --bs=8k --zonesize=256k"},
+		{name: "4k write d1", options: write1},
+		{name: "small writes beside reads", options: write1 + " --ramp_time=1", beside: read32 + " --norandommap"},
+		{name: "4k write d32", options: write32},
+		{name: "rebuild", rebuild: true},
+		{name: "new volume, 1m write d8", options: "--rw=write --bs=1m --iodepth=8", fresh: true},
+		{name: "new volume, 1m write d32", options: "--rw=write --bs=1m --iodepth=32", fresh: true},
+	}
+}
+
 // jobs returns the jobs for volumes of size MiB. The order matters: reads follow the random writes that
 // fragment the volume.
 func jobs(size int) []job {
-	const write1, write32, read32 = "--rw=randwrite --bs=4k", "--rw=randwrite --bs=4k --iodepth=32", "--rw=randread --bs=4k --iodepth=32"
-	// A log moves to the next chunk after 32 writes, so that a short run does not depend on where one primary is.
-	const log = "--rw=write --fsync=1 --zonemode=strided --zonerange=16m"
 	base := func(*localsnap, context.Context) (string, error) { return baseVolume, nil }
 	return []job{
 		{name: "4k write d1", options: write1},

@@ -1,5 +1,6 @@
 // Command bench measures deployed clusters with fio. Each machine is a network namespace, whose link
 // is either unshaped or limited to 1 GbE. Volumes are filled, and the page cache is cold. It needs root.
+// The replicas are on the machine's own disk, or on models of hard disks and consumer SSDs.
 //
 // For each setup it starts a cluster and its peers, such as an earlier release or Vitastor. Each job
 // alternates between them, and bench compares the runs of one round, because machine speed drifts.
@@ -23,9 +24,12 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/localsnap/localsnap/integration/internal/modeldrive"
 )
 
 func main() {
+	modeldrive.ServeIfChild()
 	var b bench
 	var names []string
 	for _, s := range setups {
@@ -36,11 +40,14 @@ func main() {
 		b.baselines = append(b.baselines, path)
 		return nil
 	})
-	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe", "comma-separated `list` out of "+strings.Join(names, ", "))
+	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls", "comma-separated `list` out of "+strings.Join(names, ", "))
 	flag.TextVar(&b.only, "only", regexp.MustCompile(""), "run the jobs whose name matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and system")
 	flag.DurationVar(&b.span, "time", 8*time.Second, "duration of each run")
 	gib := flag.Float64("size", 4, "filled size of the volumes in GiB")
+	flag.StringVar(&b.cache, "cache", "", "the nodes' --cache-size; a small `size` gives a volume the index misses of a larger one")
+	flag.IntVar(&b.rpm, "rpm", 7200, "revolutions per minute of the model hard disks")
+	flag.DurationVar(&b.flush, "flush", 2*time.Millisecond, "mean duration of a flush of the model SSDs")
 	flag.BoolVar(&b.floor, "disk", false, "also compare writes with the disk itself")
 	flag.StringVar(&b.ceph, "ceph", "", "also compare with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
 	flag.StringVar(&b.vitastor, "vitastor", "", "also compare with Vitastor, using these fio `options` for an image of --size GiB; the image is overwritten")
@@ -71,11 +78,16 @@ type bench struct {
 	rounds    int
 	span      time.Duration
 	size      int // MiB
+	cache     string
+	rpm       int
+	flush     time.Duration
 	floor     bool
 	ceph      string // path of ceph.conf, if any
 	vitastor  string // fio's options, if any
 
-	dir      string
+	dir string
+
+	// The selected rows of the current setup.
 	jobs     []job
 	commands []command
 }
@@ -86,15 +98,27 @@ type system struct {
 	target
 }
 
+// rows returns the jobs and commands of a setup that -only selects.
+func (b *bench) rows(s setup) ([]job, []command) {
+	allJobs, allCommands := jobs(b.size), commands()
+	if s.medium != "" {
+		allJobs, allCommands = modelJobs(), nil
+	}
+	return slices.DeleteFunc(allJobs, func(j job) bool { return !b.only.MatchString(j.name) }),
+		slices.DeleteFunc(allCommands, func(c command) bool { return !b.only.MatchString(c.name) })
+}
+
 func (b *bench) run(ctx context.Context) (err error) {
-	b.jobs = slices.DeleteFunc(jobs(b.size), func(j job) bool { return !b.only.MatchString(j.name) })
-	b.commands = slices.DeleteFunc(commands(), func(c command) bool { return !b.only.MatchString(c.name) })
+	b.setups = slices.DeleteFunc(b.setups, func(s setup) bool {
+		jobs, commands := b.rows(s)
+		return len(jobs)+len(commands) == 0
+	})
 	switch {
 	case os.Geteuid() != 0:
 		return errors.New("run this as root: it creates network namespaces")
-	case b.size < 16 || b.rounds < 1 || b.span < time.Millisecond:
-		return errors.New("-size, -rounds or -time is too small")
-	case len(b.jobs)+len(b.commands) == 0:
+	case b.size < 16 || b.rounds < 1 || b.span < time.Millisecond || b.rpm < 1 || b.flush <= 0:
+		return errors.New("-size, -rounds, -time, -rpm or -flush is too small")
+	case len(b.setups) == 0:
 		return fmt.Errorf("no job matches -only %q", &b.only)
 	}
 	if b.dir, err = os.MkdirTemp("", "localsnap-bench-"); err != nil {
@@ -112,6 +136,7 @@ func (b *bench) run(ctx context.Context) (err error) {
 
 // runSetup prints the table of a setup.
 func (b *bench) runSetup(ctx context.Context, s setup) error {
+	b.jobs, b.commands = b.rows(s)
 	systems, err := b.start(ctx, s)
 	defer func() {
 		for _, system := range systems {
@@ -124,7 +149,10 @@ func (b *bench) runSetup(ctx context.Context, s setup) error {
 	us := systems[0].target.(*localsnap)
 	printHeader(s)
 	for _, j := range b.jobs {
-		able := slices.DeleteFunc(slices.Clone(systems), func(s system) bool { return !s.supports(j) })
+		able := slices.DeleteFunc(slices.Clone(systems), func(s system) bool {
+			_, ours := s.target.(*localsnap)
+			return !s.supports(j) || !ours && (j.fresh || j.rebuild)
+		})
 		if j.volume != nil {
 			able = append(able, system{"plain volume", plain{us}})
 		}
@@ -162,7 +190,7 @@ func (b *bench) start(ctx context.Context, s setup) ([]system, error) {
 		add("Ceph RBD", func() (target, error) { return newRBD(ctx, b.ceph, b.size) })
 	}
 	if b.floor {
-		add("the disk itself", func() (target, error) { return newFloor(ctx, b.dir, s.replicas(), b.size) })
+		add("the disk itself", func() (target, error) { return b.newFloor(ctx, s) })
 	}
 	systems := make([]system, len(starts))
 	var all errgroup.Group
@@ -207,6 +235,13 @@ func (b *bench) measure(ctx context.Context, j job, t target) (r result, err err
 	if err := dropCache(b.dir); err != nil {
 		return r, err
 	}
+	if err := t.modelDrives().begin(ctx); err != nil {
+		return r, err
+	}
+	defer func() { err = errors.Join(err, t.modelDrives().end()) }()
+	if l, ok := t.(*localsnap); ok && j.rebuild {
+		return l.rebuild(ctx)
+	}
 	if j.beside != "" {
 		stop := beside(ctx, slices.Concat(where, strings.Fields(j.beside)))
 		defer func() { err = errors.Join(err, stop()) }()
@@ -215,6 +250,9 @@ func (b *bench) measure(ctx context.Context, j job, t target) (r result, err err
 		stop := l.rotateSnapshots(ctx)
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	timed := []string{"--time_based", fmt.Sprintf("--runtime=%dms", b.span.Milliseconds())}
+	timed := []string{fmt.Sprintf("--runtime=%dms", b.span.Milliseconds())}
+	if !j.fresh { // a second pass would overwrite
+		timed = append(timed, "--time_based")
+	}
 	return runFio(ctx, t, slices.Concat(where, timed, strings.Fields(j.options)))
 }

@@ -9,13 +9,20 @@ import (
 )
 
 // row is the layout of a line. The widths are fixed, so that each job is printed as soon as it ends.
-const row = "%-40s %-18s %7s %7s %-19s %7s %7s %5s %7s %6s"
+const row = "%-40s %-18s %7s %7s %-19s %7s %7s %5s %7s %6s %s"
+
+// workCells is the layout of the last cell, which only model drives have.
+const workCells = "%7s %6s %7s"
 
 func printRow(cells ...any) { fmt.Println(strings.TrimRight(fmt.Sprintf(row, cells...), " ")) }
 
 func printHeader(s setup) {
+	var work string
+	if s.medium != "" {
+		work = fmt.Sprintf(workCells, "flushes", "seeks", "busy ms")
+	}
 	fmt.Println()
-	printRow(s.name, "system", "ops/s", "MiB/s", "first / this", "p99 ms", "CPU µs", "link", "network", "drive")
+	printRow(s.name, "system", "ops/s", "MiB/s", "first / this", "p99 ms", "CPU µs", "link", "network", "drive", work)
 }
 
 // printJob prints a row per system. runs holds the results by system and round.
@@ -30,11 +37,20 @@ func printJob(s setup, j job, systems []system, runs [][]result) {
 			return percentile(values, 0.5)
 		}
 		cell := func(format string, of func(result) float64) string { return fmt.Sprintf(format, middle(of)) }
-		var ratio, cpu, link, network, drive string
+		var ratio, p99, cpu, link, network, drive, work string
 		if i > 0 {
 			ratio = compare(runs[0], runs[i])
 		}
-		if j.beside == "" { // otherwise the costs would include the background job
+		if !j.rebuild {
+			p99 = cell("%.2f", func(r result) float64 { return r.p99.Seconds() * 1e3 })
+		}
+		if j.beside == "" && len(system.modelDrives().mounted) > 0 {
+			work = fmt.Sprintf(workCells,
+				cell("%.2f", func(r result) float64 { return r.work.flushes }),
+				cell("%.2f", func(r result) float64 { return r.work.seeks }),
+				cell("%.2f", func(r result) float64 { return r.work.busy * 1e3 }))
+		}
+		if j.beside == "" && !j.rebuild { // otherwise the costs would include the background job
 			cpu = cell("%.0f", func(r result) float64 { return r.cpu.Seconds() * 1e6 })
 			if middle(func(r result) float64 { return r.network }) > 0 {
 				network = cell("%.2f", func(r result) float64 { return r.network })
@@ -49,9 +65,7 @@ func printJob(s setup, j job, systems []system, runs [][]result) {
 		printRow(name, system.name,
 			cell("%.0f", func(r result) float64 { return r.rate }),
 			cell("%.1f", func(r result) float64 { return r.byteRate / (1 << 20) }),
-			ratio,
-			cell("%.2f", func(r result) float64 { return r.p99.Seconds() * 1e3 }),
-			cpu, link, network, drive)
+			ratio, p99, cpu, link, network, drive, work)
 		name = ""
 	}
 }

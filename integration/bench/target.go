@@ -19,6 +19,7 @@ type target interface {
 	open(context.Context, job) ([]string, error)
 	// traffic returns counters of the bytes sent on all links, and of those written for each replica.
 	traffic(context.Context) (sent, written float64, err error)
+	modelDrives() *modelDrives
 	stop()
 }
 
@@ -27,13 +28,15 @@ type uncounted struct{}
 
 func (uncounted) traffic(context.Context) (sent, written float64, err error) { return 0, 0, nil }
 
+func (uncounted) modelDrives() *modelDrives { return new(modelDrives) }
+
 // localsnap is a cluster with filled volumes.
 type localsnap struct {
 	*cluster
 	size int // MiB
 
-	snapshots, hugeVolumes int      // number created so far
-	rotating               []string // the snapshots that rotateSnapshots retains
+	snapshots, hugeVolumes, freshVolumes int      // number created so far
+	rotating                             []string // the snapshots that rotateSnapshots retains
 }
 
 const (
@@ -46,7 +49,7 @@ const journalCycle = 768
 
 // startLocalsnap starts a cluster, fills the volumes that the jobs use, and only then shapes the links.
 func (b *bench) startLocalsnap(ctx context.Context, s setup, binary string) (target, error) {
-	c, err := s.start(ctx, binary, b.dir)
+	c, err := b.startCluster(ctx, s, binary)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +59,7 @@ func (b *bench) startLocalsnap(ctx context.Context, s setup, binary string) (tar
 		volumes = append(volumes, baseVolume)
 	}
 	for _, volume := range volumes {
-		if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size+1023) / 1024}); err != nil {
+		if err := l.create(ctx, volume); err != nil {
 			return l, err
 		}
 		if err := fill(ctx, l.size, l.options(volume)); err != nil {
@@ -77,17 +80,27 @@ func (b *bench) startLocalsnap(ctx context.Context, s setup, binary string) (tar
 	return l, err
 }
 
+// create creates an empty volume.
+func (l *localsnap) create(ctx context.Context, volume string) error {
+	return l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size+1023) / 1024})
+}
+
 // options returns the fio arguments that select a volume.
 func (l *localsnap) options(volume string) []string {
-	return []string{"--ioengine=nbd", "--uri=" + l.uri(volume)}
+	return append(l.models.options(), "--ioengine=nbd", "--uri="+l.uri(volume))
 }
 
 func (*localsnap) supports(job) bool { return true }
 
 func (l *localsnap) open(ctx context.Context, j job) (options []string, err error) {
 	volume := plainVolume
-	if j.volume != nil {
+	switch {
+	case j.volume != nil:
 		volume, err = j.volume(l, ctx)
+	case j.fresh:
+		l.freshVolumes++
+		volume = fmt.Sprint("/new-", l.freshVolumes)
+		err = l.create(ctx, volume)
 	}
 	return l.options(volume), err
 }
