@@ -1,6 +1,9 @@
 package cluster
 
 import (
+	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,5 +49,61 @@ func TestQuorumOfAcks(t *testing.T) {
 		if got := transport.hasQuorum(members, "a", term, after); got != test.want {
 			t.Errorf("%s gives a quorum: %v", name, got)
 		}
+	}
+}
+
+// stalledLog is a disk that stores no entries while stalled is set. Its member still votes, and accepts
+// heartbeats.
+type stalledLog struct {
+	disk
+	stalled *atomic.Bool
+}
+
+func (s stalledLog) StoreLogs(entries []*raft.Log) error {
+	for s.stalled.Load() {
+		time.Sleep(time.Millisecond)
+	}
+	return s.disk.StoreLogs(entries)
+}
+
+// Heartbeats prove the leadership, but not that the leader has applied its whole log.
+func TestReadWaitsForUncommittedEntries(t *testing.T) {
+	for name, newLeader := range map[string]bool{"an abandoned command": false, "a new leader": true} {
+		t.Run(name, func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				c := newTrio(t)
+				var stalled [3]atomic.Bool
+				for i := range c.config {
+					c.config[i].disk = func(d disk) disk { return stalledLog{d, &stalled[i]} }
+					defer stalled[i].Store(false)
+				}
+				c.startAll()
+				c.put(1, "before")
+				time.Sleep(10 * time.Second) // the leader records the directories and the format
+				briefly := func() context.Context {
+					ctx, cancel := context.WithTimeout(t.Context(), c.node[0].config.Timeout/2)
+					t.Cleanup(cancel)
+					return ctx
+				}
+				first := c.leader()
+				reader := first
+				if newLeader {
+					reader = (first + 1) % 3
+				}
+				for i := range stalled {
+					stalled[i].Store(i != reader)
+				}
+				n := c.node[reader]
+				if newLeader {
+					c.node[first].raft.LeadershipTransferToServer(raft.ServerID(n.self.ID), raft.ServerAddress(n.self.Raft))
+					c.until("the transfer", func() bool { return n.raft.State() == raft.Leader })
+				} else if _, err := n.Apply(briefly(), register(1, "after")); !errors.Is(err, ErrUnknown) {
+					t.Fatalf("a command without a quorum: %v", err)
+				}
+				if value, err := get(briefly(), n, 1); err == nil {
+					t.Errorf("the leader answers %q before its log is committed", value)
+				}
+			})
+		})
 	}
 }
