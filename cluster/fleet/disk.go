@@ -6,6 +6,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file judges disks by the wire.DiskLoad in their heartbeats.
@@ -51,8 +52,10 @@ const (
 	minSlowLatency  = 5 * time.Millisecond
 
 	// A healthy hard disk or consumer SSD takes up to healthyLatency per sync. Among faster disks it is
-	// demoted, but not evicted: it would never become faster, so its copysets would stay degraded.
-	healthyLatency = 20 * time.Millisecond
+	// demoted, but not evicted: it would never become faster, so its copysets would stay degraded. A disk
+	// that is known to rotate gets hardDiskLatency, which allows for the seeks of sustained write-back.
+	healthyLatency  = 20 * time.Millisecond
+	hardDiskLatency = 60 * time.Millisecond
 
 	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses
 	// its primaries and leaves the in-sync sets.
@@ -135,7 +138,7 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 	}
 	record := f.slowDisks[id]
 	record.latency, record.usual, record.demotedUntil = d.latency, usual, now.Add(demotion)
-	if d.perRequest <= healthyLatency {
+	if d.perRequest <= healthyLatency || s.Said.Medium == inventory.HardDisk && d.perRequest <= hardDiskLatency {
 		d.strikes = demoteAfter
 	}
 	if d.strikes >= evictAfter && !f.evicting(now, id) {

@@ -88,7 +88,7 @@ var imports = map[string][]string{
 	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/hosts", "internal/inventory", "internal/poll"},
 	"cluster/durable":     {},
 	// Pure, like lease.
-	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
+	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm", "internal/inventory"},
 	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
 	// Pure, like fleet.
 	"cluster/internal/nodes": {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/hosts", "internal/inventory"},
