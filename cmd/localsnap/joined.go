@@ -15,17 +15,23 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
-// configured returns the node that node.conf describes, or nil if the file is unreadable or describes none.
+// configured returns the node that node.conf describes, or nil if the file is invalid or describes none.
 func configured(s setup.Dirs) *nodeServe {
-	flags := s.Flags()
-	if len(flags) == 0 {
-		return nil
-	}
-	node, err := parseServe(s.DataDir, flags)
-	if err != nil {
-		return nil
-	}
+	node, _ := readNode(s) // doctor reports the error
 	return node
+}
+
+// readNode returns the node that node.conf describes, or nil if the file is unreadable or describes none.
+func readNode(s setup.Dirs) (*nodeServe, error) {
+	config := s.NodeConfig()
+	if len(config.Flags()) == 0 {
+		return nil, nil
+	}
+	node, err := parseServe(s.DataDir, config.Flags())
+	if err != nil {
+		return nil, config.Locate(err)
+	}
+	return node, nil
 }
 
 // parseServe parses flags as the node's unit would.
@@ -42,7 +48,13 @@ func parseServe(dataDir string, flags []string) (*nodeServe, error) {
 // useJoined directs a to the cluster that this machine has joined, if any. The caller has found no
 // running server on this machine.
 func (a *access) useJoined(s setup.Dirs) {
-	node := configured(s)
+	for _, warning := range s.NodeConfig().Warnings {
+		fmt.Fprintln(a.err, "warning:", plain(warning))
+	}
+	node, err := readNode(s)
+	if err != nil {
+		a.noServer = fmt.Errorf("%w: %w", errUnreachable, err)
+	}
 	if node == nil {
 		return
 	}

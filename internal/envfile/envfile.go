@@ -1,9 +1,9 @@
-// Package envfile parses the lines of configuration files that consist of variables.
+// Package envfile parses configuration files that consist of variables.
 package envfile
 
 import "strings"
 
-// Cut parses NAME=VALUE. The value may be in quotes.
+// Cut parses one line of NAME=VALUE, for files that systemd does not read. The value may be in quotes.
 func Cut(line string) (name, value string, ok bool) {
 	name, value, ok = strings.Cut(line, "=")
 	value = strings.TrimSpace(value)

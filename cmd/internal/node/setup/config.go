@@ -2,14 +2,17 @@ package setup
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/envfile"
 )
 
 // ownFlags returns the flags of node serve that follow from a machine's certificate.
@@ -22,24 +25,60 @@ func (s Dirs) ownFlags(profile fsm.Profile, servers []string) ([]string, error) 
 	return flags, err
 }
 
-// Flags returns the flags of node serve in node.conf. It returns none if the file is unreadable.
-func (s Dirs) Flags() []string {
-	return slices.Concat(storedFlags(s.configFile(), "LOCALSNAP_NODE"), storedFlags(s.configFile(), "LOCALSNAP_ARGS"))
+// The variables of node.conf: the flags that init and join write, and the operator's own.
+const (
+	varNode = "LOCALSNAP_NODE"
+	varArgs = "LOCALSNAP_ARGS"
+)
+
+// Config is the content of node.conf.
+type Config struct {
+	envfile.File
+	path string
 }
 
-// storedFlags returns the flags in a variable of the unit's environment file. It returns none if they
-// use the file's quoting.
-func storedFlags(path, variable string) (flags []string) {
-	text, _ := os.ReadFile(path) // writeNodeConfig reports an error
-	for line := range strings.Lines(string(text)) {
-		if value, ok := strings.CutPrefix(line, variable+"="); ok {
-			flags = strings.Fields(value)
-			if strings.ContainsAny(value, `"'\`) {
-				flags = nil
-			}
+// NodeConfig reads node.conf. An unreadable file counts as empty, because commands also run as other users than root.
+func (s Dirs) NodeConfig() Config { return Config{readConfig(s.configFile()), s.configFile()} }
+
+func readConfig(path string) envfile.File {
+	text, _ := os.ReadFile(path)
+	return envfile.Parse(path, string(text))
+}
+
+// ConfigWarnings returns the warnings about all readable files that the units load.
+func (s Dirs) ConfigWarnings() (warnings []string) {
+	for _, name := range []string{"node", "server", "chunkserver*", "gateway", "disks", "backup"} {
+		paths, _ := filepath.Glob(filepath.Join(s.ConfigDir, name+".conf"))
+		for _, path := range paths {
+			warnings = append(warnings, readConfig(path).Warnings...)
 		}
 	}
-	return flags
+	return warnings
+}
+
+// Flags returns the flags that the unit passes to node serve.
+func (c Config) Flags() []string {
+	return slices.Concat(c.Variables[varNode].Words(), c.Variables[varArgs].Words())
+}
+
+var flagName = regexp.MustCompile(`--[a-z-]+`)
+
+// Locate replaces the error with which node serve has rejected the flags. The result names the line, and
+// quotes no value.
+func (c Config) Locate(rejection error) error {
+	const advice = "see localsnap node serve --help"
+	rejected := flagName.FindString(rejection.Error())
+	var lines []string
+	for _, name := range []string{varArgs, varNode} {
+		v := c.Variables[name]
+		if slices.Contains(flagName.FindAllString(v.Value, -1), rejected) {
+			return fmt.Errorf("%s, line %d: the flag %s is unknown or invalid: %s", c.path, v.Line, rejected, advice)
+		}
+		if v.Value != "" {
+			lines = append(lines, fmt.Sprint("line ", v.Line))
+		}
+	}
+	return fmt.Errorf("%s, %s: the flags do not describe a node: %s", c.path, strings.Join(lines, " or "), advice)
 }
 
 // writeNodeConfig sets the variables of the unit's environment file, and retains its other lines. It
@@ -49,23 +88,22 @@ func writeNodeConfig(path string, own, operators []string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	lines := slices.Collect(strings.Lines(strings.TrimRight(string(text), "\n") + "\n"))
-	set := func(name string, flags []string) {
-		line := name + "=" + strings.Join(flags, " ") + "\n"
-		found := false
-		for i := range lines {
-			if strings.HasPrefix(lines[i], name+"=") {
-				found = true
-				if len(flags) > 0 {
-					lines[i] = line
-				}
-			}
-		}
-		if !found {
-			lines = append(lines, line)
-		}
+	changed := withFlags(string(text), varNode, own)
+	changed = withFlags(changed, varArgs, operators)
+	return durable.WriteFile(path, []byte(changed))
+}
+
+// withFlags returns the text of a file in which a variable holds flags. Without flags, an existing variable stays as it is.
+func withFlags(text, name string, flags []string) string {
+	if text != "" && !strings.HasSuffix(text, "\n") {
+		text += "\n"
 	}
-	set("LOCALSNAP_NODE", own)
-	set("LOCALSNAP_ARGS", operators)
-	return durable.WriteFile(path, []byte(strings.TrimLeft(strings.Join(lines, ""), "\n")))
+	assignment := name + "=" + strings.Join(flags, " ")
+	switch v, exists := envfile.Parse("", text).Variables[name]; {
+	case !exists:
+		return text + assignment + "\n"
+	case len(flags) > 0:
+		return text[:v.Start] + assignment + text[v.End:]
+	}
+	return text
 }

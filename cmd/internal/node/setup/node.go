@@ -42,7 +42,7 @@ func (s *Node) parse(profile fsm.Profile, servers []string) (*role.Node, error) 
 		}
 	}
 	if len(s.Flags) == 0 {
-		flags = append(flags, storedFlags(s.configFile(), "LOCALSNAP_ARGS")...)
+		flags = append(flags, s.NodeConfig().Variables[varArgs].Words()...)
 	}
 	return s.Parse(flags)
 }
