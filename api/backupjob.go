@@ -68,7 +68,7 @@ func BackupJobs(s *fsm.State, now uint64) *client.BackupJobsReply {
 		if !r.Alive(now) {
 			continue
 		}
-		shown := client.Runner{Name: r.Name, Trouble: r.Trouble, Repositories: []client.AllowedRepository{}}
+		shown := client.Runner{Name: r.Name, Trouble: r.Trouble, Exposed: r.Exposed, Repositories: []client.AllowedRepository{}}
 		for _, allowed := range r.Repositories {
 			shown.Repositories = append(shown.Repositories, client.AllowedRepository(allowed))
 		}

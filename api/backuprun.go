@@ -83,7 +83,7 @@ func array[T any](p *params, name string) (elements []T) {
 }
 
 func reportRunner(p *params) operation {
-	return just(fsm.ReportRunner{Runner: fsm.Runner{
+	return just(fsm.ReportRunner{Exposed: p.optional("Exposed"), Runner: fsm.Runner{
 		Name: p.required("Runner"), Time: p.now, Trouble: p.optional("Trouble"), Repositories: array[fsm.AllowedRepository](p, "Repositories"),
 	}})
 }

@@ -47,7 +47,7 @@ const (
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
 	//	8  members that are out but still current (current.go);
 	//	   the steps of events, and the heartbeat (event.go); the lag of a run (backuprun.go);
-	//	   the refusal of a repository's copy (backupjob.go);
+	//	   the refusal of a repository's copy (backupjob.go); a runner's exposed files (runner.go);
 	//	   a successor ends the maintenance of the drives (nodejob.go);
 	//	   accepted older blocks, and waivers of last copies (unreadable.go)
 	Format uint64 = 8

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"slices"
+	"strings"
 )
 
 // Runner is the last report of a process that executes the runs of backup jobs.
@@ -11,6 +12,7 @@ type Runner struct {
 	Time         uint64              // of the report, by the leader's wall clock
 	Trouble      string              `json:",omitempty"` // why it cannot read its list of repositories
 	Repositories []AllowedRepository `json:",omitempty"`
+	Exposed      []string            `json:",omitempty"` // set from ReportRunner.Exposed
 }
 
 // AllowedRepository is a repository that root has allowed a runner to use.
@@ -42,7 +44,8 @@ func (s *State) Runners() []Runner { return all[Runner](s) }
 
 // ReportRunner records the report of a runner, and drops those that no longer count.
 type ReportRunner struct {
-	Runner Runner
+	Runner  Runner
+	Exposed string `json:",omitempty" since:"8"` // its files with secrets that other users can read, one on each line
 }
 
 func (c ReportRunner) apply(s *State) (any, error) {
@@ -61,6 +64,7 @@ func (c ReportRunner) apply(s *State) (any, error) {
 		}
 	}
 	r.Trouble = clip(r.Trouble)
+	r.Exposed = strings.FieldsFunc(clip(c.Exposed), func(r rune) bool { return r == '\n' })
 	put(s, r)
 	return nil, nil
 }

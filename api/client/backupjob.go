@@ -157,6 +157,7 @@ type Runner struct {
 	Name         string
 	Trouble      string `json:",omitempty"` // why it cannot read its list of repositories
 	Repositories []AllowedRepository
+	Exposed      []string `json:",omitempty"` // its files with secrets that other users can read
 }
 
 // AllowedRepository is a repository that root has allowed a runner to use.
@@ -264,6 +265,7 @@ type ReportRunnerRequest struct {
 	Runner       string
 	Trouble      string
 	Repositories string // a JSON array of AllowedRepository
+	Exposed      string // as in Runner, one path on each line
 }
 
 // ClaimBackupRunRequest is the request of [Client.ClaimBackupRun].

@@ -59,6 +59,8 @@ var checks = []check{
 	{"pairs", checkPairs},
 	{"local-roles", checkRoles},
 	{"local-ca", checkCA},
+	{"local-settings", checkSettings},
+	{"secrets", checkSecrets},
 	{"schedules", checkSchedules},
 	{"backup-jobs", checkBackupJobs},
 	{"backup-runs", checkBackupRuns},

@@ -36,6 +36,9 @@ type Evidence struct {
 
 	OnNode bool   // this machine runs localsnap node
 	CADir  string // the directory in which this machine has the key of the cluster's CA, if it does
+
+	Mistakes []string // in this machine's configuration files, each with its file and line
+	Exposed  []string // this machine's files with secrets that other users can read
 }
 
 // Asked is the result of querying one metadata server directly.

@@ -10,12 +10,13 @@ import (
 
 // silentChecks are the checks that never cause a message, and why.
 var silentChecks = map[string]string{
-	"leader":       "without a leader no event is recorded, so each server sends this message itself",
-	"clocks":       localCheck,
-	"local-roles":  localCheck,
-	"local-ca":     localCheck,
-	"provisioning": onlyNotes,
-	"trash":        onlyNotes,
+	"leader":         "without a leader no event is recorded, so each server sends this message itself",
+	"clocks":         localCheck,
+	"local-roles":    localCheck,
+	"local-ca":       localCheck,
+	"local-settings": localCheck,
+	"provisioning":   onlyNotes,
+	"trash":          onlyNotes,
 }
 
 const (
@@ -96,6 +97,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.BackupJobs.Jobs[1].Name, e.BackupJobs.Jobs[1].Repository = "offsite", "/copy"
 	},
 
+	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },
 	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },
 	"a failing heartbeat":   func(e *Evidence) { e.Watch.HeartbeatFailure = "refused" },
 	"a suspended heartbeat": func(e *Evidence) { e.Watch.HeartbeatSuspended = true },

@@ -213,7 +213,7 @@ func (c *backupCreate) Run(ctx context.Context, k *kong.Context, a *access) erro
 	c.applyTimeout(k)
 	err := c.run(ctx, a)
 	if err != nil && !errors.Is(err, errUnreachable) {
-		a.reportBackupFailure(ctx, c.Volume, err)
+		a.reportBackupFailure(ctx, c.Volume, c.Place, err)
 	}
 	return err
 }

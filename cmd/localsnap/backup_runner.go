@@ -24,9 +24,14 @@ func (f allowListFlag) allowList() string {
 	return cmp.Or(f.Repositories, filepath.Join(setup.Installed().ConfigDir, "repositories.conf"))
 }
 
+// readAllowList reads this machine's allow-list, for the commands that have no flag for it.
+func readAllowList() (*allowlist.List, error) {
+	return allowlist.Read(allowListFlag{os.Getenv("LOCALSNAP_REPOSITORIES")}.allowList())
+}
+
 // allowedHere returns the entry of a repository in this machine's allow-list, if the caller may read that.
 func allowedHere(where string) (allowed allowlist.Entry, listed bool) {
-	list, err := allowlist.Read(allowListFlag{os.Getenv("LOCALSNAP_REPOSITORIES")}.allowList())
+	list, err := readAllowList()
 	if err != nil {
 		return allowed, false
 	}

@@ -97,9 +97,10 @@ var imports = map[string][]string{
 	"cluster/lease":                 {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":                 {"internal/hosts"},
 	"cluster/retention":             {},
-	"cmd/internal/backup/allowlist": {"api/client", "chunkserver/backup", "chunkserver/backup/place", "cluster/durable", "cluster/identity", "cluster/retention", "fsm", "internal/envfile"},
+	"cmd/internal/backup/allowlist": {"api/client", "chunkserver/backup", "chunkserver/backup/place", "cluster/durable", "cluster/identity", "cluster/retention", "cmd/internal/health/redact", "fsm", "internal/envfile"},
 	"cmd/internal/node/blockdev":    {"internal/inventory", "internal/poll", "internal/program"},
-	"cmd/internal/health/bundle":    {"api/client", "api/doctor", "internal/envfile", "internal/program"},
+	"cmd/internal/health/redact":    {},
+	"cmd/internal/health/bundle":    {"api/client", "api/doctor", "cmd/internal/health/redact", "internal/envfile", "internal/program"},
 	"cmd/internal/node/drives":      {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
 	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll"},
@@ -113,14 +114,14 @@ var imports = map[string][]string{
 	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "internal/poll"},
 	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
-	"cmd/internal/node/setup":        {"api/client", "cluster/address", "cluster/durable", "cluster/identity", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/role", "fsm", "internal/inventory", "internal/paths", "internal/poll", "internal/program"},
+	"cmd/internal/node/setup":        {"api/client", "cluster/address", "cluster/durable", "cluster/identity", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/role", "fsm", "internal/envfile", "internal/inventory", "internal/paths", "internal/poll", "internal/program"},
 	// These three see a disk only as bytes, so they serve backups and volumes alike.
 	"cmd/internal/backup/diskmount": {"chunkserver/backup", "cmd/internal/backup/nbdserve", "internal/program"},
 	"cmd/internal/backup/image":     {"chunkserver/backup", "chunkserver/buffer", "cmd/internal/backup/nbdserve", "internal/flock"},
 	"cmd/internal/backup/metafile":  {"cluster/durable", "fsm"},
 	"cmd/internal/backup/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/allowlist", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/metafile", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/memory", "cmd/internal/node/setup", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/libvirt", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/paths", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/allowlist", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/metafile", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/health/redact", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/memory", "cmd/internal/node/setup", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/libvirt", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/paths", "internal/poll"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/doctor", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.

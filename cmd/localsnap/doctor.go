@@ -97,6 +97,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		}
 	}
 	e.Now, e.CADir = time.Now(), setup.Installed().KeptCA()
+	examineFiles(e, setup.Installed())
 	e.OnNode = slices.ContainsFunc(dirs, func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "node"))
 		return err == nil

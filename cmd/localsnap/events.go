@@ -139,7 +139,8 @@ const reportTimeout = 3 * time.Second
 
 // reportBackupFailure records an event, if the cluster responds and supports that. The command
 // prints the failure in any case.
-func (a *access) reportBackupFailure(ctx context.Context, of string, failure error) {
-	reason := fmt.Sprintf("%.200s: %.800s", of, strings.ReplaceAll(errorText(failure), "\n", "; "))
+func (a *access) reportBackupFailure(ctx context.Context, of, repository string, failure error) {
+	allowed, _ := allowedHere(repository)
+	reason := allowed.Report(of, 200) + ": " + allowed.Report(errorText(failure), 800)
 	_ = tell(ctx, a.within(reportTimeout), a.api.RecordBackupFailure, client.BackupFailureRequest{User: a.User, Reason: reason})
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/chunkserver/trace"
+	"github.com/localsnap/localsnap/cmd/internal/health/redact"
 )
 
 func main() {
@@ -35,7 +36,7 @@ func main() {
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	err := run(ctx, args, stdout, stderr)
 	if err != nil {
-		fmt.Fprintln(stderr, "localsnap:", plain(errorText(err)))
+		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(err)))) // that of a service goes to the journal
 	}
 	return exitCode(err)
 }

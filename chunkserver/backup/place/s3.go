@@ -37,7 +37,7 @@ func openBucket(where string, getenv func(string) string) (Backend, error) {
 	at := cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	endpoint, err := url.Parse(at)
 	if err != nil || endpoint.Host == "" || strings.Trim(endpoint.Path, "/") != "" {
-		return nil, fmt.Errorf("invalid AWS_ENDPOINT_URL %q: want a URL such as https://s3.example.com", at)
+		return nil, errors.New("invalid AWS_ENDPOINT_URL: want a URL such as https://s3.example.com")
 	}
 	transport, err := newTransport()
 	if err != nil {

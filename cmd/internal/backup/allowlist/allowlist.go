@@ -19,6 +19,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/cmd/internal/health/redact"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/envfile"
 )
@@ -33,6 +34,7 @@ import (
 type List struct {
 	Path         string
 	Repositories []Entry
+	Warnings     []string // about settings that are repeated within a section
 
 	shared map[string]string // the variables of SharedFile
 }
@@ -81,18 +83,27 @@ func Read(path string) (*List, error) {
 	if err != nil {
 		return nil, err
 	}
-	for line := range strings.Lines(shared) {
-		if name, value, ok := envfile.Cut(line); ok {
-			l.shared[name] = value
-		}
+	for name, v := range envfile.Parse(l.SharedFile(), shared).Variables {
+		l.shared[name] = v.Value
 	}
 	text, err := readProtected(path)
 	if err != nil {
 		return nil, err
 	}
+	setOn := make(map[string]int) // the line of each variable of the current section
 	for i, line := range strings.Split(text, "\n") {
-		if err := l.parse(strings.TrimSpace(line)); err != nil {
+		line = strings.TrimSpace(line)
+		if err := l.parse(line); err != nil {
 			return nil, fmt.Errorf("%s, line %d: %w", path, i+1, err)
+		}
+		switch name, _, assigns := envfile.Cut(line); {
+		case strings.HasPrefix(line, "["):
+			clear(setOn)
+		case assigns && line[0] != '#':
+			if earlier := setOn[name]; earlier > 0 {
+				l.Warnings = append(l.Warnings, fmt.Sprintf("%s, line %d: %s is set again, so line %d has no effect", path, i+1, name, earlier))
+			}
+			setOn[name] = i + 1
 		}
 	}
 	return l, nil
@@ -131,7 +142,7 @@ func (l *List) parse(line string) (err error) {
 	if line[0] == '[' && line[len(line)-1] == ']' {
 		location, err := Location(line[1 : len(line)-1])
 		if err != nil {
-			return err
+			return fmt.Errorf("want a directory or s3://BUCKET/FOLDER, of at most %d bytes and without credentials", fsm.MaxLocation)
 		}
 		a, listed := l.Find(location)
 		if listed {
@@ -145,8 +156,8 @@ func (l *List) parse(line string) (err error) {
 	}
 	switch a := &l.Repositories[len(l.Repositories)-1]; {
 	case name == VarMinKeep:
-		if a.MinKeep, err = retention.Parse(value); err == nil && len(ByTime(a.MinKeep)) == 0 {
-			err = fmt.Errorf("%s needs a unit of time, as in 7d", VarMinKeep)
+		if a.MinKeep, err = retention.Parse(value); err != nil || len(ByTime(a.MinKeep)) == 0 {
+			err = fmt.Errorf("%s must be a retention policy that has a unit of time, as in 7d", VarMinKeep)
 		}
 	case name == varMinExpiry:
 		days, err := strconv.ParseUint(strings.TrimSuffix(value, "d"), 10, 16)
@@ -173,6 +184,8 @@ func ByTime(p retention.Policy) retention.Policy {
 // Location returns the canonical form of a repository's location, in which jobs and lists name it.
 func Location(where string) (location string, err error) {
 	switch {
+	case redact.Text(where) != where:
+		return "", errors.New("the location of a repository is stored in the cluster, so it must not contain a key or credentials")
 	case strings.HasPrefix(where, "s3://"):
 		location = strings.TrimRight(where, "/")
 	case where == "" || strings.Contains(where, "://") || strings.HasPrefix(where, "s3:"):

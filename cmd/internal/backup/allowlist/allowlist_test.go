@@ -77,3 +77,30 @@ func TestNoJobGoesBelowTheMinimum(t *testing.T) {
 		t.Errorf("without a minimum, the job prunes with %+v, %v", o, err)
 	}
 }
+
+func TestSecretsStayOnTheMachine(t *testing.T) {
+	t.Parallel()
+	const key, password = "AGE-SECRET-KEY-1QQQQQQQQQQ", "correct/horse"
+	path := filepath.Join(t.TempDir(), "repositories.conf")
+	text := "[/r]\nAWS_SECRET_ACCESS_KEY=old\nAWS_SECRET_ACCESS_KEY=" + password + "\nLOCALSNAP_BACKUP_KEY=unknown-secret\n"
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	l, err := Read(path)
+	if err != nil || len(l.Warnings) != 1 || len(l.Exposed()) != 0 {
+		t.Fatalf("%+v, %v", l, err)
+	}
+	a, _ := l.Find("/r")
+	if got := a.Report(key+"\nhttps://ann:pass@host "+password, 43); got != "[removed]; https://[removed]@host [removed]" {
+		t.Errorf("the report is %q", got)
+	}
+	if _, err := a.Key(); err == nil || strings.Contains(err.Error(), "unknown-secret") {
+		t.Errorf("a secret in place of a path: %v", err)
+	}
+	if err := os.Chmod(path, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if l, err = Read(path); err != nil || len(l.Exposed()) != 1 {
+		t.Errorf("a file that others can read: %+v, %v", l, err)
+	}
+}

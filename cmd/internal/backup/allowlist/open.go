@@ -3,8 +3,10 @@ package allowlist
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"os"
 	"time"
@@ -39,6 +41,9 @@ func (a Entry) KeyText() (string, error) {
 		return a.Settings[varKey], nil
 	}
 	text, err := identity.ReadSecret(a.Getenv(VarKeyFile))
+	if opening, ok := errors.AsType[*fs.PathError](err); ok { // the path may be a secret in the wrong variable
+		err = fmt.Errorf("cannot read the file that %s names: %w; for the key itself, use %s", VarKeyFile, opening.Err, varKey)
+	}
 	return string(text), err
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -45,7 +46,7 @@ func (l *lease) hold(ctx context.Context) {
 		}
 		r = result{state: client.RunQueued, summary: err.Error()}
 	}
-	l.log.Info("run ended", "state", r.state, "summary", r.summary)
+	l.log.Info("run ended", "state", r.state, "summary", l.allowed.Report(r.summary, math.MaxInt))
 	if err := l.update(context.WithoutCancel(ctx), r); err != nil && !client.Refused(err, client.NotExist) {
 		l.log.Warn("cannot report the end of the run; it will be repeated", "error", err)
 	}
@@ -83,7 +84,7 @@ func (l *lease) renew(ctx context.Context, results chan result) (result, error) 
 func (l *lease) update(ctx context.Context, r result) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: clip(r.summary, maxSummary), Backups: r.backups, Lag: clip(r.lag, maxSummary)}
+	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: l.allowed.Report(r.summary, maxSummary), Backups: r.backups, Lag: l.allowed.Report(r.lag, maxSummary)}
 	request.Total, request.Done, request.Sent = l.work.Progress()
 	return l.cluster.API.UpdateBackupRun(ctx, request)
 }

@@ -84,7 +84,7 @@ func (p *probe) status() (status client.AllowedRepository, good time.Time) {
 	case p.running && time.Since(p.began) > probeTimeout:
 		status.Trouble = errHung.Error()
 	case p.err != nil:
-		status.Trouble = clip(p.err.Error(), maxTrouble)
+		status.Trouble = p.allowed.Report(p.err.Error(), maxTrouble)
 	default:
 		status.ID = p.id
 	}

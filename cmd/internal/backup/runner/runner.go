@@ -131,9 +131,9 @@ func (r *Runner) sendReport(ctx context.Context, list *allowlist.List, unreadabl
 	if err != nil {
 		return err
 	}
-	report := client.ReportRunnerRequest{Runner: r.Name, Repositories: string(text)}
+	report := client.ReportRunnerRequest{Runner: r.Name, Repositories: string(text), Exposed: strings.Join(list.Exposed(), "\n")}
 	if unreadable != nil {
-		report.Trouble = clip(unreadable.Error(), maxTrouble)
+		report.Trouble = allowlist.Entry{}.Report(unreadable.Error(), maxTrouble)
 	}
 	if report == r.report && time.Since(r.reported) < reportPeriod {
 		return nil
@@ -156,10 +156,4 @@ func (r *Runner) reachGateway() error {
 		return err
 	}
 	return conn.Close()
-}
-
-// clip returns text as one line of valid UTF-8, of at most limit bytes.
-func clip(text string, limit int) string {
-	text = strings.ReplaceAll(text, "\n", "; ")
-	return strings.ToValidUTF8(text[:min(len(text), limit)], "")
 }

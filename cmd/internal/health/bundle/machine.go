@@ -108,8 +108,8 @@ func settings(dir string, secrets *Secrets) (content, error) {
 		path := filepath.Join(dir, entry.Name())
 		file, err := readOptional(path)
 		errs = append(errs, err)
-		lines := strings.Split(file, "\n")
-		secrets.AddVariables(lines)
+		lines := assignments(path, file)
+		secrets.AddVariables(slices.Concat(lines, strings.Split(file, "\n"))) // also those that a later line overrides
 		fmt.Fprintf(&text, "# %s\n", path)
 		for _, line := range lines {
 			switch name, value, _ := envfile.Cut(line); {
@@ -121,6 +121,21 @@ func settings(dir string, secrets *Secrets) (content, error) {
 		}
 	}
 	return plain(text.String()), errors.Join(errs...)
+}
+
+// assignments returns the settings of a configuration file, each as NAME=VALUE.
+func assignments(path, text string) (lines []string) {
+	if filepath.Base(path) == "repositories.conf" { // the only one that systemd does not read
+		return strings.Split(text, "\n")
+	}
+	for name, v := range envfile.Parse(path, text).Variables {
+		if !flagVariables[name] { // a quote that is not closed would reveal the following lines
+			v.Value, _, _ = strings.Cut(v.Value, "\n")
+		}
+		lines = append(lines, name+"="+v.Value)
+	}
+	slices.Sort(lines)
+	return lines
 }
 
 // filterFlags returns a command line without the values of unknown flags.

@@ -1,7 +1,6 @@
 package bundle
 
 import (
-	"cmp"
 	"net/url"
 	"regexp"
 	"slices"
@@ -9,15 +8,12 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/localsnap/localsnap/cmd/internal/health/redact"
 	"github.com/localsnap/localsnap/internal/envfile"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// removed replaces text that is, or may be, secret.
-const removed = "[removed]"
-
-// minSecret is the length of the shortest value that is searched for. A shorter one would match ordinary words.
-const minSecret = 6
+const removed = redact.Removed
 
 // Secrets holds values that must not appear in a bundle, although no pattern may match them.
 // The zero value is empty. It is safe for concurrent use.
@@ -38,39 +34,32 @@ func (s *Secrets) Add(value string) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.values = append(s.values, slices.DeleteFunc(values, func(v string) bool { return len(v) < minSecret })...)
+	s.values = append(s.values, values...)
 }
-
-// secretVariable matches the names of the variables that hold a secret, and not the path of one.
-var secretVariable = regexp.MustCompile(`^(KEY|AWS_ACCESS_KEY_ID|AWS_SECRET_ACCESS_KEY|AWS_\w+_TOKEN)$`)
 
 // AddVariables records the secrets among assignments of the form NAME=VALUE.
 func (s *Secrets) AddVariables(assignments []string) {
 	for _, line := range assignments {
-		if name, value, _ := envfile.Cut(line); secretVariable.MatchString(name) {
+		if name, value, _ := envfile.Cut(line); redact.IsSecret(name, value) || name == "AWS_ACCESS_KEY_ID" {
 			s.Add(value)
 		}
 	}
 }
 
 // scrubber removes secrets from text.
-type scrubber struct{ known *strings.Replacer }
+type scrubber struct{ known []string }
 
 func (s *Secrets) scrubber() *scrubber {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	slices.SortFunc(s.values, func(a, b string) int { return cmp.Compare(len(b), len(a)) }) // one may begin with another
-	var pairs []string
-	for _, value := range s.values {
-		pairs = append(pairs, value, removed)
-	}
-	return &scrubber{strings.NewReplacer(pairs...)}
+	return &scrubber{slices.Clone(s.values)}
 }
 
 // quoted matches a string in Go's syntax.
 const quoted = `"(?:[^"\\\n]|\\.)*"`
 
-// patterns lists the shapes of secrets with their replacements, in the order in which they apply.
+// patterns lists the shapes that a bundle omits besides those of package redact, because it goes to strangers.
+// They apply in this order.
 var patterns = []struct {
 	shape *regexp.Regexp
 	with  string
@@ -84,8 +73,6 @@ var patterns = []struct {
 	{regexp.MustCompile(`(://[^\s?]*)\?\S+`), "$1?" + removed},
 	{regexp.MustCompile(`(?i)(bearer|authorization:( \w+)?) \S+`), "$1 " + removed},
 	{regexp.MustCompile(`(?i)((token|secret|passw(or)?d|passphrase|key|key_id|credential|signature|label)=|--token )\S+`), "$1" + removed},
-	// Join tokens, backup keys, and the IDs of AWS keys.
-	{regexp.MustCompile(`localsnap1\.\S+|AGE-SECRET-KEY-\S+|\bA[KS]IA[A-Z0-9]{12,}`), removed},
 	// The export of a reservation opens its volume, and its purpose is a user's text.
 	{regexp.MustCompile(`\b(disk [0-9a-f-]{36} of .*? for|is reserved for) .*`), "$1 " + removed},
 	{regexp.MustCompile(`\b(disk[: ]|vm:|reservation )[0-9a-fA-F-]{16,}`), "$1" + removed},
@@ -95,7 +82,7 @@ var patterns = []struct {
 
 // text scrubs free text, such as an error, and escapes its control characters.
 func (s *scrubber) text(text string) string {
-	text = s.known.Replace(text)
+	text = redact.Text(text, s.known...)
 	for _, p := range patterns {
 		text = p.shape.ReplaceAllString(text, p.with)
 	}
