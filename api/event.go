@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -104,43 +103,4 @@ func recordBackupFailure(p *params) operation {
 	return just(fsm.RecordEvents{Events: []fsm.Event{
 		{Key: "backup", Severity: fsm.Problem, What: fmt.Sprintf("a backup by %.255s failed", user), Why: reason, Time: p.now},
 	}})
-}
-
-// removals describes the actions that leave an event. The parameter, if any, names the object.
-var removals = map[string]struct{ format, parameter string }{
-	"RemoveChunkserver": {"chunkserver %s was removed", "ID"},
-	"RemoveServer":      {"server %s was removed", "ID"},
-	"RemoveDrive":       {"the removal of drive %s began", "Name"},
-	"RetireNode":        {"the retirement of node %s began", "Name"},
-	"RevokeMachine":     {"the certificate of node %s was revoked", "Name"},
-	"RevokeToken":       {"token %.16s was revoked", "Hash"},
-	"DeletePool":        {"pool %s was deleted", "Name"},
-	"DiscardCopysets":   {"unknown copysets were discarded", ""},
-	"RemoveBackupJob":   {"backup job %s was removed", "Name"},
-	"SetBackupJob":      {"backup job %s was created or changed", "Name"},
-	"RemoveWebhook":     {"the webhook was removed", ""},
-	"RemoveHeartbeat":   {"the heartbeat was removed", ""},
-}
-
-// audited returns an operation that records an event after do, if the action is in removals.
-func audited(action string, p *params, do operation) operation {
-	removal, ok := removals[action]
-	if !ok || p.read["Cancel"] && p.flag("Cancel") {
-		return do
-	}
-	what := removal.format
-	if removal.parameter != "" {
-		what = fmt.Sprintf(what, p.optional(removal.parameter))
-	}
-	return func(ctx context.Context, m Metadata) (reply, error) {
-		answer, err := do(ctx, m)
-		if err != nil {
-			return nil, err
-		}
-		who, _ := ctx.Value(callerKey{}).(caller)
-		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + cmp.Or(who.user, who.node, "an unauthenticated client"), Time: p.now}
-		// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
-		_, _ = m.Do(ctx, fsm.RecordEvents{Events: []fsm.Event{event}})
-		return answer, nil
-	}
 }

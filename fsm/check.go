@@ -69,6 +69,7 @@ func (c *checker) indexes() {
 	enter[Chunkserver](c, index)
 	enter[pool](c, index)
 	enter[copyset](c, index)
+	enter[Event](c, index)
 	enter[Token](c, index)
 	enter[Machine](c, index)
 	enter[Reservation](c, index)

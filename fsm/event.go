@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"slices"
 )
 
 // Event is an entry in the cluster's event log.
@@ -17,6 +18,7 @@ type Event struct {
 	Severity  Severity
 	What, Why string
 	Do        string `json:",omitempty"` // what the operator should do, one step on each line; since format 8
+	Actor     string `json:",omitempty"` // set from RecordEvents.Actor; see activity.go
 
 	Time  uint64 // wall clock of the last occurrence, in microseconds since the epoch
 	First uint64 // the same for the first one
@@ -34,12 +36,11 @@ const (
 	Note     Severity = "note"
 )
 
-func (Event) table() string         { return "events" }
-func (e Event) key() []byte         { return []byte(number(e.Number)) }
-func (Event) entries() []indexEntry { return nil }
+func (Event) table() string { return "events" }
+func (e Event) key() []byte { return []byte(number(e.Number)) }
 
 const (
-	// MaxEvents is the number of events that the state retains.
+	// MaxEvents is the number of events that the state retains, besides those that have an actor.
 	MaxEvents = 1000
 	// maxEventText is the number of characters after which an event's texts are cut.
 	maxEventText = 1000
@@ -61,12 +62,13 @@ func (s *State) LastEvent() uint64 { return s.last(counterEvent) }
 // Count. An event replaces a recent one with the same Key and What.
 type RecordEvents struct {
 	Events []Event
+	Actor  string `json:",omitempty" since:"8"` // the user whose request the events note, if any
 }
 
 func (c RecordEvents) apply(s *State) (any, error) {
 	for _, e := range c.Events {
 		e.Key, e.What, e.Why, e.Do = clip(e.Key), clip(e.What), clip(e.Why), s.clipSteps(e.Do)
-		e.First, e.Count = e.Time, 1
+		e.First, e.Count, e.Actor = e.Time, 1, c.Actor
 		if old, recurs := s.recentEvent(e); recurs {
 			if old.Time == e.Time { // a retry
 				continue
@@ -77,7 +79,11 @@ func (c RecordEvents) apply(s *State) (any, error) {
 		e.Number = s.next(counterEvent)
 		put(s, e)
 	}
-	s.dropOldEvents()
+	if c.Actor == "" {
+		s.dropOldEvents()
+	} else {
+		s.dropOldActivity(c.Actor)
+	}
 	return nil, nil
 }
 
@@ -89,7 +95,7 @@ func (s *State) recentEvent(e Event) (Event, bool) {
 		if !bytes.Contains(data, what) {
 			continue
 		}
-		if old := parse[Event](data); old.Key == e.Key && old.What == e.What && e.Time < old.Time+mergeWithin {
+		if old := parse[Event](data); old.Key == e.Key && old.Actor == e.Actor && old.What == e.What && e.Time < old.Time+mergeWithin {
 			return old, true
 		}
 	}
@@ -99,11 +105,19 @@ func (s *State) recentEvent(e Event) (Event, bool) {
 // dropOldEvents removes the oldest events beyond MaxEvents.
 func (s *State) dropOldEvents() {
 	var numbers []uint64
+	activity := s.activity(allUsers)
 	c := s.bucket(Event{}.table()).cursor()
 	for key, _ := c.First(); key != nil; key, _ = c.Next() {
-		numbers = append(numbers, fromNumber(key))
+		if _, hasActor := slices.BinarySearch(activity, fromNumber(key)); !hasActor {
+			numbers = append(numbers, fromNumber(key))
+		}
 	}
-	for _, n := range numbers[:max(0, len(numbers)-MaxEvents)] {
+	s.keepNewestEvents(numbers, MaxEvents)
+}
+
+// keepNewestEvents removes all but the last limit of some events.
+func (s *State) keepNewestEvents(numbers []uint64, limit int) {
+	for _, n := range numbers[:max(0, len(numbers)-limit)] {
 		remove(s, Event{Number: n})
 	}
 }

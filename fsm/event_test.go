@@ -10,7 +10,7 @@ func TestEventsAreMergedAndBounded(t *testing.T) {
 	f := open(t)
 	events := func() []Event { return ask(t, f, func(s *State) ([]Event, error) { return s.Events(), nil }) }
 	flap := func(at uint64) RecordEvents {
-		return RecordEvents{[]Event{{Key: "a", What: "down", Open: true, Time: at}, {Key: "a", What: "back", Time: at + 1}}}
+		return RecordEvents{Events: []Event{{Key: "a", What: "down", Open: true, Time: at}, {Key: "a", What: "back", Time: at + 1}}}
 	}
 	do(t, f, Upgrade{Format: Format}, flap(10), flap(20), flap(20), flap(30))
 	want := Event{Number: 6, Key: "a", What: "back", Time: 31, First: 11, Count: 3}
@@ -35,7 +35,7 @@ func TestUndeliveredEvents(t *testing.T) {
 	t.Parallel()
 	f := open(t)
 	record := func(what string, severity Severity) Command {
-		return RecordEvents{[]Event{{What: what, Severity: severity}}}
+		return RecordEvents{Events: []Event{{What: what, Severity: severity}}}
 	}
 	do(t, f, Upgrade{Format: Format})
 	for _, step := range []struct {
@@ -54,5 +54,20 @@ func TestUndeliveredEvents(t *testing.T) {
 		if got != step.want {
 			t.Errorf("after %+v: %q, want %q", step.command, got, step.want)
 		}
+	}
+}
+
+func TestActivityDisplacesNoFailure(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	flood := RecordEvents{Actor: "eve"}
+	for i := range 2 * MaxEvents {
+		flood.Events = append(flood.Events, Event{Severity: Note, What: fmt.Sprint(i)})
+	}
+	failure := func(what string) Command { return RecordEvents{Events: []Event{{Severity: Problem, What: what}}} }
+	do(t, f, Upgrade{Format: Format}, failure("first"), RecordEvents{Actor: "ann", Events: flood.Events[:1]}, flood, failure("last"))
+	events := ask(t, f, func(s *State) ([]Event, error) { return s.Events(), nil })
+	if len(events) != 3+maxActorActivity || events[0].What != "first" || events[1].Actor != "ann" {
+		t.Errorf("%d events remain, beginning with %+v", len(events), events[:2])
 	}
 }

@@ -72,6 +72,7 @@ const (
 	byStore       index = 'N' // chunkservers; key: UUID of the store; value: id
 	byBackup      index = 'B' // live volumes; group: with or without a backup; key: due time, id
 	byDeleted     index = 'Y' // deletions; group: owner, or allUsers; key: number
+	byActor       index = 'A' // events with an actor; group: actor, or allUsers; key: number
 	byHash        index = 'T' // tokens; key: hash
 	byRevocation  index = 'M' // revoked machines; key: key ID
 	byCurrent     index = 'C' // copysets with current members; key: id; value: epoch

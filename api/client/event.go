@@ -2,7 +2,7 @@ package client
 
 import "context"
 
-// ListEvents returns a page of the cluster's last 1,000 events, newest first. Only administrators may
+// ListEvents returns a page of the cluster's retained events, newest first. Only administrators may
 // call it.
 func (c *Client) ListEvents(ctx context.Context, r ListEventsRequest) (EventsReply, error) {
 	return get[EventsReply](ctx, c, "ListEvents", r)
