@@ -22,6 +22,7 @@ type request struct {
 	action         string
 	user           string // the User parameter; empty in requests that span all users
 	administrative bool
+	now            uint64 // when it arrived, in microseconds since the epoch
 	do             operation
 	warnings       string // for client.Reply.Warnings
 }
@@ -94,6 +95,7 @@ var actions = map[string]action{
 	"GetAttachments": getAttachments,
 
 	"RedeemLogin":         redeemLogin,
+	"Logout":              logout,
 	"RecordBackupFailure": recordBackupFailure,
 }
 
@@ -184,7 +186,7 @@ func decode(query string, now time.Time) (request, error) {
 		return request{}, p.err
 	}
 	p.required("Version")
-	r := request{action: name, administrative: administrative, do: audited(name, p, take(p)), user: p.optional("User")}
+	r := request{action: name, administrative: administrative, now: p.now, do: concealing(audited(name, p, take(p))), user: p.optional("User")}
 	r.warnings = p.warnings()
 	if p.err != nil {
 		return request{action: name, warnings: r.warnings}, p.err

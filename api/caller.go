@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"unicode"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -28,6 +29,9 @@ type caller struct {
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.
 	token string
+	// readOnly and expires are those of the token.
+	readOnly bool
+	expires  uint64
 	// credential is the claim of another server that the request came from its admin socket. The
 	// leader verifies it.
 	credential string
@@ -221,14 +225,14 @@ func getCaller(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		who, _ := ctx.Value(callerKey{}).(caller)
 		return query(func(s *fsm.State) (reply, error) {
-			return &client.CallerReply{User: who.user, Admin: who.admin, Cluster: given(s.Settings().Cluster)}, nil
+			return &client.CallerReply{User: who.user, Admin: who.admin, ReadOnly: who.readOnly, Expires: who.expires, Cluster: given(s.Settings().Cluster), Format: s.Format()}, nil
 		})(ctx, m)
 	}
 }
 
 // resolve fills in the user that the caller's token belongs to, according to this server's state.
 // open reports that the cluster requires no authentication.
-func (s *service) resolve(c caller) (_ caller, open bool, err error) {
+func (s *service) resolve(c caller, now uint64) (_ caller, open bool, err error) {
 	open = s.identity == nil
 	err = s.metadata.ReadLocal(func(state *fsm.State) error {
 		open = open && !state.TokensNeeded()
@@ -236,7 +240,10 @@ func (s *service) resolve(c caller) (_ caller, open bool, err error) {
 			// The lookup is not constant-time. Its timing can leak only the hash, from which
 			// the secret cannot be derived.
 			t := state.Token(sha256.Sum256([]byte(c.token)))
-			c.user, c.admin = t.User, t.Admin
+			c.expires = t.Expires
+			if !t.Expired(now) {
+				c.user, c.admin, c.readOnly = t.User, t.Admin, t.ReadOnly
+			}
 		}
 		return nil
 	})
@@ -266,12 +273,14 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	if err != nil {
 		return nil, err
 	}
-	c, open, err := s.resolve(c)
+	c, open, err := s.resolve(c, r.now)
 	c.open, c.tls = open, s.identity != nil
 	known := context.WithValue(ctx, callerKey{}, c)
 	switch {
 	case err != nil:
 		return nil, err
+	case c.readOnly && !slices.Contains(forReaders, r.action):
+		return nil, refuse(client.InvalidUser, "your token is read-only, so it may neither change anything nor read secrets")
 	case c.admin, open:
 		return known, nil
 	case r.action == "RedeemLogin": // it checks the secret itself
@@ -280,13 +289,15 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 		return known, nil
 	case c.node != "":
 		return nil, refuse(client.InvalidUser, "%s requires the certificate or token of a user, but this is the certificate of node %s", r.action, c.node)
+	case c.user == "" && c.expires != 0:
+		return nil, refuse(client.InvalidUser, "the token expired at %s: ask an administrator for a new one", time.UnixMicro(int64(c.expires)).UTC().Format(time.RFC3339))
 	case c.user == "" && c.token != "":
 		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")
 	case c.user == "":
 		return nil, refuse(client.InvalidUser, "authentication required: use a token (Authorization: Bearer ...), a client certificate or the admin socket of a server (admin.sock in its data directory)")
 	case r.administrative:
 		return nil, refuse(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", r.action, c.user)
-	case r.user == "" && r.action == "GetCaller": // its purpose is to find out the user
+	case r.user == "" && (r.action == "GetCaller" || r.action == "Logout"): // they concern the caller
 		return known, nil
 	case r.user == "" && r.action == "ListPools": // pools belong to no user
 		return known, nil

@@ -113,7 +113,7 @@ func TestClientAgainstServer(t *testing.T) {
 	}
 	anonymous, err := c.GetCaller(ctx, client.CallerRequest{})
 	must(err)
-	same(client.CallerReply{Cluster: exampleUUID}, anonymous)
+	same(client.CallerReply{Format: fsm.Format, Cluster: exampleUUID}, anonymous)
 }
 
 // TestClientSendsZeros calls every action through the client with all numbers zero and all bools

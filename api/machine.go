@@ -28,14 +28,14 @@ func createJoinToken(p *params) operation {
 	}
 	c.Expires = p.now + seconds*uint64(time.Second/time.Microsecond)
 	c.Replace = p.flag("Replace")
-	if !c.Replace {
-		return just(c)
-	}
 	check := start(inventory.Job{Kind: inventory.Replace, Name: c.Profile.Name, Successor: c.Profile.Roles, DryRun: true})
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		if _, err := check(ctx, m); err != nil {
-			return nil, err
+		if c.Replace {
+			if _, err := check(ctx, m); err != nil {
+				return nil, err
+			}
 		}
+		c.Expires = inheritExpiry(ctx, c.Expires)
 		return just(c)(ctx, m)
 	}
 }

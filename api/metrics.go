@@ -92,7 +92,7 @@ func (s *service) visible(r *http.Request, all prometheus.Gatherer) (prometheus.
 		return nil, errors.New("a client certificate is required: create one with localsnap cert user")
 	}
 	// A server that cannot read its state still serves metrics, to a caller whose token it ignores.
-	who, open, _ := s.resolve(who)
+	who, open, _ := s.resolve(who, uint64(s.now().UnixMicro()))
 	if !open && !who.admin && who.user != fsm.Root && who.user != monitoringUser {
 		return onlyUser(all, who.user), nil
 	}

@@ -53,7 +53,7 @@ var aboutThings = []string{
 var aboutMany = []string{
 	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99",
 	"GetFileSnapshotInfo&Limit=99", "GetFileSnapshotList&Limit=99", "GetCloneTasks&Limit=99", "GetCloneTaskList&Limit=99", "GetReservations&Limit=99", "GetSchedules&Limit=99", "GetSchedules&Late=1&Limit=99",
-	"GetGroups&Limit=99", "GetCaller&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "RecordBackupFailure&Reason=r",
+	"GetGroups&Limit=99", "GetCaller&", "Logout&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "RecordBackupFailure&Reason=r",
 }
 
 // belongings creates objects for a user, each with the user's name in its name, and returns a

@@ -15,7 +15,20 @@ import (
 // retry and to log.
 func createToken(p *params) operation {
 	t := p.token()
-	return namingUser(t, just(fsm.CreateToken{Token: t}))
+	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
+		t.Expires = inheritExpiry(ctx, t.Expires)
+		return just(fsm.CreateToken{Token: t})(ctx, m)
+	})
+}
+
+// inheritExpiry returns the expiry of a secret that the caller creates. That must not outlive the caller's
+// own token. A read-only caller needs no such rule, because it creates nothing.
+func inheritExpiry(ctx context.Context, wanted uint64) uint64 {
+	who, _ := ctx.Value(callerKey{}).(caller)
+	if who.expires != 0 && (wanted == 0 || wanted > who.expires) {
+		return who.expires
+	}
+	return wanted
 }
 
 // createLogin registers the secret of a login link, and returns the page that accepts it.
@@ -27,6 +40,7 @@ func createLogin(p *params) operation {
 			page.Scheme = "https"
 		}
 		page.Host, _, _ = m.Leader()
+		t.Expires = inheritExpiry(ctx, t.Expires)
 		_, err := m.Do(ctx, fsm.CreateLogin{Token: t})
 		return &client.LoginReply{URL: page.String()}, err
 	})
@@ -45,8 +59,30 @@ func redeemLogin(p *params) operation {
 	}
 }
 
+// logout revokes the caller's token if a login link has created it. Any other token may be in use elsewhere.
+func logout(*params) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		who, _ := ctx.Value(callerKey{}).(caller)
+		var t fsm.Token
+		err := m.Read(ctx, func(s *fsm.State) error {
+			t = s.Token(sha256.Sum256([]byte(who.token)))
+			return nil
+		})
+		if err != nil || !t.Session {
+			return &client.Reply{}, err
+		}
+		return just(fsm.RevokeToken{Hash: t.Hash})(ctx, m)
+	}
+}
+
+const maxTokenSeconds = 100 * 366 * secondsPerDay
+
 func (p *params) token() fsm.Token {
-	return fsm.Token{Hash: p.hash(), User: p.required("For"), Admin: p.flag("Admin"), Time: p.now}
+	t := fsm.Token{Hash: p.hash(), User: p.required("For"), Admin: p.flag("Admin"), ReadOnly: p.flag("Readonly"), Time: p.now}
+	if seconds := p.number("Seconds", maxTokenSeconds, 0); seconds > 0 {
+		t.Expires = p.now + seconds*second
+	}
+	return t
 }
 
 // namingUser is naming for the user of t. A user whose name is no longer allowed can still replace
@@ -61,16 +97,42 @@ func namingUser(t fsm.Token, do operation) operation {
 	return naming(fsm.CheckNewUser(t.User), taken, do)
 }
 
-func revokeToken(p *params) operation { return just(fsm.RevokeToken{Hash: p.hash()}) }
+func revokeToken(p *params) operation {
+	c := fsm.RevokeToken{Hash: p.hash()}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		err := m.Read(ctx, func(s *fsm.State) error {
+			if s.Format() < 8 && slices.ContainsFunc(s.Logins(p.now), func(link fsm.Token) bool { return link.Hash == c.Hash }) {
+				return refuse(client.NotSupported, "a login link can be revoked only once all metadata servers are upgraded; it expires within an hour")
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		return just(c)(ctx, m)
+	}
+}
 
-func listTokens(*params) operation {
+// listTokens lists the tokens that have not expired, and then the unused login links.
+func listTokens(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) {
 		answer := &client.TokensReply{Tokens: []client.Token{}}
 		for _, t := range s.Tokens() {
-			answer.Tokens = append(answer.Tokens, client.Token{Hash: t.Hash.String(), User: t.User, Admin: t.Admin, Time: t.Time})
+			if !t.Expired(p.now) {
+				answer.Tokens = append(answer.Tokens, renderToken(t))
+			}
+		}
+		for _, t := range s.Logins(p.now) {
+			link := renderToken(t)
+			link.Link = true
+			answer.Tokens = append(answer.Tokens, link)
 		}
 		return answer, nil
 	})
+}
+
+func renderToken(t fsm.Token) client.Token {
+	return client.Token{Hash: t.Hash.String(), User: t.User, Admin: t.Admin, Time: t.Time, Expires: t.Expires, ReadOnly: t.ReadOnly, Session: t.Session}
 }
 
 // hash returns the required hash of a token's secret.

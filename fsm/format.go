@@ -48,6 +48,7 @@ const (
 	//	8  members that are out but still current (current.go);
 	//	   the steps of events, and the heartbeat (event.go); the lag of a run (backuprun.go);
 	//	   the refusal of a repository's copy (backupjob.go); a runner's exposed files (runner.go);
+	//	   tokens that expire or only read (token.go), revoked links (login.go), the actors of events (activity.go);
 	//	   a successor ends the maintenance of the drives (nodejob.go);
 	//	   accepted older blocks, and waivers of last copies (unreadable.go)
 	Format uint64 = 8
@@ -191,6 +192,12 @@ func admit(c Command, format uint64) (Command, error) {
 		return nil, errNotUpgraded
 	}
 	if r, ok := c.(Reconfigure); ok && format < 8 && r.marksCurrent() {
+		return nil, errNotUpgraded
+	}
+	if t, ok := c.(CreateToken); ok && format < 8 && t.Token.restricted() {
+		return nil, errNotUpgraded
+	}
+	if l, ok := c.(CreateLogin); ok && format < 8 && l.Token.restricted() {
 		return nil, errNotUpgraded
 	}
 	return withoutNewer(c, format), nil

@@ -52,7 +52,7 @@ func (c LowerLimit) apply(s *State) (any, error) {
 	return nil, err
 }
 
-// stricter returns the lower of two rates, where 0 means unlimited.
+// stricter returns the lower of two limits, where 0 means unlimited.
 func stricter(a, b uint64) uint64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
 func checkLimit(l chunk.Limit) error {

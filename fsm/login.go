@@ -14,10 +14,31 @@ func (login) entries() []indexEntry { return nil }
 const (
 	// LoginLifetime is how long a login can be redeemed, in microseconds of the wall clock.
 	LoginLifetime = 3600 * 1_000_000
-	maxLogins     = 1024
+	// SessionLifetime is how long the token from a login is valid at most.
+	SessionLifetime = 30 * 24 * 3600 * 1_000_000
+	maxLogins       = 1024
 )
 
-func (l login) expired(now uint64) bool { return now >= l.Time+LoginLifetime }
+func (l login) expired(now uint64) bool { return now >= l.Time+LoginLifetime || l.Token.Expired(now) }
+
+// Logins lists the login links that can still be redeemed. The Expires of each is that of the link.
+func (s *State) Logins(now uint64) (links []Token) {
+	for _, l := range all[login](s) {
+		if !l.expired(now) && l.Redeemed == (TokenHash{}) {
+			l.Expires = stricter(l.Expires, l.Time+LoginLifetime)
+			links = append(links, l.Token)
+		}
+	}
+	return links
+}
+
+// revokeLogin removes a login. It also removes its token, because the link may have been used since it was listed.
+func (s *State) revokeLogin(hash TokenHash) {
+	if l, ok := load[login](s, hash[:]); ok {
+		remove(s, l)
+		remove(s, Token{Hash: l.Redeemed})
+	}
+}
 
 // CreateLogin adds a secret that [RedeemLogin] exchanges for a token with the same rights. It makes
 // tokens needed, as a token does.
@@ -30,7 +51,7 @@ func (c CreateLogin) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if held, ok := load[login](s, c.Token.key()); ok {
-		if held.User != c.Token.User || held.Admin != c.Token.Admin {
+		if !c.Token.sameRights(held.Token) {
 			return nil, refuse(Exists, "the login link already exists for user %s", held.User)
 		}
 		return nil, nil
@@ -75,7 +96,12 @@ func (c RedeemLogin) apply(s *State) (any, error) {
 	if l.Redeemed == c.Hash { // a retry, which must not bring back a revoked token
 		return nil, nil
 	}
-	if _, err := (CreateToken{Token{Hash: c.Hash, User: l.User, Admin: l.Admin, Time: c.Time}}).apply(s); err != nil {
+	t := l.Token
+	t.Hash, t.Time = c.Hash, c.Time
+	if s.Format() >= 8 {
+		t.Expires, t.Session = stricter(t.Expires, c.Time+SessionLifetime), true
+	}
+	if _, err := (CreateToken{t}).apply(s); err != nil {
 		return nil, err
 	}
 	l.Redeemed = c.Hash

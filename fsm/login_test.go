@@ -21,7 +21,7 @@ func TestLoginWorksOnce(t *testing.T) {
 
 	redeem := RedeemLogin{Login: link, Hash: first, Time: 6}
 	do(t, f, redeem, redeem, create)
-	if got := token(first); got != (Token{Hash: first, User: "ann", Admin: true, Time: 6}) {
+	if got := token(first); got != (Token{Hash: first, User: "ann", Admin: true, Time: 6, Expires: 6 + SessionLifetime, Session: true}) {
 		t.Errorf("the token is %+v", got)
 	}
 	refused(t, f, RedeemLogin{Login: link, Hash: second, Time: 7}, NotOwner)
@@ -33,5 +33,15 @@ func TestLoginWorksOnce(t *testing.T) {
 	do(t, f, CreateLogin{Token{Hash: second, User: "bob", Time: 5 + LoginLifetime}})
 	if left := ask(t, f, func(s *State) ([]login, error) { return all[login](s), nil }); len(left) != 1 {
 		t.Errorf("the expired login was not dropped: %+v", left)
+	}
+}
+
+// Older servers would store a restricted token without its restriction.
+func TestRestrictedTokensWaitForTheUpgrade(t *testing.T) {
+	t.Parallel()
+	for _, c := range []Command{CreateToken{Token{Expires: 1}}, CreateToken{Token{ReadOnly: true}}, CreateLogin{Token{Expires: 1}}, CreateLogin{Token{ReadOnly: true}}} {
+		if _, err := admit(c, 7); err == nil {
+			t.Errorf("format 7 admits %+v", c)
+		}
 	}
 }

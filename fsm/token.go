@@ -12,6 +12,22 @@ type Token struct {
 	User  string
 	Admin bool   `json:",omitempty"` // may act for any user and administer the cluster
 	Time  uint64 // creation time in microseconds since the epoch
+
+	// Since format 8.
+	Expires  uint64 `json:",omitempty"` // in microseconds since the epoch, by the wall clock; 0 for never
+	ReadOnly bool   `json:",omitempty"` // may neither change anything nor read a secret
+	Session  bool   `json:",omitempty"` // a login link has created it, so a logout revokes it
+}
+
+// Expired reports whether the token is no longer valid at a time of the wall clock.
+func (t Token) Expired(now uint64) bool { return t.Expires != 0 && now >= t.Expires }
+
+// restricted reports whether servers before format 8 would give the token more rights than it has.
+func (t Token) restricted() bool { return t.Expires != 0 || t.ReadOnly || t.Session }
+
+// sameRights reports whether t may be a retry of the command that created other. A retry has a later expiry.
+func (t Token) sameRights(other Token) bool {
+	return t.User == other.User && t.Admin == other.Admin && t.ReadOnly == other.ReadOnly && (t.Expires == 0) == (other.Expires == 0)
 }
 
 // TokenHash is the SHA-256 of a token's secret. Secrets have 256 random bits, so a slow hash would
@@ -45,7 +61,7 @@ type CreateToken struct {
 	Token Token
 }
 
-// RevokeToken removes a token.
+// RevokeToken removes a token or, since format 8, a login link.
 type RevokeToken struct {
 	Hash TokenHash
 }
@@ -68,12 +84,12 @@ func (c CreateToken) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if held := s.Token(c.Token.Hash); held.User != "" {
-		if held.User != c.Token.User || held.Admin != c.Token.Admin {
+		if !c.Token.sameRights(held) {
 			return nil, refuse(Exists, "the token already exists for user %s", held.User)
 		}
 		return nil, nil
 	}
-	if s.count(byHash, "") >= maxTokens {
+	if s.count(byHash, "") >= maxTokens && s.dropExpiredTokens(c.Token.Time) == 0 {
 		return nil, refuse(BadStatus, "there are %d tokens: revoke some", maxTokens)
 	}
 	s.next(counterToken)
@@ -81,7 +97,22 @@ func (c CreateToken) apply(s *State) (any, error) {
 	return nil, nil
 }
 
+// dropExpiredTokens returns how many it has dropped. Until space is needed they stay, so that their holders
+// learn why they are rejected.
+func (s *State) dropExpiredTokens(now uint64) (dropped int) {
+	for _, t := range s.Tokens() {
+		if t.Expired(now) {
+			remove(s, t)
+			dropped++
+		}
+	}
+	return dropped
+}
+
 func (c RevokeToken) apply(s *State) (any, error) {
 	remove(s, Token{Hash: c.Hash})
+	if s.Format() >= 8 {
+		s.revokeLogin(c.Hash)
+	}
 	return nil, nil
 }

@@ -371,6 +371,7 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	l.must(api.ActivateStandby(ctx, client.ActivateStandbyRequest{User: user, File: volume}))
 	l.must(api.RecordBackup(ctx, client.RecordBackupRequest{User: user, UUID: update}))
 	l.must(api.RecordBackupFailure(ctx, client.BackupFailureRequest{User: user, Reason: "a test of " + l.name}))
+	l.must(api.Logout(ctx, client.CallerRequest{}))
 	_, hash := client.NewToken()
 	if err := api.RedeemLogin(ctx, client.RedeemLoginRequest{Hash: hash}); !client.Refused(err, client.InvalidUser) {
 		l.must(fmt.Errorf("redeem a login link that does not exist: %v", err))

@@ -20,13 +20,36 @@ func NewToken() (secret, hash string) {
 // CreateToken registers a token. Once the first token exists, every request needs a token or a
 // client certificate, even if all tokens are later revoked. Only administrators may call it.
 func (c *Client) CreateToken(ctx context.Context, r CreateTokenRequest) error {
+	if err := c.checkRestrictions(ctx, r); err != nil {
+		return err
+	}
 	return c.do(ctx, "CreateToken", r, &Reply{})
 }
 
 // CreateLogin registers the secret of a login link to the web UI. The link works once, within an
 // hour. It enables authentication as a token does. Only administrators may call it.
 func (c *Client) CreateLogin(ctx context.Context, r CreateTokenRequest) (LoginReply, error) {
+	if err := c.checkRestrictions(ctx, r); err != nil {
+		return LoginReply{}, err
+	}
 	return get[LoginReply](ctx, c, "CreateLogin", r)
+}
+
+// checkRestrictions fails if a leader could ignore the restrictions of r, and create a token with all rights.
+func (c *Client) checkRestrictions(ctx context.Context, r CreateTokenRequest) error {
+	if r.Seconds == 0 && !r.ReadOnly {
+		return nil
+	}
+	who, err := c.GetCaller(ctx, CallerRequest{})
+	if err == nil && who.Format < 8 {
+		return &Error{Code: NotSupported, Message: "Not support.", Detail: "tokens can expire or be read-only once all metadata servers run version 0.5.0: finish the upgrade"}
+	}
+	return err
+}
+
+// Logout revokes the client's own token if a login link has created it. It leaves other tokens valid.
+func (c *Client) Logout(ctx context.Context, r CallerRequest) error {
+	return c.do(ctx, "Logout", r, &Reply{})
 }
 
 // RedeemLogin exchanges the secret of a login link, which must be in [Client.Token], for a token.
@@ -34,12 +57,12 @@ func (c *Client) RedeemLogin(ctx context.Context, r RedeemLoginRequest) error {
 	return c.do(ctx, "RedeemLogin", r, &Reply{})
 }
 
-// RevokeToken invalidates a token immediately. Only administrators may call it.
+// RevokeToken invalidates a token or a login link immediately. Only administrators may call it.
 func (c *Client) RevokeToken(ctx context.Context, r RevokeTokenRequest) error {
 	return c.do(ctx, "RevokeToken", r, &Reply{})
 }
 
-// ListTokens returns all tokens, without their secrets. Only administrators may call it.
+// ListTokens returns all valid tokens and login links, without their secrets. Only administrators may call it.
 func (c *Client) ListTokens(ctx context.Context, r ListTokensRequest) (TokensReply, error) {
 	return get[TokensReply](ctx, c, "ListTokens", r)
 }
@@ -49,7 +72,7 @@ func (c *Client) GetCaller(ctx context.Context, r CallerRequest) (CallerReply, e
 	return get[CallerReply](ctx, c, "GetCaller", r)
 }
 
-// CallerRequest is the request of [Client.GetCaller]. It has no parameters.
+// CallerRequest is the request of [Client.GetCaller] and [Client.Logout]. It has no parameters.
 type CallerRequest struct{}
 
 // CallerReply is the reply of [Client.GetCaller].
@@ -59,6 +82,10 @@ type CallerReply struct {
 	Admin bool
 
 	Cluster string `json:",omitempty"` // UUID of the cluster; empty up to version 0.2.0
+	Format  uint64 `json:",omitempty"` // of the cluster's metadata; 0 up to version 0.4.0
+
+	ReadOnly bool   `json:",omitempty"` // as in Token
+	Expires  uint64 `json:",omitempty"` // as in Token
 }
 
 // CreateTokenRequest is the request of [Client.CreateToken] and [Client.CreateLogin].
@@ -66,6 +93,9 @@ type CreateTokenRequest struct {
 	Hash  string // SHA-256 of the secret, in hexadecimal; see NewToken
 	For   string // user that the token authenticates
 	Admin bool   // allow acting as any user and administering the cluster
+
+	ReadOnly bool   `query:"omitzero"` // allow no change, and no access to secrets
+	Seconds  uint64 `query:"omitzero"` // lifetime, or 0 for no limit; it ends with the caller's own token at the latest
 }
 
 // LoginReply is the reply of [Client.CreateLogin].
@@ -99,4 +129,9 @@ type Token struct {
 	User  string
 	Admin bool
 	Time  uint64 // creation time in microseconds since the Unix epoch
+
+	Expires  uint64 `json:",omitempty"` // in microseconds since the Unix epoch; 0 for never
+	ReadOnly bool   `json:",omitempty"`
+	Link     bool   `json:",omitempty"` // it is an unused login link
+	Session  bool   `json:",omitempty"` // a login link has created it
 }

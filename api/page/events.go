@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 var eventColumns = columns[client.Event]{
@@ -21,11 +20,12 @@ func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 		Webhook client.WebhookReply
 	}
 	l := newListing(r)
-	reply, err := v.api.ListEvents(r.Context(), client.ListEventsRequest{Page: client.Page{Limit: fsm.MaxEvents}})
-	if err == nil {
-		rows.Events, err = eventColumns.arrange(l, each(reply.Events))
-	}
-	if err == nil {
+	var err error
+	rows.Events, err = eventColumns.arrange(l, client.All(func(page client.Page) ([]client.Event, error) {
+		reply, err := v.api.ListEvents(r.Context(), client.ListEventsRequest{Page: page})
+		return reply.Events, err
+	}))
+	if err == nil && !v.ReadOnly {
 		rows.Webhook, err = v.api.GetWebhook(r.Context(), client.WebhookRequest{})
 	}
 	p.showList(w, r, v, "Events", l, rows, err)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"strconv"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -33,18 +35,31 @@ var createTokenAction = action{
 	Fields: []field{
 		{Name: "For", Label: "User"},
 		{Name: "Admin", Label: "Administrator: may act as any user and manage the cluster", Check: true},
+		{Name: "ReadOnly", Label: "Read-only: may change nothing, and gets no secrets", Check: true},
+		{Name: "Days", Label: "Expires after this many days", Optional: true},
 		{Name: "Login", Label: "Create a link instead, which logs in here once, within an hour", Check: true},
 	},
 	prepare: func(_ context.Context, v *visitor, form *actionView) error {
 		if v.Name == "" {
 			form.Says += " The first token enables authentication permanently: every client then needs one, including attached disks, Docker and CSI."
 		}
+		if v.expires != 0 {
+			form.Says += " It expires with your own login at the latest, on " + time.UnixMicro(int64(v.expires)).UTC().Format(time.DateOnly) +
+				". For a token that lasts longer, run localsnap token create on a node."
+		}
 		return nil
 	},
 	reveal: func(ctx context.Context, v *visitor, form url.Values) ([]string, error) {
 		secret, hash := client.NewToken()
-		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin")}
-		if v.Name == "" && !request.Admin {
+		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin"), ReadOnly: checked(form, "ReadOnly")}
+		if text := form.Get("Days"); text != "" {
+			days, err := strconv.ParseUint(text, 10, 15)
+			if err != nil || days == 0 {
+				return nil, errors.New("the expiry must be a number of days, or empty for none")
+			}
+			request.Seconds = days * 24 * 3600
+		}
+		if v.Name == "" && (!request.Admin || request.ReadOnly) {
 			return nil, errors.New("the first token must be an administrator's, or you would lock yourself out")
 		}
 		if !checked(form, "Login") {

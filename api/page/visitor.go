@@ -23,18 +23,20 @@ const (
 	// pageTimeout limits the API calls for one page.
 	pageTimeout = 8 * time.Second
 	// cookieAge is how long a login lasts, even if the browser is closed.
-	cookieAge = 30 * 24 * time.Hour
+	cookieAge = fsm.SessionLifetime * time.Microsecond
 )
 
 // visitor is the authenticated user of the UI.
 type visitor struct {
-	Name  string // empty if the cluster requires no authentication
-	Admin bool   // has access to everything
-	Hash  string // of the visitor's token
+	Name     string // empty if the cluster requires no authentication
+	Admin    bool   // has access to everything
+	Hash     string // of the visitor's token
+	ReadOnly bool   // may change nothing
 
-	api    *client.Client
-	origin string // scheme and host in the browser's address
-	invite invite
+	expires uint64 // of that token; 0 for never
+	api     *client.Client
+	origin  string // scheme and host in the browser's address
+	invite  invite
 }
 
 // user returns the User parameter for the visitor's API requests.
@@ -64,6 +66,7 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 		return nil, err
 	}
 	v.Name, v.Admin = who.User, who.Admin || who.User == ""
+	v.ReadOnly, v.expires = who.ReadOnly, who.Expires
 	return v, nil
 }
 
@@ -134,9 +137,18 @@ func ours(address string) bool {
 	return err == nil && u.Scheme == "" && u.Host == "" && strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "//") && !strings.Contains(address, `\`)
 }
 
+// logout deletes the cookie, and revokes its token if a login link has created that.
 func (p *page) logout(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
+	defer cancel()
 	if hasCSRFToken(r) {
 		setCookie(w, r, tokenCookie, "", -1)
+		err := p.client(r, cookie(r, tokenCookie)).Logout(ctx, client.CallerRequest{})
+		if err != nil && !client.Refused(err, client.InvalidUser) && !client.Refused(err, client.BadRequest) { // it is invalid, or the leader is older
+			refusal := "This browser is logged out, but its token could not be revoked: " + reason(err)
+			p.show(w, r, http.StatusServiceUnavailable, "login", view{Title: "Log in", Body: login{Refusal: refusal}})
+			return
+		}
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }

@@ -1,0 +1,153 @@
+package api
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inprocess"
+)
+
+// The actions that a read-only token may not call.
+var (
+	returnSecrets = []string{"GetBackup", "GetWebhook"}
+	changeThings  = strings.Fields(`
+		CreateDir DeleteFile Rename RestoreFile CreateFile Extend LabelFile SetEncrypted LowerLimit CreateSnapshot CreateSnapshots DeleteSnapshot
+		CancelSnapshot HoldSnapshot ReleaseSnapshot SetSchedule RemoveSchedule GroupFile SnapshotGroup RecoverGroup Clone Flatten Recover
+		CheckRecover CleanCloneTask CreateReservation DeleteReservation PairReservation TakeOver MarkFile RecordBackup ExpectBackup CreateStandby
+		BeginUpdate CommitUpdate CommitStaged ActivateStandby RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild
+		AcceptLoss DiscardLastCopies CreatePool SetPool DeletePool DiscardCopysets CreateToken RevokeToken CreateLogin SetWebhook RemoveWebhook
+		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota
+		ChangeOwner SetBackupJob PauseBackupJob ResumeBackupJob RemoveBackupJob RunBackupJob FindBackups RestoreBackup ReportRunner ClaimBackupRun
+		UpdateBackupRun JoinServer RemoveServer TransferLeadership`)
+)
+
+// tokenWorld is a cluster with the administrator's token "boss", and a clock that the test sets.
+type tokenWorld struct {
+	*world
+	t       *testing.T
+	now     time.Time
+	service *service
+}
+
+func newTokenWorld(t *testing.T) *tokenWorld {
+	t.Parallel()
+	w := &tokenWorld{world: newWorld(t, func(*fsm.Settings) {}), t: t, now: epoch}
+	w.must(t, fsm.CreateDir{User: "host", Path: "/common"}) // for belongings
+	w.service = (&Server{Metadata: w.world, Now: func() time.Time { return w.now }}).service(nil)
+	w.expect("", "CreateToken&For=boss&Admin=1&Hash="+hashOfSecret("boss"), succeeds)
+	return w
+}
+
+const succeeds = `"Code":"0"`
+
+func hashOfSecret(secret string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(secret))) }
+
+// expect sends a request with a token. The reply must contain want.
+func (w *tokenWorld) expect(token, query, want string) string {
+	w.t.Helper()
+	r := httptest.NewRequest(http.MethodGet, servicePath+"?Version=1&Action="+query, nil)
+	r.Header.Set("Authorization", bearer+token)
+	reply := body(w.t, do(w.service.routes(), r))
+	if !strings.Contains(reply, want) {
+		w.t.Errorf("%s asks for %s: %s; want %s", token, query, reply, want)
+	}
+	return reply
+}
+
+func TestActionsAreClassified(t *testing.T) {
+	w := newTokenWorld(t)
+	w.expect("boss", "CreateToken&For=auditor&Admin=1&ReadOnly=1&Hash="+hashOfSecret("auditor"), succeeds)
+	for _, action := range slices.AppendSeq(slices.Collect(maps.Keys(actions)), maps.Keys(administration)) {
+		_, err := w.service.authorize(t.Context(), caller{token: "auditor"}, request{action: action})
+		denied := slices.Contains(returnSecrets, action) || slices.Contains(changeThings, action)
+		if denied != (err != nil) {
+			t.Errorf("add %s to exactly one of forReaders, returnSecrets and changeThings", action)
+		}
+		if !denied && !isQuery(action) && action != "Logout" {
+			t.Errorf("a read-only token may call %s, which is no query", action)
+		}
+	}
+}
+
+func TestReadersGetNoReservation(t *testing.T) {
+	w := newTokenWorld(t)
+	things := belongings(t, w.world, "ann")
+	secret := things.Replace("{reservation}")
+	w.expect("boss", "CreateToken&For=auditor&Admin=1&ReadOnly=1&Hash="+hashOfSecret("auditor"), succeeds)
+	w.expect("boss", "RecordBackupFailure&User=ann&Reason=disk:"+secret, succeeds)
+	for _, query := range []string{"GetReservations&User=ann", "ListAttachments", "ListEvents"} {
+		w.expect("boss", query, secret)
+		if reply := w.expect("auditor", query, succeeds); strings.Contains(reply, secret) {
+			t.Errorf("%s reveals a reservation: %s", query, reply)
+		}
+	}
+	w.expect("auditor", "GetFileSnapshotInfo&User=ann", things.Replace("{snapshot}"))
+}
+
+func TestRestrictionsAreInherited(t *testing.T) {
+	w := newTokenWorld(t)
+	w.expect("boss", "CreateToken&For=eve&Admin=1&Seconds=60&Hash="+hashOfSecret("eve"), succeeds)
+	w.expect("eve", "CreateToken&For=eve&Admin=1&Hash="+hashOfSecret("unlimited"), succeeds)
+	w.expect("eve", "CreateToken&For=eve&Admin=1&Seconds=999&Hash="+hashOfSecret("longer"), succeeds)
+	w.expect("eve", "CreateLogin&For=eve&ReadOnly=1&Hash="+hashOfSecret("link"), succeeds)
+	w.expect("eve", "CreateLogin&For=eve&Hash="+hashOfSecret("unused"), succeeds)
+	w.expect("link", "RedeemLogin&Hash="+hashOfSecret("session"), succeeds)
+	w.expect("session", "CreateDir&User=eve&File=/d", "read-only")
+	w.now = w.now.Add(time.Minute)
+	for _, token := range []string{"eve", "unlimited", "longer", "session"} {
+		w.expect(token, "GetCaller", "the token expired")
+	}
+	w.expect("unused", "RedeemLogin&Hash="+hashOfSecret("late"), "has expired")
+}
+
+func TestLinksAndSessionsEnd(t *testing.T) {
+	w := newTokenWorld(t)
+	for _, link := range []string{"revoked", "link"} {
+		w.expect("boss", "CreateLogin&For=ann&Hash="+hashOfSecret(link), succeeds)
+		w.expect("boss", "ListTokens", hashOfSecret(link))
+	}
+	w.expect("boss", "RevokeToken&Hash="+hashOfSecret("revoked"), succeeds)
+	w.expect("revoked", "RedeemLogin&Hash="+hashOfSecret("session"), `"-7"`)
+	w.expect("link", "RedeemLogin&Hash="+hashOfSecret("session"), succeeds)
+	w.expect("session", "Logout", succeeds)
+	w.expect("session", "GetCaller", "revoked")
+	w.expect("boss", "Logout", succeeds)
+	w.expect("boss", "GetCaller", succeeds)
+}
+
+// An older leader ignores unknown parameters, so it would create a token with all rights.
+func TestClientAsksNoOldLeaderForRestrictions(t *testing.T) {
+	t.Parallel()
+	api := client.New("localhost")
+	api.HTTP.Transport = inprocess.Transport{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"Code":"0","Message":"Exec success."}`)
+	})}
+	if err := api.CreateToken(t.Context(), client.CreateTokenRequest{ReadOnly: true}); !client.Refused(err, client.NotSupported) {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+func TestRemovalsNameTheirUser(t *testing.T) {
+	w := newTokenWorld(t)
+	things := belongings(t, w.world, "ann")
+	w.expect("boss", "CreateToken&For=ann&Hash="+hashOfSecret("ann"), succeeds)
+	w.expect("ann", things.Replace("CreateSnapshot&User=ann&File={volume}&Name=t"), succeeds)
+	for query, note := range map[string]string{
+		"Recover&File={volume}&Name=s":        "was rolled back to snapshot s",
+		"DeleteSnapshot&File={volume}&Name=t": "@t was deleted",
+		"TakeOver&UUID={reservation}":         "disk was taken over by a disk of m",
+		"DeleteFile&File={clone}":             "clone was deleted",
+	} {
+		w.expect("ann", things.Replace(query)+"&User=ann", succeeds)
+		w.expect("boss", "ListEvents", note+`","Why":"requested by ann"`)
+	}
+}
