@@ -27,6 +27,10 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "install/security.md", "Replace the issuer")
 	m.on(ctx, "10.0.0.3", "(env -u LOCALSNAP_SOCKET localsnap volume list --servers 10.0.0.1:5555 --tls /mnt/backup/stolen 2>&1 || true) | grep 'issuer .* is revoked'")
 	m.do(ctx, "install/machines.md", "3. Add users")
+	m.on(ctx, yours, `export XDG_CONFIG_HOME=$PWD/bob
+		localsnap login bob.invitation | grep 'as bob$'
+		localsnap volume create /bobs 1G --json | grep '"User": "bob"'
+		`+commander+`localsnap token list | grep bob # variables come first`)
 	m.do(ctx, "install/load-balancer.md", "Set up HAProxy")
 	m.await(ctx, yours, "curl -fsS --cacert admin/ca-cert.pem https://10.0.0.10:5555/readyz")
 	m.on(ctx, yours, commander+"localsnap volume create /kept 1G")

@@ -85,6 +85,9 @@ func (a *access) connect() (name string, err error) {
 			a.Servers = dev // not yet an error: cluster restore works offline
 			a.useJoined(here)
 		}
+		if a.noServer != nil {
+			a.useSavedLogin(here)
+		}
 	}
 	a.api, name, err = a.client(a.Servers, a.err)
 	return name, err
@@ -106,7 +109,7 @@ func nearest(socket string, dev []address.Server) (string, []address.Server, err
 			return "", dev, nil
 		}
 	}
-	return "", nil, fmt.Errorf("%w: none is running on this machine, or its socket requires root; specify --servers", errUnreachable)
+	return "", nil, fmt.Errorf("%w: none is running on this machine, or its socket requires root; run localsnap login, or specify --servers", errUnreachable)
 }
 
 // errUnreachable means that no server replied. The request may have taken effect.

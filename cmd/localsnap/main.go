@@ -89,6 +89,7 @@ type commands struct {
 	LibvirtSetup libvirtSetupCmd `cmd:"" help:"Set this machine up to run libvirt's virtual machines on volumes."`
 	LibvirtHook  libvirtHookCmd  `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
 
+	Login loginCmd `cmd:"" help:"Save access to a cluster, from an administrator's invitation."`
 	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`
 	Quota quotaCmd `cmd:"" help:"Manage per-user capacity quotas."`
 	Cert  certCmd  `cmd:"" help:"Create TLS certificates for machines and users."`

@@ -19,8 +19,8 @@ type tokenCmd struct {
 	access `embed:""`
 
 	Create tokenCreate `cmd:"" help:"Create and print a token. The first token makes authentication mandatory."`
-	List   tokenList   `cmd:"" help:"List tokens by hash."`
-	Revoke tokenRevoke `cmd:"" help:"Revoke a token."`
+	List   tokenList   `cmd:"" help:"List tokens and unused login links by hash."`
+	Revoke tokenRevoke `cmd:"" help:"Revoke a token or a login link."`
 }
 
 func (*tokenCmd) Help() string {
@@ -37,15 +37,35 @@ Clients that support only basic authentication can send the token as the passwor
 }
 
 type tokenCreate struct {
-	For   string `arg:"" name:"user" help:"User that the token authenticates."`
-	Admin bool   `help:"Grant administrator rights: act as any user and manage the cluster."`
-	Login bool   `help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
-	Force bool   `help:"Do not ask before creating the first token."`
+	For      string   `arg:"" name:"user" help:"User that the token authenticates."`
+	Admin    bool     `help:"Grant administrator rights: act as any user and manage the cluster."`
+	ReadOnly bool     `help:"Allow no change and no access to secrets. With --admin, it suits dashboards and auditors."`
+	Expires  interval `placeholder:"DURATION" help:"Lifetime, such as 90d. Default: that of your own token, or unlimited."`
+	Invite   bool     `xor:"form" help:"Print one line for localsnap login, with the token, the servers and the CA certificate."`
+	Login    bool     `xor:"form" help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
+	Force    bool     `help:"Do not ask before creating the first token."`
+}
+
+func (*tokenCreate) Help() string {
+	return `For example:
+
+  localsnap token create ann --invite >ann.invitation
+  localsnap token create auditor --admin --read-only --expires 30d`
+}
+
+func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
+	return client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin, ReadOnly: c.ReadOnly, Seconds: uint64(c.Expires)}
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
 	if err := c.warnFirst(ctx, a); err != nil {
 		return err
+	}
+	if who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{}); err == nil && who.Expires != 0 { // an error recurs below
+		fmt.Fprintln(a.err, "note: the new token expires with your own at the latest, at", timeText(who.Expires))
+	}
+	if c.Invite {
+		return c.invite(ctx, a)
 	}
 	if c.Login {
 		link, err := c.link(ctx, a)
@@ -55,10 +75,25 @@ func (c *tokenCreate) Run(ctx context.Context, a *access) error {
 		return a.say(map[string]string{"Link": link}, "%s", link)
 	}
 	secret, hash := client.NewToken()
-	if err := tell(ctx, a, a.api.CreateToken, client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin}); err != nil {
+	if err := tell(ctx, a, a.api.CreateToken, c.request(hash)); err != nil {
 		return err
 	}
 	return a.say(map[string]string{"Token": secret, "Hash": hash}, "%s", secret)
+}
+
+// invite prints a new token as an invitation. It collects the rest first, because a cluster's first token
+// locks out a caller who has none.
+func (c *tokenCreate) invite(ctx context.Context, a *access) error {
+	invitation, err := a.invitation(ctx)
+	if err != nil {
+		return err
+	}
+	secret, hash := client.NewToken()
+	if err := tell(ctx, a, a.api.CreateToken, c.request(hash)); err != nil {
+		return err
+	}
+	invitation.Token = secret
+	return a.say(map[string]string{"Invitation": invitation.Text(), "Hash": hash}, "%s", invitation.Text())
 }
 
 // loginLink returns a link that logs in to the web UI as an administrator, once.
@@ -69,7 +104,7 @@ func loginLink(ctx context.Context, a *access) (string, error) {
 // link creates a login link with the rights that c describes.
 func (c *tokenCreate) link(ctx context.Context, a *access) (string, error) {
 	secret, hash := client.NewToken()
-	reply, err := get(ctx, a, a.api.CreateLogin, client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin})
+	reply, err := get(ctx, a, a.api.CreateLogin, c.request(hash))
 	if err != nil {
 		return "", err
 	}
@@ -87,7 +122,7 @@ func (c *tokenCreate) link(ctx context.Context, a *access) (string, error) {
 // warnFirst explains the effect of a cluster's first token. On a terminal, it asks before locking out
 // a caller who has no credentials and does not get an administrator's token.
 func (c *tokenCreate) warnFirst(ctx context.Context, a *access) error {
-	if a.TLS != "" || a.TokenFile != "" {
+	if a.certificateDir() != "" || a.TokenFile != "" {
 		return nil // authentication is already required
 	}
 	existing, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
@@ -97,7 +132,8 @@ func (c *tokenCreate) warnFirst(ctx context.Context, a *access) error {
 	fmt.Fprintf(a.err, `warning: the first token enables authentication permanently. Every API request then needs a token or certificate,
 including your own and those of attached disks, Docker, CSI and the web UI.
 `)
-	if c.Admin && !c.Login {
+	keepsAccess := c.Admin && !c.ReadOnly && !c.Login && !c.Invite
+	if keepsAccess {
 		fmt.Fprintln(a.err, "Save this token in a file with mode 0600, and pass that as --token-file or LOCALSNAP_TOKEN_FILE.")
 	}
 	socket := a.Socket
@@ -109,7 +145,7 @@ including your own and those of attached disks, Docker, CSI and the web UI.
   (umask 077; localsnap token create root --admin --socket %s >root.token)
   export LOCALSNAP_TOKEN_FILE=$PWD/root.token
 `, argument(socket))
-	if c.Force || c.Admin && !c.Login || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
+	if c.Force || keepsAccess || a.Socket != "" || !isTerminal(os.Stdin) || !isTerminal(a.err) {
 		return nil
 	}
 	return confirm(ctx, os.Stdin, a.err, "Create the first token?")
@@ -123,11 +159,21 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Tokens, func(w io.Writer) error {
-		return table(w, "HASH\tUSER\tADMIN\tCREATED", len(reply.Tokens), func(i int) row {
+		return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND", len(reply.Tokens), func(i int) row {
 			t := reply.Tokens[i]
-			return row{fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time)}
+			return row{fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t)}
 		})
 	})
+}
+
+func tokenKind(t client.Token) string {
+	switch {
+	case t.Link:
+		return "link"
+	case t.Session:
+		return "session"
+	}
+	return "token"
 }
 
 type tokenRevoke struct {
@@ -147,10 +193,17 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	var found []client.Token
+	var ofUser []string // the commands for a user whose name was given instead of a hash
 	for _, t := range reply.Tokens {
+		if t.User == c.Hash {
+			ofUser = append(ofUser, fmt.Sprintf("\n  localsnap token revoke %.16s", t.Hash))
+		}
 		if strings.HasPrefix(t.Hash, c.Hash) {
 			found = append(found, t)
 		}
+	}
+	if len(ofUser) > 0 { // a name such as "ada" can also begin the hash of another user's token
+		return fmt.Errorf("%s is a user, and this command takes a hash. To revoke that user's tokens:%s", word(c.Hash), strings.Join(ofUser, ""))
 	}
 	if len(found) != 1 {
 		return fmt.Errorf("hash prefix %q matches %d tokens; see localsnap token list", c.Hash, len(found))
@@ -158,5 +211,5 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash}); err != nil {
 		return err
 	}
-	return a.say(found[0], "revoked a token of %s", found[0].User)
+	return a.say(found[0], "revoked a %s of %s", tokenKind(found[0]), found[0].User)
 }

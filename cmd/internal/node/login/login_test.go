@@ -1,0 +1,50 @@
+package login
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestParse(t *testing.T) {
+	text := Invitation{Servers: []string{"127.0.0.1:5555"}, CA: "ca", Token: "secret"}.Text()
+	if i, err := Parse("\ufeff" + text[:30] + "\r\n " + text[30:] + "\r\n"); err != nil || i.Token != "secret" {
+		t.Errorf("a wrapped line yields %+v, %v", i, err)
+	}
+	for n := range len(text) {
+		if _, err := Parse(text[:n]); err == nil {
+			t.Errorf("the first %d bytes are accepted", n)
+		}
+	}
+}
+
+// Until a new login has worked, the old one stays whole. So does it if the process dies before that.
+func TestSaveReplacesAtomically(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "localsnap", "login")
+	want := func(token string) {
+		t.Helper()
+		saved, err := Load(path)
+		text, _ := os.ReadFile(saved.TokenFile)
+		info, _ := os.Stat(saved.TokenFile)
+		if err != nil || string(text) != token+"\n" || info.Mode().Perm() != 0o600 {
+			t.Fatalf("the token is %q (%v), want %q with mode 600", text, err, token)
+		}
+	}
+	save := func(token string, try func(Saved) error) error {
+		return Invitation{Servers: []string{"127.0.0.1:5555"}, Token: token}.Save(path, try)
+	}
+	if err := save("first", func(Saved) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	if save("revoked", func(Saved) error { return errors.New("refused") }) == nil {
+		t.Error("a login that does not work was saved")
+	}
+	if err := save("second", func(Saved) error { want("first"); return nil }); err != nil {
+		t.Fatal(err)
+	}
+	want("second")
+	if left, _ := os.ReadDir(filepath.Dir(path)); len(left) != 2 {
+		t.Errorf("old tokens remain: %v", left)
+	}
+}

@@ -1,0 +1,185 @@
+package main
+
+import (
+	"context"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/login"
+	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+)
+
+type loginCmd struct {
+	printer
+	Invitation string `arg:"" optional:"" help:"The line that localsnap token create --invite has printed, or a file that contains it. Default: read it from standard input."`
+}
+
+func (*loginCmd) Help() string {
+	return `Later commands use the saved login, unless flags or variables select a cluster, or this machine has its own. It is stored in
+~/.config/localsnap: delete that directory to log out. NBD from another machine still needs a certificate. For example:
+
+  localsnap login ann.invitation`
+}
+
+// loginTimeout is how long login tries to reach the cluster.
+const loginTimeout = 15 * time.Second
+
+func (c *loginCmd) Run(ctx context.Context) error {
+	text, err := c.read(ctx)
+	if err != nil {
+		return err
+	}
+	invitation, err := login.Parse(text)
+	if err != nil {
+		return err
+	}
+	path, err := login.Path()
+	if err != nil {
+		return err
+	}
+	var who client.CallerReply
+	err = invitation.Save(path, func(saved login.Saved) (err error) {
+		a := &access{Timeout: loginTimeout, err: c.err, command: "login"}
+		a.useLogin(saved)
+		if _, err := a.connect(); err != nil {
+			return err
+		}
+		who, err = get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	c.warnIfOverridden()
+	return c.say(who, "logged in to %s as %s%s", strings.Join(invitation.Servers, ", "), who.User, restrictions(who))
+}
+
+// read returns the text of the invitation.
+func (c *loginCmd) read(ctx context.Context) (string, error) {
+	if strings.HasPrefix(c.Invitation, login.Prefix) {
+		return c.Invitation, nil
+	}
+	if c.Invitation == "" || c.Invitation == "-" {
+		text, err := readInput(ctx, c.err, "the line from localsnap token create --invite")
+		return string(text), err
+	}
+	f, err := os.Open(c.Invitation)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err == nil && info.Mode().Perm()&0o044 != 0 {
+		fmt.Fprintf(c.err, "warning: other users can read the token in %s: delete that file after the login\n", plain(c.Invitation))
+	}
+	text, err := io.ReadAll(io.LimitReader(f, 64<<10))
+	return string(text), err
+}
+
+func restrictions(who client.CallerReply) (text string) {
+	if who.ReadOnly {
+		text += ", read-only"
+	}
+	if who.Expires != 0 {
+		text += ", until " + timeText(who.Expires)
+	}
+	return text
+}
+
+// warnIfOverridden names what keeps commands from using the saved login.
+func (c *loginCmd) warnIfOverridden() {
+	for _, name := range []string{"LOCALSNAP_SERVERS", "LOCALSNAP_SOCKET", "LOCALSNAP_TLS", "LOCALSNAP_TOKEN_FILE"} {
+		if os.Getenv(name) != "" {
+			fmt.Fprintf(c.err, "warning: commands ignore this login while %s is set\n", name)
+		}
+	}
+	a := &access{err: io.Discard}
+	if _, err := a.connect(); err == nil && a.TokenFile == "" {
+		fmt.Fprintln(c.err, "warning: commands ignore this login, because this machine has a cluster of its own")
+	}
+}
+
+func (a *access) useLogin(saved login.Saved) {
+	a.Servers, a.TLS, a.TokenFile, a.noServer = saved.Servers, saved.TLS, saved.TokenFile, nil
+}
+
+// useSavedLogin directs a to the user's saved login, if there is one. The caller has found no other server.
+func (a *access) useSavedLogin(here setup.Dirs) {
+	path, err := login.Path()
+	if err != nil || a.TLS != "" || a.TokenFile != "" {
+		return
+	}
+	switch saved, err := login.Load(path); {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
+	case err != nil:
+		a.noServer = fmt.Errorf("%w: %w; repeat localsnap login", errUnreachable, err)
+	case !hasOtherCluster(here, saved.Servers):
+		a.useLogin(saved)
+	}
+}
+
+// hasOtherCluster reports whether the caller normally reaches a cluster of this machine that servers are
+// not part of. A command for that cluster must fail while it is down, and not go to another one.
+func hasOtherCluster(here setup.Dirs, servers []address.Server) bool {
+	if node := configured(here); node != nil {
+		known := func(s address.Server) bool { return slices.Contains(node.Servers, s) }
+		return !slices.ContainsFunc(servers, known)
+	}
+	_, noServer := os.ReadDir(filepath.Dir(here.ServerSocket()))
+	return noServer == nil || len(here.NodeConfig().Flags()) > 0
+}
+
+// invitation returns the servers and the CA of a's cluster.
+func (a *access) invitation(ctx context.Context) (i login.Invitation, err error) {
+	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
+	if err != nil {
+		return i, err
+	}
+	if a.Socket == "" && len(a.Servers) == 1 && !a.Servers[0].IsLoopback() { // may be a load balancer, and the only way in
+		i.Servers = address.Texts(a.Servers)
+	}
+	for _, s := range reply.Servers {
+		if !slices.Contains(i.Servers, s.Address) {
+			i.Servers = append(i.Servers, s.Address)
+		}
+	}
+	dir := a.certificateDir()
+	if dir == "" {
+		return i, checkLoopback(i.Servers)
+	}
+	certificates, err := identity.Certificates(dir)
+	for _, ca := range certificates[login.CAFile] {
+		i.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw}))
+	}
+	return i, err
+}
+
+// certificateDir returns a directory with the CA of a's cluster, or "" if the caller has none.
+func (a *access) certificateDir() string {
+	here := setup.Installed()
+	if node := configured(here); a.TLS == "" && node != nil && a.Socket == here.ServerSocket() {
+		return node.TLS
+	}
+	return a.TLS
+}
+
+// checkLoopback fails if a token for servers would cross the network without TLS.
+func checkLoopback(servers []string) error {
+	for _, text := range servers {
+		var s address.Server
+		if s.UnmarshalText([]byte(text)) != nil || !s.IsLoopback() {
+			return errors.New("an invitation needs the certificate of the cluster's CA: add --tls DIR")
+		}
+	}
+	return nil
+}
