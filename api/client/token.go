@@ -42,7 +42,7 @@ func (c *Client) checkRestrictions(ctx context.Context, r CreateTokenRequest) er
 	}
 	who, err := c.GetCaller(ctx, CallerRequest{})
 	if err == nil && who.Format < 8 {
-		return &Error{Code: NotSupported, Message: "Not support.", Detail: "tokens can expire or be read-only once all metadata servers run version 0.5.0: finish the upgrade"}
+		return &Error{Code: NotSupported, Message: NotSupported.Message(), Detail: "tokens can expire or be read-only once all metadata servers run version 0.5.0: finish the upgrade"}
 	}
 	return err
 }

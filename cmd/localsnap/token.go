@@ -196,7 +196,7 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 	var ofUser []string // the commands for a user whose name was given instead of a hash
 	for _, t := range reply.Tokens {
 		if t.User == c.Hash {
-			ofUser = append(ofUser, fmt.Sprintf("\n  localsnap token revoke %.16s", t.Hash))
+			ofUser = append(ofUser, fmt.Sprintf("\n  localsnap token revoke %.16s", argument(t.Hash)))
 		}
 		if strings.HasPrefix(t.Hash, c.Hash) {
 			found = append(found, t)

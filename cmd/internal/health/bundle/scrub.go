@@ -73,6 +73,8 @@ var patterns = []struct {
 	{regexp.MustCompile(`(://[^\s?]*)\?\S+`), "$1?" + removed},
 	{regexp.MustCompile(`(?i)(bearer|authorization:( \w+)?) \S+`), "$1 " + removed},
 	{regexp.MustCompile(`(?i)((token|secret|passw(or)?d|passphrase|key|key_id|credential|signature|label)=|--token )\S+`), "$1" + removed},
+	// Join tokens, also malformed ones.
+	{regexp.MustCompile(`localsnap1\.\S+`), removed},
 	// The export of a reservation opens its volume, and its purpose is a user's text.
 	{regexp.MustCompile(`\b(disk [0-9a-f-]{36} of .*? for|is reserved for) .*`), "$1 " + removed},
 	{regexp.MustCompile(`\b(disk[: ]|vm:|reservation )[0-9a-fA-F-]{16,}`), "$1" + removed},
