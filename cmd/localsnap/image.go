@@ -60,7 +60,14 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	in, err := image.Open(ctx, c.File, c.Format, c.AllowExternal)
+	limit := int64(image.MaxSize)
+	if c.Size != 0 {
+		limit = min(limit, int64(c.Size.Volume(true)))
+	}
+	in, err := image.Open(ctx, c.File, c.Format, c.AllowExternal, limit)
+	if errors.Is(err, image.ErrTooLarge) && c.Size != 0 {
+		return errImageTooLarge
+	}
 	if errors.Is(err, image.ErrExternal) {
 		err = fmt.Errorf("%w; if you trust the image, use --allow-external to import that data too", err)
 	}

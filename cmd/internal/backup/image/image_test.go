@@ -121,7 +121,7 @@ func TestRoundTrip(t *testing.T) {
 			from, want := sample(t, size)
 			name := filepath.Join(t.TempDir(), `-a: "b",c.`+string(format)) // special to qemu-img
 			check(t, export(t, from, name, FormatOf(name)))
-			in, err := Open(t.Context(), name, "", false)
+			in, err := Open(t.Context(), name, "", false, MaxSize)
 			check(t, err)
 			defer in.Close()
 			if (in.qemu == nil) != (format == Raw) || in.Size != int64(size) {
@@ -194,10 +194,10 @@ func TestExternalReferences(t *testing.T) {
 				cmd.Dir = dir
 				check(t, cmd.Run())
 			}
-			if _, err := Open(t.Context(), filepath.Join(dir, "image"), "", false); !errors.Is(err, ErrExternal) {
+			if _, err := Open(t.Context(), filepath.Join(dir, "image"), "", false, MaxSize); !errors.Is(err, ErrExternal) {
 				t.Errorf("got %v, want ErrExternal", err)
 			}
-			in, err := Open(t.Context(), filepath.Join(dir, "image"), "", true)
+			in, err := Open(t.Context(), filepath.Join(dir, "image"), "", true, MaxSize)
 			check(t, err)
 			in.Close()
 		})
@@ -219,10 +219,10 @@ func TestBadInput(t *testing.T) {
 		"is empty": "", "lz4 -d": "\x04\x22\x4d\x18...", "qemu-img info": "QFI\xfb", "is incomplete or corrupt": string(qcow2[:len(qcow2)-128<<10]),
 	} {
 		check(t, os.WriteFile(name, []byte(content), 0o600))
-		if _, err := Open(t.Context(), name, "", false); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Open(t.Context(), name, "", false, MaxSize); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
-		if in, err := Open(t.Context(), name, Raw, false); err == nil {
+		if in, err := Open(t.Context(), name, Raw, false, MaxSize); err == nil {
 			in.Close()
 		} else if content != "" {
 			t.Errorf("as a raw image: %v", err)

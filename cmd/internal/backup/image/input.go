@@ -3,6 +3,7 @@ package image
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ type Input struct {
 	name   string // for messages
 	file   *os.File
 	format Format
+	limit  int64              // of Size
 	header []byte             // of the unpacked image
 	stream io.Reader          // set if the file is packed or not seekable
 	qemu   *qemuImage         // set if the file is not a stream, and its format is not Raw
@@ -45,11 +47,12 @@ const useRaw = "; to copy it unchanged, use --format raw"
 
 // Open opens the image in a file, block device or pipe. The name "-" means standard input. If format
 // is empty, it is detected from the content. Unless it is Raw, a packed file is unpacked. Unless
-// allowExternal is set, Open returns ErrExternal for an image that is not self-contained.
+// allowExternal is set, Open returns ErrExternal for an image that is not self-contained. It returns ErrTooLarge
+// for one that declares a disk of more than limit bytes.
 //
 // Open checks an image file. A stream is checked by CopyTo.
-func Open(ctx context.Context, name string, format Format, allowExternal bool) (_ *Input, err error) {
-	in := &Input{name: name, file: os.Stdin, format: format}
+func Open(ctx context.Context, name string, format Format, allowExternal bool, limit int64) (_ *Input, err error) {
+	in := &Input{name: name, file: os.Stdin, format: format, limit: limit}
 	if name == "-" {
 		in.name = "standard input"
 	} else if in.file, err = os.Open(name); err != nil {
@@ -67,6 +70,9 @@ func Open(ctx context.Context, name string, format Format, allowExternal bool) (
 	}
 	inner, packed, err := in.unpack(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := checkSize(in.name, declaredSize(in.format, in.header), limit); err != nil {
 		return nil, err
 	}
 	mayHaveFooter := format != Raw && in.format == Raw
@@ -116,11 +122,16 @@ func (in *Input) unpack(ctx context.Context) (inner string, packed bool, err err
 			}
 			return inner, layer > 0, nil
 		}
+		guard := &skipGuard{packed: in.stream}
+		guard.credit.Store(maxSkipped)
+		if layer > 0 { // the file's own size bounds the outermost layer
+			in.stream = guard
+		}
 		content, name, err := found.unpack(ctx, inner, in.stream)
 		if err != nil {
 			return "", false, unpackError(in.name, err)
 		}
-		in.stream, inner = &unpacked{name: in.name, content: content}, name
+		in.stream, inner = &unpacked{name: in.name, content: io.TeeReader(content, guard)}, name
 	}
 	return "", false, fmt.Errorf("%s is packed more than %d times: unpack it", in.name, maxLayers)
 }
@@ -138,9 +149,6 @@ func (in *Input) cutFooter(required bool) error {
 
 // inspect checks the image in a file whose format is not Raw, and sets in.qemu and in.Size.
 func (in *Input) inspect(ctx context.Context, file string, allowExternal bool) error {
-	if in.format == VHD && isDifferencing(in.header) {
-		return fmt.Errorf("%s is a differencing VHD: merge it with its parent first", in.name)
-	}
 	if what := opensOtherFiles(in.format, in.header); what != "" && !allowExternal {
 		return fmt.Errorf("%s %w: %s", in.name, ErrExternal, what)
 	}
@@ -149,7 +157,7 @@ func (in *Input) inspect(ctx context.Context, file string, allowExternal bool) e
 		return err
 	}
 	in.qemu = &qemuImage{title: in.name, path: path, driver: in.format.driver(), external: allowExternal}
-	in.Size, err = in.qemu.inspect(ctx)
+	in.Size, err = in.qemu.inspect(ctx, in.limit)
 	return err
 }
 
@@ -180,7 +188,8 @@ func (in *Input) copySpooled(ctx context.Context, to Destination, p *Progress) e
 	if _, err := findQemuImg(); err != nil {
 		return err
 	}
-	file, err := newSpool()
+	disk := cmp.Or(int64(declaredSize(in.format, in.header)), in.limit)
+	file, err := newSpool(maxFileSize(disk))
 	if err != nil {
 		return err
 	}

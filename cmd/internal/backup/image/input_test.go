@@ -46,7 +46,7 @@ func (w workshop) run(t *testing.T, script string) {
 // load imports a file, and returns the content of the volume.
 func (w workshop) load(t *testing.T, name string) ([]byte, error) {
 	t.Helper()
-	in, err := Open(t.Context(), filepath.Join(w.dir, name), "", true)
+	in, err := Open(t.Context(), filepath.Join(w.dir, name), "", true, MaxSize)
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +140,7 @@ func TestInterruptedStream(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		in, err := Open(ctx, pipe.Name(), "", false)
+		in, err := Open(ctx, pipe.Name(), "", false, MaxSize)
 		if err == nil {
 			err = in.CopyTo(ctx, to, new(Progress))
 			in.Close()

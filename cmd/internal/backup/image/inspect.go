@@ -39,7 +39,10 @@ type extent struct {
 }
 
 // inspect checks the image and its backing files, and returns the size of its disk.
-func (q *qemuImage) inspect(ctx context.Context) (size int64, err error) {
+func (q *qemuImage) inspect(ctx context.Context, limit int64) (size int64, err error) {
+	if err := q.checkParent(); err != nil { // first, because qemu-img may not open it
+		return 0, err
+	}
 	var chain []layer
 	if q.external {
 		err = q.info(ctx, &chain, "--backing-chain")
@@ -58,6 +61,10 @@ func (q *qemuImage) inspect(ctx context.Context) (size int64, err error) {
 	alone := qemuImage{title: q.title, path: q.path}
 	for _, l := range chain {
 		alone.driver = l.Format
+		if err := cmp.Or(checkSize(alone.title, uint64(l.Size), limit), alone.checkParent()); err != nil { // mapping a huge disk takes hours
+			return 0, err
+		}
+		limit = MaxSize // a backing file may be larger than its image
 		if err := alone.check(ctx, l); err != nil {
 			return 0, fmt.Errorf("%s is incomplete or corrupt: %w", alone.title, err)
 		}

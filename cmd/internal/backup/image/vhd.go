@@ -36,11 +36,6 @@ func footerLength(name string, tail []byte, size int64, required bool) (int64, e
 	return footerSize, nil
 }
 
-// isDifferencing reports whether header starts a VHD that has a parent. qemu-img ignores the parent.
-func isDifferencing(header []byte) bool {
-	return len(header) == footerSize && binary.BigEndian.Uint32(header[footerDiskType:]) == differencingVHD
-}
-
 // withoutFooter reads a raw image or a fixed VHD from a stream, and omits the footer.
 type withoutFooter struct {
 	name     string
