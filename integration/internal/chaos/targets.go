@@ -28,6 +28,7 @@ func targets(releases []string) []target {
 		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 7, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
 		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
+		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}
 	for _, release := range releases {
 		tests := "TestUpgrade"
