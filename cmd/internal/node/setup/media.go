@@ -24,8 +24,9 @@ func mixedClassWarning(cluster client.NodesReply, added client.Drive, path strin
 	if class == added.Class {
 		class = "NAME"
 	}
-	return fmt.Sprintf("warning: drive %s is %s, but %s in the same class %s is %s, and writes wait for the slowest replica. "+
-		"To give it a class of its own, run localsnap drive remove %s, and then localsnap drive add %s --wipe --class %s\n",
-		added.Name, kinds[added.Medium], other.Name, cmp.Or(added.Class, fsm.DefaultClass), kinds[other.Medium],
-		quote.Argument(added.Name), quote.Argument(path), class)
+	fault := fmt.Sprintf("drive %s is %s, but %s in the same class %s is %s",
+		added.Name, kinds[added.Medium], other.Name, cmp.Or(added.Class, fsm.DefaultClass), kinds[other.Medium])
+	steps := fmt.Sprintf("localsnap drive remove %s, and then localsnap drive add %s --wipe --class %s",
+		quote.Argument(added.Name), quote.Argument(path), quote.Argument(class))
+	return fmt.Sprintf("warning: %s. Writes wait for the slowest replica. To give the drive a class of its own, run %s\n", fault, steps)
 }
