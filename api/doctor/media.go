@@ -11,7 +11,7 @@ import (
 
 // healthyLatency is the longest time per sync of a healthy hard disk or consumer SSD. The leader evicts no
 // drive below it.
-const healthyLatency = 20 * time.Millisecond
+const healthyLatency = 35 * time.Millisecond
 
 // mixedPatience is how long a drive must be measured as slower than its class before that is a message.
 // It is longer than the demotion that a single burst causes.

@@ -54,7 +54,7 @@ const (
 	// A healthy hard disk or consumer SSD takes up to healthyLatency per sync. Among faster disks it is
 	// demoted, but not evicted: it would never become faster, so its copysets would stay degraded. A disk
 	// that is known to rotate gets hardDiskLatency, which allows for the seeks of sustained write-back.
-	healthyLatency  = 20 * time.Millisecond
+	healthyLatency  = 35 * time.Millisecond
 	hardDiskLatency = 60 * time.Millisecond
 
 	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses

@@ -135,7 +135,7 @@ func TestSlowDiskUnderReads(t *testing.T) {
 		"only the others read":      {round{took: 25 * ms}, round{25 * ms, 30, 0}, healthy},
 		"limps, and reads":          {round{300 * ms, 2, 0}, round{took: 8 * ms}, evicted},
 		"limps while all read":      {round{300 * ms, 2, 0}, round{24 * ms, 2, 0}, evicted},
-		"a slower kind of drive":    {round{took: 12 * ms}, round{took: ms / 5}, demoted},
+		"a slower kind of drive":    {round{took: 25 * ms}, round{took: ms / 5}, demoted},
 		"hard disk with write-back": {round{took: 40 * ms}, round{took: ms / 5}, demoted},
 		"SSD that limps":            {round{took: 40 * ms}, round{took: ms / 5}, evicted},
 		"hard disk that limps":      {round{took: 100 * ms}, round{took: ms / 5}, evicted},
