@@ -18,7 +18,7 @@ type target struct {
 
 const seedsPerRound = 1_000_000
 
-// targets returns all targets. Their shares add up to about two hours. Those with a
+// targets returns all targets. Their shares add up to about two and a half hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
