@@ -11,7 +11,7 @@ import (
 )
 
 // probeDelay is how much later than the first link the other links of a node may show its fault.
-const probeDelay = 15 * time.Second
+const probeDelay = 10 * time.Second
 
 // A linkFault is a kind of fault. Its value ends the title of its findings.
 type linkFault string

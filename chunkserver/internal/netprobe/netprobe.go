@@ -26,7 +26,7 @@ const (
 	maxLinks = 3
 	// A link is probed every calmPeriod, and every period while its state is unclear.
 	period     = 2 * time.Second
-	calmPeriod = 15 * time.Second
+	calmPeriod = 10 * time.Second
 )
 
 // A Peer is a chunkserver of the cluster.
