@@ -169,15 +169,24 @@ func (e *examination) explainEffects(fault linkFault, n client.Node, cause strin
 	}
 	if fault.blocks() {
 		effects = append(effects, nodeKey(n))
-		for _, s := range e.Servers.Servers {
-			if s.ID == n.Server && s.Fault == "" {
-				effects = append(effects, serverKey(s), key("follower", s.ID))
-			}
+	}
+	for _, s := range e.Servers.Servers {
+		if s.ID == n.Server && s.Fault == "" && (fault.blocks() || e.missedPoll(s)) {
+			effects = append(effects, serverKey(s), key("follower", s.ID))
 		}
 	}
 	for _, effect := range effects {
 		e.causes[effect] = cause
 	}
+}
+
+// missedPoll reports whether a server has been unhealthy only as briefly as a lossy or slow link explains.
+func (e *examination) missedPoll(s client.Server) bool {
+	if s.Connected && s.Healthy {
+		return false
+	}
+	age, _ := e.observe("poll of "+serverKey(s), "missed")
+	return age < maxReconnect
 }
 
 // networkCause returns the key of the network fault that keeps a member of g from being in sync, or "".

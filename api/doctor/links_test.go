@@ -140,3 +140,15 @@ func TestTrafficOnAnotherInterfaceDoesNotEndASlowLink(t *testing.T) {
 		t.Errorf("found %+v", found)
 	}
 }
+
+func TestLossExplainsOnlyABriefAbsenceOfAServer(t *testing.T) {
+	t.Parallel()
+	e := probed()
+	onLinks(0, 3, func(l *client.Link) { l.Lossy, l.Loss = true, 0.05 })(e)
+	e.Servers.Servers[2].Connected = false
+	for age, want := range map[time.Duration]int{time.Second: 0, time.Minute: 1} {
+		if found := aged("servers", e, age); len(found) != want {
+			t.Errorf("after %v: %+v", age, found)
+		}
+	}
+}
