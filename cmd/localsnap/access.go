@@ -25,7 +25,7 @@ import (
 // access holds the connection and output flags of commands that call the HTTP API,
 // and the client built from them.
 type access struct {
-	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: the server on this machine, those of localsnap dev, or those that this machine has joined (env ${env})."`
+	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: those of this machine, or of your login (env ${env})."`
 	User        string           `env:"LOCALSNAP_USER" placeholder:"NAME" help:"User to act as. Default: the owner of the token or certificate, or your login name (env ${env})."`
 	credentials `embed:""`
 	Timeout     time.Duration `default:"30s" help:"Timeout for each API request, including retries on other servers. Default: ${default}."`

@@ -43,7 +43,7 @@ type backupCmd struct {
 	Delete   backupDelete   `cmd:"" help:"Delete one backup."`
 	Upgrade  backupUpgrade  `cmd:"" help:"Upgrade a repository, so that it stores volumes that are not whole GiB."`
 	Metadata backupMetadata `cmd:"" help:"List or fetch the copies of the metadata that jobs have stored."`
-	Runner   backupRunner   `cmd:"" help:"Run the service that executes backup jobs."`
+	Runner   backupRunner   `cmd:"" help:"Run the service that executes backup jobs." advanced:"" example:"--name m1"`
 	Key      backupKey      `cmd:"" help:"Generate an encryption key for backups."`
 }
 

@@ -19,11 +19,11 @@ type backupJobCmd struct {
 	access `embed:""`
 
 	Set    backupJobSet    `cmd:"" help:"Create or change a job that backs up volumes, or that follows a repository."`
-	List   backupJobList   `cmd:"" help:"List the jobs, or the settings and runs of one."`
-	Start  backupJobRun    `cmd:"" name:"run" help:"Run a job now, and wait for the result."`
-	Pause  backupJobPause  `cmd:"" help:"Stop a job's run, and start no more."`
-	Resume backupJobResume `cmd:"" help:"Resume a paused job."`
-	Remove backupJobRemove `cmd:"" help:"Remove a job. Its backups remain."`
+	List   backupJobList   `cmd:"" help:"List the jobs, or the settings and runs of one." example:"nightly"`
+	Start  backupJobRun    `cmd:"" name:"run" help:"Run a job now, and wait for the result." example:"nightly"`
+	Pause  backupJobPause  `cmd:"" help:"Stop a job's run, and start no more." example:"nightly"`
+	Resume backupJobResume `cmd:"" help:"Resume a paused job." example:"nightly"`
+	Remove backupJobRemove `cmd:"" help:"Remove a job. Its backups remain." example:"nightly"`
 }
 
 func (*backupJobCmd) Help() string {

@@ -16,11 +16,11 @@ import (
 )
 
 type certCmd struct {
-	CA     certCA     `cmd:"" name:"ca" help:"Create the certificate authority (CA) of a cluster."`
-	Issuer certIssuer `cmd:"" help:"Print a new intermediate CA, with which a cluster signs the certificates of its nodes."`
-	Node   certNode   `cmd:"" help:"Issue the certificates of a machine."`
-	User   certUser   `cmd:"" help:"Issue a certificate for a user or administrator."`
-	Show   certShow   `cmd:"" help:"Show the subjects and expiry dates of certificates."`
+	CA     certCA     `cmd:"" name:"ca" help:"Create the certificate authority (CA) of a cluster." example:"--out ca"`
+	Issuer certIssuer `cmd:"" help:"Print a new intermediate CA, with which a cluster signs the certificates of its nodes." example:"--ca ca"`
+	Node   certNode   `cmd:"" help:"Issue the certificates of a machine." example:"m1 --ca ca --role gateway --host 10.0.0.1 --out m1"`
+	User   certUser   `cmd:"" help:"Issue a certificate for a user or administrator." example:"ann --ca ca --out ann"`
+	Show   certShow   `cmd:"" help:"Show the subjects and expiry dates of certificates." example:"ann"`
 }
 
 func (*certCmd) Help() string {

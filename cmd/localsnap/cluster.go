@@ -17,10 +17,10 @@ type clusterCmd struct {
 	access `embed:""`
 
 	Status     clusterStatus     `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
-	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join."`
-	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server."`
+	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join." advanced:""`
+	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server." advanced:""`
 	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`
-	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server."`
+	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server." advanced:""`
 	Restart    clusterRestart    `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
 	Backup     clusterBackup     `cmd:"" help:"Back up the cluster metadata to a file."`
 	Restore    clusterRestore    `cmd:"" help:"Restore the metadata from a backup or a surviving server."`

@@ -47,9 +47,9 @@ func (c *eventsCmd) Run(ctx context.Context, a *access) error {
 type notifyCmd struct {
 	access `embed:""`
 
-	Set    notifySet    `cmd:"" help:"Set the webhook for problems and their resolutions, or the heartbeat URL."`
-	Show   notifyShow   `cmd:"" help:"Print the URLs of the webhook and the heartbeat."`
-	Remove notifyRemove `cmd:"" help:"Stop sending messages, or heartbeats."`
+	Set    notifySet    `cmd:"" help:"Set the webhook for problems and their resolutions, or the heartbeat URL." example:"https://chat.example/hook"`
+	Show   notifyShow   `cmd:"" help:"Print the URLs of the webhook and the heartbeat." example:""`
+	Remove notifyRemove `cmd:"" help:"Stop sending messages, or heartbeats." example:"--heartbeat"`
 }
 
 type notifySet struct {

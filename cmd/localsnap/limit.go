@@ -65,7 +65,7 @@ type quotaCmd struct {
 
 	Set    quotaSet    `cmd:"" help:"Set a user's quota on provisioned size or used space."`
 	List   quotaList   `cmd:"" help:"List usage and quotas."`
-	Remove quotaRemove `cmd:"" help:"Remove a user's quotas."`
+	Remove quotaRemove `cmd:"" help:"Remove a user's quotas." example:"ann"`
 }
 
 type quotaSet struct {

@@ -35,7 +35,7 @@ func main() {
 // execute runs one command line and returns its exit code.
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	err := run(ctx, args, stdout, stderr)
-	if err != nil {
+	if err != nil && err != errNoCommand {
 		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(err)))) // that of a service goes to the journal
 	}
 	return exitCode(err)
@@ -60,13 +60,13 @@ type commands struct {
 	Reservation reservationCmd `cmd:"" help:"Reserve volumes for virtual machine disks, and migrate the disks."`
 
 	Status  statusCmd  `cmd:"" help:"Summarize the cluster's health, capacity and activity."`
-	Cluster clusterCmd `cmd:"" help:"Manage the metadata servers, and back up or restore the metadata."`
+	Cluster clusterCmd `cmd:"" help:"Restart the cluster, and back up or restore its metadata."`
 	Drive   driveCmd   `cmd:"" help:"List, add, replace and remove the drives of nodes."`
-	Pool    poolCmd    `cmd:"" help:"Manage pools, which set the disk class and replica count of volumes."`
+	Pool    poolCmd    `cmd:"" help:"Manage pools, which set the class of drives and the replica count of volumes."`
 	Copyset copysetCmd `cmd:"" help:"List and verify replicas."`
-	Top     topCmd     `cmd:"" help:"Monitor servers, chunkservers, open volumes and jobs."`
+	Top     topCmd     `cmd:"" help:"Monitor servers, drives, open volumes and background tasks."`
 	Doctor  doctorCmd  `cmd:"" help:"Diagnose a cluster and suggest fixes."`
-	Events  eventsCmd  `cmd:"" help:"List failures, recoveries and removals."`
+	Events  eventsCmd  `cmd:"" help:"List failures, recoveries and removals." example:""`
 	Notify  notifyCmd  `cmd:"" help:"Send problems and their resolutions to a webhook."`
 
 	Attach   attachCmd   `cmd:"" help:"Attach a volume or snapshot as a local block device, and optionally mount it."`
@@ -74,15 +74,15 @@ type commands struct {
 	Attached attachedCmd `cmd:"" help:"List the disks attached to this machine."`
 
 	Dev         devCmd         `cmd:"" help:"Run a complete cluster in one process, for development."`
-	Node        nodeCmd        `cmd:"" help:"Run the roles of this machine in one process, or add machines to a cluster."`
+	Node        nodeCmd        `cmd:"" help:"Create a cluster, and add, maintain or retire its machines."`
 	Server      serverCmd      `cmd:"" help:"Run a metadata server."`
 	Chunkserver chunkserverCmd `cmd:"" help:"Run a chunkserver, or list, drain and remove chunkservers."`
 	Gateway     gatewayCmd     `cmd:"" help:"Run a gateway, which exports volumes over NBD."`
 
-	Disks        disksCmd        `cmd:"" help:"Run the service that keeps attached disks connected to the gateway."`
-	Docker       dockerCmd       `cmd:"" help:"Run the Docker volume plugin."`
-	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver."`
-	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart."`
+	Disks        disksCmd        `cmd:"" help:"Run the service that keeps attached disks connected to the gateway." example:""`
+	Docker       dockerCmd       `cmd:"" help:"Run the Docker volume plugin." example:""`
+	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver." example:"--listen /csi/csi.sock"`
+	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart." example:"--namespace localsnap --template storage --dir /run/localsnap"`
 	Proxmox      proxmoxCmd      `cmd:"" hidden:"" help:"Run an operation of the Proxmox VE storage plugin."`
 	CheckNode    checkNodeCmd    `cmd:"" hidden:"" help:"Report what a Kubernetes node lacks to use volumes."`
 	Probe        probeCmd        `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
@@ -95,13 +95,16 @@ type commands struct {
 	Cert  certCmd  `cmd:"" help:"Create TLS certificates for machines and users."`
 	Store storeCmd `cmd:"" help:"Inspect or verify the data directory of a stopped chunkserver."`
 
-	Help       helpCmd       `cmd:"" help:"Show help for a command."`
-	VersionCmd versionCmd    `cmd:"" name:"version" help:"Print the version."`
+	Help       helpCmd       `cmd:"" help:"Show help for a command, or list all commands." example:"volume create"`
+	VersionCmd versionCmd    `cmd:"" name:"version" help:"Print the version." example:""`
 	Completion completionCmd `cmd:"" help:"Print a shell completion script."`
 	Complete   completeCmd   `cmd:"" hidden:"" passthrough:""`
 
 	Version kong.VersionFlag `help:"Print the version and exit."`
 }
+
+// errNoCommand only sets the exit code, because the overview says all that is needed.
+var errNoCommand = usage("localsnap", "name a command")
 
 // run runs one command line until it finishes or ctx is canceled.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -109,6 +112,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if !utf8.ValidString(arg) { // encoding it would silently replace the invalid bytes
 			return usage("localsnap", fmt.Sprintf("%+q is not valid UTF-8", arg))
 		}
+	}
+	if len(args) == 0 {
+		fmt.Fprint(stdout, overviewHelp)
+		return errNoCommand
 	}
 	exited := false
 	args = expandShortcut(args)
@@ -129,6 +136,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if errors.As(err, &failed) && failed.Context.Selected() != nil {
 			name = commandPath(failed.Context.Selected())
 		}
+		if meant := guess(parser.Model.Node, args); meant != nil {
+			return fmt.Errorf("nothing was done. Did you mean:\n  localsnap %s\nSee localsnap %w", strings.Join(meant, "\n  localsnap "), errUsage)
+		}
 		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
 	return command.Run()
@@ -137,7 +147,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 // otherCommands returns patterns for the fields of commands that a command line cannot select. Building
 // the parser for all of them would take most of the time of a short command.
 func otherCommands(args []string) []string {
-	if len(args) == 0 || args[0] == "complete" { // which lists the others
+	if args[0] == "complete" || args[0] == "help" { // which list the others
 		return nil
 	}
 	var others []string
@@ -166,7 +176,8 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
 		kong.PostBuild(func(k *kong.Kong) error { addAliases(k.Model.Node); return nil }),
-		kong.ConfigureHelp(kong.HelpOptions{Compact: true, WrapUpperBound: 100}),
+		kong.PostBuild(func(k *kong.Kong) error { addExamples(k.Model.Node); return nil }),
+		kong.Help(printHelp),
 	)...)
 }
 

@@ -19,15 +19,15 @@ import (
 )
 
 type nodeCmd struct {
-	Serve       nodeServe       `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process."`
+	Serve       nodeServe       `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process." advanced:""`
 	Pod         nodePod         `cmd:"" hidden:"" help:"Like serve, in a storage pod of the Helm chart."`
 	Init        nodeInit        `cmd:"" help:"Create a cluster with this machine as its first node."`
-	Token       nodeToken       `cmd:"" help:"Create and print a join token for another machine."`
+	Token       nodeToken       `cmd:"" help:"Create and print a join token for another machine." example:"m2 --address 10.0.0.2"`
 	Join        nodeJoin        `cmd:"" help:"Add this machine to a cluster with a join token."`
-	List        nodeList        `cmd:"" help:"List the nodes with their state, and unused join tokens."`
+	List        nodeList        `cmd:"" help:"List the nodes with their state, and unused join tokens." example:""`
 	Maintenance nodeMaintenance `cmd:"" help:"Prepare a node for a shutdown, and postpone the rebuild of its replicas."`
 	Retire      nodeRetire      `cmd:"" help:"Remove a node with its drives, server and certificate."`
-	Revoke      nodeRevoke      `cmd:"" help:"Revoke a machine's certificate and join tokens."`
+	Revoke      nodeRevoke      `cmd:"" help:"Revoke a machine's certificate and join tokens." example:"m3"`
 }
 
 func (*nodeCmd) Help() string {

@@ -48,9 +48,6 @@ type referenceWriter interface {
 	String() string
 }
 
-// A definition is a command, argument or flag with its help text.
-type definition struct{ term, text string }
-
 func writeReference(w referenceWriter, root *kong.Node) {
 	w.begin()
 	w.heading(1, "Description")
@@ -60,7 +57,7 @@ func writeReference(w referenceWriter, root *kong.Node) {
 
 	clientFlags := flagDefinitions(childOf(root, "volume").Flags) // exactly the flags of access
 	w.heading(1, "Client flags")
-	w.paragraph("Commands that call the HTTP API accept these flags.")
+	w.paragraph("Commands that call the HTTP API accept these flags. " + connectionHelp)
 	w.definitions("Flag", clientFlags)
 
 	var write func(node *kong.Node, level int, inherited []*kong.Flag)
@@ -104,7 +101,7 @@ func writeReference(w referenceWriter, root *kong.Node) {
 // writeProse writes a help text, in which indented paragraphs are preformatted.
 func writeProse(w referenceWriter, text string) {
 	for p := range strings.SplitSeq(text, "\n\n") {
-		if strings.HasPrefix(p, "  ") {
+		if isVerbatim(p) {
 			w.verbatim(strings.ReplaceAll(p[2:], "\n  ", "\n"))
 		} else if p != "" {
 			w.paragraph(p)
@@ -115,30 +112,8 @@ func writeProse(w referenceWriter, text string) {
 func subcommands(node *kong.Node) (list []definition) {
 	for _, child := range node.Children {
 		if !child.Hidden {
-			list = append(list, definition{strings.Join(append([]string{child.Name}, child.Aliases...), ", "), child.Help})
+			list = append(list, commandDefinition(child))
 		}
-	}
-	return list
-}
-
-func flagDefinitions(flags []*kong.Flag) (list []definition) {
-	for _, f := range flags {
-		if f.Hidden {
-			continue
-		}
-		text := f.Help
-		if f.Required {
-			text += " Required."
-		}
-		if f.Default != "" && !strings.Contains(text, "Default") {
-			text += " Default: " + f.Default + "."
-		}
-		for _, alias := range f.Aliases {
-			if !strings.Contains(text, "--"+alias) {
-				text += " Alias: --" + alias + "."
-			}
-		}
-		list = append(list, definition{f.String(), text})
 	}
 	return list
 }

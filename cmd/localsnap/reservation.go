@@ -17,12 +17,12 @@ import (
 type reservationCmd struct {
 	access `embed:""`
 
-	Create   reservationCreate   `cmd:"" help:"Reserve a volume or snapshot for a disk and print the disk's NBD export."`
-	List     reservationList     `cmd:"" help:"List reservations and their disks."`
+	Create   reservationCreate   `cmd:"" help:"Reserve a volume or snapshot for a disk and print the disk's NBD export." example:"/vm1"`
+	List     reservationList     `cmd:"" help:"List reservations and their disks." example:""`
 	Move     reservationMove     `cmd:"" help:"Create a reservation on this machine that waits to replace an existing one."`
-	Release  reservationRelease  `cmd:"" help:"Declare that a disk is no longer in use, so that a disk waiting to replace it can proceed."`
-	TakeOver reservationTakeOver `cmd:"" help:"Activate a waiting reservation now. The disk that it replaces is fenced permanently."`
-	Delete   reservationDelete   `cmd:"" help:"Delete a reservation. Its disk is fenced permanently."`
+	Release  reservationRelease  `cmd:"" help:"Declare that a disk is no longer in use, so that a disk waiting to replace it can proceed." example:"disk:UUID"`
+	TakeOver reservationTakeOver `cmd:"" help:"Activate a waiting reservation now. The disk that it replaces is fenced permanently." example:"disk:UUID"`
+	Delete   reservationDelete   `cmd:"" help:"Delete a reservation. Its disk is fenced permanently." example:"disk:UUID"`
 }
 
 func (*reservationCmd) Help() string {

@@ -19,8 +19,8 @@ type tokenCmd struct {
 	access `embed:""`
 
 	Create tokenCreate `cmd:"" help:"Create and print a token. The first token makes authentication mandatory."`
-	List   tokenList   `cmd:"" help:"List tokens and unused login links by hash."`
-	Revoke tokenRevoke `cmd:"" help:"Revoke a token or a login link."`
+	List   tokenList   `cmd:"" help:"List tokens and unused login links by hash." example:""`
+	Revoke tokenRevoke `cmd:"" help:"Revoke a token or a login link." example:"9f86d081"`
 }
 
 func (*tokenCmd) Help() string {

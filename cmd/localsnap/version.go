@@ -2,9 +2,12 @@ package main
 
 import (
 	_ "embed"
+	"fmt"
 	"runtime/debug"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 )
 
 // versionFile names the release. The file VERSION at the top of the repository links to it.
@@ -45,4 +48,11 @@ func plainVersion(release string, info *debug.BuildInfo) string {
 		name += ".dirty"
 	}
 	return name
+}
+
+type versionCmd struct{}
+
+func (versionCmd) Run(k *kong.Context) error {
+	_, err := fmt.Fprintln(k.Stdout, version)
+	return err
 }
