@@ -307,7 +307,11 @@ func (s *State) reservedError(what string, r Reservation) error {
 	if s.volume(r.Volume).Mark == Restoring {
 		return refuse(Reserved, "%s is reserved for %s: repeat the restore there, or abort it with localsnap reservation delete disk:%s", what, r, r.UUID)
 	}
-	return refuse(Reserved, "%s is reserved for %s: detach it there, or take it over with localsnap attach --take-over", what, r)
+	if r.Snapshot != uuid.Nil {
+		return refuse(Reserved, "%s is reserved for %s: detach it there", what, r)
+	}
+	return refuse(Reserved, "%s is reserved for %s: detach it there. To read it meanwhile, attach a snapshot of it. "+
+		"Only if that machine is dead, use localsnap attach --take-over", what, r)
 }
 
 func (c Reserve) apply(s *State) (any, error) {

@@ -109,6 +109,7 @@ func faults() []fault {
 			e.Servers.Servers[0].Version, e.Servers.Servers[1].Version, e.Fleet.Chunkservers[2].Version = "1.10", "1.10", "1.10"
 			e.Open.Gateways = append(e.Open.Gateways, client.Gateway{ID: "c9f0f895-fb98-4b91"})
 		}, []string{"warning: versions older than 1.10 are still running: gateway c9f0f895 (unknown version), server s3, chunkserver 1, chunkserver 2, gateway 8f14e45f on m1 (1.0)"}},
+		{"a new package", func(e *Evidence) { e.Installed = "1.1" }, []string{"warning: version 1.1 is installed on this machine, but the cluster runs 1.0"}},
 		{"versions without an order", func(e *Evidence) {
 			for i := range 3 {
 				e.Servers.Servers[i].Version, e.Fleet.Chunkservers[i].Version = "e9f4634", "e9f4634"

@@ -34,8 +34,9 @@ type Evidence struct {
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
 
-	OnNode bool   // this machine runs localsnap node
-	CADir  string // the directory in which this machine has the key of the cluster's CA, if it does
+	Installed string // the version of the program on this machine, if it is a node
+	OnNode    bool   // this machine runs localsnap node
+	CADir     string // the directory in which this machine has the key of the cluster's CA, if it does
 
 	Mistakes []string // in this machine's configuration files, each with its file and line
 	Exposed  []string // this machine's files with secrets that other users can read

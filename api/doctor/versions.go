@@ -76,6 +76,9 @@ func checkVersions(e *examination) {
 		running[g.Version] = append(running[g.Version], name)
 	}
 	if len(running) < 2 {
+		for version := range running {
+			checkInstalled(e, version)
+		}
 		return
 	}
 	versions := slices.SortedStableFunc(maps.Keys(running), func(a, b string) int { return cmp.Or(compareVersions(a, b), strings.Compare(a, b)) })
@@ -92,12 +95,30 @@ func checkVersions(e *examination) {
 	if len(older) == 0 {
 		what = "different versions are running: " + strings.Join(all, ", ")
 	}
-	do := steps(hand("finish the upgrade: see docs/operate/upgrade.md"))
-	if len(e.Nodes.Nodes) > 0 && !slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Manager != systemd }) {
-		do = steps(hand("install the new package on every node"), run("", "localsnap cluster restart"))
-	}
 	e.add(Finding{
 		Key: key("versions", ""), Severity: Warning, Title: "an upgrade is unfinished", What: what,
-		Why: "Mixed versions are supported only during an upgrade, and new metadata features wait until all servers are upgraded.", Actions: do,
+		Why: "Mixed versions are supported only during an upgrade, and new metadata features wait until all servers are upgraded.", Actions: e.finishUpgrade(),
 	}).quietFor(maxUpgrade)
+}
+
+// checkInstalled reports a new package that no node runs yet. Installing one restarts nothing.
+func checkInstalled(e *examination, running string) {
+	if e.Installed == "" || e.Installed == running {
+		return
+	}
+	f := Finding{
+		Key: key("installed", ""), Severity: Warning, What: fmt.Sprintf("version %s is installed on this machine, but the cluster runs %s", e.Installed, running),
+		Why: "This node changes its version when it next starts, also after a crash.", Actions: e.finishUpgrade(),
+	}
+	if compareVersions(e.Installed, running) < 0 {
+		f.Actions = steps(hand("install " + running + " again, because an older version may not open the data"))
+	}
+	e.add(f)
+}
+
+func (e *examination) finishUpgrade() []Action {
+	if len(e.Nodes.Nodes) == 0 || slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return n.Manager != systemd }) {
+		return steps(hand("finish the upgrade: see docs/operate/upgrade.md"))
+	}
+	return steps(hand("install the new package on every node"), run("", "localsnap cluster restart"))
 }

@@ -30,7 +30,7 @@ type copysetCmd struct {
 }
 
 type copysetList struct {
-	Wait        bool          `short:"w" help:"Wait until all replicas are in sync, and show progress."`
+	Wait        bool          `short:"w" help:"Wait until all replicas are in sync, and show progress. On a terminal, print only the result."`
 	GiveUpAfter time.Duration `default:"5m" aliases:"progress-timeout" placeholder:"DURATION" help:"With --wait, exit with code 1 after this long without progress. Alias: --progress-timeout. Default: ${default}."`
 }
 
@@ -66,7 +66,13 @@ func (c *copysetList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.show(reply.Copysets, func(w io.Writer) error { return printCopysets(w, reply.Copysets) })
+	return a.show(reply.Copysets, func(w io.Writer) error {
+		if c.Wait && isTerminal(a.out) { // a script may read the table
+			_, err := fmt.Fprintln(w, "all replicas are in sync")
+			return err
+		}
+		return printCopysets(w, reply.Copysets)
+	})
 }
 
 // syncState summarizes the resync progress of all replicas.

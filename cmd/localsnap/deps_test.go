@@ -103,7 +103,7 @@ var imports = map[string][]string{
 	"cmd/internal/health/bundle":    {"api/client", "api/doctor", "cmd/internal/health/redact", "internal/envfile", "internal/program"},
 	"cmd/internal/node/drives":      {"cluster/durable", "internal/inventory"},
 	// Privileged, so it knows nothing of the cluster.
-	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll"},
+	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll", "internal/quote"},
 	"cmd/internal/node/enroll":       {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "api/overview", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
 	"cmd/internal/platform/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},

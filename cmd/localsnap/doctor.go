@@ -102,6 +102,9 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		_, err := os.Stat(filepath.Join(dir, "node"))
 		return err == nil
 	})
+	if e.OnNode {
+		e.Installed = version
+	}
 	asking, done = context.WithTimeout(ctx, examineTime)
 	var others sync.WaitGroup
 	others.Go(func() { e.Roles = localRoles(asking, dirs) })

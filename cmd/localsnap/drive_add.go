@@ -131,7 +131,7 @@ func (c *driveReplace) Run(ctx context.Context, k *kong.Context) error {
 		err = mounts.ReleaseRemoved(ctx)
 	}
 	if err != nil {
-		fmt.Fprintln(k.Stderr, "warning: the old drive is still mounted:", plain(err.Error()))
+		fmt.Fprintln(k.Stderr, "note: the cluster no longer needs the old drive, but it is still mounted. A reboot also releases it.", plain(err.Error()))
 	}
 	return a.say(nil, "replaced drive %s", c.Old)
 }

@@ -49,6 +49,10 @@ func (*volumeCreate) Help() string {
 }
 
 func (c *volumeCreate) Run(ctx context.Context, a *access) error {
+	if c.Path != "" && !path.IsAbs(c.Path) {
+		size := strings.ReplaceAll(bytesize.Text(c.Size.round(c.Exact, io.Discard)), " ", "")
+		return fmt.Errorf("the path of a volume begins with a slash, so nothing was created. Did you mean:\n  localsnap volume create %s %s", argument("/"+c.Path), argument(size))
+	}
 	_, err := a.volume(ctx, c.Path)
 	if err := missing(c.Path, err); err != nil {
 		return err
@@ -173,6 +177,9 @@ func (c *volumeExtend) Run(ctx context.Context, a *access) error {
 	err = tell(ctx, a, a.api.Extend, client.ExtendRequest{User: a.User, File: c.Path, Bytes: client.WithHeader(size, before.Encrypted)})
 	if err != nil {
 		return advise(err, c.Path)
+	}
+	if size == before.Usable() {
+		return a.sayVolume(ctx, c.Path, "%s already has %s, so nothing was changed", c.Path, bytesize.Text(size))
 	}
 	a.warnAboutSpace(ctx, c.Path, before.FileLength)
 	return a.sayVolume(ctx, c.Path, "extended %s to %s", c.Path, bytesize.Text(size))

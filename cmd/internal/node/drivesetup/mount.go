@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 const (
@@ -195,6 +196,9 @@ func (m Machine) unmount(ctx context.Context, e entry) error {
 		}
 		return err
 	})
+	if err == unix.EBUSY {
+		return fmt.Errorf("%s is still in use: see which process has it open with fuser -vm %[2]s, and then run umount %[2]s", dir, quote.Argument(dir))
+	}
 	if err != nil {
 		return fmt.Errorf("unmount %s: %w", dir, err)
 	}
