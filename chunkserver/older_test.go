@@ -456,7 +456,7 @@ func TestOlderVersionIsNotErased(t *testing.T) {
 		s.mustCorrupt(1, flipRecord, first, 1)
 		pull := wire.Pull{Part: chunk.Part{Ref: chunk.Ref{Volume: volume}, Seq: 1}}
 		supply := func() error {
-			_, err := s.hosts[0].server.readCopy(t.Context(), &pull, &wire.PullAll{Salvage: true}, make(repairOutcomes))
+			_, err := s.hosts[0].server.readCopy(t.Context(), s.hosts[0].server.store.Differ, &pull, &wire.PullAll{Salvage: true}, make(repairOutcomes))
 			return err
 		}
 		if err := supply(); err != nil {

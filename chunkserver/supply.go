@@ -173,7 +173,9 @@ func (s *Server) supplyAll(r *wire.Request, from chunk.ChunkserverID) {
 func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wire.PullAll) (reply wire.PulledAll, err error) {
 	s, first := c.server, req.Parts[0].Part
 	from, until := first.Off(), uint32(0)
+	parts := make([]chunk.Part, len(req.Parts))
 	for i := range req.Parts {
+		parts[i] = req.Parts[i].Part
 		off := req.Parts[i].Part.Off()
 		from, until = min(from, off), max(until, off+chunk.PartSize)
 	}
@@ -186,6 +188,8 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 		}
 		repairs[lostRecordsOf(first.Ref)] = err
 	}
+	ahead := s.store.ReadAhead(ctx, parts) // before the hold, so that writes do not wait for the disk
+	defer ahead.Close()
 	ticket, err := c.hold(to, req.Parts[0].Stream, replica.Hold{Ref: first.Ref, Off: from, Len: until - from, Relatives: req.Share})
 	if err != nil {
 		return reply, err
@@ -193,7 +197,7 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	var copies []chunk.Copy
 	for began := time.Now(); len(copies) < len(req.Parts); {
 		var copied chunk.Copy
-		if copied, err = s.readCopy(ctx, &req.Parts[len(copies)], req, repairs); err != nil {
+		if copied, err = s.readCopy(ctx, ahead.Differ, &req.Parts[len(copies)], req, repairs); err != nil {
 			copies = nil
 			break
 		}
@@ -220,9 +224,9 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 }
 
 // readCopy returns the copy that makes a member's part identical to the local one.
-func (s *Server) readCopy(ctx context.Context, part *wire.Pull, req *wire.PullAll, repairs repairOutcomes) (c chunk.Copy, err error) {
+func (s *Server) readCopy(ctx context.Context, differ comparing, part *wire.Pull, req *wire.PullAll, repairs repairOutcomes) (c chunk.Copy, err error) {
 	err = s.continueRepair(ctx, repairs, func() (err error) {
-		c, _, err = s.store.Differ(part.Part, part.Has)
+		c, _, err = differ(part.Part, part.Has)
 		return err
 	})
 	if errors.Is(err, chunk.ErrDamaged) && req.Salvage {

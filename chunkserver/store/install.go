@@ -7,7 +7,6 @@ import (
 	"math/bits"
 	"slices"
 
-	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
@@ -50,6 +49,7 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 			pending = new(journal.Placement)
 		}
 	}
+	done, applied := signaling(done)
 	if err := s.journal.Install(ctx, copyset, copies, pending, done); err != nil {
 		if pending != nil {
 			s.unclaim(plan.slots)
@@ -60,7 +60,18 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 		s.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
 	}
 	if pending != nil {
-		s.pipeline.Go(func() { s.journal.Installed(pending, plan.write(s, copies)) })
+		s.startSlotWrite(slotWrite{
+			slots: plan.slots, applied: applied,
+			fill: func(to []byte) { plan.fill(to, copies) },
+			placed: func(inSlots bool) {
+				var addrs [][]uint64
+				if inSlots {
+					plan.releaseGaps(s.data)
+					addrs = plan.addrs()
+				}
+				s.journal.Installed(pending, addrs)
+			},
+		})
 	}
 	return nil
 }
@@ -120,28 +131,34 @@ func planSlots(copies []chunk.Copy) *slotPlan {
 	return p
 }
 
-// write durably writes the slots, and returns the addresses of each copy's sent blocks. It returns
-// nil if the content must go to the journal instead.
-func (p *slotPlan) write(s *Store, copies []chunk.Copy) (addrs [][]uint64) {
-	content := buffer.Share(len(p.slots) * chunk.PartSize)
-	defer content.Unpin()
-	addrs = make([][]uint64, len(copies))
+// fill assembles the content of the slots.
+func (p *slotPlan) fill(content []byte, copies []chunk.Copy) {
 	for i, positions := range p.positions {
 		for n, at := range positions {
-			copy(blockOf(content.Bytes, at), blockOf(copies[i].Content, n))
-			addrs[i] = append(addrs[i], uint64(blockspace.First(p.slots[at/chunk.PartBlocks]))+uint64(at%chunk.PartBlocks))
+			copy(blockOf(content, at), blockOf(copies[i].Content, n))
 		}
 	}
 	for slot, used := range p.used {
 		for j := range index.Each(^used) {
-			clear(blockOf(content.Bytes, slot*chunk.PartBlocks+j))
+			clear(blockOf(content, slot*chunk.PartBlocks+j))
 		}
 	}
-	if !s.writeSlots(p.slots, content.Bytes) {
-		return nil
-	}
-	for slot, used := range p.used {
-		s.data.Release(p.slots[slot], ^used)
+}
+
+// addrs returns the addresses of each copy's sent blocks.
+func (p *slotPlan) addrs() [][]uint64 {
+	addrs := make([][]uint64, len(p.positions))
+	for i, positions := range p.positions {
+		for _, at := range positions {
+			addrs[i] = append(addrs[i], uint64(blockspace.First(p.slots[at/chunk.PartBlocks]))+uint64(at%chunk.PartBlocks))
+		}
 	}
 	return addrs
+}
+
+// releaseGaps releases the blocks of the slots that have no content.
+func (p *slotPlan) releaseGaps(space *blockspace.Space) {
+	for slot, used := range p.used {
+		space.Release(p.slots[slot], ^used)
+	}
 }

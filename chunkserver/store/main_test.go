@@ -4,10 +4,12 @@ import (
 	"math/rand/v2"
 	"os"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -25,6 +27,19 @@ var small = Options{
 	CacheBytes:      4 << 20,
 	ReserveBytes:    1 << 20,
 	ScrubBytes:      -1,
+	latency:         fixedLatency(fastSSD),
+}
+
+// Latencies of a durable write.
+const (
+	fastSSD     = 100 * time.Microsecond
+	consumerSSD = 2 * time.Millisecond
+	hardDisk    = 8 * time.Millisecond
+)
+
+// fixedLatency returns a value for Options.latency.
+func fixedLatency(latency time.Duration) func(*journal.Journal) time.Duration {
+	return func(*journal.Journal) time.Duration { return latency }
 }
 
 // weight returns long, or short if the tests run with -short.

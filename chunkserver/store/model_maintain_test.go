@@ -56,7 +56,22 @@ func (r *run) maintain() {
 		r.resync()
 	case 18, 19:
 		r.race()
+	case 20:
+		if r.maxParts > 0 {
+			r.stream()
+		}
 	}
+}
+
+// stream issues enough large writes for a batch of slots, and plans a fault during or soon after it.
+func (r *run) stream() {
+	v := r.volumes[r.rng.IntN(len(r.volumes))]
+	var ops []issued
+	for range 5 {
+		ops = append(ops, r.largeWrite(v, uint32(r.rng.IntN(modelChunks))))
+	}
+	r.aim("", 16)
+	r.issue(ops)
 }
 
 // fill writes so many parts that the records of a chunk take several pages.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
@@ -16,9 +17,11 @@ import (
 func (r *run) options() Options {
 	o := small
 	o.FS = pausingFS{r.disk, &r.pause}
+	o.latency = fixedLatency([]time.Duration{fastSSD, fastSSD, consumerSSD, hardDisk}[r.rng.IntN(4)])
 	o.SegmentBytes = 32 << 10 << r.rng.IntN(3)
 	if r.maxParts > 0 {
 		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 32<<10
+		o.QueueBytes = 2 << 20
 	}
 	if r.s != nil && r.rng.IntN(4) == 0 {
 		o.CheckpointBytes = 16 << 10 << r.rng.IntN(5) // checkpoints in the background

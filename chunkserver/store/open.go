@@ -181,6 +181,7 @@ func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *S
 		histories:     newHistories(),
 		prefetches:    make(chan prefetch, maxPrefetches),
 		conversion:    conversion{requests: make(chan chan error), complete: make(chan struct{})},
+		readingAhead:  make(chan struct{}, maxReadAheads),
 		checkpointing: make(chan struct{}, 1),
 		due:           make(chan struct{}, 1),
 		failed:        make(chan struct{}),

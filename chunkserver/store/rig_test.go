@@ -13,13 +13,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// A rig is a store on a simulated disk, with a record of its reads of the data file.
+// A rig is a store on a simulated disk, with a record of its reads and writes of the data file.
 type rig struct {
 	client
-	t     *testing.T
-	disk  *vfstest.Disk
-	opts  Options
-	reads atomic.Int64
+	t       *testing.T
+	disk    *vfstest.Disk
+	opts    Options
+	reads   atomic.Int64
+	written atomic.Int64 // bytes
 	// beforeRead, if set, runs once before the next read of data.
 	beforeRead atomic.Pointer[func()]
 }
@@ -53,6 +54,16 @@ func (f rigFile) ReadAt(p []byte, off int64) error {
 	return f.File.ReadAt(p, off)
 }
 
+func (f rigFile) WriteAt(p []byte, off int64) error {
+	f.rig.written.Add(int64(len(p)))
+	return f.File.WriteAt(p, off)
+}
+
+func (f rigFile) WriteThrough(p []byte, off int64) error {
+	f.rig.written.Add(int64(len(p)))
+	return f.File.WriteThrough(p, off)
+}
+
 func newRig(t *testing.T, tune ...func(*Options)) *rig {
 	r := &rig{t: t, disk: vfstest.NewDisk(), opts: small}
 	r.opts.FS, r.opts.SegmentBytes, r.opts.CacheBytes = rigFS{r.disk, r}, 2<<20, 16<<20
@@ -77,6 +88,14 @@ func (r *rig) save() {
 func (r *rig) reopen() {
 	r.t.Helper()
 	must(r.t, r.Close())
+	r.Store = mustOpen(r.t, "", r.opts)
+}
+
+// losePower opens the store again after a power failure.
+func (r *rig) losePower(seed uint64) {
+	r.t.Helper()
+	r.disk.Kill(r.Store)
+	r.disk.Lose(newRand(seed))
 	r.Store = mustOpen(r.t, "", r.opts)
 }
 

@@ -1,10 +1,6 @@
 package store
 
 import (
-	"errors"
-
-	"golang.org/x/sys/unix"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -18,11 +14,11 @@ import (
 // Small writes would gain nothing, because writing the data and then the entry takes two disk round
 // trips.
 //
-// Slot writes use O_DIRECT and RWF_DSYNC. Clients cache what they write, and a second copy in the
+// Slot writes use O_DIRECT (slotbatch.go). Clients cache what they write, and a second copy in the
 // page cache would evict data that is being read.
 
 // allocateSlots allocates slots for the entries that write whole parts. The result is parallel to
-// entries, or nil if no entry qualifies. The caller must pass each element to writeSlots, or
+// entries, or nil if no entry qualifies. The caller must pass each element to startSlotWrite, or
 // release them all.
 func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apart) {
 	for i := range entries {
@@ -54,18 +50,6 @@ func (s *Store) unclaim(in []slots.ID) {
 	for _, slot := range in {
 		s.data.Release(slot, allBlocks)
 	}
-}
-
-// writeSlots durably writes data to claimed slots, and reports whether it did. If the disk is full,
-// it frees the slots, and the data must go to the journal instead, which is preallocated.
-func (s *Store) writeSlots(in []slots.ID, data []byte) bool {
-	err := s.data.WriteSlots(in, data)
-	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		s.unclaim(in)
-	} else if err != nil {
-		s.fail(err)
-	}
-	return err == nil
 }
 
 const (

@@ -49,6 +49,8 @@ type Options struct {
 
 	// Deprecated: These applied to the formats before 7, and have no effect.
 	OpenFiles, Stores, Apart int
+
+	latency func(*journal.Journal) time.Duration // tests replace the measurement of the drive
 }
 
 func (o Options) withDefaults(dir string) Options {
@@ -60,6 +62,9 @@ func (o Options) withDefaults(dir string) Options {
 	}
 	if o.Progress == nil {
 		o.Progress = func() {}
+	}
+	if o.latency == nil {
+		o.latency = (*journal.Journal).Latency
 	}
 	o.QueueBytes = cmp.Or(o.QueueBytes, 64<<20)
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, 64<<20)
@@ -87,6 +92,9 @@ type Store struct {
 	buffer     *writeback.Buffer
 	batch      int // blocks that are written back together
 	prefetches chan prefetch
+	slotQueue  slotQueue
+
+	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
 
 	scrubber   scrubber
 	compactor  compactor
@@ -197,6 +205,10 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 		}
 	}
 	slotWrites := s.allocateSlots(entries)
+	var applied <-chan struct{}
+	if slotWrites != nil {
+		done, applied = signaling(done)
+	}
 	if err := s.journal.Append(ctx, entries, slotWrites, done); err != nil {
 		s.releaseSlots(slotWrites)
 		return err
@@ -207,7 +219,11 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 	for i, a := range slotWrites {
 		if a != nil {
 			data := entries[i].Op.Data
-			s.pipeline.Go(func() { s.journal.Placed(a, s.writeSlots(a.Slots, data)) }) // the pipeline cannot end before the entry is journaled
+			s.startSlotWrite(slotWrite{
+				slots: a.Slots, data: data, applied: applied,
+				fill:   func(to []byte) { copy(to, data) },
+				placed: func(inSlots bool) { s.journal.Placed(a, inSlots) },
+			})
 		}
 	}
 	return nil

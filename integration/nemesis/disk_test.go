@@ -12,13 +12,13 @@ import (
 const smallDisk = 4 << 30
 
 // mountSmall mounts a small file system at dir until the test ends.
-func mountSmall(t *testing.T, dir string) {
+func mountSmall(t *testing.T, dir, fileSystem string) {
 	t.Helper()
 	image := dir + ".img"
 	f, err := os.Create(image)
 	must(t, err)
 	must(t, errors.Join(f.Truncate(smallDisk), f.Close()))
-	must(t, tool("", "mkfs.ext4", "-q", "-F", image))
+	must(t, tool("", "mkfs."+fileSystem, "-q", image))
 	must(t, tool("", "mount", "-o", "loop", image, dir))
 	t.Cleanup(func() {
 		if err := tool("", "umount", dir); err != nil {
@@ -56,7 +56,7 @@ func TestFullDisk(t *testing.T) {
 	needNamespaces(t)
 	dir := filepath.Join(t.TempDir(), "disk")
 	must(t, os.Mkdir(dir, 0o755))
-	mountSmall(t, dir)
+	mountSmall(t, dir, "ext4")
 	file := filepath.Join(dir, "file")
 	must(t, fillDisk(dir))
 	if err := os.WriteFile(file, make([]byte, 64<<10), 0o644); !errors.Is(err, syscall.ENOSPC) {

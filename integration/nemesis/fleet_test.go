@@ -43,6 +43,7 @@ type layout struct {
 	nodes                  bool          // instead, each server is a node with all roles
 	neighbours             int           // of the chunkservers, so many are on the machine of the first one, beside it
 	small                  bool          // each chunkserver has a small disk of its own
+	fileSystem             string        // of the small disks; default ext4
 	reconnect              bool          // a story's clients connect again when the gateway is back
 	program                string        // that all run at first; empty: the present localsnap
 	chunkserverFlags       []string      // added to each chunkserver's command line
@@ -87,7 +88,7 @@ func startFleet(t *testing.T, l layout) *fleet {
 			c.host, port = f.chunkservers[0].host, fmt.Sprint(6000+i)
 		}
 		if l.small {
-			mountSmall(t, c.dir)
+			mountSmall(t, c.dir, cmp.Or(l.fileSystem, "ext4"))
 			t.Cleanup(c.kill) // before its disk goes
 		}
 		c.dir = filepath.Join(c.dir, "data")

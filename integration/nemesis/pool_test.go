@@ -23,7 +23,7 @@ func TestPoolsAreIndependent(t *testing.T) {
 	var others []*process
 	for i := range 2 {
 		c := f.newProcess(fmt.Sprint("hdd", i+1))
-		mountSmall(t, c.dir)
+		mountSmall(t, c.dir, "ext4")
 		t.Cleanup(c.kill) // before its disk goes
 		data := filepath.Join(c.dir, "data")
 		must(t, integration.BeginSmall(data))

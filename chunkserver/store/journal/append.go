@@ -51,6 +51,16 @@ func (j *Journal) Placed(a *Apart, durable bool) {
 	j.beginNext()
 }
 
+// Together calls fn, which must not block. The journal starts no write meanwhile, so the records
+// that fn releases with Placed and Installed share a batch.
+func (j *Journal) Together(fn func()) {
+	j.gathering.Add(1)
+	fn()
+	j.gathering.Add(-1)
+	j.queue.fresh.Store(true) // Run may have left other records in the queue too
+	j.beginNext()
+}
+
 // Promise records that a copyset rejects epochs below epoch.
 func (j *Journal) Promise(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, done func(error)) error {
 	return j.accept(ctx, controlItem(Record{Kind: KindPromise, Copyset: copyset, Epoch: epoch}), done, noCheck)

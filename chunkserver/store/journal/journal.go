@@ -81,9 +81,12 @@ type Journal struct {
 	written atomic.Uint64 // bytes written since the journal was opened
 	syncs   meter.Durations
 
+	latencies latencies
+
 	found replay // result of Replay, for Resume
 
-	beginning turn.Task // beginNext
+	beginning turn.Task    // beginNext
+	gathering atomic.Int32 // calls of Together in progress
 
 	writing sync.Mutex // guards writer; only Run may block while holding it
 	writer  struct {
@@ -203,7 +206,7 @@ func (j *Journal) Run(do Duties) {
 	for {
 		j.writing.Lock()
 		more := true
-		if w.inFlight == nil {
+		if w.inFlight == nil && j.gathering.Load() == 0 {
 			w.inFlight, more = j.queue.next(min(maxBatch, j.queue.longest))
 		}
 		if w.inFlight != nil && w.begun.IsZero() && w.err == nil {
@@ -221,7 +224,7 @@ func (j *Journal) Run(do Duties) {
 		if idle && !more {
 			return
 		}
-		if idle && j.queue.fresh.Load() {
+		if idle && j.queue.fresh.Load() && j.gathering.Load() == 0 {
 			continue // it arrived while Run held the lock
 		}
 		waits := time.Now()
@@ -255,7 +258,9 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 		if w.begun.After(since) {
 			since = w.begun
 		}
-		j.syncs.Add(w.waited + time.Since(since))
+		took := w.waited + time.Since(since)
+		j.syncs.Add(took)
+		j.latencies.add(took)
 	}
 	items := w.inFlight
 	w.inFlight, w.begun, w.err = nil, time.Time{}, nil
@@ -268,7 +273,7 @@ const maxInline = 256 << 10
 // beginNext submits the queued records if the journal is idle. It leaves slow submissions to Run.
 func (j *Journal) beginNext() {
 	w := &j.writer
-	for j.queue.fresh.Load() && j.writing.TryLock() {
+	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
 		if w.do == nil || w.inFlight != nil { // Run checks the queue when the write completes
 			j.writing.Unlock()
 			return

@@ -91,8 +91,8 @@ type File interface {
 	// WriteThrough is a WriteAt that returns when p is durable (RWF_DSYNC). Concurrent calls need
 	// separate Files, because Linux reports a write error only once per open file.
 	WriteThrough(p []byte, off int64) error
-	// PassCache enables O_DIRECT if the file system supports it. Buffers for ReadAt and
-	// WriteThrough must then satisfy [IsWhole].
+	// PassCache enables O_DIRECT if the file system supports it. Buffers for reads and
+	// writes must then satisfy [IsWhole].
 	PassCache()
 	// Allocate preallocates the first n bytes of an empty file, if the file system supports
 	// fallocate.

@@ -181,6 +181,15 @@ type reservedFile struct {
 	reserve *Reserve
 }
 
+// WithoutReserve returns the same open file, but its writes fail on a full disk instead of drawing on
+// a [Reserve].
+func WithoutReserve(file File) File {
+	if reserved, ok := file.(*reservedFile); ok {
+		return reserved.File
+	}
+	return file
+}
+
 func (f *reservedFile) WriteAt(p []byte, off int64) error {
 	err := f.File.WriteAt(p, off)
 	for f.reserve.Yields(err) {
@@ -190,9 +199,7 @@ func (f *reservedFile) WriteAt(p []byte, off int64) error {
 }
 
 func (f *reservedFile) CopyTo(dst File, off, n int64) error {
-	if to, ok := dst.(*reservedFile); ok {
-		dst = to.File
-	}
+	dst = WithoutReserve(dst)
 	err := f.File.CopyTo(dst, off, n)
 	for f.reserve.Yields(err) {
 		err = f.File.CopyTo(dst, off, n)

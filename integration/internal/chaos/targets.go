@@ -39,9 +39,9 @@ func targets(releases []string) []target {
 		underLoad := "TestRollingUpgrade TestConversion"
 		if release != "e9f4634" && release != "27a315d" { // which had no nodes
 			onMachines += " TestNodesUpgrade"
-			underLoad += " TestNodesUnderLargeWrites"
+			underLoad += " TestNodesUnderLargeWrites TestPowerFailures"
 		}
-		all = append(all, fixed("upgrade-"+release, 5,
+		all = append(all, fixed("upgrade-"+release, 6,
 			goTest("integration", tests, "-previous %s", release),
 			goTest("integration", onMachines, "-machines -previous %s", release),
 			goTest(nemesis, underLoad, "-previous %s", release)))
@@ -50,10 +50,10 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
-		fixed("mutants", 13, goTest("chunkserver/replica", "TestMutants", "-mutants"),
+		fixed("mutants", 14, goTest(store, "TestMutants", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
-		fixed("nemesis", 15, goTest(nemesis, "", "-long -skip ^Test(Soak|LinkFaults|GuestSurvivesMigrations)$")),
+		fixed("nemesis", 16, goTest(nemesis, "", "-long -skip ^Test(Soak|LinkFaults|GuestSurvivesMigrations)$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}

@@ -1,14 +1,12 @@
 package blockspace
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -23,19 +21,15 @@ const (
 	fileSlots = 1 << 26
 	maxFiles  = 1 << 32 / fileSlots
 
-	// durableBytes bounds the durable writes in flight: one that the disk works on, and the next.
-	// More would share the disk and finish together, which delays the first.
-	durableBytes = 2 * chunk.MaxOp
-	// durableWrites is the number of writes of one slot that fit in durableBytes.
-	durableWrites = durableBytes / chunk.PartSize
+	// idleHandles is the number of handles per file that WriteSlots keeps open.
+	idleHandles = 2
 )
 
 // Files holds the content of a space, in files called NAME, NAME.1, NAME.2 and so on. It is safe
 // for concurrent use.
 type Files struct {
-	fs       vfs.FS
-	name     string
-	inFlight *semaphore.Weighted
+	fs   vfs.FS
+	name string
 
 	opening sync.Mutex
 	open    [maxFiles]atomic.Pointer[file]
@@ -43,12 +37,12 @@ type Files struct {
 
 type file struct {
 	cached, direct vfs.File
-	idle           chan vfs.File // O_DIRECT handles, because Linux reports a write error once per handle
+	idle           chan vfs.File // see withOwnHandle
 	dirty          atomic.Bool   // written since the last Sync
 }
 
 func newFiles(fs vfs.FS, name string) *Files {
-	return &Files{fs: fs, name: name, inFlight: semaphore.NewWeighted(durableBytes)}
+	return &Files{fs: fs, name: name}
 }
 
 func (f *Files) fileName(n int) string {
@@ -96,7 +90,7 @@ func (f *Files) openFile(n int, create bool) (*file, error) {
 	if err != nil {
 		return nil, errors.Join(err, cached.Close())
 	}
-	open := &file{cached: cached, direct: direct, idle: make(chan vfs.File, durableWrites)}
+	open := &file{cached: cached, direct: direct, idle: make(chan vfs.File, idleHandles)}
 	f.open[n].Store(open)
 	return open, nil
 }
@@ -267,46 +261,6 @@ func (f *Files) Sync() error {
 		}
 	}
 	return nil
-}
-
-// WriteSlots durably writes one part of data to each slot, with O_DIRECT and RWF_DSYNC.
-func (f *Files) WriteSlots(in []slots.ID, data []byte) error {
-	for len(in) > 0 {
-		n := slots.Neighbours(in[:min(len(in), durableWrites)])
-		if err := f.writeDurably(data[:n*chunk.PartSize], First(in[0])); err != nil {
-			return fmt.Errorf("write slot %d: %w", in[0], err)
-		}
-		in, data = in[n:], data[n*chunk.PartSize:]
-	}
-	return nil
-}
-
-func (f *Files) writeDurably(data []byte, a Addr) error {
-	open, off, err := f.locate(a, true)
-	if err != nil {
-		return err
-	}
-	if err := f.inFlight.Acquire(context.Background(), int64(len(data))); err != nil {
-		return err
-	}
-	defer f.inFlight.Release(int64(len(data)))
-	if !vfs.IsWhole(data) {
-		aligned := buffer.Share(len(data))
-		defer aligned.Unpin()
-		copy(aligned.Bytes, data)
-		data = aligned.Bytes
-	}
-	var handle vfs.File
-	select {
-	case handle = <-open.idle:
-	default:
-		n, _ := position(a)
-		if handle, err = f.openDirect(n); err != nil {
-			return err
-		}
-	}
-	defer func() { open.idle <- handle }() // inFlight limits the handles to the channel's capacity
-	return handle.WriteThrough(data, off)
 }
 
 // ReadSlots returns the content of slots.

@@ -150,7 +150,9 @@ func TestSecondFile(t *testing.T) {
 	}
 	f.regions[len(f.regions)-1].free = 1 << (regionSlots - 1)
 	in, data := f.Claim(2), slices.Concat(bytes.Repeat([]byte{1}, chunk.PartSize), bytes.Repeat([]byte{2}, chunk.PartSize))
-	must(t, f.WriteSlots(in, data))
+	var batch Batch
+	batch.Add(in, data)
+	must(t, f.WriteSlots(&batch))
 	got, err := f.ReadSlots(in)
 	if !bytes.Equal(got, data) || err != nil || !slices.Equal(in, []slots.ID{fileSlots - 1, fileSlots + 1}) {
 		t.Fatalf("slots %v differ: %v", in, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
 // Compacting a part rewrites up to 256 KiB, so it must save enough reads to be worth that.
@@ -70,6 +71,21 @@ func MainRun(blocks uint64, at *[chunk.PartBlocks]Location) (main uint64) {
 		return 0
 	}
 	return main
+}
+
+// Home returns the slot that has more than half of the given blocks at their own positions, and those
+// blocks. atHome is 0 if there is no such slot.
+func Home(blocks uint64, at *[chunk.PartBlocks]Location) (slot slots.ID, atHome uint64) {
+	main := MainRun(blocks, at)
+	if main == 0 {
+		return 0, 0
+	}
+	first := bits.TrailingZeros64(main)
+	a, stored := at[first].Addr()
+	if !stored || int(a%chunk.PartBlocks) != first {
+		return 0, 0
+	}
+	return a.Slot(), main
 }
 
 // findScattered returns the changed parts that belong in each list. The index does not know the

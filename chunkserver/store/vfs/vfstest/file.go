@@ -53,7 +53,14 @@ func (f *inode) read(p []byte, off int64) {
 }
 
 func (f *diskFile) WriteAt(p []byte, off int64) error {
-	_, err := f.write(p, off, cached)
+	if err := f.pass(p, off); err != nil {
+		return err
+	}
+	fate := cached
+	if f.past {
+		fate = direct
+	}
+	_, err := f.write(p, off, fate)
 	return err
 }
 
@@ -194,7 +201,7 @@ func (f *diskFile) Punch(off, n int64) error {
 	return nil
 }
 
-func (f *diskFile) Sync() error { return f.sync(false, f.node.flush) }
+func (f *diskFile) Sync() error { return f.sync(f.past, f.node.flush) }
 
 // flush makes all changes durable. The disk's mu must be held.
 func (f *inode) flush() {

@@ -1,0 +1,39 @@
+package store
+
+import (
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A drive holds the decisions that depend on the speed of the store's drive. They follow from one
+// measurement, and none of them affects durability. A durable write takes about 0.1 ms on an SSD
+// with power-loss protection, 1 to 5 ms on other SSDs, and 8 ms or more on a hard disk.
+type drive struct {
+	latency time.Duration // of a small durable write
+}
+
+func (s *Store) drive() drive { return drive{s.opts.latency(s.journal)} }
+
+// slow reports whether a sync takes longer than the transfer of a part.
+func (d drive) slow() bool { return d.latency >= time.Millisecond }
+
+// slotWriters returns the number of batches of slots in flight. A fast drive would be idle between
+// batches unless it had the next one. On a slow drive, a second one would double the flushes.
+func (d drive) slotWriters() int {
+	if d.slow() {
+		return 1
+	}
+	return 2
+}
+
+// slotBatchBytes returns the size at which a batch of slots is full. A small write may have to wait
+// for a whole batch, so only a drive with costly syncs gets large ones.
+func (d drive) slotBatchBytes() int {
+	const perMillisecond, limit = 2 << 20, 16 << 20
+	return int(min(max(d.latency.Milliseconds()*perMillisecond, chunk.MaxOp), limit))
+}
+
+// prefersJournal reports whether writing a batch twice, through the journal, is faster than a sync
+// of its slots. If the drive cannot keep up with that, the batches grow and go to slots.
+func (d drive) prefersJournal(bytes int) bool { return d.slow() && bytes < chunk.MaxOp }

@@ -1,0 +1,26 @@
+package store
+
+import (
+	"testing"
+
+	"github.com/localsnap/localsnap/integration/mutants"
+)
+
+// TestMutants shows that the tests notice a missing sync, and the use of a stale block.
+func TestMutants(t *testing.T) {
+	const batch = "internal/blockspace/batch.go"
+	mutants.Hunt{Test: "TestRandomHistories", Args: []string{"-seed", "1", "-histories", "1000", "-length", "50"}}.Catch(t, []mutants.Mutant{
+		{Name: "omit the sync of a batch of slots", File: batch,
+			Old: "err := file.Sync();", New: "err := error(nil);"},
+		{Name: "omit the sync of a single slot write", File: batch,
+			Old: "file.WriteThrough(", New: "file.WriteAt("},
+		{Name: "omit the sync of a checkpoint's data", File: "checkpoint.go",
+			Old: "err := s.data.Sync();", New: "err := error(nil);"},
+		{Name: "continue after a failed batch", File: "slotbatch.go",
+			Old: "s.fail(err)", New: "return true", By: "TestInterruptedBatch"},
+		{Name: "let a batch use the reserve", File: batch,
+			Old: "vfs.WithoutReserve(handle)", New: "handle", By: "TestBatchOnFullDisk"},
+		{Name: "send a part that has changed since it was read", File: "readahead.go",
+			Old: "now != p.entry", New: "now.Lost", By: "TestReadAheadIsCurrent"},
+	})
+}
