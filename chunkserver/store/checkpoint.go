@@ -83,6 +83,7 @@ func (s *Store) checkpoint(last bool) error {
 
 // saveCheckpoint runs steps 1 to 4, and reports whether no chunk had changed.
 func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
+	s.capturing.Store(true)
 	if err := s.buffer.Wait(); err != nil { // or writeBack would wait with applying held
 		return false, fmt.Errorf("write back: %w", err)
 	}
@@ -163,6 +164,7 @@ func unwritten(err error) bool {
 func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
+	s.capturing.Store(false)
 	if err := s.writeBack(); err != nil {
 		return nil, nil, err
 	}

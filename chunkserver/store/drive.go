@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
 // A drive holds the decisions that depend on the speed of the store's drive. They follow from one
@@ -17,6 +19,18 @@ func (s *Store) drive() drive { return drive{s.opts.latency(s.journal)} }
 
 // slow reports whether a sync takes longer than the transfer of a part.
 func (d drive) slow() bool { return d.latency >= time.Millisecond }
+
+// seeks reports whether the drive is as slow as a hard disk, where each change of position is costly.
+func (d drive) seeks() bool { return d.latency >= journal.SeekLatency }
+
+// writeBackPace returns the steps of a write-back. On a hard disk, each takes the head away
+// from the journal.
+func (d drive) writeBackPace() writeback.Pace {
+	if d.seeks() {
+		return writeback.Pace{Period: 4 * time.Millisecond, Stretch: true, Requests: 48}
+	}
+	return writeback.Pace{Period: 2 * time.Millisecond}
+}
 
 // slotWriters returns the number of batches of slots in flight. A fast drive would be idle between
 // batches unless it had the next one. On a slow drive, a second one would double the flushes.

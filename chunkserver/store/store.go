@@ -115,6 +115,7 @@ type Store struct {
 	displaced    int  // blocks that small writes have replaced out of place since then
 	addrs        []blockspace.Addr
 
+	capturing   atomic.Bool  // a checkpoint is about to start the write-back of the open batch
 	urgent      atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
 	smallWrites atomic.Bool  // since the last checkpoint
 	busy        atomic.Bool  // there were small writes since the last call of canFreeSpace

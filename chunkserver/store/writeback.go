@@ -19,8 +19,12 @@ func (s *Store) buffered(content []byte) index.Location {
 }
 
 func (s *Store) writeBackIfFull() error {
+	s.buffer.Throttle(s.batch)
 	if s.buffer.Len() < s.batch {
 		return nil
+	}
+	if s.capturing.Load() { // the checkpoint starts this batch, and would otherwise wait for it with applying held
+		return s.buffer.Wait()
 	}
 	return s.writeBack()
 }
@@ -41,7 +45,7 @@ func (s *Store) writeBack() error {
 		return err
 	}
 	s.gathering = false
-	s.buffer.Start()
+	s.buffer.Start(s.drive().writeBackPace())
 	return nil
 }
 

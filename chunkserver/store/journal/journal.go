@@ -481,9 +481,13 @@ var errStopped = errors.New("the journal is closed")
 // rest paces preallocation. It pauses if the made bytes are well ahead of what the journal has
 // written since began. It returns an error if the journal is closed.
 func (j *Journal) rest(made int64, began uint64) error {
+	writes := int64(1) // between two pauses
+	if j.Latency() >= SeekLatency {
+		writes = 32 // each pause costs two seeks
+	}
 	pause := time.Duration(0)
-	if int64(j.written.Load()-began) <= made/2 {
-		pause = restPeriod
+	if int64(j.written.Load()-began) <= made/2 && made/int64(len(zeros))%writes == 0 {
+		pause = time.Duration(writes) * restPeriod
 	}
 	select {
 	case <-j.stop:

@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// SeekLatency is the [Journal.Latency] from which a drive is treated as a hard disk. One revolution
+// takes 6 ms at 10,000 rpm.
+const SeekLatency = 5 * time.Millisecond
+
 // latencies holds the durations of the latest batches.
 type latencies struct {
 	mu     sync.Mutex

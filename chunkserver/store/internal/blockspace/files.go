@@ -263,6 +263,13 @@ func (f *Files) Sync() error {
 	return nil
 }
 
+// Drain waits until the drive has written what its cache holds of the file that stores a. It may
+// overlap Sync, and does not replace it.
+func (f *Files) Drain(a Addr) error {
+	n, _ := position(a)
+	return f.withOwnHandle(n, vfs.File.Sync)
+}
+
 // ReadSlots returns the content of slots.
 func (f *Files) ReadSlots(in []slots.ID) ([]byte, error) {
 	data := make([]byte, len(in)*chunk.PartSize)

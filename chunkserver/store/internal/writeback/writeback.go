@@ -9,7 +9,6 @@ package writeback
 
 import (
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,11 +20,15 @@ import (
 )
 
 // A Buffer holds the open batch and the batch that is being written. Add, Overwrite, Len, Place,
-// Placed and Start must not run concurrently with each other; the other methods are safe for
-// concurrent use.
+// Placed, Throttle and Start must not run concurrently with each other; the other methods are safe
+// for concurrent use.
 type Buffer struct {
 	files  *blockspace.Files
 	blocks atomic.Int64 // in both batches
+
+	left    atomic.Int64  // blocks of the closed batch that are not yet written
+	stepped chan struct{} // holds a token if left has decreased
+	lagging chan struct{} // holds a token if Throttle waits for the next step
 
 	written atomic.Uint64 // blocks
 	batches meter.Durations
@@ -50,7 +53,7 @@ type block struct {
 func New(files *blockspace.Files) *Buffer {
 	b := &Buffer{
 		files: files, overwrites: make(map[blockspace.Addr][]byte), writing: make(map[blockspace.Addr][]byte),
-		done: make(chan struct{}),
+		done: make(chan struct{}), stepped: make(chan struct{}, 1), lagging: make(chan struct{}, 1),
 	}
 	close(b.done)
 	return b
@@ -103,7 +106,7 @@ func (b *Buffer) Place(number uint64, addr blockspace.Addr) {
 
 // Start closes the open batch, discards its unplaced blocks, and writes the others in the
 // background.
-func (b *Buffer) Start() {
+func (b *Buffer) Start(pace Pace) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	maps.Copy(b.writing, b.overwrites)
@@ -113,15 +116,16 @@ func (b *Buffer) Start() {
 	clear(b.open)
 	b.open = b.open[:0]
 	b.done, b.hurry = make(chan struct{}), make(chan struct{}, 1)
-	go b.write(b.done, b.hurry, b.memory)
+	b.left.Store(int64(len(b.writing)))
+	go b.write(pace, b.done, b.hurry, b.memory)
 	b.memory = nil
 }
 
 // write writes the placed blocks in order of address. After an error they stay in memory.
-func (b *Buffer) write(done, hurry chan struct{}, memory [][]byte) {
+func (b *Buffer) write(pace Pace, done, hurry chan struct{}, memory [][]byte) {
 	defer close(done)
 	defer b.batches.Since(time.Now())
-	err := b.writePaced(hurry)
+	err := b.writePaced(pace, hurry)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.err = err
@@ -133,50 +137,6 @@ func (b *Buffer) write(done, hurry chan struct{}, memory [][]byte) {
 		b.blocks.Add(-int64(len(b.writing)))
 		clear(b.writing)
 	}
-}
-
-// stepPeriod is the interval between the steps of a paced write.
-const stepPeriod = 2 * time.Millisecond
-
-// writePaced writes the closed batch a quarter faster than the open one fills, and at least one block
-// per step, until hurry has a token. The journal shares the disk, so a burst would delay every write
-// that arrives meanwhile.
-func (b *Buffer) writePaced(hurry chan struct{}) error {
-	order := slices.Sorted(maps.Keys(b.writing)) // needs no lock, because nothing is placed meanwhile
-	content := make([][]byte, len(order))
-	for i, a := range order {
-		content[i] = b.writing[a]
-	}
-	var paused, hurried bool
-	step := time.NewTimer(stepPeriod)
-	defer step.Stop()
-	pause := func() { // until the end of the step
-		if !paused && !hurried {
-			select {
-			case <-step.C:
-			case <-hurry:
-				hurried = true
-			}
-		}
-		paused = true
-	}
-	for written := 0; written < len(order); {
-		pause()
-		end := len(order)
-		if !hurried {
-			end = min(end, max(written+1, b.opened()*5/4))
-		}
-		for end < len(order) && order[end] == order[end-1]+1 && order[end]%chunk.PartBlocks != 0 {
-			end++ // adjacent blocks take one request
-		}
-		paused = false
-		step.Reset(stepPeriod)
-		if err := b.files.WriteBlocks(order[written:end], content[written:end], pause); err != nil {
-			return err
-		}
-		written = end
-	}
-	return nil
 }
 
 // opened is Len for the goroutine that writes.
@@ -192,10 +152,7 @@ func (b *Buffer) Wait() error {
 	b.mu.RLock()
 	done, hurry := b.done, b.hurry
 	b.mu.RUnlock()
-	select {
-	case hurry <- struct{}{}:
-	default:
-	}
+	signal(hurry)
 	<-done
 	b.mu.RLock()
 	defer b.mu.RUnlock()

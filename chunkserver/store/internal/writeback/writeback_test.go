@@ -12,6 +12,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
+const stepPeriod = 2 * time.Millisecond
+
 // A batch is written at the pace of new blocks, slowly if there are none, and at once if it is awaited.
 // Its blocks remain readable meanwhile.
 func TestPacing(t *testing.T) {
@@ -42,7 +44,7 @@ func TestPacing(t *testing.T) {
 		for i := range blocks {
 			b.Overwrite(addr(i), content(i))
 		}
-		b.Start()
+		b.Start(Pace{Period: stepPeriod})
 		time.Sleep(3 * stepPeriod)
 		expect("idle", 3)
 		for range 80 {
@@ -55,5 +57,37 @@ func TestPacing(t *testing.T) {
 			t.Errorf("Wait took %v: %v", time.Since(began), err)
 		}
 		expect("awaited", blocks)
+	})
+}
+
+// If the disk cannot keep up, no block waits for more than one step, and each step drains the cache.
+func TestThrottle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks, requests, stepTime = 512, 16, 100 * time.Millisecond
+		disk := vfstest.NewDisk()
+		space, err := blockspace.Open(disk, "data", nil, true, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		disk.Interrupt(func(string, string) { time.Sleep(stepTime) })
+		b, block := New(space.Files), make([]byte, chunk.BlockSize)
+		for i := range blocks {
+			b.Overwrite(blockspace.Addr(chunk.PartBlocks+2*i), block)
+		}
+		b.Start(Pace{Period: time.Hour, Requests: requests})
+		for i := range blocks {
+			began := time.Now()
+			b.Add(block)
+			b.Throttle(blocks)
+			if i == blocks-1 {
+				err = b.Wait()
+			}
+			if took := time.Since(began); took > stepTime || err != nil {
+				t.Errorf("block %d waited for %v: %v", i, took, err)
+			}
+		}
+		if n := disk.Count("sync data"); n != blocks/requests {
+			t.Errorf("%d syncs, want %d", n, blocks/requests)
+		}
 	})
 }

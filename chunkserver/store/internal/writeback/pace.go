@@ -1,0 +1,124 @@
+package writeback
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+)
+
+// A Pace divides the write of a batch into steps. The journal shares the disk, so a burst would delay
+// every write that arrives meanwhile.
+type Pace struct {
+	Period time.Duration // between the steps, unless the batch is awaited
+	// Stretch multiplies the period by the mean length of the batch's runs of adjacent blocks. A step of
+	// sequential data then is long enough to be worth its seeks.
+	Stretch bool
+	// Requests limits a step, unless it is 0. A sync follows each step that reaches the limit. The
+	// drive's cache would otherwise take many steps, and the journal's next flush would wait for all.
+	Requests int
+}
+
+// run returns how many of the first addresses one request writes.
+func run(order []blockspace.Addr) int {
+	n := 1
+	for n < len(order) && order[n] == order[n-1]+1 && order[n]%chunk.PartBlocks != 0 {
+		n++
+	}
+	return n
+}
+
+// period returns the interval between the steps that write the ascending addresses.
+func (p Pace) period(order []blockspace.Addr) time.Duration {
+	if !p.Stretch || len(order) == 0 {
+		return p.Period
+	}
+	runs := 0
+	for rest := order; len(rest) > 0; rest = rest[run(rest):] {
+		runs++
+	}
+	return p.Period * time.Duration(len(order)/runs)
+}
+
+// step returns how many of the ascending addresses to write next, and whether they reach the limit.
+// That is want, or more if adjacent blocks can share the last request.
+func (p Pace) step(order []blockspace.Addr, want int) (n int, limited bool) {
+	for requests := 1; n < min(want, len(order)); requests++ {
+		n += run(order[n:])
+		if requests == p.Requests {
+			return n, true
+		}
+	}
+	return n, false
+}
+
+// writePaced writes the closed batch a quarter faster than the open one fills, and at least one block
+// per step, until hurry has a token.
+func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
+	order := slices.Sorted(maps.Keys(b.writing)) // needs no lock, because nothing is placed meanwhile
+	content := make([][]byte, len(order))
+	for i, a := range order {
+		content[i] = b.writing[a]
+	}
+	var paused, hurried bool
+	period := pace.period(order)
+	step := time.NewTimer(period)
+	defer step.Stop()
+	pause := func() { // until the end of the step
+		if !paused && !hurried {
+			select {
+			case <-step.C:
+			case <-b.lagging:
+			case <-hurry:
+				hurried = true
+			}
+		}
+		paused = true
+	}
+	for written := 0; written < len(order); {
+		pause()
+		want := len(order)
+		if !hurried {
+			want = max(1, b.opened()*5/4-written)
+		}
+		n, limited := pace.step(order[written:], want)
+		paused = limited
+		step.Reset(period)
+		if err := b.files.WriteBlocks(order[written:][:n], content[written:][:n], pause); err != nil {
+			return err
+		}
+		if limited {
+			if err := b.files.Drain(order[written]); err != nil {
+				return err
+			}
+		}
+		written += n
+		b.left.Add(int64(-n))
+		signal(b.stepped)
+	}
+	return nil
+}
+
+// Throttle waits while the closed batch has more than twice as many blocks left as the open one
+// needs to reach size blocks. If the disk cannot keep up, the caller thus waits often for one step,
+// and never for most of a batch.
+func (b *Buffer) Throttle(size int) {
+	for int(b.left.Load())/2 > max(0, size-len(b.open)) {
+		signal(b.lagging)
+		select {
+		case <-b.stepped:
+		case <-b.done: // Wait reports the error
+			return
+		}
+	}
+}
+
+// signal puts a token in a channel, unless it has one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
