@@ -2,14 +2,12 @@ package store
 
 import (
 	"context"
-	"math/bits"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
@@ -18,6 +16,8 @@ import (
 // Small writes scatter a part over many slots. Compaction gathers its newest blocks in one slot, so
 // that a sequential read takes one request again, and packs its older blocks, so that their slots
 // become free. It changes only locations, so it is local to a replica and needs no journal record.
+// If that suffices, it moves only the displaced blocks (relocate.go).
+//
 // Checkpoints list the candidates (package index, scattered.go). Slightly scattered parts are
 // compacted only while the store is idle and has too many holes.
 
@@ -54,7 +54,7 @@ func (s *Store) Compact(ctx context.Context) error {
 	defer s.compactor.hurried.Add(-1)
 	for more := true; more; {
 		var err error
-		if more, err = s.compactSome(true, func(int) error { return ctx.Err() }); err == nil {
+		if more, err = s.compactSome(ctx, true, func(int) error { return ctx.Err() }); err == nil {
 			err = s.Checkpoint(ctx)
 		}
 		if err != nil {
@@ -86,7 +86,7 @@ func (s *Store) runCompaction() {
 	}
 	for more := false; more || sleep.For(ctx, s.opts.FreeEvery) == nil; {
 		var err error
-		if more, err = s.compactSome(idle(), pace); err != nil && ctx.Err() == nil {
+		if more, err = s.compactSome(ctx, idle(), pace); err != nil && ctx.Err() == nil {
 			s.log.Warn("compaction interrupted", "err", err)
 			if s.Err() != nil || sleep.For(ctx, errorPause) != nil {
 				return
@@ -96,8 +96,8 @@ func (s *Store) runCompaction() {
 }
 
 // compactSome compacts the next candidates, and reports whether there were any. It passes the
-// bytes that it moves to pace. It does nothing while the disk is short of space.
-func (s *Store) compactSome(idle bool, pace func(bytes int) error) (some bool, err error) {
+// cost of each move to pace. It does nothing while the disk is short of space.
+func (s *Store) compactSome(ctx context.Context, idle bool, pace func(bytes int) error) (some bool, err error) {
 	s.compactor.mu.Lock()
 	defer s.compactor.mu.Unlock()
 	list := index.Slow
@@ -109,14 +109,19 @@ func (s *Store) compactSome(idle bool, pace func(bytes int) error) (some bool, e
 	if err != nil || len(candidates) == 0 {
 		return false, err
 	}
+	// The checkpoint that has listed a part releases the holes in its slot only after the commit.
+	if err := s.lockCheckpoint(ctx); err != nil {
+		return false, err
+	}
+	s.unlockCheckpoint()
 	for _, c := range candidates {
 		if _, err := s.measure(); err != nil || s.data.Tight() {
 			return false, err
 		}
 		for i := range index.Each(c.Parts) {
-			moved, err := s.compactPart(c.Ref, i)
+			moved, err := s.compactPart(c.Ref, i, list)
 			if err == nil || isLost(err) { // runSalvage reports it
-				err = pace(moved * chunk.BlockSize)
+				err = pace(s.drive().compactionCost(moved))
 			}
 			if err != nil {
 				return false, err
@@ -152,78 +157,4 @@ func (s *Store) candidates(list index.List) ([]index.Candidate, error) {
 		return found, err
 	}
 	return s.index.Candidates(list, chunk.Ref{}, compactBatch)
-}
-
-// compactPart moves the intact, unshared blocks of a part, and returns their number.
-func (s *Store) compactPart(ref chunk.Ref, i int) (moved int, err error) {
-	s.stable.RLock() // an unchanged location then means unchanged content
-	defer s.stable.RUnlock()
-	epoch := s.data.Epoch()
-	entries, err := s.index.Entries(ref, i, maxCompactedEntries)
-	if err != nil {
-		return 0, err
-	}
-	var (
-		counter     = s.data.Counter()
-		movable     = make([]uint64, len(entries))
-		newest      [chunk.PartBlocks]index.Location
-		has, gather uint64
-		blocks      int
-	)
-	for n := range entries {
-		entry := &entries[n]
-		for j := range index.Each(entry.Data) {
-			if a, stored := entry.Locations[j].Addr(); stored && counter.Count(a) <= 1 {
-				movable[n] |= 1 << j
-				if has>>j&1 == 0 {
-					newest[j], gather = entry.Locations[j], gather|1<<j
-				}
-			}
-		}
-		has |= entry.Data | entry.Zero
-		blocks += bits.OnesCount64(movable[n])
-	}
-	if !index.Scattered(gather, &newest) {
-		return 0, nil
-	}
-	scratch := buffer.Share(chunk.PartSize)
-	defer scratch.Unpin()
-	content := make([]byte, 0, blocks*chunk.BlockSize)
-	for n := range entries {
-		wrong, _ := s.readEntry(chunk.Part{Ref: ref, Seq: entries[n].Seq, Part: uint8(i)}, &entries[n], movable[n], scratch.Bytes)
-		movable[n] &^= wrong
-		for j := range index.Each(movable[n]) {
-			content = append(content, blockOf(scratch.Bytes, j)...)
-		}
-	}
-	stale := false
-	err = s.change(func() error {
-		stale = s.data.Epoch() != epoch
-		if stale { // an equal location may hold another block by now
-			return nil
-		}
-		s.gathering = true
-		s.urgent.Store(true)
-		for n := range entries {
-			was := &entries[n]
-			err := s.index.Relocate(chunk.Part{Ref: ref, Seq: was.Seq, Part: uint8(i)}, func(now *index.Entry) error {
-				for j := range index.Each(movable[n]) {
-					if now.Data>>j&1 != 0 && now.Locations[j] == was.Locations[j] {
-						now.Locations[j] = s.buffered(blockOf(content, moved))
-					}
-					moved++
-				}
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if stale {
-		return s.compactPart(ref, i)
-	}
-	s.compactor.moved.Add(uint64(moved))
-	return moved, err
 }

@@ -12,8 +12,12 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
+
+// anyScatter is the list whose parts are compacted however little they are scattered.
+const anyScatter = index.Loose
 
 // Small writes to many chunks take one sync of the data file per checkpoint, and few requests.
 func TestWriteBackIsBatched(t *testing.T) {
@@ -192,7 +196,7 @@ func TestCompactionBesideWrite(t *testing.T) {
 		r.apply(writeOp(ref10, 1, 0, stamped(99, 1)))
 	}
 	r.beforeRead.Store(&overwrite)
-	if moved, err := r.compactPart(ref10, 0); moved == 0 || err != nil {
+	if moved, err := r.compactPart(ref10, 0, anyScatter); moved == 0 || err != nil {
 		t.Fatalf("%d blocks moved: %v", moved, err)
 	}
 	r.expect(head(1), 0, 0, content)

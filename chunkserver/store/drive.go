@@ -51,3 +51,14 @@ func (d drive) slotBatchBytes() int {
 // prefersJournal reports whether writing a batch twice, through the journal, is faster than a sync
 // of its slots. If the drive cannot keep up with that, the batches grow and go to slots.
 func (d drive) prefersJournal(bytes int) bool { return d.slow() && bytes < chunk.MaxOp }
+
+// compactionCost returns the bytes that moving some blocks of a part counts against the rate of
+// compaction. A few blocks take a request each, which costs more than their transfer.
+func (d drive) compactionCost(blocks int) int {
+	const few = 8
+	request := 32 << 10
+	if d.seeks() {
+		request = 128 << 10
+	}
+	return max(blocks*chunk.BlockSize, min(blocks, few)*request)
+}

@@ -51,7 +51,7 @@ func TestAnyBlockIsShared(t *testing.T) {
 	}
 	r.apply(deletion(ref10))
 	r.save()
-	if moved, err := r.compactPart(chunk.Ref{Volume: 2}, 0); moved > 0 || err != nil {
+	if moved, err := r.compactPart(chunk.Ref{Volume: 2}, 0, anyScatter); moved > 0 || err != nil {
 		t.Errorf("compaction moved %d shared blocks: %v", moved, err)
 	}
 	for clone := range chunk.VolumeID(3) {

@@ -36,7 +36,7 @@ func (c counts) String() string {
 
 // required lists the cases that a long run must cover.
 var required = []string{
-	"blocks merged", "blocks repaired", "chunks filled", "compactions that moved blocks", "reads of lost records", "parts resynced",
+	"blocks merged", "blocks repaired", "blocks returned home", "chunks filled", "compactions that moved blocks", "reads of lost records", "parts resynced",
 	"changes beside a paused read", "changes beside a paused scrub", "changes beside a paused compaction",
 	"crash in write-back", "crash in checkpoint", "crash in compaction", "crash in recovery",
 	"I/O error in write-back", "I/O error in checkpoint", "I/O error in compaction", "I/O error in recovery",

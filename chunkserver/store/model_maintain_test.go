@@ -60,6 +60,10 @@ func (r *run) maintain() {
 		if r.maxParts > 0 {
 			r.stream()
 		}
+	case 21:
+		if r.maxParts > 0 {
+			r.returnHome()
+		}
 	}
 }
 
@@ -72,6 +76,30 @@ func (r *run) stream() {
 	}
 	r.aim("", 16)
 	r.issue(ops)
+}
+
+// returnHome displaces blocks of a whole part, and compacts the part beside other work and faults. At
+// times the holes are not yet saved, or the part's entry may still be sent again.
+func (r *run) returnHome() {
+	v, index := r.volumes[r.rng.IntN(len(r.volumes))], uint32(r.rng.IntN(modelChunks))
+	r.issue([]issued{r.write(v, index, 0, chunk.PartBlocks), r.write(v, index, r.rng.IntN(3), 1), r.write(v, index, 62, 1)})
+	if r.rng.IntN(4) > 0 {
+		r.committed(int(index), r.last[index])
+	}
+	if r.rng.IntN(4) > 0 {
+		r.checkpoint()
+	}
+	r.note("return home")
+	r.aim("", 12)
+	moved := 0
+	r.maybeBeside(func() (err error) {
+		moved, err = r.s.compactPart(chunk.Ref{Volume: v.id, Index: index}, 0, anyScatter)
+		return err
+	})
+	if moved < chunk.PartBlocks/2 {
+		r.counts["blocks returned home"] += moved
+	}
+	r.checkpoint()
 }
 
 // fill writes so many parts that the records of a chunk take several pages.
@@ -99,7 +127,7 @@ func (r *run) compact() {
 		volumes, err := r.s.Volumes()
 		for _, volume := range volumes { // few of the model's parts become candidates
 			for i := range 2 * modelChunks {
-				n, failed := r.s.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2)
+				n, failed := r.s.compactPart(chunk.Ref{Volume: volume, Index: uint32(i / 2)}, i%2, anyScatter)
 				moved, err = moved+n, errors.Join(err, failed)
 			}
 		}

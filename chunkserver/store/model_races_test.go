@@ -87,7 +87,7 @@ func (r *run) race() {
 			_, _, err = s.Differ(part, chunk.Outline{})
 			return err
 		default:
-			_, err = s.compactPart(ref, 0)
+			_, err = s.compactPart(ref, 0, anyScatter)
 			return err
 		}
 	}

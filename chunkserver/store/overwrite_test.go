@@ -131,7 +131,7 @@ func TestCompactionBesideOverwrite(t *testing.T) {
 	}
 	skipFirst := func() { r.beforeRead.Store(&overwrite) }
 	r.beforeRead.Store(&skipFirst)
-	if moved, err := r.compactPart(ref10, 0); moved == 0 || err != nil || stampOf(blockOf(content, 0)) != 100 {
+	if moved, err := r.compactPart(ref10, 0, anyScatter); moved == 0 || err != nil || stampOf(blockOf(content, 0)) != 100 {
 		t.Fatalf("compaction moved %d blocks: %v", moved, err)
 	}
 	r.expect(head(1), 0, 0, content)

@@ -252,6 +252,41 @@ func (s *Space) fillHoles(list []Addr, end int) []Addr {
 	return list
 }
 
+// Holes returns the blocks of a slot that ClaimHoles would allocate now.
+func (s *Space) Holes(slot slots.ID) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.holesOf(slot)
+}
+
+// ClaimHoles allocates those of the given blocks of a slot that are holes, and returns them. Each
+// must be passed to [Changes.Add].
+func (s *Space) ClaimHoles(slot slots.ID, blocks uint64) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	blocks &= s.holesOf(slot)
+	if blocks != 0 {
+		s.hold(slot, blocks)
+		r := &s.regions[slot/regionSlots]
+		s.setUnfilled(r, r.unfilled-min(r.unfilled, uint16(bits.OnesCount64(blocks))))
+	}
+	return blocks
+}
+
+// holesOf returns the holes of a slot that may be allocated. mu must be held.
+func (s *Space) holesOf(slot slots.ID) uint64 {
+	n, _ := regionOf(slot)
+	if _, pinned := s.pinned[slot]; pinned || n >= len(s.regions) || s.regions[n].holes == 0 {
+		return 0
+	}
+	c, err := s.read(n, s.regions[n].summary)
+	if err != nil {
+		s.doubt(n, err)
+		return 0
+	}
+	return c.holes(int(slot%regionSlots)) &^ s.held[slot]
+}
+
 func (s *Space) setUnfilled(r *region, holes uint16) {
 	s.holes += int64(holes) - int64(r.unfilled)
 	r.unfilled = holes

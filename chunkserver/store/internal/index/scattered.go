@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
-// Compacting a part rewrites up to 256 KiB, so it must save enough reads to be worth that.
+// Rewriting a part takes up to 256 KiB, so it must save enough reads to be worth that.
 const (
 	// maxReads is the number of reads beyond which a part is compacted while it is being written.
 	// It bounds the write amplification of compaction to about 2.
@@ -23,7 +23,8 @@ const (
 type List int
 
 const (
-	// Slow lists the parts that take too many reads.
+	// Slow lists the parts that take too many reads, and the scattered parts whose last old version
+	// a purge has freed.
 	Slow List = iota
 	// Loose lists all parts that take more reads than they need. They are worth compacting only to
 	// get rid of holes.
@@ -98,12 +99,9 @@ func (c *captured) findScattered() (lists [len(listBuckets)]uint64) {
 			e.each(^has, func(j int, l Location, _ uint32) { at[j] = l })
 			data, hidden = data|e.data&^has, hidden|e.data&has
 		}
-		limit := maxReads
-		if c.purged>>i&1 != 0 && hidden == 0 {
-			limit = settledReads
-		}
+		settled := c.purged>>i&1 != 0 && hidden == 0
 		reads := Reads(data, &at) - gaps(data)
-		if reads > limit {
+		if reads > maxReads || settled && reads > 1 {
 			lists[Slow] |= 1 << i
 		} else if reads > 1 {
 			lists[Loose] |= 1 << i
@@ -115,9 +113,17 @@ func (c *captured) findScattered() (lists [len(listBuckets)]uint64) {
 // gaps counts the gaps between blocks, each of which may take a read that no compaction can save.
 func gaps(blocks uint64) int { return max(bits.OnesCount64(blocks&^(blocks<<1))-1, 0) }
 
-// Scattered reports whether compacting the given newest blocks of a part can save reads.
-func Scattered(blocks uint64, at *[chunk.PartBlocks]Location) bool {
-	return Reads(blocks, at)-gaps(blocks) > 1
+// WorthRewriting reports whether a part in the list has such scattered newest blocks that all of it
+// should move. settled means that the part has no old versions.
+func (l List) WorthRewriting(blocks uint64, at *[chunk.PartBlocks]Location, settled bool) bool {
+	switch reads := Reads(blocks, at) - gaps(blocks); {
+	case l == Loose:
+		return reads > 1
+	case settled:
+		return reads > settledReads
+	default:
+		return reads > maxReads
+	}
 }
 
 // A Candidate lists the parts of a chunk that should be compacted.
