@@ -148,6 +148,7 @@ type Drive struct {
 	LastError  string `json:",omitempty"` // remains after the drive has recovered
 	Waiting    string `json:",omitempty"` // what its removal waits for
 	Removable  bool   `json:",omitempty"` // it is missing or has failed, and the leader would remove it
+	Replayed   int    `json:",omitempty"` // percentage of its journal, during a replay
 }
 
 // DriveState is the state of a drive.

@@ -74,7 +74,12 @@ func checkStarting(e *examination, n client.Node, d client.Drive) *entry {
 	if d.Replicas == 0 {
 		f.Severity, f.Title, f.Actions = Warning, driveKey(d)+" does not start", steps(revive(n, d))
 	}
-	return e.add(f).waitFor(maxStart, driveName(d)+" is starting", "After a crash it first replays its journal, so waiting is enough.")
+	early := driveName(d) + " is starting"
+	if d.Replayed > 0 {
+		early += fmt.Sprintf(", and has replayed %d%% of its journal", d.Replayed)
+		f.What = early
+	}
+	return e.add(f).waitFor(maxStart, early, "After a crash it first replays its journal, so waiting is enough.")
 }
 
 // checkBroken reports a drive that is missing or has failed.

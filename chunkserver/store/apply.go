@@ -82,6 +82,7 @@ func (s *Store) apply(r *journal.Record) error {
 		s.index.SetHorizon(r.Copyset, s.histories.end(r.Copyset))
 	}
 	s.histories.record(r)
+	s.unsaved.Add(1)
 	s.applied, s.appliedBatch = r.End(), r.Batch
 	return err
 }

@@ -183,6 +183,7 @@ func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	changes := s.index.Capture()
 	changes.Pinned = c.sent
 	s.replaced, s.slotWrites, s.displaced = 0, 0, 0
+	s.unsaved.Store(0)
 	s.urgent.Store(false)
 	s.smallWrites.Store(false)
 	return c, changes, nil
@@ -271,6 +272,21 @@ func (s *Store) canFreeSpace(ticks int) bool {
 	return s.index.Stats().Freeing || s.data.Untrimmed() || s.pages.Untrimmed() || !busy && s.pages.Porous()
 }
 
+const (
+	// maxReplayTime is the estimated duration of a replay at which a checkpoint is due.
+	maxReplayTime = 5 * time.Second
+	// maxIdleRecords is the number of records that an idle store leaves to a replay.
+	maxIdleRecords = 1000
+)
+
+// muchToReplay reports whether a checkpoint should shorten the replay after a crash. Checking once
+// per Options.FreeEvery suffices: write-back throttles the clients, so a replay repeats the writes of
+// one period in about that time.
+func (s *Store) muchToReplay(idle bool) bool {
+	records := s.unsaved.Load()
+	return s.drive().replayTime(records) > maxReplayTime || idle && records > maxIdleRecords
+}
+
 // demandCheckpoint requests a checkpoint without waiting for it.
 func (s *Store) demandCheckpoint() {
 	if s.opts.CheckpointBytes < 0 {
@@ -285,18 +301,21 @@ func (s *Store) demandCheckpoint() {
 // maxBacklog is the backlog, in bytes, at which appends wait for a checkpoint.
 func (s *Store) maxBacklog() int64 { return 2 * s.opts.CheckpointBytes }
 
-// runCheckpoints takes checkpoints on request, and periodically while there is space to free. It
-// also refills the reserve.
+// runCheckpoints takes checkpoints on request, and periodically while there is space to free or
+// much to replay. It also refills the reserve.
 func (s *Store) runCheckpoints() {
 	tick := time.NewTicker(s.opts.FreeEvery)
 	defer tick.Stop()
+	written := s.journal.Written() // at the last tick
 	for ticks := 1; ; ticks++ {
 		select {
 		case <-s.stop:
 			return
 		case <-tick.C:
 			s.fillReserve() // other programs may have freed space
-			if s.opts.CheckpointBytes < 0 || !s.canFreeSpace(ticks) {
+			idle := written == s.journal.Written()
+			written = s.journal.Written()
+			if s.opts.CheckpointBytes < 0 || !s.canFreeSpace(ticks) && !s.muchToReplay(idle) {
 				continue
 			}
 		case <-s.due:

@@ -62,3 +62,12 @@ func (d drive) compactionCost(blocks int) int {
 	}
 	return max(blocks*chunk.BlockSize, min(blocks, few)*request)
 }
+
+// replayTime estimates how long the replay of some records takes. Each may need a request at another
+// position. An SSD serves many of those in the time of one flush.
+func (d drive) replayTime(records int64) time.Duration {
+	if d.seeks() {
+		return time.Duration(records) * journal.SeekLatency
+	}
+	return time.Duration(records) * d.latency / 32
+}

@@ -144,10 +144,11 @@ func (i *Inspection) replay() error {
 		return err
 	}
 	saved.end = nil // read the whole journal, even after a clean shutdown
-	if err := s.holdJournaledBlocks(saved); err != nil && !errors.Is(err, ErrDamaged) {
+	pending, err := s.scanBacklog(saved)
+	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
-	found, err := s.replay(saved)
+	found, err := s.replay(saved, pending)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}

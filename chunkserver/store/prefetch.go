@@ -1,6 +1,11 @@
 package store
 
 import (
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
@@ -24,14 +29,30 @@ type prefetch struct {
 func (s *Store) prefetch(op *chunk.Op) {
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero:
-		var parts uint64
-		for i := range index.PartsOf(op.Off, op.Len) {
-			parts |= 1 << i
-		}
-		s.prefetchParts(op.Ref, parts)
+		s.prefetchParts(op.Ref, partsOf(op))
 	case chunk.OpPurge, chunk.OpFlatten:
 		s.queuePrefetch(prefetch{op: &chunk.Op{Kind: op.Kind, Ref: op.Ref, Off: op.Off, Len: op.Len, Views: op.Views, UpTo: op.UpTo}})
 	}
+}
+
+// partsOf returns the bitmap of the parts that an operation's range touches.
+func partsOf(op *chunk.Op) (parts uint64) {
+	for i := range index.PartsOf(op.Off, op.Len) {
+		parts |= 1 << i
+	}
+	return parts
+}
+
+// prefetchAll reads the records of some parts of each chunk, and waits for that. It reads many at a
+// time, in the order in which checkpoints write them. A replay would seek for each one.
+func (s *Store) prefetchAll(parts map[chunk.Ref]uint64) {
+	var reads errgroup.Group
+	reads.SetLimit(prefetchers)
+	for _, ref := range slices.SortedFunc(maps.Keys(parts), chunk.Ref.Compare) {
+		s.opts.Progress()
+		reads.Go(func() error { return s.index.Prefetch(ref, parts[ref], true) })
+	}
+	_ = reads.Wait() // applying the operation finds the error again
 }
 
 func (s *Store) prefetchParts(ref chunk.Ref, parts uint64) {

@@ -11,7 +11,8 @@ import (
 
 // recover replays the journal on top of the last checkpoint, and prepares the journal for writing.
 func (s *Store) recover(saved *capture) error {
-	if err := s.holdJournaledBlocks(saved); err != nil {
+	pending, err := s.scanBacklog(saved)
+	if err != nil {
 		return err
 	}
 	s.checkLengths()
@@ -23,7 +24,7 @@ func (s *Store) recover(saved *capture) error {
 			return err
 		}
 	}
-	found, err := s.replay(saved)
+	found, err := s.replay(saved, pending)
 	if err != nil {
 		return err
 	}
@@ -45,10 +46,21 @@ func (s *Store) recover(saved *capture) error {
 	return s.journal.Resume(ends)
 }
 
-// holdJournaledBlocks reads the journal before its replay. Replay writes back, and must not allocate
-// the blocks in which a later record already has its data.
-func (s *Store) holdJournaledBlocks(saved *capture) error {
+// A backlog describes the records that a replay will apply.
+type backlog struct {
+	records int
+	written map[chunk.Ref]uint64 // the parts that they write
+}
+
+// scanBacklog reads the journal before its replay. It holds the blocks in which records have their
+// data, because replay writes back, and must not allocate those of a later record.
+func (s *Store) scanBacklog(saved *capture) (backlog, error) {
+	b := backlog{written: make(map[chunk.Ref]uint64)}
 	_, err := scanJournal(s.fs, s.format, saved, func(r *journal.Record) {
+		b.records++
+		if r.Op != nil && r.Op.Kind == chunk.OpWrite {
+			b.written[r.Op.Ref] |= partsOf(r.Op)
+		}
 		for _, slot := range r.Slots {
 			s.data.Hold(slot, allBlocks)
 		}
@@ -56,7 +68,7 @@ func (s *Store) holdJournaledBlocks(saved *capture) error {
 			s.data.Hold(blockspace.Addr(a).Slot(), 1<<(a%chunk.PartBlocks))
 		}
 	})
-	return err
+	return b, err
 }
 
 // checkLengths makes the disk suspect if a file ends before its last block.
@@ -70,19 +82,26 @@ func (s *Store) checkLengths() {
 }
 
 // replay applies the journal. After an error, the state reflects the records before the failure.
-func (s *Store) replay(saved *capture) (journal.Found, error) {
+func (s *Store) replay(saved *capture, pending backlog) (journal.Found, error) {
 	s.applied, s.appliedBatch = saved.applied, saved.batch
 	s.histories.restore(saved.copysets)
 	defer s.histories.trim()
 	if err := s.index.Restore(); err != nil {
 		return journal.Found{First: saved.first}, err
 	}
+	s.prefetchAll(pending.written)
+	applied, reported := 0, 0
 	return s.journal.Replay(saved.start(), func(r *journal.Record, executed bool) error {
 		if executed {
 			s.histories.retained(r)
 			return nil
 		}
 		s.opts.Progress()
+		applied++
+		if percent := 100 * applied / max(applied, pending.records); percent != reported {
+			reported = percent
+			s.opts.Replayed(percent)
+		}
 		if err := s.apply(r); !errors.Is(err, ErrNotReady) {
 			return err
 		}

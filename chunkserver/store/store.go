@@ -34,7 +34,7 @@ type Options struct {
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 	KeepFreeBytes   int64 // further free space that new data leaves to the file system's other users
 
-	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free; default 5 s
+	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free or much to replay; default 5 s
 
 	ScrubBytes  int64         // scrub rate in bytes per second; default 16 MiB, or more to finish within ScrubPeriod; negative disables the scrub
 	ScrubPeriod time.Duration // interval between the starts of scrub passes; default one week
@@ -46,6 +46,9 @@ type Options struct {
 	// Progress is called often while Open converts the directory or rebuilds its database, which can
 	// take minutes.
 	Progress func()
+	// Replayed is called while Open replays the journal, each time that the percentage of applied
+	// records changes.
+	Replayed func(percent int)
 
 	// Deprecated: These applied to the formats before 7, and have no effect.
 	OpenFiles, Stores, Apart int
@@ -62,6 +65,9 @@ func (o Options) withDefaults(dir string) Options {
 	}
 	if o.Progress == nil {
 		o.Progress = func() {}
+	}
+	if o.Replayed == nil {
+		o.Replayed = func(int) {}
 	}
 	if o.latency == nil {
 		o.latency = (*journal.Journal).Latency
@@ -119,6 +125,7 @@ type Store struct {
 	urgent      atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
 	smallWrites atomic.Bool  // since the last checkpoint
 	busy        atomic.Bool  // there were small writes since the last call of canFreeSpace
+	unsaved     atomic.Int64 // records applied since the last checkpoint
 	spares      atomic.Int32 // free slots that may stay allocated, as of the last trim
 
 	checkpoints   meter.Durations

@@ -32,6 +32,7 @@ type drive struct {
 	stop     context.CancelFunc
 
 	checking atomic.Pointer[time.Time] // since when the directory is being checked; nil if it is not
+	replayed atomic.Int32              // percentage of the journal, during a replay
 }
 
 // A claim is a directory that has passed the check.
@@ -58,6 +59,8 @@ func (d *drive) attempt(ctx context.Context, a attempt) error {
 	c.Store.FS = claimed.fs
 	c.Store.KeepFreeBytes = int64(max(claimed.record.KeepFree, kubeletShare(d.dir, d.set.node.KubeletFile)))
 	c.Store.CacheBytes = d.set.cacheBytes(c.Store.CacheBytes)
+	c.Store.Replayed = func(percent int) { d.replayed.Store(int32(percent % 100)) }
+	defer d.replayed.Store(0)
 	ready := a.ready
 	a.ready = func() {
 		d.recordCreation(ctx, claimed.fs)
@@ -291,5 +294,6 @@ func (d *drive) report(r drives.Record) inventory.Drive {
 	return inventory.Drive{
 		Number: r.Number, Store: r.Store, Address: d.template.Listen.String(), Dir: r.Dir, Class: d.template.Class,
 		Hardware: r.Hardware, System: r.System, State: state.State, Error: state.Fault,
+		Replayed: int(d.replayed.Load()),
 	}
 }

@@ -33,6 +33,7 @@ type Drive struct {
 	System   bool `json:",omitempty"` // it is on the system's own file system
 	State    State
 	Error    string `json:",omitempty"` // the last one; it remains after the drive has recovered
+	Replayed int    `json:",omitempty"` // percentage of its journal, during a replay
 }
 
 // Hardware describes a block device for display. Each field may be empty.

@@ -70,6 +70,9 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 		Number: d.Number, Address: d.Address, Dir: d.Dir, Class: d.Class, System: d.System, State: d.state(), Error: d.Error,
 		Hardware: inventory.Hardware{Device: d.Device, Model: d.Model, Serial: d.Serial},
 	}}
+	if s.State == inventory.Starting {
+		s.Replayed = d.reported().Replayed
+	}
 	if d.store() != uuid.Nil {
 		s.Store = d.store().String()
 	}

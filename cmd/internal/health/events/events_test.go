@@ -209,9 +209,9 @@ func TestEveryKindOfEvent(t *testing.T) {
 	run(t, func(r *rig) {
 		d, s, c, p := &r.nodes.Nodes[0].Drives[0], &r.servers.Servers[0], &r.fleet.Chunkservers[0], &r.pools.Pools[0]
 		r.expect(func() { d.State, d.LastError = client.DriveFailed, "I/O error" }, "problem: drive m1:1 has failed: drive m1:1 (/dev/sdb) has failed: I/O error")
-		r.expect(func() { d.State, d.Replicas = client.DriveStarting, 1 })
+		r.expect(func() { d.State, d.Replicas, d.Replayed = client.DriveStarting, 1, 40 })
 		r.after(time.Minute, func() {})
-		r.expect(func() {}, "problem: drive m1:1 is down: drive m1:1 (/dev/sdb) is starting, and has not finished replaying")
+		r.expect(func() {}, "problem: drive m1:1 is down: drive m1:1 (/dev/sdb) is starting, and has replayed 40% of its journal")
 		r.expect(func() { d.State = client.DriveOK }, "resolved: drive m1:1 is back: after ")
 		r.expect(r.down, "problem: node m1 is down")
 		r.expect(func() { r.up(); s.Connected = false }, "resolved: node m1 is back", "problem: server s1 is down")
