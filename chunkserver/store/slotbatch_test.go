@@ -89,7 +89,7 @@ func TestLargeWritesShareSyncs(t *testing.T) {
 	}
 }
 
-// On a slow drive, a single part takes one flush instead of two.
+// On a hard disk, a single part takes one flush instead of two.
 func TestShortBatchGoesToJournal(t *testing.T) {
 	t.Parallel()
 	r, content := newRig(t, onHardDisk), distinct(1, part)
