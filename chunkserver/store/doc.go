@@ -22,17 +22,22 @@
 // place instead.
 //
 // Whole parts and the bulk copies of a resync are the exception: their data is written once, to
-// free slots and with O_DIRECT, before their record (slotwrite.go, install.go).
+// free slots and with O_DIRECT, before their record (slotwrite.go, install.go). Those that arrive
+// while the drive is busy form a batch with one sync (slotbatch.go).
 //
 // A checkpoint syncs the data, saves the index, and advances the start of the journal. Open replays
-// the journal from there.
+// the journal from there. A checkpoint is due when that would take more than a few seconds.
+//
+// The latency of the journal's writes decides the size of the batches, the steps of write-back and
+// the estimate of a replay (drive.go).
 //
 // A flatten copies only locations, so any block can be shared. Compaction gathers the scattered
-// blocks of a part (compact.go). Replicas agree on the content of their layers, whatever
-// their layout and format.
+// blocks of a part (compact.go), in the holes of its own slot if it can (relocate.go). Replicas agree
+// on the content of their layers, whatever their layout and format.
 //
 // # Invariants
 //
+//   - Data in slots is durable before a record refers to it. Each file gets its own sync.
 //   - A location is reused only when no saved index, no replayable record and no entry that may be
 //     sent again refers to it (package blockspace, Store.recover). A read that overlaps a reuse is
 //     repeated (fill.go).
@@ -101,7 +106,10 @@
 //     lately can vouch for fewer stale ones. Those still retain their blocks.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
-//     once would take two disk round trips.
+//     once would take two disk round trips. On a hard disk, so are batches of parts below 1 MiB.
+//   - A sync of newly allocated slots also commits the file system's journal, which takes another flush.
+//   - A batch takes the lowest free slots. After random overwrites of whole parts, those are not
+//     neighbors.
 //   - btrfs never writes in place, so even the preallocated journal and the holes need free space.
 //     If other programs fill such a disk, the store stops until space is freed.
 //   - Dropping a copyset is one step: no other record is applied while the directories of its
