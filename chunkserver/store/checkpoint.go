@@ -84,7 +84,7 @@ func (s *Store) checkpoint(last bool) error {
 // saveCheckpoint runs steps 1 to 4, and reports whether no chunk had changed.
 func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 	s.capturing.Store(true)
-	if err := s.buffer.Wait(); err != nil { // or writeBack would wait with applying held
+	if err := s.awaitWriteBack(); err != nil { // or writeBack would wait with applying held
 		return false, fmt.Errorf("write back: %w", err)
 	}
 	backlog := s.journal.Backlog()
@@ -92,7 +92,7 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := s.buffer.Wait(); err != nil {
+	if err := s.awaitWriteBack(); err != nil {
 		return false, err
 	}
 	if err := s.data.Sync(); err != nil {
@@ -115,6 +115,24 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 	s.journal.Checkpointed(backlog)
 	s.log.Debug("checkpoint", "first segment", c.first)
 	return changes.Empty(), nil
+}
+
+// awaitWriteBack waits until the closed batch is written. A patient checkpoint lets the batch keep
+// its pace for a while. Hurrying a hard disk slows its clients, and each replica would do that at
+// another time.
+func (s *Store) awaitWriteBack() error {
+	const checks = 50
+	done := s.buffer.Done()
+	for i := 0; i < checks && s.patient.Load() && !s.overdue(); i++ {
+		select {
+		case <-time.After(s.opts.FreeEvery / checks):
+		case <-done:
+			return s.buffer.Wait()
+		case <-s.stop:
+			return s.buffer.Wait()
+		}
+	}
+	return s.buffer.Wait()
 }
 
 // returnSpace runs step 5. It yields to the next checkpoint after freeingSlice.
@@ -274,7 +292,7 @@ func (s *Store) canFreeSpace(ticks int) bool {
 
 const (
 	// maxReplayTime is the estimated duration of a replay at which a checkpoint is due.
-	maxReplayTime = 5 * time.Second
+	maxReplayTime = 10 * time.Second
 	// maxIdleRecords is the number of records that an idle store leaves to a replay.
 	maxIdleRecords = 1000
 )
@@ -318,12 +336,14 @@ func (s *Store) runCheckpoints() {
 			if s.opts.CheckpointBytes < 0 || !s.canFreeSpace(ticks) && !s.muchToReplay(idle) {
 				continue
 			}
+			s.patient.Store(!idle && s.drive().seeks() && !s.data.Tight())
 		case <-s.due:
 		}
 		ticks = 0
 		if err := s.Checkpoint(context.Background()); err != nil {
 			return
 		}
+		s.patient.Store(false)
 	}
 }
 

@@ -26,7 +26,7 @@
 // while the drive is busy form a batch with one sync (slotbatch.go).
 //
 // A checkpoint syncs the data, saves the index, and advances the start of the journal. Open replays
-// the journal from there. A checkpoint is due when that would take more than a few seconds.
+// the journal from there. A checkpoint is due when that would take about ten seconds.
 //
 // The latency of the journal's writes decides the size of the batches, the steps of write-back and
 // the estimate of a replay (drive.go).

@@ -22,9 +22,9 @@ func TestReplayIsBounded(t *testing.T) {
 		if r.muchToReplay(true) {
 			t.Errorf("with a latency of %v, 100 writes call for a checkpoint", latency)
 		}
-		write(100, 1100)
+		write(100, 2100)
 		if due := r.muchToReplay(false); due != (latency == hardDisk) {
-			t.Errorf("with a latency of %v, 1,100 writes call for a checkpoint: %t", latency, due)
+			t.Errorf("with a latency of %v, 2,100 writes call for a checkpoint: %t", latency, due)
 		}
 
 		var progress []int
@@ -45,4 +45,17 @@ func TestBacklogIsSaved(t *testing.T) {
 		r.apply(writeOp(ref10, 1, i, stamped(1, 1)))
 	}
 	polltest.Await(t, "a checkpoint", func() bool { return r.unsaved.Load() <= maxIdleRecords })
+}
+
+// A patient checkpoint saves the buffered blocks too, whether its patience lasts or not.
+func TestPatientCheckpoint(t *testing.T) {
+	t.Parallel()
+	for _, patience := range []time.Duration{time.Microsecond, time.Hour} {
+		r := newRig(t, onHardDisk, func(o *Options) { o.FreeEvery = patience })
+		r.apply(writeOp(ref10, 1, 0, distinct(1, 5)))
+		r.patient.Store(true)
+		r.save()
+		r.losePower(1)
+		r.expect(head(1), 0, 0, distinct(1, 5))
+	}
 }

@@ -122,6 +122,7 @@ type Store struct {
 	addrs        []blockspace.Addr
 
 	capturing   atomic.Bool  // a checkpoint is about to start the write-back of the open batch
+	patient     atomic.Bool  // the checkpoint need not hurry the write-back; see awaitWriteBack
 	urgent      atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
 	smallWrites atomic.Bool  // since the last checkpoint
 	busy        atomic.Bool  // there were small writes since the last call of canFreeSpace

@@ -146,6 +146,13 @@ func (b *Buffer) opened() int {
 	return len(b.open)
 }
 
+// Done returns a channel that is closed when the write of the last closed batch has ended.
+func (b *Buffer) Done() <-chan struct{} {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	return b.done
+}
+
 // Wait ends the pacing of the last closed batch, waits for its write, and returns its error.
 // After an error the Buffer must not be written again.
 func (b *Buffer) Wait() error {
