@@ -81,6 +81,9 @@ func renderNode(n inventory.NodeStatus) client.Node {
 			Replayed: d.Replayed,
 		})
 	}
+	for _, d := range n.Unused {
+		rendered.Unused = append(rendered.Unused, client.UnusedDevice{Device: d.Device, Model: d.Model, Serial: d.Serial, Medium: d.Medium, Size: d.Size})
+	}
 	return rendered
 }
 

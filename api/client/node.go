@@ -105,9 +105,19 @@ type Node struct {
 	Waiting     string `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
 	Retirable   bool   `json:",omitempty"` // it is down, and the leader would retire it as dead
 	Drives      []Drive
+	Unused      []UnusedDevice `json:",omitempty"` // at most 64, and none while it is down
 
 	// Outdated has its machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
+}
+
+// UnusedDevice is a block device that could become a drive. Its node has not read it, so it may hold data.
+type UnusedDevice struct {
+	Device string // such as /dev/sdc
+	Model  string `json:",omitempty"`
+	Serial string `json:",omitempty"`
+	Medium string `json:",omitempty"` // see Drive
+	Size   uint64 // bytes
 }
 
 // NodeState is the state of a node. That of a job takes precedence over NodeUp and NodeDown.

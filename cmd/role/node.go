@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // startupWait bounds how long a Node delays Ready for a server or gateway that neither starts nor fails.
@@ -90,6 +91,7 @@ type Node struct {
 
 	gatewayID atomic.Pointer[string]   // nil until the gateway has one
 	outdated  atomic.Pointer[[]string] // see inventory.Report
+	unused    atomic.Pointer[[]inventory.UnusedDevice]
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -195,6 +197,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		}
 		return nil
 	})
+	g.Go(func() error { n.watchUnused(ctx); return nil })
 	g.Go(func() error { n.watchOutdated(ctx); return nil })
 	g.Go(func() error { n.checkInPeriodically(ctx); return nil })
 	g.Go(func() error { n.forwardReloads(ctx, server); return nil })

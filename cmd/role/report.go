@@ -63,6 +63,9 @@ func (n *Node) describe(process string) inventory.Report {
 	if units := n.outdated.Load(); units != nil {
 		r.Outdated = *units
 	}
+	if devices := n.unused.Load(); devices != nil {
+		r.Unused = *devices
+	}
 	return r
 }
 

@@ -16,6 +16,7 @@ type Report struct {
 	// Manager is what restarts the process when it exits: "systemd", "kubernetes", or empty.
 	Manager string `json:",omitempty"`
 	Drives  []Drive
+	Unused  []UnusedDevice `json:",omitempty"`
 
 	// Outdated has the machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
@@ -39,6 +40,13 @@ type Drive struct {
 // Hardware describes a block device for display. Each field may be empty.
 type Hardware struct {
 	Device, Model, Serial string `json:",omitempty"`
+}
+
+// UnusedDevice is a block device that could become a drive.
+type UnusedDevice struct {
+	Hardware
+	Size   uint64 // bytes
+	Medium string `json:",omitempty"`
 }
 
 // The media of a drive, as its kernel reports them.

@@ -19,6 +19,7 @@ type NodeStatus struct {
 	Maintenance                       time.Duration
 	Waiting                           string
 	Drives                            []DriveStatus
+	Unused                            []UnusedDevice
 }
 
 // DriveStatus is the state of a drive.

@@ -191,6 +191,16 @@ func TestOutdatedUnits(t *testing.T) {
 	}
 }
 
+func TestUnusedDevices(t *testing.T) {
+	r := newRig(t)
+	report := reportOf("m1", r.stores[0])
+	report.Unused = []inventory.UnusedDevice{{Size: 1 << 40}}
+	r.report(report)
+	if got := r.view().Status().Nodes[0].Unused; len(got) != 1 {
+		t.Errorf("the unused devices are %v, want %v", got, report.Unused)
+	}
+}
+
 func TestRetirementNeedsIdleGateway(t *testing.T) {
 	r := newRig(t)
 	r.register(4, 5585, 0, 1000)

@@ -28,6 +28,9 @@ func (v *View) Status() inventory.Status {
 		if n.report != nil {
 			s.Outdated = n.report.Outdated
 		}
+		if n.report != nil && n.up {
+			s.Unused = n.report.Unused
+		}
 		if n.server != nil {
 			s.Server = n.server.ID
 		}

@@ -25,6 +25,9 @@ type Device struct {
 	sysfs  sysfs
 }
 
+// sysfsSector is the unit of sizes in sysfs, in bytes. It does not depend on the device's sector size.
+const sysfsSector = 512
+
 // ErrNotDevice is the error of [Find] for a file that exists, but is not a block device.
 var ErrNotDevice = errors.New("not a block device")
 
@@ -43,8 +46,7 @@ func Find(path string) (Device, error) {
 	if err != nil {
 		return Device{}, fmt.Errorf("%s: the kernel lists no such device in /sys/dev/block", path)
 	}
-	const sector = 512 // the unit of sysfs, whatever the device's own
-	return Device{Path: path, Size: sectors * sector, Hardware: s.hardware(), number: number, sysfs: s}, nil
+	return Device{Path: path, Size: sectors * sysfsSector, Hardware: s.hardware(), number: number, sysfs: s}, nil
 }
 
 // numberOf returns the device number of a block device's node.

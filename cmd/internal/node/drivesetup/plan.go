@@ -11,9 +11,6 @@ import (
 	"github.com/localsnap/localsnap/internal/paths"
 )
 
-// minSize is the smallest device that has space for data beside a store's reserve and journal.
-const minSize = 1200 << 20
-
 // Request asks for a device or directory to become a drive.
 type Request struct {
 	Path     string
@@ -141,8 +138,8 @@ func (p *Plan) planErase() error {
 func (p *Plan) formats() bool { return p.Action == Erase || p.Action == Create && p.found.dir == "" }
 
 func checkFormat(d blockdev.Device) error {
-	if d.Size < minSize {
-		return fmt.Errorf("%s has %s, but a drive needs at least %s", d.Path, bytesize.About(uint64(d.Size)), bytesize.About(minSize))
+	if d.Size < blockdev.MinSize {
+		return fmt.Errorf("%s has %s, but a drive needs at least %s", d.Path, bytesize.About(uint64(d.Size)), bytesize.About(blockdev.MinSize))
 	}
 	return d.CheckFormat()
 }
