@@ -82,6 +82,10 @@ func TestPageJobs(t *testing.T) {
 	_, text, _ = b.submit("/do/resume-job?Name=nightly")
 	shows("the resumed job", text, "Run now")
 
+	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("reader")), User: "eve", Admin: true, ReadOnly: true}})
+	b.submit("/login", "token", "reader")
+	b.followLinks(listing, restore)
+
 	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("secret")), User: "ann"}})
 	b.submit("/login", "token", "secret")
 	b.submit("/do/remove-job?Name=nightly")

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,6 +28,7 @@ func (oneNode) Nodes() (inventory.Status, error) {
 	failed := inventory.Drive{Hardware: inventory.Hardware{Device: "/dev/sdb", Model: "<b>model"}, State: inventory.Failed, Error: "<b>I/O error"}
 	return inventory.Status{Nodes: []inventory.NodeStatus{{
 		Name: "m1", State: "up", Up: true, Reports: true, Gateway: "g", Drives: []inventory.DriveStatus{{Name: "m1:2", Drive: failed}},
+		Unused: []inventory.UnusedDevice{{Hardware: inventory.Hardware{Device: "/dev/sdc", Model: "<b>model"}, Size: 1 << 40}},
 	}}}, nil
 }
 
@@ -70,9 +72,9 @@ func TestPageNodes(t *testing.T) {
 		}
 	}
 	for path, want := range map[string]string{
-		linkTo(t, first, "Replace"):     "sudo localsnap drive replace m1:2 DEVICE",
+		linkTo(t, first, "Replace"):     "sudo localsnap drive replace m1:2 /dev/sdc",
 		"/do/replace-drive?Name=a%3Bb":  "sudo localsnap drive replace 'a;b' DEVICE",
-		linkTo(t, first, "Add a drive"): "sudo localsnap drive add DEVICE",
+		linkTo(t, first, "Add a drive"): "sudo localsnap drive add /dev/sdc",
 	} {
 		if _, text, _ := b.get(path); copied(text) != want {
 			t.Errorf("%s offers %q, want %q", path, copied(text), want)
@@ -129,9 +131,61 @@ func TestPageShowsWhereVolumesAreAttached(t *testing.T) {
 	}
 	w.must(t, fsm.Reserve{User: "ann", Path: "/ann", Machine: "laptop", Device: "d", UUID: uuid.New()})
 	w.must(t, fsm.Attach{Path: "/bob", Gateway: "g"})
-	for user, gateway := range map[string]string{"ann": "NBD at gateway g", "bob": "NBD at m1"} {
-		if _, text, _ := browse(t, w).submit("/login?to=/volumes", "token", user); !strings.Contains(text, ">laptop<") || !strings.Contains(text, gateway) {
+	for user, gateway := range map[string]string{"ann": ">NBD<", "bob": "NBD at m1"} {
+		if _, text, _ := browse(t, w).submit("/login?to=/volumes", "token", user); !strings.Contains(text, ">disk on laptop<") || !strings.Contains(text, gateway) {
 			t.Errorf("%s sees:\n%s", user, text)
 		}
 	}
+}
+
+func TestPageMarksVolumes(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/copy-of-db", Size: 1 << 30, Encrypted: true})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/copy-" + uuid.NewString(), Size: 1 << 30})
+	_, text, _ := browse(t, w).get("/volumes")
+	for mark, want := range map[string]int{">encrypted<": 1, ">temporary copy<": 1, ">default<": 2} {
+		if got := strings.Count(text, mark); got != want {
+			t.Errorf("the list contains %s %d times, want %d", mark, got, want)
+		}
+	}
+}
+
+// A read-only visitor can follow every link without a refusal.
+func TestPageOffersReadersNoForms(t *testing.T) {
+	t.Parallel()
+	w := oneNode{world: newWorld(t, func(*fsm.Settings) {})}
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/unscheduled", Size: 1 << 30})
+	w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: "s", UUID: uuid.New()})
+	browse(t, w).submit("/do/schedule?File=/v", "Every", "3600", "Keep", "7d")
+	for _, user := range []string{"eve", "ann"} {
+		w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(user)), User: user, Admin: user == "eve", ReadOnly: true}})
+		b := browse(t, w)
+		b.submit("/login", "token", user)
+		if paths := b.followLinks("/"); !slices.Contains(paths, "/volume?file=%2Fv") {
+			t.Errorf("%s reaches only %q", user, paths)
+		}
+		if status, _, _ := b.get("/do/create"); status != http.StatusForbidden {
+			t.Errorf("%s gets a form with the status %d", user, status)
+		}
+	}
+}
+
+// followLinks returns all pages that can be reached from paths, and fails the test if one is refused.
+func (b *browser) followLinks(paths ...string) []string {
+	b.t.Helper()
+	links := regexp.MustCompile(`<a [^>]*href="(/[^"]*)"`)
+	for i := 0; i < len(paths); i++ {
+		status, text, _ := b.get(paths[i])
+		if status != http.StatusOK {
+			b.t.Errorf("a link leads to %s, which has the status %d", paths[i], status)
+		}
+		for _, m := range links.FindAllStringSubmatch(text, -1) {
+			if path := html.UnescapeString(m[1]); !slices.Contains(paths, path) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	return paths
 }

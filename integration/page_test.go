@@ -43,14 +43,16 @@ func TestPageInABrowser(t *testing.T) {
 	volume := func(path string) chromedp.Action[chromedp.Void] {
 		return chromedp.Navigate("http://" + c.server(1) + "/volume?file=" + path)
 	}
-	// fits checks that every cell, link and button of a page is visible without scrolling sideways.
+	// fits checks that every cell, link and button of a page is visible in full, without scrolling sideways.
 	fits := func(path string) chromedp.Action[chromedp.Void] {
 		return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
 			if err := chromedp.Do(ctx, chromedp.Navigate("http://"+c.server(0)+path), chromedp.WaitVisible("h1")); err != nil {
 				return err
 			}
 			hidden, err := chromedp.Run(ctx, chromedp.Evaluate[[]string](
-				`[...document.querySelectorAll("td, a, button")].filter((e) => e.getBoundingClientRect().right > 390).map((e) => e.textContent)`))
+				`document.querySelectorAll("details").forEach((e) => e.open = true);
+				[...document.querySelectorAll("td, a, button, summary, span")]
+					.filter((e) => e.getBoundingClientRect().right > 390 || e.scrollWidth > e.clientWidth + 1).map((e) => e.textContent)`))
 			if len(hidden) > 0 {
 				return fmt.Errorf("%s is too wide for %q", path, hidden)
 			}
@@ -60,7 +62,7 @@ func TestPageInABrowser(t *testing.T) {
 	for _, s := range []step{
 		{"look at the cluster", []chromedp.Action[chromedp.Void]{
 			chromedp.Navigate("http://" + c.server(0)), says("The cluster"), chromedp.WaitVisible(".node meter"),
-			chromedp.Click(`//nav/a[text()="Cluster"]`), says("Metadata servers"), says("connected"),
+			chromedp.Click(`//summary[text()="Details for experts"]`), says("Metadata servers"), says("connected"),
 		}},
 		{"create a volume", []chromedp.Action[chromedp.Void]{
 			chromedp.Click(`//nav/a[text()="Volumes"]`), press("Create a volume"),

@@ -18,8 +18,8 @@ type actionView struct {
 	Action     string // its name
 	File, Name string // its object: a volume and its snapshot or, with only Name, a pool or user
 	Back       string
-	Refusal    string   // why the last submission failed
-	Copy       []string // lines to copy; the form then has nothing to submit
+	Refusal    string        // why the last submission failed
+	Copy       []instruction // lines to copy; the form then has nothing to submit
 
 	Purged     []client.FileInfo // clones in /RecycleBin that the action destroys
 	MorePurged int               // further ones that are not listed
@@ -43,6 +43,10 @@ func (v *actionView) Fixed(name string) bool {
 
 // showForm renders the form of an action.
 func (p *page) showForm(w http.ResponseWriter, r *http.Request, v *visitor) {
+	if v.ReadOnly {
+		p.fail(w, r, v, &client.Error{Code: client.InvalidUser, Detail: "your token is read-only: log in with another one to make changes"})
+		return
+	}
 	p.form(w, r, v, http.StatusOK, "")
 }
 
@@ -90,7 +94,11 @@ func (p *page) reveal(w http.ResponseWriter, r *http.Request, v *visitor, a acti
 		return
 	}
 	a.Says, a.Fields = a.revealed, nil
-	p.show(w, r, http.StatusOK, "action", view{Title: a.Title, At: a.home, Visitor: v, Body: &actionView{action: a, Copy: lines, Back: a.home}})
+	body := &actionView{action: a, Back: a.home}
+	for _, line := range lines {
+		body.Copy = append(body.Copy, instruction{Command: line})
+	}
+	p.show(w, r, http.StatusOK, "action", view{Title: a.Title, At: a.home, Visitor: v, Body: body})
 }
 
 // form renders an action's form. After a refusal it retains the visitor's input.

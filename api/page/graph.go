@@ -39,9 +39,10 @@ type unit struct {
 }
 
 var (
-	countUnit = unit{decimalTop, func(n float64) string { return fmt.Sprintf("%.0f", n) }}
-	byteUnit  = unit{binaryTop, func(n float64) string { return bytesize.About(uint64(n)) }}
-	speedUnit = unit{binaryTop, speed}
+	countUnit   = unit{decimalTop, func(n float64) string { return fmt.Sprintf("%.0f", n) }}
+	percentUnit = unit{decimalTop, func(n float64) string { return fmt.Sprintf("%.0f%%", n) }}
+	byteUnit    = unit{binaryTop, func(n float64) string { return bytesize.About(uint64(n)) }}
+	speedUnit   = unit{binaryTop, speed}
 )
 
 func speed(n float64) string { return bytesize.About(uint64(n)) + "/s" }
@@ -58,14 +59,14 @@ func decimalTop(peak float64) float64 {
 	}
 }
 
-// clusterGraphs returns the graphs of the cluster page, or nil if there are no samples yet.
+// clusterGraphs returns the graphs of the overview, or nil if there are no samples yet.
 func clusterGraphs(now time.Time, samples []sample) []graph {
 	if len(samples) == 0 {
 		return nil
 	}
 	return append(rateGraphs(now, samples, func(s sample) (overview.Rate, bool) { return s.rate, true }),
 		plot(now, samples, "Space used, before replication", byteUnit, series{"used", func(s sample) float64 { return s.used }}),
-		plot(now, samples, "Degraded copysets", countUnit, series{"degraded", func(s sample) float64 { return s.degraded }}))
+		plot(now, samples, "Data that is missing a replica", percentUnit, series{"degraded", func(s sample) float64 { return s.degraded }}))
 }
 
 // volumeGraphs returns the graphs of the volume with the given ID, or nil if it had no I/O.

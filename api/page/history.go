@@ -39,7 +39,7 @@ type sample struct {
 	at       time.Time
 	rate     overview.Rate
 	used     float64                  // bytes, before replication
-	degraded float64                  // copysets
+	degraded float64                  // percentage of the copysets
 	volumes  map[string]overview.Rate // those with I/O, by client.FileInfo.ID
 	cut      bool                     // volumes omits some that had I/O
 }
@@ -83,15 +83,9 @@ func (h *history) poll(ctx context.Context, c *client.Client) {
 
 // add derives a sample from the leader's replies. The first call only reads the counters.
 func (h *history) add(now time.Time, fleet client.ChunkserversReply, open []client.Attachment, pools []client.Pool) {
-	s := sample{at: now, used: float64(fleet.Taken), volumes: make(map[string]overview.Rate)}
+	s := sample{at: now, used: float64(fleet.Taken), degraded: degradedPercent(pools), volumes: make(map[string]overview.Rate)}
 	if fleet.Taken == 0 && fleet.Promised > 0 {
 		s.used = math.NaN()
-	}
-	if len(pools) == 0 {
-		s.degraded = math.NaN()
-	}
-	for _, p := range pools {
-		s.degraded += float64(p.Waiting + p.Unavailable + p.Degraded)
 	}
 
 	chunkservers := make(map[uint64]counters, len(fleet.Chunkservers))
@@ -121,6 +115,16 @@ func (h *history) add(now time.Time, fleet client.ChunkserversReply, open []clie
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.samples = append(slices.DeleteFunc(h.samples, func(old sample) bool { return now.Sub(old.at) > historySpan }), s)
+}
+
+// degradedPercent returns the share of the copysets that are missing a replica, or NaN if there are none at all.
+func degradedPercent(pools []client.Pool) float64 {
+	degraded, all := 0, 0
+	for _, p := range pools {
+		degraded += p.Waiting + p.Unavailable + p.Degraded
+		all += p.Copysets
+	}
+	return math.Ceil(100 * float64(degraded) / float64(all))
 }
 
 // advance returns the reading that follows last, and the mean rate between them. The rate is zero if
@@ -153,6 +157,16 @@ func (s *sample) keepBusiest() {
 		kept[id] = s.volumes[id]
 	}
 	s.volumes = kept
+}
+
+// latestRates returns the I/O rate of each active volume by its ID, or nil if there is no current sample.
+func (h *history) latestRates(now time.Time) map[string]overview.Rate {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if n := len(h.samples); n > 0 && now.Sub(h.samples[n-1].at) < 2*samplePeriod {
+		return h.samples[n-1].volumes
+	}
+	return nil
 }
 
 // recent returns the samples of the hour before now.

@@ -71,15 +71,15 @@ func TestGraph(t *testing.T) {
 	var h history
 	for i := range 1000 {
 		if i != 900 {
-			h.add(after(i), client.ChunkserversReply{}, nil, []client.Pool{{Degraded: 1000 - i}})
+			h.add(after(i), client.ChunkserversReply{}, nil, []client.Pool{{Degraded: 1000 - i, Copysets: 1000}})
 		}
 	}
 	g := clusterGraphs(after(999), h.recent(after(999)))[3]
 	c := g.Curves[0]
-	if len(h.samples) != 240 || g.Top != "500" || c.Peak != "241" || c.Last != "1" {
+	if len(h.samples) != 240 || g.Top != "50%" || c.Peak != "25%" || c.Last != "1%" {
 		t.Errorf("%d samples, top %s, peak %s, last %s", len(h.samples), g.Top, c.Peak, c.Last)
 	}
-	if !strings.HasPrefix(c.Path, "M0 51.8") || !strings.HasSuffix(c.Path, "L3600 99.8") || strings.Count(c.Path, "M") != 2 {
+	if !strings.HasPrefix(c.Path, "M0 50.0") || !strings.HasSuffix(c.Path, "L3600 98.0") || strings.Count(c.Path, "M") != 2 {
 		t.Errorf("the path is %s", c.Path)
 	}
 }

@@ -141,7 +141,7 @@ var addJobAction = action{
 		offerPlan(form, client.BackupPlan{Directory: "/", At: "02:00", Zone: "UTC", Every: day, Keep: "7d,4w,12m"}, all.Runners)
 		if err == nil && len(form.field("Repository").Options) == 0 {
 			form.Says = "No machine has a repository yet. Only root can add one, because its credentials stay on the machines. Run this on a node:"
-			form.Fields, form.Copy = nil, []string{"sudo localsnap backup job set nightly REPOSITORY --at 02:00 --keep 7d,4w,12mo"}
+			form.Fields, form.Copy = nil, []instruction{{Command: "sudo localsnap backup job set nightly REPOSITORY --at 02:00 --keep 7d,4w,12mo"}}
 		}
 		return err
 	},

@@ -10,39 +10,45 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// nodesView is the data of the first page.
-type nodesView struct {
-	clusterView
-	client.NodesReply
-	Leader       string // ID of the server
-	MoreFindings int    // including all notes
-}
+// nodeList translates the IDs in other replies into the names of nodes and drives.
+type nodeList []client.Node
 
-// maxFindings limits the findings on the first page, so that the nodes stay in view.
-const maxFindings = 3
-
-// nodes shows the machines and their drives.
-func (p *page) nodes(w http.ResponseWriter, r *http.Request, v *visitor) {
-	now, evidence, err := p.observer.Look(r.Context(), v.api)
-	if err != nil {
-		p.fail(w, r, v, err)
-		return
-	}
-	body := nodesView{clusterView: newClusterView(now, evidence), NodesReply: evidence.Nodes}
-	all := len(body.Findings)
-	body.Findings = slices.DeleteFunc(body.Findings[:min(all, maxFindings)], func(f doctor.Finding) bool { return f.Severity == doctor.Note })
-	body.MoreFindings = all - len(body.Findings)
-	for _, s := range now.Servers {
-		if s.Role == client.ServerLeader {
-			body.Leader = s.ID
+// OfGateway returns the name of the node that runs a gateway, or "" if there is none.
+func (nodes nodeList) OfGateway(id string) string {
+	for _, n := range nodes {
+		if n.Gateway == id {
+			return n.Name
 		}
 	}
-	p.show(w, r, http.StatusOK, "nodes", view{Title: "Nodes", At: "/nodes", Visitor: v, Body: body})
+	return ""
+}
+
+// DriveNames returns the name of each drive by the ID of its chunkserver.
+func (nodes nodeList) DriveNames() map[uint64]string {
+	names := make(map[uint64]string)
+	for _, n := range nodes {
+		for _, d := range n.Drives {
+			names[d.Chunkserver] = d.Name
+		}
+	}
+	return names
+}
+
+// nodes returns all nodes, or none if the visitor is no administrator or the leader does not track them.
+func (v *visitor) nodes(ctx context.Context) (nodeList, error) {
+	if !v.Admin {
+		return nil, nil
+	}
+	reply, err := v.api.ListNodes(ctx, client.ListNodesRequest{})
+	if client.Refused(err, client.NotSupported) {
+		return nil, nil
+	}
+	return reply.Nodes, unlessOlder(err)
 }
 
 // metadataBackup serves a file for localsnap cluster restore.
@@ -67,7 +73,7 @@ func checked(form url.Values, name string) bool { return form.Get(name) != "" }
 
 var maintainAction = action{
 	Title: "Start maintenance", done: "Maintenance started.", home: "/nodes",
-	Says:   "The leadership and the primaries move to other nodes. If the node is then shut down, its replicas are not rebuilt until the time is up.",
+	Says:   "The other nodes take over this node's work. If the node is then shut down, its replicas are not rebuilt until the time is up.",
 	Fields: []field{{Name: "Hours", Label: "Hours", Value: "4"}, pauseField},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		hours, err := strconv.ParseUint(form.Get("Hours"), 10, 16)
@@ -134,20 +140,49 @@ var cancelRestartAction = action{
 }
 
 var addDriveAction = action{
-	Title: "Add a drive", Says: "Formatting needs root, so run this on the node. DEVICE is a blank device such as /dev/sdb, or a directory.", home: "/nodes",
-	prepare: func(_ context.Context, _ *visitor, form *actionView) error {
-		form.Copy = []string{"sudo localsnap drive add DEVICE"}
-		return nil
+	Title: "Add a drive", Says: "Formatting needs root, so run the command on this node. It refuses a device that is in use or not blank.", home: "/nodes",
+	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
+		return offerDevices(ctx, v, form, "sudo localsnap drive add")
 	},
 }
 
 var replaceDriveAction = action{
 	Title: "Replace the drive", home: "/nodes",
-	Says: "Formatting needs root, so run this on the drive's node. DEVICE is a blank device such as /dev/sdb, or a directory. The old drive may be dead.",
-	prepare: func(_ context.Context, _ *visitor, form *actionView) error {
-		form.Copy = []string{"sudo localsnap drive replace " + quote.Argument(form.Name) + " DEVICE"}
-		return nil
+	Says: "Formatting needs root, so run the command on the drive's node. It refuses a device that is in use or not blank. The old drive may be dead.",
+	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
+		return offerDevices(ctx, v, form, "sudo localsnap drive replace "+quote.Argument(form.Name))
 	},
+}
+
+// offerDevices completes a command with each unused device of a node. The form names that node, or one of its drives.
+func offerDevices(ctx context.Context, v *visitor, form *actionView, command string) error {
+	nodes, err := v.nodes(ctx)
+	for _, n := range nodes {
+		if n.Name != form.Name && !slices.ContainsFunc(n.Drives, func(d client.Drive) bool { return d.Name == form.Name }) {
+			continue
+		}
+		for _, d := range n.Unused {
+			form.Copy = append(form.Copy, instruction{describeDevice(d) + ":", command + " " + quote.Argument(d.Device)})
+		}
+	}
+	text := "For another device, a partition or a directory:"
+	if len(form.Copy) == 0 {
+		text = "The node reports no unused device. Replace DEVICE with a blank device or partition, or with a directory:"
+	}
+	form.Copy = append(form.Copy, instruction{text, command + " DEVICE"})
+	return err
+}
+
+// describeDevice returns the facts by which an operator recognizes a device.
+func describeDevice(d client.UnusedDevice) string {
+	text := strings.TrimSpace(bytesize.About(d.Size) + " " + strings.ToUpper(d.Medium))
+	if d.Model != "" {
+		text += ", " + d.Model
+	}
+	if d.Serial != "" {
+		text += ", serial " + d.Serial
+	}
+	return text
 }
 
 var addNodeAction = action{

@@ -1,4 +1,4 @@
-// Package page implements the web UI. It shows the cluster's nodes, status, events, volumes, schedules,
+// Package page implements the web UI. It shows an overview of the cluster, its events, volumes, schedules,
 // backups and their jobs, quotas, pools and tokens, and offers a form for each common operation on them.
 //
 // The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
@@ -83,11 +83,11 @@ func (u *UI) Handler(api http.Handler) http.Handler {
 	mux.HandleFunc("POST /login", p.login)
 	mux.HandleFunc("POST /logout", p.logout)
 	mux.HandleFunc("GET /{$}", p.authenticated(p.start))
-	mux.HandleFunc("GET /nodes", p.authenticated(p.nodes))
+	mux.HandleFunc("GET /nodes", p.authenticated(p.overview))
+	mux.HandleFunc("GET /cluster", p.authenticated(p.overview)) // a separate page up to 0.4.0
 	mux.HandleFunc("GET /metadata-backup", p.authenticated(p.metadataBackup))
 	mux.HandleFunc("GET /events", p.authenticated(p.events))
 	mux.HandleFunc("GET /tokens", p.authenticated(p.tokens))
-	mux.HandleFunc("GET /cluster", p.authenticated(p.cluster))
 	mux.HandleFunc("GET /volumes", p.authenticated(p.volumes))
 	mux.HandleFunc("GET /volume", p.authenticated(p.volume))
 	mux.HandleFunc("GET /schedules", p.authenticated(p.schedules))
@@ -168,17 +168,20 @@ var templates = sync.OnceValue(parse)
 
 func parse() map[string]*template.Template {
 	functions := template.FuncMap{
-		"about":  func(n uint64) string { return bytesize.About(n) },
-		"size":   bytesize.Text,
-		"rate":   func(n float64) string { return fmt.Sprintf("%.0f", n) },
-		"speed":  speed,
-		"plural": func(n int, noun string) string { return english.Plural(n, noun, "") },
-		"period": period,
-		"every":  func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
-		"pool":   poolOf,
-		"keeps":  keeps,
-		"gauge":  func(value, limit uint64) gauge { return gauge{value, limit} },
-		"when":   func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
+		"about":     func(n uint64) string { return bytesize.About(n) },
+		"size":      bytesize.Text,
+		"rate":      func(n float64) string { return fmt.Sprintf("%.0f", n) },
+		"speed":     speed,
+		"plural":    func(n int, noun string) string { return english.Plural(n, noun, "") },
+		"period":    period,
+		"every":     func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
+		"pool":      poolOf,
+		"share":     share,
+		"device":    describeDevice,
+		"temporary": temporary,
+		"keeps":     keeps,
+		"gauge":     func(value, limit uint64) gauge { return gauge{value, limit} },
+		"when":      func(micros uint64) time.Time { return time.UnixMicro(int64(micros)).UTC() },
 		"took": func(began, ended uint64) time.Duration {
 			return (time.Duration(ended-began) * time.Microsecond).Round(time.Second)
 		},
@@ -216,6 +219,9 @@ type view struct {
 	Done    string // confirmation of the action just completed, if any
 	Body    any
 }
+
+// CanChange reports whether the page may offer forms to its visitor.
+func (v view) CanChange() bool { return !v.Visitor.ReadOnly }
 
 // show renders the named template.
 func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name string, v view) {

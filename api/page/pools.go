@@ -26,12 +26,6 @@ func poolOf(f client.FileInfo) string {
 	return cmp.Or(f.Poolset, defaultName)
 }
 
-// poolsView is the data of a table of pools.
-type poolsView struct {
-	Pools []client.Pool
-	Admin bool // the pools have all fields, and can be changed
-}
-
 // pools shows the capacity and health of each pool.
 func (p *page) pools(w http.ResponseWriter, r *http.Request, v *visitor) {
 	pools, err := v.pools(r.Context())
@@ -39,7 +33,7 @@ func (p *page) pools(w http.ResponseWriter, r *http.Request, v *visitor) {
 		p.fail(w, r, v, err)
 		return
 	}
-	p.show(w, r, http.StatusOK, "pools", view{Title: "Pools", At: "/pools", Visitor: v, Body: poolsView{pools, v.Admin}})
+	p.show(w, r, http.StatusOK, "pools", view{Title: "Pools", At: "/pools", Visitor: v, Body: struct{ Pools []client.Pool }{pools}})
 }
 
 // pools returns all pools, or none if the leader predates them.
@@ -65,7 +59,7 @@ func offerPools(ctx context.Context, v *visitor, form *actionView) error {
 	return nil
 }
 
-// offerClasses lets the visitor choose among the classes of the chunkservers, and selects current.
+// offerClasses lets the visitor choose among the classes of the drives, and selects current.
 func offerClasses(ctx context.Context, v *visitor, form *actionView, current string) error {
 	reply, err := v.api.ListChunkservers(ctx, client.ListChunkserversRequest{})
 	f := form.field("Class")
@@ -77,16 +71,16 @@ func offerClasses(ctx context.Context, v *visitor, form *actionView, current str
 		sizes[class]++
 	}
 	for _, class := range slices.Compact(slices.Sorted(slices.Values(classes))) {
-		f.Options = append(f.Options, option{class, fmt.Sprintf("%s (%s)", class, english.Plural(sizes[class], "chunkserver", ""))})
+		f.Options = append(f.Options, option{class, fmt.Sprintf("%s (%s)", class, english.Plural(sizes[class], "drive", ""))})
 	}
 	return err
 }
 
 var (
-	classField    = field{Name: "Class", Label: "Class of chunkservers", Hint: "A chunkserver gets its class from localsnap drive add --class."}
+	classField    = field{Name: "Class", Label: "Class of drives", Hint: "A drive gets its class from localsnap drive add --class."}
 	replicasField = field{
 		Name: "Replicas", Label: "Replicas", Value: "3", Options: []option{{"3", "3"}, {"2", "2"}, {"1", "1"}},
-		Hint: "With 3, every write is on at least two disks. With 2, writes are on one disk while the other is down. With 1, a lost disk damages every volume.",
+		Hint: "With 3, every write is on at least two drives. With 2, writes are on one drive while the other is down. With 1, a lost drive damages every volume.",
 	}
 )
 
@@ -99,7 +93,7 @@ func replicasOf(form url.Values) (uint64, error) {
 }
 
 var createPoolAction = action{
-	Title: "Create a pool", Says: "A pool stores its volumes on the chunkservers of one class. Pools of one class share their disks.", done: "Pool created.", home: "/pools",
+	Title: "Create a pool", Says: "A pool stores its volumes on the drives of one class. Pools of one class share their drives.", done: "Pool created.", home: "/pools",
 	Fields:  []field{{Name: "Name", Label: "Name", Hint: "For example ssd"}, classField, replicasField},
 	prepare: func(ctx context.Context, v *visitor, form *actionView) error { return offerClasses(ctx, v, form, "") },
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {

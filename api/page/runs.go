@@ -63,7 +63,7 @@ var findBackupsAction = action{
 		}
 		if err == nil && len(all.Jobs) == 0 {
 			form.Says = "The cluster has no backup job, so no machine can read a repository for it. To list the backups yourself:"
-			form.Fields, form.Copy = nil, []string{"localsnap backup list REPOSITORY"}
+			form.Fields, form.Copy = nil, []instruction{{Command: "localsnap backup list REPOSITORY"}}
 		}
 		return err
 	},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/overview"
 )
 
 // volumeView is the data of a volume's page.
@@ -21,6 +22,7 @@ type volumeView struct {
 	Lineage lineage
 	Taken   client.VolumeSpace
 	Graphs  []graph
+	Rate    overview.Rate
 
 	List      *listing
 	Snapshots []snapshotRow
@@ -28,6 +30,7 @@ type volumeView struct {
 	Reservations []client.Reservation
 	Clients      []client.Attachment // those that serve no reservation
 	MoreAttached int
+	Nodes        nodeList // names the gateways of Clients
 }
 
 type snapshotRow struct {
@@ -71,6 +74,7 @@ func (p *page) volume(w http.ResponseWriter, r *http.Request, v *visitor) {
 	}
 	now := time.Now()
 	body.Graphs = volumeGraphs(now, p.history.recent(now), body.ID)
+	body.Rate = p.history.latestRates(now)[body.ID]
 	p.show(w, r, http.StatusOK, "volume", view{Title: shown(path.Base(file)), At: "/volumes", Visitor: v, Body: body})
 }
 
@@ -113,6 +117,11 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 	clients := slices.DeleteFunc(open.Attachments, func(a client.Attachment) bool { return a.Reservation != "" })
 	view.Reservations, view.Clients = reserved.Reservations, clients[:min(len(clients), maxAttached)]
 	view.MoreAttached = reserved.TotalCount + len(clients) - len(view.Reservations) - len(view.Clients)
+	if len(clients) > 0 {
+		if view.Nodes, err = v.nodes(ctx); err != nil {
+			return err
+		}
+	}
 	return view.fetchSnapshots(ctx, v)
 }
 

@@ -3,12 +3,14 @@ package page
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/overview"
 )
 
 // crumb is one directory in the breadcrumb trail.
@@ -48,7 +50,8 @@ type volumesView struct {
 	Files  []client.FileInfo
 	Trash  bool // these are deleted volumes
 
-	Attached map[string][]string // where each volume is attached, by path
+	Attached map[string][]string      // where each volume is attached, by path
+	Rates    map[string]overview.Rate // of the active volumes, by ID
 }
 
 // Prefix returns the directory with a trailing slash, which is how the path of a new volume begins.
@@ -57,10 +60,11 @@ func (v volumesView) Prefix() string { return strings.TrimSuffix(v.Dir, "/") + "
 // Relative returns a path relative to the directory.
 func (v volumesView) Relative(file string) string { return strings.TrimPrefix(file, v.Prefix()) }
 
-// Pooled reports whether the table needs a column for pools.
-func (v volumesView) Pooled() bool {
-	return slices.ContainsFunc(v.Files, func(f client.FileInfo) bool { return f.Type == client.Volume && poolOf(f) != defaultName })
-}
+// copyPath matches the path that package disk gives to the clone through which it attaches a snapshot.
+var copyPath = regexp.MustCompile(`/copy-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+
+// temporary reports whether a volume is deleted when its disk is detached.
+func temporary(file string) bool { return copyPath.MatchString(file) }
 
 // BackedUp reports whether the table needs a column for backups.
 func (v volumesView) BackedUp() bool {
@@ -71,7 +75,7 @@ func (v volumesView) BackedUp() bool {
 func (p *page) volumes(w http.ResponseWriter, r *http.Request, v *visitor) {
 	dir := cmp.Or(r.FormValue("dir"), "/")
 	l, list := newListing(r, "dir", dir), v.lister(r.Context())
-	body := volumesView{Dir: dir, Crumbs: crumbs(dir), List: l, Trash: dir == client.RecycleBin}
+	body := volumesView{Dir: dir, Crumbs: crumbs(dir), List: l, Trash: dir == client.RecycleBin, Rates: p.history.latestRates(time.Now())}
 	var err error
 	switch {
 	case l.Query != "":
@@ -110,23 +114,25 @@ func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
 			return places, unlessOlder(err)
 		}
 		if r.Parked {
-			r.Machine = "parked"
+			add(r.File, "parked")
+		} else {
+			add(r.File, "disk on "+r.Machine)
 		}
-		add(r.File, r.Machine)
 	}
 	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user()})
-	var nodes client.NodesReply
-	if err == nil && v.Admin && len(open.Attachments) > 0 {
-		nodes, err = v.api.ListNodes(ctx, client.ListNodesRequest{})
+	var nodes nodeList
+	if err == nil && len(open.Attachments) > 0 {
+		nodes, err = v.nodes(ctx)
 	}
 	for _, a := range open.Attachments {
-		gateway := fmt.Sprintf("gateway %.8s", a.Gateway)
-		if i := slices.IndexFunc(nodes.Nodes, func(n client.Node) bool { return n.Gateway == a.Gateway }); i >= 0 {
-			gateway = nodes.Nodes[i].Name
+		if a.Reservation != "" {
+			continue
 		}
-		if a.Reservation == "" {
-			add(a.File, "NBD at "+gateway)
+		place := "NBD"
+		if node := nodes.OfGateway(a.Gateway); node != "" {
+			place += " at " + node
 		}
+		add(a.File, place)
 	}
 	return places, unlessOlder(err)
 }

@@ -1,9 +1,15 @@
 "use strict";
 
-// Show times in the visitor's time zone.
+// Show times in the visitor's time zone. A wide table shows only the date, or the time if it is today.
 function localize(root) {
   for (const time of root.querySelectorAll("time")) {
-    time.textContent = new Date(time.dateTime).toLocaleString([], {dateStyle: "medium", timeStyle: "short"});
+    const date = new Date(time.dateTime);
+    time.textContent = date.toLocaleString([], {dateStyle: "medium", timeStyle: "short"});
+    if (time.closest("[data-short-times]")) {
+      const today = date.toDateString() === new Date().toDateString();
+      time.title = time.textContent;
+      time.textContent = date.toLocaleString([], today ? {timeStyle: "short"} : {dateStyle: "short"});
+    }
   }
 }
 
@@ -18,6 +24,7 @@ function copyable(root) {
       document.execCommand("copy"); // the Clipboard API requires HTTPS
       getSelection().removeAllRanges();
       button.textContent = "Copied";
+      setTimeout(() => button.blur(), 2000); // the page does not refresh while the button has the focus
     };
     line.append(button);
   }
@@ -40,7 +47,7 @@ function dress(root) {
   label(root);
 }
 
-// Replace old with now. Branches of the lineage stay folded or unfolded, and keep the focus.
+// Replace old with now. Findings and branches of the lineage stay folded or unfolded, and keep the focus.
 function swap(old, now) {
   const branches = new Map([...now.querySelectorAll("[data-fold]")].map((branch) => [branch.dataset.fold, branch]));
   for (const branch of old.querySelectorAll("[data-fold]")) {

@@ -1,0 +1,153 @@
+package page
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/overview"
+)
+
+// start redirects to the visitor's home page.
+func (p *page) start(w http.ResponseWriter, r *http.Request, v *visitor) {
+	to := "/volumes"
+	if v.Admin {
+		to = "/nodes"
+	}
+	http.Redirect(w, r, to, http.StatusSeeOther)
+}
+
+// overview renders the cluster's health, nodes, pools and graphs.
+func (p *page) overview(w http.ResponseWriter, r *http.Request, v *visitor) {
+	now, evidence, err := p.observer.Look(r.Context(), v.api)
+	if err != nil {
+		p.fail(w, r, v, err)
+		return
+	}
+	body := newOverview(now, evidence)
+	body.Graphs = clusterGraphs(now.Time, p.history.recent(now.Time))
+	p.show(w, r, http.StatusOK, "overview", view{Title: "Overview", At: "/nodes", Visitor: v, Body: body})
+}
+
+// overviewView is the data of the overview.
+type overviewView struct {
+	*overview.Cluster
+	Well         bool      // there are no warnings or problems
+	Findings     []finding // the most urgent problems and warnings
+	MoreFindings []finding // the others, and all notes
+	Progress     *doctor.Progress
+	RebuildLimit uint64          // bytes per second, if one applies to the running rebuild
+	Restart      *client.Restart // nil unless a rolling restart is running
+
+	Nodes    nodeList
+	Leader   string                   // ID of the server
+	Replicas map[uint64]replicaCounts // by chunkserver ID
+
+	All        overview.Rate
+	Used, Free uint64 // bytes, on all drives
+	Promised   uint64 // provisioned bytes
+	Taken      uint64 // bytes used by volumes and snapshots before replication; 0 if unknown
+	Graphs     []graph
+	MoreTasks  int // background tasks that are not shown
+	MoreOpen   int // attachments that are not shown
+}
+
+const (
+	// maxRows limits tables that grow with the cluster.
+	maxRows = 50
+	// maxFindings limits the findings that are not folded away, so that the nodes stay in view.
+	maxFindings = 3
+)
+
+func newOverview(now *overview.Cluster, e *doctor.Evidence) overviewView {
+	view := overviewView{
+		Cluster: now, Progress: doctor.ProgressOf(now.Rebuild), RebuildLimit: e.Fleet.RebuildLimits.Rebalance,
+		Nodes: e.Nodes.Nodes, Replicas: countReplicas(e.Pool.Copysets), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken,
+	}
+	view.setFindings(doctor.Judge(e))
+	if now.Rebuild != nil && now.Rebuild.Missing {
+		view.RebuildLimit = e.Fleet.RebuildLimits.Rebuild
+	}
+	if r := e.Nodes.Restart; r != nil && len(r.Pending) > 0 && r.Failure == "" {
+		view.Restart = r
+	}
+	for _, s := range now.Servers {
+		if s.Role == client.ServerLeader {
+			view.Leader = s.ID
+		}
+	}
+	for _, c := range now.Chunkservers {
+		view.All = view.All.Plus(c.Rate)
+		view.Used += c.Used
+		view.Free += c.Free
+	}
+	view.MoreTasks, now.Jobs = cut(now.Jobs)
+	view.MoreOpen, now.Attachments = cut(now.Attachments)
+	return view
+}
+
+func (v *overviewView) setFindings(all []doctor.Finding) {
+	v.Well = doctor.Healthy(all)
+	for _, f := range all {
+		switch {
+		case v.Progress != nil && f.What == v.Progress.String(): // the rebuild has its own card
+		case f.Severity != doctor.Note && len(v.Findings) < maxFindings:
+			v.Findings = append(v.Findings, finding{f, len(v.Findings) == 0})
+		default:
+			v.MoreFindings = append(v.MoreFindings, finding{f, false})
+		}
+	}
+}
+
+// finding is the card of one finding.
+type finding struct {
+	doctor.Finding
+	Open bool // its steps are visible without a click
+}
+
+// instruction is a text and the command that it introduces. Either may be empty.
+type instruction struct{ Text, Command string }
+
+// Instructions returns the finding's steps, each with its command separated so that it can be copied.
+func (f finding) Instructions() (list []instruction) {
+	for i, step := range f.Steps() {
+		command := f.Actions[i].Command
+		list = append(list, instruction{strings.TrimSpace(strings.TrimSuffix(step, command)), command})
+	}
+	return list
+}
+
+// replicaCounts summarizes the replicas on one drive. Stale includes those that are resyncing.
+type replicaCounts struct{ All, Stale, Resyncing int }
+
+func countReplicas(copysets []client.Copyset) map[uint64]replicaCounts {
+	drives := make(map[uint64]replicaCounts)
+	for _, set := range copysets {
+		for _, m := range set.Members {
+			counts := drives[m.Chunkserver]
+			counts.All++
+			if m.State != client.MemberInSync {
+				counts.Stale++
+			}
+			if m.State == client.MemberSyncing {
+				counts.Resyncing++
+			}
+			drives[m.Chunkserver] = counts
+		}
+	}
+	return drives
+}
+
+// share formats part as a percentage of all. It rounds up, so that a small fault does not read as 0%.
+func share(part, all int) string {
+	all = max(all, part, 1)
+	return fmt.Sprintf("%d%%", (100*part+all-1)/all)
+}
+
+// cut returns the number of rows beyond maxRows, and the rows up to it.
+func cut[T any](rows []T) (more int, shown []T) {
+	n := min(len(rows), maxRows)
+	return len(rows) - n, rows[:n]
+}
