@@ -209,7 +209,7 @@ func (s *nodeSite) disturb(m *siteManual) {
 	s.first = nodeHosts[0]
 }
 
-// TestSiteDrill follows docs/protect/lost-cluster.md with three nodes per site, TLS and S3. It logs the times of the steps.
+// TestSiteDrill follows docs/protect/lost-cluster.md and standby-site.md with three nodes per site, TLS and S3. It logs the times of the steps.
 func TestSiteDrill(t *testing.T) {
 	if *versitygw == "" {
 		t.Skip("make test-s3 runs this")

@@ -24,7 +24,7 @@ type backupSite interface {
 	boot()
 }
 
-// siteManual runs the blocks of docs/protect/lost-cluster.md in their order, on the site that each names.
+// siteManual runs the blocks of docs/protect/lost-cluster.md and standby-site.md in their order, on the site that each names.
 type siteManual struct {
 	t      *testing.T
 	blocks []string // that have not run yet
@@ -45,13 +45,15 @@ const (
 
 func newSiteManual(t *testing.T) *siteManual {
 	need(t, "curl")
-	text, err := os.ReadFile("../docs/protect/lost-cluster.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	m := &siteManual{t: t, sites: make(map[string]backupSite), key: filepath.Join(t.TempDir(), "key")}
-	for _, b := range block.FindAllStringSubmatch(string(text), -1) {
-		m.blocks = append(m.blocks, b[1])
+	for _, page := range []string{"../docs/protect/lost-cluster.md", "../docs/protect/standby-site.md"} {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, b := range block.FindAllStringSubmatch(string(text), -1) {
+			m.blocks = append(m.blocks, b[1])
+		}
 	}
 	return m
 }

@@ -54,7 +54,7 @@ func checkPause(e *examination, j client.BackupJob) {
 		e.add(f).immediately()
 	case client.PausedByFailover:
 		f.What, f.Why = title+" after a failover", "This cluster no longer follows the other site."
-		f.Actions = steps(hand(`to follow it again, see docs/protect/lost-cluster.md, "The way back"`))
+		f.Actions = steps(hand(`to follow it again, see docs/protect/standby-site.md, "The way back"`))
 		e.add(f).logged()
 	default:
 		e.add(f).logged()

@@ -112,7 +112,7 @@ its schedule starts. The follow job is paused. Later attempts to follow fail unl
 
   localsnap backup failover
 
-See docs/protect/lost-cluster.md for the way back.`
+See docs/protect/standby-site.md for the way back.`
 }
 
 func (c *backupFailover) Run(ctx context.Context, a *access) error {

@@ -29,7 +29,7 @@ type topCmd struct {
 }
 
 func (*topCmd) Help() string {
-	return `Shows servers, pools, chunkservers, open volumes, rebuilds and background jobs, with IOPS and throughput.
+	return `Shows servers, pools, chunkservers, open volumes, rebuilds and background tasks, with IOPS and throughput.
 Press q or Ctrl-C to quit. For example:
 
   localsnap top

@@ -76,7 +76,7 @@ func (s *site) withoutGateway() *Cluster {
 	return &c
 }
 
-// The steps of docs/protect/lost-cluster.md keep both sites equal while volumes and settings change. Each
+// The steps of docs/protect/standby-site.md keep both sites equal while volumes and settings change. Each
 // command is first run in a way that must be refused.
 func testFailoverAndBack(t *testing.T, a, b *site) {
 	ctx := t.Context()
