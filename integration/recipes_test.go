@@ -47,7 +47,7 @@ func TestPostgresRecipe(t *testing.T) {
 	}
 	t.Parallel()
 	// The namespaces take the servers, disks and mounts with them, however the script ends.
-	out := runRecipe(t, t.TempDir(), "A PostgreSQL branch per CI job", `
+	out := runRecipe(t, t.TempDir(), "A PostgreSQL branch per CI build", `
 PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin | tail -1)
 awk '$1 ~ "^/dev/loop" && $2 ~ "^/tmp/" { print $2 }' /proc/mounts | xargs -r umount -l || true # disks of other tests
 mount -t tmpfs tmpfs /srv
