@@ -78,7 +78,7 @@ func (s *service) serveTargets(w http.ResponseWriter, r *http.Request, _ httprou
 
 // MetricsFor returns the series of s.Metrics that /metrics would serve to the sender of r.
 func (s *Server) MetricsFor(r *http.Request) (prometheus.Gatherer, error) {
-	return (&service{metadata: s.Metadata, identity: s.Identity}).visible(r, s.Metrics)
+	return (&service{metadata: s.Metadata, identity: s.Identity, now: time.Now}).visible(r, s.Metrics)
 }
 
 // visible returns the series of all that the sender of r may see. With TLS it requires a client
