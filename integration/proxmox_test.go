@@ -36,7 +36,7 @@ func TestProxmox(t *testing.T) {
 	c := start(t, t.TempDir())
 	for name, scenario := range map[string]func(p *pveCluster, a, b, c *pveNode){
 		"disks": pveDisks, "snapshots": pveSnapshots, "templates": pveTemplates, "streams": pveStreams, "migration": pveMigration,
-		"guest": pveGuest, "recovery": pveRecovery, "guards": pveGuards, "killed": pveKilled,
+		"guest": pveGuest, "recovery": pveRecovery, "guards": pveGuards, "killed": pveKilled, "borrowed": pveBorrowed, "fleecing": pveFleecing,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -337,6 +337,40 @@ func pveRecovery(p *pveCluster, a, b, c *pveNode) {
 	running.Close()
 	c.activate(v)
 	c.wantData(3, v)
+}
+
+// Guest 101 uses a disk that is named after the stopped guest 100.
+func pveBorrowed(p *pveCluster, a, b, c *pveNode) {
+	v := a.allocate(100, 1024)
+	p.place(100, a, "scsi0: "+v)
+	p.place(101, b, "scsi1: "+v)
+	b.activate(v)
+	a.refuses("guest 101", "activate_volumes", []string{v}) // as vzdump does
+	a.refuses("guest 101", "vdisk_free", v)
+	b.write(v, 1)
+
+	p.place(101, c, "scsi1: "+v) // an HA recovery
+	c.activate(v)
+	p.wantHolders(v, "c")
+	c.wantData(1, v)
+	found, err := p.api.ListFile(p.Context(), client.ListFileRequest{User: "root", File: p.path(v)})
+	a.must(err)
+	if group := found.FileInfos[0].Group; group != "proxmox-borrowed-101" {
+		p.Errorf("the disk is in the group %q, want that of guest 101", group)
+	}
+}
+
+// Backups skip fleecing images, also one whose allocation was killed before it was marked.
+func pveFleecing(p *pveCluster, a, _, _ *pveNode) {
+	a.call("vdisk_alloc", "ls", 100, "raw", "vm-100-fleece-0", 1024)
+	a.must(p.api.CreateFile(p.Context(), client.CreateFileRequest{User: "root", File: p.path("vm-100-fleece-1"), Size: 1}))
+	a.activate("ls:vm-100-fleece-1")
+	a.call("vdisk_alloc", "ls", 100, "raw", "vm-100-fleece-shop", 1024)
+	a.must(p.api.ExpectBackup(p.Context(), client.ExpectBackupRequest{User: "root", File: p.path("vm-100-fleece-shop")}))
+	out, err := a.command("backup", "create", p.dir, p.TempDir(), "--init").CombinedOutput()
+	if err != nil || strings.Count(string(out), "scratch volume") != 2 {
+		p.Errorf("want two scratch volumes, got %v:\n%s", err, out)
+	}
 }
 
 func pveGuards(p *pveCluster, a, b, _ *pveNode) {

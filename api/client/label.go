@@ -13,3 +13,7 @@ type LabelFileRequest struct {
 	File  string
 	Label string // up to 320 bytes; empty removes the label
 }
+
+// ScratchLabel marks a volume whose content is worthless after a restore. Backups of a directory skip
+// such a volume, provided that [Client.ExpectBackup] has also declared that it needs none.
+const ScratchLabel = "localsnap:scratch"

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"os"
+	"path"
 
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/internal/platform/proxmox"
@@ -17,6 +18,7 @@ type proxmoxCmd struct {
 
 	Operation string `arg:"" help:"The operation, such as activate."`
 	Directory string `required:"" help:"Directory of the storage's volumes."`
+	Storage   string `help:"ID of the storage in Proxmox. Default: the last element of --directory."`
 	Pool      string `help:"Pool of new volumes."`
 	KeyFile   string `help:"Key of an encrypted storage. The operation add creates it."`
 
@@ -46,7 +48,7 @@ func (c *proxmoxCmd) Run(ctx context.Context, a *access) error {
 	transfers.Frozen = m.Frozen
 	s := proxmox.Storage{
 		API: a.api, User: a.User, Dir: c.Directory, Pool: c.Pool, KeyFile: c.KeyFile, Disks: m, Fuse: c.Fuse, Transfer: transfers,
-		Config: c.Config, In: os.Stdin, Out: a.out, Notes: a.err,
+		ID: cmp.Or(c.Storage, path.Base(c.Directory)), Config: c.Config, In: os.Stdin, Out: a.out, Notes: a.err,
 	}
 	defer survivePipe()()
 	reply, err := s.Do(ctx, c.Operation, proxmox.Request{

@@ -58,6 +58,7 @@ sub call {
     my %flags = (
         %{ $flags // {} },
         user      => 'root',
+        storage   => $storeid,
         directory => $scfg->{$DIRECTORY},
         pool      => $scfg->{pool},
         servers   => $scfg->{$SERVERS},

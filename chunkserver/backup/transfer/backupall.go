@@ -129,6 +129,8 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 			}
 		case stateOf(f) == client.Standby:
 			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "standby volume"}, nil)
+		case f.Label == client.ScratchLabel && f.Backup != nil && f.Backup.MaxAge == 0:
+			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "scratch volume"}, nil)
 		case f.Deleting:
 			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "deleted, and kept only for its snapshots and clones"}, nil)
 		default:

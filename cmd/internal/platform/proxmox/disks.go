@@ -66,6 +66,7 @@ func (s *Storage) activate(ctx context.Context, r Request) (none Reply, err erro
 	if err := s.ensureBase(ctx, v); err != nil {
 		return none, err
 	}
+	s.markScratch(ctx, v) // its allocation may have been interrupted
 	// The source of a migration cannot be paired while its gateway is attaching the volume again.
 	passes := func(err error) bool {
 		return occupied(err) || r.MigratedFrom != "" && client.Refused(err, client.InvalidStatus)
@@ -79,7 +80,7 @@ func (s *Storage) attach(ctx context.Context, v volume, snapshot, migratedFrom s
 	if err != nil {
 		return err
 	}
-	n, err := readNode(s.Config, v.guest)
+	n, err := s.readNodeFor(v)
 	if err != nil {
 		return err
 	}
@@ -149,7 +150,7 @@ func (s *Storage) deactivate(ctx context.Context, r Request) (none Reply, err er
 	if err != nil {
 		return none, err
 	}
-	n, err := readNode(s.Config, 0) // the guest's configuration may be moving
+	n, err := readNode(s.Config)
 	if err != nil {
 		return none, err
 	}
@@ -203,7 +204,7 @@ func (s *Storage) planClear(ctx context.Context, v volume, selects selection) (c
 	if err != nil {
 		return c, err
 	}
-	c.node, err = readNode(s.Config, v.guest)
+	c.node, err = s.readNodeFor(v)
 	if err != nil {
 		return c, err
 	}

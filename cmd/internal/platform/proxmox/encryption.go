@@ -74,7 +74,7 @@ func writeKey(file string) error {
 // writeHeader gives a new volume its LUKS header, without which its snapshots could not be opened.
 // After an interruption, the first activation does that.
 func (s *Storage) writeHeader(ctx context.Context, v volume, key string) error {
-	n, err := readNode(s.Config, 0)
+	n, err := readNode(s.Config)
 	if err != nil {
 		return err
 	}

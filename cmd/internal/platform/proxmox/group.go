@@ -24,11 +24,11 @@ func (s *Storage) joinGuest(ctx context.Context, name string) error {
 	if err != nil || v.scratch() || v.template {
 		return err
 	}
-	n, err := readNode(s.Config, v.guest)
-	if err != nil {
+	n, err := s.readNodeFor(v)
+	if err := cmp.Or(err, n.unreadable); err != nil {
 		return err
 	}
-	group := fmt.Sprintf("%s%s-%d", groupPrefix, cmp.Or(n.cluster, n.name), v.guest)
+	group := fmt.Sprintf("%s%s-%d", groupPrefix, cmp.Or(n.cluster, n.name), n.principal().id)
 	if f.Group == group || f.Group != "" && !strings.HasPrefix(f.Group, groupPrefix) {
 		return nil
 	}

@@ -18,6 +18,7 @@ const baseSnapshot = "__base__"
 // can compute that path.
 var (
 	volumePattern    = regexp.MustCompile(`^(?:(base-\d+-[\w.-]+)/)?((vm|base)-(\d+)-([\w.-]+))$`)
+	fleecingPattern  = regexp.MustCompile(`^fleece-\d+$`)
 	snapshotPattern  = regexp.MustCompile(`^[\w.-]*$`)
 	directoryPattern = regexp.MustCompile(`^(/\w[\w.-]*)+$`)
 )
@@ -75,8 +76,11 @@ func (v volume) at(snapshot string) string { return strings.TrimSuffix(v.path+"@
 // scratch reports whether the volume holds saved memory or the fleecing data of a backup. Neither is of
 // any use after its deletion.
 func (v volume) scratch() bool {
-	return strings.HasPrefix(v.role, "state-") || strings.HasPrefix(v.role, "fleece-")
+	return strings.HasPrefix(v.role, "state-") || v.fleecing()
 }
+
+// fleecing reports whether vzdump has created the volume for the duration of one backup.
+func (v volume) fleecing() bool { return fleecingPattern.MatchString(v.role) }
 
 // freeName returns the first name of a guest's disk that is not among files. It also avoids the name of a
 // template, which the disk may become.

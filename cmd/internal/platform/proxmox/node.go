@@ -10,21 +10,27 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// node is this node's view of the Proxmox cluster, and of one guest.
+// node is this node's view of the Proxmox cluster, and of the guests of one volume.
 type node struct {
 	name    string
 	cluster string          // empty on a node that is in no cluster
 	members map[string]bool // including this node
 	quorate bool
 
-	guest     uint32
-	guestAt   string // the node that has the guest's configuration; empty if there is no such guest
-	migrating bool   // the configuration is here, and has "lock: migrate"
+	guests
 }
 
-// readNode reads Proxmox's cluster file system. It reads the quorum last, because a node without one
+// readNodeFor also reads the guests of a volume. It reads the quorum last, because a node without one
 // may have missed the move of a configuration.
-func readNode(config string, guest uint32) (n node, err error) {
+func (s *Storage) readNodeFor(v volume) (node, error) {
+	found := s.readGuests(v)
+	n, err := readNode(s.Config)
+	n.guests = found
+	return n, err
+}
+
+// readNode reads the members and the quorum from Proxmox's cluster file system.
+func readNode(config string) (n node, err error) {
 	var members struct {
 		NodeName string
 		NodeList map[string]struct{}
@@ -36,12 +42,9 @@ func readNode(config string, guest uint32) (n node, err error) {
 	if members.NodeName == "" {
 		return n, fmt.Errorf("%s/.members does not name this node: see systemctl status pve-cluster", config)
 	}
-	n = node{name: members.NodeName, cluster: members.Cluster.Name, members: map[string]bool{members.NodeName: true}, guest: guest}
+	n = node{name: members.NodeName, cluster: members.Cluster.Name, members: map[string]bool{members.NodeName: true}}
 	for name := range members.NodeList {
 		n.members[name] = true
-	}
-	if err := n.readGuest(config); err != nil {
-		return n, err
 	}
 	local, err := os.Lstat(filepath.Join(config, "local")) // writable exactly while the node is quorate
 	if err != nil {
@@ -49,31 +52,6 @@ func readNode(config string, guest uint32) (n node, err error) {
 	}
 	n.quorate = local.Mode()&0o200 != 0
 	return n, nil
-}
-
-// readGuest sets guestAt and migrating.
-func (n *node) readGuest(config string) error {
-	var guests struct {
-		IDs map[uint32]struct{ Node, Type string }
-	}
-	if err := readJSON(filepath.Join(config, ".vmlist"), &guests); err != nil {
-		return err
-	}
-	found := guests.IDs[n.guest]
-	n.guestAt = found.Node
-	if n.guestAt != n.name {
-		return nil
-	}
-	folder := found.Type
-	if folder == "qemu" {
-		folder = "qemu-server"
-	}
-	text, err := os.ReadFile(filepath.Join(config, "nodes", n.name, folder, fmt.Sprint(n.guest, ".conf")))
-	if err != nil {
-		return fmt.Errorf("read the configuration of guest %d, which may just have moved: %w", n.guest, err)
-	}
-	n.migrating = lockOf(string(text)) == "migrate"
-	return nil
 }
 
 func readJSON(file string, value any) error {
@@ -85,19 +63,6 @@ func readJSON(file string, value any) error {
 		return fmt.Errorf("read %s: %w; see systemctl status pve-cluster", file, err)
 	}
 	return nil
-}
-
-// lockOf returns the lock of a guest's configuration. The sections that follow describe snapshots.
-func lockOf(config string) string {
-	for line := range strings.Lines(config) {
-		if strings.HasPrefix(line, "[") {
-			break
-		}
-		if lock, ok := strings.CutPrefix(line, "lock:"); ok {
-			return strings.TrimSpace(lock)
-		}
-	}
-	return ""
 }
 
 const (

@@ -2,12 +2,13 @@
 // (deploy/proxmox) runs localsnap proxmox once for each of its methods, which calls [Storage.Do].
 //
 // A storage is one directory of volumes, named as Proxmox names them (name.go). A guest uses them as kernel
-// disks. The node that has a guest's configuration file owns its disks, because Proxmox moves that file
-// only in a migration, or after it has fenced the old node (rules.go).
+// disks. The node that has a guest's configuration file owns the disks that the file names (guest.go), because
+// Proxmox moves that file only in a migration, or after it has fenced the old node (rules.go).
 //
 // # Invariants
 //
 //   - The plugin never ends a reservation that has another purpose than this Proxmox cluster.
+//   - It never ends the reservation of another node on which a guest names the volume.
 //   - It never detaches a disk that is in use, and never reuses a device whose reservation has ended.
 //   - Creating a volume or snapshot that exists fails, although the API would report success.
 //   - A listing is complete or fails. Proxmox decides from it which names are free, and whether a
@@ -32,6 +33,7 @@ import (
 type Storage struct {
 	API      *client.Client
 	User     string
+	ID       string // its name in Proxmox
 	Dir      string // holds the volumes
 	Pool     string // of new volumes; empty for the default
 	KeyFile  string // empty unless the volumes are encrypted

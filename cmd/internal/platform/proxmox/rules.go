@@ -1,6 +1,7 @@
 package proxmox
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -19,18 +20,23 @@ type activation struct {
 //
 //  1. In a live migration, pair with the source's reservation, and end any third one.
 //  2. If there are no others, reserve the volume or keep the disk.
-//  3. If this node owns the guest, end all others. This covers HA recovery and leftovers.
+//  3. If this node owns the volume, end all others. This covers HA recovery and leftovers.
 //  4. Keep a working disk, or else fail.
+//
+// No rule ends the reservation of another node on which a guest names the volume.
 func (n node) planActivation(own *client.Reservation, others []client.Reservation, migratedFrom string) (activation, error) {
 	source := slices.IndexFunc(others, func(r client.Reservation) bool { return writes(r) && nodeOf(r) == migratedFrom })
 	foreign, notOwner := n.checkMade(others), n.whyNotOwner()
-	confirm := own != nil && own.Doubtful && notOwner == ""
+	used := n.checkUnused(others)
+	// After a restore of the metadata, a guest on another node may have a disk that the cluster does not list.
+	shared := slices.ContainsFunc(n.users, func(g guest) bool { return g.node != n.name })
+	confirm := own != nil && own.Doubtful && notOwner == "" && !shared
 	switch {
 	case source >= 0 && foreign == nil:
-		return activation{pairWith: &others[source]}, nil
+		return activation{pairWith: &others[source]}, n.checkUnused(without(others, source))
 	case len(others) == 0:
 		return activation{takeOver: confirm}, nil
-	case notOwner == "" && foreign == nil:
+	case notOwner == "" && foreign == nil && used == nil:
 		// A takeover leaves no moment in which the volume is free, and does not wait for a dead node's lease.
 		if holder := slices.IndexFunc(others, writes); own == nil && holder >= 0 {
 			return activation{end: without(others, holder), takeOver: true}, nil
@@ -40,17 +46,19 @@ func (n node) planActivation(own *client.Reservation, others []client.Reservatio
 		return activation{}, nil
 	case foreign != nil:
 		return activation{}, foreign
+	case used != nil:
+		return activation{}, used
 	}
 	return activation{}, heldError(others[0], notOwner)
 }
 
 // checkClear returns an error unless this node may end reservations, none of which is that of a local disk.
 func (n node) checkClear(others []client.Reservation) error {
-	if err := n.checkMade(others); err != nil {
+	if err := cmp.Or(n.checkMade(others), n.checkUnused(others)); err != nil {
 		return err
 	}
 	notOwner := n.whyNotOwner()
-	if notOwner == "" || n.quorate && n.guestAt == "" {
+	if notOwner == "" || n.quorate && len(n.users) == 0 && n.nominal.node == "" {
 		return nil
 	}
 	for _, r := range others {
@@ -61,17 +69,37 @@ func (n node) checkClear(others []client.Reservation) error {
 	return nil
 }
 
-// whyNotOwner returns the reason why another node may be running the guest, or "" if none can.
+// checkUnused returns an error if a guest on another node may be using one of the reservations.
+func (n node) checkUnused(others []client.Reservation) error {
+	for _, r := range others {
+		name := volume{path: r.File}.at(r.Name)
+		if n.unreadable != nil {
+			return fmt.Errorf("%s is attached on %s, and a guest may be using it: %w; retry when that file is readable", name, r.Machine, n.unreadable)
+		}
+		for _, g := range n.users {
+			if g.node == nodeOf(r) && g.node != n.name {
+				return fmt.Errorf("%s is attached on %s, and is a disk of guest %d there: stop or migrate that guest, or detach the disk from it", name, r.Machine, g.id)
+			}
+		}
+	}
+	return nil
+}
+
+// whyNotOwner returns the reason why this node may not take the volume, or "" if it may.
 func (n node) whyNotOwner() string {
+	owners := n.owners()
+	migrating := slices.IndexFunc(owners, func(g guest) bool { return g.migrating })
 	switch {
 	case !n.quorate:
 		return "this node has no quorum"
-	case n.guestAt == "":
-		return fmt.Sprintf("guest %d does not exist", n.guest)
-	case n.guestAt != n.name:
-		return fmt.Sprintf("guest %d belongs to node %s", n.guest, n.guestAt)
-	case n.migrating:
-		return fmt.Sprintf("guest %d is locked for a migration", n.guest)
+	case n.unreadable != nil:
+		return "a guest's configuration is unreadable"
+	case owners[0].node == "":
+		return fmt.Sprintf("guest %d does not exist", owners[0].id)
+	case !slices.ContainsFunc(owners, func(g guest) bool { return g.node == n.name }):
+		return fmt.Sprintf("guest %d belongs to node %s", owners[0].id, owners[0].node)
+	case migrating >= 0:
+		return fmt.Sprintf("guest %d is locked for a migration", owners[migrating].id)
 	}
 	return ""
 }

@@ -15,16 +15,29 @@ import (
 // The scenarios on a real cluster are in TestProxmox, in the package integration.
 
 func nodeA(change func(*node)) node {
-	n := node{name: "a", cluster: "c", members: map[string]bool{"a": true, "b": true}, quorate: true, guest: 100, guestAt: "a"}
+	n := node{name: "a", cluster: "c", members: map[string]bool{"a": true, "b": true}, quorate: true}
+	n.nominal = guest{id: 100, node: "a"}
 	change(&n)
 	return n
 }
 
-func owner(*node)       {}
-func elsewhere(n *node) { n.guestAt = "b" }
-func migrating(n *node) { n.migrating = true }
-func isolated(n *node)  { n.quorate = false }
-func noGuest(n *node)   { n.guestAt = "" }
+func owner(*node)        {}
+func elsewhere(n *node)  { n.nominal.node = "b" }
+func migrating(n *node)  { n.nominal.migrating = true }
+func isolated(n *node)   { n.quorate = false }
+func noGuest(n *node)    { n.nominal.node = "" }
+func unreadable(n *node) { n.unreadable = io.ErrUnexpectedEOF }
+
+// usedOn adds the guests 101, 102 and so on as users. Their nodes are words such as "a" and "b:migrating".
+func usedOn(nodes string, change func(*node)) func(*node) {
+	return func(n *node) {
+		change(n)
+		for i, word := range strings.Fields(nodes) {
+			at, locked := strings.CutSuffix(word, ":migrating")
+			n.users = append(n.users, guest{uint32(101 + i), at, locked})
+		}
+	}
+}
 
 // reservations parses words such as "b" and "c:waiting".
 func reservations(text string) (all []client.Reservation) {
@@ -70,6 +83,22 @@ func TestPlanActivation(t *testing.T) {
 		{migrating, "", "b", "", "locked for a migration"},
 		{isolated, "", "b", "", "no quorum"},
 		{noGuest, "", "b", "", "does not exist"},
+		{usedOn("a", noGuest), "", "b", "", "take over"},
+		{usedOn("a", elsewhere), "", "b", "", "take over"},
+		{usedOn("a c", owner), "", "b", "", "take over"},
+		{usedOn("a", owner), "", "a", "", "take over"},
+		{usedOn("a b", owner), "", "b.example.com", "", "guest 102 there"},
+		{usedOn("a b", owner), "a", "b", "", "attach"},
+		{usedOn("a b", owner), "a:doubtful", "", "", "attach"},
+		{usedOn("c", owner), "", "b", "", "belongs to node c"},
+		{usedOn("a c:migrating", owner), "", "b", "", "guest 102 is locked"},
+		{usedOn("a", isolated), "", "b", "", "no quorum"},
+		{usedOn("b:migrating", noGuest), "", "b c", "b", "pair b"},
+		{usedOn("b:migrating c", noGuest), "", "b c", "b", "guest 102 there"},
+		{unreadable, "", "b", "", "may be using it"},
+		{unreadable, "", "", "", "attach"},
+		{unreadable, "a:doubtful", "", "", "attach"},
+		{unreadable, "", "b", "b", "pair b"},
 	} {
 		var own *client.Reservation
 		if c.own != "" {
@@ -104,6 +133,8 @@ func TestCheckClear(t *testing.T) {
 		{owner, "b", true}, {noGuest, "b", true}, {elsewhere, "b:reader", true}, {isolated, "", true},
 		{owner, "b:foreign", false}, {elsewhere, "c:reader b", false}, {migrating, "b", false}, {isolated, "b", false},
 		{func(n *node) { noGuest(n); isolated(n) }, "b", false},
+		{usedOn("a", noGuest), "b", true}, {usedOn("b", noGuest), "b", false}, {usedOn("a b", owner), "b:reader", false},
+		{usedOn("c:migrating", noGuest), "b", false}, {unreadable, "b:reader", false}, {unreadable, "", true},
 	} {
 		if err := nodeA(c.node).checkClear(reservations(c.others)); (err == nil) != c.allowed {
 			t.Errorf("%+v with %q: %v", nodeA(c.node), c.others, err)
@@ -154,21 +185,51 @@ func TestReadNode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	err := os.CopyFS(dir, fstest.MapFS{
-		".members":             {Data: []byte(`{"nodename": "a", "version": 0}`)},
-		".vmlist":              {Data: []byte(`{"version": 3, "ids": {"100": {"node": "a", "type": "lxc", "version": 2}, "101": {"node": "a", "type": "qemu"}}}`)},
-		"nodes/a/lxc/100.conf": {Data: []byte("#lock: migrate\nlock: backup\n\n[s]\nlock: migrate\n")},
-		"local":                {},
+		".members":                     {Data: []byte(`{"nodename": "a", "version": 0}`)},
+		".vmlist":                      {Data: []byte(`{"version": 3, "ids": {"100": {"node": "a", "type": "lxc", "version": 2}, "101": {"node": "a", "type": "qemu"}}}`)},
+		"nodes/a/lxc/100.conf":         {Data: []byte("#lock: migrate\nlock: backup\n\n[s]\nlock: migrate\n")},
+		"nodes/a/qemu-server/101.conf": {Data: []byte("scsi0: ls:vm-100-disk-0\n")},
+		"local":                        {},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n, err := readNode(dir, 100); err != nil || n.whyNotOwner() != "" || n.purpose() != "Proxmox VE node a" {
+	s, v := Storage{ID: "ls", Config: dir}, volume{name: "vm-100-disk-0", guest: 100}
+	if n, err := s.readNodeFor(v); err != nil || n.nominal != (guest{id: 100, node: "a"}) || n.principal().id != 101 || n.whyNotOwner() != "" || n.purpose() != "Proxmox VE node a" {
 		t.Errorf("%+v, %v", n, err)
 	}
-	if _, err := readNode(dir, 101); err == nil {
+	if err := os.Remove(dir + "/nodes/a/qemu-server/101.conf"); err != nil {
+		t.Fatal(err)
+	}
+	if s.readGuests(v).unreadable == nil {
 		t.Error("got no error for an unreadable configuration")
 	}
-	if _, err := readNode(t.TempDir(), 100); err == nil {
+	if _, err := readNode(t.TempDir()); err == nil {
 		t.Error("got no error for an unmounted file system")
+	}
+}
+
+func TestConfigNamesVolume(t *testing.T) {
+	t.Parallel()
+	s := Storage{ID: "ls"}
+	reference := s.referenceTo(volume{name: "vm-9-disk-1", path: "/d/vm-9-disk-1"})
+	for config, want := range map[string]bool{
+		"scsi0: ls:vm-9-disk-1":                                    true,
+		"scsi0: cache=none,file=ls:vm-9-disk-1,size=1G\n":          true,
+		"mp0: volume=ls:base-8-disk-0/vm-9-disk-1,mp=/srv":         true,
+		"scsi0: /dev/disk/by-localsnap/d/vm-9-disk-1":              true,
+		"[old]\n[PENDING]\nscsi0: ls:vm-9-disk-1":                  true,
+		"[pve:pending]\nmp0: ls:vm-9-disk-1":                       true,
+		"[special:fleecing]\nfleecing-images: ls:a,ls:vm-9-disk-1": true,
+		"scsi0: ls:vm-9-disk-10":                                   false,
+		"scsi0: other-ls:vm-9-disk-1":                              false,
+		"unused0: ls:vm-9-disk-1":                                  false,
+		"#was: ls:vm-9-disk-1":                                     false,
+		"[special]\nscsi0: ls:vm-9-disk-1":                         false,
+		"[PENDING]\n[old]\nscsi0: ls:vm-9-disk-1":                  false,
+	} {
+		if _, got := parseConfig(config, reference); got != want {
+			t.Errorf("%q: got %v, want %v", config, got, want)
+		}
 	}
 }

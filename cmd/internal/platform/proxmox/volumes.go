@@ -190,10 +190,28 @@ func (s *Storage) allocate(ctx context.Context, r Request) (Reply, error) {
 	s.sweep(ctx)
 	size = client.WithHeader(size, s.encrypted())
 	err = s.API.CreateFile(ctx, client.CreateFileRequest{User: s.User, File: v.path, Bytes: size, PoolSet: s.Pool, Encrypted: s.encrypted()})
+	if err == nil {
+		s.markScratch(ctx, v)
+	}
 	if err == nil && s.encrypted() {
 		err = s.writeHeader(ctx, v, key)
 	}
 	return Reply{Name: v.name}, err
+}
+
+// markScratch keeps a fleecing image out of localsnap's backups, and ignores other volumes. A failure must
+// not fail Proxmox's backup, and is only noted.
+func (s *Storage) markScratch(ctx context.Context, v volume) {
+	if !v.fleecing() {
+		return
+	}
+	err := s.API.ExpectBackup(ctx, client.ExpectBackupRequest{User: s.User, File: v.path, MaxAge: 0})
+	if err == nil {
+		err = s.API.LabelFile(ctx, client.LabelFileRequest{User: s.User, File: v.path, Label: client.ScratchLabel})
+	}
+	if err != nil {
+		fmt.Fprintf(s.Notes, "%s is not marked as scratch, so localsnap's backups may include it; its next activation retries: %v\n", v.path, err)
+	}
 }
 
 // clone creates a lazy clone. A flatten would block resizing, renaming and rollbacks.
@@ -280,6 +298,9 @@ func (s *Storage) rename(ctx context.Context, r Request) (Reply, error) {
 	}
 	if v.template {
 		return Reply{}, fmt.Errorf("%s is a template, and its clones refer to its name: clone it instead", v.path)
+	}
+	if v.fleecing() {
+		return Reply{}, fmt.Errorf("%s is a fleecing image, which backups would skip under any name: delete it, and create a new disk", v.path)
 	}
 	to, err := s.newDisk(ctx, r.Guest, r.Name)
 	if err != nil {
