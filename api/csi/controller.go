@@ -188,6 +188,9 @@ func (c controller) ControllerPublishVolume(ctx context.Context, r *csi.Controll
 	if source, ok := migrationSource(others); ok && multiWriter(r.VolumeCapability) {
 		return &csi.ControllerPublishVolumeResponse{PublishContext: map[string]string{keySource: source.UUID}}, nil
 	}
+	if len(others) == 2 && others[0].Peer == others[1].UUID {
+		return nil, stillPaired(r.VolumeId, others[0], others[1])
+	}
 	for _, other := range others {
 		if !(other.Readonly && readOnly(r.VolumeCapability)) {
 			return nil, refuse(codes.FailedPrecondition, r.VolumeId+" is attached to "+other.Machine)
@@ -222,7 +225,10 @@ func (c controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contro
 			}
 		}
 	}
-	return &csi.ControllerUnpublishVolumeResponse{}, d.forgetRenames(ctx, records)
+	if err := d.endPermits(ctx, r.VolumeId, ids...); err != nil {
+		return nil, err
+	}
+	return &csi.ControllerUnpublishVolumeResponse{}, d.deleteRecords(ctx, records)
 }
 
 func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {

@@ -2,9 +2,11 @@ package csi
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -43,4 +45,45 @@ func migrationSource(others []client.Reservation) (client.Reservation, bool) {
 		return client.Reservation{}, false
 	}
 	return others[0], true
+}
+
+// pairingSource returns the node with which this one may pair, or "". Published is the keySource of its publish context.
+func (d *Driver) pairingSource(ctx context.Context, volume, published string) (string, error) {
+	others, err := d.elsewhere(ctx, volume, d.Node)
+	source, ok := migrationSource(others)
+	if err != nil || !ok {
+		return "", err
+	}
+	if source.UUID == published {
+		return source.Machine, nil
+	}
+	permits, err := d.permits(ctx, volume)
+	if !slices.Contains(permits, permit{d.Node, source.UUID}) {
+		return "", err
+	}
+	return source.Machine, nil
+}
+
+// explainOccupied replaces the error for a volume that another node's pod has. The cluster would advise
+// ending that reservation, which takes the disk from the running pod.
+func (d *Driver) explainOccupied(ctx context.Context, volume string, cause error) error {
+	if !client.Refused(cause, client.Occupied) {
+		return cause
+	}
+	others, err := d.elsewhere(ctx, volume, d.Node)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(others, func(r client.Reservation) bool { return r.Purpose == Purpose && !r.Doubtful })
+	if i < 0 {
+		return cause
+	}
+	return refuse(codes.FailedPrecondition, fmt.Sprintf("%s is in use by a pod on %s: wait until that pod has stopped. "+
+		"If this is a migration, cancel it, and start it again once kubectl get volumeattachments no longer lists the volume on %s", volume, others[i].Machine, d.Node))
+}
+
+// stillPaired returns the error for a third node. The source of the last migration may be unable to unstage the volume.
+func stillPaired(volume string, a, b client.Reservation) error {
+	return refuse(codes.FailedPrecondition, fmt.Sprintf("%s is attached to %s and %s for a migration. "+
+		"If that has ended, read the driver's log on the node that the guest has left: its LVM or RAID may hold the disk", volume, a.Machine, b.Machine))
 }

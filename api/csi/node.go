@@ -145,13 +145,11 @@ func (n node) stage(ctx context.Context, r stageRequest) error {
 		}
 	}
 	if multiWriter(use) {
-		others, err := d.elsewhere(ctx, volume, d.Node)
+		source, err := d.pairingSource(ctx, volume, r.GetPublishContext()[keySource])
 		if err != nil {
 			return err
 		}
-		if source, ok := migrationSource(others); ok && source.UUID == r.GetPublishContext()[keySource] {
-			wish.PairWith = source.Machine
-		}
+		wish.PairWith = source
 	}
 	before, err := n.working(ctx, name)
 	if stale(err) {
@@ -174,7 +172,12 @@ func (n node) stage(ctx context.Context, r stageRequest) error {
 				return refuse(codes.Unavailable, fmt.Sprintf("%v; detach: %v", err, failed)) // not final, so the kubelet unstages
 			}
 		}
-		return err
+		return d.explainOccupied(ctx, volume, err)
+	}
+	if multiWriter(use) {
+		if err := d.endPermits(ctx, volume, d.Node); err != nil {
+			return refuse(codes.Unavailable, err.Error()) // not final, because the disk is attached
+		}
 	}
 	// A clone can be larger than its file system. The volume is usable at the old size, too.
 	if err := d.Disks.Grow(ctx, name); err != nil {
@@ -255,6 +258,9 @@ func (n node) NodeUnstageVolume(ctx context.Context, r *csi.NodeUnstageVolumeReq
 		return nil, err
 	}
 	defer unlock()
+	if err := n.driver.permitReturn(ctx, r.VolumeId); err != nil {
+		n.driver.Log.Warn("cannot record the migration, so a migration back to this node may need a second attempt", "volume", r.VolumeId, "err", err)
+	}
 	if err := n.detach(ctx, disk.NameOf(r.VolumeId)); err != nil {
 		return nil, err
 	}

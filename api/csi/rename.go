@@ -80,8 +80,8 @@ func (d *Driver) renames(ctx context.Context, volume, node string) (ids, records
 	return ids, records, nil
 }
 
-// forgetRenames deletes records of a volume, and their directory once it is empty.
-func (d *Driver) forgetRenames(ctx context.Context, records []string) error {
+// deleteRecords deletes records of a volume, and their directory once it is empty.
+func (d *Driver) deleteRecords(ctx context.Context, records []string) error {
 	for _, record := range records {
 		err := d.API.DeleteFile(ctx, client.DeleteFileRequest{User: d.User, File: record})
 		if err != nil && !client.Refused(err, client.NotExist) {

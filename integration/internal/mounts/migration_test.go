@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -88,6 +89,60 @@ func TestMigration(t *testing.T) {
 	}
 	m.must(device.Close())
 	m.unmount(k, "vm", "target")
+}
+
+// A virtual machine leaves this node, and returns before Kubernetes has unpublished the volume.
+func TestMigrationBack(t *testing.T) {
+	m, ctx := newMachine(t, "", "plain"), t.Context()
+	k := newKubelet(m)
+	k.use.AccessMode.Mode = csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER
+	k.use.AccessType = &csi.VolumeCapability_Block{Block: new(csi.VolumeCapability_BlockVolume)}
+	k.context = map[string]string{"migratable": "true"}
+	info, err := k.NodeGetInfo(ctx, new(csi.NodeGetInfoRequest))
+	m.must(err)
+	migrateAway := func(name string) client.Reservation {
+		m.must(commandLine{m}.create(name))
+		m.must(k.stage(name))
+		target, err := api.CreateReservation(ctx, client.CreateReservationRequest{
+			User: user, File: m.volume(name), Machine: "target", Device: name, Purpose: driver.Purpose, With: m.reservations(name)[0].UUID,
+		})
+		m.must(err)
+		m.must(k.unmount(name))
+		remote, err := nbd.Client{Address: *gateway}.Open(ctx, target.Export())
+		m.must(err)
+		m.Cleanup(func() { remote.Close(false) })
+		m.must(remote.WriteAt(ctx, make([]byte, 4096), 0))
+		return target
+	}
+	revoke := func(id string) {
+		m.must(api.DeleteReservation(ctx, client.DeleteReservationRequest{User: user, UUID: id}))
+	}
+	wantRefusal := func(name string) {
+		t.Helper()
+		if err := k.stage(name); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "in use by a pod") {
+			t.Errorf("%s: got %v, want a refusal that spares the running pod", name, err)
+		}
+	}
+
+	target := migrateAway("evicted")
+	m.must(k.stage("evicted"))
+	for _, r := range m.reservations("evicted") {
+		if r.Peer == target.UUID {
+			revoke(r.UUID)
+		}
+	}
+	m.must(k.unmount("evicted"))
+	wantRefusal("evicted")
+
+	revoke(migrateAway("restarted").UUID)
+	_, err = api.CreateReservation(ctx, client.CreateReservationRequest{User: user, File: m.volume("restarted"), Machine: "target", Device: "new", Purpose: driver.Purpose})
+	m.must(err)
+	wantRefusal("restarted")
+
+	migrateAway("unpublished")
+	_, err = k.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: m.volume("unpublished"), NodeId: info.NodeId})
+	m.must(err)
+	wantRefusal("unpublished")
 }
 
 // TestPairWith checks which reservations attach pairs with, and that a takeover ends the peer.
