@@ -115,7 +115,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
 test-kernel: deps ## test the kernel's nbd driver, libvirt and live migration in virtual machines, and a reboot with a disk; takes up to half an hour
-	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev libvirtd:libvirt-daemon-system virsh:libvirt-clients'
+	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
@@ -126,7 +126,7 @@ $(VERSITYGW):
 	GOBIN=$(dir $@) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
 
 test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
-	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
+	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
 	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
 
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
@@ -134,6 +134,7 @@ test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
 
 test-release: deps ## build the release of the last commit twice, compare the bytes, and inspect the files
+	$(MAKE) deps PACKAGES='lintian:lintian'
 	$(GO) test -v -count=1 -timeout 30m ./integration -run '^TestRelease$$' -release
 
 vulncheck: ## look for known vulnerabilities in the code that the binary can reach; needs the Go vulnerability database

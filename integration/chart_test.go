@@ -113,6 +113,11 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 	global := strings.HasPrefix(kind, "Cluster") || strings.HasSuffix(kind, "Class") || kind == "CSIDriver" || kind == "StorageProfile"
 	want(global == (at(o, "metadata", "namespace") == nil), "the namespace is %v", at(o, "metadata", "namespace"))
 	want(!slices.Contains([]string{"Secret", "Namespace", "PersistentVolume"}, kind), "helm uninstall would delete it")
+	if kind == "StorageClass" && exists("StorageProfile", "localsnap-vm") {
+		modes := at(all[fmt.Sprint("StorageProfile/", at(o, "metadata", "name"))], "spec", "claimPropertySets")
+		want(modes != nil, "it has no CDI profile")
+		want(strings.Contains(fmt.Sprint(modes), "ReadWriteMany") == (at(o, "parameters", "migratable") == "true"), "its CDI profile has the modes %v", modes)
+	}
 	if role, ok := o["roleRef"].(tree); ok {
 		want(exists(role["kind"], role["name"]), "its role is missing")
 	}
@@ -151,6 +156,7 @@ func lint(t *testing.T, o tree, all map[string]tree) (faults []string) {
 		for _, arg := range c["args"].([]any) {
 			args = append(args, arg.(string))
 		}
+		want(slices.Contains(args, "--relabel") == (spec["serviceAccountName"] == "localsnap-controller"), "exactly the controller must have --relabel")
 		// Nothing connects to the backup pods, and doctor reports their faults.
 		want(c["readinessProbe"] != nil || c["startupProbe"] != nil || args[0] == "backup", "%s has no probe", c["name"])
 		_, err := run(t.Context(), "", binary, append(args, "--help")...)

@@ -43,6 +43,7 @@ func TestKernel(t *testing.T) {
 		{"mounts", []string{"-m", "1536"}},
 		{"reconnect", []string{"-m", "1024"}},
 		{"encryption", []string{"-m", "1536"}},
+		{"lvm", []string{"-m", "1024"}},
 		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.
@@ -59,7 +60,7 @@ func TestKernel(t *testing.T) {
 
 // buildGuest builds the virtual machine, and returns its directory.
 func buildGuest(t *testing.T) string {
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk")
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
 	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)

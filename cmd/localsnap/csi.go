@@ -15,9 +15,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/csi"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cmd/internal/platform/claims"
 	"github.com/localsnap/localsnap/cmd/internal/platform/evict"
 	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
 	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/udev"
 )
 
 type csiCmd struct {
@@ -32,6 +34,7 @@ type csiCmd struct {
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
 	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. Uses the service account of its pod; see docs/operate/kubernetes-failover.md."`
+	Relabel   bool   `xor:"place" help:"Keep the label of each volume equal to the claim of its PersistentVolume. Uses the service account of its pod."`
 }
 
 func (*csiCmd) Help() string {
@@ -74,6 +77,11 @@ func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, lo
 			registry = ""
 		}
 	}
+	if c.Root != "" && !c.Fuse {
+		if err := udev.Hide(c.Directory); err != nil {
+			log.Warn("cannot write a udev rule, so this node may activate the LVM and RAID of guests", "err", err)
+		}
+	}
 	driver := csi.Driver{
 		API: a.api, User: a.User, Dir: c.Directory, Version: version, Log: log,
 		Node: machine.Name, Disks: machine, Mounts: csi.System{}, Fuse: c.Fuse,
@@ -86,6 +94,14 @@ func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, lo
 		}
 		evictor := evict.Evictor{Kube: kubernetes, API: a.api, User: a.User, Dir: c.Directory, Log: log}
 		group.Go(func() error { evictor.Run(ctx); return nil })
+	}
+	if c.Relabel {
+		kubernetes, err := kube.InCluster()
+		if err != nil {
+			return fmt.Errorf("--relabel: %w", err)
+		}
+		labeler := claims.Labeler{Kube: kubernetes, API: a.api, User: a.User, Log: log}
+		group.Go(func() error { labeler.Run(ctx); return nil })
 	}
 	group.Go(func() error { return driver.Serve(ctx, c.Listen, registry) })
 	if c.Root != "" && !c.Fuse { // outside a container, localsnap-disks.service does this

@@ -35,7 +35,7 @@ spec:
       - name: driver
         image: localhost/localsnap
         imagePullPolicy: IfNotPresent
-        args: [csi, --tls=/etc/localsnap/user]
+        args: [csi, --relabel, --tls=/etc/localsnap/user]
         envFrom: [configMapRef: {name: localsnap}]
         securityContext: &unprivileged
           allowPrivilegeEscalation: false

@@ -40,7 +40,16 @@ allowVolumeExpansion: true
 {{- end }}
 {{- if .Capabilities.APIVersions.Has "cdi.kubevirt.io/v1beta1" }}
 ---
-# KubeVirt's importer has no defaults for this driver. The profile has the name of its class.
+# KubeVirt's importer has no defaults for this driver. Each profile has the name of its class.
+apiVersion: cdi.kubevirt.io/v1beta1
+kind: StorageProfile
+metadata: {name: localsnap}
+spec:
+  claimPropertySets:
+  - {accessModes: [ReadWriteOnce], volumeMode: Block}
+  - {accessModes: [ReadWriteOnce], volumeMode: Filesystem}
+  cloneStrategy: csi-clone
+---
 apiVersion: cdi.kubevirt.io/v1beta1
 kind: StorageProfile
 metadata: {name: localsnap-vm}

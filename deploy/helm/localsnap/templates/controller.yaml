@@ -38,6 +38,7 @@ spec:
         imagePullPolicy: IfNotPresent
         args:
         - csi
+        - --relabel
         - --tls=/etc/localsnap/user
         - --servers={{ include "localsnap.servers" . }}
         securityContext: {{ include "localsnap.unprivileged" . }}
