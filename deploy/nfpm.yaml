@@ -1,4 +1,4 @@
-# The Debian package. deploy/release/build runs nfpm on a copy of the source files, with the binary and the notices in bin.
+# The Debian package. deploy/release/build runs nfpm on a copy of the source files, with the generated files in bin.
 name: localsnap
 arch: ${ARCH}
 platform: linux
@@ -41,7 +41,11 @@ contents:
   - {src: cmd/localsnap/completion/fish, dst: /usr/share/fish/vendor_completions.d/localsnap.fish}
   # Not conffiles, because localsnap writes to them and dpkg would ask about that. postinstall.sh copies them.
   - {src: deploy/conf, dst: /usr/share/localsnap/conf, type: tree}
-  - {src: docs/reference/localsnap.1, dst: /usr/share/man/man1/localsnap.1}
+  # needrestart reads only /etc. localsnap never writes to this file.
+  - {src: deploy/needrestart.conf, dst: /etc/needrestart/conf.d/localsnap.conf, type: config}
+  - {src: deploy/lintian-overrides, dst: /usr/share/lintian/overrides/localsnap}
+  - {src: bin/localsnap.1.gz, dst: /usr/share/man/man1/localsnap.1.gz}
+  - {src: bin/changelog.gz, dst: /usr/share/doc/localsnap/changelog.gz}
   # The documentation keeps the layout of the repository, so that its links work.
   - {src: CONTRIBUTING.md, dst: /usr/share/doc/localsnap/CONTRIBUTING.md}
   - {src: docs, dst: /usr/share/doc/localsnap/docs, type: tree}

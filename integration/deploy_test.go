@@ -92,8 +92,8 @@ func TestPackageIsComplete(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if bytes.Contains(config, []byte("dst: /etc/")) {
-		t.Error("the package has a file in /etc, so dpkg may ask about it during an upgrade")
+	if bytes.Contains(config, []byte("dst: /etc/localsnap")) {
+		t.Error("the package has a file in /etc/localsnap, so dpkg may ask about it during an upgrade")
 	}
 	packaged := make(map[string]string) // where each file and directory comes from
 	for _, entry := range regexp.MustCompile(`src: ([^,]+), dst: ([^,}]+)`).FindAllStringSubmatch(string(config), -1) {

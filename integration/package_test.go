@@ -38,6 +38,24 @@ func TestPackageUpgrade(t *testing.T) {
 		test ! -e /etc/localsnap`)
 }
 
+// The package exempts all its services from needrestart, and retains the other exemptions.
+func TestNeedrestartSparesUnits(t *testing.T) {
+	t.Parallel()
+	need(t, "perl")
+	const script = `
+		use strict;
+		my %nrconf = (override_rc => {qr(^dbus) => 0});
+		eval qx(cat needrestart.conf);
+		die $@ if $@;
+		my $rules = $nrconf{override_rc};
+		for my $unit ('dbus.service', 'cron.service', map { s{.*/}{}r } glob 'systemd/*.service') {
+			print $unit if !grep { $unit =~ $_ && !$rules->{$_} } keys %$rules;
+		}`
+	if restarted, err := run(t.Context(), "../deploy", "perl", "-e", script); err != nil || restarted != "cron.service" {
+		t.Errorf("needrestart would restart %q, %v; want only cron.service", restarted, err)
+	}
+}
+
 // TestNodesUpgrade upgrades a cluster of nodes, one at a time. It then has the lists of nodes and
 // drives without any step, and takes a drive and a rolling restart.
 func TestNodesUpgrade(t *testing.T) {

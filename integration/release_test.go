@@ -35,7 +35,7 @@ func TestRelease(t *testing.T) {
 	if !*withRelease {
 		t.Skip("runs with make test-release")
 	}
-	need(t, "git", "make", "jq", "dpkg-deb")
+	need(t, "git", "make", "jq", "dpkg-deb", "lintian")
 	w := workshop{t: t, dir: t.TempDir()}
 	w.version = w.sh(`git clone -q --no-tags "$0" clone; cat clone/VERSION`)
 	w.sh(`git -C clone tag "v$V"; TZ=UTC make -C clone release; ln -s clone/dist dist`)
@@ -59,6 +59,7 @@ func TestRelease(t *testing.T) {
 		test "$(wc -l <dist/SHA256SUMS)" = "$(ls dist/ | grep -cv SHA256SUMS)"
 		test "$(dpkg-deb -f dist/localsnap-proxmox_*.deb Version)" = "$V"
 		test "$("$1/image/localsnap" --version | grep -oE '[^ ]+$')" = "$V"
+		lintian --fail-on error dist/*.deb
 		tar -xzf "dist/localsnap-$V.tgz"
 		grep -x "version: \"$V\"" localsnap/Chart.yaml
 		grep -x "appVersion: \"$V\"" localsnap/Chart.yaml
@@ -123,6 +124,7 @@ func (w workshop) checkPackageOrder() {
 		after=$(packaged)
 		git tag -d "v$V"
 		before=$(packaged)
+		dpkg-deb -f "bin/localsnap-proxmox_$(deploy/release/version)_all.deb" Depends | grep -F "localsnap (= $before)"
 		older=0.0.0~20261226144833.bdad5f0 # the package of release 0.3.0
 		for newer in 0.3.0 "$before" "$V" "$after" "${V%.*}.$((${V##*.} + 1))~dev"; do
 			dpkg --compare-versions "$older" lt "$newer"
