@@ -32,6 +32,18 @@ func listen(at address.HostPort) (net.Listener, error) {
 	return l, err
 }
 
+// checkHost returns an error if this machine cannot listen on the host that a node's flag names.
+func checkHost(flag, host string) error {
+	if host == "" {
+		return nil
+	}
+	l, err := listen(address.HostPort{Host: host})
+	if err != nil {
+		return fmt.Errorf("this machine cannot listen on %s: correct %s in the node's flags, which /etc/localsnap/node.conf stores: %w", host, flag, err)
+	}
+	return l.Close()
+}
+
 // warnOfLoopback logs if other machines cannot reach a listener for at, because of how its name resolves.
 func warnOfLoopback(log *slog.Logger, at address.HostPort, l net.Listener) {
 	if err := at.CheckResolved(l.Addr()); err != nil {

@@ -1,6 +1,7 @@
 package role
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -123,6 +124,14 @@ func (n *Node) Validate() error {
 	return errors.Join(errs...)
 }
 
+// CheckHosts returns an error if this machine lacks an address on which the gateway must listen.
+func (n *Node) CheckHosts() error {
+	if n.Gateway == nil {
+		return nil
+	}
+	return cmp.Or(checkHost("--nbd-host", n.Gateway.NBD.Host), checkHost("--metrics", n.Gateway.Metrics.Host))
+}
+
 // Init creates a new cluster in the server's directory without serving, so that Run needs no
 // Bootstrap. A directory that is already in use by a cluster is left unchanged.
 func (n *Node) Init(ctx context.Context) error {
@@ -140,6 +149,9 @@ func (n *Node) Init(ctx context.Context) error {
 // Run serves until ctx ends or the node fails.
 func (n *Node) Run(ctx context.Context) (err error) {
 	if err := n.Validate(); err != nil {
+		return err
+	}
+	if err := n.CheckHosts(); err != nil { // before any role makes the node seem to be up
 		return err
 	}
 	n.log = logger(n.Log, "node", n.Dir)
@@ -192,7 +204,8 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return nil
 	})
 	g.Go(func() error {
-		if n.reportPeriodically(ctx) {
+		// A gateway that fails at each start must not keep the node listed as up.
+		if awaitAll(ctx, startupWait, []<-chan struct{}{gatewayStarted}) && n.reportPeriodically(ctx) {
 			exit()
 		}
 		return nil

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -204,6 +205,18 @@ func TestNodeFailsOnBusyPort(t *testing.T) {
 	defer l.Close()
 	if err := n.Run(ctx); !errors.As(err, new(*InUseError)) {
 		t.Errorf("got %v, want a port in use", err)
+	}
+}
+
+func TestNodeStartsNoRoleWithStaleNBDHost(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, "m1", 1)
+	n.Bootstrap, n.Gateway.NBD.Host = true, "192.0.2.77" // reserved for documentation
+	if err := n.Run(t.Context()); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "--nbd-host") {
+		t.Errorf("got %v, want an error that names the flag", err)
+	}
+	if _, err := os.Stat(n.Server.Dir); err == nil {
+		t.Error("the server has started")
 	}
 }
 

@@ -81,14 +81,43 @@ func (c Config) Locate(rejection error) error {
 	return fmt.Errorf("%s, %s: the flags do not describe a node: %s", c.path, strings.Join(lines, " or "), advice)
 }
 
+// withNBDHostMoved returns the text of node.conf for a node that gets the given own flags. An
+// --nbd-host that names the node's old address follows it to the new one.
+func withNBDHostMoved(text string, own []string) string {
+	variables := envfile.Parse("", text).Variables
+	from, to, args := addressIn(variables[varNode].Words()), addressIn(own), variables[varArgs]
+	if from == "" || to == "" {
+		return text
+	}
+	flag := regexp.MustCompile(`(--nbd-host[=\s"']+)` + regexp.QuoteMeta(from) + `([\s"']|$)`)
+	return text[:args.Start] + flag.ReplaceAllString(text[args.Start:args.End], "${1}"+to+"${2}") + text[args.End:]
+}
+
+// addressIn returns the address in a result of ownFlags.
+func addressIn(own []string) string {
+	for _, flag := range own {
+		if host, ok := strings.CutPrefix(flag, "--address="); ok {
+			return host
+		}
+	}
+	return ""
+}
+
+// retainedFlags returns the operator's flags as writeNodeConfig retains them.
+func (s Dirs) retainedFlags(own []string) []string {
+	text, _ := os.ReadFile(s.configFile()) // writeNodeConfig reports an unreadable file
+	return envfile.Parse("", withNBDHostMoved(string(text), own)).Variables[varArgs].Words()
+}
+
 // writeNodeConfig sets the variables of the unit's environment file, and retains its other lines. It
-// leaves the operator's flags unchanged if there are no new ones.
+// retains the operator's flags if there are no new ones.
 func writeNodeConfig(path string, own, operators []string) error {
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	changed := withFlags(string(text), varNode, own)
+	changed := withNBDHostMoved(string(text), own)
+	changed = withFlags(changed, varNode, own)
 	changed = withFlags(changed, varArgs, operators)
 	return durable.WriteFile(path, []byte(changed))
 }

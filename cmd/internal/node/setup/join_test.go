@@ -1,6 +1,8 @@
 package setup
 
 import (
+	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,6 +31,29 @@ func TestJoinWithoutDriveWarns(t *testing.T) {
 		n.warnOfDefaultDrive(enroll.Token{Profile: &fsm.Profile{Name: "m3"}, Replace: c.replace}, []string{c.role})
 		if got := stderr.String(); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestNBDHostFollowsAddress(t *testing.T) {
+	t.Parallel()
+	own := []string{"--address=10.0.1.1"}
+	for args, want := range map[string]string{
+		`--nbd-host=10.0.0.1 --zone=10.0.0.1`: "--nbd-host=10.0.1.1 --zone=10.0.0.1",
+		`"--nbd-host 10.0.0.1"`:               "--nbd-host 10.0.1.1",
+		`--nbd-host=10.0.0.12`:                "--nbd-host=10.0.0.12",
+	} {
+		dirs := Dirs{ConfigDir: t.TempDir()}
+		if err := os.WriteFile(dirs.configFile(), []byte("LOCALSNAP_NODE=--address=10.0.0.1\nLOCALSNAP_ARGS="+args+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 { // an interrupted join is repeated
+			checked := dirs.retainedFlags(own)
+			err := writeNodeConfig(dirs.configFile(), own, nil)
+			written := dirs.NodeConfig().Variables[varArgs].Words()
+			if err != nil || strings.Join(written, " ") != want || !slices.Equal(checked, written) {
+				t.Errorf("%s: checked %q and wrote %q, %v; want %s", args, checked, written, err, want)
+			}
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (s *Node) parse(profile fsm.Profile, servers []string) (*role.Node, error) 
 		}
 	}
 	if len(s.Flags) == 0 {
-		flags = append(flags, s.NodeConfig().Variables[varArgs].Words()...)
+		flags = append(flags, s.retainedFlags(own)...)
 	}
 	return s.Parse(flags)
 }
@@ -68,6 +68,12 @@ func (s *Node) check(stderr io.Writer, profile fsm.Profile, servers []string) (e
 		if err := serve.Address.CheckResolved(l.Addr()); err != nil {
 			return false, err
 		}
+	}
+	if err := serve.CheckHosts(); err != nil {
+		if !s.NoStart {
+			return false, err
+		}
+		fmt.Fprintln(stderr, "warning:", err)
 	}
 	if s.NoStart || s.currentName() != "" { // the ports may be those of the node that will be restarted
 		return false, nil
