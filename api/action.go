@@ -132,6 +132,7 @@ var administration = map[string]action{
 
 	"ListNodes":      listNodes,
 	"RemoveDrive":    removeDrive,
+	"CheckAdopt":     checkAdopt,
 	"CheckErase":     checkErase,
 	"RetireNode":     retireNode,
 	"MaintainNode":   maintainNode,

@@ -32,7 +32,7 @@ func keeperOf(m Metadata) (nodeKeeper, error) {
 }
 
 // forNodes are the administrators' actions that a node may call too, so that root can replace its drives.
-var forNodes = []string{"ListNodes", "RemoveDrive", "CheckErase"}
+var forNodes = []string{"ListNodes", "RemoveDrive", "CheckErase", "CheckAdopt"}
 
 // callingNode returns the name in the certificate of the node that calls, or "" for any other caller.
 func callingNode(ctx context.Context) string {
@@ -105,6 +105,10 @@ func removeDrive(p *params) operation {
 
 func checkErase(p *params) operation {
 	return start(inventory.Job{Kind: inventory.Erase, Name: p.requiredUUID("Store").String()})
+}
+
+func checkAdopt(p *params) operation {
+	return start(inventory.Job{Kind: inventory.Adopt, Name: p.requiredUUID("Store").String()})
 }
 
 func retireNode(p *params) operation {

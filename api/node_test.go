@@ -62,6 +62,7 @@ func TestRightsOfNodes(t *testing.T) {
 		{state: node, query: "ListNodes", want: "m1:1", not: "10.0.0.2"},
 		{state: node, query: "RemoveDrive&Name=echo", want: "Caller:m1}"},
 		{state: node, query: "CheckErase&Store=" + exampleUUID, want: "Caller:m1}"},
+		{state: node, query: "CheckAdopt&Store=" + exampleUUID, want: "Caller:m1}"},
 		{state: node, query: "RetireNode&Name=m1", want: `"-7"`},
 		{state: node, query: "ListFile&User=m1&Dir=/", want: `"-7"`},
 		{state: server, forwarded: true, query: "RemoveDrive&Name=echo", want: "Caller:m1}"},

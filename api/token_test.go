@@ -25,7 +25,7 @@ var (
 		CheckRecover CleanCloneTask CreateReservation DeleteReservation PairReservation TakeOver MarkFile RecordBackup ExpectBackup CreateStandby
 		BeginUpdate CommitUpdate CommitStaged ActivateStandby RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild
 		AcceptLoss DiscardLastCopies CreatePool SetPool DeletePool DiscardCopysets CreateToken RevokeToken CreateLogin SetWebhook RemoveWebhook
-		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota
+		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase CheckAdopt RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota
 		ChangeOwner SetBackupJob PauseBackupJob ResumeBackupJob RemoveBackupJob RunBackupJob FindBackups RestoreBackup ReportRunner ClaimBackupRun
 		UpdateBackupRun JoinServer RemoveServer TransferLeadership`)
 )

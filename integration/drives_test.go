@@ -34,6 +34,8 @@ func TestDrives(t *testing.T) {
 	m.do(ctx, "operate/drives.md", "Remove a drive")
 	m.on(ctx, "10.0.0.3", "localsnap drive list | tee out; test $(grep -c ^m3: out) = 1")
 	fails("10.0.0.3", "drive add /dev/sdc", "which was removed")
+	m.on(ctx, "10.0.0.2", "cp -a ../10.0.0.3//dev/sdc /dev/sdc")
+	fails("10.0.0.2", "drive add /dev/sdc", "which was removed")
 	fails("10.0.0.3", "drive add /dev/sdc --wipe", "add --yes")
 	fails("10.0.0.3", "drive replace m2:1 /dev/sdc --wipe --yes", "has no drive m2:1")
 	fails("10.0.0.3", "drive replace m3:1 /var/lib/localsnap/chunkserver --wipe --yes", "which works")

@@ -21,6 +21,12 @@ func (c *Client) CheckErase(ctx context.Context, r CheckEraseRequest) error {
 	return c.do(ctx, "CheckErase", r, &Reply{})
 }
 
+// CheckAdopt fails with [InvalidStatus] if a store of this cluster belongs to a drive that was removed.
+// Only administrators and nodes may call it.
+func (c *Client) CheckAdopt(ctx context.Context, r CheckAdoptRequest) error {
+	return c.do(ctx, "CheckAdopt", r, &Reply{})
+}
+
 // RetireNode starts to remove a node's drives and its metadata server. The leader then revokes its
 // certificate. Only administrators may call it.
 func (c *Client) RetireNode(ctx context.Context, r RetireNodeRequest) error {
@@ -51,6 +57,11 @@ type RemoveDriveRequest struct {
 
 // CheckEraseRequest is the request of [Client.CheckErase].
 type CheckEraseRequest struct {
+	Store string // UUID
+}
+
+// CheckAdoptRequest is the request of [Client.CheckAdopt].
+type CheckAdoptRequest struct {
 	Store string // UUID
 }
 

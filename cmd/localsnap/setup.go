@@ -60,6 +60,10 @@ func (l nodeLeader) Nodes(ctx context.Context) (client.NodesReply, error) {
 	return get(ctx, l.access, l.api.ListNodes, client.ListNodesRequest{})
 }
 
+func (l nodeLeader) CheckAdopt(ctx context.Context, store string) error {
+	return tell(ctx, l.access, l.api.CheckAdopt, client.CheckAdoptRequest{Store: store})
+}
+
 func (l nodeLeader) CheckErase(ctx context.Context, store string) error {
 	return tell(ctx, l.access, l.api.CheckErase, client.CheckEraseRequest{Store: store})
 }

@@ -69,4 +69,5 @@ const (
 	Replace                  // retire a dead node for a successor of the same name
 	Maintain                 // a node
 	Restart                  // all nodes
+	Adopt                    // a store; the leader only checks this
 )

@@ -174,6 +174,17 @@ func TestEraseNeedsOtherReplicas(t *testing.T) {
 	r.want(inventory.Job{Kind: inventory.Remove, Name: "m1:c1", AllowDegraded: true}, "accept-loss")
 }
 
+func TestAdoptRefusesRemovedStore(t *testing.T) {
+	r := newRig(t)
+	unknown := inventory.Job{Kind: inventory.Adopt, Name: uuid.NewString()}
+	r.fleet.Close(r.fleet.Sessions()[1])
+	r.want(inventory.Job{Kind: inventory.Adopt, Name: r.stores[0]}, "")
+	r.want(unknown, "was removed")
+	r.fleet.Close(r.fleet.Sessions()[2])
+	r.fleet.Close(r.fleet.Sessions()[3])
+	r.want(unknown, "")
+}
+
 func TestRestartNeedsManager(t *testing.T) {
 	r, job := newRig(t), inventory.Job{Kind: inventory.Restart}
 	r.want(job, "systemctl restart")

@@ -219,3 +219,12 @@ func (v *View) checkErase(store string) error {
 	}
 	return nil
 }
+
+// checkAdopt returns an error if the cluster has removed one of its stores. A removal leaves no record, and
+// restored metadata lacks the newer stores too. So an unknown store is accepted while it may be needed.
+func (v *View) checkAdopt(store string) error {
+	if d := v.drive(store); d != nil && d.cs != nil || v.checkErase(store) != nil {
+		return nil
+	}
+	return refuse("store %s was removed from the cluster: erase it before you add its drive", store)
+}

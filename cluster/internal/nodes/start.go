@@ -33,6 +33,9 @@ func (v *View) Start(job inventory.Job) ([]Step, error) {
 	if job.Kind == inventory.Erase {
 		return nil, v.checkErase(job.Name)
 	}
+	if job.Kind == inventory.Adopt {
+		return nil, v.checkAdopt(job.Name)
+	}
 	if v.format < jobsFormat {
 		return nil, &fsm.Error{Kind: fsm.Unsupported, Detail: "this job requires that every metadata server runs the current version: " +
 			"restart the nodes one at a time with systemctl restart localsnap-node, and start or remove servers that are down"}

@@ -101,7 +101,7 @@ func (n *localNode) approve(ctx context.Context, p *drivesetup.Plan) error {
 	case p.Action == drivesetup.Keep:
 		return nil
 	case p.Action == drivesetup.Adopt:
-		return checkAdoption(p, n.cluster.Cluster)
+		return n.approveAdoption(ctx, p)
 	}
 	if err := n.checkErase(ctx, p); err != nil || p.Action != drivesetup.Erase {
 		return err
@@ -110,6 +110,21 @@ func (n *localNode) approve(ctx context.Context, p *drivesetup.Plan) error {
 		return err
 	}
 	return n.checkErase(ctx, p) // another drive may have failed while the operator was asked
+}
+
+// approveAdoption asks the leader, because a node has records only of its own removed drives.
+func (n *localNode) approveAdoption(ctx context.Context, p *drivesetup.Plan) error {
+	if err := checkAdoption(p, n.cluster.Cluster); err != nil || p.Stores[0].Cluster == "" {
+		return err
+	}
+	switch err := n.Leader.CheckAdopt(ctx, p.Stores[0].ID); {
+	case client.Refused(err, client.InvalidStatus):
+		return fmt.Errorf("%v has the store of a drive which was removed from the cluster: to erase it, repeat with --wipe", p)
+	case client.Refused(err, client.BadRequest): // a server of version 0.4.0 does not know the action
+		return nil
+	default:
+		return err
+	}
 }
 
 func (n *localNode) checkErase(ctx context.Context, p *drivesetup.Plan) error {

@@ -78,6 +78,8 @@ type Leader interface {
 	Nodes(context.Context) (client.NodesReply, error)
 	// CheckErase returns an error unless the cluster can do without a store.
 	CheckErase(ctx context.Context, store string) error
+	// CheckAdopt returns an error if the drive of a store was removed.
+	CheckAdopt(ctx context.Context, store string) error
 }
 
 func (m Machine) say(format string, args ...any) error {
