@@ -96,7 +96,8 @@ func (c *copyset) retainedPart(_ context.Context, req *wire.PeekOlder) (wire.Pee
 	return wire.PeekedParts{Copies: []chunk.Copy{copied}, Until: trusted}, err
 }
 
-// copyUnchanged restores the lost entries for which a syncing member and this one can vouch together.
+// copyUnchanged restores lost entries from a syncing member. It copies only those that neither that member
+// nor this one has changed since the member's trusted LSN.
 func (r *restoration) copyUnchanged(ctx context.Context, id chunk.ChunkserverID, lost store.Lost) error {
 	for parts := lostParts(r.ref, lost); len(parts) > 0; {
 		asked := parts[:min(len(parts), resync.MaxPullParts)]
@@ -108,7 +109,7 @@ func (r *restoration) copyUnchanged(ctx context.Context, id chunk.ChunkserverID,
 		if err != nil {
 			return err
 		}
-		if lost, err = r.server.store.Lost(r.ref); err != nil { // after the gaps, which another loss widens
+		if lost, err = r.server.store.Lost(r.ref); err != nil { // read this after the gaps, so that it covers every loss in them
 			return err
 		}
 		changed := func(of chunk.Part) bool { return lost.At[of.Seq] > reply.Until }
@@ -176,7 +177,7 @@ func (r *restoration) fill(ctx context.Context, reply wire.PeekedParts) error {
 }
 
 // copyReadable replaces the unreadable blocks of a part with those of in-sync members, whatever their
-// checksums. Those differ only if a member has accepted older blocks.
+// checksums. The checksums differ only if a member has accepted older blocks.
 func (r *restoration) copyReadable(ctx context.Context, of chunk.Part) error {
 	for _, id := range r.partners(chunk.InSync) {
 		reply, err := r.fetch(ctx, id, []chunk.Part{of})
@@ -216,8 +217,8 @@ func (r *restoration) copyRetained(ctx context.Context, of chunk.Part) error {
 }
 
 // acceptOlder makes the unreadable blocks of a volume readable, as far as older versions are retained.
-// The leader sends it to the primary, and then to the secondaries. If that is interrupted, those still
-// converge when they next try to repair the blocks.
+// The leader sends it to the primary, and then to the secondaries. If the leader is interrupted, the
+// secondaries still copy the primary's version when they next try to repair the blocks.
 func (s *Server) acceptOlder(ctx context.Context, req wire.AcceptOlder) (wire.Continued, error) {
 	c := s.known(req.Copyset)
 	if c == nil || c.inSyncEpoch() == 0 {
@@ -284,5 +285,5 @@ func (c *copyset) repairChunk(ctx context.Context, ref chunk.Ref) error {
 	return err
 }
 
-// failed reports whether a repair has failed for another reason than that no replica has the data.
+// failed reports whether a repair has failed. It does not count as a failure that no replica has the data.
 func failed(err error) bool { return err != nil && !errors.Is(err, chunk.ErrDamaged) }

@@ -134,9 +134,10 @@ func (s *Server) withRepair(ctx context.Context, read func() error) error {
 	return s.continueRepair(ctx, make(repairOutcomes), read)
 }
 
-// repairOutcomes has the error to return for each damage whose repair was attempted. A failed repair
-// counts only if a read meets the same damage again. A write may have replaced the block meanwhile, and a
-// chunk that is restored in part may have what the read needs.
+// repairOutcomes has the error to return for each damage whose repair was attempted. A read returns that
+// error only if it meets the same damage again. It may succeed although the repair has failed, because a
+// write has replaced the block meanwhile, or because the restored part of the chunk is all that the read
+// needs.
 type repairOutcomes map[store.DamageError]error
 
 // lostRecordsOf returns the key for the lost records of a chunk.

@@ -13,7 +13,8 @@ import (
 
 // The primary repairs a part when a resync reaches it, which can be too late. If the stale replica has
 // missed a flatten, it has the clone's blocks only in the parent, and it frees those first if the parent
-// is gone. So before a stale replica frees anything, it lets the primary rescue what that needs.
+// is gone. So before a stale replica frees anything, it waits until the primary has copied the blocks that
+// it needs for its repairs.
 
 // awaitRescue waits until the primary has made its repairs.
 func (p *pull) awaitRescue(ctx context.Context, trusted chunk.LSN) error {

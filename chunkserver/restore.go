@@ -54,7 +54,7 @@ func (c *copyset) restoreOnce(ctx context.Context, ref chunk.Ref, share bool) er
 	})
 }
 
-// restoreWith calls fn with a restoration of a chunk. Only one of a copyset runs at a time.
+// restoreWith calls fn with a restoration of a chunk. A copyset runs only one restoration at a time.
 func (c *copyset) restoreWith(ctx context.Context, ref chunk.Ref, fn func(*restoration) error) error {
 	if err := c.restoring.Acquire(ctx, 1); err != nil {
 		return err
@@ -158,8 +158,9 @@ func (r *restoration) copyFrom(ctx context.Context, id chunk.ChunkserverID, lost
 	if len(theirs.LostAt) == 0 {
 		return nil
 	}
-	// The entries that are still lost now have all changes that the member's have. It may have lost them
-	// earlier, so that more stale replicas qualify. Ask again, in case it has lost more meanwhile.
+	// The local entries that are still lost now have every change that the member's entries have. If the
+	// member lost its entries at an earlier LSN, that LSN applies here too, and more stale replicas can then
+	// supply the blocks. Request the LSNs again, in case the member has lost more meanwhile.
 	var after wire.PeekedLayers
 	if err := s.callPeer(ctx, id, wire.KindPeekLayers, req, &after); err != nil {
 		return err

@@ -63,7 +63,7 @@ func (s *Server) Stats() (Stats, error) {
 }
 
 // recentDamage is how long a chunkserver reports corruption although a scrub has passed since. The
-// repair and the scrub can end within a second, and a new leader must still learn of them.
+// repair and the scrub can end within a second, and a new leader must still learn of the corruption.
 const recentDamage = time.Minute
 
 func (s *Server) damage() wire.Damage {

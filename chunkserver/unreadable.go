@@ -103,8 +103,8 @@ func (d *damageReports) verifications() (map[chunk.CopysetID]time.Time, []chunk.
 	return maps.Clone(d.verified), d.wanted
 }
 
-// watchDamage frees obsolete retained blocks and updates the report, until the server stops. It uses at
-// most a tenth of the time.
+// watchDamage frees obsolete retained blocks and updates the report, until the server stops. It pauses
+// between updates, so that it works for at most a tenth of the time.
 func (s *Server) watchDamage() {
 	for pause := time.Duration(0); sleep.For(s.ctx, pause) == nil; {
 		began := time.Now()
@@ -159,7 +159,7 @@ func (s *Server) publishDamage(ctx context.Context) error {
 	return poll.Until(ctx, deliveryPause, func() (bool, error) { return s.unreadable.delivered.Load() >= number, nil })
 }
 
-// addGaps adds the gaps of one replica to a report. partial means that it has more.
+// addGaps adds the gaps of one replica to a report. partial means that the replica has further gaps.
 func addGaps(report *wire.Unreadable, id chunk.CopysetID, gaps []store.Gaps, partial bool) {
 	if len(gaps) == 0 && !partial {
 		return

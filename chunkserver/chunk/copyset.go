@@ -60,8 +60,8 @@ type Copyset struct {
 	// Loss is zero unless an operator has accepted the loss of the copyset's current replicas.
 	Loss Loss `json:",omitzero"`
 
-	// Fences are set when the copyset continues from a current member, which may have missed them. Its
-	// primary orders them before it serves.
+	// Fences are set when the copyset continues from a current member, which may have missed them. That
+	// member, as the new primary, orders them before it serves any request.
 	Fences []Fence `json:",omitempty"`
 }
 

@@ -58,7 +58,8 @@ func (c *Core) undecided(e *Read) bool {
 }
 
 // configFor returns the configuration for a peer's probe. A member needs to know only whether it is
-// current itself. The others may be too old to decode that mark.
+// current itself. The marks of the other members are omitted, because the peer may be too old to decode
+// them.
 func (c *Core) configFor(id chunk.ChunkserverID) *chunk.Copyset {
 	config := c.config
 	config.Fences = nil
@@ -85,7 +86,8 @@ func (c *Core) inheritFrom(from *peer, e *chunk.Entry) {
 		return
 	}
 	for i := range c.primary.peers {
-		// The entry cannot wait for a hold, and a copy that was read before it would undo it.
+		// Restart the stream of each resyncing peer. An inherited entry cannot be delayed until the peer's hold
+		// ends, so the peer could overwrite its effect with a copy that was read earlier.
 		if p := &c.primary.peers[i]; p.streaming && !p.current {
 			c.probe(p)
 		}
@@ -94,8 +96,8 @@ func (c *Core) inheritFrom(from *peer, e *chunk.Entry) {
 	from.shared, c.primary.start = e.LSN, e.LSN
 }
 
-// catchUp handles the Status of a current peer. If its history is a prefix of the primary's, it gets
-// the missing entries and is needed at once. It has nothing to pull.
+// catchUp handles the Status of a current peer. If its history is a prefix of the primary's, the peer gets
+// the missing entries. It has no chunks to pull, so acknowledgments wait for it from then on.
 func (c *Core) catchUp(p *peer, m *Message) {
 	if c.lacksCommitted(m) {
 		c.primary.missingEntry = true
@@ -118,7 +120,7 @@ func (c *Core) catchUp(p *peer, m *Message) {
 }
 
 // lacksCommitted reports whether a peer's Status shows that the primary has lost a committed entry. The
-// primary may have ordered another at that LSN since, in an epoch that the peer has missed.
+// primary may have ordered a different entry at that LSN since then, in an epoch that the peer has missed.
 func (c *Core) lacksCommitted(m *Message) bool {
 	if m.Committed > c.tail.last() {
 		return true

@@ -44,7 +44,7 @@ type peer struct {
 	// State of a syncing peer that is current.
 	current  bool
 	shared   chunk.LSN // the end of the primary's history, as long as all that it has added came from this peer
-	diverged bool      // each has entries that the other lacks
+	diverged bool      // the peer and the primary each have entries that the other lacks
 
 	rechecks bool     // see Message
 	purges   []purged // sent to it but not yet acknowledged

@@ -152,7 +152,8 @@ func (c *Core) shed(e Shed) {
 }
 
 // offer sends the primary the entries after the end of its history, as given in its probe. A local
-// history that ends in an earlier epoch cannot be longer. That of a current member may have diverged.
+// history that ends in an earlier epoch cannot be longer. The history of a current member may have
+// diverged, so such a member offers entries only if its history extends the primary's.
 func (c *Core) offer(probe *Message) {
 	longer := c.memberState == chunk.InSync && probe.LastEpoch <= c.lastEpoch
 	if c.catchingUp() {

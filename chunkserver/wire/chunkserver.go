@@ -25,7 +25,7 @@ type Register struct {
 	// Medium is "hdd" or "ssd", if the kernel can tell. Older chunkservers omit it.
 	Medium string `json:",omitempty"`
 
-	// CatchesUp means that it follows the rules for current members (see chunk.Member). Older
+	// CatchesUp means that the chunkserver follows the rules for current members (see chunk.Member). Older
 	// chunkservers omit it.
 	CatchesUp bool `json:",omitempty"`
 

@@ -37,12 +37,12 @@ type Continued struct {
 // Unreadable is a chunkserver's report of the blocks that it cannot read.
 type Unreadable struct {
 	Copysets []DamagedCopyset  `json:",omitempty"` // all that have such blocks, ascending
-	Ranges   []UnreadableRange `json:",omitempty"` // a bounded number of them
+	Ranges   []UnreadableRange `json:",omitempty"` // the positions of those blocks, up to a limit
 
 	// Unlocated means that there may be corrupt blocks in any other copyset too, as after a restart.
 	Unlocated bool `json:",omitempty"`
 
-	// Verified lists the copysets of [Heard].Verify whose replica it has just read in full.
+	// Verified lists the copysets of [Heard].Verify whose replica the chunkserver has just read in full.
 	Verified []chunk.CopysetID `json:",omitempty"`
 }
 
