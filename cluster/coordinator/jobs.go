@@ -142,7 +142,8 @@ func (j *jobs) release(id chunk.VolumeID, err error) (first bool) {
 	return !again
 }
 
-// forgetNewest makes room in j.failing. The oldest failures are the ones to report. j.mu must be held.
+// forgetNewest makes room in j.failing. It drops the newest failure, because FailingJobs reports the
+// oldest. j.mu must be held.
 func (j *jobs) forgetNewest() {
 	newest := slices.MaxFunc(slices.Collect(maps.Keys(j.failing)), func(a, b chunk.VolumeID) int { return j.failing[a].since.Compare(j.failing[b].since) })
 	delete(j.failing, newest)

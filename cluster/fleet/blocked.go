@@ -151,8 +151,9 @@ func (o *outlook) isolate(config chunk.Copyset, survivor chunk.Member) (next chu
 	return next, true
 }
 
-// givenUp reports whether a survivor should continue without an in-sync member. A member that cannot be
-// marked as current is lost as a fallback, so it is awaited for as long as one that would be replaced.
+// givenUp reports whether a survivor should continue without an in-sync member. If the member cannot be
+// marked as current, the copyset can never continue from it once it is out. The survivor then waits for it
+// until its replicas are due to be replaced.
 func (o *outlook) givenUp(config chunk.Copyset, survivor chunk.ChunkserverID, m chunk.Member) bool {
 	id := m.Chunkserver
 	switch {
@@ -192,8 +193,8 @@ func (p *placement) addSecond(config chunk.Copyset) (next chunk.Copyset, ok bool
 	return p.join(config, newcomer, p.overflow(config)...), true
 }
 
-// overflow returns the member that must make room for a new one, if the list is full. That is the last
-// to have joined of those whose resync has failed.
+// overflow returns the member that must make room for a new one, if the list is full. Of the members whose
+// resync has failed, it chooses the one that joined last.
 func (p *placement) overflow(config chunk.Copyset) []chunk.ChunkserverID {
 	if len(config.Members) < maxListed {
 		return nil
@@ -217,8 +218,8 @@ func (p *placement) forceResync(config chunk.Copyset) (next chunk.Copyset, ok bo
 	return config, false
 }
 
-// resyncCurrent resyncs a current member that cannot catch up. It is incomplete meanwhile, so this is
-// only for a copyset that has no other way to a second replica.
+// resyncCurrent resyncs a current member that cannot catch up. The member's replica is incomplete during
+// the resync, so this step is only for a copyset that has no other way to a second replica.
 func (p *placement) resyncCurrent(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	for _, m := range config.Members {
 		if p.needsResync(config, m) && p.mayResync(config, m.Chunkserver) {
@@ -241,8 +242,8 @@ func (o *outlook) resync(config chunk.Copyset, id chunk.ChunkserverID) chunk.Cop
 	return config
 }
 
-// releaseCurrent clears the marks of current members that have been down for long, if only purges can
-// make room for a second replica and the marks keep them waiting.
+// releaseCurrent clears the marks of current members that have been down for long. It does so only if an
+// out member lacks the space for a resync, and the purges that would free space wait because of the marks.
 func (o *outlook) releaseCurrent(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r := o.reports[config.ID]
 	awaited := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.Current && !o.chunkservers[m.Chunkserver].away })
@@ -269,8 +270,9 @@ func (o *outlook) disqualify(config chunk.Copyset) (next chunk.Copyset, ok bool)
 }
 
 // markCurrent returns next with the marks that follow from config. A member becomes current when it
-// leaves the in-sync set of a copyset that then accepts no writes. It stays so until writes are permitted,
-// or another member completes a resync, whose entries it may lack.
+// leaves the in-sync set of a copyset that then accepts no writes. The mark ends when writes are permitted
+// again. It also ends when another member completes a resync, because that member regards entries as
+// committed that the marked one may lack.
 func (o *outlook) markCurrent(config, next chunk.Copyset) chunk.Copyset {
 	marks := countInSync(next) < next.WriteMinimum() && o.mayMark(next.Primary)
 	if !marks && !next.HasCurrent() {

@@ -242,7 +242,7 @@ func (o *outlook) delays(config chunk.Copyset, id chunk.ChunkserverID) bool {
 }
 
 // evictSlow takes an evicted disk out of a copyset in which two other members are in sync, present
-// and healthy, unless they are all on one machine and it is not.
+// and healthy. The disk stays if the in-sync members would otherwise shrink from several machines to one.
 func (o *outlook) evictSlow(config *chunk.Copyset) {
 	i := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
 		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].disk.evicted

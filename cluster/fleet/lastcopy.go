@@ -11,12 +11,12 @@ import (
 )
 
 // An in-sync replica normally has everything that any other has. That ends when some blocks are corrupt on
-// all that stay. A replica that leaves may then have the last copy of them: an intact one, or an older
-// version that it retains. This file has the rule that keeps such a replica, whichever step would remove
-// it, until the blocks are readable or an operator waives it.
+// all replicas that stay. A replica that leaves may then have the last copy of them: an intact one, or an
+// older version that it retains. This file has the rule that keeps such a replica, whichever step would
+// remove it, until the blocks are readable or an operator waives it.
 //
-// The rule needs corruption to be known. A move reads all blocks, but a lower replica count reads none. So
-// a replica is also verified before it becomes the only one.
+// The rule works only if the corruption is known. A move finds it, because it reads all blocks, but
+// lowering the replica count reads none. So a replica is also verified before it becomes the only one.
 
 // lastCopies is the state of that rule.
 type lastCopies struct {
@@ -30,7 +30,7 @@ type lastCopies struct {
 // A Damage is what the leader knows of the unreadable blocks of one replica. The zero value has none.
 type Damage struct {
 	wire.DamagedCopyset
-	Unknown bool // it may have any
+	Unknown bool // any of the replica's blocks may be unreadable
 }
 
 // DamageOf returns the damage of a replica according to its chunkserver's report.
@@ -55,7 +55,8 @@ func (d Damage) MayBeLastCopy(staying []Damage) bool {
 	return d.Unknown || d.Partial || !slices.ContainsFunc(staying, sameBlocks) || d.Retained != 0 && !slices.ContainsFunc(staying, sameRetained)
 }
 
-// damage returns the damage of a member. That of a stale one says nothing about the current blocks.
+// damage returns the damage of a member. It is unknown for a stale member, whose report says nothing about
+// the current blocks.
 func (f *Fleet) damage(id chunk.CopysetID, m chunk.Member) Damage {
 	s := f.sessions[m.Chunkserver]
 	switch {
@@ -64,7 +65,8 @@ func (f *Fleet) damage(id chunk.CopysetID, m chunk.Member) Damage {
 	case s.Sign.Unreadable != nil:
 		return DamageOf(s.Sign.Unreadable, id)
 	}
-	// It is of an older version, or has not sent its first heartbeat.
+	// The chunkserver has sent no report. Its damage is unknown until its first heartbeat. An older version
+	// never sends a report, and counts as undamaged.
 	return Damage{Unknown: s.Said.Format >= reportedFormat && s.Sign.Format == 0}
 }
 
@@ -130,7 +132,7 @@ func (f *Fleet) waived(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	})
 }
 
-// applies reports whether a copyset still has the damage for which a waiver was given. One for surplus
+// applies reports whether a copyset still has the damage for which a waiver was given. A waiver for surplus
 // members also ends when a member joins, so that it does not cover a later move.
 func (f *Fleet) applies(w fsm.Waiver) bool {
 	if int(w.Copyset) >= len(f.copysets) {
@@ -197,8 +199,8 @@ func (f *Fleet) Damaged() (configs []chunk.Copyset) {
 	return configs
 }
 
-// Waivers returns the waivers that still apply, with new ones for the copysets that match. These are for
-// one chunkserver while it drains or, if that is 0, for any member that is surplus.
+// Waivers returns the waivers that still apply, with new ones for the copysets that match. The new waivers
+// cover chunkserver id while it drains. If id is 0, they cover any surplus member.
 func (f *Fleet) Waivers(id chunk.ChunkserverID, match func(chunk.Copyset) bool) (waivers []fsm.Waiver) {
 	for _, w := range f.lastCopies.waivers {
 		if f.applies(w) && (w.Chunkserver != id || !match(f.copysets[w.Copyset])) {

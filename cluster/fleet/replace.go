@@ -65,8 +65,8 @@ func (p *placement) hasSpaceFor(config chunk.Copyset, id chunk.ChunkserverID) bo
 }
 
 // mustRation reports whether a replica that does not fit on from must wait before it moves to a machine
-// that has another. Such moves run one at a time, and only while from stays short of space after the
-// last. So no more copysets lose a machine than necessary.
+// that already has a replica of the copyset. Such moves run one at a time, and the next one starts only if
+// from is still short of space. So no more copysets lose a machine than necessary.
 func (p *placement) mustRation(config chunk.Copyset, from, to chunk.ChunkserverID) bool {
 	after := p.machines(append(slices.Clone(config.Members), chunk.Member{Chunkserver: to}), from)
 	return after < p.machines(config.Members) && (p.narrowing[p.span(config.ID).class] || p.chunkservers[from].releasing)
@@ -85,8 +85,9 @@ func (p *placement) awaitsMachine(config chunk.Copyset, newcomer chunk.Chunkserv
 	})
 }
 
-// dispensable returns those of some out members that a copyset can drop, given the members that stay.
-// The others remain listed for their machines: if one returns, a short resync restores the spread.
+// dispensable returns the members of out that a copyset can drop, given the members that stay. The others
+// remain listed because the copyset needs their machines: if one returns, a short resync restores the
+// spread.
 func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, out []chunk.ChunkserverID) (drop []chunk.ChunkserverID) {
 	for _, id := range out {
 		if p.chunkservers[id].host == "" || p.sharesHost(id, staying) || p.machines(staying) >= p.machinesNeeded(config, id, p.machines(staying)) {
@@ -98,8 +99,8 @@ func (p *placement) dispensable(config chunk.Copyset, staying []chunk.Member, ou
 	return drop
 }
 
-// machinesNeeded returns on how many machines a copyset must be without member id, which would leave it
-// on the given number.
+// machinesNeeded returns the number of machines that a copyset must still span after member id has left.
+// left is the number that it would span.
 func (p *placement) machinesNeeded(config chunk.Copyset, id chunk.ChunkserverID, left int) int {
 	switch seen := p.chunkservers[id]; {
 	case seen.draining && seen.removal != fsm.SafeRemoval, p.misplaced(config, id) && p.narrowingAccepted(config, left):

@@ -67,7 +67,8 @@ func (o *outlook) sharesHost(id chunk.ChunkserverID, members []chunk.Member) boo
 	})
 }
 
-// losesSecondMachine reports whether some members are on several machines, and those that stay on one.
+// losesSecondMachine reports whether some members span several machines, while the members that stay are
+// all on one machine.
 func (o *outlook) losesSecondMachine(members, staying []chunk.Member) bool {
 	return len(staying) < len(members) && o.machines(staying) < min(redundant, o.machines(members))
 }
@@ -136,8 +137,9 @@ func penalty(so bool) float64 { return float64(count(so)) }
 // members. It prefers free space, then low overlap with the remaining members, few resyncs in
 // progress, and a low fill. The caller must wait if the result is busy.
 //
-// A replica that must be placed, for another reason than space, goes to a machine of its own even if
-// that has little space left. An in-sync one that leaves for lack of space does not go where all others are.
+// A replica that is missing or being drained goes to a machine without another replica, even if that
+// machine has little space left. An in-sync replica that leaves for lack of space never goes to the machine
+// that has all the other replicas.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	s := p.span(config.ID)
 	forSpace, needed := false, countInSync(config) < p.wanted(config)

@@ -7,8 +7,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// Unreadable returns the ranges of a copyset that no in-sync replica can read. A range that only some report
-// is about to be repaired. more means that the reports omit some ranges.
+// Unreadable returns the ranges of a copyset that no in-sync replica can read. It omits a range that only
+// some replicas report, because the others can repair it. more means that the reports omit some ranges.
 func (f *Fleet) Unreadable(config chunk.Copyset) (ranges []wire.UnreadableRange, more bool) {
 	for i, m := range InSync(config) {
 		d := f.damage(config.ID, m)
@@ -25,7 +25,8 @@ func (f *Fleet) Unreadable(config chunk.Copyset) (ranges []wire.UnreadableRange,
 	return ranges, more
 }
 
-// intersect returns the ranges that are in both lists. They are retained if either says so.
+// intersect returns the ranges that are in both lists. A range is marked as retained if it has that mark in
+// either list.
 func intersect(a, b []wire.UnreadableRange) (common []wire.UnreadableRange) {
 	byLayer := make(map[chunk.LayerID][]wire.UnreadableRange)
 	for _, r := range b {
