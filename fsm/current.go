@@ -108,7 +108,7 @@ func checkCurrent(present, next chunk.Copyset) error {
 	return nil
 }
 
-// completesResync reports whether a member that was not current becomes in sync. It regards the
+// completesResync reports whether a member that was not current becomes in sync. That member regards the
 // entries that it has pulled as committed, and current members may lack those.
 func completesResync(present, next chunk.Copyset) bool {
 	return slices.ContainsFunc(present.Members, func(m chunk.Member) bool {
@@ -150,8 +150,8 @@ func (s *State) nextFences(present, next chunk.Copyset) (fences []chunk.Fence) {
 	return present.Fences
 }
 
-// reissuePurges requests the purges again that copysets may have lost by continuing from current
-// members: the recorded ones, and those in progress.
+// reissuePurges requests the recorded purges again, and those in progress. A copyset that continues from a
+// current member may have lost them, because that member did not receive them.
 func (s *State) reissuePurges(continued []chunk.CopysetID) {
 	if len(continued) == 0 {
 		return

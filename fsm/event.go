@@ -211,7 +211,8 @@ func (c SetHeartbeat) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// suspendHeartbeat is part of a revival. This cluster may be a test, and must not answer for the original.
+// suspendHeartbeat stops the calls to the monitor when a cluster is revived from a backup. The revived
+// cluster may be a test, and its calls would then hide a failure of the original.
 func (s *State) suspendHeartbeat() {
 	if h := s.Heartbeat(); h.URL != "" {
 		h.Suspended = true
