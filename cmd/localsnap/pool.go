@@ -117,7 +117,8 @@ func (c *poolList) Run(ctx context.Context, a *access) error {
 }
 
 // printPoolFindings prints doctor's problems and warnings, which explain the health of the pools. They go
-// to the standard error, so that the table stays parsable. Only administrators have any.
+// to the standard error, so that the table stays parsable. It prints nothing unless the caller is an
+// administrator.
 func (a *access) printPoolFindings(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, examineTime)
 	defer cancel()

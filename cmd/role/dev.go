@@ -179,7 +179,7 @@ func (d *Dev) serve(ctx context.Context) error {
 		})
 	}
 	// Start the chunkservers in order, so that their IDs match their directory names.
-	// One that fails before it joins, as with a corrupt database, must not hold back the others.
+	// A chunkserver that fails before it joins, as with a corrupt database, must not hold back the others.
 	first := make(chan struct{})
 	close(first)
 	var joined, failed <-chan struct{} = first, nil

@@ -16,8 +16,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// Save unpacks and verifies a compressed backup, and then atomically replaces the file at path. If that has
-// a backup of another origin, it is retained under the name that Save returns.
+// Save unpacks and verifies a compressed backup, and then atomically replaces the file at path. If the
+// existing file is a backup of another origin, a copy of it is retained under the name that Save returns.
 func Save(path string, compressed []byte) (found Summary, retained string, err error) {
 	tmp, found, err := unpackBeside(path, compressed)
 	if err != nil {

@@ -40,8 +40,8 @@ func (o *openEvents) read(s *fsm.State) map[string]fsm.Event {
 	return o.byKey
 }
 
-// changes returns the events by which the open ones come to match subjects. A change is recorded once
-// it has lasted for two looks.
+// changes returns the events to record, so that the log's open events match subjects. A change is recorded
+// once two consecutive looks at the cluster have found it.
 func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject, format uint64) (events []fsm.Event) {
 	room := maxOpen - len(open)
 	current := make(map[string]doctor.Subject)
@@ -70,7 +70,8 @@ func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject, for
 	return events
 }
 
-// withVanished adds a sound subject for each open event that has none.
+// withVanished adds a sound subject for each open event whose subject no longer exists, so that the event
+// is resolved.
 func withVanished(subjects []doctor.Subject, open map[string]fsm.Event) []doctor.Subject {
 	vanished := maps.Clone(open)
 	for _, s := range subjects {

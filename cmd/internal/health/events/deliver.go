@@ -150,8 +150,8 @@ func (w *Watcher) post(ctx context.Context, url string, m webhook.Message) error
 	return err
 }
 
-// watchLeader reports that this server knows no leader, and that it does again. Without a leader no
-// event can be recorded, so each server sends these messages itself.
+// watchLeader sends a message when this server knows no leader, and another when it knows one again.
+// Without a leader no event can be recorded, so each server sends these messages itself.
 func (w *Watcher) watchLeader(ctx context.Context) {
 	led, reported := time.Now(), false
 	for sleep.For(ctx, period) == nil {

@@ -14,7 +14,8 @@ const (
 	maxUndelivered = 3 * time.Minute
 )
 
-// beat calls the heartbeat URL while this server leads, and the operator would hear of a fault.
+// beat calls the heartbeat URL while this server is the leader. It skips the call if a fault would not
+// reach the operator, so that the monitor raises the alarm instead.
 func (w *Watcher) beat(ctx context.Context) {
 	var next time.Time
 	for sleep.For(ctx, period) == nil {

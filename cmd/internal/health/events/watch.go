@@ -77,7 +77,7 @@ func (w *Watcher) look(ctx context.Context, t *term) error {
 	if w.Expiries != nil && time.Since(t.probed) > probePeriod {
 		w.probe(ctx, t, evidence.Addresses())
 	}
-	if evidence.Watch != nil { // it predates that probe
+	if evidence.Watch != nil { // the evidence was collected before the probe, so update its certificates
 		evidence.Watch.Certificates = t.certificates()
 	}
 	verdict := doctor.Assess(evidence)

@@ -68,7 +68,8 @@ type Machine struct {
 	Timeout  time.Duration // for the leader, and then for the roles that were started
 	Out, Err io.Writer     // for progress and for warnings
 
-	// Wipe allows erasing a drive, if ConfirmErase returns nil. cluster is the UUID of this node's, if it has one.
+	// Wipe allows erasing a drive, if ConfirmErase returns nil. Its argument cluster is the UUID of this
+	// node's cluster, if the node has one.
 	Wipe         bool
 	ConfirmErase func(ctx context.Context, p *drivesetup.Plan, cluster string) error
 }

@@ -58,7 +58,7 @@ func (h *Hook) Run(ctx context.Context, operation []string, definition []byte) e
 		return err
 	}
 	var step, keyedStep func(context.Context, domainDisk) error
-	last := true // of the steps that need the note
+	last := true // no later call of the hook needs the note
 	switch strings.Join(operation[:min(2, len(operation))], " ") {
 	case "migrate begin":
 		return h.rename(ctx, definition, disks)
