@@ -21,6 +21,10 @@ type Pace struct {
 	Requests int
 }
 
+// quickStep is the duration of a limited step below which the limit doubles. The drive then has slow
+// flushes but no seeks.
+const quickStep = 30 * time.Millisecond
+
 // run returns how many of the first addresses one request writes.
 func run(order []blockspace.Addr) int {
 	n := 1
@@ -85,6 +89,7 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 		}
 		n, limited := pace.step(order[written:], want)
 		paused = limited
+		began := time.Now()
 		step.Reset(period)
 		if err := b.files.WriteBlocks(order[written:][:n], content[written:][:n], pause); err != nil {
 			return err
@@ -92,6 +97,9 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 		if limited {
 			if err := b.files.Drain(order[written]); err != nil {
 				return err
+			}
+			if time.Since(began) < quickStep {
+				pace.Requests *= 2
 			}
 		}
 		written += n

@@ -89,5 +89,15 @@ func TestThrottle(t *testing.T) {
 		if n := disk.Count("sync data"); n != blocks/requests {
 			t.Errorf("%d syncs, want %d", n, blocks/requests)
 		}
+
+		disk.Interrupt(nil)
+		for i := range blocks {
+			b.Overwrite(blockspace.Addr(chunk.PartBlocks+2*i), block)
+		}
+		b.Start(Pace{Period: time.Hour, Requests: requests})
+		err = b.Wait()
+		if n := disk.Count("sync data") - blocks/requests; n != 5 || err != nil {
+			t.Errorf("a disk without seeks took %d syncs, want 5: %v", n, err)
+		}
 	})
 }
