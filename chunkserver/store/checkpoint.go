@@ -49,6 +49,9 @@ func (s *Store) Checkpoint(ctx context.Context) error {
 
 // lockCheckpoint waits until no other checkpoint is in progress, and excludes new ones.
 func (s *Store) lockCheckpoint(ctx context.Context) error {
+	if len(s.checkpointing) > 0 {
+		s.patient.Store(false)
+	}
 	select {
 	case s.checkpointing <- struct{}{}:
 		return nil
