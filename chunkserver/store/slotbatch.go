@@ -45,18 +45,6 @@ type slotQueue struct {
 	writers int // goroutines in runSlotWrites. Invariant: not 0 while writes are waiting
 }
 
-// add queues a write, and reports whether the caller must start another writer.
-func (q *slotQueue) add(w slotWrite, d drive) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.waiting = append(q.waiting, w)
-	if q.writers >= d.slotWriters() {
-		return false
-	}
-	q.writers++
-	return true
-}
-
 // take returns a writer's next batch and its size. If that is empty, the writer must end.
 func (q *slotQueue) take(d drive) (batch []slotWrite, bytes int) {
 	q.mu.Lock()
@@ -77,7 +65,12 @@ func (q *slotQueue) take(d drive) (batch []slotWrite, bytes int) {
 // startSlotWrite writes w in the background. The journal must have accepted its records, which keeps
 // the pipeline from ending.
 func (s *Store) startSlotWrite(w slotWrite) {
-	if s.slotQueue.add(w, s.drive()) {
+	q, limit := &s.slotQueue, s.drive().slotWriters()
+	q.mu.Lock()
+	defer q.mu.Unlock() // no other writer may complete w before the pipeline counts the new one
+	q.waiting = append(q.waiting, w)
+	if q.writers < limit {
+		q.writers++
 		s.pipeline.Go(s.runSlotWrites)
 	}
 }
