@@ -132,11 +132,11 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "spare room that writes wait for", File: "../../chunkserver/resync/room.go",
 		Old: "if awaited {", New: "if false {"},
 	{Name: "leave disks as they are that are full of what is gone", File: "blocked.go",
-		Old: "if m.State == chunk.Out && !m.Current && p.mayResync(", New: "if false && p.mayResync(", By: "TestLastCopyAmongFullDisks"},
+		Old: "if m.State == chunk.Out && !m.Current && p.mayResync(", New: "if false && p.mayResync(", By: "TestPlan"},
 	{Name: "try again and again who runs full", File: "decide.go",
 		Old: "(seen.disk.evicted || o.refuses(m.Chunkserver, config.ID))", New: "seen.disk.evicted"},
 	{Name: "wait for better copies than there will be", File: "adopt.go",
-		Old: "case end.Epoch > through && !lost:", New: "case end.Epoch > through:"},
+		Old: "case end.Epoch > through && !lost:", New: "case end.Epoch > through:", By: "TestAssemble"},
 	{Name: "take unacknowledged writes for a sign of others", File: "../../chunkserver/wire/chunkserver.go",
 		Old: "return max(s.Epoch, s.InSync)", New: "return s.Epoch", By: "TestAssemble"},
 
