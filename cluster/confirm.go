@@ -81,6 +81,7 @@ func (t *ackTransport) hasQuorum(members []raftMember, leader raft.ServerID, ter
 // this term unless one is in flight. That includes a command whose caller has stopped waiting, and now
 // reads to learn its outcome.
 func (n *Node) confirm(ctx context.Context) bool {
+	n.awaitLastChange(ctx)
 	after, term := n.transport.sent.Load(), n.raft.CurrentTerm()
 	members := n.raftMembers() // committed, unless the next line finds their change in flight
 	if n.changes.Load() > 0 || n.settledTerm.Load() != term || n.raft.State() != raft.Leader {
@@ -104,6 +105,20 @@ func (n *Node) confirm(ctx context.Context) bool {
 	return err == nil && n.raft.CurrentTerm() == term
 }
 
+// awaitLastChange waits briefly for the newest change to complete. The health checks of an idle cluster
+// often coincide with the tick of its clock, and each of their reads would otherwise need a barrier.
+func (n *Node) awaitLastChange(ctx context.Context) {
+	done := n.lastChange.Load()
+	if done == nil {
+		return
+	}
+	select {
+	case <-*done:
+	case <-ctx.Done():
+	case <-time.After(n.config.Timeout / 4):
+	}
+}
+
 // completed is a future whose outcome is known.
 type completed struct{ err error }
 
@@ -112,6 +127,9 @@ func (c completed) Error() error { return c.err }
 // submitChange is submit for a request that may change the state or the membership.
 func (n *Node) submitChange(ctx context.Context, request func() raft.Future) (raft.Future, error) {
 	return n.submit(ctx, func() raft.Future {
+		done := make(chan struct{})
+		n.lastChange.Store(&done)
+		defer close(done)
 		n.changes.Add(1)
 		defer n.changes.Add(-1)
 		future := request()

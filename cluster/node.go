@@ -122,8 +122,9 @@ type Node struct {
 
 	// For reads without a log entry; see confirm.go.
 	transport   *ackTransport
-	changes     atomic.Int32  // commands and membership changes in flight
-	settledTerm atomic.Uint64 // a Raft term in which a barrier of this member has succeeded
+	changes     atomic.Int32                  // commands and membership changes in flight
+	lastChange  atomic.Pointer[chan struct{}] // closed when the newest of the changes has completed
+	settledTerm atomic.Uint64                 // a Raft term in which a barrier of this member has succeeded
 
 	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
 	// clock of a test, and the holder may be waiting for a timeout.
