@@ -36,8 +36,6 @@ type link struct {
 	client.Link
 }
 
-func (l link) touches(node string) bool { return l.from == node || l.to == node }
-
 // A survey holds the links whose reports are current.
 type survey struct {
 	*examination
