@@ -65,7 +65,7 @@ type FSM struct {
 	applied atomic.Uint64
 	taken   atomic.Pointer[Digest] // see Taken
 	taking  sync.Mutex             // held while a digest is computed
-	decoded copysetCache
+	decoded *copysetCache
 
 	mu sync.RWMutex // held for writing while db is replaced
 	db *bolt.DB
@@ -96,7 +96,7 @@ func Open(path string) (*FSM, error) {
 	} else if err := unseal(path); err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
-	f := &FSM{path: path}
+	f := &FSM{path: path, decoded: new(copysetCache)}
 	if err := f.open(); err != nil {
 		return nil, err
 	}
@@ -272,7 +272,7 @@ func (f *FSM) Applied() uint64 { return f.applied.Load() }
 func (f *FSM) View(fn func(*State) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: &f.decoded}) })
+	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: f.decoded}) })
 }
 
 // WriteTo writes a consistent copy of the state that includes every entry applied before the call.

@@ -25,26 +25,32 @@ type Work struct {
 	sent  uint64
 	next  time.Time // when the rate limit admits the next piece
 
-	volumes []string // see Volumes
+	volumes *[]string // see Volumes; a pointer keeps Work comparable
 }
 
 // Volumes returns the paths of the volumes that are being transferred, in the order in which they began.
 func (w *Work) Volumes() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.Clone(w.volumes)
+	if w.volumes == nil {
+		return nil
+	}
+	return slices.Clone(*w.volumes)
 }
 
 // begin records that a volume is being transferred, until the caller calls end.
 func (w *Work) begin(volume string) (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.volumes = append(w.volumes, volume)
+	if w.volumes == nil {
+		w.volumes = new([]string)
+	}
+	*w.volumes = append(*w.volumes, volume)
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		i := slices.Index(w.volumes, volume)
-		w.volumes = slices.Delete(w.volumes, i, i+1)
+		i := slices.Index(*w.volumes, volume)
+		*w.volumes = slices.Delete(*w.volumes, i, i+1)
 	}
 }
 
