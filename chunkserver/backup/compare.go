@@ -96,8 +96,12 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 }
 
 // allocated returns those of some blocks of a region that may hold data. The answer depends on no earlier
-// snapshot, so it does not repeat an error in the changes since one.
+// snapshot, so it does not repeat an error in the changes since one. A comparison that the user has asked
+// to be full does not trust the allocation either.
 func (c *creation) allocated(ctx context.Context, region int, among []span) ([]span, error) {
+	if c.work.Full {
+		return among, nil
+	}
 	start := int64(region) * regionSize
 	var all []Range
 	for _, s := range among {

@@ -144,7 +144,7 @@ func TestInterruptedHealing(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	n.read.Store(0)
 	n.onAll = func() {
-		if n.read.Load() >= n.size { // the first pass has ended
+		if n.read.Load() >= 100*blockSize { // the first pass has ended
 			cancel()
 		}
 	}
@@ -178,7 +178,7 @@ func TestFull(t *testing.T) {
 	}
 }
 
-// Correct increments raise no doubt, and a period reads the volume about once.
+// Correct increments raise no doubt, and a period reads the volume's data about once, and not its holes.
 func TestCorrectIncrementsRaiseNoDoubt(t *testing.T) {
 	t.Parallel()
 	const period = 6
@@ -193,8 +193,9 @@ func TestCorrectIncrementsRaiseNoDoubt(t *testing.T) {
 			t.Fatalf("%v was healed", made)
 		}
 	}
-	if read := n.read.Load(); read < n.size*9/10 || read > n.size*3/2 {
-		t.Errorf("%d bytes were read of a volume of %d", read, n.size)
+	const data = 2 * pieceBlocks * blockSize
+	if read := n.read.Load(); read < data*9/10 || read > data*5/4 {
+		t.Errorf("%d bytes were read of a volume with %d bytes of data", read, data)
 	}
 }
 
