@@ -73,7 +73,7 @@ func TestActionsAreClassified(t *testing.T) {
 			t.Errorf("add %s to exactly one of forReaders, returnSecrets and changeThings", action)
 		}
 		if !denied && !isQuery(action) && action != "Logout" {
-			t.Errorf("a read-only token may call %s, which is no query", action)
+			t.Errorf("a read-only token may call %s, which is not a query", action)
 		}
 	}
 }

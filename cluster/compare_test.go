@@ -17,7 +17,7 @@ func TestDifferentStateEndsMember(t *testing.T) {
 		c.put(1, "one")
 		c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
 		c.settled()
-		c.until("an entry that is no command", func() bool { return c.node[c.leader()].barrier(t.Context()) == nil })
+		c.until("an entry that is not a command", func() bool { return c.node[c.leader()].barrier(t.Context()) == nil })
 		c.until("that entry to arrive", func() bool { return c.node[0].raft.LastIndex() > c.node[0].state.Applied() })
 		c.stop(0)
 		state, err := fsm.Open(statePath(c.config[0]))

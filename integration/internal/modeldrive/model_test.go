@@ -83,7 +83,8 @@ func TestContent(t *testing.T) {
 		c.writeAt(data, int64(off))
 		copy(want[off:], data)
 		got := make([]byte, size-i)
-		if c.readAt(got, int64(i)); !bytes.Equal(got, want[i:]) {
+		c.readAt(got, int64(i))
+		if !bytes.Equal(got, want[i:]) {
 			t.Fatalf("wrong content after write %d", i)
 		}
 	}
