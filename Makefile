@@ -55,7 +55,9 @@ test: ## run all checks and tests, as CI does
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
 TEST := GOGC=400 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
-RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race
+# The race detector crashes if two threads run timers of one synctest bubble at once (go.dev/issue/78156).
+# -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
+RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -cpu 1 -parallel 2
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list ./cmd/localsnap ./integration/...)

@@ -202,7 +202,7 @@ func TestChoose(t *testing.T) {
 // A renamed test or flag fails here, and not hours into a run.
 func TestTargetsNameExistingTestsAndFlags(t *testing.T) {
 	t.Parallel()
-	imported := []string{"-v", "-count=1", "-timeout=0", "-run", "-skip", "-parallel", "-race", "-rapid.checks", "-mutants"}
+	imported := []string{"-v", "-count=1", "-timeout=0", "-run", "-skip", "-parallel", "-cpu", "-race", "-rapid.checks", "-mutants"}
 	for _, target := range targets([]string{"release"}) {
 		for _, s := range target.steps(1, target.share) {
 			if s.args[0] == "make" {

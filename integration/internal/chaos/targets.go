@@ -133,9 +133,9 @@ func goTest(pkg, tests, flags string, values ...any) step {
 	return s
 }
 
-// raceTest is goTest with the race detector.
+// raceTest is goTest with the race detector. The Makefile says why it needs -cpu 1.
 func raceTest(pkg, tests, flags string) step {
-	s := goTest(pkg, tests, "-race %s", flags)
+	s := goTest(pkg, tests, "-race -cpu 1 -parallel 2 %s", flags)
 	s.env = []string{"CGO_ENABLED=1"}
 	return s
 }
