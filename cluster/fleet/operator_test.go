@@ -342,6 +342,16 @@ func (w *world) lastCopy(of *chunkserver) string {
 	return ""
 }
 
+// awaitPromotions waits until no drive counts as slower than its class. The leader keeps that verdict for five
+// minutes after the drive's last slow sample or eviction, and an eviction can last for ten.
+func (w *world) awaitPromotions() {
+	demoted := func(f doctor.Finding) bool { return strings.HasPrefix(f.Key, "mixed") }
+	deadline := w.now + 15*time.Minute
+	for w.now < deadline && slices.ContainsFunc(w.examine(), demoted) {
+		w.run(w.now+time.Minute, nil)
+	}
+}
+
 // attend has an operator do what there is to do when all trouble is over, until nothing is
 // wrong and nothing left to be done.
 func (w *world) attend() {
@@ -349,7 +359,8 @@ func (w *world) attend() {
 		w.unknown = nil
 		w.must(fsm.DiscardCopysets{}) // a chunkserver that came late may have reported more
 	}
-	w.run(w.now+lull+round, nil)                                                                                      // until the leader has heard that all is well
+	w.run(w.now+lull+round, nil) // until the leader has heard that all is well
+	w.awaitPromotions()
 	listed := slices.ContainsFunc(w.inUse(), func(c chunk.Copyset) bool { return len(c.Members) > c.ReplicaCount() }) // a lost member, for the operator to remove
 	for _, f := range w.examine() {
 		narrow := strings.Contains(f.What, "replicas on one machine") // the operator adds machines below
