@@ -32,7 +32,7 @@ func examine(evidence *Evidence) *examination {
 type entry struct {
 	Subject
 	patience time.Duration // for which the finding is quiet
-	early    *Finding      // has the text for that time, if it differs
+	early    *Finding      // has the severity and the text for that time, if they differ
 }
 
 // add records a finding. Title defaults to What.
@@ -78,7 +78,13 @@ func (n *entry) quietFor(patience time.Duration) *entry {
 
 // waitFor is quietFor, but the finding meanwhile has another text, and advises only to wait.
 func (n *entry) waitFor(patience time.Duration, what, why string) *entry {
-	n.early = &Finding{What: what, Why: why, Actions: steps(checkAgain)}
+	n.early = &Finding{Severity: n.Severity, What: what, Why: why, Actions: steps(checkAgain)}
+	return n.quietFor(patience)
+}
+
+// noteFor is quietFor, but the finding meanwhile is a note, and advises only to wait.
+func (n *entry) noteFor(patience time.Duration) *entry {
+	n.early = &Finding{Severity: Note, What: n.What, Why: n.Why, Actions: steps(checkAgain)}
 	return n.quietFor(patience)
 }
 
@@ -106,6 +112,7 @@ func (e *examination) finish(n *entry) {
 	if age < n.patience {
 		n.quiet("it may end by itself")
 		if n.early != nil {
+			n.Severity = n.early.Severity
 			n.What, n.Why, n.Actions = n.early.What, n.early.Why, n.early.Actions
 		}
 	}

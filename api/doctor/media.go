@@ -13,7 +13,7 @@ import (
 // drive below it.
 const healthyLatency = 35 * time.Millisecond
 
-// mixedPatience is how long a drive must be measured as slower than its class before that is a message.
+// mixedPatience is how long a drive must be measured as slower than its class before that is a warning.
 // It is longer than the demotion that a single burst causes.
 const mixedPatience = 10 * time.Minute
 
@@ -49,7 +49,7 @@ func checkMixedClasses(e *examination) {
 				e.name(c), float64(c.Latency)/1e3, class, float64(c.UsualLatency)/1e3)
 			f.Why = "Writes wait for the slowest replica. If the drive is of a slower kind than the others, that is a mistake of setup. Otherwise it may be failing."
 			f.Actions = append(steps(e.at(c).smart()), e.reclassify(c)...)
-			e.add(f).quietFor(mixedPatience)
+			e.add(f).noteFor(mixedPatience)
 		case hardDisk && withUnknown[c.Class]:
 			e.unknown(k)
 		default:

@@ -124,3 +124,17 @@ func TestDeadChunkserverOfDegradedPool(t *testing.T) {
 		t.Errorf("found %+v", found)
 	}
 }
+
+func TestBurstDoesNotMakeADriveUnsuitable(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	e.Fleet.Chunkservers[2].Latency, e.Fleet.Chunkservers[2].UsualLatency = 9000, 200
+	early := aged("mixed-classes", e, mixedPatience/2)
+	if len(early) != 1 || early[0].Severity != Note || strings.Contains(early[0].Do, "remove") {
+		t.Errorf("during one demotion: %+v", early)
+	}
+	late := aged("mixed-classes", e, mixedPatience)
+	if len(late) != 1 || late[0].Severity != Warning {
+		t.Errorf("later: %+v", late)
+	}
+}
