@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"runtime/pprof"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -80,6 +81,9 @@ func TestSnapshotIsOnePointInTime(t *testing.T) {
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
+	// The stacks show what a request waits for, before the deadline ends that wait.
+	dump := time.AfterFunc(patience-time.Second, func() { pprof.Lookup("goroutine").WriteTo(os.Stderr, 1) })
+	defer dump.Stop()
 	const snapshots, places = 15, 24
 	if err := f.users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}); err != nil {
 		t.Fatal(err)
