@@ -291,7 +291,7 @@ func (s *State) checkLocated(v Volume) error {
 		return nil
 	}
 	if seeking, _ := s.Seeking(v.Pool); slices.ContainsFunc(seeking, s.RangeOf(v).Contains) {
-		return refuse(BadStatus, "the cluster was restored, and copysets of %s are waiting for their chunkservers: run localsnap doctor to list them", v.Path)
+		return refuse(BadStatus, "the cluster was restored, and %s is waiting for its drives: run localsnap doctor to list them", v.Path)
 	}
 	return nil
 }
@@ -306,5 +306,5 @@ func (s *State) checkGrowth(v Volume, size uint64) error {
 	if err := v.checkReadable(); err != nil || !s.reaches(v, size, rejects) {
 		return err
 	}
-	return refuse(BadStatus, "%s is intact, but cannot grow into copysets that were recreated after its creation: clone it, and extend the clone", v.Path)
+	return refuse(BadStatus, "%s is intact, but cannot grow, because replicas of its pool were recreated after its creation: clone it, and extend the clone", v.Path)
 }

@@ -248,7 +248,7 @@ func (s *State) checkClassSize(p Pool) error {
 		}
 	}
 	if n < p.Replicas {
-		return refuse(BadStatus, "pool %s needs a chunkserver of class %s for each replica, and there are %d of %d: start more, or choose another class or fewer replicas",
+		return refuse(BadStatus, "pool %s needs a drive of class %s for each replica, and there are %d of %d: add more, or choose another class or fewer replicas",
 			p.Name, cmp.Or(p.Class, DefaultClass), n, p.Replicas)
 	}
 	return nil
@@ -290,7 +290,7 @@ func (c SetPool) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if seeking, _ := s.Seeking(c.Name); len(seeking) > 0 {
-		return nil, refuse(BadStatus, "pool %s is waiting for its chunkservers after a restore: run localsnap doctor to list them", c.Name)
+		return nil, refuse(BadStatus, "pool %s is waiting for its drives after a restore: run localsnap doctor to list them", c.Name)
 	}
 	before := p.describe()
 	p.Class, p.Replicas = storedClass(cmp.Or(c.Class, p.Class)), cmp.Or(c.Replicas, p.Replicas)

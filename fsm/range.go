@@ -141,9 +141,9 @@ func (s *State) CheckNewRange() error {
 	case s.Format() < 6:
 		return errNotUpgraded
 	case s.FirstRange().Count == 0:
-		return refuse(BadStatus, "the default pool has no copysets yet: start its chunkservers, or change its class or replica count with localsnap pool set default")
+		return refuse(BadStatus, "the default pool is waiting for its first drives: add or start them, or change its class or replica count with localsnap pool set default")
 	case len(s.seeking()) > 0 || slices.ContainsFunc(s.Chunkservers(), func(cs Chunkserver) bool { return cs.Unreported }):
-		return refuse(BadStatus, "the cluster was restored, and not all chunkservers have reported their copysets: run localsnap doctor to list them")
+		return refuse(BadStatus, "the cluster was restored, and not all drives have reported their replicas: run localsnap doctor to list them")
 	}
 	return s.checkUpgraded()
 }
@@ -197,7 +197,7 @@ func (DiscardCopysets) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	if !s.Settled() { // until then, chunkservers may know higher epochs
-		return nil, refuse(BadStatus, "the cluster was restored and is waiting for its chunkservers: run localsnap doctor to list them")
+		return nil, refuse(BadStatus, "the cluster was restored and is waiting for its drives: run localsnap doctor to list them")
 	}
 	for i := range unused {
 		if unused[i].Epoch == 0 {

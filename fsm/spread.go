@@ -87,6 +87,6 @@ func (c SetPool) acceptedMachines(s *State, before, after Pool) (int, error) {
 	if has >= needed {
 		domain, has, needed = "zones", class.zones, now.zones
 	}
-	return 0, refuse(BadStatus, "the replicas of pool %s span %d %s, but class %s has only %d: add chunkservers, or repeat the request with confirmation",
+	return 0, refuse(BadStatus, "the replicas of pool %s span %d %s, but class %s has only %d: add drives, or repeat the request with confirmation",
 		c.Name, needed, domain, cmp.Or(after.Class, DefaultClass), has)
 }

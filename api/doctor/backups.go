@@ -75,14 +75,14 @@ func checkDataLoss(e *examination) {
 	if located || len(e.Pool.Copysets) == 0 || len(empty) == 0 {
 		return
 	}
-	what := "the data of all volumes is gone: the metadata was restored, but every chunkserver is empty"
+	what := "the data of all volumes is gone: the metadata was restored, but every drive is empty"
 	if down := e.away(func(c client.Chunkserver) bool { return c.Awaited && !empty[c.Address] }); len(down) > 0 {
-		what = fmt.Sprintf("the data of all volumes is gone, unless a chunkserver that is down (%d in all) still has it: all others are empty", len(down))
+		what = fmt.Sprintf("the data of all volumes is gone, unless a drive that is down (%d in all) still has it: all others are empty", len(down))
 	}
 	e.add(Finding{
 		Key: key("empty-restore", ""), Severity: Problem, Title: "the data of all volumes is gone", What: what,
 		Why: "A metadata backup holds no volume data, so I/O on the listed volumes blocks, and this cluster cannot store new ones.",
-		Actions: steps(hand("if a chunkserver's original directory survives, start it from that"),
+		Actions: steps(hand("if a drive's original directory survives, start it from that"),
 			run(`create a new cluster on empty directories, as "The cluster is lost" in docs/protect/lost-cluster.md describes, and restore`, "localsnap backup restore --all REPOSITORY").or()),
 	})
 }

@@ -37,7 +37,7 @@ func TestDataLoss(t *testing.T) {
 	}{
 		"removed as lost":   {chunkservers: []client.Chunkserver{empty}, want: "is gone: "},
 		"replaced":          {chunkservers: []client.Chunkserver{empty, {Address: "a:1", Awaited: true}}, want: "is gone: "},
-		"one is down":       {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true}}, want: "unless a chunkserver that is down (1 in all)"},
+		"one is down":       {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true}}, want: "unless a drive that is down (1 in all)"},
 		"one survived":      {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true, Connected: true}}},
 		"one may have":      {chunkservers: []client.Chunkserver{empty, {Address: "b:1", Awaited: true, Unheard: true}}},
 		"none is connected": {chunkservers: []client.Chunkserver{{Address: "b:1", Awaited: true}}},

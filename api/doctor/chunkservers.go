@@ -12,8 +12,8 @@ import (
 func checkChunkservers(e *examination) {
 	if n, needed := len(e.Fleet.Chunkservers), e.maxReplicas(); e.Refusal == nil && n < needed {
 		e.add(Finding{
-			Key: key("too-few", ""), Severity: Problem, Title: "too few chunkservers have registered", What: "only " + english.Plural(n, "chunkserver has", "chunkservers have") + " registered",
-			Why: "Data is to have " + english.Plural(needed, "replica", "") + ", and each needs its own chunkserver.", Actions: steps(e.addDrive("")),
+			Key: key("too-few", ""), Severity: Problem, Title: "too few drives have registered", What: "only " + english.Plural(n, "drive has", "drives have") + " registered",
+			Why: "Data is to have " + english.Plural(needed, "replica", "") + ", and each needs its own drive.", Actions: steps(e.addDrive("")),
 		}).quietFor(stallLimit) // a new cluster grows one machine at a time
 	}
 	for _, s := range e.Fleet.Strangers {
@@ -24,7 +24,7 @@ func checkChunkservers(e *examination) {
 		remove.GivesUp = true
 		e.add(Finding{
 			Key: keyOf("awaited", c), Severity: Problem, Title: "I/O is waiting for " + e.label(c), What: e.name(c) + " is down, and I/O is waiting for it",
-			Why: "The cluster was restored and this chunkserver may hold the latest replicas, so removing it can lose acknowledged writes.", Actions: append(e.start(c), remove),
+			Why: "The cluster was restored and this drive may hold the latest replicas, so removing it can lose acknowledged writes.", Actions: append(e.start(c), remove),
 		}).absorbedBy(e.expiry(c.Address))
 	}
 	e.judgeConnected("drain", func(k string, c client.Chunkserver) { checkDrain(e, k, c) })
@@ -33,7 +33,7 @@ func checkChunkservers(e *examination) {
 // checkRejected reports why a chunkserver was rejected.
 func checkRejected(e *examination, s client.Stranger) {
 	at := e.atAddress(s.Address, "chunkserver")
-	f := Finding{Key: key("rejected", s.Address), Severity: Problem, Title: fmt.Sprintf("a chunkserver (%s) was rejected", s.Address)}
+	f := Finding{Key: key("rejected", s.Address), Severity: Problem, Title: fmt.Sprintf("a drive (%s) was rejected", s.Address)}
 	var reason string
 	switch {
 	case s.Cluster != "":
@@ -46,11 +46,11 @@ func checkRejected(e *examination, s client.Stranger) {
 		empty.GivesUp = true
 		f.Actions = steps(run("to continue with its data, restore the metadata from a server's directory", "localsnap cluster restore --help"), empty)
 	case s.CopyOf != 0:
-		reason = fmt.Sprintf("its directory is an older copy of that of chunkserver %d", s.CopyOf)
-		f.Why = "It is admitted only if that chunkserver stays down until its replicas are due to be rebuilt."
+		reason = "its directory is an older copy of that of " + e.brief(client.Chunkserver{ID: s.CopyOf})
+		f.Why = "It is admitted only if the original stays down until its replicas are due to be rebuilt."
 		f.Actions = steps(at.hand("stop it, or restart it with an empty directory"), wait("if the original is permanently lost, wait", "").or())
 	default:
-		reason = "its replicas of " + english.Plural(s.Copies, "copyset", "") + " predate the cluster restore"
+		reason = "it has " + english.Plural(s.Copies, "replica that predates", "replicas that predate") + " the cluster restore"
 		f.Why = "They may hold writes that the other replicas have lost, so its directory is not modified."
 		f.Actions = steps(at.hand(`decide whether to keep them: docs/protect/lost-metadata-servers.md, "A chunkserver comes back too late"`))
 	}

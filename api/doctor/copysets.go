@@ -10,17 +10,18 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // maxResyncDelay is how long a replica may wait for its resync before that is a message.
 const maxResyncDelay = 2 * time.Minute
 
 var (
-	resyncKey     = key("resync", "")
-	singleKey     = key("single", "")
-	lackingKey    = key("degraded", "")
-	checkReplicas = run("check the replica states", "localsnap copyset list")
-	watchResync   = wait("wait for the resync to finish", "localsnap top")
+	resyncKey   = key("resync", "")
+	singleKey   = key("single", "")
+	lackingKey  = key("degraded", "")
+	listDrives  = run("check the drives", "localsnap drive list")
+	watchResync = wait("wait for the resync to finish", "localsnap top")
 )
 
 // A group counts copysets in the same condition and records the state of their members.
@@ -55,9 +56,14 @@ func (e *examination) inPools(g group) string {
 	return fmt.Sprintf(" in %s %s", english.PluralWord(len(g.pools), "pool", ""), firstFew(slices.Sorted(maps.Keys(g.pools))))
 }
 
-// count begins a sentence about g with the singular or the plural predicate.
-func (e *examination) count(g group, one, many string) string {
-	return fmt.Sprintf("%d of %d copysets %s", g.copysets, len(e.Pool.Copysets), english.PluralWord(g.copysets, one, many))
+// share describes g as a part of the data in its pools. It is an estimate, which assumes that their
+// copysets hold equal amounts.
+func (e *examination) share(g group) string {
+	all := 0
+	for pool := range g.pools {
+		all += e.poolSizes[pool]
+	}
+	return percent.Of(g.copysets, all) + " of the data" + e.inPools(g)
 }
 
 // checkCopysets reports the copysets that lack replicas, unless a finding about their cause does.
@@ -87,26 +93,26 @@ func checkCopysets(e *examination) {
 	reportSeeking(e, seeking, sparse)
 	if waiting.copysets > 0 {
 		e.add(Finding{
-			Key: key("blocked", ""), Severity: Problem, Title: "writes are blocked", What: e.count(waiting, "has fewer than two replicas in sync", "have fewer than two replicas in sync"),
-			Why: "Writes to them block, because a write needs two durable replicas.", Actions: append(e.complete(waiting), checkReplicas),
+			Key: key("blocked", ""), Severity: Problem, Title: "writes are blocked", What: e.share(waiting) + " has fewer than two replicas in sync",
+			Why: "Writes to that data block, because a write needs two durable replicas.", Actions: append(e.complete(waiting), listDrives),
 		}).absorbedBy(e.unavailablePool(waiting))
 	}
 	if syncing.copysets > 0 {
 		e.add(Finding{
-			Key: resyncKey, Severity: Warning, Title: "copysets are resyncing", What: e.count(syncing, "is resyncing", "are resyncing") + e.inPools(syncing),
-			Why: "They tolerate one failure fewer until the resync finishes.", Actions: steps(wait("wait, and do not restart chunkservers meanwhile", "localsnap top")),
+			Key: resyncKey, Severity: Warning, Title: "replicas are resyncing", What: "replicas of " + e.share(syncing) + " are resyncing",
+			Why: "That data tolerates one failure fewer until the resync finishes.", Actions: steps(wait("wait, and do not restart nodes meanwhile", "localsnap top")),
 		}).quiet(copying).absorbedBy(cmp.Or(e.outage(anyChunkserver), e.networkCause(syncing)))
 	}
 	if alone.copysets > 0 {
 		e.add(Finding{
-			Key: singleKey, Severity: Problem, Title: "data has only one replica", What: e.count(alone, "has only one of two replicas in sync", "have only one of two replicas in sync"),
-			Why: e.alone(alone), Actions: append(e.complete(alone), checkReplicas),
+			Key: singleKey, Severity: Problem, Title: "data has only one replica", What: e.share(alone) + " has only one of two replicas in sync",
+			Why: e.alone(alone), Actions: append(e.complete(alone), listDrives),
 		}).absorbedBy(cmp.Or(e.outage(alone.has), e.networkCause(alone))).quiet(e.whileCopying()).quietFor(maxResyncDelay)
 	}
 	if lacking.copysets > 0 {
 		e.add(Finding{
-			Key: lackingKey, Severity: Problem, Title: "replicas are missing", What: e.count(lacking, "is degraded, and no resync is running", "are degraded, and no resync is running"),
-			Why: fmt.Sprintf("If another replica fails, I/O blocks%s.", e.inPools(lacking)), Actions: append(e.complete(lacking), checkReplicas),
+			Key: lackingKey, Severity: Problem, Title: "replicas are missing", What: e.share(lacking) + " is degraded, and no resync is running",
+			Why: "If another replica fails, I/O blocks.", Actions: append(e.complete(lacking), listDrives),
 		}).absorbedBy(e.whyLacking(lacking)).quietFor(maxResyncDelay)
 	}
 }
@@ -117,13 +123,13 @@ func reportSeeking(e *examination, seeking group, sparse bool) {
 		return
 	}
 	unlisted := client.Chunkserver{ID: 0} // stands for those that are not in the metadata
-	do := steps(hand("start the chunkservers that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), giveUp(Remove, unlisted))
+	do := steps(hand("start the drives that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), giveUp(Remove, unlisted))
 	if sparse { // they wait even then if no complete replica is left
 		do = append(do, giveUp(Recreate, unlisted))
 	}
 	e.add(Finding{
-		Key: key("unlocated", ""), Severity: Problem, Title: "copysets have not located their replicas", What: e.count(seeking, "has not located its replicas", "have not located their replicas"),
-		Why:     "The cluster was restored, and chunkservers unknown to it may hold the latest replicas, so continuing without them can lose acknowledged writes.",
+		Key: key("unlocated", ""), Severity: Problem, Title: "replicas have not been located", What: "the replicas of " + e.share(seeking) + " have not been located",
+		Why:     "The cluster was restored, and drives unknown to it may hold the latest replicas, so continuing without them can lose acknowledged writes.",
 		Actions: do,
 	})
 }

@@ -95,7 +95,7 @@ func checkComparisons(e *examination) {
 	e.add(Finding{
 		Key: k, Severity: Problem, Title: "replicas differ", What: firstFew(counts) + " from another replica",
 		Why: "Both replicas match their own checksums, so one has missed or altered a write, and reads may return either version.",
-		Actions: steps(e.at(differing[0]).search("find the chunkserver that differs from both others", "replicas differ"),
-			hand("test the memory of its machine, and drain that chunkserver")),
+		Actions: steps(e.at(differing[0]).search("find the drive that differs from both others", "replicas differ"),
+			hand("test the memory of its machine, and remove that drive")),
 	})
 }

@@ -81,7 +81,7 @@ func faults() []fault {
 		}, []string{"problem: the dev cluster in data is not running"}},
 		{"no right to ask", func(e *Evidence) {
 			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user.", Detail: "ann is not an administrator"}}
-		}, []string{"problem: the cluster denied the status request: ann is not an administrator (-7)"}},
+		}, []string{"problem: the cluster denied the status request: ann is not an administrator"}},
 		{"no certificate", func(e *Evidence) {
 			*e = Evidence{Refusal: errors.New("HTTP status 400"), Asked: []Asked{{Address: "m1", Refused: true}}}
 		}, []string{"problem: the cluster denied the status request: HTTP status 400"}},
@@ -108,22 +108,22 @@ func faults() []fault {
 		{"half an upgrade", func(e *Evidence) {
 			e.Servers.Servers[0].Version, e.Servers.Servers[1].Version, e.Fleet.Chunkservers[2].Version = "1.10", "1.10", "1.10"
 			e.Open.Gateways = append(e.Open.Gateways, client.Gateway{ID: "c9f0f895-fb98-4b91"})
-		}, []string{"warning: versions older than 1.10 are still running: gateway c9f0f895 (unknown version), server s3, chunkserver 1, chunkserver 2, gateway 8f14e45f on m1 (1.0)"}},
+		}, []string{"warning: versions older than 1.10 are still running: the gateway on the leader's machine (unknown version), server s3, chunkserver 1, chunkserver 2, the gateway on m1 (1.0)"}},
 		{"a new package", func(e *Evidence) { e.Installed = "1.1" }, []string{"warning: version 1.1 is installed on this machine, but the cluster runs 1.0"}},
 		{"versions without an order", func(e *Evidence) {
 			for i := range 3 {
 				e.Servers.Servers[i].Version, e.Fleet.Chunkservers[i].Version = "e9f4634", "e9f4634"
 			}
 			e.Open.Gateways[0].Version = "c2cdd43"
-		}, []string{"warning: different versions are running: gateway 8f14e45f on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
+		}, []string{"warning: different versions are running: the gateway on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
 		{"overprovisioned", func(e *Evidence) { e.Fleet.Promised = 5 << 40 },
-			[]string{"note: 5.0 TiB is provisioned, but the disks hold only 2.0 TiB with 3 replicas"}},
+			[]string{"note: 5.0 TiB is provisioned, but the drives hold only 2.0 TiB with 3 replicas"}},
 		{"overprovisioned with a chunkserver down", func(e *Evidence) { e.Fleet.Promised, e.Fleet.Chunkservers[0].Connected = 5<<40, false },
 			[]string{"problem: chunkserver 1 (c1) is down"}},
 		{"a certificate ends", func(e *Evidence) {
 			e.Now = time.Unix(1_800_000_000, 0)
 			e.Roles[1].CertificateEnd = time.Unix(1_800_000_000+86400, 0)
-		}, []string{"warning: the certificate of the chunkserver in /var/lib/localsnap/chunkserver expires on 2027-01-16"}},
+		}, []string{"warning: the certificate of the drive at /var/lib/localsnap/chunkserver expires on 2027-01-16"}},
 		{"certificates end, and have ended", func(e *Evidence) {
 			e.Servers.Servers[1] = client.Server{ID: "s2", Address: "m2"}
 			e.Fleet.Chunkservers[0].Connected = false
@@ -145,16 +145,16 @@ func faults() []fault {
 			}
 		}, []string{"problem: chunkserver 1 (c1) is down"}},
 		{"a replica is out", func(e *Evidence) { e.Pool.Copysets[9].Members[0].State = client.MemberOut },
-			[]string{"problem: 1 of 64 copysets is degraded, and no resync is running"}},
+			[]string{"problem: 2% of the data is degraded, and no resync is running"}},
 		{"one copy is left", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberSyncing
-		}, []string{"problem: 1 of 64 copysets has fewer than two replicas in sync"}},
+		}, []string{"problem: 2% of the data has fewer than two replicas in sync"}},
 		{"one copy is left, as disks are full", func(e *Evidence) {
 			e.Pool.Copysets[7].Members[0].State, e.Pool.Copysets[7].Members[1].State = client.MemberOut, client.MemberOut
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Full = true, true
-		}, []string{"problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full", "problem: 1 of 64 copysets has fewer than two replicas in sync"}},
+		}, []string{"problem: chunkserver 1 (c1) is full", "problem: chunkserver 2 (c2) is full", "problem: 2% of the data has fewer than two replicas in sync"}},
 		{"resync", func(e *Evidence) { e.Pool.Copysets[7].Members[1].State = client.MemberSyncing },
-			[]string{"warning: 1 of 64 copysets is resyncing"}},
+			[]string{"warning: replicas of 2% of the data are resyncing"}},
 		{"a chunkserver stalls", func(e *Evidence) { e.Fleet.Chunkservers[1].Silent = 4e6 },
 			[]string{"problem: chunkserver 2 (c2) has sent no heartbeat for 4.0 s"}},
 		{"one is cut off", func(e *Evidence) {
@@ -171,12 +171,12 @@ func faults() []fault {
 			e.Pool.Copysets[7].Members = nil
 		}, []string{"problem: chunkserver 2 (c2) is down, and I/O is waiting for it"}},
 		{"more are awaited than are known", func(e *Evidence) { e.Pool.Copysets[7].Members = nil },
-			[]string{"problem: 1 of 64 copysets has not located its replicas"}},
+			[]string{"problem: the replicas of 2% of the data have not been located"}},
 		{"one comes back too late", func(e *Evidence) { e.Fleet.Strangers = []client.Stranger{{Address: "c4", Copies: 3}} },
-			[]string{"problem: a chunkserver (c4) was rejected: its replicas of 3 copysets predate the cluster restore"}},
+			[]string{"problem: a drive (c4) was rejected: it has 3 replicas that predate the cluster restore"}},
 		{"one is of another cluster", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Connected, e.Fleet.Strangers = false, []client.Stranger{{Address: "c2", Copies: 3, Cluster: "8f14e45f"}}
-		}, []string{"problem: chunkserver 2 (c2) is down", "problem: a chunkserver (c2) was rejected: its directory belongs to cluster 8f14e45f"}},
+		}, []string{"problem: chunkserver 2 (c2) is down", "problem: a drive (c2) was rejected: its directory belongs to cluster 8f14e45f"}},
 		{"another one runs in its place", func(e *Evidence) {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c2", Host: "c2", Connected: true, Free: 1 << 40, Version: "1.0"})
 			e.Fleet.Chunkservers[1].Connected = false
@@ -187,7 +187,7 @@ func faults() []fault {
 		{"one is drained, and needed", func(e *Evidence) { e.Fleet.Chunkservers[2].Draining, e.Fleet.Chunkservers[2].Copysets = true, 0 },
 			[]string{"warning: chunkserver 3 (c3) is draining, but too few others can accept replicas", "note: two of three replicas share a machine, because there are only two"}},
 		{"two chunkservers", func(e *Evidence) { e.Fleet.Chunkservers, e.Pool.Copysets = e.Fleet.Chunkservers[:2], nil },
-			[]string{"problem: only 2 chunkservers have registered"}},
+			[]string{"problem: only 2 drives have registered"}},
 		{"space", func(e *Evidence) { e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[1].Free = true, 1<<30 },
 			[]string{"problem: chunkserver 1 (c1) is full", "warning: chunkserver 2 (c2) has only 1.0 GiB free"}},
 		{"a disk that something else has filled", func(e *Evidence) {
@@ -195,7 +195,7 @@ func faults() []fault {
 		}, []string{"problem: chunkserver 1 (c1) is full, although it stores only 1.0 MiB"}},
 		{"no room to come back", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Crowded, e.Pool.Copysets[9].Members[0].State = 1, client.MemberOut
-		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 copyset"}},
+		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 replica"}},
 		{"damage", func(e *Evidence) { e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[1].Unmended = 3, 1 },
 			[]string{"problem: chunkserver 2 (c2) could not repair corrupt blocks (1 attempt)", "warning: chunkserver 1 (c1) found and repaired 3 corrupt blocks"}},
 		{"corruption with scrub status", func(e *Evidence) {
@@ -220,7 +220,7 @@ func faults() []fault {
 		{"a chunkserver lags", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Slow, e.Pool.Copysets[9].Members[1].State = true, client.MemberOut
 		},
-			[]string{"warning: chunkserver 2 (c2) cannot keep up with the other chunkservers"}},
+			[]string{"warning: chunkserver 2 (c2) cannot keep up with the other drives"}},
 		{"a chunkserver has lagged", func(e *Evidence) { e.Fleet.Chunkservers[1].Slow = true },
 			[]string{"note: chunkserver 2 (c2) is keeping up again after repeatedly falling behind"}},
 		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three replicas share a machine, because there are only two"}},
@@ -228,7 +228,7 @@ func faults() []fault {
 		{"machines with one name", func(e *Evidence) {
 			e.locate("m", "m", "m")
 			e.Fleet.Chunkservers[0].Address = "c1:5585"
-		}, []string{"note: all chunkservers have the same --host"}},
+		}, []string{"note: all drives have the same --host"}},
 		{"a machine with two names", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Boot, e.Fleet.Chunkservers[1].Boot, e.Fleet.Chunkservers[2].Boot = "a", "a", "b"
 		}, []string{"warning: c1, c2 are one machine but count as 2"}},
@@ -239,7 +239,7 @@ func faults() []fault {
 			e.Fleet.Chunkservers = append(e.Fleet.Chunkservers, client.Chunkserver{ID: 4, Address: "c4", Host: "c4", Connected: true, Free: 1, Version: "1.0"})
 			e.Fleet.Chunkservers[1].Host = "c1"
 			e.Pool.Copysets[5].Members[1].Chunkserver = 4
-		}, []string{"warning: 63 of 64 copysets have replicas that needlessly share a machine"}},
+		}, []string{"warning: 99% of the data in class default has replicas that needlessly share a machine"}},
 		{"a host is unknown", func(e *Evidence) { e.locate("m", "m", "") }, nil},
 		{"two zones", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Zone, e.Fleet.Chunkservers[1].Zone, e.Fleet.Chunkservers[2].Zone = "a", "b", "b"
@@ -248,19 +248,19 @@ func faults() []fault {
 		{"one has no zone", func(e *Evidence) { e.Fleet.Chunkservers[0].Zone, e.Fleet.Chunkservers[2].Zone = "a", "b" },
 			[]string{"warning: chunkserver 2 (c2) has no zone, but others do"}},
 		{"a role is down", func(e *Evidence) { e.Roles[1].Err = fs.ErrNotExist },
-			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver is not running"}},
+			[]string{"problem: the drive at /var/lib/localsnap/chunkserver is not running"}},
 		{"a role stalls", func(e *Evidence) { e.Roles[1].Err = context.DeadlineExceeded },
-			[]string{"problem: the chunkserver in /var/lib/localsnap/chunkserver is not responding"}},
+			[]string{"problem: the drive at /var/lib/localsnap/chunkserver is not responding"}},
 		{"another user's role", func(e *Evidence) { e.Roles[1].Err = fs.ErrPermission },
-			[]string{"note: no permission to query the chunkserver in /var/lib/localsnap/chunkserver"}},
+			[]string{"note: no permission to query the drive at /var/lib/localsnap/chunkserver"}},
 		{"a poor machine", func(e *Evidence) {
 			e.Roles[0].Free, e.Roles[1].Filesystem = 1<<30, unix.TMPFS_MAGIC
 			e.Roles[1].MaxFiles = 1024
-		}, []string{"warning: the server in /var/lib/localsnap/server has 1.0 GiB left on its disk",
-			"warning: the chunkserver in /var/lib/localsnap/chunkserver stores its data on tmpfs (memory)",
-			"warning: the chunkserver in /var/lib/localsnap/chunkserver may open only 1024 files"}},
+		}, []string{"warning: the server in /var/lib/localsnap/server has 1.0 GiB left on its drive",
+			"warning: the drive at /var/lib/localsnap/chunkserver stores its data on tmpfs (memory)",
+			"warning: the drive at /var/lib/localsnap/chunkserver has a limit of only 1024 open files"}},
 		{"a slow disk", func(e *Evidence) { e.Roles[1].Sync = 200 * time.Millisecond },
-			[]string{"warning: the chunkserver in /var/lib/localsnap/chunkserver has a mean fsync latency of 200 ms"}},
+			[]string{"warning: the drive at /var/lib/localsnap/chunkserver has a mean fsync latency of 200 ms"}},
 		{"a gateway is full", func(e *Evidence) { e.Roles[2].Clients = 2048 },
 			[]string{"problem: the gateway in /var/lib/localsnap/gateway has reached its limit of 2048 client connections"}},
 		{"trash", func(e *Evidence) { e.Trash = 2 }, []string{"note: deleted volumes in /RecycleBin: 2"}},

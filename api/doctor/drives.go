@@ -3,10 +3,9 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
-
-	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -82,6 +81,10 @@ func checkStarting(e *examination, n client.Node, d client.Drive) *entry {
 	return e.add(f).waitFor(maxStart, early, "After a crash it first replays its journal, so waiting is enough.")
 }
 
+// unmounted captures the cause in a node's report of a missing drive. The report is written for the node's
+// log, so the rest of it would repeat the title and the steps of the finding.
+var unmounted = regexp.MustCompile(`^the (?:drive|store) of .*? is missing: (.*)\. Mount it`)
+
 // checkBroken reports a drive that is missing or has failed.
 func checkBroken(e *examination, n client.Node, d client.Drive) *entry {
 	fault := " has failed"
@@ -89,7 +92,12 @@ func checkBroken(e *examination, n client.Node, d client.Drive) *entry {
 		fault = " is missing"
 	}
 	f := Finding{Key: driveKey(d), Severity: Problem, Title: driveKey(d) + fault, What: driveName(d) + fault, Why: e.risk(e.chunkserversOf(d)...), Actions: steps(revive(n, d))}
-	if d.LastError != "" {
+	if match := unmounted.FindStringSubmatch(d.LastError); match != nil {
+		if d.Device == "" { // the cause names the directory
+			f.What = f.Title
+		}
+		f.What += ": " + match[1]
+	} else if d.LastError != "" {
 		f.What += ": " + d.LastError
 	}
 	if c := e.chunkservers[d.Chunkserver]; !c.Awaited && !e.holdsLast(c) { // these have findings of their own, with the risk
@@ -172,12 +180,12 @@ func checkStalledDrives(e *examination) {
 		case Silent(c):
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " sends no heartbeats", What: fmt.Sprintf("%s has sent no heartbeat for %.1f s", e.name(c), float64(c.Silent)/1e6),
-				Why: "I/O on its copysets stalls or fails over to the other replicas.", Actions: steps(at.logs("check its drive, network and load")),
+				Why: "I/O on its data stalls or fails over to the other replicas.", Actions: steps(at.logs("check its drive, network and load")),
 			}).quiet(excuse(e.drives[c.ID].node))
 		case c.Hung > 0:
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " has stalled writes", What: fmt.Sprintf("%s has stalled writes for %.0f s", e.name(c), float64(c.Hung)/1e6),
-				Why: "Writes wait on the copysets that cannot continue without it.", Actions: steps(at.run("look for I/O errors", "dmesg"), at.smart()),
+				Why: "Writes wait if the other replicas cannot continue without it.", Actions: steps(at.run("look for I/O errors", "dmesg"), at.smart()),
 			})
 		default:
 			e.sound(k, e.label(c)+" responds again")
@@ -196,10 +204,10 @@ func checkSlowDrives(e *examination) {
 		out := e.leftOut(c)
 		switch {
 		case c.Latency > 0:
-			f.What = fmt.Sprintf("%s has a slow disk: %.1f ms per sync, other disks %.1f ms", e.name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3)
+			f.What = fmt.Sprintf("%s is slow: %.1f ms per sync, other drives %.1f ms", e.name(c), float64(c.Latency)/1e3, float64(c.UsualLatency)/1e3)
 			f.Why = "It is not chosen as a primary, and writes wait for it while it is in sync."
 		case out:
-			f.What = e.name(c) + " cannot keep up with the other chunkservers"
+			f.What = e.name(c) + " cannot keep up with the other drives"
 		default:
 			f.What, f.Why = e.name(c)+" is keeping up again after repeatedly falling behind", "It is not chosen as a primary until it has kept up for an hour."
 		}
@@ -211,7 +219,7 @@ func checkSlowDrives(e *examination) {
 		if mixed != "" {
 			f.Actions = append(steps(e.at(c).smart()), e.reclassify(c)...)
 		}
-		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its copysets run degraded without it, and the delay before each resync grows."
+		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its volumes run degraded without it, and the delay before each resync grows."
 		e.add(f).quiet(excuse(e.drives[c.ID].node))
 	})
 }
@@ -238,7 +246,7 @@ func (e *examination) risk(down ...client.Chunkserver) string {
 	}
 	switch {
 	case blocked.copysets > 0:
-		return fmt.Sprintf("I/O on %s%s waits, because too few of their replicas are left.", english.Plural(blocked.copysets, "copyset", ""), e.inPools(blocked))
+		return "I/O on " + e.share(blocked) + " waits, because too few replicas are left."
 	case alone.copysets > 0:
 		return e.alone(alone)
 	case degraded.copysets > 0:

@@ -15,6 +15,7 @@ type index struct {
 	drives       map[uint64]placedDrive       // by chunkserver, also of nodes that do not report
 	memberships  map[uint64][]*client.Copyset // by chunkserver
 	classes      map[string]classState
+	poolSizes    map[string]int // the number of copysets, by pool
 }
 
 type placedDrive struct {
@@ -31,7 +32,7 @@ type classState struct {
 func newIndex(e *Evidence) index {
 	x := index{
 		chunkservers: make(map[uint64]client.Chunkserver), drives: make(map[uint64]placedDrive),
-		memberships: make(map[uint64][]*client.Copyset), classes: make(map[string]classState),
+		memberships: make(map[uint64][]*client.Copyset), classes: make(map[string]classState), poolSizes: make(map[string]int),
 	}
 	for _, c := range e.Fleet.Chunkservers {
 		x.chunkservers[c.ID] = c
@@ -46,6 +47,7 @@ func newIndex(e *Evidence) index {
 	unlocated := 0 // the largest replica count of the copysets that may be on any class
 	for i := range e.Pool.Copysets {
 		set := &e.Pool.Copysets[i]
+		x.poolSizes[set.Pool]++
 		if len(set.Members) == 0 {
 			unlocated = max(unlocated, set.ReplicaCount())
 			continue

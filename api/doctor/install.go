@@ -200,13 +200,21 @@ func (e *examination) addDrive(detail string) Action {
 	a := Action{Do: Add, Role: "chunkserver"}
 	switch e.anywhere("").manager {
 	case separate:
-		a.Hint, a.Command = strings.TrimSpace("start another chunkserver "+detail), "localsnap chunkserver serve --help"
+		a.Hint, a.Command = strings.TrimSpace("start another chunkserver "+detail), e.serveHelp()
 	case kubernetes:
 		a.Hint = strings.TrimSpace("add a drive "+detail) + "; " + nodesInKubernetes
 	default:
 		a.Hint, a.Command = strings.TrimSpace("add a drive "+detail), "localsnap drive add DEVICE"
 	}
 	return a
+}
+
+// serveHelp returns the command that lists the flags of the processes that run the drives.
+func (e *examination) serveHelp() string {
+	if e.anywhere("").manager == separate {
+		return "localsnap chunkserver serve --help"
+	}
+	return "localsnap node serve --help"
 }
 
 // revive returns the step that brings back a drive of a node that is up.

@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -45,7 +46,7 @@ func (e *examination) checkStall(job stall) {
 		reason, f.Actions = "there is little space on "+e.names(short), append(e.makeSpace(), job.steps...)
 	}
 	if len(f.Actions) == 0 {
-		f.Actions = steps(checkReplicas, e.anywhere("chunkserver").search("find why on the machines that receive replicas", "resync"))
+		f.Actions = steps(listDrives, e.anywhere("chunkserver").search("find why on the machines that receive replicas", "resync"))
 	}
 	f.What = fmt.Sprintf("%s has made no progress for %v: %s", job.name, idle, cmp.Or(reason, "no drive reports a fault"))
 	e.add(f).quiet(quiet)
@@ -172,7 +173,7 @@ func checkMoves(e *examination) {
 		if p.Moving > 0 && !p.Unconfirmed && !p.Narrowed { // those wait for the operator, and say so
 			e.checkCopying(stall{
 				key: key("stalled-move", p.Name), name: "the move of " + poolKey(p), progress: fmt.Sprint(p.Moving),
-				effect: english.Plural(p.Moving, "copyset has", "copysets have") + " a replica too many, or one in another class.",
+				effect: percent.Of(p.Moving, p.Copysets) + " of its data has a replica too many, or one in another class.",
 			})
 		}
 	}
@@ -208,7 +209,7 @@ func checkVolumeJobs(e *examination) {
 		e.add(Finding{
 			Key: k, Severity: Warning, Title: "a " + kind.name + " makes no progress",
 			What: fmt.Sprintf("the %s of %s keeps failing: %s", kind.name, firstFew(volumes), strings.ReplaceAll(failure, "\n", "; ")),
-			Why:  kind.effect, Actions: steps(e.anywhere("server").search("the leader retries it; read its failures there", "job failed")),
+			Why:  kind.effect, Actions: steps(e.anywhere("server").search("the leader retries it; read its failures there", "failed, retrying.*"+kind.name)),
 		}).quiet(quiet)
 	}
 }

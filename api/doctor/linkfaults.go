@@ -117,7 +117,7 @@ func (s survey) describe(fault linkFault, n client.Node, others []client.Node) F
 	ends := nodeName(n) + " and " + nodeNames(others)
 	f := Finding{Key: networkKey(n.Name), Severity: Warning, Title: fault.title(n.Name), Why: "No data is at risk, but each write with a replica there is slower."}
 	switch {
-	case slices.ContainsFunc(s.chunkserversOf(n.Drives...), func(c client.Chunkserver) bool { return s.partitioned(c) > 0 }):
+	case slices.ContainsFunc(s.chunkserversOf(n.Drives...), func(c client.Chunkserver) bool { return s.partitioned(c).copysets > 0 }):
 		f.Why = "No data is lost, but some I/O waits until the connection returns or a replica is rebuilt elsewhere."
 	case !n.Up, slices.ContainsFunc(s.chunkserversOf(n.Drives...), s.leftOut):
 		f.Why = s.impact(n)

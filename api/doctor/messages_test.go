@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -28,7 +29,7 @@ const (
 var silentFindings = map[string]string{
 	"node m1 is in maintenance":        "the operator has asked for it, and it ends by itself",
 	"node m1 (10.0.0.1) is restarting": "the operator has asked for it, and a restart that stops has its own finding",
-	"copysets are resyncing":           "a resync that stalls has its own finding",
+	"replicas are resyncing":           "a resync that stalls has its own finding",
 	"deliveries to the webhook fail":   "the message would not arrive; the heartbeat stops instead",
 }
 
@@ -146,6 +147,40 @@ func faultyClusters() map[string]*Evidence {
 		clusters[name] = e
 	}
 	return clusters
+}
+
+// Findings about a cluster of nodes use the operator's words. Only a command may have an expert's.
+func TestFindingsSpeakOfDrives(t *testing.T) {
+	t.Parallel()
+	jargon := regexp.MustCompile(`(?i)copyset|chunkserver`)
+	clusters := faultyClusters()
+	for name := range faultsOfNodes {
+		for _, f := range leadersVerdict(clusters[name]).Findings() {
+			texts := []string{f.Title, f.What, f.Why}
+			for _, a := range f.Actions {
+				texts = append(texts, a.Hint)
+			}
+			if i := slices.IndexFunc(texts, jargon.MatchString); i >= 0 {
+				t.Errorf("%s: %s", name, texts[i])
+			}
+		}
+	}
+}
+
+func TestMissingDriveIsNamedOnce(t *testing.T) {
+	t.Parallel()
+	for report, cause := range map[string]string{
+		"the drive of /d is missing: nothing is mounted at /d. Mount it, and the role starts by itself.": "nothing is mounted at /d",
+		"the store of drive 2 is missing: /d is empty. Mount its drive, and it starts by itself.":        "/d is empty",
+	} {
+		e := onNodes(systemd)
+		d := &e.Nodes.Nodes[0].Drives[0]
+		d.State, d.Device, d.Dir, d.LastError = client.DriveMissing, "", "/d", report
+		want := "drive " + d.Name + " is missing: " + cause
+		if got := Judge(e)[0].What; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
 }
 
 // TestEveryFaultCausesAMessage walks through all checks. A lasting problem or warning must be Reported,

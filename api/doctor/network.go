@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -36,31 +34,31 @@ func checkNetwork(e *examination) {
 			continue
 		}
 		named[c.ID] = true
-		why := "Their shared copysets stay in sync only while a third chunkserver can reach both."
+		why := "The data that they share stays in sync only while a third drive can reach both."
 		if e.replicas(c) < 3 {
-			why = "Their shared copysets continue on one of them. Gateways that cannot reach that one wait."
+			why = "I/O on the data that they share continues on one of them. Clients that cannot reach that one wait."
 		}
-		if n := e.partitioned(c); n > 0 {
-			why = "I/O on " + english.Plural(n, "copyset", "") + " blocks until the connection returns or a replica is rebuilt elsewhere."
+		if blocked := e.partitioned(c); blocked.copysets > 0 {
+			why = "I/O on " + e.share(blocked) + " blocks until the connection returns or a replica is rebuilt elsewhere."
 		}
 		pair := e.name(c) + " and " + strings.Join(others, ", ")
 		e.add(Finding{
 			Key: keyOf("unreachable", c), Severity: Problem, Title: e.label(c) + " cannot reach other drives", What: pair + " cannot reach each other",
 			Why: why, Actions: steps(e.at(c).logs("check the network and firewalls between them")),
-		}).waitFor(maxReconnect, pair+" do not reach each other yet", "Chunkservers reconnect for some seconds after a crash, so waiting is enough for now.")
+		}).waitFor(maxReconnect, pair+" do not reach each other yet", "Drives reconnect for some seconds after a crash, so waiting is enough for now.")
 	}
 }
 
-// partitioned counts the copysets whose primary cannot reach an in-sync member, where
+// partitioned returns the copysets whose primary cannot reach an in-sync member, where
 // c is either of the two.
-func (e *examination) partitioned(c client.Chunkserver) (n int) {
+func (e *examination) partitioned(c client.Chunkserver) (g group) {
 	for _, set := range e.memberships[c.ID] {
 		if slices.ContainsFunc(set.Members, func(m client.CopysetMember) bool {
 			return m.State == client.MemberInSync && (set.Primary == c.ID && slices.Contains(c.Unreachable, m.Chunkserver) ||
 				m.Chunkserver == c.ID && slices.Contains(c.Unreachable, set.Primary))
 		}) {
-			n++
+			g.add(*set)
 		}
 	}
-	return n
+	return g
 }

@@ -7,9 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize/english"
-
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -25,15 +24,15 @@ func checkPlacement(e *examination) {
 	}
 	if i := slices.IndexFunc(fleet, func(c client.Chunkserver) bool { return c.Zone == "" }); i >= 0 && len(split(fleet, zoneOf)) > 1 {
 		e.add(Finding{
-			Key: key("zones", ""), Severity: Warning, Title: "some chunkservers have no zone", What: e.name(fleet[i]) + " has no zone, but others do",
-			Why: "Replicas are not moved between machines or zones until every chunkserver has a zone.", Actions: steps(run("start it with --zone", "localsnap chunkserver serve --help")),
+			Key: key("zones", ""), Severity: Warning, Title: "some drives have no zone", What: e.name(fleet[i]) + " has no zone, but others do",
+			Why: "Replicas are not moved between machines or zones until every drive has a zone.", Actions: steps(run("start it with --zone", e.serveHelp())),
 		}).quietFor(stallLimit) // zones are set one machine at a time
 		return
 	}
 	named := slices.ContainsFunc(fleet, func(c client.Chunkserver) bool { return !strings.Contains(c.Address, c.Host) })
 	if len(split(fleet, hostOf)) == 1 && named { // not worth a note if the addresses show a single machine
 		e.add(Finding{
-			Key: key("hosts", ""), Severity: Note, What: "all chunkservers have the same --host", Why: "Replicas are not spread across machines.",
+			Key: key("hosts", ""), Severity: Note, What: "all drives have the same --host", Why: "Replicas are not spread across machines.",
 			Actions: steps(run("if they run on different machines, give each machine its own --host", "localsnap chunkserver list")),
 		})
 	}
@@ -93,7 +92,7 @@ func checkHosts(e *examination, fleet []client.Chunkserver) {
 			e.add(Finding{
 				Key: key("hosts", boot), Severity: Warning, What: fmt.Sprintf("%s are one machine but count as %d", strings.Join(hosts, ", "), len(hosts)),
 				Why:     "Several replicas of a chunk may be placed on that machine.",
-				Actions: steps(run("start its chunkservers with the same --host", "localsnap chunkserver serve --help")),
+				Actions: steps(run("start all its drives with the same --host", e.serveHelp())),
 			})
 		}
 	}
@@ -125,7 +124,7 @@ func checkSpread(e *examination, class string, copysets []client.Copyset, kind s
 		}
 		e.add(Finding{
 			Key: k, Severity: Warning, Title: "replicas needlessly share a " + kind,
-			What:    fmt.Sprintf("%d of %d copysets %s replicas that needlessly share a %s", colocated, len(copysets), english.PluralWord(colocated, "has", "have"), kind),
+			What:    fmt.Sprintf("%s of the data in class %s has replicas that needlessly share a %s", percent.Of(colocated, len(copysets)), cmp.Or(class, "default"), kind),
 			Why:     fmt.Sprintf("If that %s fails, I/O may block.", kind),
 			Actions: steps(watchMoves, e.addDrive(fmt.Sprintf("in the other %ss if some remain, because those are then out of space", kind))),
 		}).absorbedBy(cause).quiet(e.whileCopying()).quietFor(maxResyncDelay)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -51,8 +52,8 @@ func checkPools(e *examination) {
 			blocked := p.Waiting + p.Unavailable
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: k + " is unavailable",
-				What: fmt.Sprintf("%s is unavailable: %d of its %d copysets %s no writes", k, blocked, p.Copysets, english.PluralWord(blocked, "accepts", "accept")),
-				Why:  "I/O on its volumes waits until enough replicas are back.", Actions: append(e.complete(e.blockedIn(p)), checkReplicas),
+				What: fmt.Sprintf("%s is unavailable: %s of its data accepts no writes", k, percent.Of(blocked, p.Copysets)),
+				Why:  "I/O on its volumes waits until enough replicas are back.", Actions: append(e.complete(e.blockedIn(p)), listDrives),
 			})
 		case p.Health == client.PoolFull:
 			what := k + " is full"
@@ -100,8 +101,8 @@ func checkRedundancy(e *examination) {
 			}
 			e.add(Finding{
 				Key: key("degraded-pool", p.Name), Severity: Warning, Title: poolKey(p) + " is degraded",
-				What: fmt.Sprintf("%s is degraded: %d of its %d copysets %s fewer than %s in sync",
-					poolKey(p), p.Degraded, p.Copysets, english.PluralWord(p.Degraded, "has", "have"), english.Plural(p.Replicas, "replica", "")),
+				What: fmt.Sprintf("%s is degraded: %s of its data has fewer than %s in sync",
+					poolKey(p), percent.Of(p.Degraded, p.Copysets), english.Plural(p.Replicas, "replica", "")),
 				Why: "Its volumes tolerate fewer failures until all replicas are in sync.", Actions: steps(watchResync),
 			}).absorbedBy(cause).quietFor(stallLimit)
 		}
@@ -122,7 +123,7 @@ func checkColocated(e *examination, p client.Pool, outage string) {
 	}
 	f := Finding{
 		Key: k, Severity: Warning, Title: poolKey(p) + " would not survive the loss of a machine",
-		What: fmt.Sprintf("%s of %s %s replicas that share a machine", english.Plural(p.Colocated, "copyset", ""), poolKey(p), english.PluralWord(p.Colocated, "has", "have")),
+		What: fmt.Sprintf("%s of the data in %s has replicas that share a machine", percent.Of(p.Colocated, p.Copysets), poolKey(p)),
 		Why:  "No data is lost, but I/O on the pool may block if that machine fails.", Actions: steps(watchMoves),
 	}
 	short := e.filter(func(c client.Chunkserver) bool { return c.Class == p.Class && tight(c) })
@@ -135,7 +136,7 @@ func checkColocated(e *examination, p client.Pool, outage string) {
 	e.add(f).absorbedBy(outage)
 }
 
-var watchMoves = wait("wait for the replicas to move", "localsnap copyset list --wait")
+var watchMoves = wait("wait for the replicas to move", "localsnap top")
 
 // checkPoolSettings reports pools and classes that need an operator's decision.
 func checkPoolSettings(e *examination) {
@@ -154,21 +155,16 @@ func checkPoolSettings(e *examination) {
 			})
 		case disks[p.Class] < p.Replicas && len(e.Fleet.Chunkservers) >= e.maxReplicas(): // else see checkChunkservers
 			e.add(Finding{
-				Key: key("pool-settings", p.Name), Severity: Problem, Title: poolKey(p) + " has too few chunkservers",
-				What: fmt.Sprintf("%s needs %s, but class %s has %s", poolKey(p), english.Plural(p.Replicas, "replica", ""), class, english.Plural(disks[p.Class], "chunkserver", "")),
-				Why:  "Each replica needs its own chunkserver of that class.", Actions: steps(e.addDrive("with --class "+quote.Argument(class)), changePool.or()),
+				Key: key("pool-settings", p.Name), Severity: Problem, Title: poolKey(p) + " has too few drives",
+				What: fmt.Sprintf("%s needs %s, but class %s has %s", poolKey(p), english.Plural(p.Replicas, "replica", ""), class, english.Plural(disks[p.Class], "drive", "")),
+				Why:  "Each replica needs its own drive of that class.", Actions: steps(e.addDrive("with --class "+quote.Argument(class)), changePool.or()),
 			})
 		}
 	}
 	if len(e.Pools.Unknown) > 0 {
-		var ranges []string
-		for _, r := range e.Pools.Unknown {
-			ranges = append(ranges, r.String())
-		}
 		e.add(Finding{
-			Key: key("unknown-copysets", ""), Severity: Warning, Title: "copysets are unknown to the restored metadata",
-			What:    fmt.Sprintf("copysets %s are unknown to the restored metadata", strings.Join(ranges, ", ")),
-			Why:     "They were created after the backup, so their volumes cannot be opened, and their replicas use space.",
+			Key: key("unknown-copysets", ""), Severity: Warning, What: "the drives have replicas that are unknown to the restored metadata",
+			Why:     "They were created after the backup, so their volumes cannot be opened, but they still use space.",
 			Actions: steps(hand("restore a newer metadata backup if there is one"), discard),
 		})
 	}
@@ -189,7 +185,7 @@ func checkProvisioning(e *examination) {
 		if text, over := Overprovisioned(e.Fleet, e.Pools.Pools, class); over {
 			e.add(Finding{
 				Key: key("provisioning", class), Severity: Note, Title: "volumes are overprovisioned", What: text,
-				Why: "Volumes are thin-provisioned, so writes fail when the disks are full.", Actions: steps(e.addDrive("before they fill up")),
+				Why: "Volumes are thin-provisioned, so writes fail when the drives are full.", Actions: steps(e.addDrive("before they fill up")),
 			})
 		}
 	}
@@ -219,12 +215,12 @@ func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class stri
 			if len(pools) > 1 {
 				where = " in pool " + p.Name
 			}
-			return fmt.Sprintf("%s is provisioned%s, but the disks hold only %s with %s", bytesize.About(p.Promised), where, bytesize.About(usable), english.Plural(p.Replicas, "replica", "")), true
+			return fmt.Sprintf("%s is provisioned%s, but the drives hold only %s with %s", bytesize.About(p.Promised), where, bytesize.About(usable), english.Plural(p.Replicas, "replica", "")), true
 		}
 		names, needed = append(names, p.Name), needed+p.Promised*uint64(p.Replicas)
 	}
 	if raw, known := capacity(fleet, 1); known && needed > raw && len(names) > 1 {
-		return fmt.Sprintf("%s is provisioned in the pools %s, counting all replicas, but their shared disks hold only %s",
+		return fmt.Sprintf("%s is provisioned in the pools %s, counting all replicas, but their shared drives hold only %s",
 			bytesize.About(needed), strings.Join(names, ", "), bytesize.About(raw)), true
 	}
 	return "", false

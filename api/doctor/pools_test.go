@@ -18,21 +18,21 @@ func TestPoolFindings(t *testing.T) {
 			standard.Promised, scratch.Promised, ssd.Promised = tib, 3*tib, tib
 		}, nil},
 		"one class is overprovisioned": {func(standard, _, ssd *client.Pool) { standard.Promised, ssd.Promised = 2*tib, 2*tib },
-			[]string{"note: 2.0 TiB is provisioned in pool ssd, but the disks hold only 1.0 TiB with 2 replicas"}},
+			[]string{"note: 2.0 TiB is provisioned in pool ssd, but the drives hold only 1.0 TiB with 2 replicas"}},
 		"pools fit alone but not together": {func(standard, scratch, _ *client.Pool) { standard.Promised, scratch.Promised = tib, 4*tib },
-			[]string{"note: 7.0 TiB is provisioned in the pools default, scratch, counting all replicas, but their shared disks hold only 6.0 TiB"}},
+			[]string{"note: 7.0 TiB is provisioned in the pools default, scratch, counting all replicas, but their shared drives hold only 6.0 TiB"}},
 		"unconfirmed": {func(_, scratch, _ *client.Pool) { scratch.Unconfirmed = true },
 			[]string{"warning: pool scratch has replicas that its restored settings would remove"}},
 		"class too small": {func(_, _, ssd *client.Pool) { ssd.Replicas = 3 },
-			[]string{"problem: pool ssd needs 3 replicas, but class ssd has 2 chunkservers"}},
+			[]string{"problem: pool ssd needs 3 replicas, but class ssd has 2 drives"}},
 		"health": {func(standard, scratch, ssd *client.Pool) {
 			standard.Health, standard.Degraded = client.PoolDegraded, 5
 			scratch.Health, scratch.Unavailable = client.PoolUnavailable, 7
 			ssd.Health, ssd.Used = client.PoolFull, tib
 		}, []string{
-			"problem: pool scratch is unavailable: 7 of its 64 copysets accept no writes",
+			"problem: pool scratch is unavailable: 11% of its data accepts no writes",
 			"problem: pool ssd is full, with 1.0 TiB used",
-			"warning: pool default is degraded: 5 of its 64 copysets have fewer than 3 replicas in sync",
+			"warning: pool default is degraded: 8% of its data has fewer than 3 replicas in sync",
 		}},
 	} {
 		e := healthy() // three disks of 2 TiB

@@ -13,7 +13,7 @@ import (
 
 // Progress describes a rebuild in words, so that all views of a cluster report it alike.
 type Progress struct {
-	What    string // such as "rebuilding 12 copysets"
+	What    string // "rebuilding replicas" or "rebalancing replicas"
 	Percent int    // below 100, because the total is an estimate
 	Detail  string // the bytes copied, the rate and the remaining time, as far as they are known
 }
@@ -27,7 +27,7 @@ func ProgressOf(r *client.Rebuild) *Progress {
 	if r.Missing {
 		verb = "rebuilding"
 	}
-	p := &Progress{What: verb + " " + english.Plural(r.Copysets, "copyset", ""), Detail: bytesize.About(r.Done)}
+	p := &Progress{What: verb + " replicas", Detail: bytesize.About(r.Done)}
 	if r.Total > 0 {
 		p.Percent = int(min(99, 100*float64(r.Done)/float64(r.Total)))
 		p.Detail += " of " + bytesize.About(max(r.Total, r.Done))
@@ -81,10 +81,10 @@ func checkRebuild(e *examination) {
 	case r != nil && r.Missing:
 		f := Finding{
 			Key: rebuildKey, Severity: Note, Title: began, What: ProgressOf(r).String(),
-			Why: "The rebuild shares the disks with client I/O, so the remaining time depends on the load.", Actions: steps(watchProgress),
+			Why: "The rebuild shares the drives with client I/O, so the remaining time depends on the load.", Actions: steps(watchProgress),
 		}
 		if limit := e.Fleet.RebuildLimits.Rebuild; limit > 0 {
-			f.Why += fmt.Sprintf(" It is limited to %v per chunkserver.", bytesize.Bandwidth(limit))
+			f.Why += fmt.Sprintf(" It is limited to %v per drive.", bytesize.Bandwidth(limit))
 			f.Actions = append(f.Actions, run("raise the limit", "localsnap chunkserver limit --help").or())
 		}
 		e.add(f).logged()
@@ -96,12 +96,12 @@ func checkRebuild(e *examination) {
 	if r == nil {
 		return
 	}
-	job := stall{key: key("stalled-rebuild", ""), name: "the rebuild", progress: e.copied(), severity: Problem, effect: "Copysets stay without a replica, so one more failure can block I/O."}
+	job := stall{key: key("stalled-rebuild", ""), name: "the rebuild", progress: e.copied(), severity: Problem, effect: "Some data is still missing a replica, so one more failure can block I/O."}
 	if !r.Missing {
 		job.name, job.severity, job.effect = "the rebalancing", Warning, "No data is at risk, but replicas do not reach their new drives."
 		e.add(Finding{
 			Key: key("rebalance", ""), Severity: Note, Title: "replicas are moving", What: ProgressOf(r).String(),
-			Why: "These copysets have lost no replica, so the copying yields to client I/O.", Actions: steps(watchProgress),
+			Why: "No replica is missing, so the copying yields to client I/O.", Actions: steps(watchProgress),
 		})
 	}
 	e.checkStall(job)
@@ -111,7 +111,7 @@ var watchProgress = wait("wait, and watch the progress", "localsnap top")
 
 // checkConversion reports the chunkservers whose directories move to a newer format.
 func checkConversion(e *examination) {
-	const why = "After an upgrade, chunkservers convert their directories to the new format while they serve."
+	const why = "After an upgrade, drives convert their directories to the new format while they serve."
 	do := steps(wait("wait, and watch the progress", "localsnap chunkserver list"))
 	waiting := 0
 	for _, c := range e.Fleet.Chunkservers {
@@ -122,14 +122,14 @@ func checkConversion(e *examination) {
 			})
 			e.checkStall(stall{
 				key: keyOf("stalled-conversion", c), name: "the conversion of " + e.label(c), progress: fmt.Sprint(c.Converted), severity: Warning,
-				effect: "The other chunkservers wait to convert theirs.", steps: steps(e.at(c).logs("find why")),
+				effect: "The other drives wait to convert theirs.", steps: steps(e.at(c).logs("find why")),
 			})
 		} else if c.Outdated {
 			waiting++
 		}
 	}
 	if waiting > 0 {
-		const title = "chunkservers that wait to convert their directories"
+		const title = "drives that wait to convert their directories"
 		e.add(Finding{Key: key("conversion", ""), Severity: Note, Title: title, What: fmt.Sprint(title, ": ", waiting), Why: why, Actions: do})
 	}
 }

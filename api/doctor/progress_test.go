@@ -11,9 +11,9 @@ import (
 func TestRebuildProgress(t *testing.T) {
 	t.Parallel()
 	for r, want := range map[client.Rebuild]string{
-		{Copysets: 1}: "rebalancing 1 copyset: 0%, 0 B copied, remaining time unknown",
-		{Copysets: 12, Missing: true, Done: 2 << 40, Total: 8 << 40, Rate: 200 << 20, Remaining: 31457e6}: "rebuilding 12 copysets: 25%, 2.0 TiB of 8.0 TiB copied at 200.0 MiB/s, about 8 h 44 min left",
-		{Copysets: 2, Done: 3 << 30, Total: 2 << 30, Remaining: 1}:                                        "rebalancing 2 copysets: 99%, 3.0 GiB of 3.0 GiB copied, under a minute left",
+		{Copysets: 1}: "rebalancing replicas: 0%, 0 B copied, remaining time unknown",
+		{Copysets: 12, Missing: true, Done: 2 << 40, Total: 8 << 40, Rate: 200 << 20, Remaining: 31457e6}: "rebuilding replicas: 25%, 2.0 TiB of 8.0 TiB copied at 200.0 MiB/s, about 8 h 44 min left",
+		{Copysets: 2, Done: 3 << 30, Total: 2 << 30, Remaining: 1}:                                        "rebalancing replicas: 99%, 3.0 GiB of 3.0 GiB copied, under a minute left",
 	} {
 		e := healthy()
 		e.Fleet.Rebuild = &r

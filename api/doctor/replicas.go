@@ -64,7 +64,7 @@ func checkStranded(e *examination) {
 		current := e.away(func(c client.Chunkserver) bool { return g.current[c.ID] })
 		found := e.add(Finding{
 			Key: key("stranded", kind), Severity: Problem, Title: "the " + kind + " replicas of some data are down",
-			What: e.count(g, "has", "have") + " current replicas only on " + e.names(current),
+			What: e.share(g) + " has current replicas only on " + e.names(current),
 			Why:  why, Actions: append(e.start(current...), giveUp(last, current...)),
 		})
 		if e.unavailablePool(g) != "" {
@@ -72,7 +72,7 @@ func checkStranded(e *examination) {
 		}
 	}
 	report("current", stale, fmt.Sprintf("I/O waits. The other replicas have been stale since %s, and continuing from them loses all later writes.", e.when(stale.since)), AcceptLoss)
-	report("only", gone, "I/O waits, and there is no other replica. Recreating the copysets damages every volume that has data in them.", Recreate)
+	report("only", gone, "I/O waits, and there is no other replica. Recreating the replicas as empty ones damages every volume that has data in them.", Recreate)
 }
 
 // when formats a time in microseconds since the epoch, and its age.

@@ -50,7 +50,7 @@ func TestFewerReplicas(t *testing.T) {
 		"the stale machine returns first": {
 			func(e *Evidence) { e.stale(); e.Fleet.Chunkservers[0].Connected = false },
 			[]string{
-				"64 of 64 copysets have current replicas only on chunkserver 1 (c1)",
+				"100% of the data has current replicas only on chunkserver 1 (c1)",
 				"I/O waits. The other replicas have been stale since 2026-01-02 03:00:00 UTC (1h0m0s ago), and continuing from them loses all later writes.",
 				"on c1: " + strings.ReplaceAll(start, "c2", "c1") + "   (if it is permanently lost: localsnap copyset accept-loss 1)",
 			},
@@ -64,8 +64,8 @@ func TestFewerReplicas(t *testing.T) {
 				e.Fleet.Chunkservers[1].Connected = false
 			},
 			[]string{
-				"32 of 64 copysets have current replicas only on chunkserver 2 (c2)",
-				"I/O waits, and there is no other replica. Recreating the copysets damages every volume that has data in them.",
+				"50% of the data has current replicas only on chunkserver 2 (c2)",
+				"I/O waits, and there is no other replica. Recreating the replicas as empty ones damages every volume that has data in them.",
 				"on c2: " + start + "   (if it is permanently lost: localsnap copyset recreate 2)",
 			},
 		},
@@ -74,7 +74,7 @@ func TestFewerReplicas(t *testing.T) {
 				e.Fleet.Chunkservers[1].Latency, e.Fleet.Chunkservers[1].UsualLatency = 100_000, 1500
 			},
 			[]string{
-				"chunkserver 2 (c2) has a slow disk: 100.0 ms per sync, other disks 1.5 ms",
+				"chunkserver 2 (c2) is slow: 100.0 ms per sync, other drives 1.5 ms",
 				"It is not chosen as a primary, and writes wait for it while it is in sync.",
 				"on c2: watch its load: iostat -x 1; on c2: check the drive: smartctl -a DEVICE   " +
 					"(to replace it: start another chunkserver: localsnap chunkserver serve --help; localsnap chunkserver drain 2)",

@@ -27,7 +27,12 @@ var unfit = map[int64]string{
 	unix.NFS_SUPER_MAGIC: "NFS", unix.OVERLAYFS_SUPER_MAGIC: "overlayfs (a container layer)",
 }
 
-func (r *Role) name() string { return fmt.Sprintf("the %s in %s", r.Role, r.Dir) }
+func (r *Role) name() string {
+	if r.Role == "chunkserver" {
+		return "the drive at " + r.Dir
+	}
+	return fmt.Sprintf("the %s in %s", r.Role, r.Dir)
+}
 
 // finding returns a finding about the role. fault continues its name.
 func (r *Role) finding(kind string, severity Severity, fault, why string, do ...Action) Finding {
@@ -45,7 +50,7 @@ func checkRoles(e *examination) {
 		case errors.Is(r.Err, fs.ErrPermission): // presumably running
 			e.add(Finding{
 				Key: key("role", r.Dir), Severity: Note, What: "no permission to query " + r.name(),
-				Why: "Its file limit, disk and version were not checked.", Actions: steps(run("", "sudo localsnap doctor")),
+				Why: "Its file limit, latency and version were not checked.", Actions: steps(run("", "sudo localsnap doctor")),
 			})
 		case r.Err != nil && r.Dev != "":
 			if i == 0 || e.Roles[i-1].Dev != r.Dev { // one finding for all of its roles
@@ -81,19 +86,19 @@ func checkClients(e *examination, r *Role) {
 
 func checkDisk(e *examination, r *Role) {
 	if is, bad := unfit[r.Filesystem]; bad {
-		e.add(r.finding("file-system", Warning, "stores its data on "+is, "Acknowledged writes may be lost if the machine fails.", hand("use ext4 or XFS on a dedicated disk")))
+		e.add(r.finding("file-system", Warning, "stores its data on "+is, "Acknowledged writes may be lost if the machine fails.", hand("use ext4 or XFS on a dedicated drive")))
 	}
 	if float64(r.Free) < lowSpace*float64(r.Size) && r.Role == "server" {
-		e.add(r.finding("role-space", Warning, fmt.Sprintf("has %s left on its disk", bytesize.About(r.Free)), "A server exits if it cannot write.",
+		e.add(r.finding("role-space", Warning, fmt.Sprintf("has %s left on its drive", bytesize.About(r.Free)), "A server exits if it cannot write.",
 			run("", "df -h "+quote.Argument(r.Dir))))
 	}
 	if r.MaxFiles > 0 && r.MaxFiles < leastFiles && r.Role == "chunkserver" {
-		e.add(r.finding("open-files", Warning, fmt.Sprintf("may open only %d files", r.MaxFiles), "It has to reopen files constantly, which slows I/O.",
+		e.add(r.finding("open-files", Warning, fmt.Sprintf("has a limit of only %d open files", r.MaxFiles), "It has to reopen files constantly, which slows I/O.",
 			hand("set LimitNOFILE=1048576 in its unit, or ulimit -n before it starts")))
 	}
 	if r.Sync > maxSync {
 		e.add(r.finding("fsync", Warning, fmt.Sprintf("has a mean fsync latency of %d ms", r.Sync.Milliseconds()), "Every client write waits for an fsync.",
-			run("check what else uses the disk", "iostat -x 1")))
+			run("check what else uses the drive", "iostat -x 1")))
 	}
 }
 

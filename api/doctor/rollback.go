@@ -49,9 +49,9 @@ func checkRolledBack(e *examination) {
 	do := e.start(e.away(func(c client.Chunkserver) bool { return down[c.ID] })...)
 	e.add(Finding{
 		Key: key("rolled-back", ""), Severity: Problem, Title: "drives run on older copies of their directories",
-		What:    e.count(waiting, "has", "have") + " no current replica: an older copy of the directory is in use on " + e.names(outdated),
+		What:    e.share(waiting) + " has no current replica: an older copy of the directory is in use on " + e.names(outdated),
 		Why:     "I/O waits and no replica is modified, because continuing from the copies loses the writes made since they were taken.",
 		Actions: append(do, hand("restart each on its latest directory"), giveUp(AcceptLoss, lost...)),
-	}).waitFor(firm, e.count(waiting, "waits", "wait")+" for a current replica on "+e.names(outdated),
-		"Chunkservers compare their replicas after a crash, so waiting is enough for now.")
+	}).waitFor(firm, e.share(waiting)+" waits for a current replica on "+e.names(outdated),
+		"Drives compare their replicas after a crash, so waiting is enough for now.")
 }

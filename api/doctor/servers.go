@@ -95,7 +95,7 @@ func checkLeader(e *examination) {
 	if refused || slices.ContainsFunc(e.Asked, func(s Asked) bool { return s.Refused }) {
 		reason := e.Refusal.Error()
 		if refused && answer.Detail != "" { // clearer than the API's fixed Message
-			reason = fmt.Sprintf("%s (%d)", answer.Detail, answer.Code)
+			reason = answer.Detail
 		}
 		e.add(Finding{
 			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",

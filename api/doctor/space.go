@@ -68,8 +68,8 @@ func checkSpace(e *examination) {
 		case c.Full:
 			cause = e.poolFinding(c, func(p client.Pool) bool { return p.Health == client.PoolFull }, poolKey)
 		case c.Crowded > 0:
-			f.Title, f.What = e.label(c)+" has too little space to resync", fmt.Sprintf("%s has too little space to resync %s", e.name(c), english.Plural(c.Crowded, "copyset", ""))
-			f.Why = "They stay degraded until the missing data fits."
+			f.Title, f.What = e.label(c)+" has too little space to resync", fmt.Sprintf("%s has too little space to resync %s", e.name(c), english.Plural(c.Crowded, "replica", ""))
+			f.Why = "Their volumes stay degraded until the missing data fits."
 		case float64(c.Free) < lowSpace*float64(c.Used+c.Free):
 			f.Severity, f.Title, f.What = Warning, e.label(c)+" is nearly full", fmt.Sprintf("%s has only %s free", e.name(c), bytesize.About(c.Free))
 			cause = e.poolFinding(c, func(client.Pool) bool { return true }, poolSpaceKey)

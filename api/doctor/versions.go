@@ -69,11 +69,7 @@ func checkVersions(e *examination) {
 		}
 	}
 	for _, g := range e.Open.Gateways {
-		name := fmt.Sprintf("gateway %.8s", g.ID)
-		if g.Host != "" {
-			name += " on " + g.Host
-		}
-		running[g.Version] = append(running[g.Version], name)
+		running[g.Version] = append(running[g.Version], e.gatewayName(g))
 	}
 	if len(running) < 2 {
 		for version := range running {
@@ -99,6 +95,12 @@ func checkVersions(e *examination) {
 		Key: key("versions", ""), Severity: Warning, Title: "an upgrade is unfinished", What: what,
 		Why: "Mixed versions are supported only during an upgrade, and new metadata features wait until all servers are upgraded.", Actions: e.finishUpgrade(),
 	}).quietFor(maxUpgrade)
+}
+
+// gatewayName names a gateway by its node, or else by its machine.
+func (e *Evidence) gatewayName(g client.Gateway) string {
+	n, _ := e.findNode(func(n client.Node) bool { return n.Gateway == g.ID })
+	return "the gateway on " + cmp.Or(n.Name, g.Host, "the leader's machine")
 }
 
 // checkInstalled reports a new package that no node runs yet. Installing one restarts nothing.

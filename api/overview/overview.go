@@ -30,12 +30,14 @@ type Cluster struct {
 type Chunkserver struct {
 	client.Chunkserver
 	Rate
+	Drive string `json:",omitempty"` // its name, such as m2:1; empty if the leader lists no nodes
 }
 
 // Attachment is an open volume or snapshot and its I/O rate.
 type Attachment struct {
 	client.Attachment
 	Rate
+	Node string `json:",omitempty"` // the node of its gateway, if it has one
 }
 
 // Job is a background job.
@@ -55,12 +57,20 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 		return nil, e, e.Refusal
 	}
 	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools, Rebuild: e.Fleet.Rebuild}
+	drives := make(map[uint64]string) // by chunkserver
+	nodes := make(map[string]string)  // by gateway
+	for _, n := range e.Nodes.Nodes {
+		nodes[n.Gateway] = n.Name
+		for _, d := range n.Drives {
+			drives[d.Chunkserver] = d.Name
+		}
+	}
 	o.mu.Lock()
 	for _, s := range e.Fleet.Chunkservers {
-		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic)})
+		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic), drives[s.ID]})
 	}
 	for _, a := range e.Open.Attachments {
-		now.Attachments = append(now.Attachments, Attachment{a, o.rate(fmt.Sprint("attachment ", a.ID), when.attachments, a.Silent, a.Traffic)})
+		now.Attachments = append(now.Attachments, Attachment{a, o.rate(fmt.Sprint("attachment ", a.ID), when.attachments, a.Silent, a.Traffic), nodes[a.Gateway]})
 	}
 	o.forget()
 	o.mu.Unlock()

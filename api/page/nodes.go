@@ -28,17 +28,6 @@ func (nodes nodeList) OfGateway(id string) string {
 	return ""
 }
 
-// DriveNames returns the name of each drive by the ID of its chunkserver.
-func (nodes nodeList) DriveNames() map[uint64]string {
-	names := make(map[uint64]string)
-	for _, n := range nodes {
-		for _, d := range n.Drives {
-			names[d.Chunkserver] = d.Name
-		}
-	}
-	return names
-}
-
 // nodes returns all nodes, or none if the visitor is no administrator or the leader does not track them.
 func (v *visitor) nodes(ctx context.Context) (nodeList, error) {
 	if !v.Admin {

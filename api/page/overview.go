@@ -1,7 +1,6 @@
 package page
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 
@@ -138,12 +137,6 @@ func countReplicas(copysets []client.Copyset) map[uint64]replicaCounts {
 		}
 	}
 	return drives
-}
-
-// share formats part as a percentage of all. It rounds up, so that a small fault does not read as 0%.
-func share(part, all int) string {
-	all = max(all, part, 1)
-	return fmt.Sprintf("%d%%", (100*part+all-1)/all)
 }
 
 // cut returns the number of rows beyond maxRows, and the rows up to it.

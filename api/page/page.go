@@ -42,6 +42,7 @@ import (
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
+	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -176,7 +177,7 @@ func parse() map[string]*template.Template {
 		"period":    period,
 		"every":     func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
 		"pool":      poolOf,
-		"share":     share,
+		"share":     percent.Of,
 		"device":    describeDevice,
 		"temporary": temporary,
 		"keeps":     keeps,

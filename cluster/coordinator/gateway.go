@@ -185,7 +185,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 func (g *gateway) acquire(ctx context.Context, req wire.Open) (any, error) {
 	r, found := g.reservation(req)
 	if found && !req.Again && g.keptElsewhere(ctx, r) {
-		return nil, fmt.Errorf("%w: gateway %s serves disk %s", wire.ErrOccupied, r.Gateway, r.UUID)
+		return nil, fmt.Errorf("%w: another gateway serves disk %s", wire.ErrOccupied, r.UUID)
 	}
 	if found && r.Peer != uuid.Nil && !r.Doubtful {
 		return g.claimPaired(ctx, req, r)
@@ -378,7 +378,7 @@ func (g *gateway) copysetMap(ctx context.Context, _ struct{}) (m wire.Map, err e
 		return nil
 	})
 	if err == nil && len(m.Copysets) == 0 {
-		err = fmt.Errorf("%w: the cluster is waiting for its first chunkservers", wire.ErrUnavailable)
+		err = fmt.Errorf("%w: the cluster is waiting for its first drives", wire.ErrUnavailable)
 	}
 	return m, refusal(err)
 }

@@ -146,7 +146,7 @@ func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writer
 	for _, w := range writers {
 		if w.conn = ws.gateways.holder(w.Attachment); w.conn == nil {
 			leave()
-			return nil, nil, fmt.Errorf("%w: gateway %s is not connected", errNotAtomic, w.Attachment.Gateway)
+			return nil, nil, fmt.Errorf("%w: the gateway that serves %s is not connected", errNotAtomic, w.Volume.Path)
 		}
 	}
 	return writers, leave, nil
@@ -161,7 +161,7 @@ func (w *cutting) withholdAcks(ctx context.Context, round uint64) error {
 	switch {
 	case errors.Is(err, chunk.ErrInvalid):
 		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
-			"%s is open at gateway %s, which is too old for group snapshots: upgrade it first", w.Volume.Path, w.Attachment.Gateway)}
+			"%s is open at a gateway that is too old for group snapshots: upgrade it first; localsnap doctor lists the old versions", w.Volume.Path)}
 	case err != nil:
 		return err
 	}

@@ -84,7 +84,7 @@ func (j *jobs) begin(ctx context.Context) error {
 			case err == nil:
 				j.term.wake()
 			case first && ctx.Err() == nil:
-				j.term.log.Warn("job failed, retrying", "job", j.kind, "id", id, "err", err)
+				j.term.log.Warn("a background task failed, retrying", "task", j.kind, "id", id, "err", err)
 			}
 		})
 	}

@@ -188,7 +188,7 @@ func (m *machines) execute(ctx context.Context, step nodes.Step) error {
 	if _, err := m.node.Apply(ctx, step.Command); err != nil {
 		return err
 	}
-	m.log.Info("advanced a job on nodes", "step", fmt.Sprintf("%T%+[1]v", step.Command))
+	m.log.Info("advanced an operation on nodes", "step", fmt.Sprintf("%T%+[1]v", step.Command))
 	m.wake()
 	return nil
 }
@@ -232,7 +232,7 @@ func (m *machines) run() {
 			return v.Steps(), nil
 		})
 		if err != nil && m.ctx.Err() == nil {
-			m.log.Debug("a job on nodes failed, retrying", "err", err)
+			m.log.Debug("an operation on nodes failed, retrying", "err", err)
 		}
 		select {
 		case <-m.ctx.Done():

@@ -124,7 +124,7 @@ func (g *gateway) claimPaired(ctx context.Context, req wire.Open, r fsm.Reservat
 		case err != nil:
 			return nil, err
 		case verdict == lease.Refuse:
-			return nil, fmt.Errorf("%w: gateway %s serves disk %s", wire.ErrOccupied, holder.Gateway, r.UUID)
+			return nil, fmt.Errorf("%w: another gateway serves disk %s", wire.ErrOccupied, r.UUID)
 		case verdict == lease.Ask:
 			g.of.askToYield(ctx, claim, holder)
 		case verdict == lease.Grant:

@@ -52,8 +52,8 @@ func (r *reconciler) addPool(ctx context.Context, c fsm.AddPool) error {
 // setPool changes a pool. The default pool does not change while an older gateway is connected, so
 // that an upgrade is complete before the cluster relies on it.
 func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
-	if name, found := r.gateways.outdated(); found && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
-		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("gateway %s runs a version that does not support pools: upgrade it first", name)}
+	if r.gateways.outdated() && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
+		return &fsm.Error{Kind: fsm.Unsupported, Detail: "a gateway runs a version that does not support pools: upgrade it first; localsnap doctor lists the old versions"}
 	}
 	r.placing.Lock()
 	defer r.placing.Unlock()
@@ -66,7 +66,7 @@ func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
 // grow adds a range to a pool whose disks outnumber its copysets. It waits while an older gateway is
 // connected, which could not open the volumes created afterward.
 func (r *reconciler) grow(ctx context.Context) error {
-	if _, found := r.gateways.outdated(); found || time.Since(r.grown) < growPeriod {
+	if r.gateways.outdated() || time.Since(r.grown) < growPeriod {
 		return nil
 	}
 	r.grown = time.Now()
@@ -106,14 +106,14 @@ func (r *reconciler) confirmPools(ctx context.Context) error {
 	return nil
 }
 
-// outdated returns the name of a connected gateway that knows only the first range of copysets.
-func (gs *gateways) outdated() (name string, found bool) {
+// outdated reports whether a connected gateway knows only the first range of copysets.
+func (gs *gateways) outdated() bool {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	for _, g := range gs.runs {
 		if g.conn != nil && g.firstRangeOnly {
-			return g.Name, true
+			return true
 		}
 	}
-	return "", false
+	return false
 }

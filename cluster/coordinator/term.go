@@ -117,6 +117,6 @@ func (t *term) checkIDsKnown() error {
 		if s.Settled() {
 			return nil
 		}
-		return &fsm.Error{Kind: fsm.BadStatus, Detail: "the cluster was restored and is waiting for its chunkservers: run localsnap doctor to list them"}
+		return &fsm.Error{Kind: fsm.BadStatus, Detail: "the cluster was restored and is waiting for its drives: run localsnap doctor to list them"}
 	})
 }

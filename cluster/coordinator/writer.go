@@ -112,7 +112,7 @@ var errMoved = &fsm.Error{Kind: fsm.Stale, Detail: "the volume's writer has chan
 func (w *writers) cut(ctx context.Context, writer fsm.Grant) (before chunk.Seq, next chunk.Token, err error) {
 	conn := w.gateways.holder(writer.Attachment)
 	if conn == nil {
-		return 0, next, fmt.Errorf("gateway %s is not connected", writer.Attachment.Gateway)
+		return 0, next, fmt.Errorf("the gateway that serves %s is not connected", writer.Volume.Path)
 	}
 	writer.Token.Seq++
 	err = wire.Ask(ctx, conn, wire.KindCut, wire.Cut{Attachment: writer.Attachment.ID, Stamp: stamp(writer)}, &before)

@@ -247,7 +247,7 @@ func TestRestoreOlderThanRecreate(t *testing.T) {
 		}
 		w.depose(time.Second)
 		w.restoreTo(w.log[:backup], nil, 0)
-		clone("waiting for their chunkservers")
+		clone("waiting for its drives")
 		w.run(w.now+resumed, nil)
 		if now, _ := w.state.State().VolumeByID(v.ref.Volume); w.seeking() || !now.Loss.Unreadable {
 			w.fail(unreadable, "the copysets are %v, and the volume has %+v", w.configs(), now.Loss)

@@ -48,9 +48,9 @@ func (f *Fleet) checkEnoughServers(now time.Time) error {
 	switch {
 	case disks < p.Replicas:
 		return fmt.Errorf("%d of %s of class %s %s registered",
-			disks, english.Plural(p.Replicas, "chunkserver", ""), cmp.Or(p.Class, fsm.DefaultClass), english.PluralWord(disks, "has", "have"))
+			disks, english.Plural(p.Replicas, "drive", ""), cmp.Or(p.Class, fsm.DefaultClass), english.PluralWord(disks, "has", "have"))
 	case len(machines) < p.Replicas && now.Sub(f.latestRegistration()) < f.cfg.Gather:
-		return fmt.Errorf("chunkservers have registered on only %s: waiting for more", english.Plural(len(machines), "machine", ""))
+		return fmt.Errorf("drives have registered on only %s: waiting for more", english.Plural(len(machines), "machine", ""))
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func (f *Fleet) NextRange(now time.Time, state *fsm.State, p fsm.Pool) (*Draft, 
 	seen := f.statuses(now)
 	d := f.draft(p, func(id chunk.ChunkserverID) bool { return seen[id].standing == present && !seen[id].draining })
 	if len(d.disks) < p.Replicas {
-		return nil, fmt.Errorf("pool %s needs a running chunkserver of class %s for each replica, and there are %d of %d: start the others",
+		return nil, fmt.Errorf("pool %s needs a running drive of class %s for each replica, and there are %d of %d: start the others",
 			p.Name, cmp.Or(p.Class, fsm.DefaultClass), len(d.disks), p.Replicas)
 	}
 	var limit int

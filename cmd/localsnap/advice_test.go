@@ -55,12 +55,12 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	}
 
 	// Commands that only show something.
-	o.follow("localsnap copyset list --wait")
+	o.run("copyset", "list", "--wait")
 	o.run("volume", "create", "/v", "1G")
 	disk := strings.TrimSpace(o.run("reservation", "create", "/v"))
 	for _, command := range []string{
-		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap gateway --help",
-		"localsnap chunkserver list", "localsnap copyset list", "localsnap reservation list", "localsnap schedule list --late",
+		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap node serve --help", "localsnap gateway --help",
+		"localsnap chunkserver list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
 		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
 		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help",

@@ -27,10 +27,10 @@ var imports = map[string][]string{
 	// An ordinary client of the cluster.
 	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
 	// Evaluates data that its caller collected.
-	"api/doctor":   {"api/bytesize", "api/client", "internal/inventory"},
+	"api/doctor":   {"api/bytesize", "api/client", "internal/inventory", "internal/percent"},
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
-	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess"},
+	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess", "internal/percent"},
 	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
@@ -124,7 +124,7 @@ var imports = map[string][]string{
 	"cmd/internal/backup/metafile":  {"cluster/durable", "fsm"},
 	"cmd/internal/backup/nbdserve":  {"chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "cluster/local"},
 	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/allowlist", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/metafile", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/health/redact", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/login", "cmd/internal/node/memory", "cmd/internal/node/setup", "cmd/internal/platform/claims", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/libvirt", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/internal/platform/udev", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/paths", "internal/poll"},
+	"cmd/localsnap": {"api/bytesize", "api/client", "api/csi", "api/docker", "api/doctor", "api/overview", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/chunk", "chunkserver/disk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/trace", "cluster", "cluster/address", "cluster/durable", "cluster/identity", "cluster/local", "cluster/retention", "cmd/internal/backup/allowlist", "cmd/internal/backup/diskmount", "cmd/internal/backup/image", "cmd/internal/backup/metafile", "cmd/internal/backup/nbdserve", "cmd/internal/backup/runner", "cmd/internal/health/bundle", "cmd/internal/health/redact", "cmd/internal/node/drivesetup", "cmd/internal/node/enroll", "cmd/internal/node/login", "cmd/internal/node/memory", "cmd/internal/node/setup", "cmd/internal/platform/claims", "cmd/internal/platform/evict", "cmd/internal/platform/handover", "cmd/internal/platform/kube", "cmd/internal/platform/libvirt", "cmd/internal/platform/operator", "cmd/internal/platform/proxmox", "cmd/internal/platform/udev", "cmd/role", "cmd/role/scrape", "deploy/prometheus", "fsm", "internal/hosts", "internal/paths", "internal/percent", "internal/poll"},
 	// Wires the packages together.
 	"cmd/role": {"api", "api/client", "api/doctor", "api/page", "chunkserver", "chunkserver/chunk", "chunkserver/gateway", "chunkserver/meter", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/volume", "chunkserver/wire", "cluster", "cluster/address", "cluster/coordinator", "cluster/durable", "cluster/identity", "cluster/local", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "cmd/internal/node/enroll", "cmd/internal/health/events", "cmd/role/scrape", "fsm", "internal/backoff", "internal/flock", "internal/hosts", "internal/inprocess", "internal/inventory"},
 	// Uses HTTP, so it works with any version.
@@ -159,6 +159,7 @@ var imports = map[string][]string{
 	"internal/paths":             {},
 	"internal/poll":              {},
 	"internal/poll/polltest":     {},
+	"internal/percent":           {},
 	"internal/program":           {},
 	"internal/size":              {},
 	"internal/quote":             {},

@@ -38,7 +38,7 @@ fault, its impact and the fix. The exit code is 1 if there is a problem or warni
   localsnap doctor
   localsnap doctor --bundle report.tar.gz
 
-A bundle holds the findings, versions, nodes, drives, pools, jobs, events and metrics, and this machine's kernel version,
+A bundle holds the findings, versions, nodes, drives, pools, backup jobs, events and metrics, and this machine's kernel version,
 settings and recent log lines. Create one as root on each affected machine. It needs no working cluster: its index lists
 the parts that failed, and the exit code is 0 once the file is written.
 
@@ -68,7 +68,7 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 			fmt.Fprintln(w)
 		}
 		_, err := fmt.Fprintf(w, "checked %s, %s, %s and %s on this machine\n",
-			english.Plural(len(e.Servers.Servers), "server", ""), english.Plural(len(e.Fleet.Chunkservers), "chunkserver", ""), english.Plural(len(e.Pool.Copysets), "copyset", ""), english.Plural(len(e.Roles), "role", ""))
+			english.Plural(len(e.Servers.Servers), "server", ""), english.Plural(len(e.Fleet.Chunkservers), "drive", ""), english.Plural(len(e.Pools.Pools), "pool", ""), english.Plural(len(e.Roles), "role", ""))
 		if healthy {
 			fmt.Fprintln(w, "nothing is wrong")
 		}

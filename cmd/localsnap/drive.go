@@ -14,7 +14,7 @@ import (
 
 type driveCmd struct {
 	List    driveList    `cmd:"" help:"List the drives of all nodes, with their use and state."`
-	Add     driveAdd     `cmd:"" help:"Format and mount a drive of this machine, and start its chunkserver."`
+	Add     driveAdd     `cmd:"" help:"Format and mount a drive of this machine, and start to use it."`
 	Replace driveReplace `cmd:"" help:"Move the replicas of a drive of this machine to a new one, and remove it."`
 	Remove  driveRemove  `cmd:"" help:"Move the replicas off a drive, and forget it."`
 	Mount   driveMount   `cmd:"" hidden:"" help:"Mount this machine's drives, and wait for those that are absent."`

@@ -52,7 +52,7 @@ type newDrive struct {
 	Path     string `arg:"" name:"device-or-dir" help:"Block device, or existing directory."`
 	Class    string `placeholder:"NAME" help:"Kind of drive, such as ssd or hdd. Default: that of the drive that it was or replaces, or else the node's."`
 	wiping   `embed:""`
-	Timeout  time.Duration `default:"1m" help:"How long to wait for the leader, and then for the chunkserver. Default: ${default}."`
+	Timeout  time.Duration `default:"1m" help:"How long to wait for the leader, and then for the drive. Default: ${default}."`
 	nodeDirs `embed:""`
 }
 
@@ -68,8 +68,8 @@ type driveAdd struct {
 }
 
 func (*driveAdd) Help() string {
-	return `Run it as root on the drive's machine. It formats a blank device with ext4, mounts it now and at each boot, and starts its
-chunkserver. A directory must be empty. An intact store of this cluster, as from a dead machine, is adopted with its
+	return `Run it as root on the drive's machine. It formats a blank device with ext4, mounts it now and at each boot, and starts to
+use it. A directory must be empty. An intact store of this cluster, as from a dead machine, is adopted with its
 replicas. An interrupted command can be repeated. For example:
 
   localsnap drive add /dev/sdc --class hdd`

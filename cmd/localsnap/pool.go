@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/percent"
 )
 
 type poolCmd struct {
@@ -31,13 +32,13 @@ type poolCmd struct {
 
 type poolCreate struct {
 	Name     string `arg:"" help:"Name of the pool."`
-	Class    string `placeholder:"NAME" help:"Class of the chunkservers that store it. Default: those without a class."`
+	Class    string `placeholder:"NAME" help:"Class of the drives that store it. Default: those without a class."`
 	Replicas uint8  `default:"3" placeholder:"N" help:"Number of replicas: 1, 2 or 3. Default: ${default}."`
 }
 
 func (*poolCreate) Help() string {
-	return `The class needs a running chunkserver for each replica; see localsnap drive add --class. Pools of one
-class share its chunkservers. With one replica, the loss of any disk damages every volume of the pool. For example:
+	return `The class needs a running drive for each replica; see localsnap drive add --class. Pools of one
+class share its drives. With one replica, the loss of any drive damages every volume of the pool. For example:
 
   localsnap pool create fast --class ssd
   localsnap volume create /db 10G --pool fast`
@@ -93,7 +94,7 @@ func poolSettings(p client.Pool) string {
 type poolList struct{}
 
 func (*poolList) Help() string {
-	return `USED and FREE count one replica. FREE is what new volumes can store before the first chunkserver is full, and
+	return `USED and FREE count one replica. FREE is what new volumes can store before the first drive is full, and
 pools of one class compete for it. Only administrators see all columns. For example:
 
   localsnap pool list`
@@ -145,7 +146,7 @@ func poolUsed(p client.Pool) string {
 func poolState(p client.Pool) string {
 	state := []string{string(p.Health)}
 	if p.Moving > 0 {
-		state = append(state, english.Plural(p.Moving, "copyset", "")+" to move")
+		state = append(state, percent.Of(p.Moving, p.Copysets)+" to move")
 	}
 	if p.Narrowed {
 		state = append(state, "class too narrow")
@@ -158,7 +159,7 @@ func poolState(p client.Pool) string {
 
 type poolSet struct {
 	Name     string `arg:"" help:"Name of the pool."`
-	Class    string `placeholder:"NAME" help:"New class, or default for the chunkservers without one."`
+	Class    string `placeholder:"NAME" help:"New class, or default for the drives without one."`
 	Replicas *uint8 `placeholder:"N" help:"New number of replicas: 1, 2 or 3."`
 	Confirm  bool   `help:"Permit the removal of replicas: lower the count, move to a class on fewer machines or zones, apply the settings that a cluster restore brought back, or discard the last copy of unreadable data."`
 
@@ -172,7 +173,7 @@ func (*poolSet) Help() string {
   localsnap pool set archive --class hdd --wait
   localsnap pool set scratch --replicas 1 --confirm
 
-A new cluster waits for three chunkservers without a class. To start with fewer, or with a class:
+A new cluster waits for three drives without a class. To start with fewer, or with a class:
 
   localsnap pool set default --replicas 2`
 }
@@ -217,7 +218,7 @@ func (c *poolSet) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if left := unplaced(p); left > 0 {
-		return a.say(p, "pool %s has %s; %s still to be changed: see localsnap pool list", p.Name, poolSettings(p), english.Plural(left, "copyset is", "copysets are"))
+		return a.say(p, "pool %s has %s; %s of its data is still to be changed: see localsnap pool list", p.Name, poolSettings(p), percent.Of(left, p.Copysets))
 	}
 	return a.say(p, "pool %s has %s", p.Name, poolSettings(p))
 }

@@ -50,7 +50,7 @@ func (c *clusterPrometheus) Run(ctx context.Context, a *access) error {
 	for path := range files {
 		old, err := os.ReadFile(path)
 		if err == nil && !strings.HasPrefix(string(old), generatedMark) {
-			return fmt.Errorf("%s has content of your own: choose another directory, and copy the job from there", path)
+			return fmt.Errorf("%s has content of your own: choose another directory, and copy the scrape configuration from there", path)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err

@@ -23,7 +23,7 @@ func TestOverprovisioningWarning(t *testing.T) {
 	}
 	for fleet, want := range map[string]string{
 		fleet(10): "",
-		fleet(11): "11.0 GiB is provisioned, but the disks hold only 10.0 GiB",
+		fleet(11): "11.0 GiB is provisioned, but the drives hold only 10.0 GiB",
 		fleet(14): "14.0 GiB is provisioned",
 		fleet(15): "",
 		`{"Code": "0", "Message": "-", "Chunkservers": []}`: "",

@@ -11,13 +11,13 @@ import (
 type chunkserverLimit struct {
 	access `embed:""`
 
-	Rebuild   bytesize.Bandwidth `placeholder:"RATE" help:"Maximum rate for copysets that are missing a replica, such as 200MB/s. At least 1MB/s."`
+	Rebuild   bytesize.Bandwidth `placeholder:"RATE" help:"Maximum rate for data that is missing a replica, such as 200MB/s. At least 1MB/s."`
 	Rebalance bytesize.Bandwidth `placeholder:"RATE" help:"Maximum rate for drains and rebalancing. At least 1MB/s."`
 	None      bool               `help:"Remove both limits."`
 }
 
 func (*chunkserverLimit) Help() string {
-	return `The limits apply to the data that each chunkserver receives, and take effect within seconds. A limit that is not
+	return `The limits apply to the data that each drive receives, and take effect within seconds. A limit that is not
 given stays as it is. Without flags, the command shows the limits. For example:
 
   localsnap chunkserver limit --rebalance 50M
@@ -55,7 +55,7 @@ func (c *chunkserverLimit) Run(ctx context.Context, a *access) error {
 		if rate == 0 {
 			return "no limit"
 		}
-		return "at most " + bytesize.Bandwidth(rate).String() + " per chunkserver"
+		return "at most " + bytesize.Bandwidth(rate).String() + " per drive"
 	}
 	return a.say(limits, "rebuilds: %s; rebalancing: %s", text(limits.Rebuild), text(limits.Rebalance))
 }

@@ -26,7 +26,8 @@ type volumeDetails struct {
 	Attachments  []client.Attachment  `json:",omitempty"`
 	Reservations []client.Reservation `json:",omitempty"`
 
-	attachmentsUnknown bool // the leader predates GetAttachments
+	attachmentsUnknown bool          // the leader predates GetAttachments
+	nodes              []client.Node // only an administrator can list them
 }
 
 func (c *volumeShow) Run(ctx context.Context, a *access) error {
@@ -75,6 +76,10 @@ func (d *volumeDetails) fetch(ctx context.Context, a *access) (err error) {
 		return err
 	}
 	d.Attachments, d.attachmentsUnknown = open.Attachments, err != nil
+	if len(d.Attachments) > 0 && !a.JSON {
+		reply, _ := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{}) // on failure, the clients are shown without their nodes
+		d.nodes = reply.Nodes
+	}
 	return nil
 }
 
@@ -159,7 +164,10 @@ func (d *volumeDetails) attachmentLines() (lines []string) {
 		if a.Reservation != "" {
 			continue
 		}
-		parts := []string{fmt.Sprintf("NBD client of gateway %.8s", a.Gateway)}
+		parts := []string{"NBD client"}
+		if i := slices.IndexFunc(d.nodes, func(n client.Node) bool { return n.Gateway == a.Gateway }); i >= 0 {
+			parts[0] += " at " + word(d.nodes[i].Name)
+		}
 		if !a.Connected {
 			parts = append(parts, "gateway unreachable")
 		}

@@ -44,7 +44,7 @@ func (c *volumeSpace) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Path)
 	}
 	if reply.Space == nil {
-		return errors.New("space usage is not available yet: retry in a minute, and check that no chunkserver is down or outdated: localsnap chunkserver list")
+		return errors.New("space usage is not available yet: retry in a minute, and check that no drive is down or outdated: localsnap doctor")
 	}
 	return a.show(reply.VolumeSpace, func(w io.Writer) error {
 		if len(reply.Snapshots) > 0 {
@@ -79,7 +79,7 @@ func spaceText(path string, s client.VolumeSpace) string {
 		lines = append(lines, fmt.Sprintf("unwritten blocks are read from %s@%s", s.Parent.File, s.Parent.Name))
 	}
 	if age := time.Duration(s.Space.Age) * time.Microsecond; age > time.Minute {
-		lines = append(lines, fmt.Sprintf("measured %v ago; usage is not updated while a chunkserver is down", age.Round(time.Minute)))
+		lines = append(lines, fmt.Sprintf("measured %v ago; usage is not updated while a drive is down", age.Round(time.Minute)))
 	}
 	return strings.Join(lines, "\n")
 }

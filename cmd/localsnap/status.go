@@ -42,7 +42,7 @@ type status struct {
 
 	Rebuild *client.Rebuild `json:",omitempty"`
 
-	Used, Free      uint64 // on all disks
+	Used, Free      uint64 // on all drives
 	Promised, Taken uint64 // as in client.ChunkserversReply
 	Pools           []client.Pool
 
@@ -109,13 +109,13 @@ func (s *status) print(w io.Writer) error {
 	var f form
 	f.add("health", s.healthLines()...)
 	f.add("servers", fmt.Sprintf("%d of %d healthy, leader %s", s.HealthyServers, s.Servers, word(s.Leader)))
-	f.add("chunkservers", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
+	f.add("drives", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
 	f.add("gateways", fmt.Sprint(s.Gateways, " connected"))
 	f.add("replicas", replicaHealth(s.Degraded, s.Copysets))
 	if p := doctor.ProgressOf(s.Rebuild); p != nil {
 		f.add("", fmt.Sprintf("%s: %d%%", p.What, p.Percent), p.Detail)
 	}
-	f.add("disks", fmt.Sprintf("%s used, %s free", bytesize.About(s.Used), bytesize.About(s.Free)))
+	f.add("space", fmt.Sprintf("%s used, %s free on all drives", bytesize.About(s.Used), bytesize.About(s.Free)))
 	volumes := bytesize.About(s.Promised) + " provisioned"
 	if s.Taken > 0 {
 		volumes += ", " + bytesize.About(s.Taken) + " used with snapshots, before replication"
@@ -123,7 +123,7 @@ func (s *status) print(w io.Writer) error {
 	f.add("volumes", volumes)
 	f.add("activity", english.Plural(s.Attachments, "volume", "")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
 		s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond)), s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
-	f.add("jobs", s.jobsText())
+	f.add("tasks", s.tasksText())
 	if err := f.print(w); err != nil || len(s.Pools) == 0 {
 		return err
 	}
@@ -156,7 +156,7 @@ func (s *status) healthLines() []string {
 	return lines
 }
 
-func (s *status) jobsText() string {
+func (s *status) tasksText() string {
 	count := make(map[string]int)
 	for _, j := range s.Jobs {
 		count[j.Job]++

@@ -27,7 +27,7 @@ func TestStatusFitsOneScreen(t *testing.T) {
 	if err := s.print(&text); err != nil || s.Healthy || strings.Count(text.String(), "\n") > 23 {
 		t.Errorf("%v, healthy: %t\n%s", err, s.Healthy, &text)
 	}
-	for _, want := range []string{"needs attention", "180 of 200 connected", "rebuilding 70 copysets: 50%", "about 2 h 0 min left", "200 flattens", "p199  unavailable"} {
+	for _, want := range []string{"needs attention", "180 of 200 connected", "rebuilding replicas: 50%", "about 2 h 0 min left", "200 flattens", "p199  unavailable"} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("the status does not contain %q:\n%s", want, &text)
 		}

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // topPeriod is the refresh interval. It matches the gateways' reporting interval.
@@ -29,7 +32,7 @@ type topCmd struct {
 }
 
 func (*topCmd) Help() string {
-	return `Shows servers, pools, chunkservers, open volumes, rebuilds and background tasks, with IOPS and throughput.
+	return `Shows servers, pools, drives, open volumes, rebuilds and background tasks, with IOPS and throughput.
 Press q or Ctrl-C to quit. For example:
 
   localsnap top
@@ -128,12 +131,12 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		err = errors.Join(err, printPoolUsage(w, o.Pools))
 	}
 	fmt.Fprintln(w)
-	err = errors.Join(err, table(w, "CHUNKSERVER\tADDRESS\tSTATE\tUSED\tFREE\t"+rateHeader, len(o.Chunkservers), func(i int) row {
+	err = errors.Join(err, table(w, "CHUNKSERVER\tADDRESS\tSTATE\tUSED\tFREE\t"+rateHeader+"\tDRIVE", len(o.Chunkservers), func(i int) row {
 		c := o.Chunkservers[i]
-		return append(row{c.ID, c.Address, chunkserverState(c.Chunkserver), bytesize.About(c.Used), bytesize.About(c.Free)}, rateColumns(c.Rate)...)
+		return slices.Concat(row{c.ID, c.Address, chunkserverState(c.Chunkserver), bytesize.About(c.Used), bytesize.About(c.Free)}, rateColumns(c.Rate), row{cmp.Or(c.Drive, "-")})
 	}))
 	fmt.Fprintln(w)
-	err = errors.Join(err, table(w, "OPEN VOLUME\tMODE\tGATEWAY\t"+rateHeader, len(o.Attachments), func(i int) row {
+	err = errors.Join(err, table(w, "OPEN VOLUME\tMODE\tGATEWAY\t"+rateHeader+"\tNODE", len(o.Attachments), func(i int) row {
 		a := o.Attachments[i]
 		name, mode := a.File, "write"
 		if a.Snapshot != "" {
@@ -146,7 +149,7 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 		if !a.Connected {
 			gateway += " (gone)"
 		}
-		return append(row{name, mode, gateway}, rateColumns(a.Rate)...)
+		return slices.Concat(row{name, mode, gateway}, rateColumns(a.Rate), row{cmp.Or(a.Node, "-")})
 	}))
 	if len(o.Jobs) == 0 {
 		return err
@@ -179,5 +182,5 @@ func replicaHealth(degraded, copysets int) string {
 	if degraded == 0 {
 		return "all replicas in sync"
 	}
-	return fmt.Sprintf("%d of %d copysets degraded", degraded, copysets)
+	return percent.Of(degraded, copysets) + " of the data degraded"
 }

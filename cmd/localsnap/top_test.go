@@ -24,19 +24,19 @@ func TestTopView(t *testing.T) {
 		},
 		Pools: []client.Pool{{Name: "default", Health: client.PoolDegraded, Replicas: 3, Promised: 20 << 30, Used: 4 << 30, Free: 1 << 20}},
 		Chunkservers: []overview.Chunkserver{
-			{Chunkserver: client.Chunkserver{ID: 1, Address: "10.0.0.1:5585", Connected: true, Full: true, Used: 5 << 30, Free: 1 << 20}, Rate: busy},
+			{Chunkserver: client.Chunkserver{ID: 1, Address: "10.0.0.1:5585", Connected: true, Full: true, Used: 5 << 30, Free: 1 << 20}, Rate: busy, Drive: "m1:1"},
 			{Chunkserver: client.Chunkserver{ID: 2, Address: "10.0.0.2:5585", Draining: true}},
 			{Chunkserver: client.Chunkserver{ID: 3, Address: "10.0.0.3:5585", Connected: true, Silent: 5_000_000, Latency: 100_000}},
 		},
 		Attachments: []overview.Attachment{
-			{Attachment: client.Attachment{File: "/disk", Gateway: "0a1b2c3d-and-more", Connected: true}, Rate: busy},
+			{Attachment: client.Attachment{File: "/disk", Gateway: "0a1b2c3d-and-more", Connected: true}, Rate: busy, Node: "m2"},
 			{Attachment: client.Attachment{File: "/disk", Snapshot: "monday", Readonly: true, Gateway: "g"}},
 		},
 		Jobs: []overview.Job{{Job: "flatten", Of: "/copy", Percent: 40}, {Job: "delete", Of: "/disk@sunday"}},
 	}
-	const want = `localsnap 03:00:00   2 of 64 copysets degraded   1234 reads/s, 56 writes/s
+	const want = `localsnap 03:00:00   4% of the data degraded   1234 reads/s, 56 writes/s
 
-rebuilding 2 copysets  [#####...............] 25%
+rebuilding replicas  [#####...............] 25%
 1.0 GiB of 4.0 GiB copied at 10.0 MiB/s, about 5 min left
 
 ID  ADDRESS        ROLE    STATE            HEARD LEADER  APPLIED  BEHIND  VERSION
@@ -46,14 +46,14 @@ s2  10.0.0.2:5555  voter   does not answer  -             -        -       -
 POOL     HEALTH    REPLICAS  PROVISIONED  USED     FREE
 default  degraded  3         20.0 GiB     4.0 GiB  1.0 MiB
 
-CHUNKSERVER  ADDRESS        STATE            USED     FREE     READS/S  WRITES/S  READ/S   WRITTEN/S
-1            10.0.0.1:5585  connected, full  5.0 GiB  1.0 MiB  1234     56        4.8 MiB  224.0 KiB
-2            10.0.0.2:5585  away, draining   0 B      0 B      0        0         0 B      0 B
-3            10.0.0.3:5585  silent, slow     0 B      0 B      0        0         0 B      0 B
+CHUNKSERVER  ADDRESS        STATE            USED     FREE     READS/S  WRITES/S  READ/S   WRITTEN/S  DRIVE
+1            10.0.0.1:5585  connected, full  5.0 GiB  1.0 MiB  1234     56        4.8 MiB  224.0 KiB  m1:1
+2            10.0.0.2:5585  away, draining   0 B      0 B      0        0         0 B      0 B        -
+3            10.0.0.3:5585  silent, slow     0 B      0 B      0        0         0 B      0 B        -
 
-OPEN VOLUME   MODE   GATEWAY   READS/S  WRITES/S  READ/S   WRITTEN/S
-/disk         write  0a1b2c3d  1234     56        4.8 MiB  224.0 KiB
-/disk@monday  read   g (gone)  0        0         0 B      0 B
+OPEN VOLUME   MODE   GATEWAY   READS/S  WRITES/S  READ/S   WRITTEN/S  NODE
+/disk         write  0a1b2c3d  1234     56        4.8 MiB  224.0 KiB  m2
+/disk@monday  read   g (gone)  0        0         0 B      0 B        -
 
 JOB      OF            PROGRESS
 flatten  /copy         [########............] 40%

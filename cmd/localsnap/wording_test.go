@@ -23,7 +23,7 @@ var (
 	// neverOne matches the messages that state a limit, or that occur only if a count is not 1.
 	neverOne = regexp.MustCompile(`which is the limit|the limit is|at most|must be|more than|the server (returned|lists)|matches %d|there are %d \w+: revoke`)
 	// allCopysets matches the text before the number of all copysets of a pool, which is large.
-	allCopysets = regexp.MustCompile(`%d of (its )?$`)
+	allCopysets = regexp.MustCompile(`%d of $`)
 	// ownUnit matches a number that is formatted with a unit of size.
 	ownUnit = regexp.MustCompile(`%[0-9.]*f ?[KMGT]i?B`)
 )

@@ -95,7 +95,7 @@ func (c *Chunkserver) open() (err error) {
 	log := logger(c.Log, "chunkserver", c.Listen.String())
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("chunkserver %s: %w", c.Dir, err), c.close())
+			err = errors.Join(fmt.Errorf("drive at %s: %w", c.Dir, err), c.close())
 		}
 	}()
 	c.network = orSockets(c.network)

@@ -110,7 +110,7 @@ func (d *drive) claim(ctx context.Context, reloaded bool) claim {
 		switch {
 		case err != nil:
 		case unreadable != nil:
-			err = fmt.Errorf("chunkserver %s: %w", d.template.Dir, unreadable)
+			err = fmt.Errorf("drive at %s: %w", d.template.Dir, unreadable)
 		case found == "":
 			err = d.prepareEmpty(ctx, *r, reloaded)
 		default:

@@ -68,15 +68,15 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} chunkservers are down'
+          summary: '{{ $value }} drives are down'
           description: Run localsnap drive list to identify them. Their data has one replica fewer; if another replica fails, I/O blocks.
       - alert: LocalsnapCopiesLacking
         expr: max(localsnap_copysets_degraded) > 0
         for: 30m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} copysets have been degraded for 30 minutes'
-          description: Run localsnap copyset list to identify them. Check that resync is progressing (localsnap_resync_received_bytes_total) and has enough free space.
+          summary: Some data has been missing a replica for 30 minutes
+          description: Run localsnap doctor to find the cause. Check that resync is progressing (localsnap_resync_received_bytes_total) and has enough free space.
       - alert: LocalsnapPoolBlocked
         expr: max by (pool, state) (localsnap_pool_health{state=~"unavailable|full"}) > 0
         for: 1m
@@ -95,7 +95,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Drive {{ or $labels.drive $labels.instance }} cannot repair corrupt blocks
-          description: No intact replica was available. Start all chunkservers and check the log of this one.
+          description: No intact replica was available. Start all drives and check the log of this one.
       - alert: LocalsnapReplicasDiffer
         expr: localsnap_compared_chunks{result="differing"} > 0
         labels: {severity: critical}
@@ -114,8 +114,8 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'Background jobs ({{ $labels.kind }}) of {{ $value }} volumes make no progress'
-          description: Jobs pause during a resync. If no resync is running, the leader's log shows why they are being retried.
+          summary: 'Background tasks ({{ $labels.kind }}) of {{ $value }} volumes make no progress'
+          description: These tasks pause during a resync. If no resync is running, the leader's log shows why they are being retried.
       - alert: LocalsnapSchedulesLate
         expr: localsnap_schedules_late > 0
         for: 10m
@@ -171,7 +171,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} chunkservers are full'
+          summary: '{{ $value }} drives are full'
           description: Writes continue on the other replicas and eventually fail. Delete unused volumes and snapshots, or add a drive.
 
   - name: localsnap-service
@@ -203,7 +203,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: I/O is stalled at gateway {{ $labels.instance }}
-          description: 'Requests are waiting for chunkservers. Run: localsnap doctor'
+          description: 'Requests are waiting for drives. Run: localsnap doctor'
       - alert: LocalsnapGatewayAlone
         expr: localsnap_gateway_leader_connected == 0
         for: 1m

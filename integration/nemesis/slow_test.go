@@ -63,7 +63,7 @@ func TestSlowDisk(t *testing.T) {
 			if log := f.serverLogs(); !strings.Contains(log, "has a slow disk (") {
 				t.Errorf("the leader did not log the reason:\n%s", log)
 			}
-			f.until("doctor", "has a slow disk")
+			f.until("doctor", "is slow: ")
 		})
 	}
 	t.Run("all disks", func(t *testing.T) {

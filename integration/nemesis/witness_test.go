@@ -223,7 +223,7 @@ func (s *site) strand() {
 	s.t.Helper()
 	s.m2.kill()
 	s.use(s.m1)
-	s.until("localsnap doctor", "are on one disk only")
+	s.until("localsnap doctor", "are on one drive only")
 	s.fail(s.m1)
 	s.m2.start()
 	if advice := s.until("localsnap doctor", "have been stale since"); !strings.Contains(advice, "localsnap copyset accept-loss 1") {

@@ -15,7 +15,7 @@ import (
 // tolerantServers is the least number of metadata servers that tolerates a failure.
 const tolerantServers = 3
 
-var errRestoring = refuse("the cluster was restored and is waiting for its chunkservers: run localsnap doctor to list them")
+var errRestoring = refuse("the cluster was restored and is waiting for its drives: run localsnap doctor to list them")
 
 // current reports whether a member is running and has every acknowledged write.
 func (v *View) current(config chunk.Copyset, m chunk.Member) bool {
@@ -49,16 +49,14 @@ func (v *View) checkDowntime(n *node) error {
 			return refuse("without %s, %d of %s would be available, which is no quorum: %s, %s", n.Name, running, english.Plural(voters, "metadata server", ""), v.remedy(n, "add servers"), next)
 		}
 	}
-	short := 0
 	for _, config := range v.copysets {
 		affected := slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.InSync && v.chunkserver(m.Chunkserver).drive.node == n
 		})
 		others := v.countCurrent(config, func(d *drive) bool { return d.node != n && v.dependable(d.node) })
-		short += count(affected && others < config.WriteMinimum())
-	}
-	if short > 0 {
-		return refuse("without %s, %s would have too few replicas for writes: %s, %s", n.Name, english.Plural(short, "copyset", ""), v.remedy(n, "wait for any resync, add machines or replicas"), next)
+		if affected && others < config.WriteMinimum() {
+			return refuse("without %s, some data would have too few replicas for writes: %s, %s", n.Name, v.remedy(n, "wait for any resync, add machines or replicas"), next)
+		}
 	}
 	return nil
 }
@@ -165,7 +163,7 @@ func (v *View) checkObstacle(obstacle fleet.Obstacle, rest chunk.Copyset, from *
 	case removal != fsm.DegradingRemoval:
 		return refuse("no other drive can take the replicas of %s: first add a drive of class %s to %s, or accept fewer replicas with --allow-degraded", from.name(), class, where)
 	case v.countCurrent(rest, func(d *drive) bool { return v.dependable(d.node) }) < rest.WriteMinimum():
-		return refuse("without %s, copyset %d would have too few replicas for writes: %s", from.name(), rest.ID, v.remedy(from.node, "first add a drive of class "+class))
+		return refuse("without %s, some data would have too few replicas for writes: %s", from.name(), v.remedy(from.node, "first add a drive of class "+class))
 	}
 	return nil
 }
@@ -175,7 +173,7 @@ func (v *View) checkCurrent(config chunk.Copyset, from *drive) error {
 	if v.countCurrent(config, func(*drive) bool { return true }) > 0 {
 		return nil
 	}
-	return refuse("copyset %d has no current replica that is running, so %s may be needed: start the drives that are down or, if they are lost, see localsnap copyset accept-loss --help", config.ID, from.name())
+	return refuse("some data has no current replica that is running, so %s may be needed: start the drives that are down or, if they are lost, see localsnap copyset accept-loss --help", from.name())
 }
 
 func (v *View) classOf(id chunk.CopysetID) string {
@@ -214,7 +212,7 @@ func (v *View) checkErase(store string) error {
 			needed = config.WriteMinimum()
 		}
 		if others := v.countCurrent(config, func(other *drive) bool { return other != d }); others < needed {
-			return refuse("store %s may be needed: copyset %d has %d of %d in-sync replicas running elsewhere; start the other drives, and wait for their resync", store, config.ID, others, needed)
+			return refuse("store %s may be needed: some data has %d of %d in-sync replicas running elsewhere; start the other drives, and wait for their resync", store, others, needed)
 		}
 	}
 	return nil

@@ -37,7 +37,7 @@ func (v *View) Start(job inventory.Job) ([]Step, error) {
 		return nil, v.checkAdopt(job.Name)
 	}
 	if v.format < jobsFormat {
-		return nil, &fsm.Error{Kind: fsm.Unsupported, Detail: "this job requires that every metadata server runs the current version: " +
+		return nil, &fsm.Error{Kind: fsm.Unsupported, Detail: "this operation requires that every metadata server runs the current version: " +
 			"restart the nodes one at a time with systemctl restart localsnap-node, and start or remove servers that are down"}
 	}
 	if v.restoring && !job.Cancel {

@@ -222,7 +222,7 @@ func TestEveryKindOfEvent(t *testing.T) {
 		r.expect(func() { r.setNode(client.NodeRestarting, false) })
 		r.expect(r.up)
 
-		r.expect(func() { r.fleet.Rebuild, p.Degraded = &client.Rebuild{Missing: true, Copysets: 2}, 2 }, "note: a rebuild began: rebuilding 2 copysets")
+		r.expect(func() { r.fleet.Rebuild, p.Degraded = &client.Rebuild{Missing: true, Copysets: 2}, 2 }, "note: a rebuild began: rebuilding replicas")
 		r.expect(func() { r.fleet.Rebuild = nil }) // it has stalled
 		r.expect(func() { p.Degraded = 0 }, "note: the rebuild ended")
 

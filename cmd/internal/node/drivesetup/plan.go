@@ -169,8 +169,8 @@ func (p *Plan) Contents() string {
 	case len(s.stores) == 0:
 		return s.contents
 	case s.device == nil || s.recorded:
-		return "a chunkserver's store"
+		return "a localsnap store"
 	default:
-		return s.contents + ", with a chunkserver's store"
+		return s.contents + ", with a localsnap store"
 	}
 }

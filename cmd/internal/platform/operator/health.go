@@ -109,7 +109,7 @@ func (v *view) problems(pods map[string]pod) map[string]string {
 	for _, c := range v.chunkservers {
 		for _, id := range c.Unreachable {
 			if peer := byID[id]; c.Copysets > 0 && !created(c).Before(created(peer)) && !pods[peer.Host].terminating() {
-				found[c.Host] = "its chunkserver has no connection to that of node " + peer.Host
+				found[c.Host] = "its drive has no connection to that of node " + peer.Host
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func findProblems(v *view, sets map[string]statefulSet, pods map[string]pod) map
 		case v == nil:
 			found[node] = found[""]
 		case roles.Chunkserver && !v.hasChunkserver(node):
-			found[node] = "its chunkserver is not connected"
+			found[node] = "its drive is not connected"
 		case roles.Slot != 0 && !v.hasServer(node):
 			found[node] = "its metadata server is not a member"
 		}

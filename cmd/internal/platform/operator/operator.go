@@ -239,7 +239,7 @@ func (o *Operator) growPool(ctx context.Context, p plan, r *record, v *view) (wa
 	pool, want := v.pools[0], min(p.chosen, maxReplicas)
 	if want > r.replicas {
 		if pool.Copysets > 0 && pool.Replicas < want && v.connectedHosts() < want {
-			return []string{fmt.Sprintf("pool %s needs %s, one for each replica", pool.Name, english.Plural(want, "running chunkserver", ""))}, nil
+			return []string{fmt.Sprintf("pool %s needs %s, one for each replica", pool.Name, english.Plural(want, "running drive", ""))}, nil
 		}
 		if pool.Copysets == 0 || pool.Replicas < want {
 			o.Log.Info("setting the replica count", "pool", pool.Name, "replicas", want)
@@ -253,7 +253,7 @@ func (o *Operator) growPool(ctx context.Context, p plan, r *record, v *view) (wa
 		return []string{"the replica count has just been set"}, o.writeRecord(ctx, r)
 	}
 	if pool.Copysets == 0 {
-		return []string{fmt.Sprintf("pool %s has no copysets yet", pool.Name)}, nil
+		return []string{fmt.Sprintf("pool %s has no replicas yet", pool.Name)}, nil
 	}
 	return nil, nil
 }

@@ -407,7 +407,7 @@ func TestPoolGrowsWithTheNodes(t *testing.T) {
 	pool("a", 1, 64)
 	w.round("")
 	w.put("nodes/b", nodesOf("b")[0])
-	w.round("needs 2 running chunkservers")
+	w.round("needs 2 running drives")
 	w.start("b")
 	pool("a b", 1, 64)
 	w.round("replica count", "replicas 2")
