@@ -265,8 +265,11 @@ func advise(err error, object string) error {
 		client.TaskRunning:        "wait for it: localsnap task wait " + argument(object),
 		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + argument(object),
 	}[refused.Code]
-	if strings.HasPrefix(refused.Detail, "authentication required") {
+	switch {
+	case strings.HasPrefix(refused.Detail, "authentication required"):
 		advice = "the flags are --token-file, --tls and --socket"
+	case strings.HasPrefix(refused.Detail, "the token "), strings.HasPrefix(refused.Detail, "your token "):
+		advice = "" // the token is revoked, expired or read-only, so another --user would not help
 	}
 	if advice == "" || strings.Contains(refused.Detail, "localsnap ") { // Detail already suggests a command
 		return err

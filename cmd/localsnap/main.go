@@ -141,7 +141,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
-	return command.Run()
+	return withCode(command.Run(), command)
 }
 
 // otherCommands returns patterns for the fields of commands that a command line cannot select. Building

@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -39,12 +42,22 @@ var refusalTexts = map[client.Code]string{
 
 // errorText returns the message of err for display. If err wraps an API error, it
 // replaces the API's fixed Message, which exists for compatibility and is often
-// unclear, with the Detail or a description of the code. The numeric code is kept.
+// unclear, with the Detail or a description of the code.
 func errorText(err error) string {
 	var refused *client.Error
 	if !errors.As(err, &refused) {
 		return err.Error()
 	}
 	text := cmp.Or(refused.Detail, refusalTexts[refused.Code], refused.Message)
-	return strings.Replace(err.Error(), refused.Error(), fmt.Sprintf("%s (%d)", text, refused.Code), 1)
+	return strings.Replace(err.Error(), refused.Error(), text, 1)
+}
+
+// withCode appends the numeric code of an API error if the command has --json, whose reader is a program.
+func withCode(err error, command *kong.Context) error {
+	isJSON := func(f *kong.Flag) bool { return f.Name == "json" && f.Target.Bool() }
+	var refused *client.Error
+	if errors.As(err, &refused) && slices.ContainsFunc(command.Flags(), isJSON) {
+		return fmt.Errorf("%w (%d)", err, refused.Code)
+	}
+	return err
 }
