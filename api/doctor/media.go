@@ -9,10 +9,6 @@ import (
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
-// healthyLatency is the longest time per sync of a healthy hard disk or consumer SSD. The leader evicts no
-// drive below it.
-const healthyLatency = 35 * time.Millisecond
-
 // mixedPatience is how long a drive must be measured as slower than its class before that is a warning.
 // It is longer than the demotion that a single burst causes.
 const mixedPatience = 10 * time.Minute
@@ -32,7 +28,8 @@ func checkMixedClasses(e *examination) {
 	}
 	e.judgeConnected("mixed", func(k string, c client.Chunkserver) {
 		class := cmp.Or(c.Class, "default")
-		hardDisk := e.drives[c.ID].drive.Medium == inventory.HardDisk
+		medium := e.drives[c.ID].drive.Medium
+		hardDisk := medium == inventory.HardDisk
 		f := Finding{
 			Key: k, Severity: Warning, Title: e.label(c) + " does not suit its class",
 			Why: "That is a mistake of setup, not a fault of the drive. Writes wait for the slowest replica, so it slows down the whole class.",
@@ -44,7 +41,7 @@ func checkMixedClasses(e *examination) {
 			f.What = fmt.Sprintf("%s is a hard disk, but its class %s has SSDs", e.name(c), class)
 			f.Actions = e.reclassify(c)
 			e.add(f)
-		case c.Latency > 0 && micros(c.Latency) <= healthyLatency:
+		case c.Latency > 0 && micros(c.Latency) <= inventory.HealthyLatency(medium):
 			f.What = fmt.Sprintf("%s takes %.1f ms per sync, like a hard disk or a consumer SSD, but the others of class %s take %.1f ms",
 				e.name(c), float64(c.Latency)/1e3, class, float64(c.UsualLatency)/1e3)
 			f.Why = "Writes wait for the slowest replica. If the drive is of a slower kind than the others, that is a mistake of setup. Otherwise it may be failing."

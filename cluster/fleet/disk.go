@@ -51,12 +51,6 @@ const (
 	stillSlowFactor = 4
 	minSlowLatency  = 5 * time.Millisecond
 
-	// A healthy hard disk or consumer SSD takes up to healthyLatency per sync. Among faster disks it is
-	// demoted, but not evicted: it would never become faster, so its copysets would stay degraded. A disk
-	// that is known to rotate gets hardDiskLatency, which allows for the seeks of sustained write-back.
-	healthyLatency  = 35 * time.Millisecond
-	hardDiskLatency = 60 * time.Millisecond
-
 	// demoteAfter and evictAfter are the numbers of consecutive slow samples after which a disk loses
 	// its primaries and leaves the in-sync sets.
 	demoteAfter = 3
@@ -138,7 +132,8 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 	}
 	record := f.slowDisks[id]
 	record.latency, record.usual, record.demotedUntil = d.latency, usual, now.Add(demotion)
-	if d.perRequest <= healthyLatency || s.Said.Medium == inventory.HardDisk && d.perRequest <= hardDiskLatency {
+	// A healthy disk of a slower kind would never become faster, so an eviction would keep its copysets degraded.
+	if d.perRequest <= inventory.HealthyLatency(s.Said.Medium) {
 		d.strikes = demoteAfter
 	}
 	if d.strikes >= evictAfter && !f.evicting(now, id) {

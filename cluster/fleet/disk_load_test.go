@@ -137,12 +137,17 @@ func TestSlowDiskUnderReads(t *testing.T) {
 		"limps while all read":      {round{300 * ms, 2, 0}, round{24 * ms, 2, 0}, evicted},
 		"a slower kind of drive":    {round{took: 25 * ms}, round{took: ms / 5}, demoted},
 		"hard disk with write-back": {round{took: 40 * ms}, round{took: ms / 5}, demoted},
-		"SSD that limps":            {round{took: 40 * ms}, round{took: ms / 5}, evicted},
+		"unknown kind that limps":   {round{took: 40 * ms}, round{took: ms / 5}, evicted},
+		"SSD with slow flushes":     {round{took: 10 * ms}, round{took: ms / 5}, demoted},
+		"SSD that limps":            {round{took: 20 * ms}, round{took: ms / 5}, evicted},
 		"hard disk that limps":      {round{took: 100 * ms}, round{took: ms / 5}, evicted},
 	} {
 		b := newBeating()
-		if strings.HasPrefix(name, "hard disk") {
+		switch {
+		case strings.HasPrefix(name, "hard disk"):
 			b.sessions[1].Said.Medium = "hdd"
+		case strings.HasPrefix(name, "SSD"):
+			b.sessions[1].Said.Medium = "ssd"
 		}
 		b.run(time.Minute, func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
 			r := test.others

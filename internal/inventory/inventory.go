@@ -2,6 +2,8 @@
 // leader, and the leader's reply. Both are JSON, so a renamed field keeps its old name in a tag.
 package inventory
 
+import "time"
+
 // Report is what a node knows about itself. It sends one every few seconds.
 type Report struct {
 	Name    string // of the node: the name in its certificate, its --id, or its host
@@ -54,6 +56,18 @@ const (
 	HardDisk = "hdd"
 	SSD      = "ssd"
 )
+
+// HealthyLatency returns the longest time per sync of a healthy drive of a medium, which may be unknown.
+// The leader evicts no drive below it.
+func HealthyLatency(medium string) time.Duration {
+	switch medium {
+	case SSD:
+		return 15 * time.Millisecond // a write to new space takes three flushes of up to 5 ms
+	case HardDisk:
+		return 60 * time.Millisecond // with the seeks of sustained write-back
+	}
+	return 35 * time.Millisecond // it may be a hard disk
+}
 
 // State is the state of a drive's chunkserver.
 type State string
