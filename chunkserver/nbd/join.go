@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -14,9 +15,12 @@ import (
 // send large writes as 64 or 128 KiB requests, so the reader joins adjacent writes that the client has
 // queued together into a run, which the device sees as one write.
 //
-// The reader never waits for the client to issue another request. It extends a run only if more input
-// has already arrived. A socket's buffer may be too small for all of that request, so the rest may take
-// a moment. If it takes longer than joinTimeout, the run starts without it.
+// The reader extends a run if more input has already arrived. A socket's buffer may be too small for all
+// of that request, so the rest may take a moment. If it takes longer than joinTimeout, the run starts
+// without it.
+//
+// The reader waits for the client to issue another request only in a stream: the previous writes were
+// joined, and this one continues them. A client with one request in flight therefore never waits.
 //
 // Joining changes no guarantee. NBD does not order the requests in flight, and those of a run do not
 // overlap. Each request keeps its own flags, error and reply.
@@ -27,7 +31,26 @@ const (
 	minJoin = 32 << 10
 
 	defaultJoinTimeout = 2 * time.Millisecond
+
+	// A write of a stream waits for its neighbor for 1/streamWaitShare of the time that a run takes, and
+	// for at most maxStreamWait. That bounds the delay of the stream's last write on any drive.
+	streamWaitShare = 4
+	maxStreamWait   = 10 * time.Millisecond
 )
+
+// writeStream describes a connection's latest run of several writes.
+type writeStream struct {
+	end  uint64       // offset after the run; only the reader uses it
+	took atomic.Int64 // time.Duration of the last run that has completed
+}
+
+// wait returns how long a run that starts at offset may wait for requests that have not begun to arrive.
+func (s *writeStream) wait(offset uint64) time.Duration {
+	if offset != s.end || offset%chunk.PartSize != 0 {
+		return 0
+	}
+	return min(time.Duration(s.took.Load())/streamWaitShare, maxStreamWait)
+}
 
 // end returns the offset after the request's range.
 func (r *request) end() uint64 { return r.offset + uint64(r.length) }
@@ -40,16 +63,24 @@ func (r *request) joinable() bool {
 // dispatchRun receives the writes that continue first, and dispatches them all. A run ends with the
 // first write that ends at a part boundary, and has at most chunk.MaxOp bytes.
 func (t *transmission) dispatchRun(ctx context.Context, first *request) error {
-	deadline := time.Now().Add(t.joinTimeout)
+	began, wait := time.Now(), t.stream.wait(first.offset)
 	last := first
-	for last.end()%chunk.PartSize != 0 && t.inputArrived() {
+	for last.end()%chunk.PartSize != 0 {
+		timeout := wait
+		if t.inputArrived() {
+			timeout = max(wait, t.joinTimeout)
+		}
+		if timeout == 0 {
+			break
+		}
 		start, end := first.offset, last.end()
 		// Unless Stop succeeds, the timer's goroutine owns the run.
-		timer := time.AfterFunc(time.Until(deadline), func() { t.serve(first) })
+		timer := time.AfterFunc(timeout-time.Since(began), func() { t.serve(first) })
 		next, err := t.receiveNeighbor(ctx, end, chunk.MaxOp-min(end-start, chunk.MaxOp))
 		held := timer.Stop()
 		if held && next != nil && next.joinable() {
 			last.neighbor, last = next, next
+			t.stream.end = last.end()
 			continue
 		}
 		if held {
@@ -91,7 +122,9 @@ func (t *transmission) serveRun(first *request) {
 		run = append(run, r)
 	}
 	if t.reserveJoined(run) {
+		began := time.Now()
 		t.writeJoined(run)
+		t.stream.took.Store(int64(time.Since(began)))
 	} else {
 		executeApart(run, t.execute)
 	}

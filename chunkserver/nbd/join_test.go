@@ -9,9 +9,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/memnet"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -246,4 +248,59 @@ func TestJoinBoundsARun(t *testing.T) {
 	if !bytes.Equal(device.content()[512:][:len(data)], data) {
 		t.Error("the device has other data than was written")
 	}
+}
+
+// Only a write that continues a run waits for its neighbor, and only for a share of the device's latency.
+func TestStreamWaitsForNeighbor(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 20 * time.Millisecond
+		r := &joinRig{device: newMemory(joinRigKiB << 10), want: make([]byte, joinRigKiB<<10)}
+		var writes atomic.Int32
+		r.device.on = func(context.Context, string, int64, int64) error {
+			writes.Add(1)
+			time.Sleep(latency)
+			return nil
+		}
+		s, l := &Server{Exports: newShelf(t, map[string]*memory{"disk": r.device})}, memnet.Listen()
+		var serving sync.WaitGroup
+		serving.Go(func() { _ = s.Serve(t.Context(), l) })
+		t.Cleanup(serving.Wait)
+		conn, err := memnet.Dial(t.Context(), l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.client = greetOn(t, conn, modern)
+		r.client.want(optGo, goData("disk"), repInfo, repInfo, repAck)
+		r.write(r.encode(writeOf(192, 32), writeOf(224, 32)))
+		r.answer(noData)
+		r.answer(noData)
+
+		for _, step := range []struct {
+			name     string
+			requests []queued // sent 3 ms apart
+			wait     time.Duration
+		}{
+			{"a late neighbor", []queued{writeOf(256, 128), writeOf(384, 128)}, 3 * time.Millisecond},
+			{"the end of the stream", []queued{writeOf(512, 128)}, latency / streamWaitShare},
+			{"the rest of its part", []queued{writeOf(640, 128)}, 0},
+			{"one write at a time", []queued{writeOf(768, 128)}, 0},
+		} {
+			began := time.Now()
+			writes.Store(0)
+			for _, q := range step.requests {
+				r.write(r.encode(q))
+				time.Sleep(3 * time.Millisecond)
+			}
+			for range step.requests {
+				r.answer(noData)
+			}
+			if wait := time.Since(began) - latency; wait != step.wait || writes.Load() != 1 {
+				t.Errorf("%s: %d writes after %v, want one after %v", step.name, writes.Load(), wait, step.wait)
+			}
+		}
+		if !bytes.Equal(r.device.content(), r.want) {
+			t.Error("the device has other data than was written")
+		}
+	})
 }

@@ -24,6 +24,7 @@ type transmission struct {
 	prompt  Prompt // the device, if it implements Prompt
 	log     *slog.Logger
 	replies replies
+	stream  writeStream
 
 	drain, joinTimeout time.Duration
 
