@@ -60,9 +60,9 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 		s.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
 	}
 	if pending != nil {
-		s.startSlotWrite(slotWrite{
-			slots: plan.slots, applied: applied,
-			fill: func(to []byte) { plan.fill(to, copies) },
+		s.startSlotWrites(applied, slotWrite{
+			slots: plan.slots,
+			fill:  func(to []byte) { plan.fill(to, copies) },
 			placed: func(inSlots bool) {
 				var addrs [][]uint64
 				if inSlots {

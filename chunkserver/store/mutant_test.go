@@ -14,6 +14,8 @@ func TestMutants(t *testing.T) {
 			Old: "err := file.Sync();", New: "err := error(nil);"},
 		{Name: "omit the sync of a single slot write", File: batch,
 			Old: "file.WriteThrough(", New: "file.WriteAt("},
+		{Name: "refer to the slots of a batch that goes to the journal", File: "slotbatch.go",
+			Old: "w.placed(inSlots)", New: "w.placed(true)", By: "TestShortBatchGoesToJournal"},
 		{Name: "omit the sync of a checkpoint's data", File: "checkpoint.go",
 			Old: "err := s.data.Sync();", New: "err := error(nil);"},
 		{Name: "return a block to a slot that may be sent again", File: "internal/blockspace/space.go",

@@ -23,8 +23,10 @@ type slotWrite struct {
 	data  []byte          // one part for each slot, or nil if fill provides it
 	fill  func(to []byte) // copies the data to a buffer
 	// placed releases the records. If inSlots is false, they must include the data.
-	placed  func(inSlots bool)
-	applied <-chan struct{} // closed when the records are applied or have failed
+	placed func(inSlots bool)
+	// applied is closed when all records of a request are applied or have failed. Only the request's last
+	// write has it, because the others may be in an earlier batch.
+	applied <-chan struct{}
 }
 
 func (w *slotWrite) bytes() int { return len(w.slots) * chunk.PartSize }
@@ -62,14 +64,15 @@ func (q *slotQueue) take(d drive) (batch []slotWrite, bytes int) {
 	return batch, bytes
 }
 
-// startSlotWrite writes w in the background. The journal must have accepted its records, which keeps
-// the pipeline from ending.
-func (s *Store) startSlotWrite(w slotWrite) {
+// startSlotWrites executes the writes of one request in the background. The journal must have accepted
+// their records, which keeps the pipeline from ending.
+func (s *Store) startSlotWrites(applied <-chan struct{}, writes ...slotWrite) {
+	writes[len(writes)-1].applied = applied
 	q, limit := &s.slotQueue, s.drive().slotWriters()
 	q.mu.Lock()
-	defer q.mu.Unlock() // no other writer may complete w before the pipeline counts the new one
-	q.waiting = append(q.waiting, w)
-	if q.writers < limit {
+	defer q.mu.Unlock() // no other writer may complete them before the pipeline counts the new one
+	q.waiting = append(q.waiting, writes...)
+	for range min(len(writes), limit-q.writers) {
 		q.writers++
 		s.pipeline.Go(s.runSlotWrites)
 	}
@@ -92,18 +95,18 @@ func (s *Store) runSlotWrites() {
 				w.placed(inSlots)
 			}
 		})
-		if d.slow() {
+		if applied := batch[len(batch)-1].applied; applied != nil && d.slow() {
 			// A flush drains the drive's whole cache, so the records would wait for the next batch.
 			select {
-			case <-batch[len(batch)-1].applied:
+			case <-applied:
 			case <-time.After(maxRecordWait):
 			}
 		}
 	}
 }
 
-// maxRecordWait bounds a writer's wait for its records. They may be queued after a record whose data
-// is in the next batch.
+// maxRecordWait bounds a writer's wait for its records. Concurrent requests can enter the journal's queue
+// and the slot queue in different orders, so the records may follow one whose data is in the next batch.
 const maxRecordWait = 100 * time.Millisecond
 
 // writeSlots durably writes a batch, and reports whether it did. If the disk is full, the data must

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -89,24 +90,47 @@ func TestLargeWritesShareSyncs(t *testing.T) {
 	}
 }
 
-// On a hard disk, a single part takes one flush instead of two.
+// On a hard disk, a batch of up to 1 MiB takes one flush instead of two.
 func TestShortBatchGoesToJournal(t *testing.T) {
 	t.Parallel()
-	r, content := newRig(t, onHardDisk), distinct(1, part)
-	if work := r.workOf(func() { r.apply(writeOp(ref10, 1, 0, content)) }); work.dataSyncs != 0 || work.journalWrites != 1 {
-		t.Errorf("one part took %+v", work)
-	}
-	r.losePower(1)
-	r.expect(head(1), 0, 0, content)
-	r.expectSound()
+	synctest.Test(t, func(t *testing.T) {
+		r, content := newRig(t, onHardDisk), distinct(1, mib)
+		synctest.Wait() // the journal is idle
+		if work := r.workOf(func() { r.writeTogether(content, chunk.PartSize) }); work.dataSyncs != 0 || work.journalWrites != 1 {
+			t.Errorf("four parts took %+v", work)
+		}
+		r.losePower(1)
+		r.expect(head(1), 0, 0, content)
+		r.expectSound()
+	})
+}
+
+// The writer does not wait for the records of a request whose other data it has yet to write.
+func TestRequestSpansBatches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, onHardDisk, func(o *Options) { o.latency = fixedLatency(time.Millisecond) })
+		var entries []chunk.Entry
+		for i := range 3 {
+			entries = append(entries, chunk.Entry{Epoch: 1, LSN: chunk.LSN(i + 1), Op: writeOp(ref10, 1, i*mib, distinct(1, mib))})
+		}
+		began, done := time.Now(), make(chan error, 1)
+		work := r.workOf(func() {
+			must(t, r.Append(t.Context(), entries, func(err error) { done <- err }))
+			must(t, <-done)
+		})
+		if waited := time.Since(began); waited > 0 || work.dataSyncs != 2 {
+			t.Errorf("the request waited for %v, and took %+v", waited, work)
+		}
+	})
 }
 
 // The power or the disk fails at each step of a batch. Each write that survives has its data.
 func TestInterruptedBatch(t *testing.T) {
 	t.Parallel()
-	content := distinct(1, mib)
+	content := distinct(1, mib+part)
 	for _, fault := range []vfstest.Fault{vfstest.PowerLoss, vfstest.IOError} {
-		for step := 1; step <= 8; step++ {
+		for step := 1; step <= 9; step++ {
 			r := newRig(t, onHardDisk)
 			r.disk.Aim(fault, "direct", step)
 			acknowledged := r.writeTogether(content, chunk.PartSize)
@@ -128,7 +152,7 @@ func TestInterruptedBatch(t *testing.T) {
 func TestBatchOnFullDisk(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, onHardDisk, func(o *Options) { o.ReserveBytes, o.CacheBytes = 8<<20*reserveShare, 64<<20 })
-	content, reserve := distinct(1, mib), r.reserve.Room()
+	content, reserve := distinct(1, mib+part), r.reserve.Room()
 	r.disk.Occupy(true)
 	if n := r.writeTogether(content, chunk.PartSize); n != len(content) || r.reserve.Room() != reserve {
 		t.Errorf("%d bytes were written, and the reserve went from %v to %v", n, reserve, r.reserve.Room())

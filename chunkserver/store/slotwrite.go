@@ -18,8 +18,7 @@ import (
 // page cache would evict data that is being read.
 
 // allocateSlots allocates slots for the entries that write whole parts. The result is parallel to
-// entries, or nil if no entry qualifies. The caller must pass each element to startSlotWrite, or
-// release them all.
+// entries, or nil if no entry qualifies. The caller must write or release all the slots.
 func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apart) {
 	for i := range entries {
 		op := &entries[i].Op
@@ -34,6 +33,21 @@ func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apar
 		}
 	}
 	return slotWrites
+}
+
+// writesOf returns the writes that fill the slots of allocateSlots.
+func (s *Store) writesOf(entries []chunk.Entry, allocated []*journal.Apart) (writes []slotWrite) {
+	for i, a := range allocated {
+		if a != nil {
+			data := entries[i].Op.Data
+			writes = append(writes, slotWrite{
+				slots: a.Slots, data: data,
+				fill:   func(to []byte) { copy(to, data) },
+				placed: func(inSlots bool) { s.journal.Placed(a, inSlots) },
+			})
+		}
+	}
+	return writes
 }
 
 // releaseSlots frees the slots of entries that were not accepted.

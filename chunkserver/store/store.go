@@ -225,15 +225,8 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 	for i := range entries {
 		s.prefetch(&entries[i].Op)
 	}
-	for i, a := range slotWrites {
-		if a != nil {
-			data := entries[i].Op.Data
-			s.startSlotWrite(slotWrite{
-				slots: a.Slots, data: data, applied: applied,
-				fill:   func(to []byte) { copy(to, data) },
-				placed: func(inSlots bool) { s.journal.Placed(a, inSlots) },
-			})
-		}
+	if slotWrites != nil {
+		s.startSlotWrites(applied, s.writesOf(entries, slotWrites)...)
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func (j *Journal) Together(fn func()) {
 	fn()
 	j.gathering.Add(-1)
 	j.queue.fresh.Store(true) // Run may have left other records in the queue too
-	j.beginNext()
+	j.beginBatch(maxBatch)
 }
 
 // Promise records that a copyset rejects epochs below epoch.

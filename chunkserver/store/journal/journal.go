@@ -258,9 +258,10 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 		if w.begun.After(since) {
 			since = w.begun
 		}
-		took := w.waited + time.Since(since)
-		j.syncs.Add(took)
-		j.latencies.add(took)
+		j.syncs.Add(w.waited + time.Since(since))
+		// Latency counts from the submission. Otherwise a drive would look fast whenever its write-back
+		// delays Run until the write has ended.
+		j.latencies.add(w.waited+time.Since(w.begun), batchBytes(w.inFlight))
 	}
 	items := w.inFlight
 	w.inFlight, w.begun, w.err = nil, time.Time{}, nil
@@ -270,8 +271,11 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 // maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
 const maxInline = 256 << 10
 
-// beginNext submits the queued records if the journal is idle. It leaves slow submissions to Run.
-func (j *Journal) beginNext() {
+// beginNext submits the first queued records if the journal is idle.
+func (j *Journal) beginNext() { j.beginBatch(maxInline) }
+
+// beginBatch submits a batch of up to limit bytes if the journal is idle. It leaves slow submissions to Run.
+func (j *Journal) beginBatch(limit int64) {
 	w := &j.writer
 	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
 		if w.do == nil || w.inFlight != nil { // Run checks the queue when the write completes
@@ -279,7 +283,7 @@ func (j *Journal) beginNext() {
 			return
 		}
 		var more bool
-		w.inFlight, more = j.queue.next(min(maxInline, j.queue.longest))
+		w.inFlight, more = j.queue.next(min(limit, j.queue.longest))
 		if bytes := batchBytes(w.inFlight); bytes > 0 && bytes <= maxInline && j.fits(bytes) {
 			w.err = j.submit()
 		}

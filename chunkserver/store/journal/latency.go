@@ -10,21 +10,24 @@ import (
 // takes 6 ms at 10,000 rpm.
 const SeekLatency = 5 * time.Millisecond
 
-// latencies holds the durations of the latest batches.
+// timePerByte is the transfer time of a SATA SSD. Large batches must not make one look like a hard disk.
+const timePerByte = 2 * time.Nanosecond
+
+// latencies holds the durations of the latest batches, without their transfer.
 type latencies struct {
 	mu     sync.Mutex
 	recent [16]time.Duration
 	next   int
 }
 
-func (l *latencies) add(took time.Duration) {
+func (l *latencies) add(took time.Duration, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.recent[l.next] = took
+	l.recent[l.next] = max(0, took-time.Duration(bytes)*timePerByte)
 	l.next = (l.next + 1) % len(l.recent)
 }
 
-// Latency returns the time that the drive needs for a durable write, or 0 if too few were measured.
+// Latency returns the time that the drive needs for a small durable write, or 0 if too few were measured.
 // It is the lower quartile of the latest batches, because the others may have waited for other
 // requests or for a CPU.
 func (j *Journal) Latency() time.Duration {
