@@ -27,7 +27,7 @@ func (d drive) seeks() bool { return d.latency >= journal.SeekLatency }
 // from the journal.
 func (d drive) writeBackPace() writeback.Pace {
 	if d.seeks() {
-		return writeback.Pace{Period: 4 * time.Millisecond, Stretch: true, Requests: 48}
+		return writeback.Pace{Period: 4 * time.Millisecond, Stretch: true, Requests: 128}
 	}
 	return writeback.Pace{Period: 2 * time.Millisecond}
 }
