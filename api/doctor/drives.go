@@ -200,7 +200,8 @@ func checkSlowDrives(e *examination) {
 			e.sound(k, e.label(c)+" keeps up again")
 			return
 		}
-		f := Finding{Key: k, Severity: Note, Title: e.label(c) + " keeps up again", Actions: e.suspect(c, e.at(c).run("watch its load", "iostat -x 1"))}
+		watch := e.at(c).run("watch its load", "iostat -x 1")
+		f := Finding{Key: k, Severity: Note, Title: e.label(c) + " keeps up again", Actions: e.suspect(c, watch)}
 		out := e.leftOut(c)
 		switch {
 		case c.Latency > 0:
@@ -213,6 +214,9 @@ func checkSlowDrives(e *examination) {
 		}
 		mixed := e.shown(keyOf("mixed", c))
 		if !out {
+			if e.slowerKind(c) { // a replacement of the same kind would be as slow
+				f.Actions = steps(watch, e.at(c).smart())
+			}
 			e.add(f).quiet("it may fall behind again").absorbedBy(mixed)
 			return
 		}

@@ -28,8 +28,7 @@ func checkMixedClasses(e *examination) {
 	}
 	e.judgeConnected("mixed", func(k string, c client.Chunkserver) {
 		class := cmp.Or(c.Class, "default")
-		medium := e.drives[c.ID].drive.Medium
-		hardDisk := medium == inventory.HardDisk
+		hardDisk := e.drives[c.ID].drive.Medium == inventory.HardDisk
 		f := Finding{
 			Key: k, Severity: Warning, Title: e.label(c) + " does not suit its class",
 			Why: "That is a mistake of setup, not a fault of the drive. Writes wait for the slowest replica, so it slows down the whole class.",
@@ -41,7 +40,7 @@ func checkMixedClasses(e *examination) {
 			f.What = fmt.Sprintf("%s is a hard disk, but its class %s has SSDs", e.name(c), class)
 			f.Actions = e.reclassify(c)
 			e.add(f)
-		case c.Latency > 0 && micros(c.Latency) <= inventory.HealthyLatency(medium):
+		case e.slowerKind(c):
 			f.What = fmt.Sprintf("%s takes %.1f ms per sync, like a hard disk or a consumer SSD, but the others of class %s take %.1f ms",
 				e.name(c), float64(c.Latency)/1e3, class, float64(c.UsualLatency)/1e3)
 			f.Why = "Writes wait for the slowest replica. If the drive is of a slower kind than the others, that is a mistake of setup. Otherwise it may be failing."
@@ -53,6 +52,11 @@ func checkMixedClasses(e *examination) {
 			e.sound(k, e.label(c)+" suits its class")
 		}
 	})
+}
+
+// slowerKind reports whether a drive is slower than its class, but no slower than a healthy one can be.
+func (e *examination) slowerKind(c client.Chunkserver) bool {
+	return c.Latency > 0 && micros(c.Latency) <= inventory.HealthyLatency(e.drives[c.ID].drive.Medium)
 }
 
 // reclassify returns the steps that move a drive to a class of its own.

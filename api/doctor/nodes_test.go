@@ -133,6 +133,9 @@ func TestBurstDoesNotMakeADriveUnsuitable(t *testing.T) {
 	if len(early) != 1 || early[0].Severity != Note || strings.Contains(early[0].Do, "remove") {
 		t.Errorf("during one demotion: %+v", early)
 	}
+	if slow := aged("slow-drives", e, mixedPatience/2); len(slow) != 1 || strings.Contains(slow[0].Do, "replace") {
+		t.Errorf("a drive that may be of a slower kind: %+v", slow)
+	}
 	late := aged("mixed-classes", e, mixedPatience)
 	if len(late) != 1 || late[0].Severity != Warning {
 		t.Errorf("later: %+v", late)
