@@ -99,7 +99,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build, Medium: s.cfg.Medium,
 		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
-		Class: s.cfg.Class, Pools: true, CatchesUp: true,
+		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true,
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {

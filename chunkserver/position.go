@@ -1,6 +1,8 @@
 package chunkserver
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -19,6 +21,7 @@ type standing struct {
 	promised   chunk.Epoch
 	empty      bool
 	attachment uint64
+	tombstones []chunk.Tombstone
 }
 
 // update copies the state of a core. The copyset's lock must be held.
@@ -27,6 +30,7 @@ func (s *standing) update(core *replica.Core) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position, s.promised, s.empty, s.attachment = wire.PositionOf(core), core.Promised(), last == 0, core.Attachment()
+	s.tombstones = core.Tombstones()
 }
 
 // past returns the replica's record for a registration, and its largest attachment ID.
@@ -45,7 +49,7 @@ func (s *standing) current() wire.Position {
 // summarize summarizes the store's copysets for registration. Like reports, it takes no copyset's
 // lock.
 func (s *Server) summarize() *wire.Past {
-	past := &wire.Past{Copysets: new([]wire.PastCopyset), Ends: true}
+	past := &wire.Past{Copysets: new([]wire.PastCopyset), Ends: true, Tombstones: new(s.tombstones())}
 	add := func(c wire.PastCopyset, attachment uint64) {
 		*past.Copysets = append(*past.Copysets, c)
 		if !c.Empty {
@@ -63,6 +67,27 @@ func (s *Server) summarize() *wire.Past {
 		add(c.standing.past())
 	}
 	return past
+}
+
+// tombstones returns the distinct tombstones of all replicas.
+func (s *Server) tombstones() []chunk.Tombstone {
+	distinct := make(map[chunk.Tombstone]bool)
+	add := func(found []chunk.Tombstone) {
+		for _, t := range found {
+			distinct[t] = true
+		}
+	}
+	s.mu.Lock()
+	for _, state := range s.found {
+		add(chunk.Tombstones(state.Tokens))
+	}
+	s.mu.Unlock()
+	for _, c := range s.all() {
+		c.standing.mu.Lock()
+		add(c.standing.tombstones)
+		c.standing.mu.Unlock()
+	}
+	return slices.Collect(maps.Keys(distinct))
 }
 
 // positions returns the positions of the in-sync replicas that differ from those in sent, and adds

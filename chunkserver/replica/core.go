@@ -26,6 +26,8 @@ type Core struct {
 	commit    chunk.LSN
 	tokens    map[chunk.VolumeID]chunk.Token // the largest in the history
 
+	tombstones []chunk.Tombstone // among tokens
+
 	durableEpoch chunk.Epoch // of the entry at durable, or an earlier one
 	attachment   uint64      // see Attachment
 
@@ -52,6 +54,7 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 
 		durableEpoch: s.LastEpoch,
 		attachment:   s.Attachment(),
+		tombstones:   chunk.Tombstones(s.Tokens),
 	}
 	if c.tokens == nil {
 		c.tokens = make(map[chunk.VolumeID]chunk.Token)
@@ -207,6 +210,7 @@ func (c *Core) leave() {
 	c.trusted = false
 	c.jump(0, 0)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token)
+	c.tombstones = nil
 	c.effects.Drop = true
 }
 
@@ -310,6 +314,9 @@ func (c *Core) accept(s slot) {
 	if e.Op.Token.Compare(c.tokens[e.Op.Ref.Volume]) > 0 {
 		c.tokens[e.Op.Ref.Volume] = e.Op.Token
 		c.attachment = max(c.attachment, e.Op.Token.Attachment)
+		if e.Op.CompletesTombstone() {
+			c.tombstones = chunk.Tombstones(c.tokens)
+		}
 	}
 	c.effects.Journal = append(c.effects.Journal, *e)
 }

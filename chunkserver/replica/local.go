@@ -27,6 +27,8 @@ func (c *Core) readLocally(e LocalRead) {
 		c.refuse(e.Ticket, chunk.ErrFenced)
 	case lost != nil:
 		c.refuse(e.Ticket, lost)
+	case c.moved(e.Ref.Volume):
+		c.refuse(e.Ticket, chunk.ErrDamaged)
 	case c.tail.changes(e.Ref, e.Off, e.Len) != 0:
 		// The commit point may not arrive before the next tick, so the primary answers sooner.
 		c.refuse(e.Ticket, chunk.ErrNotReady)

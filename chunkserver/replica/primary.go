@@ -186,6 +186,10 @@ func (c *Core) submit(e Submit) {
 			c.refuse(e.Ticket, err)
 			return
 		}
+		if !e.Own && c.moved(e.Op.Ref.Volume) {
+			c.refuse(e.Ticket, chunk.ErrDamaged)
+			return
+		}
 	}
 	if c.mustWait(&e.Op) {
 		if e.Own {
@@ -247,6 +251,10 @@ func (c *Core) read(e Read) {
 	}
 	if err := checkLoss(c.primary.loss, e.Ref.Volume, e.Token, e.Token != chunk.Token{}); err != nil {
 		c.refuse(e.Ticket, err)
+		return
+	}
+	if c.moved(e.Ref.Volume) {
+		c.refuse(e.Ticket, chunk.ErrDamaged)
 		return
 	}
 	if c.primary.provisional && c.undecided(&e) {

@@ -122,6 +122,7 @@ func (c *Core) join(m *Message) {
 	c.jump(m.LSN, m.LastEpoch)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
 	maps.Copy(c.tokens, c.arrived)
+	c.tombstones = chunk.Tombstones(c.tokens)
 	c.effects.Reset = &History{LastEpoch: m.LastEpoch, LSN: m.LSN, Tokens: c.arrived}
 	c.joined, c.arrived = c.round, nil
 	c.send(c.config.Primary, Message{Kind: Ack, LSN: c.durable})

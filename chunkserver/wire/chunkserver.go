@@ -29,6 +29,9 @@ type Register struct {
 	// chunkservers omit it.
 	CatchesUp bool `json:",omitempty"`
 
+	// Moves means that the chunkserver enforces and reports tombstones. Older chunkservers omit it.
+	Moves bool `json:",omitempty"`
+
 	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 
@@ -48,6 +51,8 @@ type Past struct {
 	// Older chunkservers omit the following fields.
 	Ends       bool   `json:",omitempty"` // each of Copysets has its End
 	Attachment uint64 `json:",omitempty"` // the largest attachment ID in any token
+
+	Tombstones *[]chunk.Tombstone `json:",omitempty"` // of all copysets
 }
 
 // PastCopyset is a store's record of one copyset at the time of registration.
