@@ -193,7 +193,7 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 	if err != nil {
 		return nil, err
 	}
-	what := object{found.ID, found.UUID}
+	what := object{found.FirstID(), found.UUID}
 	if n.snapshot != "" && found.UUID == "" {
 		what.snapshot = n.snapshot
 	}
@@ -211,7 +211,7 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 			g.open[what] = a
 			g.mu.Unlock()
 			return g.attach(ctx, d, a, lost, wire.Open{
-				Path: n.path, Snapshot: n.snapshot, ReadOnly: found.ReadOnly, Volume: found.ID, UUID: found.UUID,
+				Path: n.path, Snapshot: n.snapshot, ReadOnly: found.ReadOnly, Volume: found.FirstID(), UUID: found.UUID,
 			})
 		}
 		if a.busy == nil {

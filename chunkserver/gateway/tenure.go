@@ -17,6 +17,8 @@ import (
 //	 ▲                                                           │
 //	 └────────drained and released──── yielding ◀──peer claims───┘
 //
+// A disk also yields at the end of a move. Its volume then has another ID, so a claim names only the reservation.
+//
 // # Invariants
 //
 //   - Every request but a flush needs the attachment. Without it a read could return stale data.
@@ -86,7 +88,7 @@ func (d *Disk) claim(t *tenure, again bool) (attached, error) {
 	for {
 		idle := !isClosed(t.needed)
 		v, err := d.gateway.volumes.Attach(d.life, wire.Open{
-			Reservation: d.reservation, Volume: d.found.ID, UUID: d.found.UUID, ReadOnly: d.found.ReadOnly,
+			Reservation: d.reservation, ReadOnly: d.found.ReadOnly,
 			Idle: idle, Again: again,
 		})
 		switch {

@@ -36,6 +36,7 @@ func (s *Session) keepConnected() {
 				s.setLeader(conn, renewed)
 				err = s.renew(conn)
 				s.setLeader(nil, renewed)
+				setThrottles(s.tracked(), nil)
 			}
 			conn.Close()
 		}
@@ -65,7 +66,7 @@ func (s *Session) resume(conn *wire.Conn) error {
 	s.unreleased.Store(false)
 	s.limited.as = 0 // a restored cluster may have restarted the count
 	volumes := s.tracked()
-	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true}
+	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true, Moves: true}
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}
@@ -154,6 +155,7 @@ func (s *Session) signal(conn *wire.Conn) error {
 		}
 	}
 	s.limited.learn(volumes, answer.Limits)
+	setThrottles(volumes, answer.Throttles)
 	s.setLeader(conn, renewed)
 	s.servers.Learn(answer.Heard)
 	return nil

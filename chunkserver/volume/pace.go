@@ -2,6 +2,7 @@ package volume
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -42,11 +43,13 @@ func (p *pace) take(bytes uint64) time.Duration {
 // Pace waits until the volume's rate limit admits a request with the given number of bytes.
 // It fails if ctx or the attachment ends.
 func (v *Volume) Pace(ctx context.Context, bytes uint64) error {
-	p := v.pace.Load()
-	if p == nil {
-		return nil
+	var wait time.Duration
+	if p := v.pace.Load(); p != nil {
+		wait = p.take(bytes)
 	}
-	wait := p.take(bytes)
+	if p := v.throttle.Load(); p != nil {
+		wait = max(wait, min(p.take(bytes), maxThrottleWait))
+	}
 	if wait <= 0 {
 		return nil
 	}
@@ -64,12 +67,24 @@ func (v *Volume) Pace(ctx context.Context, bytes uint64) error {
 }
 
 // setLimit sets the volume's rate limit.
-func (v *Volume) setLimit(l chunk.Limit) {
-	switch p := v.pace.Load(); {
+func (v *Volume) setLimit(l chunk.Limit) { setPace(&v.pace, l) }
+
+// maxThrottleWait bounds the delay that the throttle of a move adds to one request, however large that is.
+const maxThrottleWait = time.Second
+
+// setThrottles applies wire.Renewed.Throttles.
+func setThrottles(volumes []*Volume, bandwidths map[uint64]uint64) {
+	for _, v := range volumes {
+		setPace(&v.throttle, chunk.Limit{Bandwidth: bandwidths[v.attachment.id]})
+	}
+}
+
+func setPace(current *atomic.Pointer[pace], l chunk.Limit) {
+	switch p := current.Load(); {
 	case l == (chunk.Limit{}):
-		v.pace.Store(nil)
+		current.Store(nil)
 	case p == nil || p.limit != l: // an unchanged limit keeps its token buckets
-		v.pace.Store(newPace(l))
+		current.Store(newPace(l))
 	}
 }
 

@@ -79,6 +79,7 @@ type Volume struct {
 	requests   tally         // in flight, including changes that their callers have canceled
 	traffic    meter.Traffic
 	pace       atomic.Pointer[pace] // nil: there is no limit
+	throttle   atomic.Pointer[pace] // of a move; nil if there is none
 
 	ctx    context.Context // for changes that their callers have canceled
 	cancel context.CancelFunc

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -56,7 +57,7 @@ type Open struct {
 
 // Names reports whether v is the volume or snapshot that o asks for.
 func (o Open) Names(v Volume) bool {
-	return o.Volume == 0 || o.Volume == v.ID && (o.UUID == "" || v.UUID == "" || o.UUID == v.UUID)
+	return o.Volume == 0 || (o.Volume == v.ID || o.Volume == v.First) && (o.UUID == "" || v.UUID == "" || o.UUID == v.UUID)
 }
 
 // Volume describes a volume or a snapshot of it.
@@ -76,7 +77,13 @@ type Volume struct {
 
 	// Reservation is what Open.Key has resolved to.
 	Reservation string `json:",omitempty"`
+
+	// First is the ID that the volume had before its first move, or 0.
+	First chunk.VolumeID `json:",omitempty"`
 }
+
+// FirstID returns an ID of the volume that a move does not change.
+func (v Volume) FirstID() chunk.VolumeID { return cmp.Or(v.First, v.ID) }
 
 // Own requests the names of one user's exports. KindList requests those of all users.
 type Own struct {
@@ -114,6 +121,7 @@ type Held struct {
 	Build       string `json:",omitempty"` // program version, for display; older gateways omit it
 	Ranges      bool   `json:",omitempty"` // as in Open
 	Yields      bool   `json:",omitempty"` // the gateway supports KindYield
+	Moves       bool   `json:",omitempty"` // its disks follow a volume that moves
 }
 
 // Renew is a gateway's heartbeat.
@@ -132,6 +140,9 @@ type Renewed struct {
 	Ended []uint64 // the Readers that no longer exist
 
 	Limits *Limits `json:",omitempty"` // nil if unchanged since Renew.Limited
+
+	// Throttles limits the writers of moving volumes until the next heartbeat. It has bytes per second, by attachment.
+	Throttles map[uint64]uint64 `json:",omitempty"`
 }
 
 // Limits holds the rate limits of a gateway's volumes.
@@ -195,8 +206,8 @@ type Revoke struct {
 	Attachment uint64
 }
 
-// Yield asks a paired disk to complete its requests and send a Release, because its peer has a
-// request.
+// Yield asks a disk to complete its requests and send a Release, because its peer has a
+// request or its volume is moving.
 type Yield struct {
 	Attachment  uint64
 	Reservation string // that the attachment serves
