@@ -218,7 +218,7 @@ func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 	case s.volume(n.Volume).Trash != nil:
 		return 0, uuid.Nil, refuse(BadStatus, "%s is deleted", c.Path)
 	}
-	return n.Volume, n.UUID, nil
+	return n.Volume, n.UUID, s.volume(n.Volume).checkCurrent()
 }
 
 // attachableHead validates an attachment to a volume's head, records its use, and returns the
@@ -231,7 +231,7 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if err := v.checkWritable(); err != nil && !c.ReadOnly {
 		return 0, err
 	}
-	if err := cmp.Or(s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
+	if err := cmp.Or(v.checkInPlace(), s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
 		return 0, err
 	}
 	if v.Mark == Restoring {
@@ -316,6 +316,7 @@ func (c Detach) apply(s *State) (any, error) {
 	if r, ok := load[Reservation](s, a.Reservation[:]); ok && c.Closed && r.Next != uuid.Nil {
 		s.unreserve(r)
 	}
+	s.purgeAbandoned(a.Volume)
 	return nil, nil
 }
 
@@ -324,6 +325,8 @@ func (s *State) catchUp(a Attachment, seq chunk.Seq) error {
 	v := s.volume(a.Volume)
 	switch {
 	case a.ReadOnly || seq <= v.Seq:
+		return nil
+	case v.IsTarget(): // its writer is never cut, and the next one must continue the same twin
 		return nil
 	case seq > v.Seq+1:
 		return refuse(InvalidArgument, "attachment %d writes at %d, but %s is at %d", a.ID, seq, v.Path, v.Seq)

@@ -56,6 +56,7 @@ func (c *checker) run() {
 	c.reservations()
 	c.tasks()
 	c.copysets()
+	c.moves()
 }
 
 // indexes recomputes the index and the counts, and compares them with the stored ones.
@@ -136,7 +137,7 @@ func (c *checker) names() {
 		}
 	}
 	for _, v := range all[Volume](c.State) {
-		if !v.Purging {
+		if !v.Purging && !v.IsTarget() {
 			inDirectory(v.Path)
 		}
 		if dir, _ := split("/" + v.Path); (dir == "/"+RecycleBin) != (v.Trash != nil) {
@@ -169,7 +170,7 @@ func (c *checker) volumes() {
 		if uint64(v.ID) > c.last(counterFile) {
 			c.fail("volume %d is beyond the counter", v.ID)
 		}
-		if n := len(v.Lineage); n == 0 || v.Lineage[n-1].To != chunk.MaxSeq || !v.Lineage.Sees(v.Seq) {
+		if n := len(v.Lineage); !v.IsTarget() && (n == 0 || v.Lineage[n-1].To != chunk.MaxSeq || !v.Lineage.Sees(v.Seq)) {
 			c.fail("volume %d is written at %d, which its head does not see: %v", v.ID, v.Seq, v.Lineage)
 		}
 		c.ancestry(v)

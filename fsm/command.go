@@ -122,6 +122,15 @@ var commands = [...]struct {
 	98:  {1, AcceptOlderBlocks{}},
 	99:  {1, DiscardLastCopies{}},
 	100: {1, SetHeartbeat{}},
+	101: {1, BeginMove{}},
+	102: {1, SnapshotMove{}},
+	103: {1, AdvanceMove{}},
+	104: {1, RenewMove{}},
+	105: {1, SwapMove{}},
+	106: {1, FinishMove{}},
+	107: {1, CancelMove{}},
+	108: {1, RecordTombstones{}},
+	109: {1, AdoptMove{}},
 }
 
 // types is the inverse of commands.

@@ -52,6 +52,9 @@ func (s *State) restartErosion(v *Volume) {
 // erodible reports whether the head may read older layers that no snapshot preserves as the head
 // sees them.
 func (s *State) erodible(v Volume) bool {
+	if v.IsTarget() {
+		return false
+	}
 	if v.Seq == 1 { // only flattening can have created an older layer
 		return v.Origin != nil && (v.Flattening || v.Parent == uuid.Nil)
 	}

@@ -50,7 +50,8 @@ const (
 	//	   the refusal of a repository's copy (backupjob.go); a runner's exposed files (runner.go);
 	//	   tokens that expire or only read (token.go), revoked links (login.go), the actors of events (activity.go);
 	//	   a successor ends the maintenance of the drives (nodejob.go);
-	//	   accepted older blocks, and waivers of last copies (unreadable.go)
+	//	   accepted older blocks, and waivers of last copies (unreadable.go);
+	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
 	Format uint64 = 8
 )
 
@@ -125,6 +126,15 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[AcceptOlderBlocks](): 8,
 	reflect.TypeFor[DiscardLastCopies](): 8,
 	reflect.TypeFor[SetHeartbeat]():      8,
+	reflect.TypeFor[BeginMove]():         8,
+	reflect.TypeFor[SnapshotMove]():      8,
+	reflect.TypeFor[AdvanceMove]():       8,
+	reflect.TypeFor[RenewMove]():         8,
+	reflect.TypeFor[SwapMove]():          8,
+	reflect.TypeFor[FinishMove]():        8,
+	reflect.TypeFor[CancelMove]():        8,
+	reflect.TypeFor[RecordTombstones]():  8,
+	reflect.TypeFor[AdoptMove]():         8,
 }
 
 var keyFormat = []byte("format")

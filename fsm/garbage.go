@@ -33,6 +33,9 @@ type DirtyRange struct {
 
 // addGarbage flags v for a purge of the chunks that have a layer in ranges. The caller stores v.
 func (s *State) addGarbage(v *Volume, ranges ...chunk.Range) {
+	if v.IsTarget() { // the end of the move purges all its layers
+		return
+	}
 	s.addDirty(v, ranges...)
 	v.Garbage = s.index
 }

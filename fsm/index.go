@@ -77,6 +77,8 @@ const (
 	byRevocation  index = 'M' // revoked machines; key: key ID
 	byCurrent     index = 'C' // copysets with current members; key: id; value: epoch
 	byFence       index = 'F' // reissues with a fence; key: volume
+	byMove        index = 'V' // volumes; group: moving or swapped; key: id
+	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 )
 
 const (

@@ -167,7 +167,7 @@ func (s *State) recordDeletion(v Volume) {
 		return
 	}
 	n := s.next(counterDeletion)
-	put(s, Deletion{Number: n, Volume: v.ID, Created: v.Time, User: v.User})
+	put(s, Deletion{Number: n, Volume: v.FirstID(), Created: v.Time, User: v.User})
 	if n > maxDeletions {
 		remove(s, Deletion{Number: n - maxDeletions})
 	}

@@ -131,7 +131,9 @@ func (c AcceptLoss) apply(s *State) (any, error) {
 		}
 		if !v.Purging && s.reaches(v, s.largestSize(v), func(id chunk.CopysetID) bool { _, lost := records[id]; return lost }) {
 			affected = append(affected, v)
-			report.Volumes = append(report.Volumes, AffectedVolume{Path: v.Path, User: v.User, Snapshots: snapshots})
+			if !v.IsTarget() {
+				report.Volumes = append(report.Volumes, AffectedVolume{Path: v.Path, User: v.User, Snapshots: snapshots})
+			}
 		}
 	}
 	slices.SortFunc(report.Volumes, func(a, b AffectedVolume) int { return cmp.Compare(a.Path, b.Path) })
@@ -278,6 +280,9 @@ func (n Snapshot) predatesLoss(v Volume) bool { return n.Seq < v.Loss.Seq }
 // checkReadable returns an error if some of v's data is lost. A clone or backup of v would have
 // zeros in its place.
 func (v Volume) checkReadable() error {
+	if err := v.checkCurrent(); err != nil {
+		return err
+	}
 	if v.Loss.Unreadable {
 		return refuse(BadStatus, "part of %s was lost with a disk: delete the volume, and restore it from a backup", v.Path)
 	}

@@ -101,7 +101,7 @@ func (s *State) checkUnpaired(r Reservation) error {
 
 // recordClaim records that a gateway process attaches the volume for r.
 func (s *State) recordClaim(r Reservation, c Claim) {
-	if r.Peer == uuid.Nil && r.Session == uuid.Nil {
+	if r.Peer == uuid.Nil && r.Session == uuid.Nil && (r.ReadOnly || s.volume(r.Volume).Move == nil) { // it will not yield
 		return
 	}
 	r.Session, r.Gateway = c.Session, c.Gateway

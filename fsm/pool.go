@@ -336,7 +336,7 @@ func (c DeletePool) apply(s *State) (any, error) {
 	if !ok {
 		return nil, nil
 	}
-	if err := s.checkEmpty(c.Name); err != nil {
+	if err := cmp.Or(s.checkAdopted(p.describe().Contains), s.checkEmpty(c.Name)); err != nil {
 		return nil, err
 	}
 	var last chunk.Epoch
@@ -364,6 +364,8 @@ func (s *State) checkEmpty(name string) error {
 		case v.Pool != name:
 		case v.Purging:
 			purging = true
+		case v.IsTarget():
+			return refuse(BadStatus, "a volume is moving to pool %s: finish or cancel that move first", name)
 		default:
 			return refuse(BadStatus, "pool %s still stores %s: delete its volumes first, also from %s", name, v.Path, RecycleBin)
 		}

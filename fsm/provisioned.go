@@ -29,7 +29,7 @@ func metaPromisedIn(pool string) string { return metaPromised + "/" + pool }
 
 // provisioned returns the bytes that a record contributes to the total.
 func provisioned(r record) uint64 {
-	if v, ok := r.(Volume); ok && v.Trash == nil && !v.Purging {
+	if v, ok := r.(Volume); ok && v.Trash == nil && !v.Purging && !v.IsTarget() {
 		return v.Size
 	}
 	return 0

@@ -199,6 +199,9 @@ func (DiscardCopysets) apply(s *State) (any, error) {
 	if !s.Settled() { // until then, chunkservers may know higher epochs
 		return nil, refuse(BadStatus, "the cluster was restored and is waiting for its drives: run localsnap doctor to list them")
 	}
+	if err := s.checkAdopted(s.isUnknown); err != nil {
+		return nil, err
+	}
 	for i := range unused {
 		if unused[i].Epoch == 0 {
 			unused[i].Epoch = chunk.Epoch(s.Revived() + 1)

@@ -204,6 +204,9 @@ func (s *State) canRecover(c Recover, v Volume, n Snapshot, checkIdle func(Volum
 	if v.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", v.Path)
 	}
+	if err := v.checkCurrent(); err != nil {
+		return err
+	}
 	if err := checkIdle(v); err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ type Reservation struct {
 	// From format 7 on. See pair.go and key.go.
 	Peer      uuid.UUID `json:",omitzero"`  // the reservation that this one is paired with
 	Handovers uint64    `json:",omitempty"` // its claims since the pair was formed
-	Session   uuid.UUID `json:",omitzero"`  // the gateway process that claimed it last, from its first pair on
+	Session   uuid.UUID `json:",omitzero"`  // the gateway process that claimed it last, from its first pair or move on
 	Gateway   string    `json:",omitempty"` // the name of that gateway
 	Key       uuid.UUID `json:",omitzero"`
 	Parked    bool      `json:",omitempty"` // it only retains its Key and volume for a stopped virtual machine
@@ -208,6 +208,9 @@ func (s *State) Reservations(f ReservationFilter, p Page) ([]Reservation, int, e
 	}
 	index, group := byReservation, ""
 	match := func(r *Reservation) bool {
+		if r.Machine == "" { // a step of a move
+			return false
+		}
 		return (f.Machine == "" || r.Machine == f.Machine) && (f.User == "" || s.volume(r.Volume).User == f.User)
 	}
 	if f.Path != "" {
@@ -250,10 +253,12 @@ func (s *State) Claimable(id uuid.UUID) (Reservation, error) {
 		return r, refuse(Reserved, "disk %s is waiting to replace %s", id, s.reservation(r.After))
 	case r.Doubtful:
 		return r, refuse(Reserved, "the metadata was restored, and disk %s may have been replaced since: confirm it with a takeover", id)
-	case r.Snapshot != uuid.Nil:
-		return r, nil
 	}
-	return r, s.checkVacant(s.volume(r.Volume), r.ReadOnly)
+	v := s.volume(r.Volume)
+	if err := v.checkInPlace(); err != nil || r.Snapshot != uuid.Nil {
+		return r, err
+	}
+	return r, s.checkVacant(v, r.ReadOnly)
 }
 
 // String describes the holder and age of a reservation to users.

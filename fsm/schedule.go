@@ -231,7 +231,7 @@ func (c RunSchedule) apply(s *State) (any, error) {
 	if err := s.checkWriter(v, c.Writer); err != nil {
 		return nil, err
 	}
-	next := v.Schedule.after(v.ID, c.Time, max(s.Clock(), c.Clock))
+	next := v.Schedule.after(v.FirstID(), c.Time, max(s.Clock(), c.Clock))
 	if saved, ok := load[Snapshot](s, v.Saved[:]); ok && saved.MadeBy == BySchedule && saved.Status == SnapshotDone {
 		v.Schedule = &next
 		put(s, v)

@@ -53,6 +53,7 @@ const (
 	BySchedule Maker = "schedule"
 	ByRollback Maker = "rollback" // the content before a rollback
 	ByBackup   Maker = "backup"   // created by a backup client, which must also delete it
+	ByMove     Maker = "move"     // see SnapshotMove
 )
 
 func (n Snapshot) table() string { return "snapshots" }
@@ -64,9 +65,13 @@ func (n Snapshot) entries() []indexEntry {
 	if n.Hidden {
 		return []indexEntry{{bySeq, hidden(n.Volume), number(n.Seq), id}}
 	}
+	seq := number(n.Seq)
+	if n.MadeBy == ByMove {
+		seq += "m" // a deleted snapshot may have the same number; see keepForMove
+	}
 	entries := []indexEntry{{bySnapshot, number(n.Volume), n.Name, id}}
 	if n.MadeBy != ByUser {
-		entries = append(entries, indexEntry{bySeq, made(n.Volume), number(n.Seq), id})
+		entries = append(entries, indexEntry{bySeq, made(n.Volume), seq, id})
 	} else {
 		entries = append(entries,
 			indexEntry{bySeq, visible(n.Volume), number(n.Seq), id},
@@ -74,7 +79,7 @@ func (n Snapshot) entries() []indexEntry {
 			indexEntry{byVolume, "", number(n.Volume) + number(n.Seq), id})
 	}
 	if n.Status == SnapshotDeleting {
-		entries = append(entries, indexEntry{byDeletion, number(n.Volume), number(n.Seq), id})
+		entries = append(entries, indexEntry{byDeletion, number(n.Volume), seq, id})
 	}
 	if n.Until != 0 && n.Status == SnapshotDone {
 		entries = append(entries, indexEntry{byEnd, "", number(n.Until) + id, id})
@@ -322,6 +327,9 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 	if v.Mark != "" {
 		return v.unfinished()
 	}
+	if err := v.checkCurrent(); err != nil {
+		return err
+	}
 	users, others := s.count(bySeq, visible(v.ID))+s.count(bySeq, hidden(v.ID)), s.count(bySeq, made(v.ID))
 	had, limit := users, s.Settings().SnapshotLimit
 	if by != ByUser {
@@ -377,6 +385,7 @@ func (c DeleteSnapshot) apply(s *State) (any, error) {
 
 // deleteSnapshot starts the deletion of a snapshot. The caller has checked that it is not in use.
 func (s *State) deleteSnapshot(n Snapshot) {
+	s.keepForMove(n)
 	s.purgeTrashed(n.UUID)
 	n.Status, n.Progress, n.Holds = SnapshotDeleting, 0, nil
 	put(s, n)
@@ -387,9 +396,14 @@ func (s *State) deleteSnapshot(n Snapshot) {
 // unused reports whether the system may delete a snapshot: it has no clones, reservations, holds or
 // readers. A clone in /RecycleBin counts, because it may be restored.
 func (s *State) unused(n Snapshot) bool {
+	return s.unclaimed(n) && s.count(byReader, string(n.UUID[:])) == 0
+}
+
+// unclaimed is like unused, but ignores readers.
+func (s *State) unclaimed(n Snapshot) bool {
 	_, reserved := s.snapshotReserved(n)
 	clones := s.count(byParent, children(n.UUID, true)) + s.count(byParent, children(n.UUID, false))
-	return n.Status == SnapshotDone && clones == 0 && !reserved && len(s.held(n)) == 0 && s.count(byReader, string(n.UUID[:])) == 0
+	return n.Status == SnapshotDone && clones == 0 && !reserved && len(s.held(n)) == 0
 }
 
 // named returns the snapshot that c deletes, if it exists.

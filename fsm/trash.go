@@ -112,7 +112,7 @@ func (s *State) discard(v Volume, time uint64) error {
 		return nil
 	}
 	_, name := split(v.Path)
-	v.Path, v.Trash = join(RecycleBin, TrashName(name, v.ID)), trash
+	v.Path, v.Trash = join(RecycleBin, TrashName(name, v.FirstID())), trash
 	put(s, v)
 	return nil
 }
@@ -166,6 +166,7 @@ func TrashName(name string, id chunk.VolumeID) string {
 // startPurge marks a volume for purging. It removes the volume's path, schedule and system
 // snapshots, and releases its parent.
 func (s *State) startPurge(v Volume) {
+	v = s.endMove(v)
 	s.recordDeletion(v)
 	parent := v.Parent
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
@@ -239,8 +240,8 @@ func (s *State) restored(user, path string) (Volume, bool) {
 	if dir != RecycleBin || err != nil {
 		return Volume{}, false
 	}
-	v, err := s.VolumeByID(chunk.VolumeID(id))
-	if err != nil || v.Purging {
+	v, err := s.VolumeByFirstID(chunk.VolumeID(id))
+	if err != nil || v.Purging || v.IsTarget() {
 		return Volume{}, false
 	}
 	return s.moved(user, path, v.Path)

@@ -20,7 +20,7 @@ const maxVolumeSize = (1<<32 - chunk.MaxStripes) * chunk.Size
 // Volume is a named block device.
 type Volume struct {
 	ID       chunk.VolumeID
-	Path     string // empty while the volume is being purged
+	Path     string // empty while the volume is being purged, and for the target of a move
 	User     string // owner
 	Time     uint64 // creation time in microseconds since the epoch
 	Size     uint64 // bytes
@@ -72,6 +72,13 @@ type Volume struct {
 	Healed    uint64   `json:",omitempty"` // see RecordBackup
 	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for DefaultBackupAge
 	Restored  Restored `json:",omitzero"`
+
+	// See move.go and tombstone.go.
+	Move      *Move           `json:",omitempty"`
+	TargetOf  chunk.VolumeID  `json:",omitempty"` // the source, if this is the target of a move
+	First     chunk.VolumeID  `json:",omitempty"` // its ID before its first move
+	Replaces  chunk.VolumeID  `json:",omitempty"` // its previous ID, from SwapMove until FinishMove
+	Tombstone chunk.Tombstone `json:",omitzero"`  // set if its data has moved to another volume
 }
 
 func (v Volume) table() string { return "volumes" }
@@ -79,6 +86,9 @@ func (v Volume) table() string { return "volumes" }
 func (v Volume) key() []byte { return []byte(number(v.ID)) }
 
 func (v Volume) entries() []indexEntry {
+	if v.IsTarget() {
+		return nil
+	}
 	entries := make([]indexEntry, 0, 4)
 	if !v.Purging {
 		dir, name := split(v.Path)
@@ -104,6 +114,7 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
 	entries = append(entries, v.groupEntries()...)
+	entries = append(entries, v.moveEntries()...)
 	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)
 }
 
