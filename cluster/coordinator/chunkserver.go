@@ -122,6 +122,9 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	if err := cs.checkDuplicate(req); err != nil {
 		return wire.Registered{}, err
 	}
+	if err := cs.recordTombstones(ctx, req.Past); err != nil { // before it counts as reported
+		return wire.Registered{}, refusal(err)
+	}
 	value, err := cs.node.Apply(ctx, registration)
 	if err != nil {
 		return wire.Registered{}, refusal(err)

@@ -58,6 +58,16 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 		// A conflicting attachment may belong to a dead gateway.
 		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
+	case fsm.BeginMove:
+		return l.beginMove(ctx, c)
+	case fsm.SnapshotMove:
+		return l.snapshotMove(ctx, c)
+	case fsm.AdvanceMove:
+		return l.advanceMove(ctx, c)
+	case fsm.SwapMove:
+		return nil, l.swapMove(ctx, c)
+	case fsm.AdoptMove:
+		return nil, l.adoptMove(ctx, c)
 	case fsm.AcceptLoss:
 		return l.reconciler.acceptLoss(ctx, c)
 	case fsm.AcceptOlderBlocks:

@@ -38,7 +38,7 @@ type gateway struct {
 
 	firstRangeOnly bool // its version does not route by wire.Volume.Range
 	reported       bool // it has sent wire.Held
-	yields         bool // see wire.Held
+	yields, moves  bool // see wire.Held
 }
 
 // Handle dispatches the gateway's requests.
@@ -94,6 +94,7 @@ func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renew
 	defer g.of.mu.Unlock()
 	g.traffic = sign.Traffic
 	answer.Heard = g.of.acknowledge()
+	answer.Throttles = g.of.throttles()
 	return answer, nil
 }
 
@@ -149,7 +150,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 		}
 	}
 	g.build, g.firstRangeOnly = req.Build, !req.Ranges
-	g.reported, g.yields = true, req.Yields
+	g.reported, g.yields, g.moves = true, req.Yields, req.Moves
 	g.of.wake()
 	return struct{}{}, nil
 }
@@ -167,6 +168,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.checkRoutes(req); err != nil {
 		return wire.Opened{}, err
 	}
+	g.of.awaitUnpaused(ctx, req)
 	value, err := g.acquire(ctx, req)
 	if err != nil {
 		return wire.Opened{}, refusal(err)
@@ -385,7 +387,7 @@ func (g *gateway) copysetMap(ctx context.Context, _ struct{}) (m wire.Map, err e
 
 // describe converts a volume, or its snapshot if one is given, to the wire type.
 func describe(v fsm.Volume, snapshot uuid.UUID, readOnly bool) wire.Volume {
-	d := wire.Volume{ID: v.ID, User: v.User, Root: v.Root, Range: v.Range, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
+	d := wire.Volume{ID: v.ID, First: v.First, User: v.User, Root: v.Root, Range: v.Range, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
 	if snapshot != uuid.Nil {
 		d.UUID = snapshot.String()
 	}

@@ -33,6 +33,9 @@ type gateways struct {
 	ended      bool                   // the term has ended, so no task may start
 	changed    chan struct{}          // see nextChange; nil while no claim waits
 
+	paused map[chunk.VolumeID]time.Time // when each pause ends, by first ID; guarded by mu; see move.go
+	slowed map[uint64]moveThrottle      // by attachment; guarded by mu
+
 	scanMu   sync.Mutex      // held while a scan runs
 	nextScan *attachmentScan // the next scan; nil if no caller is waiting for one
 }
@@ -46,7 +49,10 @@ type attachmentScan struct {
 }
 
 func newGateways(t *term, cs *chunkservers) *gateways {
-	return &gateways{term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway)}
+	return &gateways{
+		term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway),
+		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle),
+	}
 }
 
 // admit admits a gateway's connection. session has the form NAME/RUN.
@@ -282,7 +288,7 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 			if err != nil {
 				return err
 			}
-			if !req.Names(wire.Volume{ID: wanted.ID}) {
+			if !req.Names(wire.Volume{ID: wanted.ID, First: wanted.First}) {
 				return errRenamed
 			}
 			vacant = len(state.Holders(wanted.ID)) == 0

@@ -77,6 +77,7 @@ func (l *leader) run() {
 		newJobs(l.term, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule).run,
 		l.flattens.run,
 		l.purges.run,
+		newJobs(l.term, "move", maxPurges, (*fsm.State).Swapped, l.finishMove).run,
 		l.spaces.measure,
 		l.nodes.run,
 	} {

@@ -64,6 +64,9 @@ type purging struct {
 
 // purgeCopyset lets a copyset's primary select and purge the chunks.
 func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID) error {
+	if err := p.storeTombstones(ctx, copyset); err != nil {
+		return err
+	}
 	req := wire.Purge{Copyset: copyset, Volume: p.job.Volume.ID, Views: p.views, UpTo: p.job.UpTo, Ranges: p.job.Ranges}
 	for {
 		var done wire.Purged

@@ -246,6 +246,9 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	defer s.mu.Unlock()
 	for i, v := range volumes {
 		_, shared, part := all[i].Blocks()
+		if v.IsTarget() || v.Superseded() {
+			v.User = "" // a second copy counts toward no quota
+		}
 		s.storeUsage(v.ID, taken{user: v.User, root: v.Root, copysets: v.Range.OrFirst(pool), measureLive: all[i], shared: shared, part: part})
 	}
 	return len(s.altered)+len(s.stale) > 0, nil

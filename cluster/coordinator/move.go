@@ -1,0 +1,272 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/cluster/lease"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// The leader slows and pauses the writer of a moving volume (see fsm/move.go). Both are soft state, which
+// expires by itself and ends with the term. Safety does not depend on them, because fsm.SwapMove fails if
+// the volume has changed.
+
+const (
+	// maxPause is how long the leader withholds a volume from its writer. With the time to attach again, the
+	// writer waits less than 5 s.
+	maxPause = 4500 * time.Millisecond
+	// throttleLease is how long a throttle outlasts the mover's last request for it.
+	throttleLease = 5 * time.Second
+	// releaseTime is how long a gateway gets to release an export that the mover has closed.
+	releaseTime = 500 * time.Millisecond
+)
+
+// A moveThrottle limits the writer of a moving volume.
+type moveThrottle struct {
+	bandwidth uint64 // bytes per second
+	until     time.Time
+}
+
+// beginMove starts or resumes a move.
+func (l *leader) beginMove(ctx context.Context, c fsm.BeginMove) (any, error) {
+	if err := l.checkMoveSupport(); err != nil {
+		return nil, err
+	}
+	return l.node.Apply(ctx, c)
+}
+
+// checkMoveSupport returns an error if a chunkserver would ignore tombstones, or a gateway would lose a
+// disk in a swap.
+func (l *leader) checkMoveSupport() error {
+	var known []fsm.Chunkserver
+	err := l.node.ReadLocal(func(state *fsm.State) error {
+		known = state.Chunkservers()
+		return nil
+	})
+	return cmp.Or(err, l.chunkservers.checkMoveSupport(known), l.gateways.checkMoveSupport())
+}
+
+func (cs *chunkservers) checkMoveSupport(known []fsm.Chunkserver) error {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, record := range known {
+		// The record lacks the flag if the chunkserver has registered before the metadata was upgraded.
+		if s := cs.chunkserver(record.ID); !record.Moves && (s == nil || !s.Said.Moves) {
+			return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
+				"the drive at %s has not registered with a version that can move volumes: upgrade and start its node, or remove the drive", record.Address)}
+		}
+	}
+	return nil
+}
+
+func (gs *gateways) checkMoveSupport() error {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	for _, g := range gs.runs {
+		if g.conn != nil && g.reported && !g.moves {
+			return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("the gateway on %s runs a version that cannot move volumes: upgrade it first", g.conn.Host())}
+		}
+	}
+	return nil
+}
+
+// snapshotMove starts a round.
+func (l *leader) snapshotMove(ctx context.Context, c fsm.SnapshotMove) (any, error) {
+	source := func(state *fsm.State) (fsm.Volume, error) { return state.MoveSource(c.MoveRun) }
+	return l.writers.withCut(ctx, source, func(writer chunk.Token) fsm.Command {
+		c.Writer = writer
+		return c
+	})
+}
+
+// awaitMove calls ready after each release of an attachment, until it returns true or patience has
+// passed. It returns the source of the move, and the last result of ready.
+func (l *leader) awaitMove(ctx context.Context, run fsm.MoveRun, patience time.Duration, ready func(*fsm.State, fsm.Volume) bool) (v fsm.Volume, ok bool, err error) {
+	timeout := time.After(patience)
+	for {
+		changed := l.gateways.nextChange()
+		err = l.node.ReadLocal(func(state *fsm.State) (err error) {
+			v, err = state.MoveSource(run)
+			ok = err == nil && ready(state, v)
+			return err
+		})
+		if err != nil || ok {
+			return v, ok, err
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			return v, false, nil
+		case <-ctx.Done():
+			return v, false, context.Cause(ctx)
+		}
+	}
+}
+
+// advanceMove starts the next step once the target is closed. If its gateway does not release it, the
+// leader starts to fence it, and the mover retries.
+func (l *leader) advanceMove(ctx context.Context, c fsm.AdvanceMove) (any, error) {
+	v, closed, err := l.awaitMove(ctx, c.MoveRun, releaseTime, func(state *fsm.State, _ fsm.Volume) bool { return len(state.Holders(c.Target)) == 0 })
+	if err != nil {
+		return nil, err
+	}
+	if closed {
+		return l.node.Apply(ctx, c)
+	}
+	_, err = l.node.Apply(ctx, fsm.Unreserve{User: fsm.Root, UUID: v.Move.Step.Reservation})
+	return nil, cmp.Or(err, cluster.ErrBusy)
+}
+
+// awaitReaders returns the source of a move, and the error of fsm.State.CheckPause once the mover's own
+// reader has had time to close.
+func (l *leader) awaitReaders(ctx context.Context, run fsm.MoveRun) (fsm.Volume, error) {
+	var obstacle error
+	v, _, err := l.awaitMove(ctx, run, releaseTime, func(state *fsm.State, v fsm.Volume) bool {
+		obstacle = state.CheckPause(v)
+		return obstacle == nil
+	})
+	return v, cmp.Or(err, obstacle)
+}
+
+// swapMove swaps the volumes. If that fails, the writer resumes on the source.
+func (l *leader) swapMove(ctx context.Context, c fsm.SwapMove) error {
+	v, _ := l.awaitReaders(ctx, c.MoveRun) // the command repeats the checks
+	if _, err := l.node.Apply(ctx, c); err != nil {
+		l.gateways.unpause(v.FirstID())
+		return err
+	}
+	if err := l.finishMove(ctx, c.Target); err != nil { // a job retries it, also if the mover does not
+		return fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
+	}
+	return nil
+}
+
+// PauseMove makes the writer of a moving volume yield, and then withholds the volume until the swap, or for
+// less than five seconds. It fails with fsm.Occupied if the swap would, and with fsm.Stale if the writer does not
+// yield in that time. With dryRun it only makes its checks.
+func (c *Coordinator) PauseMove(ctx context.Context, run fsm.MoveRun, dryRun bool) error {
+	l, err := c.current()
+	if err != nil {
+		return err
+	}
+	ctx, done := l.within(ctx)
+	defer done()
+	v, err := l.awaitReaders(ctx, run)
+	if err := cmp.Or(err, l.checkMoveSupport()); err != nil || dryRun {
+		return err
+	}
+	ctx, cancel := context.WithDeadlineCause(ctx, l.gateways.pause(v.FirstID()),
+		&fsm.Error{Kind: fsm.Stale, Detail: fmt.Sprintf("the writer of %s has not completed its requests within %v", v.Path, maxPause)})
+	defer cancel()
+	if err := l.drain(ctx, run); err != nil {
+		l.gateways.unpause(v.FirstID())
+		return err
+	}
+	return nil
+}
+
+// drain asks the writer of a paused volume to yield until it has.
+func (l *leader) drain(ctx context.Context, run fsm.MoveRun) error {
+	for patience := time.Duration(0); ; patience = claimPause {
+		var writer fsm.Attachment
+		_, vacant, err := l.awaitMove(ctx, run, patience, func(state *fsm.State, v fsm.Volume) bool {
+			writer, _ = state.Writer(v.ID)
+			return writer.ID == 0
+		})
+		if err != nil || vacant {
+			return err
+		}
+		if writer.Reservation != uuid.Nil {
+			l.gateways.askToYield(ctx, new(lease.Claim), writer)
+		}
+	}
+}
+
+// pause delays the attachments of a volume's head, and returns until when. It does not extend a pause.
+func (gs *gateways) pause(first chunk.VolumeID) time.Time {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	maps.DeleteFunc(gs.paused, func(_ chunk.VolumeID, until time.Time) bool { return time.Now().After(until) })
+	if _, paused := gs.paused[first]; !paused {
+		gs.paused[first] = time.Now().Add(maxPause)
+	}
+	return gs.paused[first]
+}
+
+func (gs *gateways) unpause(first chunk.VolumeID) {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	delete(gs.paused, first)
+	gs.wakeClaimsLocked()
+}
+
+// awaitUnpaused waits for the end of the current pause, if req opens the head of a paused volume. A
+// later pause does not delay the request further.
+func (gs *gateways) awaitUnpaused(ctx context.Context, req wire.Open) {
+	var wanted wire.Volume
+	err := gs.node.ReadLocal(func(state *fsm.State) (err error) {
+		wanted, err = find(state, req)
+		return err
+	})
+	if err != nil || wanted.UUID != "" {
+		return
+	}
+	end := func() time.Time {
+		gs.mu.Lock()
+		defer gs.mu.Unlock()
+		return gs.paused[wanted.FirstID()]
+	}
+	until := end()
+	ctx, cancel := context.WithDeadline(ctx, until)
+	defer cancel()
+	for ctx.Err() == nil {
+		changed := gs.nextChange()
+		if !end().Equal(until) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// ThrottleMove limits the current writer of a moving volume to a number of bytes per second, for a few seconds.
+// A bandwidth of 0 ends the limit.
+func (c *Coordinator) ThrottleMove(run fsm.MoveRun, bandwidth uint64) error {
+	l, err := c.current()
+	if err != nil {
+		return err
+	}
+	return l.node.ReadLocal(func(state *fsm.State) error {
+		v, err := state.MoveSource(run)
+		if err != nil {
+			return err
+		}
+		if writer, ok := state.Writer(v.ID); ok {
+			l.gateways.mu.Lock()
+			defer l.gateways.mu.Unlock()
+			l.gateways.slowed[writer.ID] = moveThrottle{bandwidth, time.Now().Add(throttleLease)}
+		}
+		return nil
+	})
+}
+
+// throttles returns the value of wire.Renewed.Throttles. mu must be held.
+func (gs *gateways) throttles() map[uint64]uint64 {
+	maps.DeleteFunc(gs.slowed, func(_ uint64, t moveThrottle) bool { return t.bandwidth == 0 || time.Now().After(t.until) })
+	bandwidths := make(map[uint64]uint64, len(gs.slowed))
+	for attachment, t := range gs.slowed {
+		bandwidths[attachment] = t.bandwidth
+	}
+	return bandwidths
+}
