@@ -71,6 +71,9 @@ type PoolsReply struct {
 	// Unknown lists the copysets that were created after the metadata backup from which the cluster
 	// was restored. Their replicas use space until they are discarded.
 	Unknown []CopysetRange `json:",omitempty"`
+
+	// Moves lists the unfinished moves of volumes, for administrators.
+	Moves []VolumeMove `json:",omitempty"`
 }
 
 // Pool stores volumes with a given number of replicas on the chunkservers of one class.

@@ -80,5 +80,6 @@ const (
 	ByUser     Maker = ""
 	BySchedule Maker = "schedule"
 	ByRollback Maker = "rollback" // holds the content from before a rollback
+	ByMove     Maker = "move"     // exists while the volume moves to another pool
 	ByBackup   Maker = "backup"   // created by a backup program, which also deletes it
 )

@@ -55,6 +55,7 @@ var checks = []check{
 	{"node-jobs", checkNodeJobs},
 	{"moves", checkMoves},
 	{"volume-jobs", checkVolumeJobs},
+	{"volume-moves", checkVolumeMoves},
 	{"disks", checkDisks},
 	{"pairs", checkPairs},
 	{"local-roles", checkRoles},
