@@ -117,6 +117,16 @@ var administration = map[string]action{
 	"DeletePool":      deletePool,
 	"DiscardCopysets": discardCopysets,
 
+	"BeginMove":     beginMove,
+	"SnapshotMove":  snapshotMove,
+	"AdvanceMove":   advanceMove,
+	"GetMoveRanges": getMoveRanges,
+	"RenewMove":     renewMove,
+	"PauseMove":     pauseMove,
+	"SwapMove":      swapMove,
+	"CancelMove":    cancelMove,
+	"AdoptMove":     adoptMove,
+
 	"CreateToken": createToken,
 	"RevokeToken": revokeToken,
 	"ListTokens":  listTokens,

@@ -49,6 +49,10 @@ func attachmentsOf(s *fsm.State, user, file string) ([]fsm.Attachment, error) {
 }
 
 func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[string]cluster.Gateway) ([]client.Attachment, error) {
+	attachments = slices.DeleteFunc(attachments, func(a fsm.Attachment) bool {
+		v, _ := s.VolumeByID(a.Volume)
+		return v.IsTarget()
+	})
 	rendered := make([]client.Attachment, len(attachments))
 	for i, a := range attachments {
 		volume, err := s.VolumeByID(a.Volume)
@@ -72,8 +76,8 @@ func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[
 	return rendered, nil
 }
 
-// fileID returns the ID of a volume in replies. v.ID alone repeats in other clusters.
-func fileID(v fsm.Volume) string { return fmt.Sprintf("%d-%d", v.ID, v.Time) }
+// fileID returns the ID of a volume in replies. The number alone repeats in other clusters.
+func fileID(v fsm.Volume) string { return fmt.Sprintf("%d-%d", v.FirstID(), v.Time) }
 
 // volumeWithID returns the volume of a user whose fileID is id. It may be in the recycle bin.
 func volumeWithID(s *fsm.State, user, id string) (fsm.Volume, error) {
@@ -82,8 +86,8 @@ func volumeWithID(s *fsm.State, user, id string) (fsm.Volume, error) {
 	if _, err := fmt.Sscanf(id, "%d-", &internal); err != nil {
 		return fsm.Volume{}, missing
 	}
-	v, err := s.VolumeByID(internal)
-	if err != nil || fileID(v) != id || v.Purging || user != v.User && user != fsm.Root {
+	v, err := s.VolumeByFirstID(internal)
+	if err != nil || fileID(v) != id || v.Purging || v.IsTarget() || user != v.User && user != fsm.Root {
 		return fsm.Volume{}, missing
 	}
 	return v, nil

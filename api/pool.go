@@ -50,7 +50,7 @@ func listPools(*params) operation {
 			return nil
 		})
 		if !mayAdminister(ctx) {
-			answer.Unknown = nil
+			answer.Unknown, answer.Moves = nil, nil
 			for i, p := range answer.Pools {
 				answer.Pools[i] = client.Pool{Name: p.Name, Class: p.Class, Replicas: p.Replicas, Health: p.Health, Free: p.Free}
 			}
@@ -66,7 +66,7 @@ func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, tak
 	for _, d := range disks {
 		classSizes[d.class]++
 	}
-	var answer client.PoolsReply
+	answer := client.PoolsReply{Moves: renderMoves(s)}
 	copysets := s.AllCopysets()
 	for _, p := range s.AllPools() {
 		rendered := client.Pool{

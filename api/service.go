@@ -176,11 +176,11 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 }
 
 // recordRequest records a completed request in the metrics and the log. Queries and the heartbeats of
-// runners are frequent, so they are logged at debug level.
+// runners and movers are frequent, so they are logged at debug level.
 func (s *service) recordRequest(ctx context.Context, action, query string, code client.Code, took time.Duration) {
 	s.metrics.answered(action, code, took)
 	level := slog.LevelInfo
-	if isQuery(action) || action == "ReportRunner" || action == "UpdateBackupRun" {
+	if isQuery(action) || action == "ReportRunner" || action == "UpdateBackupRun" || action == "RenewMove" || action == "PauseMove" {
 		level = slog.LevelDebug
 	}
 	if action == "SetWebhook" || action == "SetHeartbeat" || strings.Contains(query, "URL=") { // its URL is a credential

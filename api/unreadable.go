@@ -25,7 +25,7 @@ func renderUnreadable(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Pr
 				continue
 			}
 			for off, n := range v.Layout.Extents(r.Chunk.Index, r.Off, r.Len) {
-				ranges = append(ranges, client.UnreadableRange{File: v.Path, User: v.User, Offset: off, Length: n, Copyset: uint64(r.Copyset), Retained: r.Retained})
+				ranges = append(ranges, client.UnreadableRange{File: nameOf(s, v), User: v.User, Offset: off, Length: n, Copyset: uint64(r.Copyset), Retained: r.Retained})
 			}
 		}
 	}
@@ -56,7 +56,7 @@ func lastCopyPaths(s *fsm.State, copies []cluster.LastCopy) (paths []string) {
 	for _, c := range copies {
 		for _, id := range c.Volumes {
 			if v, err := s.VolumeByID(id); err == nil && !v.Purging {
-				paths = append(paths, v.Path)
+				paths = append(paths, nameOf(s, v))
 			}
 		}
 	}

@@ -1,0 +1,249 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/size"
+)
+
+// writerControl is implemented by a Metadata that has gateways. See coordinator.Coordinator.
+type writerControl interface {
+	PauseMove(ctx context.Context, run fsm.MoveRun, dryRun bool) error
+	ThrottleMove(run fsm.MoveRun, bandwidth uint64) error
+}
+
+func (p *params) moveRun() fsm.MoveRun {
+	p.required("Target")
+	return fsm.MoveRun{Target: chunk.VolumeID(p.number("Target", math.MaxUint64, 0)), Mover: p.requiredUUID("Mover")}
+}
+
+func beginMove(p *params) operation {
+	c := fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: p.requiredUUID("Mover")}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		presences, err := m.Presences()
+		if err != nil {
+			return nil, err
+		}
+		answer := new(client.BeginMoveReply)
+		err = m.Read(ctx, func(s *fsm.State) error {
+			v, creates, err := c.Check(s)
+			if err != nil || !creates && v.Move == nil {
+				return err
+			}
+			if answer.Bytes, answer.Inherited, err = sizeOfCopy(m, s, v); err != nil {
+				return err
+			}
+			if !creates {
+				answer.Copied = min(answer.Bytes, cmp.Or(spaceOf(m, v.Move.Target), new(client.Space)).Used)
+			}
+			pool, _ := s.Pool(c.Pool) // Check has found it
+			free := writable(pool.Newest().Of(s.AllCopysets()), poolDisks(s, presences))
+			if needed := answer.Bytes - answer.Copied; needed > free {
+				return refuse(client.InvalidStatus, "%s needs %s in pool %s, which has %s free: add or start drives, or delete snapshots",
+					v.Path, size.About(needed), c.Pool, size.About(free))
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		return change(c, func(v fsm.Volume) reply {
+			if v.Move != nil {
+				answer.Target = uint64(v.Move.Target)
+			}
+			return answer
+		})(ctx, m)
+	}
+}
+
+// sizeOfCopy estimates the bytes that v needs after a move, and how many of them it reads from its ancestors now.
+func sizeOfCopy(m Metadata, s *fsm.State, v fsm.Volume) (total, inherited uint64, err error) {
+	line, _, err := s.Family(fsm.Root, v.Path, 0)
+	if err != nil {
+		return 0, 0, err
+	}
+	for _, relative := range line {
+		space := spaceOf(m, relative.Volume.ID)
+		switch {
+		case space == nil:
+			return 0, 0, refuse(client.Stopped, "the leader has not measured %s yet; nothing was done", relative.Volume.Path)
+		case relative.Volume.ID == v.ID:
+			total = space.Used + inherited
+		default:
+			inherited = min(inherited+space.Used, v.Size)
+		}
+	}
+	// The copies of two branches share no data if all their common snapshots were deleted.
+	sharers := s.Sharers(v)
+	slices.SortFunc(sharers, func(a, b fsm.Sharer) int { return cmp.Compare(b.Seq, a.Seq) })
+	views := v.Sharing(sharers)
+	lives, _, _ := m.Space(v.ID)
+	for i, share := range lives.Shares(views) {
+		older := sharers[i:]
+		if len(older) > 0 && !slices.ContainsFunc(older, func(n fsm.Sharer) bool { return views[i].Sees(n.Seq) }) {
+			total += (share.Shown-share.Alone)*chunk.BlockSize + inherited
+		}
+	}
+	return total, inherited, nil
+}
+
+func snapshotMove(p *params) operation {
+	return just(fsm.SnapshotMove{MoveRun: p.moveRun(), Time: p.now, UUID: uuid.New()})
+}
+
+func advanceMove(p *params) operation {
+	return change(fsm.AdvanceMove{MoveRun: p.moveRun(), Done: p.uuid("Done"), Next: uuid.New()}, func(m fsm.Move) reply {
+		if m.Step == (fsm.MoveStep{}) {
+			return new(client.MoveStepReply)
+		}
+		return &client.MoveStepReply{
+			Snapshot: m.Step.Snapshot.String(), Reservation: m.Step.Reservation.String(), Offset: m.Step.Offset,
+			Compare: m.Step.Compare, Background: m.Step.Compare || len(m.Compared) == 0,
+		}
+	})
+}
+
+// getMoveRanges returns the ranges in which a snapshot or its twin differs from its base.
+func getMoveRanges(p *params) operation {
+	run, reservation := p.moveRun(), p.requiredUUID("Reservation")
+	d := diff{from: p.number("Offset", math.MaxInt64, 0), length: math.MaxInt64}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		find := func() (source, twin compared, err error) {
+			err = m.Read(ctx, func(s *fsm.State) error {
+				views, err := s.MoveViews(run, reservation)
+				source, twin = compared{views.Snapshot, views.Base}, compared{views.Twin, views.TwinBase}
+				return err
+			})
+			return source, twin, err
+		}
+		for {
+			source, twin, err := find()
+			if err != nil {
+				return nil, err
+			}
+			var a, b client.ChangedRangesReply
+			if err := cmp.Or(d.fill(ctx, m, source, &a), d.fill(ctx, m, twin, &b)); err != nil {
+				return nil, err
+			}
+			// The blocks of a snapshot that was deleted meanwhile may have been purged.
+			after, _, err := find()
+			if err != nil || after.now.Snapshot == source.now.Snapshot && after.then.Snapshot == source.then.Snapshot {
+				return union(a, b, source.now.Volume.Size), err
+			}
+		}
+	}
+}
+
+// union merges two pages that start at the same offset. The result ends with the shorter one.
+func union(a, b client.ChangedRangesReply, length uint64) *client.ChangedRangesReply {
+	page := &client.ChangedRangesReply{FileLength: length, Ranges: []client.Range{}}
+	end := min(cmp.Or(a.Next, length), cmp.Or(b.Next, length))
+	if end < length {
+		page.Next = end
+	}
+	all := slices.Concat(a.Ranges, b.Ranges)
+	slices.SortFunc(all, func(a, b client.Range) int { return cmp.Compare(a.Offset, b.Offset) })
+	covered := uint64(0)
+	for _, r := range all {
+		if from, to := max(r.Offset, covered), min(r.Offset+r.Length, end); from < to {
+			page.Ranges = appendRange(page.Ranges, from, to-from)
+			covered = to
+		}
+	}
+	return page
+}
+
+func renewMove(p *params) operation {
+	c := fsm.RenewMove{MoveRun: p.moveRun(), Reservation: p.uuid("Reservation"), Offset: p.number("Offset", math.MaxInt64, 0)}
+	bandwidth := p.number("Bandwidth", math.MaxInt64, 0)
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		if _, err := m.Do(ctx, c); err != nil {
+			return nil, err
+		}
+		if control, ok := m.(writerControl); ok {
+			if err := control.ThrottleMove(c.MoveRun, bandwidth); err != nil {
+				return nil, err
+			}
+		}
+		gateways, err := m.Gateways()
+		if err != nil {
+			return nil, err
+		}
+		answer := new(client.RenewMoveReply)
+		return answer, m.ReadLocal(func(s *fsm.State) error {
+			v, err := s.MoveSource(c.MoveRun)
+			for a := range s.AttachmentsFrom(0) {
+				if own := a.Volume == c.Target || a.Volume == v.ID && a.Snapshot != uuid.Nil; !own {
+					traffic := gateways[a.Gateway].Traffic[a.ID]
+					answer.Requests += traffic.Reads + traffic.Writes
+				}
+			}
+			return err
+		})
+	}
+}
+
+func pauseMove(p *params) operation {
+	run, dryRun := p.moveRun(), p.flag("DryRun")
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		control, ok := m.(writerControl)
+		if !ok {
+			return attempted(nil)
+		}
+		return attempted(control.PauseMove(ctx, run, dryRun))
+	}
+}
+
+func swapMove(p *params) operation {
+	c := fsm.SwapMove{MoveRun: p.moveRun()}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		_, err := m.Do(ctx, c)
+		return attempted(err)
+	}
+}
+
+// attempted renders the result of a pause or swap.
+func attempted(err error) (reply, error) {
+	if e, ok := errors.AsType[*fsm.Error](err); ok && (e.Kind == fsm.Occupied || e.Kind == fsm.Stale) {
+		return &client.MoveAttemptReply{Obstacle: e.Detail}, nil
+	}
+	return new(client.MoveAttemptReply), err
+}
+
+func cancelMove(p *params) operation { return just(fsm.CancelMove{Path: p.required("File")}) }
+
+func adoptMove(p *params) operation {
+	return just(fsm.AdoptMove{Path: p.required("File"), Pool: p.optional("Pool")})
+}
+
+func renderMoves(s *fsm.State) (moves []client.VolumeMove) {
+	for _, v := range s.Moving() {
+		move := client.VolumeMove{File: v.Path, Superseded: v.Superseded()}
+		if !v.Superseded() {
+			target, _ := s.VolumeByID(v.Move.Target)
+			move.Pool, move.Idle = target.Pool, (s.Clock()-v.Move.Renewed)/second
+		} else if pool, err := s.PoolOf(v.Tombstone.Range.First); err == nil {
+			move.Pool = pool.Name
+		}
+		moves = append(moves, move)
+	}
+	return moves
+}
+
+// nameOf returns the path of a volume, or describes the target of a move, which has none.
+func nameOf(s *fsm.State, v fsm.Volume) string {
+	if !v.IsTarget() {
+		return v.Path
+	}
+	source, _ := s.VolumeByID(v.TargetOf)
+	return "the unfinished copy of " + cmp.Or(source.Path, "a deleted volume")
+}
