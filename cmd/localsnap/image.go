@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
-// imageTransfer holds the flags that import and export share.
+// imageTransfer holds the flags that import, export and move share.
 type imageTransfer struct {
 	Gateway  gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
 	Patience time.Duration  `default:"10m" help:"How long to retry an unreachable gateway or metadata server during the copy. The gateway's first response may take 10s. Default: ${default}."`

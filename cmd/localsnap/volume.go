@@ -25,7 +25,8 @@ type volumeCmd struct {
 	Space   volumeSpace   `cmd:"" help:"Show the space used by a volume and each of its snapshots."`
 	Extend  volumeExtend  `cmd:"" help:"Increase the size of a volume."`
 	Limit   volumeLimit   `cmd:"" help:"Limit the IOPS and bandwidth of a volume."`
-	Rename  volumeRename  `cmd:"" help:"Rename or move a volume."`
+	Rename  volumeRename  `cmd:"" help:"Change the path of a volume."`
+	Move    volumeMove    `cmd:"" help:"Move a volume to another pool while it is in use."`
 	Chown   volumeChown   `cmd:"" help:"Give a volume or directory to another user."`
 	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`

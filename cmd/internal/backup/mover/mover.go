@@ -1,0 +1,248 @@
+// Package mover moves a volume to another pool while it is in use. It is a client of the cluster: the
+// metadata chooses the steps and guards the swap (fsm/move.go), and the mover copies through a gateway.
+//
+// A round takes a snapshot and copies all snapshots up to that one. The first round also compares the copy with
+// the volume. Further rounds catch up with the writer until one is short, and the last runs while the writer is
+// paused. The mover has no durable state, so it can be killed at any point and resumed on any machine.
+package mover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+const (
+	// shortRound is the duration of a round after which the writer is paused. A pause cannot hold a
+	// round above longRound.
+	shortRound = time.Second
+	longRound  = 4 * time.Second
+	// maxAttempts is the number of pauses after which a run gives up.
+	maxAttempts = 3
+
+	// maxThrottle is how long a run may slow the writer.
+	maxThrottle = time.Minute
+	// minBandwidth is the lowest throttle, in bytes per second.
+	minBandwidth = 256 << 10
+
+	// renewPeriod is the interval of the mover's reports to the leader.
+	renewPeriod = 2 * time.Second
+	// idleRequests is the number of other clients' requests per renewPeriod up to which a cluster is idle.
+	idleRequests = 4
+)
+
+// ErrUnfinished wraps an error after which the move must be resumed or canceled.
+var ErrUnfinished = errors.New("the move is unfinished")
+
+// Mover is one run of a move. Set its exported fields, and call Run once.
+type Mover struct {
+	API      *client.Client // with the rights of an administrator
+	Open     func(ctx context.Context, export string) (nbd.Device, error)
+	Patience time.Duration // how long to retry while a gateway or the leader is unreachable
+	Note     func(string)  // receives messages for the operator
+
+	run     client.MoveRun
+	reached bool // the gateway has opened an export of this cluster
+
+	total, done atomic.Uint64 // see Progress
+	busy        atomic.Bool   // other clients use the cluster
+
+	mu          sync.Mutex // guards the fields below
+	position    client.MovePosition
+	bandwidth   uint64    // of the throttle; 0 for none
+	throttleEnd time.Time // zero until the first throttle
+}
+
+// Result describes a finished move.
+type Result struct {
+	Moved bool          // false if the volume was in place already
+	Pause time.Duration // from the request that paused the writer until the swap
+}
+
+// Progress returns an estimate of the bytes to copy and compare, and the bytes done. It may be called
+// during Run.
+func (m *Mover) Progress() (total, done uint64) {
+	done = m.done.Load()
+	return max(m.total.Load(), done+done/100), done
+}
+
+// call sends an API request with m.Patience as its timeout.
+func call[Request, Reply any](ctx context.Context, m *Mover, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
+	ctx, cancel := m.patiently(ctx)
+	defer cancel()
+	return do(ctx, request)
+}
+
+var errTimeout = errors.New("the cluster has not completed a request in time: run localsnap doctor")
+
+func (m *Mover) patiently(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, m.Patience, errTimeout)
+}
+
+// Run moves a volume to a pool, or resumes that move.
+func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
+	if err := m.reachGateway(ctx); err != nil {
+		return Result{}, err
+	}
+	request := client.BeginMoveRequest{File: volume, Pool: pool, Mover: uuid.NewString()}
+	begun, err := call(ctx, m, m.API.BeginMove, request)
+	if err != nil || begun.Target == 0 {
+		return Result{}, err
+	}
+	if begun.Inherited > 0 {
+		m.Note(fmt.Sprintf("%s is a clone and becomes independent, which takes up to %s more space per replica", volume, bytesize.About(begun.Inherited)))
+	}
+	m.run = client.MoveRun{Target: begun.Target, Mover: request.Mover}
+	m.total.Store(2*begun.Bytes - begun.Copied)
+
+	ctx, stop := context.WithCancel(ctx)
+	var renewing sync.WaitGroup
+	defer renewing.Wait()
+	defer stop()
+	renewing.Go(func() { m.keepRenewing(ctx) })
+
+	pause, err := m.finish(ctx)
+	if err != nil && !client.Refused(err, client.NotExist) { // otherwise another command is in charge
+		err = fmt.Errorf("%w; %w", err, ErrUnfinished)
+	}
+	return Result{Moved: err == nil, Pause: pause}, err
+}
+
+// finish copies the volume and swaps it. It returns the duration of the last pause.
+func (m *Mover) finish(ctx context.Context) (time.Duration, error) {
+	for attempt := 1; ; attempt++ {
+		obstacle, err := m.catchUp(ctx)
+		began := time.Now()
+		if err == nil && obstacle == "" {
+			obstacle, err = m.swap(ctx)
+		}
+		if err != nil || obstacle == "" {
+			return time.Since(began), err
+		}
+		if attempt == maxAttempts {
+			return 0, fmt.Errorf("%s to switch to the new pool have failed, the last because %s", english.Plural(maxAttempts, "attempt", ""), obstacle)
+		}
+		m.Note("cannot switch to the new pool yet, because " + obstacle)
+		if err := sleep.For(ctx, shortRound); err != nil { // the writer completes the requests that have waited
+			return 0, err
+		}
+	}
+}
+
+// catchUp copies rounds until the next one should fit into a pause. It returns an obstacle if the writer
+// stays ahead.
+func (m *Mover) catchUp(ctx context.Context) (obstacle string, err error) {
+	var previous time.Duration
+	for {
+		began, before := time.Now(), m.done.Load()
+		if err := m.round(ctx); err != nil {
+			return "", err
+		}
+		took, bytes := time.Since(began), m.done.Load()-before
+		waited, err := m.awaitOthers(ctx)
+		switch {
+		case err != nil:
+			return "", err
+		case waited:
+			took = 0 // the next round is not comparable
+		case took <= shortRound:
+			return "", nil
+		case previous == 0 || took < previous*3/4:
+		case took <= 2*shortRound || bytes <= pieceSize: // a slower writer would gain little
+			return "", nil
+		case m.throttle(ctx, uint64(float64(bytes)/took.Seconds()/4)):
+		case took <= longRound:
+			return "", nil
+		default:
+			return "the volume is written faster than it can be copied (localsnap volume limit can slow it)", nil
+		}
+		previous = took
+	}
+}
+
+// awaitOthers waits until only the writer keeps the volume from being swapped.
+func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
+	for noted := ""; ; {
+		found, err := call(ctx, m, m.API.PauseMove, client.PauseMoveRequest{MoveRun: m.run, DryRun: true})
+		if err != nil || found.Obstacle == "" {
+			return noted != "", err
+		}
+		m.mu.Lock()
+		m.bandwidth = 0
+		m.mu.Unlock()
+		if found.Obstacle != noted {
+			noted = found.Obstacle
+			m.Note("waiting, because " + noted)
+		}
+		if err := sleep.For(ctx, renewPeriod); err != nil {
+			return true, err
+		}
+	}
+}
+
+// swap pauses the writer, copies the last round, and swaps the volume with its copy.
+func (m *Mover) swap(ctx context.Context) (obstacle string, err error) {
+	paused, err := call(ctx, m, m.API.PauseMove, client.PauseMoveRequest{MoveRun: m.run})
+	if err != nil || paused.Obstacle != "" {
+		return paused.Obstacle, err
+	}
+	if err := m.round(ctx); err != nil {
+		return "", err
+	}
+	swapped, err := call(ctx, m, m.API.SwapMove, m.run)
+	return swapped.Obstacle, err
+}
+
+// throttle limits the writer to a number of bytes per second. It returns false if the time for that is used up.
+func (m *Mover) throttle(ctx context.Context, bandwidth uint64) bool {
+	bandwidth = max(bandwidth, minBandwidth)
+	m.mu.Lock()
+	first := m.throttleEnd.IsZero()
+	if first {
+		m.throttleEnd = time.Now().Add(maxThrottle - 3*renewPeriod) // the leader and the gateway apply it for that much longer
+	}
+	m.bandwidth = bandwidth
+	allowed := time.Now().Before(m.throttleEnd)
+	m.mu.Unlock()
+	if first {
+		m.Note(fmt.Sprintf("slowing the volume to %s/s for at most a minute, so that the copy can catch up", bytesize.About(bandwidth)))
+	}
+	m.renew(ctx)
+	return allowed
+}
+
+// keepRenewing reports to the leader until ctx ends, and finds out whether the cluster is busy.
+func (m *Mover) keepRenewing(ctx context.Context) {
+	for before := uint64(0); ctx.Err() == nil; sleep.For(ctx, renewPeriod) {
+		now := m.renew(ctx)
+		m.busy.Store(now < before || now > before+idleRequests)
+		before = now
+	}
+}
+
+// renew saves the position, extends the throttle, and returns client.RenewMoveReply.Requests. A failure is
+// harmless, and the next step reports one that lasts.
+func (m *Mover) renew(ctx context.Context) (requests uint64) {
+	m.mu.Lock()
+	request := client.RenewMoveRequest{MovePosition: m.position}
+	if time.Now().Before(m.throttleEnd) {
+		request.Bandwidth = m.bandwidth
+	}
+	m.mu.Unlock()
+	request.MoveRun = m.run
+	ctx, cancel := context.WithTimeout(ctx, renewPeriod)
+	defer cancel()
+	reply, _ := m.API.RenewMove(ctx, request)
+	return reply.Requests
+}
