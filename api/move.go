@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 
@@ -46,6 +47,8 @@ func beginMove(p *params) operation {
 				answer.Copied = min(answer.Bytes, cmp.Or(spaceOf(m, v.Move.Target), new(client.Space)).Used)
 			}
 			pool, _ := s.Pool(c.Pool) // Check has found it
+			old, _ := s.Pool(v.Pool)
+			answer.Replicas, answer.OldReplicas = pool.Replicas, old.Replicas
 			free := writable(pool.Newest().Of(s.AllCopysets()), poolDisks(s, presences))
 			if needed := answer.Bytes - answer.Copied; needed > free {
 				return refuse(client.InvalidStatus, "%s needs %s in pool %s, which has %s free: add or start drives, or delete snapshots",
@@ -195,20 +198,62 @@ func renewMove(p *params) operation {
 func pauseMove(p *params) operation {
 	run, dryRun := p.moveRun(), p.flag("DryRun")
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		control, ok := m.(writerControl)
-		if !ok {
-			return attempted(nil)
+		err := checkDestination(m, run)
+		if control, ok := m.(writerControl); ok && err == nil {
+			err = control.PauseMove(ctx, run, dryRun)
 		}
-		return attempted(control.PauseMove(ctx, run, dryRun))
+		return attempted(err)
 	}
 }
 
 func swapMove(p *params) operation {
 	c := fsm.SwapMove{MoveRun: p.moveRun()}
 	return func(ctx context.Context, m Metadata) (reply, error) {
+		if err := checkDestination(m, c.MoveRun); err != nil {
+			return attempted(err)
+		}
 		_, err := m.Do(ctx, c)
 		return attempted(err)
 	}
+}
+
+// checkDestination returns an Occupied error if a fault of the new pool would make the volume less available or
+// less redundant than it is. The copy of a sparse volume can succeed nonetheless.
+func checkDestination(m Metadata, run fsm.MoveRun) error {
+	presences, err := m.Presences()
+	if err != nil {
+		return err
+	}
+	return m.ReadLocal(func(s *fsm.State) error {
+		source, err := s.MoveSource(run)
+		if err != nil {
+			return nil // the pause or swap decides, because a repeated swap succeeds
+		}
+		target, _ := s.VolumeByID(run.Target)
+		pool, _ := s.Pool(target.Pool)
+		copysets, disks := s.AllCopysets(), poolDisks(s, presences)
+		wanted := pool.Replicas
+		for _, set := range s.RangeOf(source).Of(copysets) {
+			serving := slices.DeleteFunc(slices.Clone(set.Members), func(m chunk.Member) bool { return !disks[m.Chunkserver].serves(set, m) })
+			wanted = min(wanted, len(serving))
+		}
+		health, full := client.Pool{Replicas: wanted}, false
+		for _, set := range s.RangeOf(target).Of(copysets) {
+			full = countCopyset(&health, set, disks) || full
+		}
+		var fault client.PoolHealth
+		switch {
+		case health.Waiting+health.Unavailable > 0:
+			fault = client.PoolUnavailable
+		case full:
+			fault = client.PoolFull
+		case health.Degraded > 0:
+			fault = client.PoolDegraded
+		default:
+			return nil
+		}
+		return &fsm.Error{Kind: fsm.Occupied, Detail: fmt.Sprintf("pool %s is %s (see localsnap doctor)", pool.Name, fault)}
+	})
 }
 
 // attempted renders the result of a pause or swap.

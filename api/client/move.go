@@ -64,6 +64,9 @@ type BeginMoveReply struct {
 	Bytes     uint64 // of the complete copy
 	Copied    uint64 // by earlier runs
 	Inherited uint64 // the part of Bytes that a clone has shared with its ancestors so far
+
+	Replicas    int // of the new pool
+	OldReplicas int // of the current pool
 }
 
 // MoveRun identifies a run of a mover.

@@ -103,6 +103,9 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 	if begun.Inherited > 0 {
 		m.Note(fmt.Sprintf("%s is a clone and becomes independent, which takes up to %s more space per replica", volume, bytesize.About(begun.Inherited)))
 	}
+	if begun.Replicas < begun.OldReplicas {
+		m.Note(fmt.Sprintf("pool %s has fewer replicas: %s will have %d instead of %d", pool, volume, begun.Replicas, begun.OldReplicas))
+	}
 	m.run = client.MoveRun{Target: begun.Target, Mover: request.Mover}
 	m.total.Store(2*begun.Bytes - begun.Copied)
 
@@ -224,7 +227,7 @@ func (m *Mover) throttle(ctx context.Context, bandwidth uint64) bool {
 
 // keepRenewing reports to the leader until ctx ends, and finds out whether the cluster is busy.
 func (m *Mover) keepRenewing(ctx context.Context) {
-	for before := uint64(0); ctx.Err() == nil; sleep.For(ctx, renewPeriod) {
+	for before := m.renew(ctx); sleep.For(ctx, renewPeriod) == nil; {
 		now := m.renew(ctx)
 		m.busy.Store(now < before || now > before+idleRequests)
 		before = now
