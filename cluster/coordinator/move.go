@@ -120,7 +120,9 @@ func (l *leader) advanceMove(ctx context.Context, c fsm.AdvanceMove) (any, error
 		return nil, err
 	}
 	if closed {
-		return l.node.Apply(ctx, c)
+		if value, err := l.node.Apply(ctx, c); !refused(err, fsm.Occupied) {
+			return value, err
+		}
 	}
 	_, err = l.node.Apply(ctx, fsm.Unreserve{User: fsm.Root, UUID: v.Move.Step.Reservation})
 	return nil, cmp.Or(err, cluster.ErrBusy)
