@@ -217,6 +217,8 @@ func (p *play) event(words []string) {
 		p.world.must(p.t, attach)
 	case "claim": // claim <word that names a reservation>
 		p.world.must(p.t, fsm.Claim{Reservation: uuid.MustParse(p.uuids[words[1]]), Gateway: "g"})
+	case "move": // move <path> <pool>
+		p.world.must(p.t, fsm.BeginMove{Path: words[1], Pool: words[2], Mover: uuid.MustParse(exampleUUID)})
 	case "flatten": // flatten <path> <percent>
 		v := p.world.volume(p.t, words[1])
 		p.world.must(p.t, fsm.FlattenProgress{Volume: v.ID, Percent: number(2)})

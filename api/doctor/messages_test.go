@@ -98,6 +98,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.BackupJobs.Jobs[1].Name, e.BackupJobs.Jobs[1].Repository = "offsite", "/copy"
 	},
 
+	"an abandoned move": func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", Idle: 3600}} },
+	"a forgotten move":  func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
+
 	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },
 	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },
 	"a failing heartbeat":   func(e *Evidence) { e.Watch.HeartbeatFailure = "refused" },

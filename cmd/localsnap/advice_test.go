@@ -76,6 +76,10 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.run(append(o.cover("localsnap copyset accept-loss --volume"), "/v", "--help")...) // package role runs it after corruption
 	o.run(append(o.cover("localsnap notify set --heartbeat URL"), "--help")...)
 
+	for _, flag := range []string{"--cancel", "--adopt"} { // package role runs both on real moves
+		o.run(append(o.cover("localsnap volume move"), "/v", flag)...)
+	}
+
 	// The advice for nodes is only parsed here. TestAdviceForNodes in package integration follows it.
 	o.follow("localsnap drive list")
 	for _, command := range []string{

@@ -62,6 +62,8 @@ func TestExtremeValues(t *testing.T) {
 		t.Errorf("the restored volume is %+v", restored.FileInfo)
 	}
 	a.run("backup", "failover", "--json") // of the user's own standby volume
+	a.run("pool", "create", "other", "--replicas=1")
+	a.run("volume", "move", u.dir+"/r", "--pool=other", "--gateway="+a.gateway)
 }
 
 // extremeSite is a cluster, and its administrator.

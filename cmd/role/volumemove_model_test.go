@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/mutants"
 )
 
 var (
@@ -343,4 +344,16 @@ func (s *moveStory) checkSpace() {
 			s.t.Errorf("chunkserver %d has the volumes %v, but only %d exists", i, ids, live)
 		}
 	}
+}
+
+func TestMoveMutants(t *testing.T) {
+	const model = "TestMoveModel"
+	mutants.Hunt{Args: []string{"-move-seed", "1", "-move-seeds", "4"}}.Catch(t, []mutants.Mutant{
+		{Name: "swap after a write", File: "../../fsm/moveswap.go", Old: "saved.UUID == uuid.Nil || saved.Seq != v.Move.Copied", New: "saved.Hidden", By: model,
+			More: []mutants.Edit{{Old: "s.replace(v, target)", New: "for _, a := range s.Holders(v.ID) { remove(s, a) }; s.replace(v, target)"}}},
+		{Name: "ignore the ranges of the twin", File: "../../api/move.go", Old: "slices.Concat(a.Ranges, b.Ranges)", New: "a.Ranges", By: "TestMoveOverDeletedTwin"},
+		{Name: "claim by the cached ID", File: "../../chunkserver/gateway/tenure.go", Old: "Idle: idle,", New: "Idle: idle, Volume: d.found.ID,", By: "TestAdoptionAfterThePoolWasDeleted"},
+		{Name: "ignore reported tombstones", File: "../../cluster/coordinator/tombstone.go", Old: "len(news.Tombstones) > 0", New: "false", By: model},
+		{Name: "read despite a tombstone", File: "../../chunkserver/replica/primary.go", Old: "if c.moved(e.Ref.Volume)", New: "if false", By: "TestAdoptionOfAnUnknownPool"},
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -21,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -511,6 +513,8 @@ func TestAdoptionOfAnUnknownPool(t *testing.T) {
 func TestAdoptionAfterThePoolWasDeleted(t *testing.T) {
 	movingTest(t, func(t *testing.T, m *moving) {
 		m.move("fast")
+		m.closeDisk()
+		m.store(m.places[0]) // the disk knows the second of three IDs
 		backup := m.backup()
 		m.move("default")
 		m.store(m.places...)
@@ -519,6 +523,161 @@ func TestAdoptionAfterThePoolWasDeleted(t *testing.T) {
 		m.restore(backup)
 		m.awaitPool("default", "to resume", inPlace)
 		m.must(m.users.AdoptMove(m.ctx, client.AdoptMoveRequest{File: "/v"}), "adopt")
+		m.verify()
+	})
+}
+
+// The twin of a deleted snapshot stays in the target, and a later branch sees its blocks.
+func TestMoveOverDeletedTwin(t *testing.T) {
+	movingTest(t, func(t *testing.T, m *moving) {
+		m.snapshot("/v", "deleted")
+		m.runUntil("DryRun", 1)
+		m.unreserve()
+		m.rollback("/v", "deleted", false)
+		m.deleteSnapshot("/v", "deleted")
+		m.discard("/v", m.places[0], chunk.BlockSize)
+		m.detach("/v")
+		m.move("fast")
+		m.verify()
+	})
+}
+
+func TestMoveGivesWay(t *testing.T) {
+	movingTest(t, func(t *testing.T, m *moving) {
+		var writes, most atomic.Int64
+		m.at = func(point string) {
+			switch {
+			case point == "GetMoveRanges" && most.Load() == 0:
+				for range 40 {
+					m.store(m.places[0])
+					time.Sleep(100 * time.Millisecond)
+				}
+			case point == "write":
+				writes.Add(1)
+				time.Sleep(time.Millisecond)
+				most.CompareAndSwap(0, writes.Load())
+			}
+		}
+		m.store(10<<20, 20<<20, 30<<20, 40<<20, 50<<20)
+		m.move("fast")
+		if most.Load() != 4 {
+			t.Errorf("%d writes were in flight beside another client", most.Load())
+		}
+	})
+}
+
+func TestMoveAwaitsTheUpgrade(t *testing.T) {
+	movingTest(t, func(t *testing.T, m *moving) {
+		hello := wire.Hello{Role: wire.RoleGateway, Session: "old/" + uuid.NewString()}
+		old, err := wire.Dial(m.ctx, dialerOf(t), address.Controls(m.addresses)[m.leader()], hello, wire.RejectAll{})
+		m.must(err, "connect an old gateway")
+		m.must(wire.Ask(m.ctx, old, wire.KindHeld, wire.Held{Ranges: true, Yields: true}, nil), "report its version")
+		m.refused(m.run(m.ctx, "fast"), client.NotSupported)
+		old.Close()
+
+		_, err = m.servers[m.leader()].server.node.Apply(m.ctx, fsm.RegisterChunkserver{Store: uuid.New(), Address: "old", Pools: true})
+		m.must(err, "register an old chunkserver")
+		if err := m.run(m.ctx, "fast"); err == nil || !strings.Contains(err.Error(), "the drive at old") {
+			t.Errorf("the move returned %v", err)
+		}
+	})
+}
+
+// A striped volume of an exact size is moved, and then used like any other.
+func TestLifeAfterAMove(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		const size = 70<<20 + 3*chunk.BlockSize
+		m := startMoving(t, 1, 0, 60<<10, 64<<10, 200<<10, chunk.Size, 64<<20, size-chunk.BlockSize)
+		m.createPool("fast", "", 1)
+		m.must(m.deleteFile("/v"), "delete")
+		m.must(m.users.CreateFile(m.ctx, client.CreateFileRequest{User: "ann", File: "/v", Bytes: size, StripeUnit: 64 << 10, StripeCount: 4}), "create")
+		m.store(m.places[1:]...)
+		m.snapshot("/v", "s")
+		m.store(m.places[:4]...)
+		m.move("fast")
+		if m.info().FileLength != size || !m.noted("will have 1 instead of 3") {
+			t.Errorf("moved: %+v, %q", m.info(), m.notes)
+		}
+		m.store(m.places[5])
+		m.clone("/v", "s", "/clone")
+		m.write("/clone", m.places[2])
+		(&moveStory{moving: m}).rollBack("s", true)
+		m.verify()
+		m.flatten("/clone")
+		m.flattened("/clone")
+
+		m.move("default")
+		names := slices.Sorted(maps.Keys(m.volumes["/v"].snapshots))
+		m.rollback("/v", names[0], false) // the undo snapshot has the time as its name
+		m.verify()
+		m.deleteSnapshot("/v", "s")
+		m.gone("/v", "s")
+		m.delete("/v")
+		m.purgeTrash()
+		m.await("the purges", m.idle)
+		m.compare()
+	})
+}
+
+// fillableDisk has no free space while full is set.
+type fillableDisk struct {
+	vfs.FS
+	full *atomic.Bool
+}
+
+func (d fillableDisk) Space() (vfs.Space, error) {
+	space, err := d.FS.Space()
+	if d.full.Load() {
+		space.Free.Bytes = 0
+	}
+	return space, err
+}
+
+func TestMoveToAFaultyPool(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		m := startMoving(t, 1, scattered(1)...)
+		m.store(m.places[:3]...)
+		first, second := m.addDisk("ssd"), m.addDisk("ssd")
+		m.stop(&m.chunkservers[first])
+		var full atomic.Bool
+		c := &Chunkserver{Dir: m.chunkserverDir(first), Listen: m.first.Plus(first), Servers: m.addresses, Class: "ssd", network: networkOf(t)}
+		c.Store = storeOf(t, c.Dir)
+		c.Store.FS = fillableDisk{c.Store.FS, &full}
+		m.must(c.open(), "open the chunkserver")
+		m.chunkservers[first] = start(nil, c.serve)
+		m.createPool("fast", "ssd", 2)
+		m.awaitPool("fast", "to start", inPlace)
+
+		// The pool loses a replica, and then fills up.
+		ctx, kill := context.WithCancel(m.ctx)
+		defer kill()
+		m.stop(&m.chunkservers[second])
+		m.at = func(point string) {
+			switch {
+			case point == "PauseMove":
+				t.Errorf("the writer was paused; notes: %q", m.notes)
+			case point != "DryRun":
+			case m.noted("pool fast is full"):
+				kill()
+			case m.noted("pool fast is degraded"):
+				full.Store(true)
+			}
+		}
+		if err := m.run(ctx, "fast"); !errors.Is(err, context.Canceled) {
+			t.Fatalf("the move returned %v", err)
+		}
+		m.store(m.places...)
+		if err := m.run(m.ctx, "fast"); !errors.Is(err, nbd.ErrNoSpace) && !client.Refused(err, client.InvalidStatus) {
+			t.Fatalf("the move to a full pool returned %v", err)
+		}
+
+		full.Store(false)
+		m.startChunkserver(second)
+		m.awaitPool("fast", "to recover", inPlace)
+		m.at = func(string) {}
+		m.move("fast")
 		m.verify()
 	})
 }

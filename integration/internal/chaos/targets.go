@@ -53,6 +53,7 @@ func targets(releases []string) []target {
 		fixed("mutants", 14, goTest(store, "TestMutants", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
+		fixed("move-limits", 5, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("nemesis", 16, goTest(nemesis, "", "-long -skip ^Test(Soak|LinkFaults|GuestSurvivesMigrations)$")),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
@@ -83,6 +84,9 @@ func targets(releases []string) []target {
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",
 				"-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10 -pair-seed %[1]d -pair-rounds 40", seed)}
+		}),
+		repeated("moves", 3, 150*time.Second, func(seed uint64) []step {
+			return []step{goTest("cmd/role", "TestMoveModel", "-move-seed %d -move-seeds 16", seed)}
 		}),
 		// The tests of the next four targets choose their own seeds or need none.
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
