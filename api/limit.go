@@ -20,6 +20,7 @@ func limitFile(p *params) operation {
 func lowerLimit(p *params) operation {
 	return just(fsm.LowerLimit{
 		User: p.required("User"), Path: p.required("File"), IOPS: p.number("IOPS", math.MaxUint32, 0), Bandwidth: p.number("Bandwidth", math.MaxInt64, 0),
+		Adjustable: p.flag("Adjustable"),
 	})
 }
 

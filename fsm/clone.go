@@ -285,7 +285,7 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 		Parent: snap.UUID, Flattening: !c.Lazy,
 	}
 	if s.Format() >= 6 {
-		v.Limit = source.Limit
+		v.Limit, v.Headroom = source.Limit, source.Headroom
 	}
 	put(s, v)
 	return s.record(t)

@@ -45,7 +45,7 @@ const (
 	//	   exact sizes (size.go); healed backups (lastbackup.go); encrypted volumes (encryption.go);
 	//	   groups of volumes (membership.go), and staged updates (standby.go);
 	//	   standby volumes that Root creates regardless of its own quota (standby.go)
-	//	8  members that are out but still current (current.go);
+	//	8  members that are out but still current (current.go); adjustable rate limits (limit.go);
 	//	   the steps of events, and the heartbeat (event.go); the lag of a run (backuprun.go);
 	//	   the refusal of a repository's copy (backupjob.go); a runner's exposed files (runner.go);
 	//	   tokens that expire or only read (token.go), revoked links (login.go), the actors of events (activity.go);
@@ -202,6 +202,9 @@ func admit(c Command, format uint64) (Command, error) {
 		return nil, errNotUpgraded
 	}
 	if r, ok := c.(Reconfigure); ok && format < 8 && r.marksCurrent() {
+		return nil, errNotUpgraded
+	}
+	if l, ok := c.(LowerLimit); ok && format < 8 && l.Adjustable { // the rates would become binding
 		return nil, errNotUpgraded
 	}
 	if t, ok := c.(CreateToken); ok && format < 8 && t.Token.restricted() {

@@ -28,6 +28,10 @@ type LowerLimit struct {
 	Path      string
 	IOPS      uint64
 	Bandwidth uint64
+
+	// Adjustable sets rates that the owner can raise again, up to the volume's binding limit. That is
+	// the limit that the commands without Adjustable have set.
+	Adjustable bool `json:",omitempty" since:"8"`
 }
 
 func (c LimitVolume) apply(s *State) (any, error) {
@@ -36,7 +40,7 @@ func (c LimitVolume) apply(s *State) (any, error) {
 	}
 	v, err := s.liveVolume(c.User, c.Path)
 	if err == nil {
-		s.setLimit(v, c.Limit)
+		s.setLimit(v, c.Limit, c.Limit)
 	}
 	return nil, err
 }
@@ -46,10 +50,45 @@ func (c LowerLimit) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v, err := s.liveVolume(c.User, c.Path)
-	if err == nil {
-		s.setLimit(v, chunk.Limit{IOPS: stricter(v.Limit.IOPS, c.IOPS), Bandwidth: stricter(v.Limit.Bandwidth, c.Bandwidth), Burst: v.Limit.Burst})
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	binding := v.bindingLimit()
+	if !c.Adjustable {
+		s.setLimit(v, c.lower(v.Limit), c.lower(binding))
+		return nil, nil
+	}
+	const advice = "an administrator can raise it with localsnap volume limit"
+	switch allowed := c.lower(binding); {
+	case c.IOPS > allowed.IOPS:
+		return nil, refuse(InvalidArgument, "volume %s has a binding limit of %d operations per second: %s", c.Path, binding.IOPS, advice)
+	case c.Bandwidth > allowed.Bandwidth:
+		return nil, refuse(InvalidArgument, "volume %s has a binding limit of %d bytes per second: %s", c.Path, binding.Bandwidth, advice)
+	}
+	adjusted := v.Limit
+	adjusted.IOPS = cmp.Or(c.IOPS, adjusted.IOPS)
+	adjusted.Bandwidth = cmp.Or(c.Bandwidth, adjusted.Bandwidth)
+	s.setLimit(v, adjusted, binding)
+	return nil, nil
+}
+
+// lower returns l with those rates of c that are stricter.
+func (c LowerLimit) lower(l chunk.Limit) chunk.Limit {
+	return chunk.Limit{IOPS: stricter(l.IOPS, c.IOPS), Bandwidth: stricter(l.Bandwidth, c.Bandwidth), Burst: l.Burst}
+}
+
+// headroom records that the owner of a volume has chosen lower rates than its binding limit.
+type headroom struct {
+	Exists  bool
+	Binding chunk.Limit `json:",omitzero"`
+}
+
+// bindingLimit returns the limit that only an administrator can raise.
+func (v Volume) bindingLimit() chunk.Limit {
+	if v.Headroom.Exists {
+		return v.Headroom.Binding
+	}
+	return v.Limit
 }
 
 // stricter returns the lower of two limits, where 0 means unlimited.
@@ -67,9 +106,13 @@ func checkLimit(l chunk.Limit) error {
 	return nil
 }
 
-func (s *State) setLimit(v Volume, l chunk.Limit) {
-	if v.Limit != l {
-		v.Limit = l
+func (s *State) setLimit(v Volume, l, binding chunk.Limit) {
+	var room headroom
+	if l != binding {
+		room = headroom{Exists: true, Binding: binding}
+	}
+	if v.Limit != l || v.Headroom != room {
+		v.Limit, v.Headroom = l, room
 		put(s, v)
 		s.setMeta(metaLimited, s.index)
 	}

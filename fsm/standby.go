@@ -156,7 +156,7 @@ func (c CreateStandby) apply(s *State) (any, error) {
 	must(err)
 	v.Mark, v.Restored = Restoring, Restored{State: Standby, Cluster: c.Cluster, Source: c.Source}
 	if r.User == Root {
-		v.Limit = chunk.Limit{} // the parent's limit would throttle the restore
+		v.Limit, v.Headroom = chunk.Limit{}, headroom{} // the parent's limit would throttle the restore
 	}
 	s.setOwner(v, c.Owner)
 	reservation, err := r.apply(s)

@@ -43,6 +43,8 @@ type Volume struct {
 	Mark      Mark `json:",omitempty"` // set while the content is incomplete
 	Encrypted bool `json:",omitempty"` // see encryption.go
 
+	Headroom headroom `json:",omitzero"` // see LowerLimit.Adjustable
+
 	Limit chunk.Limit `json:",omitzero"`  // see LimitVolume
 	Label string      `json:",omitempty"` // see LabelVolume
 	Group string      `json:",omitempty"` // see membership.go

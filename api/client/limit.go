@@ -42,6 +42,10 @@ type LowerLimitRequest struct {
 	File      string
 	IOPS      uint64
 	Bandwidth uint64
+
+	// Adjustable sets rates that another such request can raise again. The cluster refuses rates above
+	// the limit that was set without Adjustable.
+	Adjustable bool
 }
 
 // Limit is the I/O rate limit that all clients of a volume share. Zero means unlimited.
