@@ -33,6 +33,7 @@ func (controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetC
 		csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
 		csi.ControllerServiceCapability_RPC_CLONE_VOLUME,
 		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME,
+		csi.ControllerServiceCapability_RPC_MODIFY_VOLUME,
 		csi.ControllerServiceCapability_RPC_GET_CAPACITY,
 		csi.ControllerServiceCapability_RPC_GET_VOLUME_HEALTH,
 	} {
@@ -76,7 +77,7 @@ func checkCapabilities(migratable bool, wanted ...*csi.VolumeCapability) error {
 			csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY:
 		case csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER:
 			if !migratable || w.GetBlock() == nil {
-				return refuse(codes.InvalidArgument, `ReadWriteMany is only for the migration of virtual machines: it needs volumeMode Block, and a class with the parameter migratable: "true"`)
+				return refuse(codes.InvalidArgument, `ReadWriteMany is only for the migration of virtual machines: it needs volumeMode Block, and a class with the parameter migratable: "true". To share files between pods, see docs/use/shared-files.md`)
 			}
 		default:
 			return refuse(codes.InvalidArgument, fmt.Sprintf("unsupported access mode %v: a volume has either one writing node or any number of reading nodes", w.GetAccessMode().GetMode()))

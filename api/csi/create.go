@@ -26,6 +26,13 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err != nil {
 		return nil, err
 	}
+	attributes, err := parseAttributes(r.MutableParameters)
+	if err != nil {
+		return nil, err
+	}
+	if attributes.exceeds(class) {
+		return nil, refuse(codes.InvalidArgument, "the VolumeAttributesClass has a higher rate than the StorageClass: use a StorageClass without iops and bandwidth")
+	}
 	if err := checkCapabilities(class.migratable, r.VolumeCapabilities...); err != nil {
 		return nil, err
 	}
@@ -69,6 +76,9 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	}
 	if err != nil {
 		return nil, err
+	}
+	if err := c.adjustLimit(ctx, file, attributes); err != nil { // retried, because the volume exists
+		return nil, refuse(codes.Unavailable, fmt.Sprintf("set the rate limit of %s: %v", file, err))
 	}
 	return &csi.CreateVolumeResponse{Volume: &csi.Volume{
 		VolumeId: file, CapacityBytes: int64(size), ContentSource: r.VolumeContentSource, VolumeContext: class.volumeContext(r),

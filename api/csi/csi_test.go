@@ -50,6 +50,7 @@ func TestSanity(t *testing.T) {
 	config.TargetPath, config.StagingPath = filepath.Join(dir, "target"), filepath.Join(dir, "staging")
 	config.TestVolumeSize = 2 * gib
 	config.IdempotentCount = 2
+	config.TestVolumeMutableParameters = map[string]string{"iops": "5000"}
 	sanity.Test(t, config)
 
 	cancel()

@@ -1,0 +1,72 @@
+package csi
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// attributes are the settings of a VolumeAttributesClass. A rate of 0 stays as it is.
+// The pool is not among them, because a move needs a gateway, and the controller has none.
+type attributes struct{ iops, bandwidth uint64 }
+
+func parseAttributes(given map[string]string) (attributes, error) {
+	for _, key := range slices.Sorted(maps.Keys(given)) {
+		if key != "iops" && key != "bandwidth" && !strings.HasPrefix(key, kubernetesPrefix) {
+			return attributes{}, refuse(codes.InvalidArgument, fmt.Sprintf("a VolumeAttributesClass cannot change %q: use iops or bandwidth", key))
+		}
+	}
+	p, err := parseParameters(given)
+	return attributes{p.iops, uint64(p.bandwidth)}, err
+}
+
+// exceeds reports whether a rate is above the limit of a storage class.
+func (a attributes) exceeds(class parameters) bool {
+	return class.iops != 0 && a.iops > class.iops || class.bandwidth != 0 && a.bandwidth > uint64(class.bandwidth)
+}
+
+// ControllerModifyVolume applies a VolumeAttributesClass.
+func (c controller) ControllerModifyVolume(ctx context.Context, r *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
+	if r.VolumeId == "" {
+		return nil, refuse(codes.InvalidArgument, "volume_id is required")
+	}
+	wanted, err := parseAttributes(r.MutableParameters)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := c.volume(ctx, r.VolumeId); err != nil {
+		return nil, err
+	}
+	if err := c.adjustLimit(ctx, r.VolumeId, wanted); err != nil {
+		return nil, err
+	}
+	return &csi.ControllerModifyVolumeResponse{}, nil
+}
+
+// adjustLimit sets rates that a later call can raise again.
+func (c controller) adjustLimit(ctx context.Context, file string, wanted attributes) error {
+	if wanted == (attributes{}) {
+		return nil
+	}
+	d := c.driver
+	err := d.API.LowerLimit(ctx, client.LowerLimitRequest{User: d.User, File: file, IOPS: wanted.iops, Bandwidth: wanted.bandwidth, Adjustable: true})
+	if err != nil {
+		return err
+	}
+	// Servers up to version 0.4.0 ignore Adjustable, and keep a lower rate without an error.
+	found, err := c.volume(ctx, file)
+	if err != nil {
+		return err
+	}
+	if l := found.Limit; l != nil && (l.IOPS < wanted.iops || l.Bandwidth < wanted.bandwidth) {
+		return refuse(codes.Unavailable, fmt.Sprintf("the cluster did not raise the rate limit of %s: upgrade its metadata servers", file))
+	}
+	return nil
+}
