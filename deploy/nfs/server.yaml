@@ -1,0 +1,92 @@
+# An NFSv4 server on a localsnap claim. docs/use/shared-files.md says how to fill in the clients and the image.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: nfs}
+data:
+  ganesha.conf: |
+    NFS_CORE_PARAM {
+      Protocols = 4;
+      Enable_UDP = false;
+      Enable_NLM = false;
+      Enable_RQUOTA = false;
+    }
+    NFSv4 {
+      Minor_Versions = 1, 2;
+      Only_Numeric_Owners = true;
+      # The next server reads from the volume which clients may reclaim their locks.
+      RecoveryBackend = fs;
+      RecoveryRoot = /volume/recovery;
+      # It waits that long for them, and continues as soon as all are back.
+      Grace_Period = 90;
+      # An idle client notices the new server only when it renews its lease.
+      Lease_Lifetime = 30;
+    }
+    NFS_KRB5 { Active_krb5 = false; }
+    EXPORT {
+      Path = /volume/files;
+      Pseudo = /files;
+      Protocols = 4;
+      FSAL { Name = VFS; }
+      # These IDs are fixed, so that clients see the same file system on any node and device.
+      Export_Id = 1;
+      Filesystem_Id = 1.1;
+      # NFS bypasses localsnap's authentication, so only the listed addresses have access.
+      Access_Type = None;
+      SecType = sys;
+      CLIENT {
+        Clients = CLIENTS;
+        Protocols = 4;
+        Access_Type = RW;
+        Squash = No_Root_Squash;
+      }
+    }
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: nfs}
+spec:
+  storageClassName: localsnap
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 10Gi}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: nfs}
+spec:
+  selector: {app.kubernetes.io/name: nfs}
+  ports: [{name: nfs, port: 2049}]
+---
+# A StatefulSet keeps the host name, by which clients recognize the server.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: nfs}
+spec:
+  replicas: 1
+  serviceName: nfs
+  selector: {matchLabels: {app.kubernetes.io/name: nfs}}
+  template:
+    metadata: {labels: {app.kubernetes.io/name: nfs}}
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - name: server
+        image: localhost/nfs-ganesha
+        imagePullPolicy: IfNotPresent
+        command:
+        - sh
+        - -ec
+        - |
+          mkdir -p /volume/recovery
+          mkdir -p -m 1777 /volume/files
+          [ -e /etc/mtab ] || ln -s /proc/mounts /etc/mtab
+          exec ganesha.nfsd -F -L STDOUT -p /run/ganesha.pid -f /config/ganesha.conf
+        securityContext:
+          capabilities: {add: [DAC_READ_SEARCH]} # to open files by their handles
+        readinessProbe: {tcpSocket: {port: 2049}, periodSeconds: 2}
+        resources: {requests: {cpu: 100m, memory: 256Mi}}
+        volumeMounts:
+        - {name: volume, mountPath: /volume}
+        - {name: config, mountPath: /config}
+      volumes:
+      - {name: volume, persistentVolumeClaim: {claimName: nfs}}
+      - {name: config, configMap: {name: nfs}}
