@@ -43,6 +43,7 @@ func TestKernel(t *testing.T) {
 		{"mounts", []string{"-m", "1536"}},
 		{"reconnect", []string{"-m", "1024"}},
 		{"encryption", []string{"-m", "1536"}},
+		{"move", []string{"-m", "1024"}},
 		{"lvm", []string{"-m", "1024"}},
 		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
