@@ -90,7 +90,11 @@ connect() {
   on "10.0.0.$1" "test -b $loop || mknod $loop b $(stat -c '%Hr %Lr' "$loop"); ln -sfn $loop /dev/$2"
 }
 disconnect() { rm "$LAB/10.0.0.$1/drives/$2"; } # from the next boot on
-destroy() { truncate -s 0 "$LAB/drive-$1-$2"; losetup -c "$(loop "$@")"; } # all its I/O fails
+# destroy makes all I/O of a drive fail. A write can extend the file again before the device has shrunk.
+destroy() {
+  local loop; loop=$(loop "$@")
+  until [ "$(blockdev --getsz "$loop")" = 0 ]; do truncate -s 0 "$LAB/drive-$1-$2"; losetup -c "$loop"; done
+}
 build() {
   ip netns add "$NET-yours"
   ip -n "$NET-yours" link set lo up
