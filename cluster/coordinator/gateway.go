@@ -168,7 +168,9 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.checkRoutes(req); err != nil {
 		return wire.Opened{}, err
 	}
-	g.of.awaitUnpaused(ctx, req)
+	if err := g.of.awaitUnpaused(ctx, req); err != nil {
+		return wire.Opened{}, err
+	}
 	value, err := g.acquire(ctx, req)
 	if err != nil {
 		return wire.Opened{}, refusal(err)

@@ -211,16 +211,20 @@ func (gs *gateways) unpause(first chunk.VolumeID) {
 	gs.wakeClaimsLocked()
 }
 
-// awaitUnpaused waits for the end of the current pause, if req opens the head of a paused volume. A
-// later pause does not delay the request further.
-func (gs *gateways) awaitUnpaused(ctx context.Context, req wire.Open) {
+// errWasPaused makes a gateway repeat its request.
+var errWasPaused = fmt.Errorf("%w: a move had paused the volume", wire.ErrUnavailable)
+
+// awaitUnpaused returns nil unless req opens the head of a paused volume. It then waits for the end of the
+// pause, and returns errWasPaused. The request must not proceed, because its disk may have been closed and
+// opened again meanwhile. It would then fence the attachment of its successor.
+func (gs *gateways) awaitUnpaused(ctx context.Context, req wire.Open) error {
 	var wanted wire.Volume
 	err := gs.node.ReadLocal(func(state *fsm.State) (err error) {
 		wanted, err = find(state, req)
 		return err
 	})
 	if err != nil || wanted.UUID != "" {
-		return
+		return nil // the attachment reports the error
 	}
 	end := func() time.Time {
 		gs.mu.Lock()
@@ -228,18 +232,22 @@ func (gs *gateways) awaitUnpaused(ctx context.Context, req wire.Open) {
 		return gs.paused[wanted.FirstID()]
 	}
 	until := end()
+	if !time.Now().Before(until) {
+		return nil
+	}
 	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
 	for ctx.Err() == nil {
 		changed := gs.nextChange()
 		if !end().Equal(until) {
-			return
+			break
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
 		}
 	}
+	return errWasPaused
 }
 
 // ThrottleMove limits the current writer of a moving volume to a number of bytes per second, for a few seconds.
