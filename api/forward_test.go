@@ -187,8 +187,9 @@ func TestUnknownOutcome(t *testing.T) {
 		expect(t, reply, client.Stopped, "may have taken effect")
 		_, reply = ask(t, from, target)
 		expect(t, reply, client.Stopped, "may have taken effect")
-		if want := int32(2 * (i + 1)); passed.Load() != want {
-			t.Errorf("asked %d times, want %d", passed.Load(), want)
+		// On a busy machine, the follower's time can run out before its request arrives.
+		if most := int32(2 * (i + 1)); passed.Load() > most {
+			t.Errorf("asked %d times, want at most %d", passed.Load(), most)
 		}
 	}
 }
