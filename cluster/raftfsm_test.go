@@ -218,7 +218,12 @@ func TestStateIsWatched(t *testing.T) {
 		m := newMachine(t)
 		m.disk.limit = time.Nanosecond
 		polltest.Await(t, "a batch to take too long", func() bool {
-			m.Apply(command(m.reached+1, register(1, "one")))
+			// On one thread, the watch runs only if the batch is long enough to be preempted.
+			batch := make([]*raft.Log, 1000)
+			for i := range batch {
+				batch[i] = command(m.reached+1+uint64(i), register(1, "one"))
+			}
+			m.ApplyBatch(batch)
 			return m.disk.err() != nil
 		})
 	})
