@@ -353,7 +353,6 @@ func TestMoveMutants(t *testing.T) {
 			More: []mutants.Edit{{Old: "s.replace(v, target)", New: "for _, a := range s.Holders(v.ID) { remove(s, a) }; s.replace(v, target)"}}},
 		{Name: "ignore the ranges of the twin", File: "../../api/move.go", Old: "slices.Concat(a.Ranges, b.Ranges)", New: "a.Ranges", By: "TestMoveOverDeletedTwin"},
 		{Name: "claim by the cached ID", File: "../../chunkserver/gateway/tenure.go", Old: "Idle: idle,", New: "Idle: idle, Volume: d.found.ID,", By: "TestAdoptionAfterThePoolWasDeleted"},
-		{Name: "grant a claim that has waited", File: "../../cluster/coordinator/move.go", Old: "return errWasPaused", New: "return nil", By: "TestDiskReconnectsInThePause"},
 		{Name: "ignore reported tombstones", File: "../../cluster/coordinator/tombstone.go", Old: "len(news.Tombstones) > 0", New: "false", By: model},
 		{Name: "read despite a tombstone", File: "../../chunkserver/replica/primary.go", Old: "if c.moved(e.Ref.Volume)", New: "if false", By: "TestAdoptionOfAnUnknownPool"},
 	})

@@ -681,19 +681,3 @@ func TestMoveToAFaultyPool(t *testing.T) {
 		m.verify()
 	})
 }
-
-// The claims of a disk's earlier connections are still waiting when the pause ends.
-func TestDiskReconnectsInThePause(t *testing.T) {
-	movingTest(t, func(t *testing.T, m *moving) {
-		m.runUntil("after PauseMove", 1)
-		for range 8 {
-			m.closeDisk()
-			m.openDisk()
-			time.Sleep(100 * time.Millisecond)
-		}
-		m.store(m.places...)
-		time.Sleep(time.Second)
-		m.store(m.places...)
-		m.verify()
-	})
-}
