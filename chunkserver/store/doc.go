@@ -106,7 +106,7 @@
 //     lately can vouch for fewer stale ones. Those still retain their blocks.
 //   - A volume's tokens are retained permanently, even after the volume is purged.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
-//     once would take two disk round trips. On a drive with slow flushes, so are short batches of parts.
+//     once would take two disk round trips. On a hard disk, so are batches of parts up to 1 MiB.
 //   - A sync of newly allocated slots also commits the file system's journal, which takes another flush.
 //   - A batch takes the lowest free slots. After random overwrites of whole parts, those are not
 //     neighbors.

@@ -50,13 +50,8 @@ func (d drive) slotBatchBytes() int {
 
 // prefersJournal reports whether writing a batch twice, through the journal, is faster than a sync
 // of its slots. If the drive cannot keep up with that, the batches grow and go to slots.
-// An SSD never gets a write of the largest size twice, because bulk copies would double its wear.
-func (d drive) prefersJournal(bytes int) bool {
-	if d.seeks() {
-		return bytes <= chunk.MaxOp
-	}
-	return d.slow() && bytes < chunk.MaxOp
-}
+// An SSD would gain little, and wear twice as fast.
+func (d drive) prefersJournal(bytes int) bool { return d.seeks() && bytes <= chunk.MaxOp }
 
 // compactionCost returns the bytes that moving some blocks of a part counts against the rate of
 // compaction. A few blocks take a request each, which costs more than their transfer.

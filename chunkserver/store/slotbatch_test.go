@@ -90,26 +90,19 @@ func TestLargeWritesShareSyncs(t *testing.T) {
 	}
 }
 
-// On a slow drive, a short batch takes one flush instead of two.
+// On a hard disk, a batch of up to 1 MiB takes one flush instead of two.
 func TestShortBatchGoesToJournal(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		latency          time.Duration
-		parts, dataSyncs int
-	}{{fastSSD, 1, 1}, {consumerSSD, 3, 0}, {consumerSSD, 4, 1}, {hardDisk, 4, 0}, {hardDisk, 5, 1}} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, onHardDisk, func(o *Options) { o.latency = fixedLatency(test.latency) })
-			content := distinct(1, test.parts*part)
-			synctest.Wait() // the journal is idle
-			work := r.workOf(func() { r.writeTogether(content, chunk.PartSize) })
-			if work.dataSyncs != test.dataSyncs || work.journalWrites != 1 {
-				t.Errorf("with a latency of %v, %d parts took %+v", test.latency, test.parts, work)
-			}
-			r.losePower(1)
-			r.expect(head(1), 0, 0, content)
-			r.expectSound()
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		r, content := newRig(t, onHardDisk), distinct(1, mib)
+		synctest.Wait() // the journal is idle
+		if work := r.workOf(func() { r.writeTogether(content, chunk.PartSize) }); work.dataSyncs != 0 || work.journalWrites != 1 {
+			t.Errorf("four parts took %+v", work)
+		}
+		r.losePower(1)
+		r.expect(head(1), 0, 0, content)
+		r.expectSound()
+	})
 }
 
 // The writer does not wait for the records of a request whose other data it has yet to write.
