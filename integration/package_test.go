@@ -76,10 +76,14 @@ func TestNodesUpgrade(t *testing.T) {
 	o.on(o.ctx, "10.0.0.1", "qemu-io -f raw -c 'write -P 7 0 64M'"+volume)
 
 	o.admin("for i in 1 2 3; do ssh root@10.0.0.$i 'apt-get install -y ./localsnap_*.deb' </dev/null; done")
-	o.admin("(localsnap cluster restart 2>&1 || true) | grep 'systemctl restart localsnap-node'")
-	for _, host := range []string{"10.0.0.3", "10.0.0.1", "10.0.0.2"} { // the leader is old at first, and may be new before the end
-		o.on(o.ctx, host, "systemctl restart localsnap-node; localsnap copyset list --wait")
-		o.on(o.ctx, host, "qemu-io -f raw -c 'read -P 7 0 64M' -c 'write 64M 1M'"+volume)
+	if *previous == "bdad5f0" { // its nodes cannot restart themselves
+		o.admin("(localsnap cluster restart 2>&1 || true) | grep 'systemctl restart localsnap-node'")
+		for _, host := range []string{"10.0.0.3", "10.0.0.1", "10.0.0.2"} { // the leader is old at first, and may be new before the end
+			o.on(o.ctx, host, "systemctl restart localsnap-node; localsnap copyset list --wait")
+			o.on(o.ctx, host, "qemu-io -f raw -c 'read -P 7 0 64M' -c 'write 64M 1M'"+volume)
+		}
+	} else {
+		o.admin("localsnap cluster restart --backup before-upgrade")
 	}
 	o.awaitHealth()
 
