@@ -57,7 +57,7 @@ test: ## run all checks and tests, as CI does
 TEST := GOGC=400 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
 # The race detector crashes if two threads run timers of one synctest bubble at once (go.dev/issue/78156).
 # -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
-RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -cpu 1 -parallel 2
+RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -cpu 1
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list ./cmd/localsnap ./integration/...)
