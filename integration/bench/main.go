@@ -239,6 +239,11 @@ func (b *bench) measure(ctx context.Context, j job, t target) (r result, err err
 		return r, err
 	}
 	defer func() { err = errors.Join(err, t.modelDrives().end()) }()
+	if l, ok := t.(*localsnap); ok {
+		if err := l.calibrate(ctx); err != nil {
+			return r, err
+		}
+	}
 	if l, ok := t.(*localsnap); ok && j.rebuild {
 		return l.rebuild(ctx)
 	}

@@ -80,6 +80,16 @@ func (b *bench) startLocalsnap(ctx context.Context, s setup, binary string) (tar
 	return l, err
 }
 
+// calibrate writes a few blocks after the model drives have begun to take time. A store adapts to the
+// latency of its latest writes, and a real drive would have been slow all along.
+func (l *localsnap) calibrate(ctx context.Context) error {
+	if l.medium == "" {
+		return nil
+	}
+	_, err := fio(ctx, append(l.options(plainVolume), "--rw=write", "--bs=4k", "--size=64k"))
+	return err
+}
+
 // create creates an empty volume.
 func (l *localsnap) create(ctx context.Context, volume string) error {
 	return l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: uint64(l.size+1023) / 1024})
