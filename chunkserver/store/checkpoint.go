@@ -203,10 +203,9 @@ func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	s.histories.capture(c)
 	changes := s.index.Capture()
 	changes.Pinned = c.sent
-	s.replaced, s.slotWrites, s.displaced = 0, 0, 0
+	s.replaced, s.slotWrites, s.smallWrites, s.displaced = 0, 0, 0, 0
 	s.unsaved.Store(0)
 	s.urgent.Store(false)
-	s.smallWrites.Store(false)
 	return c, changes, nil
 }
 

@@ -97,12 +97,13 @@ func (s *Store) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 		s.scrubber.markReplaced(partOf(id, i), blocks)
 	}
 	if in == nil {
-		s.smallWrites.Store(true)
 		s.busy.Store(true)
 	}
+	if !writesWholeParts(op) {
+		s.smallWrites++
+	}
 	s.slotWrites += len(in)
-	maxReplaced := max(maxUnreferencedSlots, int(s.spares.Load())/4) // fewer checkpoints if space allows
-	if s.replaced >= maxReplaced && !s.smallWrites.Load() || s.slotWrites >= maxUnsavedSlots && s.displaced >= maxDisplaced {
+	if s.wantsSpares() || s.slotWrites >= maxUnsavedSlots && s.displaced >= maxDisplaced {
 		s.demandCheckpoint()
 	}
 	return nil

@@ -17,12 +17,16 @@ import (
 // Slot writes use O_DIRECT (slotbatch.go). Clients cache what they write, and a second copy in the
 // page cache would evict data that is being read.
 
+func writesWholeParts(op *chunk.Op) bool {
+	return op.Kind == chunk.OpWrite && op.Off%chunk.PartSize == 0 && op.Len%chunk.PartSize == 0
+}
+
 // allocateSlots allocates slots for the entries that write whole parts. The result is parallel to
 // entries, or nil if no entry qualifies. The caller must write or release all the slots.
 func (s *Store) allocateSlots(entries []chunk.Entry) (slotWrites []*journal.Apart) {
 	for i := range entries {
 		op := &entries[i].Op
-		if op.Kind != chunk.OpWrite || op.Off%chunk.PartSize != 0 || op.Len%chunk.PartSize != 0 {
+		if !writesWholeParts(op) {
 			continue
 		}
 		if in := s.data.Claim(int(op.Len / chunk.PartSize)); in != nil {
@@ -74,12 +78,25 @@ const (
 	spareShare = 8
 )
 
-// maxUnreferencedSlots is the number of unreferenced slots that triggers a checkpoint when all
-// writes are large. Such a checkpoint costs less than writing to slots that are not yet allocated
-// on disk. With small writes it would stall them while it syncs their data.
+const (
+	// maxUnreferencedSlots is the least number of replaced slots that is worth a checkpoint.
+	maxUnreferencedSlots = 32 << 20 / chunk.PartSize
+	// fewSmallWrites is the number of small writes whose write-back does not make a checkpoint costly.
+	// A guest's file system adds some to every stream of large ones.
+	fewSmallWrites = 64
+)
+
+// wantsSpares reports whether a checkpoint should turn the replaced slots into spares. That costs less
+// than writing to slots that are not yet allocated on disk. Among many small writes it would stall
+// them while it syncs their data. applying must be held.
 //
 // Preallocating slots does not help: the disk itself is slow on the first write to a region.
-const maxUnreferencedSlots = 32 << 20 / chunk.PartSize
+func (s *Store) wantsSpares() bool {
+	if s.replaced < maxUnreferencedSlots || s.smallWrites > fewSmallWrites {
+		return false
+	}
+	return s.replaced >= int(s.spares.Load())/4 // fewer checkpoints if space allows
+}
 
 // sparesFor returns the number of free slots that may stay allocated.
 func sparesFor(space vfs.Space) int {

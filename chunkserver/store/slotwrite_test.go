@@ -290,25 +290,41 @@ func TestFlattenedCloneSharesSlots(t *testing.T) {
 	}
 }
 
-// Whole-part overwrites request a checkpoint to free the replaced slots: early if the disk has little
-// free space, and later if it has much.
+// Whole-part overwrites request a checkpoint to free the replaced slots.
 func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
 	t.Parallel()
-	for _, plenty := range []bool{false, true} {
-		r := newRig(t, func(o *Options) { o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour })
-		if !plenty {
-			r.disk.Leave(512 << 20)
-		}
+	const little, plenty = 512 << 20, 64 << 30
+	for _, test := range []struct {
+		name          string
+		latency       time.Duration
+		free          int64
+		others, their int // other writes, and the blocks of each
+		want          bool
+	}{
+		{"little free space", fastSSD, little, 0, 0, true},
+		{"plenty of free space", fastSSD, plenty, 0, 0, false},
+		{"a few small writes", fastSSD, little, fewSmallWrites, 1, true},
+		{"many small writes", fastSSD, little, fewSmallWrites + 1, 1, false},
+		{"many parts in the journal", hardDisk, little, fewSmallWrites + 1, part, true},
+	} {
+		r := newRig(t, onHardDisk, func(o *Options) {
+			o.CheckpointBytes, o.FreeEvery, o.latency = 1<<30, time.Hour, fixedLatency(test.latency)
+		})
+		r.disk.Leave(test.free)
 		r.save()
 		must(t, r.lockCheckpoint(t.Context())) // so that no checkpoint satisfies the request
 		r.demandCheckpoint()
 		polltest.Await(t, "the checkpoint goroutine to wait for the lock", func() bool { return len(r.due) == 0 })
-		data := filled(chunk.PartBlocks, 1)
-		for range maxUnreferencedSlots + 1 {
-			r.apply(writeOp(ref10, 1, 0, data))
+		for range test.others {
+			r.apply(writeOp(chunk.Ref{Volume: 2}, 1, 0, filled(test.their, 1)))
 		}
-		if requested := len(r.due) > 0; requested == plenty {
-			t.Errorf("with plenty of space: %t; checkpoint requested: %t", plenty, requested)
+		const parts = 8
+		data := filled(parts*part, 1)
+		for range maxUnreferencedSlots/parts + 1 {
+			r.writeTogether(data, chunk.MaxOp)
+		}
+		if requested := len(r.due) > 0; requested != test.want {
+			t.Errorf("%s: checkpoint requested: %t", test.name, requested)
 		}
 		r.unlockCheckpoint()
 		must(t, r.Close())

@@ -118,16 +118,16 @@ type Store struct {
 	gathering    bool // the open batch has blocks that compaction wants adjacent
 	replaced     int  // slots that whole-part writes have replaced since the last checkpoint
 	slotWrites   int  // slots written since then
+	smallWrites  int  // other writes than of whole parts since then
 	displaced    int  // blocks that small writes have replaced out of place since then
 	addrs        []blockspace.Addr
 
-	capturing   atomic.Bool  // a checkpoint is about to start the write-back of the open batch
-	patient     atomic.Bool  // the checkpoint need not hurry the write-back; see awaitWriteBack
-	urgent      atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
-	smallWrites atomic.Bool  // since the last checkpoint
-	busy        atomic.Bool  // there were small writes since the last call of canFreeSpace
-	unsaved     atomic.Int64 // records applied since the last checkpoint
-	spares      atomic.Int32 // free slots that may stay allocated, as of the last trim
+	capturing atomic.Bool  // a checkpoint is about to start the write-back of the open batch
+	patient   atomic.Bool  // the checkpoint need not hurry the write-back; see awaitWriteBack
+	urgent    atomic.Bool  // a deletion, flatten or compaction awaits a checkpoint to free space
+	busy      atomic.Bool  // there were small writes since the last call of canFreeSpace
+	unsaved   atomic.Int64 // records applied since the last checkpoint
+	spares    atomic.Int32 // free slots that may stay allocated, as of the last trim
 
 	checkpoints   meter.Durations
 	checkpointing chan struct{} // holds a token while a checkpoint runs
