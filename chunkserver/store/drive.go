@@ -53,6 +53,11 @@ func (d drive) slotBatchBytes() int {
 // An SSD would gain little, and wear twice as fast.
 func (d drive) prefersJournal(bytes int) bool { return d.seeks() && bytes <= chunk.MaxOp }
 
+// reusesSlotsEarly reports whether overwrites should free their old slots in many small checkpoints,
+// even if there is space for more spares. Until the first one, each batch needs a third flush for the
+// file system's journal. On a fast drive that flush is cheap, and on a hard disk a checkpoint is not.
+func (d drive) reusesSlotsEarly() bool { return d.slow() && !d.seeks() }
+
 // compactionCost returns the bytes that moving some blocks of a part counts against the rate of
 // compaction. A few blocks take a request each, which costs more than their transfer.
 func (d drive) compactionCost(blocks int) int {

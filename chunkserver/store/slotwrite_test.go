@@ -303,6 +303,8 @@ func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
 	}{
 		{"little free space", fastSSD, little, 0, 0, true},
 		{"plenty of free space", fastSSD, plenty, 0, 0, false},
+		{"a consumer SSD", consumerSSD, plenty, 0, 0, true},
+		{"a hard disk", hardDisk, plenty, 0, 0, false},
 		{"a few small writes", fastSSD, little, fewSmallWrites, 1, true},
 		{"many small writes", fastSSD, little, fewSmallWrites + 1, 1, false},
 		{"many parts in the journal", hardDisk, little, fewSmallWrites + 1, part, true},
