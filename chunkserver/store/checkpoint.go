@@ -340,6 +340,7 @@ func (s *Store) runCheckpoints() {
 			}
 			s.patient.Store(!idle && s.drive().seeks() && !s.data.Tight())
 		case <-s.due:
+			tick.Reset(s.opts.FreeEvery) // or a periodic checkpoint could follow at once
 		}
 		ticks = 0
 		if err := s.Checkpoint(context.Background()); err != nil {
