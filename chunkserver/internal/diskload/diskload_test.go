@@ -96,3 +96,43 @@ func TestFastReadsAreNoWork(t *testing.T) {
 		}
 	})
 }
+
+// admits returns how many reads the drive accepts at once while a client writes.
+func (d *drive) admits(limit int) (n int) {
+	d.StartWrite(4096)
+	for ; n < limit; n++ {
+		if _, ok := d.TryRead(); !ok {
+			break
+		}
+	}
+	return n
+}
+
+// A rare slow read is a pause of an SSD, but a hard disk stays slow when the page cache serves most reads.
+func TestFastReadsRaiseLimit(t *testing.T) {
+	for _, test := range []struct {
+		name                 string
+		fastReads, low, high int // between two slow ones, and the range of the limit
+	}{
+		{"SSD that pauses", 1000, 16, 32},
+		{"hard disk behind a cache", 9, minReads, 4},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var d drive
+			read := func(took time.Duration) {
+				began := d.StartRead()
+				time.Sleep(took)
+				d.EndRead(began, 4096)
+			}
+			for range 100 {
+				for range test.fastReads {
+					read(100 * time.Microsecond)
+				}
+				read(8 * time.Millisecond)
+			}
+			if n := d.admits(32); n < test.low || n > test.high {
+				t.Errorf("%s: %d reads are admitted, want %d to %d", test.name, n, test.low, test.high)
+			}
+		})
+	}
+}

@@ -19,6 +19,9 @@ const (
 
 	// smoothing is the number of reads over which their cost is averaged.
 	smoothing = 16
+	// Each fast read lowers the cost by 1/fading, so that an occasional pause does not limit an SSD. The
+	// hits of a hard disk's page cache are too few for that.
+	fading = 256
 )
 
 // TryRead admits a read unless that would have to wait. If it does, the caller must call EndRead.
@@ -65,6 +68,8 @@ func (t *Tracker) EndRead(began time.Time, n int) {
 			t.load.Reads++
 			t.load.ReadBytes += uint64(n)
 		}
+	} else {
+		t.readCost -= t.readCost / fading
 	}
 	for len(t.waiting) > 0 && t.admitLocked(now) {
 		close(t.waiting[0])
