@@ -271,12 +271,26 @@ func (w *world) watch() {
 			w.lastInSync(config)
 			continue
 		}
+		if w.hangsUnnoticed(config) {
+			continue
+		}
 		if slow != 0 && !full && slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID && c.holdup() > w.now-resumed }) {
 			// Two others are left, and are written to.
 			w.fail(unhurt, "copyset %d waits for the disk of chunkserver %d, though %d other members in sync are there: %s", config.ID, slow, there, shown(config))
 		}
 		w.answers(config, resumed, "two members in sync are there")
 	}
+}
+
+// hangsUnnoticed reports whether the primary waits for its disk in a way that no leader can detect. It sends
+// no reports until its promise is durable, and its version has no disk counters.
+func (w *world) hangsUnnoticed(config chunk.Copyset) bool {
+	cs := w.byID(config.Primary)
+	if cs == nil || !cs.old || cs.slow != hanging {
+		return false
+	}
+	s := cs.cores[config.ID]
+	return s != nil && s.held != nil
 }
 
 // lastInSync makes sure that a copyset does what it can with one member in sync.
