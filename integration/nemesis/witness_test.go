@@ -226,9 +226,7 @@ func (s *site) strand() {
 	s.until("localsnap doctor", "are on one drive only")
 	s.fail(s.m1)
 	s.m2.start()
-	if advice := s.until("localsnap doctor", "have been stale since"); !strings.Contains(advice, "localsnap copyset accept-loss 1") {
-		s.t.Fatalf("doctor does not name the command:\n%s", advice)
-	}
+	s.until("localsnap doctor", "have been stale since")
 	s.until("localsnap chunkserver list | grep -c connected", "1")
 	if ids := s.inSync(); ids[2] {
 		s.t.Fatal("a stale replica is in sync")
@@ -259,7 +257,8 @@ func TestStaleMachineReturnsFirst(t *testing.T) {
 	s.abandon()
 	s.strand()
 	commands := s.commands("protect/lost-replicas.md", "The current replica is lost")
-	s.until(commands[0], "/disk") // a new leader first waits for m1 to register
+	s.until("localsnap doctor", "localsnap copyset accept-loss 1") // once the fault has lasted for a minute
+	s.until(commands[0], "/disk")                                  // a new leader first waits for m1 to register
 	if out, err := s.sh(commands[0]); err == nil || !strings.Contains(out, "/disk") || s.inSync()[2] {
 		t.Fatalf("%s must list the volume, change nothing and fail:\n%s", commands[0], out)
 	}
