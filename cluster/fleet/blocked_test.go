@@ -140,6 +140,28 @@ func TestBlockedContinuesFromCurrent(t *testing.T) {
 	})
 }
 
+// A syncing member and an in-sync one die together, and only the syncing one returns. The primary reports it as
+// lagging for as long as the configuration names its old process.
+func TestBlockedResyncsRestartedMember(t *testing.T) {
+	scenario(t, 8, func(w *world) {
+		w.replaceAfter = time.Hour
+		w.beginOn(3, 4, 3, 1)
+		second, third := w.chunkservers[1], w.chunkservers[2]
+		third.die()
+		w.load(10*time.Second, nil)
+		w.partTime = time.Hour
+		third.start()
+		w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.Syncing })
+		w.load(time.Second, nil)
+		second.die()
+		third.die()
+		w.load(30*time.Second, nil)
+		w.endRebuildLimit(third)
+		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.InSync })
+		w.recoverAll()
+	})
+}
+
 // The member that was taken out returns long before the resync would end.
 func TestBlockedCatchesUp(t *testing.T) {
 	scenario(t, 8, func(w *world) {

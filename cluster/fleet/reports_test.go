@@ -126,12 +126,14 @@ func TestAwayIsNotSlow(t *testing.T) {
 		{"not connected", func(f *Fleet, _ *wire.Heartbeat) { delete(f.sessions, 2) }, false},
 		{"silent", func(f *Fleet, _ *wire.Heartbeat) { f.lastContact[2] = now.Add(-2 * silenceTimeout) }, false},
 		{"out of the primary's reach", func(_ *Fleet, s *wire.Heartbeat) { s.Silent = []chunk.ChunkserverID{2} }, false},
+		{"restarted", func(f *Fleet, _ *wire.Heartbeat) { f.sessions[2].Chunkserver.Incarnation++ }, false},
 		{"a suspect", func(_ *Fleet, s *wire.Heartbeat) { s.Reports[0].Suspects = []chunk.ChunkserverID{2} }, false},
 	} {
 		primary := &Session{Sign: wire.Heartbeat{Reports: []wire.Report{{Epoch: 5, Lagging: []chunk.ChunkserverID{2}}}}}
 		f := New(Config{Copies: copies})
 		f.copysets = []chunk.Copyset{testConfig("iii")}
 		f.sessions = map[chunk.ChunkserverID]*Session{1: primary, 2: {}}
+		f.sessions[2].Chunkserver.Incarnation = f.copysets[0].Member(2).Incarnation
 		f.lastContact[2] = now
 		tc.plant(f, &primary.Sign)
 		f.reports(now)
