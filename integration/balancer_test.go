@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -443,7 +444,8 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 	same("quota", uint64(0), quota.Quota.MaxSize)
 	schedules, err := api.GetSchedules(ctx, client.SchedulesRequest{User: user})
 	l.must(err)
-	same("schedules", 0, schedules.TotalCount)
+	own := func(s client.Schedule) bool { return s.File == l.path("volume") } // concurrent lives have the same user
+	same("has a schedule", false, slices.ContainsFunc(schedules.Schedules, own))
 
 	done := client.SnapshotDone
 	snapshots, err := api.GetFileSnapshotList(ctx, client.SnapshotListRequest{File: l.path("volume"), Status: &done})
