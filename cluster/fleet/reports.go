@@ -165,7 +165,7 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 			for _, chunkserver := range r.Lagging {
 				_, suspected := f.suspects[copyID{r.Copyset, chunkserver}]
 				there := f.sessions[chunkserver] != nil && now.Sub(f.lastContact[chunkserver]) <= silenceTimeout && !slices.Contains(s.Sign.Silent, chunkserver)
-				there = there && !f.restarted(r.Copyset, chunkserver)
+				there = there && !f.staleLag(r, chunkserver)
 				if there && !suspected {
 					f.backoffs[chunkserver] = f.backoffs[chunkserver].lagging(now)
 				}
@@ -176,12 +176,13 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 	return reports
 }
 
-// restarted reports whether a copyset's configuration names an earlier process of a connected member. The
-// member cannot answer the primary until that changes, so its lag is no reason for a backoff. In a blocked
-// copyset, the backoff would prevent the very configuration that ends the lag.
-func (f *Fleet) restarted(copyset chunk.CopysetID, id chunk.ChunkserverID) bool {
-	m := f.copysets[copyset].Member(id)
-	return m != nil && m.Incarnation != f.sessions[id].Chunkserver.Incarnation
+// staleLag reports whether the lag in a report says nothing about a connected member. That is so if the epoch
+// has ended, or if its configuration names an earlier process of the member. A blocked copyset can repeat such a
+// report forever, so a backoff would prevent the very resync that unblocks it.
+func (f *Fleet) staleLag(r wire.Report, id chunk.ChunkserverID) bool {
+	config := f.copysets[r.Copyset]
+	m := config.Member(id)
+	return r.Epoch < config.Epoch || m != nil && m.Incarnation != f.sessions[id].Chunkserver.Incarnation
 }
 
 // renewed reports whether a replica that became suspect in epoch since has been resynced or

@@ -126,6 +126,7 @@ func TestAwayIsNotSlow(t *testing.T) {
 		{"not connected", func(f *Fleet, _ *wire.Heartbeat) { delete(f.sessions, 2) }, false},
 		{"silent", func(f *Fleet, _ *wire.Heartbeat) { f.lastContact[2] = now.Add(-2 * silenceTimeout) }, false},
 		{"out of the primary's reach", func(_ *Fleet, s *wire.Heartbeat) { s.Silent = []chunk.ChunkserverID{2} }, false},
+		{"in an earlier epoch", func(_ *Fleet, s *wire.Heartbeat) { s.Reports[0].Epoch-- }, false},
 		{"restarted", func(f *Fleet, _ *wire.Heartbeat) { f.sessions[2].Chunkserver.Incarnation++ }, false},
 		{"a suspect", func(_ *Fleet, s *wire.Heartbeat) { s.Reports[0].Suspects = []chunk.ChunkserverID{2} }, false},
 	} {
