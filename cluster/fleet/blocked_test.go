@@ -77,16 +77,25 @@ func (l *leader) checkStaysCurrent(before, next chunk.Copyset) {
 // beginBlocked starts three machines with one drive each. The third misses writes, and the second dies
 // under load. The third then returns, and its resyncs are slow.
 func (w *world) beginBlocked() (first, second, third *chunkserver) {
-	w.replaceAfter = time.Hour
-	w.beginOn(3, 4, 3, 1)
-	first, second, third = w.chunkservers[0], w.chunkservers[1], w.chunkservers[2]
-	third.die()
-	w.load(10*time.Second, nil)
+	first, second, third = w.beginDegraded()
 	second.die()
-	w.partTime = time.Hour
-	third.start()
-	w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.Syncing })
+	w.resyncSlowly(third)
 	return first, second, third
+}
+
+// beginDegraded starts three machines with one drive each. The third dies, and misses writes.
+func (w *world) beginDegraded() (first, second, third *chunkserver) {
+	w.beginOn(3, 4, 3, 1)
+	w.chunkservers[2].die()
+	w.load(10*time.Second, nil)
+	return w.chunkservers[0], w.chunkservers[1], w.chunkservers[2]
+}
+
+// resyncSlowly starts a chunkserver, and waits until its resyncs have begun. They last for hours.
+func (w *world) resyncSlowly(cs *chunkserver) {
+	w.partTime = time.Hour
+	cs.start()
+	w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(cs.id).State == chunk.Syncing })
 }
 
 // all fails unless every copyset gets into a state within a time.
@@ -144,14 +153,8 @@ func TestBlockedContinuesFromCurrent(t *testing.T) {
 // lagging for as long as the configuration names its old process.
 func TestBlockedResyncsRestartedMember(t *testing.T) {
 	scenario(t, 8, func(w *world) {
-		w.replaceAfter = time.Hour
-		w.beginOn(3, 4, 3, 1)
-		second, third := w.chunkservers[1], w.chunkservers[2]
-		third.die()
-		w.load(10*time.Second, nil)
-		w.partTime = time.Hour
-		third.start()
-		w.all(30*time.Second, "start a resync", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.Syncing })
+		_, second, third := w.beginDegraded()
+		w.resyncSlowly(third)
 		w.load(time.Second, nil)
 		second.die()
 		third.die()
@@ -178,7 +181,6 @@ func TestBlockedCatchesUp(t *testing.T) {
 // The only other member has lagged so often that its backoff is minutes long.
 func TestBlockedEndsBackoff(t *testing.T) {
 	scenario(t, 4, func(w *world) {
-		w.replaceAfter = time.Hour
 		w.beginOn(3, 4, 3, 1)
 		second, third := w.chunkservers[1], w.chunkservers[2]
 		third.slow = hanging
