@@ -156,6 +156,7 @@ type Fleet struct {
 	strangers map[string]call // rejected chunkservers, by address
 
 	positions  positions
+	lostWrites map[chunk.ChunkserverID]chunk.Incarnation // the latest process of each that lacked acknowledged writes
 	lastCopies lastCopies
 
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
@@ -279,6 +280,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 		configs = slices.DeleteFunc(slices.Clone(configs), orphaned)
 	}
 	f.last.precedence = f.last.rankSurvivors(f.copysets)
+	f.findLostWrites()
 	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
 	f.suspectRemoved(next)

@@ -44,7 +44,7 @@ func (f *Fleet) Stranded(now time.Time, state *fsm.State, lost []chunk.Chunkserv
 	for _, pool := range state.AllPools() {
 		for _, config := range state.Copysets(pool.Name) {
 			survives := slices.ContainsFunc(InSync(config), func(m chunk.Member) bool {
-				return !slices.Contains(lost, m.Chunkserver) || rolledBack[m.Chunkserver] && !f.behind(config.ID, m)
+				return !slices.Contains(lost, m.Chunkserver) || rolledBack[m.Chunkserver] && !f.behind(config, m)
 			})
 			if orphaned(config) && pool.Replicas < fsm.MaxReplicas && state.Lost(pool.Name) || !orphaned(config) && (config.WriteMinimum() == 1 || f.rolledBack(config)) && !survives {
 				stranded = append(stranded, config)
@@ -59,7 +59,7 @@ func (f *Fleet) Stranded(now time.Time, state *fsm.State, lost []chunk.Chunkserv
 
 // rolledBack reports whether a member of a copyset is behind.
 func (f *Fleet) rolledBack(config chunk.Copyset) bool {
-	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return f.behind(config.ID, m) })
+	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return f.behind(config, m) })
 }
 
 // RolledBack returns fsm.AcceptLoss.RolledBack for stranded copysets.

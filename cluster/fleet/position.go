@@ -128,19 +128,58 @@ func endsOf(said wire.Register) map[chunk.CopysetID]chunk.Position {
 	return ends
 }
 
-// behind reports whether an in-sync or current member is connected with a process that the configuration does
-// not name yet, and that has less than the member once reported.
-func (f *Fleet) behind(copyset chunk.CopysetID, m chunk.Member) bool {
+// behind reports whether a member is connected with a process that the configuration does not name yet, and
+// must not name because it may lack acknowledged writes. A process that has lost writes of another copyset
+// may lack some that were too recent to be recorded, so any other member is the better choice.
+func (f *Fleet) behind(config chunk.Copyset, m chunk.Member) bool {
+	if !f.restarted(m) {
+		return false
+	}
+	return f.lacksRecorded(config.ID, m.Chunkserver) || f.hasLostWrites(m.Chunkserver) && f.hasTrusted(config)
+}
+
+// restarted reports whether an in-sync or current member is connected with another process than it is listed with.
+func (f *Fleet) restarted(m chunk.Member) bool {
 	s := f.sessions[m.Chunkserver]
-	return (m.State == chunk.InSync || m.Current) && s != nil && s.Chunkserver.Incarnation != m.Incarnation && s.ends != nil &&
-		s.ends[copyset].Behind(f.positions.of(copyID{copyset, m.Chunkserver}))
+	return (m.State == chunk.InSync || m.Current) && s != nil && s.Chunkserver.Incarnation != m.Incarnation
+}
+
+// lacksRecorded reports whether a connected chunkserver has less of a copyset than it once reported.
+func (f *Fleet) lacksRecorded(copyset chunk.CopysetID, id chunk.ChunkserverID) bool {
+	ends := f.sessions[id].ends
+	return ends != nil && ends[copyset].Behind(f.positions.of(copyID{copyset, id}))
+}
+
+// hasLostWrites reports whether the connected process of a chunkserver was found to lack writes in any copyset.
+func (f *Fleet) hasLostWrites(id chunk.ChunkserverID) bool {
+	s := f.sessions[id]
+	process, found := f.lostWrites[id]
+	return found && s != nil && s.Chunkserver.Incarnation == process
+}
+
+// hasTrusted reports whether a copyset has an in-sync or current member that is not known to have lost writes.
+func (f *Fleet) hasTrusted(config chunk.Copyset) bool {
+	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		return (m.State == chunk.InSync || m.Current) && !f.hasLostWrites(m.Chunkserver)
+	})
+}
+
+// findLostWrites records the processes that have less than their chunkserver once reported.
+func (f *Fleet) findLostWrites() {
+	for _, config := range f.copysets {
+		for _, m := range config.Members {
+			if f.restarted(m) && f.lacksRecorded(config.ID, m.Chunkserver) {
+				set(&f.lostWrites, m.Chunkserver, f.sessions[m.Chunkserver].Chunkserver.Incarnation)
+			}
+		}
+	}
 }
 
 // allBehind returns the replicas that are behind. The caller must not modify the map.
 func (f *Fleet) allBehind() (behind map[copyID]bool) {
 	for _, config := range f.copysets {
 		for _, m := range config.Members {
-			if f.behind(config.ID, m) {
+			if f.behind(config, m) {
 				set(&behind, copyID{config.ID, m.Chunkserver}, true)
 			}
 		}

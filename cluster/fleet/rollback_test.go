@@ -182,6 +182,40 @@ func TestRollbackWhileCurrentIsDown(t *testing.T) {
 	})
 }
 
+// A directory is rolled back while the other in-sync member is down. In one copyset it lacks only
+// writes that no leader has recorded. That copyset must wait like the others.
+func TestRollbackOfUnrecordedWrites(t *testing.T) {
+	scenario(t, 8, func(w *world) {
+		replicas := 2 + int(w.seed/2%2)
+		w.beginWithLosses(replicas, replicas)
+		old, down, stale := w.chunkservers[0], w.chunkservers[1], w.chunkservers[2:]
+		for _, cs := range stale {
+			cs.die()
+		}
+		w.load(resumed, nil)
+		w.shelveAndWrite(old)
+		w.depose(time.Minute)
+		w.run(w.now+time.Second, nil)
+		old.shelf[0] = old.disks[0].clone()
+		if !w.load(resumed, func() bool { return old.disks[0].last > old.shelf[0].last+1 }) {
+			w.fail(serving, "copyset 0 accepts no writes without a leader")
+		}
+		down.die()
+		w.rollBack(old)
+		old.start()
+		for _, cs := range stale {
+			cs.start()
+		}
+		w.run(w.now+time.Minute, nil)
+		w.checkWaits()
+		if w.seed%2 == 0 {
+			w.followAdvice()
+		}
+		down.start()
+		w.calm()
+	})
+}
+
 // The only current replica is rolled back to before the other became stale, so that one is the best.
 func TestRollbackBehindStaleReplica(t *testing.T) {
 	scenario(t, 2, func(w *world) {
