@@ -57,7 +57,7 @@ func (s *site) observe(see func(query url.Values)) {
 	s.t.Cleanup(func() { s.intercept.Store(nil) })
 }
 
-// The comparison of a volume of 10 TiB takes a few requests, and reads only its data.
+// The periodic comparison of a volume of 10 TiB takes a few requests, and reads only its data.
 func testSparseAndLimited(t *testing.T, a, _ *site) {
 	const volume = "/sparse/v"
 	a.newVolume(volume, 10<<10)
@@ -66,7 +66,7 @@ func testSparseAndLimited(t *testing.T, a, _ *site) {
 	a.backUp("/sparse")
 	var requests atomic.Int64
 	a.observe(func(url.Values) { requests.Add(1) })
-	w := &backup.Work{Full: true}
+	w := &backup.Work{CheckPeriod: time.Nanosecond} // the whole volume is due
 	a.must(failed(a.BackupAll(t.Context(), "/sparse", a.repo, w)))
 	if _, read, _ := w.Progress(); read != 2*4096 || requests.Load() > 100 {
 		t.Errorf("the backup read %d bytes, and sent %d requests", read, requests.Load())
