@@ -77,3 +77,28 @@ func TestRemovedIsNotUnreachable(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// Three chunkservers cannot reach each other, but all reach a fourth. That one joins their copysets.
+// It must stay, or the others would be blocked again, and it would rejoin forever.
+func TestThreeApart(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginOn(3, 8, 4, 1)
+		cut := func(change int) {
+			for _, a := range w.chunkservers[:3] {
+				for _, b := range w.chunkservers[:3] {
+					w.cuts[way{a.index, b.index}] += change * count(a != b)
+				}
+			}
+			w.disturb()
+		}
+		cut(1)
+		w.load(2*time.Minute, nil)
+		epochs := w.tally.Epochs
+		w.load(time.Minute, nil)
+		if w.tally.Epochs > epochs || slices.ContainsFunc(w.configs(), func(config chunk.Copyset) bool { return !writable(config) }) {
+			w.fail(calm, "the copysets got %d more configurations, and are %v", w.tally.Epochs-epochs, w.configs())
+		}
+		cut(-1)
+		w.calm()
+	})
+}

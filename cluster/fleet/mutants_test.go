@@ -34,6 +34,8 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "end attachments one after the other, with fences to all copysets, without an end", File: "../lease/task.go",
 		Old: "a.Session == uuid.Nil {", New: "a.ID > 0 || a.Session == uuid.Nil {",
 		More: []mutants.Edit{{File: "../lease/lease.go", Old: "if l.endings[a.ID] != nil {\n\t\t\tcontinue", New: "if len(l.endings) > 0 {\n\t\t\tcontinue"}}},
+	{Name: "remove the only member that reaches the others", File: "plan.go", By: "TestThreeApart",
+		Old: "return next, p.primaryReachesAll(next)", New: "return next, true"},
 	{Name: "count absence from zero", File: "watch.go",
 		Old: "if since := f.metadata(id).Away; since != 0 {", New: "if since := f.metadata(id).Away; since != 0 && f == nil {"},
 	{Name: "try again and again who can't keep up", File: "reports.go",

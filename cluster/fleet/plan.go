@@ -233,7 +233,8 @@ func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m 
 // are in sync.
 func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if surplus := p.leaving[config.ID]; len(surplus) > 0 {
-		return p.leave(config, surplus), true
+		next = p.leave(config, surplus)
+		return next, p.primaryReachesAll(next)
 	}
 	if next, ok = p.shed(config); ok {
 		return next, true
@@ -280,6 +281,12 @@ func (p *placement) leave(config chunk.Copyset, surplus []chunk.ChunkserverID) c
 	config.Primary = p.successor(staying)
 	config.Members = without(config.Members, surplus)
 	return config
+}
+
+// primaryReachesAll reports whether the primary reaches all in-sync members. If it would not without the
+// surplus members, those must stay. The copyset would otherwise lose members, and rebuild the same ones again.
+func (o *outlook) primaryReachesAll(config chunk.Copyset) bool {
+	return !slices.ContainsFunc(InSync(config), func(m chunk.Member) bool { return o.partitioned(config.Primary, m.Chunkserver) })
 }
 
 // without returns the members whose chunkservers are not in ids.
