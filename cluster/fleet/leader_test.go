@@ -32,6 +32,7 @@ type leader struct {
 	owed      map[*fleet.Session][]chunk.Copyset // their last requests, which they have not confirmed
 	full      map[member]time.Duration           // when it last heard that their disks stay full
 	lacking   int                                // copysets without all their copies, as it was told last
+	olderCopy chunk.Incarnation                  // the last process that registered without a recorded position
 	puzzle    string                             // why copysets have no members, as it was told last
 }
 
@@ -322,6 +323,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 			}
 		}
 		w.checkCurrent(before, config)
+		l.endIfUndetectable(config)
 		w.decided[config.ID] = append(w.decided[config.ID], w.now)
 		if n := len(w.decided[config.ID]); n > most && w.now-w.decided[config.ID][n-most] < 10*time.Second {
 			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, most, w.now-w.decided[config.ID][n-most])
@@ -505,6 +507,9 @@ func (l *leader) register(cs *chunkserver, s *fleet.Session) *fleet.Stranger {
 		}
 	}
 	delete(l.w.replaced, uint64(value.(fsm.Chunkserver).ID))
+	if cs == l.w.doubtful && cs.lacksRecorded() {
+		l.olderCopy = cs.run
+	}
 	if l.fleet.Register(l.time(), s, value.(fsm.Chunkserver), said) {
 		l.w.stir()
 		l.ring()

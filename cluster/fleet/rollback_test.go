@@ -57,6 +57,34 @@ func (w *world) checkCurrent(before, next chunk.Copyset) {
 	}
 }
 
+// lacksRecorded reports whether a chunkserver's directory ends before a position in the metadata.
+func (cs *chunkserver) lacksRecorded() bool {
+	return slices.ContainsFunc(cs.w.configs(), func(config chunk.Copyset) bool {
+		return slices.ContainsFunc(cs.w.state.State().Positions(config.ID), func(p fsm.ReplicaPosition) bool {
+			m := config.Member(cs.id)
+			return p.Chunkserver == cs.id && m != nil && m.State == chunk.InSync && cs.disks[config.ID].last < p.End.LSN
+		})
+	})
+}
+
+// undetectable is the panic that ends a schedule without a violation, because no promise covers its loss.
+type undetectable struct{}
+
+// endIfUndetectable ends a random schedule if a copyset continues from a rolled-back directory alone, and
+// the leader has had no evidence of the rollback. The manual states that limit.
+func (l *leader) endIfUndetectable(next chunk.Copyset) {
+	cs := l.w.doubtful
+	if !l.w.forgetful || cs == nil || l.olderCopy == cs.run || next.Primary != cs.id || len(fleet.InSync(next)) > 1 {
+		return
+	}
+	lacksWrite := func(c *client) bool { return c.copyset == next.ID && c.shownBy(cs.disks[next.ID]).id < c.certain }
+	if slices.ContainsFunc(l.w.clients, lacksWrite) {
+		l.w.logf("copyset %d loses writes that no leader has recorded", next.ID)
+		l.w.tally.Undetectable++
+		panic(undetectable{})
+	}
+}
+
 // copyOfDisks returns a copy of the replicas in a chunkserver's directory.
 func (cs *chunkserver) copyOfDisks() []*disk {
 	disks := make([]*disk, len(cs.disks))

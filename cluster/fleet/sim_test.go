@@ -56,6 +56,9 @@ func TestCluster(t *testing.T) {
 		t.Log(story)
 	}
 	t.Logf("%d schedules: %+v", scheduleCount(), sum)
+	if sum.Undetectable > 1+int(scheduleCount()/2000) {
+		t.Errorf("%d schedules ended early with an undetectable loss, which should be rare", sum.Undetectable)
+	}
 	// The rarest events occur a few times in the default run. Another short run may miss them by chance.
 	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
@@ -180,7 +183,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 	defer func() {
 		sum = w.tally
 		w.release()
-		if v := recover(); v != nil {
+		if v := recover(); v != nil && v != (undetectable{}) {
 			found, ok := v.(violation)
 			if !ok {
 				found = violation{"nothing panics", fmt.Sprintf("%v\n%s", v, debug.Stack())}

@@ -135,6 +135,8 @@ type tally struct {
 
 	Duplicates, Reregistered int
 
+	Undetectable int // schedules that ended early; see endIfUndetectable
+
 	Grown, Repooled, Unknown int
 
 	Alone, Slowed, Recounted int // evictions that left one of two replicas, those of slow disks, and changes of the replica count
@@ -150,6 +152,7 @@ type tally struct {
 
 func (t *tally) add(o *tally) {
 	t.Advised += o.Advised
+	t.Undetectable += o.Undetectable
 	t.Written += o.Written
 	t.Epochs += o.Epochs
 	t.Leaders += o.Leaders
