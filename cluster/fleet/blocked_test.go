@@ -193,3 +193,23 @@ func TestBlockedEndsBackoff(t *testing.T) {
 		w.recoverAll()
 	})
 }
+
+// One member dies after the resync of another was rejected for lack of space. Deleting data must unblock writes.
+func TestBlockedFreesSpace(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginOn(3, 1, 3, 1)
+		second, third := w.chunkservers[1], w.chunkservers[2]
+		third.die()
+		third.space = 2
+		w.load(time.Minute, nil)
+		third.start()
+		w.load(time.Minute, nil)
+		second.die()
+		w.run(w.now+w.replaceAfter+time.Minute, nil)
+		if config := w.configs()[0]; config.Member(third.id).State != chunk.Out || !config.Member(second.id).Current {
+			w.fail(relieved, "copyset 0 is %s", shown(config))
+		}
+		w.tidyUp()
+		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.InSync })
+	})
+}

@@ -36,6 +36,8 @@ var decisionMutants = []mutants.Mutant{
 		More: []mutants.Edit{{File: "../lease/lease.go", Old: "if l.endings[a.ID] != nil {\n\t\t\tcontinue", New: "if len(l.endings) > 0 {\n\t\t\tcontinue"}}},
 	{Name: "remove the only member that reaches the others", File: "plan.go", By: "TestThreeApart",
 		Old: "return next, p.primaryReachesAll(next)", New: "return next, true"},
+	{Name: "wait for a dead member while no resync seems to fit", File: "blocked.go", By: "TestBlockedFreesSpace",
+		Old: "if awaited || cramped < 0 ||", New: "if true || awaited || cramped < 0 ||"},
 	{Name: "count absence from zero", File: "watch.go",
 		Old: "if since := f.metadata(id).Away; since != 0 {", New: "if since := f.metadata(id).Away; since != 0 && f == nil {"},
 	{Name: "try again and again who can't keep up", File: "reports.go",
