@@ -48,7 +48,7 @@ func (l *leader) record() {
 func (w *world) checkCurrent(before, next chunk.Copyset) {
 	for _, p := range w.state.State().Positions(next.ID) {
 		was, m, cs := before.Member(p.Chunkserver), next.Member(p.Chunkserver), w.byID(p.Chunkserver)
-		if m == nil || cs == nil || m.State != chunk.InSync || m.Incarnation == was.Incarnation || m.Incarnation != cs.run {
+		if m == nil || cs == nil || !cs.up || m.State != chunk.InSync || m.Incarnation == was.Incarnation || m.Incarnation != cs.run {
 			continue
 		}
 		if last := cs.disks[next.ID].last; last < p.End.LSN {
