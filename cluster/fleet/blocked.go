@@ -26,13 +26,18 @@ const (
 
 // writesBlocked reports whether a copyset that should have several replicas has at most one that is
 // in sync, working and reachable from the primary. Its writes are then blocked or stored on one disk,
-// so a resync takes priority over free space.
+// so a resync takes priority over free space. If the primary hangs, the others must reach each other.
 func (o *outlook) writesBlocked(config chunk.Copyset) bool {
-	there := 0
+	there, primary := 0, config.Primary
 	for _, m := range config.Members {
 		id := m.Chunkserver
-		works := o.chunkservers[id].standing != failed && !o.hangs(config, id) && !o.contradicted(config, m)
-		there += count(m.State == chunk.InSync && works && !o.cutOff(config.Primary, id))
+		if m.State != chunk.InSync || o.chunkservers[id].standing == failed || o.hangs(config, id) || o.contradicted(config, m) {
+			continue
+		}
+		if o.hangs(config, primary) {
+			primary = id
+		}
+		there += count(!o.cutOff(primary, id))
 	}
 	return there < config.Redundancy()
 }

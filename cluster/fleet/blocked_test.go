@@ -213,3 +213,19 @@ func TestBlockedFreesSpace(t *testing.T) {
 		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.InSync })
 	})
 }
+
+// Two members cannot reach each other, so the third is their primary. Its disk then hangs.
+func TestBlockedByHungPrimary(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginOn(3, 1, 4, 1)
+		w.load(time.Minute, nil)
+		members := w.configs()[0].Members
+		first, second, third := w.byID(members[0].Chunkserver), w.byID(members[1].Chunkserver), w.byID(members[2].Chunkserver)
+		cut := way{first.index, second.index}
+		w.cuts[cut]++
+		w.disturb()
+		w.all(time.Minute, "change its primary", func(config chunk.Copyset) bool { return config.Primary == third.id })
+		third.slow = hanging
+		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Primary != third.id && writable(config) })
+	})
+}

@@ -38,6 +38,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "return next, p.primaryReachesAll(next)", New: "return next, true"},
 	{Name: "wait for a dead member while no resync seems to fit", File: "blocked.go", By: "TestBlockedFreesSpace",
 		Old: "if awaited || cramped < 0 ||", New: "if true || awaited || cramped < 0 ||"},
+	{Name: "count the members that only a hung primary reaches", File: "blocked.go", By: "TestBlockedByHungPrimary",
+		Old: "if o.hangs(config, primary) {", New: "if false {"},
 	{Name: "count absence from zero", File: "watch.go",
 		Old: "if since := f.metadata(id).Away; since != 0 {", New: "if since := f.metadata(id).Away; since != 0 && f == nil {"},
 	{Name: "try again and again who can't keep up", File: "reports.go",
