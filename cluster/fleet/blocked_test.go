@@ -31,6 +31,9 @@ func (w *world) checkUnblocked(config chunk.Copyset) {
 		if cs := w.byID(m.Chunkserver); cs != nil && cs.slow > 0 && cs.slow != hanging {
 			return // a disk that is slow, but makes progress, may be waited for
 		}
+		if cs, primary := w.byID(m.Chunkserver), w.byID(config.Primary); cs != nil && !cs.advanced && primary != nil && primary.rotten() {
+			return // an older directory format cannot receive a corrupt block
+		}
 	}
 	pool, _ := w.poolOf(config.ID)
 	for _, m := range config.Members {

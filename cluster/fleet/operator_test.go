@@ -135,7 +135,13 @@ type operator struct {
 
 // visit has an operator come in the middle of trouble.
 func (w *world) visit() {
-	wrong := func(f doctor.Finding) bool { return f.Severity == doctor.Problem }
+	slow := 0 // disks that make progress. With two of them, a request may wait for long although neither hangs.
+	for _, cs := range w.chunkservers {
+		slow += count(cs.slow > 0 && cs.slow != hanging)
+	}
+	wrong := func(f doctor.Finding) bool {
+		return f.Severity == doctor.Problem || slow > 1 && f.Check == "slow-drives"
+	}
 	// Chunkservers of the first versions don't report members that contradict themselves.
 	if w.leader != nil && w.leader.frozen <= w.now && w.now-w.disturbed > resumed && !w.old() && !slices.ContainsFunc(w.examine(), wrong) {
 		for _, c := range w.callers {

@@ -81,7 +81,8 @@ func (w *world) trouble() {
 	}
 	w.restock()
 	if w.pooled {
-		w.after(resumed, w.acceptNarrowClasses) // once the chunkservers have registered
+		w.after(resumed, w.acceptNarrowClasses)    // once the chunkservers have registered
+		w.after(complete/2, w.acceptNarrowClasses) // a copyset may have spread to another zone since
 	}
 	unsure := func(cs *chunkserver) bool { return !cs.left && (cs.session == nil && cs.refused == nil || cs.pleading) }
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
