@@ -41,13 +41,13 @@ func TestKernel(t *testing.T) {
 		options []string
 	}{
 		{"mounts", []string{"-m", "1536"}},
-		{"reconnect", []string{"-m", "1024"}},
 		{"encryption", []string{"-m", "1536"}},
 		{"move", []string{"-m", "1024"}},
 		{"lvm", []string{"-m", "1024"}},
 		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.
+		{"reconnect", []string{"-m", "1024", "-icount", "shift=1"}}, // on a slower CPU, its fences delay the heartbeats
 		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},
 		{"disks", []string{"-m", "1024", "-icount", "shift=2"}},
 		{"streams", []string{"-m", "1024", "-icount", "shift=2"}},
