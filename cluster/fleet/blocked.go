@@ -105,7 +105,7 @@ func (p *placement) unblock(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 		if next, ok = p.dropSuspect(config, survivors[0]); ok {
 			return next, true
 		}
-		return p.dropAway(config, survivors[0])
+		return p.continueCramped(config, survivors[0])
 	case p.awaitsRestart(config):
 		return config, false
 	}
@@ -124,15 +124,14 @@ func (o *outlook) dropSuspect(config chunk.Copyset, survivor chunk.Member) (next
 	return o.isolate(config, survivor)
 }
 
-// dropAway continues without the in-sync members that have been down for long, although no resync seems to fit.
+// continueCramped continues from one member although the resync of an out member seems not to fit.
 // Only a running primary serves reads, frees the space of deleted volumes, and lets an out member measure its
 // resync again. The metadata accepts that step only with a syncing member, which the next decision may take out.
-func (o *outlook) dropAway(config chunk.Copyset, survivor chunk.Member) (next chunk.Copyset, ok bool) {
-	awaited := slices.ContainsFunc(InSync(config), func(m chunk.Member) bool { return m != survivor && !o.chunkservers[m.Chunkserver].away })
+func (o *outlook) continueCramped(config chunk.Copyset, survivor chunk.Member) (next chunk.Copyset, ok bool) {
 	cramped := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
 		return m.State == chunk.Out && o.lacksSpace(config, m.Chunkserver)
 	})
-	if awaited || cramped < 0 || !o.mayMark(survivor.Chunkserver) {
+	if cramped < 0 || !o.mayMark(survivor.Chunkserver) {
 		return config, false
 	}
 	next, ok = o.isolate(config, survivor)

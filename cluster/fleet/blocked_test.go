@@ -208,7 +208,7 @@ func TestBlockedFreesSpace(t *testing.T) {
 		third.start()
 		w.load(time.Minute, nil)
 		second.die()
-		w.run(w.now+w.replaceAfter+time.Minute, nil)
+		w.run(w.now+time.Minute, nil)
 		if config := w.configs()[0]; config.Member(third.id).State != chunk.Out || !config.Member(second.id).Current {
 			w.fail(relieved, "copyset 0 is %s", shown(config))
 		}

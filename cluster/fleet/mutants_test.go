@@ -37,7 +37,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "remove the only member that reaches the others", File: "plan.go", By: "TestThreeApart",
 		Old: "return next, p.primaryReachesAll(next)", New: "return next, true"},
 	{Name: "wait for a dead member while no resync seems to fit", File: "blocked.go", By: "TestBlockedFreesSpace",
-		Old: "if awaited || cramped < 0 ||", New: "if true || awaited || cramped < 0 ||"},
+		Old: "if cramped < 0 ||", New: "if true || cramped < 0 ||"},
 	{Name: "count the members that only a hung primary reaches", File: "blocked.go", By: "TestBlockedByHungPrimary",
 		Old: "if o.hangs(config, primary) {", New: "if false {"},
 	{Name: "count absence from zero", File: "watch.go",
