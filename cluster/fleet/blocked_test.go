@@ -232,3 +232,20 @@ func TestBlockedByHungPrimary(t *testing.T) {
 		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Primary != third.id && writable(config) })
 	})
 }
+
+// A member dies just as the resync of a slow disk begins. The primary then never starts its epoch, and reports
+// that disk as lagging even after it has recovered.
+func TestBlockedResyncsRecoveredMember(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		_, second, third := w.beginDegraded()
+		third.slow = 6 * time.Second
+		third.start()
+		w.run(w.now+time.Minute, func() bool { return w.configs()[0].Member(third.id).State == chunk.Syncing })
+		w.run(w.now+300*time.Millisecond, nil)
+		second.die()
+		w.load(time.Minute, nil)
+		third.slow = 0
+		w.all(unblockedWithin, "accept writes", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.InSync })
+		w.recoverAll()
+	})
+}

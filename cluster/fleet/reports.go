@@ -180,12 +180,15 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 }
 
 // staleLag reports whether the lag in a report says nothing about a connected member. That is so if the epoch
-// has ended, or if its configuration names an earlier process of the member. A blocked copyset can repeat such a
-// report forever, so a backoff would prevent the very resync that unblocks it.
+// has ended, if its configuration names an earlier process of the member, or if a syncing member could not be
+// taken out for long. A blocked copyset can repeat such a report forever, so a backoff would prevent the very
+// resync that unblocks it.
 func (f *Fleet) staleLag(r wire.Report, id chunk.ChunkserverID) bool {
 	config := f.copysets[r.Copyset]
 	m := config.Member(id)
-	return r.Epoch < config.Epoch || m != nil && m.Incarnation != f.sessions[id].Chunkserver.Incarnation
+	restarted := m != nil && m.Incarnation != f.sessions[id].Chunkserver.Incarnation
+	lingers := m != nil && m.State == chunk.Syncing && f.last.hung[copyID{config.ID, id}]
+	return r.Epoch < config.Epoch || restarted || lingers
 }
 
 // renewed reports whether a replica that became suspect in epoch since has been resynced or
