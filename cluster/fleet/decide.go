@@ -25,7 +25,7 @@ type outlook struct {
 	suspects map[copyID]chunk.Epoch
 
 	// behind are in-sync replicas whose directory is an older copy. They change only with the
-	// configurations, the incarnations and the reports.
+	// configurations and the incarnations.
 	behind map[copyID]bool
 
 	// refused are replicas that recently did not fit.

@@ -156,7 +156,7 @@ type Fleet struct {
 	strangers map[string]call // rejected chunkservers, by address
 
 	positions  positions
-	lostWrites map[chunk.ChunkserverID]chunk.Incarnation // the latest process of each that lacked acknowledged writes
+	lostWrites map[chunk.ChunkserverID]chunk.Incarnation // the latest process of each that lacked recorded writes
 	lastCopies lastCopies
 
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)

@@ -150,7 +150,7 @@ func (f *Fleet) lacksRecorded(copyset chunk.CopysetID, id chunk.ChunkserverID) b
 	return ends != nil && ends[copyset].Behind(f.positions.of(copyID{copyset, id}))
 }
 
-// hasLostWrites reports whether the connected process of a chunkserver was found to lack writes in any copyset.
+// hasLostWrites reports whether the connected process of a chunkserver was found to lack recorded writes in any copyset.
 func (f *Fleet) hasLostWrites(id chunk.ChunkserverID) bool {
 	s := f.sessions[id]
 	process, found := f.lostWrites[id]

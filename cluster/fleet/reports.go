@@ -161,9 +161,6 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 			for _, chunkserver := range r.Suspects {
 				f.everSuspect[chunkserver] = true
 				f.suspects[copyID{r.Copyset, chunkserver}] = r.Epoch
-				if config := f.copysets[r.Copyset]; r.Epoch == config.Epoch && config.Member(chunkserver) != nil {
-					set(&f.lostWrites, chunkserver, config.Member(chunkserver).Incarnation)
-				}
 			}
 			for _, chunkserver := range r.Lagging {
 				_, suspected := f.suspects[copyID{r.Copyset, chunkserver}]
