@@ -45,7 +45,10 @@ func (w *world) checkUnblocked(config chunk.Copyset) {
 			known, err := w.state.State().Chunkserver(cs.id)
 			eligible := config.Member(cs.id) != nil || err == nil && !known.Draining && cs.class == pool.Class
 			if cs != holder && eligible && works(cs) && w.talks(holder.index, cs.index) && cs.spare() > holder.used() {
-				w.answersAs(unblocked, config, within, "a current replica reaches a drive with room")
+				needless := func() bool { return cs.spare() > holder.used() && w.overdue(config.ID, within) != nil }
+				w.lasts(resumed, needless, func() { // a purge may only just have made the room
+					w.answersAs(unblocked, w.configs()[config.ID], within, "a current replica reaches a drive with room")
+				})
 			}
 		}
 	}

@@ -393,11 +393,19 @@ func (w *world) answers(config chunk.Copyset, within time.Duration, though strin
 
 // answersAs is answers for another promise.
 func (w *world) answersAs(p promise, config chunk.Copyset, within time.Duration, though string) {
+	if c := w.overdue(config.ID, within); c != nil {
+		w.fail(p, "no reply for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
+	}
+}
+
+// overdue returns a caller that has waited for a copyset for some time, or nil.
+func (w *world) overdue(id chunk.CopysetID, within time.Duration) *caller {
 	for _, c := range w.callers {
-		if c.copyset == config.ID && c.asked >= 0 && w.now-c.asked >= within {
-			w.fail(p, "no reply for %v in copyset %d, though %s: %s", w.now-c.asked, c.copyset, though, shown(config))
+		if c.copyset == id && c.asked >= 0 && w.now-c.asked >= within {
+			return c
 		}
 	}
+	return nil
 }
 
 // sound reports whether a chunkserver runs well, and reaches all running processes.
