@@ -641,3 +641,19 @@ func TestBlockedCopysetOvertakesRebuilds(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// Two of four members are surplus. The only one on the second machine cannot reach another, but must stay.
+func TestSurplusKeepsSecondMachine(t *testing.T) {
+	t.Parallel()
+	o := outlook{copies: 2, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
+	for i, host := range []string{"a", "a", "a", "b"} {
+		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, incarnation: 1, host: host}
+	}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 1, host: "b", unreachable: []chunk.ChunkserverID{2}}
+	pool := []chunk.Copyset{testConfig("iiii")}
+	pool[0].SetReplicaCount(2)
+	changes, _ := o.plan(pool)
+	if got := planned(pool, changes); got != "-2, -3" {
+		t.Errorf("got %q, want that 2 and 3 leave", got)
+	}
+}
