@@ -306,11 +306,13 @@ func (s *site) checkConfiguration(before, next chunk.Copyset) {
 			w.fail(undiminished, "copyset %d is to be %s after %s", next.ID, shown(next), shown(before))
 		}
 		replaced := leaves && m.State == chunk.Out && len(next.Members) == len(before.Members) && len(before.Members) == before.ReplicaCount()
-		if replaced && s.leader == w.leader && s.maintained(record.Maintenance) && !record.Draining && inSync >= before.WriteMinimum() {
+		cs := w.byID(m.Chunkserver)
+		down := cs == nil || !cs.up
+		if replaced && down && s.leader == w.leader && s.maintained(record.Maintenance) && !record.Draining && inSync >= before.WriteMinimum() {
 			w.fail(postponed, "copyset %d is to be %s after %s", next.ID, shown(next), shown(before))
 		}
 	}
-	moves := inSync == before.ReplicaCount() && len(before.Members) == inSync && len(next.Members) > inSync
+	moves := inSync == before.ReplicaCount() && len(before.Members) == inSync && len(next.Members) > inSync && len(fleet.InSync(next)) == inSync
 	keeps := func(id chunk.ChunkserverID) bool { return s.hosts(next, id) >= s.hosts(before, 0) }
 	if moves && len(safe) > 0 && !degrading && !slices.ContainsFunc(safe, keeps) {
 		w.fail(undiminished, "copyset %d is to be on fewer machines: %s after %s", next.ID, shown(next), shown(before))
