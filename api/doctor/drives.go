@@ -175,13 +175,13 @@ func Silent(c client.Chunkserver) bool { return c.Connected && micros(c.Silent) 
 // checkStalledDrives reports the chunkservers that are connected, but do not work.
 func checkStalledDrives(e *examination) {
 	e.judgeConnected("stall", func(k string, c client.Chunkserver) {
-		at := e.at(c)
+		at, node := e.at(c), e.drives[c.ID].node
 		switch {
 		case Silent(c):
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " sends no heartbeats", What: fmt.Sprintf("%s has sent no heartbeat for %.1f s", e.name(c), float64(c.Silent)/1e6),
 				Why: "I/O on its data stalls or fails over to the other replicas.", Actions: steps(at.logs("check its drive, network and load")),
-			}).quiet(excuse(e.drives[c.ID].node))
+			}).quiet(excuse(node)).absorbedBy(e.absence(node))
 		case c.Hung > 0:
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " has stalled writes", What: fmt.Sprintf("%s has stalled writes for %.0f s", e.name(c), float64(c.Hung)/1e6),

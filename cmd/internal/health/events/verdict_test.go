@@ -62,6 +62,17 @@ func TestAbsorbedOrUnknownFindingIsNotResolved(t *testing.T) {
 	})
 }
 
+// A dead machine closes no connection, so its drives stay connected for a while.
+func TestSilentDriveOfDeadNodeIsNoEvent(t *testing.T) {
+	run(t, func(r *rig) {
+		r.expect(func() {
+			r.down()
+			c := &r.fleet.Chunkservers[0]
+			c.Connected, c.Silent = true, uint64(time.Minute.Microseconds())
+		}, "problem: node m1 is down")
+	})
+}
+
 // The log cuts long texts. A finding must still match its event, and no other.
 func TestLongPathsAreReportedOnce(t *testing.T) {
 	run(t, func(r *rig) {
