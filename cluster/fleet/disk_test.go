@@ -218,4 +218,21 @@ func (d *disk) survey(what resync.Survey) (chunks []chunk.Survey) {
 	return chunks
 }
 
+// unsurveyed counts the blocks that a resync would free, but cannot plan to. They hold writes that the primary
+// never got, and its survey has no sizes of the parts that it has not changed.
+func (d *disk) unsurveyed(primary *disk) (n int) {
+	for _, l := range d.layers {
+		at, found := primary.find(l.LayerID)
+		if !found {
+			continue
+		}
+		theirs := primary.layers[at]
+		for i, b := range l.blocks {
+			trimmed := theirs.blocks[i] != block{} && !theirs.blocks[i].data
+			n += count(b.data && trimmed && theirs.changed[i] <= d.trustedTo())
+		}
+	}
+	return n
+}
+
 func (l layer) String() string { return fmt.Sprint(l.LayerID, l.blocks, l.changed) }

@@ -316,7 +316,8 @@ func (w *world) lastInSync(config chunk.Copyset) {
 			continue
 		}
 		w.lasts(resumed, func() bool {
-			return w.configs()[config.ID].Epoch == config.Epoch && cs.spare()+cs.disks[config.ID].data > last.disks[config.ID].data
+			own, primary := cs.disks[config.ID], last.disks[config.ID]
+			return w.configs()[config.ID].Epoch == config.Epoch && cs.spare()+own.data-own.unsurveyed(primary) > primary.data
 		}, func() {
 			w.fail(relieved, "writes wait in copyset %d, and chunkserver %d has room for it: %s", config.ID, cs.id, shown(config))
 		})
