@@ -80,6 +80,7 @@ func (w *world) trouble() {
 		w.drain(cs.id, false)
 	}
 	w.restock()
+	w.after(complete/2, func() { w.partTime = 0 }) // a limit below the tenants' rate of change can prolong a resync for minutes
 	if w.pooled {
 		w.after(resumed, w.acceptNarrowClasses)    // once the chunkservers have registered
 		w.after(complete/2, w.acceptNarrowClasses) // a copyset may have spread to another zone since
