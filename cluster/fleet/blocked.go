@@ -128,14 +128,17 @@ func (o *outlook) dropSuspect(config chunk.Copyset, survivor chunk.Member) (next
 // Only a running primary serves reads, frees the space of deleted volumes, and lets an out member measure its
 // resync again. The metadata accepts that step only with a syncing member, which the next decision may take out.
 func (o *outlook) continueCramped(config chunk.Copyset, survivor chunk.Member) (next chunk.Copyset, ok bool) {
-	cramped := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.Out && o.lacksSpace(config, m.Chunkserver)
-	})
+	cramped := o.firstCramped(config)
 	if cramped < 0 || !o.mayMark(survivor.Chunkserver) {
 		return config, false
 	}
 	next, ok = o.isolate(config, survivor)
 	return o.resync(next, config.Members[cramped].Chunkserver), ok
+}
+
+// firstCramped returns the index of the first out member that lacks the space for a resync, or -1.
+func (o *outlook) firstCramped(config chunk.Copyset) int {
+	return slices.IndexFunc(config.Members, func(m chunk.Member) bool { return m.State == chunk.Out && o.lacksSpace(config, m.Chunkserver) })
 }
 
 // awaitsRestart reports whether a member that is not in sync has been down only briefly.
@@ -269,7 +272,7 @@ func (o *outlook) resync(config chunk.Copyset, id chunk.ChunkserverID) chunk.Cop
 func (o *outlook) releaseCurrent(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	r := o.reports[config.ID]
 	awaited := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.Current && !o.chunkservers[m.Chunkserver].away })
-	cramped := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State == chunk.Out && o.lacksSpace(config, m.Chunkserver) })
+	cramped := o.firstCramped(config) >= 0
 	if r.Epoch != config.Epoch || !r.Backlogged || awaited || !cramped {
 		return config, false
 	}
