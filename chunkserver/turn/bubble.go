@@ -37,6 +37,16 @@ func current() *list {
 	return listOfBubble()
 }
 
+// allEmpty reports whether no list has a task. That is far cheaper than finding the caller's list.
+func allEmpty() bool {
+	for _, tasks := range bubbles.Range {
+		if tasks.(*list).Load() != nil {
+			return false
+		}
+	}
+	return shared.Load() == nil
+}
+
 func listOfBubble() *list {
 	if own, ok := bubbles.Load(bubbleID()); ok {
 		return own.(*list)

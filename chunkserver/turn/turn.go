@@ -42,6 +42,9 @@ func Later(t *Task) {
 
 // End runs all deferred tasks, including any that they defer.
 func End() {
+	if isolated.Load() != 0 && allEmpty() {
+		return
+	}
 	tasks := current()
 	for tasks.Load() != nil {
 		for t := tasks.Swap(nil); t != nil; {
