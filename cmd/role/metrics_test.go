@@ -95,7 +95,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 			break
 		}
 		must(ctx.Err())
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(500 * time.Millisecond) // each round scrapes five roles
 	}
 	for _, is := range []struct {
 		role   scrape.Metrics
