@@ -116,6 +116,9 @@ func TestRequests(t *testing.T) {
 			if test.replies == simple && withChunks || test.replies == structured && !withChunks {
 				continue
 			}
+			if testing.Short() && test.export == "big" {
+				continue // the race detector takes seconds for buffers of this size
+			}
 			c := open(t, address, test.export, withChunks)
 			var data []byte
 			if test.command == cmdWrite {
