@@ -32,6 +32,7 @@ func TestRestartAtOnce(t *testing.T) {
 
 func TestSomethingFails(t *testing.T) {
 	s := begin(t, layout{chunkservers: 3, gateways: 2}, 8)
+	s.writer.thrifty.Store(!*long)
 	killed, stopped := s.chunkservers[0], s.chunkservers[1]
 	s.survives("a chunkserver is killed", killLimit, killed.kill, killed.start)
 	s.survives("a chunkserver is paused", silenceLimit,

@@ -40,6 +40,7 @@ func begin(t *testing.T, l layout, depth int) *story {
 // and after it is healed and all replicas are in sync.
 func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	s.t.Helper()
+	s.writer.goOn()
 	s.writer.reset()
 	fail()
 	s.writer.goOn()

@@ -35,6 +35,8 @@ type writer struct {
 	workers sync.WaitGroup
 	ops     atomic.Int64 // completed operations
 	mayFail atomic.Bool  // set when the gateway is about to be killed
+	thrifty atomic.Bool  // slow down while the test waits for something other than ops, to save CPU time
+	awaited atomic.Int64 // the value of ops that the test last waited for
 
 	mu    sync.Mutex
 	times []time.Duration // op latencies since the last reset
@@ -74,6 +76,10 @@ func (w *writer) work(first, step uint64) {
 					w.t.Error(err)
 				}
 				return
+			}
+			// One more pass runs at full speed, so that a fault right after goOn hits ops in flight.
+			if w.thrifty.Load() && w.ops.Load() > w.awaited.Load()+int64(writerSectors()) {
+				time.Sleep(40 * time.Millisecond)
 			}
 		}
 	}
@@ -212,6 +218,7 @@ func (w *writer) goOn() {
 func (w *writer) goOnFor(ops int64) {
 	w.t.Helper()
 	enough := w.ops.Load() + ops
+	w.awaited.Store(enough)
 	polltest.AwaitWithin(w.t, patient, "writes to continue", func() bool { return w.t.Failed() || w.ops.Load() >= enough })
 }
 
