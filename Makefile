@@ -105,6 +105,7 @@ test-races: deps
 test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(STORES)
+	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|Disaster)$$'

@@ -16,7 +16,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 1, "first seed of TestFlipsWithOutages")
-	seeds     = flag.Uint64("seeds", 6, "number of seeds of TestFlipsWithOutages")
+	seeds     = flag.Uint64("seeds", 2, "number of seeds of TestFlipsWithOutages")
 )
 
 // spots are the blocks that a trial uses. Some share a part, and some only a chunk.
