@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -50,14 +50,15 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles
+	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-backups
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
-# program's memory setting (see LDFLAGS).
-TEST := GOGC=400 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
+# program's memory setting (see LDFLAGS). A larger GOGC costs more in page faults than it saves in collections.
+TEST := GOGC=150 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
 # The race detector crashes if two threads run timers of one synctest bubble at once (go.dev/issue/78156).
 # -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
-RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(TEST) -race -cpu 1
+# It clears the shadow memory of buffers up to 16 MiB in place, because a new mapping costs a fault for each page.
+RACE := CGO_ENABLED=1 GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=16777216' $(TEST) -race -cpu 1
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list ./cmd/localsnap ./integration/...)
@@ -77,7 +78,7 @@ PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 # All packages share one binary: see integration.Build.
-test-binary test-integration test-clusters test-stores test-packages test-roles: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-binary test-integration test-clusters test-stores test-packages test-roles test-backups: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
@@ -95,6 +96,8 @@ test-packages: deps test-binary
 
 test-roles: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
+
+test-backups: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
 test-races: deps
