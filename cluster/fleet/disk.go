@@ -68,6 +68,7 @@ type diskWatch struct {
 	stalled   time.Duration // how long it had lasted at the last heartbeat
 	earlier   time.Duration // how long the consecutive stalled rounds before it lasted
 	busyUntil time.Time
+	advancing bool // at the last heartbeat, the disk was idle or had completed a round since the one before
 
 	base       wire.DiskLoad // counters at the start of the next sample
 	sampled    time.Time     // when the last sample ended
@@ -93,6 +94,8 @@ type diskStatus struct {
 // previous one.
 func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	d, load, now := &s.disk, s.Sign.Disk, s.lastContact
+	first := d.sampled.IsZero()
+	d.advancing = !load.Pending || !first && load.Rounds != before.Rounds
 	if !load.Pending || !before.Pending || load.Rounds != before.Rounds {
 		d.roundSeen = now
 		if d.stalled >= stalledAfter && load.Rounds-before.Rounds == 1 {
@@ -106,7 +109,7 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	}
 	rounds := load.Rounds - d.base.Rounds
 	switch {
-	case d.sampled.IsZero(), now.Sub(d.sampled) > sampleExpiry: // the counters may include old rounds
+	case first, now.Sub(d.sampled) > sampleExpiry: // the counters may include old rounds
 		d.base, d.sampled, d.latency, d.strikes = load, now, 0, 0
 	case now.Sub(d.sampled) >= samplePeriod && rounds >= minRounds:
 		busy := load.Busy - d.base.Busy

@@ -17,6 +17,7 @@ import (
 //
 // The rule works only if the corruption is known. A move finds it, because it reads all blocks, but
 // lowering the replica count reads none. So a replica is also verified before it becomes the only one.
+// The page cache can serve that verification while the disk hangs, so the disk must also complete its writes.
 
 // lastCopies is the state of that rule.
 type lastCopies struct {
@@ -113,7 +114,11 @@ func (f *Fleet) mustStay(before, next chunk.Copyset, m chunk.Member) bool {
 		return false
 	}
 	sole := f.sessions[next.Primary]
-	if sole == nil || sole.Sign.Unreadable == nil || slices.Contains(sole.Sign.Unreadable.Verified, next.ID) {
+	if sole == nil {
+		return false
+	}
+	verified := sole.Sign.Unreadable == nil || slices.Contains(sole.Sign.Unreadable.Verified, next.ID)
+	if verified && (sole.disk.advancing || m.State != chunk.InSync) {
 		return false
 	}
 	if wanted := f.lastCopies.verifying[next.Primary]; !slices.Contains(wanted, next.ID) {

@@ -195,6 +195,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "count a node in maintenance as available", File: "../internal/nodes/safety.go", By: "TestJobsMaintenance",
 		Old: "return !v.inMaintenance(n) && !v.restarting(n)", New: "return !v.restarting(n)"},
 	{Name: "stop a drive that has replicas", File: "../internal/nodes/steps.go", By: "TestJobs", Old: "d.cs.Draining && d.cs.replicas == 0", New: "d.cs.Draining"},
+	{Name: "leave the only replica on a disk that hangs", File: "lastcopy.go", By: "TestLowerCountBesideHangingDisk", Old: "sole.disk.advancing ||", New: "true ||"},
 
 	// Who keeps volumes.
 	{Name: "end an attachment when one copyset refuses its writer", File: "../lease/task.go",

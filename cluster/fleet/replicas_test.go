@@ -190,6 +190,26 @@ func TestLastingCut(t *testing.T) {
 	})
 }
 
+// TestLowerCountBesideHangingDisk: a pool is lowered to one replica just after a disk has begun to hang. The
+// new leader has not measured that disk, and must still keep the other replicas.
+func TestLowerCountBesideHangingDisk(t *testing.T) {
+	scenario(t, 6, func(w *world) {
+		w.beginOn(2, 8, 2, 1)
+		hung := w.chunkservers[w.seed%2]
+		hung.slow = hanging
+		w.disturb()
+		w.run(w.now+time.Second, nil)
+		w.replicas = 1
+		w.depose(time.Second)
+		w.run(w.now+2*resumed, nil)
+		for _, config := range w.configs() {
+			if len(config.Members) != 1 || config.Primary == hung.id {
+				w.fail(serving, "chunkserver %d hangs, and copyset %d is %s", hung.id, config.ID, shown(config))
+			}
+		}
+	})
+}
+
 // TestFailoverIsBatched counts the log entries for the failure of a disk with about 200 copysets.
 func TestFailoverIsBatched(t *testing.T) {
 	scenario(t, 1, func(w *world) {
