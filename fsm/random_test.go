@@ -139,15 +139,22 @@ func (p *player) uuid() (u uuid.UUID) {
 
 // writer returns the token of a volume's writer after a cut, which is sometimes old or wrong.
 func (p *player) writer(path string) chunk.Token {
-	if v := p.m.volumes[path]; v != nil && p.intn(8) > 0 {
-		if w, _ := p.m.heads(v); w != nil {
-			if !w.ahead || p.intn(2) == 0 {
-				p.cut(w)
-			}
-			return w.token
-		}
+	var w *mAttachment
+	v := p.m.volumes[path]
+	if v != nil {
+		w, _ = p.m.heads(v)
 	}
-	return chunk.Token{Attachment: uint64(p.intn(3)), Seq: chunk.Seq(p.intn(3))}
+	if v != nil && p.intn(8) > 0 && w != nil {
+		if !w.ahead || p.intn(2) == 0 {
+			p.cut(w)
+		}
+		return w.token
+	}
+	guess := chunk.Token{Attachment: uint64(p.intn(3)), Seq: chunk.Seq(p.intn(3))}
+	if w != nil && !w.ahead && guess == (chunk.Token{Attachment: w.token.Attachment, Seq: w.token.Seq + 1}) {
+		p.cut(w) // the guess is right, and a leader knows that token only after the writer has advanced
+	}
+	return guess
 }
 
 // cut advances a writer to the next sequence number, after the state has caught up with the current
