@@ -40,7 +40,9 @@ func begin(t *testing.T, l layout, depth int) *story {
 // and after it is healed and all replicas are in sync.
 func (s *story) survives(what string, limit time.Duration, fail, heal func()) {
 	s.t.Helper()
-	s.writer.goOn()
+	if s.writer.thrifty.Load() {
+		s.writer.goOn() // brings it to full speed
+	}
 	s.writer.reset()
 	fail()
 	s.writer.goOn()
