@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -51,7 +52,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	t.Helper()
 	d := &Dev{Version: "7.8"}
 	users := d.start(t)
-	leader, chunkserver, gateway := scrapeRoles(t, d)
+	leader, _, _ := scrapeRoles(t, d)
 	term := leader.Sum("localsnap_raft_term")
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -84,18 +85,20 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		return len(open.Gateways) == 1 && open.Gateways[0].Version == d.Version
 	})
 
+	var chunkserver, gateway scrape.Metrics
 	// The flatten, the measurement of used space and the health checks run in the background.
-	for ; ; leader, chunkserver, gateway = scrapeRoles(t, d) {
+	// Each check scrapes five roles, so polltest.Await would check too often.
+	must(poll.Until(ctx, 500*time.Millisecond, func() (bool, error) {
+		leader, chunkserver, gateway = scrapeRoles(t, d)
 		if leader.Sum("localsnap_raft_term") != term {
-			return false
+			return true, nil
 		}
 		_, judged := leader["localsnap_findings"]
-		if judged && leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 &&
-			leader.Sum("localsnap_copysets_degraded") == 0 { // a busy machine can drop a replica briefly
-			break
-		}
-		must(ctx.Err())
-		time.Sleep(500 * time.Millisecond) // each round scrapes five roles
+		return judged && leader.Sum("localsnap_job_chunks_total", "kind", "flatten") > 0 && leader.Sum("localsnap_taken_bytes", "user", "ann") > 0 &&
+			leader.Sum("localsnap_copysets_degraded") == 0, nil // a busy machine can drop a replica briefly
+	}))
+	if leader.Sum("localsnap_raft_term") != term {
+		return false
 	}
 	for _, is := range []struct {
 		role   scrape.Metrics
