@@ -24,7 +24,7 @@ func (c *Client) GetWebhook(ctx context.Context, r WebhookRequest) (WebhookReply
 	return get[WebhookReply](ctx, c, "GetWebhook", r)
 }
 
-// SetHeartbeat calls a URL and, if that succeeds, makes the leader call it every minute. A monitor at that
+// SetHeartbeat calls a URL and, if that succeeds, makes the leader call it every 30 s. A monitor at that
 // URL then notices a dead cluster. Only administrators may call it.
 func (c *Client) SetHeartbeat(ctx context.Context, r SetWebhookRequest) error {
 	return c.do(ctx, "SetHeartbeat", r, &Reply{})
@@ -80,7 +80,7 @@ type WebhookReply struct {
 	URL         string // empty if there is no webhook
 	Undelivered int    // events that it has yet to receive
 
-	Heartbeat          string `json:",omitempty"` // the URL that the leader calls every minute, if any
+	Heartbeat          string `json:",omitempty"` // the URL that the leader calls every 30 s, if any
 	HeartbeatSuspended bool   `json:",omitempty"` // it does not, because the cluster was restored since
 }
 

@@ -54,7 +54,7 @@ type notifyCmd struct {
 
 type notifySet struct {
 	URL       string  `arg:"" optional:"" name:"url" help:"URL of the webhook. Default, without --heartbeat: read it from the standard input, where other users cannot see it."`
-	Heartbeat *string `placeholder:"URL" help:"Have the leader call this URL every minute, so that a monitor notices a dead cluster. With -, read it from the standard input."`
+	Heartbeat *string `placeholder:"URL" help:"Have the leader call this URL every 30 s, so that a monitor notices a dead cluster. With -, read it from the standard input."`
 }
 
 func (*notifySet) Help() string {

@@ -133,10 +133,15 @@ func (r *rig) expectBeats(want int, change func()) {
 	r.t.Helper()
 	r.after(5*time.Minute, change)
 	r.after(10*time.Minute, func() { r.beats = 0 })
+	r.wantBeats(want, "in ten minutes")
+}
+
+func (r *rig) wantBeats(want int, when string) {
+	r.t.Helper()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.beats != want {
-		r.t.Errorf("the heartbeat URL was called %d times, want %d", r.beats, want)
+		r.t.Errorf("the heartbeat URL was called %d times %s, want %d", r.beats, when, want)
 	}
 }
 
@@ -144,12 +149,44 @@ func TestHeartbeatStopsWhenTheOperatorWouldHearNothing(t *testing.T) {
 	run(t, func(r *rig) {
 		r.expectBeats(0, func() {})
 		r.Do(t.Context(), fsm.SetHeartbeat{URL: "http://monitor"})
-		r.expectBeats(10, r.down) // a fault is no reason to stop
+		r.expectBeats(20, r.down) // a fault is no reason to stop
 		r.expectBeats(0, func() { r.pools.Code = client.Internal })
-		r.expectBeats(10, func() { r.pools.Code = 0 })
+		r.expectBeats(20, func() { r.pools.Code = 0 })
 		r.expectBeats(0, func() { r.up(); r.refusal = errors.New("refused") })
-		r.expectBeats(10, func() { r.refusal = nil })
+		r.expectBeats(20, func() { r.refusal = nil })
 		r.expectBeats(0, func() { r.leaderless = true })
+	})
+}
+
+func TestHeartbeatFollowsAnElectionAtOnce(t *testing.T) {
+	run(t, func(r *rig) {
+		r.Do(t.Context(), fsm.SetHeartbeat{URL: "http://monitor"})
+		for name, elect := range map[string]func(){
+			"another server": r.newLeader,
+			"the same server": func() {
+				r.after(2*period, func() { r.leaderless = true })
+				r.after(0, func() { r.leaderless = false })
+			},
+		} {
+			r.after(time.Minute, func() {})
+			elect()
+			r.after(electionPoll, func() { r.beats = 0 })
+			r.wantBeats(1, "after the election of "+name)
+			r.after(beatPeriod, func() {})
+			r.wantBeats(2, "one period after the election of "+name)
+		}
+	})
+}
+
+func TestHeartbeatStopsWhileNoLeaderLasts(t *testing.T) {
+	run(t, func(r *rig) {
+		r.Do(t.Context(), fsm.SetHeartbeat{URL: "http://monitor"})
+		r.after(time.Minute, func() { r.leaderless, r.beats = true, 0 })
+		for range 20 {
+			r.after(period, func() { r.leaderless = false })
+			r.after(period, func() { r.leaderless = true })
+		}
+		r.wantBeats(1, "in 20 short terms")
 	})
 }
 
