@@ -37,6 +37,7 @@ func TestProxmox(t *testing.T) {
 	for name, scenario := range map[string]func(p *pveCluster, a, b, c *pveNode){
 		"disks": pveDisks, "snapshots": pveSnapshots, "templates": pveTemplates, "streams": pveStreams, "migration": pveMigration,
 		"guest": pveGuest, "recovery": pveRecovery, "guards": pveGuards, "killed": pveKilled, "borrowed": pveBorrowed, "fleecing": pveFleecing,
+		"replugged": pveReplugged,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -358,6 +359,45 @@ func pveBorrowed(p *pveCluster, a, b, c *pveNode) {
 	if group := found.FileInfos[0].Group; group != "proxmox-borrowed-101" {
 		p.Errorf("the disk is in the group %q, want that of guest 101", group)
 	}
+}
+
+// A disk moves between guests on different nodes. Proxmox does not deactivate a disk that it unplugs, and
+// activates it for the next guest before that guest's configuration names it.
+func pveReplugged(p *pveCluster, a, b, c *pveNode) {
+	// Proxmox's CSI plugin names its disks after a guest that does not exist.
+	claim := a.allocate(9999, 1024)
+	a.activate(claim)
+	p.place(100, a, "scsi1: "+claim)
+	a.write(claim, 1)
+	b.refuses("guest 100 there", "activate_volumes", []string{claim})
+	p.place(100, a, "")
+	b.setQuorum(false)
+	b.refuses("no quorum", "activate_volumes", []string{claim})
+	b.setQuorum(true)
+	b.activate(claim)
+	p.wantHolders(claim, "b")
+	b.wantData(1, claim)
+	b.write(claim, 2)
+	a.activate(claim) // it still has the replaced disk
+	a.wantData(2, claim)
+
+	// No configuration names the target of a running disk move. Neither a snapshot nor another guest can release it.
+	v := a.allocate(100, 1024)
+	a.activate(v)
+	p.place(100, a, "[old]\nunused0: "+v)
+	p.place(101, b, "unused0: "+v)
+	b.refuses("guest 100 belongs to node a", "activate_volumes", []string{v})
+	b.refuses("guest 100 belongs to node a", "vdisk_free", v)
+	a.write(v, 3)
+
+	p.place(100, a, "unused0: "+v)
+	b.activate(v)
+	p.place(101, b, "[PENDING]\nscsi1: "+v)
+	a.refuses("guest 101 there", "activate_volumes", []string{v})
+	c.refuses("guest 101 there", "activate_volumes", []string{v})
+	b.wantData(3, v)
+	p.place(101, b, "")
+	c.call("vdisk_free", v)
 }
 
 // Backups skip fleecing images, also one whose allocation was killed before it was marked.

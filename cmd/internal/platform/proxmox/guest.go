@@ -26,6 +26,7 @@ type guest struct {
 type guests struct {
 	users      []guest // their configurations name the volume; sorted by ID
 	nominal    guest   // its ID is in the volume's name
+	unplugged  bool    // the nominal guest lists the volume as unusedN
 	unreadable error   // if it is set, the other fields are incomplete
 }
 
@@ -60,13 +61,13 @@ func (s *Storage) scanGuests(v volume) (guests, error) {
 		if err != nil {
 			return found, fmt.Errorf("read the configuration of guest %d: %w", id, err)
 		}
-		lock, uses := parseConfig(string(text), reference)
-		g.migrating = lock == "migrate"
-		if uses {
+		c := parseConfig(string(text), reference)
+		g.migrating = c.lock == "migrate"
+		if c.uses {
 			found.users = append(found.users, g)
 		}
 		if id == v.guest {
-			found.nominal = g
+			found.nominal, found.unplugged = g, c.unused
 		}
 	}
 	return found, nil
@@ -81,24 +82,33 @@ func (s *Storage) referenceTo(v volume) *regexp.Regexp {
 	return regexp.MustCompile(`(^|` + separator + `)(` + id + `|` + device + `)(` + separator + `|$)`)
 }
 
-// parseConfig returns the lock of a guest's configuration, and whether the running guest may use the
-// referenced volume. That excludes its unused disks and its snapshots. It includes two other kinds of section:
-// a disk is pending while it is being plugged in, and a special section lists the fleecing images.
-func parseConfig(config string, reference *regexp.Regexp) (lock string, uses bool) {
+// config is the part of a guest's configuration that concerns one volume.
+type config struct {
+	lock   string
+	uses   bool // the running guest may use the volume
+	unused bool // an unusedN entry names it
+}
+
+// parseConfig ignores the sections of snapshots. Two other kinds of section count: a disk is pending
+// while it is being plugged in, and a special section lists the fleecing images.
+func parseConfig(text string, reference *regexp.Regexp) (c config) {
 	inSnapshot := false
-	for line := range strings.Lines(config) {
+	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), ":")
 		switch {
 		case strings.HasPrefix(key, "["):
 			inSnapshot = !slices.Contains([]string{"[pending]", "[pve", "[special"}, strings.ToLower(key)) // containers have [pve:pending]
-		case inSnapshot, strings.HasPrefix(key, "#"), strings.HasPrefix(key, "unused"), key == "description":
+		case inSnapshot, strings.HasPrefix(key, "#"), key == "description":
 		case key == "lock":
-			lock = strings.TrimSpace(value)
-		case reference.MatchString(value):
-			uses = true
+			c.lock = strings.TrimSpace(value)
+		case !reference.MatchString(value):
+		case strings.HasPrefix(key, "unused"):
+			c.unused = true
+		default:
+			c.uses = true
 		}
 	}
-	return lock, uses
+	return c
 }
 
 // owners returns the users or, while no configuration names the volume, the nominal guest.

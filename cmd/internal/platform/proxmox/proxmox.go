@@ -9,6 +9,7 @@
 //
 //   - The plugin never ends a reservation that has another purpose than this Proxmox cluster.
 //   - It never ends the reservation of another node on which a guest names the volume.
+//   - It never takes the target of a running disk move from the guest's node.
 //   - It never detaches a disk that is in use, and never reuses a device whose reservation has ended.
 //   - Creating a volume or snapshot that exists fails, although the API would report success.
 //   - A listing is complete or fails. Proxmox decides from it which names are free, and whether a

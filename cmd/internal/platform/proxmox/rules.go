@@ -20,7 +20,8 @@ type activation struct {
 //
 //  1. In a live migration, pair with the source's reservation, and end any third one.
 //  2. If there are no others, reserve the volume or keep the disk.
-//  3. If this node owns the volume, end all others. This covers HA recovery and leftovers.
+//  3. If this node owns the volume, or the volume is spare, end all others. This covers HA recovery,
+//     leftovers, and a disk that was unplugged on another node.
 //  4. Keep a working disk, or else fail.
 //
 // No rule ends the reservation of another node on which a guest names the volume.
@@ -36,7 +37,7 @@ func (n node) planActivation(own *client.Reservation, others []client.Reservatio
 		return activation{pairWith: &others[source]}, n.checkUnused(without(others, source))
 	case len(others) == 0:
 		return activation{takeOver: confirm}, nil
-	case notOwner == "" && foreign == nil && used == nil:
+	case (notOwner == "" || n.spare()) && foreign == nil && used == nil:
 		// A takeover leaves no moment in which the volume is free, and does not wait for a dead node's lease.
 		if holder := slices.IndexFunc(others, writes); own == nil && holder >= 0 {
 			return activation{end: without(others, holder), takeOver: true}, nil
@@ -58,7 +59,7 @@ func (n node) checkClear(others []client.Reservation) error {
 		return err
 	}
 	notOwner := n.whyNotOwner()
-	if notOwner == "" || n.quorate && len(n.users) == 0 && n.nominal.node == "" {
+	if notOwner == "" || n.spare() {
 		return nil
 	}
 	for _, r := range others {
@@ -85,7 +86,19 @@ func (n node) checkUnused(others []client.Reservation) error {
 	return nil
 }
 
-// whyNotOwner returns the reason why this node may not take the volume, or "" if it may.
+// spare reports whether the volume is known to be idle, so that any node may take it. Proxmox leaves an
+// unplugged disk active, and activates it for its next guest before it writes that guest's configuration.
+//
+// It is not enough that no configuration names the volume: none names the target of a running disk move,
+// clone or restore either. Such a target is named after an existing guest, which does not list it as unusedN.
+func (n node) spare() bool {
+	if !n.quorate || n.unreadable != nil || len(n.users) > 0 {
+		return false
+	}
+	return n.nominal.node == "" || n.unplugged && !n.nominal.migrating
+}
+
+// whyNotOwner returns the reason why this node does not own the volume, or "" if it does.
 func (n node) whyNotOwner() string {
 	owners := n.owners()
 	migrating := slices.IndexFunc(owners, func(g guest) bool { return g.migrating })

@@ -28,6 +28,16 @@ func isolated(n *node)   { n.quorate = false }
 func noGuest(n *node)    { n.nominal.node = "" }
 func unreadable(n *node) { n.unreadable = io.ErrUnexpectedEOF }
 
+// unplugged makes the nominal guest list the volume as unusedN, and applies further changes.
+func unplugged(changes ...func(*node)) func(*node) {
+	return func(n *node) {
+		n.unplugged = true
+		for _, change := range changes {
+			change(n)
+		}
+	}
+}
+
 // usedOn adds the guests 101, 102 and so on as users. Their nodes are words such as "a" and "b:migrating".
 func usedOn(nodes string, change func(*node)) func(*node) {
 	return func(n *node) {
@@ -82,7 +92,19 @@ func TestPlanActivation(t *testing.T) {
 		{migrating, "a", "b", "", "attach"},
 		{migrating, "", "b", "", "locked for a migration"},
 		{isolated, "", "b", "", "no quorum"},
-		{noGuest, "", "b", "", "does not exist"},
+		{noGuest, "", "b", "", "take over"},
+		{noGuest, "", "b:foreign", "", "its purpose"},
+		{func(n *node) { noGuest(n); isolated(n) }, "", "b", "", "no quorum"},
+		{func(n *node) { noGuest(n); unreadable(n) }, "", "b", "", "may be using it"},
+		{usedOn("b", noGuest), "", "b", "", "guest 101 there"},
+		{usedOn("c", noGuest), "", "b", "", "belongs to node c"},
+		{elsewhere, "", "b", "", "belongs to node b"}, // the target of a disk move
+		{unplugged(elsewhere), "", "b", "", "take over"},
+		{unplugged(elsewhere), "", "b c:waiting", "", "end c, take over"},
+		{unplugged(elsewhere), "a:doubtful", "", "", "attach"},
+		{unplugged(elsewhere, isolated), "", "b", "", "no quorum"},
+		{unplugged(elsewhere, migrating), "", "b", "", "belongs to node b"},
+		{usedOn("c", unplugged(elsewhere)), "", "c", "", "guest 101 there"},
 		{usedOn("a", noGuest), "", "b", "", "take over"},
 		{usedOn("a", elsewhere), "", "b", "", "take over"},
 		{usedOn("a c", owner), "", "b", "", "take over"},
@@ -133,6 +155,7 @@ func TestCheckClear(t *testing.T) {
 		{owner, "b", true}, {noGuest, "b", true}, {elsewhere, "b:reader", true}, {isolated, "", true},
 		{owner, "b:foreign", false}, {elsewhere, "c:reader b", false}, {migrating, "b", false}, {isolated, "b", false},
 		{func(n *node) { noGuest(n); isolated(n) }, "b", false},
+		{unplugged(elsewhere), "b", true}, {unplugged(elsewhere, isolated), "b", false}, {usedOn("c", unplugged(elsewhere)), "b", false},
 		{usedOn("a", noGuest), "b", true}, {usedOn("b", noGuest), "b", false}, {usedOn("a b", owner), "b:reader", false},
 		{usedOn("c:migrating", noGuest), "b", false}, {unreadable, "b:reader", false}, {unreadable, "", true},
 	} {
@@ -228,8 +251,20 @@ func TestConfigNamesVolume(t *testing.T) {
 		"[special]\nscsi0: ls:vm-9-disk-1":                         false,
 		"[PENDING]\n[old]\nscsi0: ls:vm-9-disk-1":                  false,
 	} {
-		if _, got := parseConfig(config, reference); got != want {
+		if got := parseConfig(config, reference).uses; got != want {
 			t.Errorf("%q: got %v, want %v", config, got, want)
+		}
+	}
+	for config, want := range map[string]bool{
+		"unused12: ls:vm-9-disk-1":              true,
+		"unused0: ls:base-8-disk-0/vm-9-disk-1": true,
+		"unused0: ls:vm-9-disk-10":              false,
+		"unused0: other:vm-9-disk-1":            false, // the source of a move to this storage
+		"#unused0: ls:vm-9-disk-1":              false,
+		"[old]\nunused0: ls:vm-9-disk-1":        false,
+	} {
+		if got := parseConfig(config, reference).unused; got != want {
+			t.Errorf("%q: unused is %v, want %v", config, got, want)
 		}
 	}
 }
