@@ -71,6 +71,9 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		ID:          fileID(v),
 		Restored:    renderRestored(v.Restored),
 	}
+	if info.Limit != nil {
+		info.BindingLimit = new(client.Limit(v.BindingLimit()))
+	}
 	if v.Pool != fsm.DefaultPool {
 		info.Poolset = v.Pool
 	}

@@ -53,7 +53,7 @@ func (c LowerLimit) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	binding := v.bindingLimit()
+	binding := v.BindingLimit()
 	if !c.Adjustable {
 		s.setLimit(v, c.lower(v.Limit), c.lower(binding))
 		return nil, nil
@@ -83,8 +83,8 @@ type headroom struct {
 	Binding chunk.Limit `json:",omitzero"`
 }
 
-// bindingLimit returns the limit that only an administrator can raise.
-func (v Volume) bindingLimit() chunk.Limit {
+// BindingLimit returns the limit that only an administrator can raise.
+func (v Volume) BindingLimit() chunk.Limit {
 	if v.Headroom.Exists {
 		return v.Headroom.Binding
 	}

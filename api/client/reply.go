@@ -56,8 +56,11 @@ type FileInfo struct {
 	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
-	Space *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
-	ID    string `json:",omitempty"` // identifies the volume across renames; unique across clusters
+	// BindingLimit accompanies Limit. The owner can raise an adjustable rate up to it, where 0 means unlimited.
+	// Servers up to version 0.5.0 omit it.
+	BindingLimit *Limit `json:",omitempty"`
+	Space        *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
+	ID           string `json:",omitempty"` // identifies the volume across renames; unique across clusters
 
 	Backup   *BackupState `json:",omitempty"` // only from ListFile and ListOverdueBackups; nil while no volume has a backup
 	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog
