@@ -27,9 +27,18 @@ func parseAttributes(given map[string]string) (attributes, error) {
 	return attributes{p.iops, uint64(p.bandwidth)}, err
 }
 
-// exceeds reports whether a rate is above the limit of a storage class.
-func (a attributes) exceeds(class parameters) bool {
-	return class.iops != 0 && a.iops > class.iops || class.bandwidth != 0 && a.bandwidth > uint64(class.bandwidth)
+// exceeds reports whether a rate is above a limit.
+func (a attributes) exceeds(l client.Limit) bool {
+	return l.IOPS != 0 && a.iops > l.IOPS || l.Bandwidth != 0 && a.bandwidth > l.Bandwidth
+}
+
+// checkInherited returns an error if a rate is above the binding limit that a clone inherits from source.
+func (a attributes) checkInherited(source client.FileInfo) error {
+	if source.BindingLimit == nil || !a.exceeds(*source.BindingLimit) {
+		return nil
+	}
+	return refuse(codes.InvalidArgument, fmt.Sprintf("the VolumeAttributesClass has a higher rate than the limit that a clone inherits from %s: "+
+		"use a class with lower rates, or ask an administrator to raise that limit with localsnap volume limit", source.File))
 }
 
 // ControllerModifyVolume applies a VolumeAttributesClass.

@@ -11,11 +11,23 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
+	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 )
 
 // CreateVolume creates an empty volume, or a clone of a snapshot or volume.
+//
+// The orchestrator never deletes a volume whose creation failed. Every permanent refusal therefore comes
+// before the volume is created, and an error that may have left a volume has a code that is retried.
 func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	reply, err := c.createVolume(ctx, r)
+	if err != nil && codeOf(err) == codes.Internal { // the request or an earlier attempt may have had an effect
+		return nil, refuse(codes.Unavailable, err.Error())
+	}
+	return reply, err
+}
+
+func (c controller) createVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
 	if r.Name == "" {
 		return nil, refuse(codes.InvalidArgument, "name is required")
 	}
@@ -30,7 +42,7 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err != nil {
 		return nil, err
 	}
-	if attributes.exceeds(class) {
+	if attributes.exceeds(client.Limit{IOPS: class.iops, Bandwidth: uint64(class.bandwidth)}) {
 		return nil, refuse(codes.InvalidArgument, "the VolumeAttributesClass has a higher rate than the StorageClass: use a StorageClass without iops and bandwidth")
 	}
 	if err := checkCapabilities(class.migratable, r.VolumeCapabilities...); err != nil {
@@ -54,12 +66,13 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err != nil && codeOf(err) != codes.NotFound {
 		return nil, err
 	}
+	exists := err == nil
 	if existing.Deleting {
 		return nil, refuse(codes.AlreadyExists, file+" is deleted, but keeps its name until its snapshots are deleted too")
 	}
 	// An unflattened clone is left over from an interrupted call and can still be
 	// extended. Any other volume may have been returned already, so it keeps its size.
-	if err == nil && existing.Status != client.Unflattened {
+	if exists && existing.Status != client.Unflattened {
 		if !fits(existing.Usable(), r.CapacityRange) {
 			return nil, refuse(codes.AlreadyExists, fmt.Sprintf("%s already exists with %d bytes, which is outside capacity_range", file, existing.Usable()))
 		}
@@ -69,7 +82,7 @@ func (c controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest
 		request := client.CreateFileRequest{User: d.User, File: file, Bytes: client.WithHeader(size, class.encrypted), PoolSet: class.pool, Encrypted: class.encrypted}
 		err = c.sizeError(ctx, d.API.CreateFile(ctx, request), request.Bytes)
 	} else {
-		size, err = c.clone(ctx, r, file, class, size)
+		size, err = c.clone(ctx, r, wantedClone{file: file, size: size, class: class, attributes: attributes, exists: exists})
 	}
 	if err == nil {
 		err = c.configure(ctx, file, class)
@@ -90,13 +103,18 @@ func fits(length uint64, r *csi.CapacityRange) bool {
 	return length >= uint64(r.GetRequiredBytes()) && (r.GetLimitBytes() == 0 || length <= uint64(r.GetLimitBytes()))
 }
 
-// clone creates file from the request's content source with at least size usable bytes,
-// and returns their number.
-//
-// The orchestrator never deletes a volume whose creation failed. An error is
-// therefore either final and leaves no volume, or has a code that is retried.
-func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file string, class parameters, size uint64) (uint64, error) {
-	d := c.driver
+// wantedClone describes the clone that a request asks for.
+type wantedClone struct {
+	file       string
+	size       uint64 // the least number of usable bytes
+	class      parameters
+	attributes attributes
+	exists     bool // an earlier call has created it
+}
+
+// clone creates a clone of the request's content source, and returns its usable bytes.
+func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, want wantedClone) (uint64, error) {
+	d, file := c.driver, want.file
 	source, content, err := c.source(ctx, r.VolumeContentSource)
 	if codeOf(err) == codes.NotFound {
 		source, content, err = c.deletedSource(ctx, r.VolumeContentSource, file, err)
@@ -104,16 +122,24 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file 
 	if err != nil {
 		return 0, err
 	}
-	if content.Encrypted != class.encrypted {
+	if content.Encrypted != want.class.encrypted {
 		return 0, refuse(codes.InvalidArgument, fmt.Sprintf(`a clone has the encryption and the key of its source: use a class with the parameter encrypted: "%t"`, content.Encrypted))
 	}
-	size = client.WithHeader(size, class.encrypted)
 	if limit := r.CapacityRange.GetLimitBytes(); limit > 0 && content.Usable() > uint64(limit) {
 		return 0, refuse(codes.OutOfRange, fmt.Sprintf("the content source has %d bytes, more than limit_bytes (%d)", content.Usable(), limit))
 	}
+	size := client.WithHeader(want.size, want.class.encrypted)
+	if !want.exists {
+		if err := want.attributes.checkInherited(content); err != nil {
+			return 0, err
+		}
+		if err := c.checkExtension(ctx, file, content.FileLength, size); err != nil {
+			return 0, err
+		}
+	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: class.pool})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: want.class.pool})
 		return err
 	})
 	switch {
@@ -124,18 +150,52 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, file 
 	case created.Status != client.Unflattened: // Clone itself was rejected
 		return 0, c.quotaError(ctx, err, content.FileLength)
 	}
+	// The checks above have passed, but another volume may have taken the quota since.
 	if failed := d.API.DeleteFile(ctx, client.DeleteFileRequest{User: d.User, File: file}); failed != nil {
 		return 0, refuse(codes.Unavailable, fmt.Sprintf("%v; delete the incomplete clone %s: %v", err, file, failed))
 	}
 	return 0, c.sizeError(ctx, err, size)
 }
 
-// source returns the API's name for a content source, which is a snapshot's
-// UUID or a volume's path, and its length and encryption.
+// checkExtension returns the error with which the cluster would refuse to extend a new clone from its
+// source's length to size bytes. The clone must not exist yet.
+func (c controller) checkExtension(ctx context.Context, file string, length, size uint64) error {
+	if size <= length {
+		return nil
+	}
+	d := c.driver
+	// The API does not report the largest size, but Extend checks the size before it looks for the volume.
+	err := d.API.Extend(ctx, client.ExtendRequest{User: d.User, File: file, Bytes: size})
+	if err != nil && !client.Refused(err, client.NotExist) {
+		return c.sizeError(ctx, err, size)
+	}
+	reply, err := d.API.GetQuota(ctx, client.QuotaRequest{User: d.User})
+	if rejected(err) { // servers of version 0.1.0 have no quotas
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if q := reply.Quota; exceedsSize(q, size) {
+		return refuse(codes.ResourceExhausted, fmt.Sprintf("%s has provisioned %s, and %s more would exceed the quota of %s: delete volumes, or ask an administrator to raise the quota",
+			d.User, bytesize.About(q.Size), bytesize.Text(size), bytesize.Text(q.MaxSize)))
+	}
+	return nil
+}
+
+func exceedsSize(q client.Quota, added uint64) bool { return q.MaxSize > 0 && q.Size+added > q.MaxSize }
+
+// source returns the API's name for a content source, which is a snapshot's UUID or a volume's path.
+// For a snapshot, content describes its volume with the snapshot's length and encryption.
 func (c controller) source(ctx context.Context, from *csi.VolumeContentSource) (source string, content client.FileInfo, err error) {
 	if s := from.GetSnapshot(); s != nil {
 		found, err := c.snapshot(ctx, s.SnapshotId)
-		return found.UUID, client.FileInfo{FileLength: found.FileLength, Encrypted: found.Encrypted}, err
+		if err != nil {
+			return "", content, err
+		}
+		content, err = c.file(ctx, found.File)
+		content.FileLength, content.Encrypted = found.FileLength, found.Encrypted
+		return found.UUID, content, err
 	}
 	found, err := c.volume(ctx, from.GetVolume().GetVolumeId())
 	return found.File, found, err
@@ -198,7 +258,7 @@ func (c controller) quotaError(ctx context.Context, err error, added uint64) err
 	if failed != nil {
 		return err
 	}
-	if q := reply.Quota; q.MaxSize > 0 && q.Size+added > q.MaxSize || q.MaxUsed > 0 && (q.Used == nil || *q.Used >= q.MaxUsed) {
+	if q := reply.Quota; exceedsSize(q, added) || q.MaxUsed > 0 && (q.Used == nil || *q.Used >= q.MaxUsed) {
 		return refuse(codes.ResourceExhausted, err.Error())
 	}
 	return err

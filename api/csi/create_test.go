@@ -41,7 +41,13 @@ func (p provisioner) id(name string) string { return "/" + p.user + "/" + name }
 
 // create creates a volume of size GiB. Source is empty, VOLUME or VOLUME@SNAPSHOT.
 func (p provisioner) create(name string, size int64, source string) error {
+	return p.createWith(name, size, source, nil)
+}
+
+// createWith also takes the parameters of a VolumeAttributesClass.
+func (p provisioner) createWith(name string, size int64, source string, attributes map[string]string) error {
 	r := &csi.CreateVolumeRequest{Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: size * gib}, VolumeCapabilities: []*csi.VolumeCapability{ext4}}
+	r.MutableParameters = attributes
 	if strings.Contains(source, "@") {
 		r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: p.id(source)}}}
 	} else if source != "" {
@@ -237,10 +243,39 @@ func TestRetryableErrors(t *testing.T) {
 	for _, failures := range []map[string]client.Code{
 		{"Extend": client.InvalidArgument, "DeleteFile": client.Internal},
 		{"Flatten": client.Internal},
+		{"ListFile": client.Internal},
 	} {
 		p = newProvisioner(t, scripted(t, client.Unflattened, failures), "k8s")
 		p.want(codes.Unavailable, p.create("clone", 2, "db"))
 	}
+	p = newProvisioner(t, scripted(t, client.FileDone, map[string]client.Code{"CreateFile": client.Internal}), "k8s")
+	p.want(codes.Unavailable, p.create("new", 1, ""))
+}
+
+func TestRefusalsComeBeforeCreation(t *testing.T) {
+	t.Parallel()
+	api, _ := apitest.Cluster(t)
+	p := newProvisioner(t, api, "k8s")
+	p.want(codes.OK, p.create("db", 1, ""))
+	p.want(codes.OK, p.takeSnapshot("db", "s"))
+	p.want(codes.OK, api.SetQuota(t.Context(), client.SetQuotaRequest{For: p.user, Size: 5}))
+	p.want(codes.OK, api.LimitFile(t.Context(), client.LimitFileRequest{User: p.user, File: p.id("db"), Limit: client.Limit{IOPS: 500, Bandwidth: 4 << 20}}))
+	p.want(codes.OK, api.LowerLimit(t.Context(), client.LowerLimitRequest{User: p.user, File: p.id("db"), IOPS: 100, Adjustable: true}))
+	for _, source := range []string{"db", "db@s"} {
+		p.want(codes.ResourceExhausted, p.create("clone", 5, source))
+		p.want(codes.OutOfRange, p.create("clone", 1<<20, source))
+		p.want(codes.InvalidArgument, p.createWith("clone", 1, source, map[string]string{"iops": "501"}))
+		p.want(codes.InvalidArgument, p.createWith("clone", 1, source, map[string]string{"bandwidth": "5MB/s"}))
+	}
+	// A clone that was created and deleted again would be in the recycle bin.
+	for dir, want := range map[string]int{"/" + p.user: 1, client.RecycleBin: 0} {
+		found, err := api.ListFile(t.Context(), client.ListFileRequest{User: p.user, Dir: dir})
+		if err != nil || len(found.FileInfos) != want {
+			t.Errorf("%s has %+v, %v; want %d volumes", dir, found.FileInfos, err, want)
+		}
+	}
+	p.want(codes.OK, p.createWith("clone", 4, "db@s", map[string]string{"iops": "500"}))
+	p.want(codes.OK, p.createWith("clone", 4, "db@s", map[string]string{"iops": "500"})) // the quota now counts it
 }
 
 func TestParameters(t *testing.T) {

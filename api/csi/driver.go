@@ -9,7 +9,7 @@
 //
 //   - Every call is idempotent, and a retry completes an interrupted call. The
 //     driver has no state of its own: it reads the cluster and the disk records.
-//   - CreateVolume and NodeStageVolume undo their work before they return a final
+//   - CreateVolume and NodeStageVolume leave nothing behind when they return a final
 //     error, because the orchestrator does not clean up after them.
 //   - A writable volume is on one node at a time. The disk's reservation enforces
 //     this regardless of the orchestrator. ControllerUnpublishVolume deletes the
