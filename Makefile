@@ -199,8 +199,8 @@ fuzz: ## run every fuzz target for FUZZTIME
 	  for target in $$($(GO) test -list '^Fuzz' $$pkg | grep ^Fuzz); do \
 	    echo "$$pkg $$target"; $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $$pkg; done; done
 
-# The releases from which the upgrade tests start: versions 0.1.0, 0.2.0, 0.3.0 and 0.4.0.
-PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef
+# The releases from which the upgrade tests start: versions 0.1.0 to 0.5.0.
+PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260
 
 chaos: ## run the long random tests in about two and a half hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)
