@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cmd/internal/platform/lvm"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 
@@ -94,7 +95,7 @@ func (s *Storage) attach(ctx context.Context, v volume, snapshot, migratedFrom s
 		return err
 	}
 	if own == nil {
-		if err := s.checkLVM(ctx, disk.Disk{Name: w.Name}.Path()); err != nil {
+		if err := lvm.CheckFilter(ctx, disk.Disk{Name: w.Name}.Path(), s.encrypted()); err != nil {
 			return err
 		}
 	}

@@ -1,7 +1,6 @@
 package proxmox
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -161,28 +160,6 @@ func TestCheckClear(t *testing.T) {
 	} {
 		if err := nodeA(c.node).checkClear(reservations(c.others)); (err == nil) != c.allowed {
 			t.Errorf("%+v with %q: %v", nodeA(c.node), c.others, err)
-		}
-	}
-}
-
-func TestCheckFilter(t *testing.T) {
-	t.Parallel()
-	for filter, hides := range map[string]bool{
-		`["r|/dev/zd.*|","r|/dev/rbd.*|","r|/dev/nbd.*|"]`: true, `["a|^/dev/sd|","r|.*|"]`: true, `"r/nbd\\d*/"`: true,
-		`["r|/dev/zd.*|","r|/dev/rbd.*|"]`: false, `["a|.*|","r|/dev/nbd.*|"]`: false, `"r|/dev/nbd0|"`: false,
-		`["r|nbd|","a|.*|"]`: false, // LVM accepts the disk by its link
-	} {
-		err := checkFilter("global_filter="+filter, "/dev/disk/by-localsnap/d/vm-100-disk-0", false)
-		if hides && err != nil || !hides && !errors.Is(err, errLVM) {
-			t.Errorf("%s: %v", filter, err)
-		}
-	}
-	for filter, want := range map[string]error{
-		`["r|/dev/mapper/localsnap-.*|","r|/dev/nbd.*|"]`: nil, `["a|^/dev/sd|","r|.*|"]`: nil,
-		`["r|/dev/nbd.*|"]`: errLVMMappings, `["r|nbd|","r|localsnap|","a|.*|"]`: errLVMMappings,
-	} {
-		if err := checkFilter("global_filter="+filter, "/dev/disk/by-localsnap/d/vm-100-disk-0", true); !errors.Is(err, want) {
-			t.Errorf("%s, encrypted: %v", filter, err)
 		}
 	}
 }

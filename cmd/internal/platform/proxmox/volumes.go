@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cmd/internal/platform/lvm"
 )
 
 // Volume describes a volume to Proxmox.
@@ -36,7 +37,7 @@ func (s *Storage) add(ctx context.Context, r Request) (none Reply, err error) {
 	if _, err := s.status(ctx, r); err != nil {
 		return none, err
 	}
-	if err := s.checkLVM(ctx, disk.Disk{Name: disk.NameOf(s.Dir)}.Path()); err != nil {
+	if err := lvm.CheckFilter(ctx, disk.Disk{Name: disk.NameOf(s.Dir)}.Path(), s.encrypted()); err != nil {
 		return none, err
 	}
 	if err := s.mkdir(ctx, s.Dir); err != nil {

@@ -1,4 +1,5 @@
-package proxmox
+// Package lvm checks that the LVM of a host ignores the disks of its guests.
+package lvm
 
 import (
 	"context"
@@ -9,13 +10,14 @@ import (
 	"strings"
 )
 
-var errLVM = errors.New(`LVM on this node would activate the volume groups of guests: add "r|/dev/nbd.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
+var errDisks = errors.New(`LVM on this node would activate the volume groups of guests: add "r|/dev/nbd.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
 
-var errLVMMappings = errors.New(`LVM on this node would activate the volume groups of encrypted guests: add "r|/dev/mapper/localsnap-.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
+var errMappings = errors.New(`LVM on this node would activate the volume groups of encrypted guests: add "r|/dev/mapper/localsnap-.*|" at the start of global_filter in /etc/lvm/lvm.conf`)
 
-// checkLVM returns an error unless the host's LVM ignores a disk with the given stable path. A volume
-// group that is active on both the host and the guest can be corrupted, and keeps the disk in use.
-func (s *Storage) checkLVM(ctx context.Context, link string) error {
+// CheckFilter returns an error unless the host's LVM ignores a disk with the given stable path, and its
+// mapping if it is encrypted. A volume group that is active on both the host and the guest can be
+// corrupted, and keeps the disk in use.
+func CheckFilter(ctx context.Context, link string, encrypted bool) error {
 	setting, err := exec.CommandContext(ctx, "lvmconfig", "--typeconfig", "full", "devices/global_filter").Output()
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil
@@ -23,7 +25,7 @@ func (s *Storage) checkLVM(ctx context.Context, link string) error {
 	if err != nil {
 		return fmt.Errorf("read LVM's filter with lvmconfig: %w", err)
 	}
-	return checkFilter(string(setting), link, s.encrypted())
+	return checkFilter(string(setting), link, encrypted)
 }
 
 var quoted = regexp.MustCompile(`"((?:[^"\\]|\\.)*)"`)
@@ -58,13 +60,13 @@ func checkFilter(setting, link string, encrypted bool) error {
 	}
 	for _, device := range []string{"/dev/nbd0", "/dev/nbd0p1", "/dev/nbd123", "/dev/nbd123p4"} {
 		if r := first(device); r.pattern == nil || r.accepts || first(link).accepts {
-			return errLVM
+			return errDisks
 		}
 	}
 	const mapping = "localsnap-6ba7b810-9dad-41d1-80b4-00c04fd430c8"
 	r := first("/dev/mapper/" + mapping)
 	if encrypted && (r.pattern == nil || r.accepts || first("/dev/dm-12").accepts || first("/dev/disk/by-id/dm-name-"+mapping).accepts) {
-		return errLVMMappings
+		return errMappings
 	}
 	return nil
 }
