@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/platform/evict"
 	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
 	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
+	"github.com/localsnap/localsnap/cmd/internal/platform/lvm"
 	"github.com/localsnap/localsnap/cmd/internal/platform/udev"
 )
 
@@ -80,6 +81,9 @@ func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, lo
 	if c.Root != "" && !c.Fuse {
 		if err := udev.Hide(c.Directory); err != nil {
 			log.Warn("cannot write a udev rule, so this node may activate the LVM and RAID of guests", "err", err)
+		}
+		if err := lvm.CheckTalos(ctx, "/etc/os-release", disk.Disk{Name: disk.NameOf(c.Directory)}.Path()); err != nil {
+			log.Warn("this node may activate the volume groups of guests", "err", err)
 		}
 	}
 	driver := csi.Driver{

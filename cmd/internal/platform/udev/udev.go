@@ -1,7 +1,7 @@
 // Package udev keeps a Kubernetes node from probing the disks of pods. The node would otherwise assemble
 // the RAID arrays of virtual machines, and activate their volume groups.
 //
-// The rules equal those in deploy/proxmox. The CSI driver writes them, because such a node has no package of localsnap.
+// The rules resemble those in deploy/proxmox. The CSI driver writes them, because such a node has no package of localsnap.
 package udev
 
 import (
@@ -20,11 +20,15 @@ import (
 const rulesDir = "/run/udev/rules.d"
 
 // The first rule matches disks and their partitions, and the second the mappings of encrypted disks.
+// Only a shell can find the disk of a mapping. On a node without one, such as Talos, the third rule
+// matches all of localsnap's mappings.
 const rules = `# Written by localsnap csi.
 ACTION!="remove", SUBSYSTEM=="block", KERNEL=="nbd*", ATTRS{backend}=="%[1]s", \
   ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"
 ACTION!="remove", SUBSYSTEM=="block", KERNEL=="dm-*", ATTR{dm/name}=="localsnap-*", \
   PROGRAM="/bin/sh -c 'cat /sys%%p/slaves/*/backend'", RESULT=="luks %[1]s", \
+  ENV{DM_UDEV_DISABLE_DISK_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"
+ACTION!="remove", SUBSYSTEM=="block", KERNEL=="dm-*", ATTR{dm/name}=="localsnap-*", TEST!="/bin/sh", \
   ENV{DM_UDEV_DISABLE_DISK_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"
 `
 

@@ -1,0 +1,49 @@
+package udev
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// probeMapping has udevadm apply the rules in $RULES to a made-up mapping named $1, whose disk has the
+// backend $2. With a third argument, the machine has no shell. It runs in a new mount namespace.
+const probeMapping = `
+for dir in /sys /run /etc/udev /lib/udev; do mount -t tmpfs test $dir; done
+mkdir -p /run/udev/rules.d /sys/class/block /sys/devices/virtual/block/dm-0/dm /sys/devices/virtual/block/dm-0/slaves/nbd0
+printf %s "$RULES" >/run/udev/rules.d/59-test.rules
+cd /sys/devices/virtual/block/dm-0
+ln -s ../../../../class/block subsystem
+touch uevent
+echo "$1" >dm/name
+echo "$2" >slaves/nbd0/backend
+cp "$(command -v udevadm)" /run
+if [ -n "$3" ]; then mount -t tmpfs test /bin; fi
+SYSTEMD_DEVICE_VERIFY_SYSFS=0 exec /run/udevadm test "$PWD"
+`
+
+func TestRulesHideMappings(t *testing.T) {
+	if _, err := exec.LookPath("udevadm"); err != nil || os.Geteuid() != 0 {
+		t.Skip("needs udev and root")
+	}
+	t.Parallel()
+	const ours, other = "luks by-localsnap/kubernetes/vm", "luks by-localsnap/team/db"
+	for _, c := range []struct {
+		name, backend, noShell string
+		hidden                 bool
+	}{
+		{"localsnap-1", ours, "", true},
+		{"localsnap-1", other, "", false},
+		{"localsnap-1", ours, "no shell", true},
+		{"luks2-STATE", "", "no shell", false},
+	} {
+		probe := exec.Command("unshare", "--mount", "sh", "-ec", probeMapping, "sh", c.name, c.backend, c.noShell)
+		probe.Env = append(os.Environ(), "RULES="+fmt.Sprintf(rules, "by-localsnap/kubernetes/*"))
+		out, err := probe.CombinedOutput()
+		if hidden := strings.Contains(string(out), "DM_UDEV_DISABLE_DISK_RULES_FLAG=1"); err != nil || hidden != c.hidden {
+			t.Errorf("%+v: hidden is %v, %v:\n%s", c, hidden, err, out)
+		}
+	}
+}
