@@ -355,7 +355,7 @@ func (o *outlook) missing(config chunk.Copyset, id chunk.ChunkserverID) (n int) 
 // chunkserver's load is shared.
 func (o *outlook) successor(config chunk.Copyset) (next chunk.ChunkserverID) {
 	able := make([]chunk.ChunkserverID, 0, 8)
-	if p := config.Member(config.Primary); p != nil && p.State == chunk.InSync {
+	if p := config.Member(config.Primary); p != nil && p.State == chunk.InSync && o.chunkservers[p.Chunkserver].standing != failed {
 		able = append(able, p.Chunkserver)
 	}
 	spread := int(uint32(config.ID) * 0x9e3779b1 >> 16)

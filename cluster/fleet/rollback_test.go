@@ -210,6 +210,27 @@ func TestRollbackWhileCurrentIsDown(t *testing.T) {
 	})
 }
 
+// After a power failure, one drive stays dead and a second returns on an older copy. The third then returns with
+// every write, so I/O must resume, also where the dead drive was the primary.
+func TestRollbackBesideDeadPrimary(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginWithLosses(3, 3)
+		dead, old, complete := w.chunkservers[0], w.chunkservers[1], w.chunkservers[2]
+		w.shelveAndWrite(old)
+		dead.die()
+		complete.die()
+		w.replicas = 2 + int(w.seed%2)
+		w.rollBack(old)
+		old.start()
+		w.run(w.now+resumed, nil)
+		complete.start()
+		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool {
+			return config.Member(dead.id) == nil || config.Member(dead.id).State == chunk.Out && len(fleet.InSync(config)) == 2
+		})
+		w.recoverAll()
+	})
+}
+
 // A directory is rolled back while the other in-sync member is down. In one copyset it lacks only
 // writes that no leader has recorded. That copyset must wait like the others.
 func TestRollbackOfUnrecordedWrites(t *testing.T) {
