@@ -24,8 +24,8 @@ type outlook struct {
 	// suspects are replicas that contradict their own acknowledgments.
 	suspects map[copyID]chunk.Epoch
 
-	// behind are in-sync replicas whose directory is an older copy. They change only with the
-	// configurations and the incarnations.
+	// behind are the in-sync and current replicas that may lack acknowledged writes. They change only with
+	// the configurations, the incarnations and the suspects.
 	behind map[copyID]bool
 
 	// refused are replicas that recently did not fit.

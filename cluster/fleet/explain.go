@@ -144,6 +144,8 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return "has been down too long"
 	case seen.standing == failed:
 		return "has failed"
+	case slices.Contains(o.reports[before.ID].Suspects, id):
+		return "lost acknowledged writes"
 	case o.behind[copyID{before.ID, id}]:
 		return "has less than it once reported: its directory is an older copy, or its disk lost writes"
 	case o.suspects[copyID{before.ID, id}] != 0:

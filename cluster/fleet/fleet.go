@@ -173,7 +173,7 @@ type Fleet struct {
 
 	// Derived from the primaries' reports.
 	backoffs    map[chunk.ChunkserverID]backoff  // backoff of chunkservers that lagged
-	suspects    map[copyID]chunk.Epoch           // epoch in which each suspect was detected
+	suspects    map[copyID]chunk.Epoch           // last epoch in which each suspect is known to lack writes
 	everSuspect map[chunk.ChunkserverID]bool     // chunkservers that ever had a suspect replica
 	slowDisks   map[chunk.ChunkserverID]slowDisk // see disk.go
 	stalls      map[copyID]time.Time             // since when each lagging replica has been reported
@@ -283,7 +283,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.findLostWrites()
 	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
-	f.suspectRemoved(next)
+	f.carrySuspects(next)
 	f.recordReleases(now, next)
 	f.idle = len(next) == 0
 	return f.keepLastCopies(next), f.waiting

@@ -128,14 +128,23 @@ func endsOf(said wire.Register) map[chunk.CopysetID]chunk.Position {
 	return ends
 }
 
-// behind reports whether a member is connected with a process that the configuration does not name yet, and
-// must not name because it may lack acknowledged writes. A process that has lost writes of another copyset
-// may lack some that were too recent to be recorded, so any other member is the better choice.
+// behind reports whether an in-sync or current member may lack acknowledged writes. Either a primary has
+// reported it as a suspect, or its new process has less than was recorded. A process that has lost writes of
+// another copyset may lack some that were too recent to be recorded, so any other member is the better choice.
 func (f *Fleet) behind(config chunk.Copyset, m chunk.Member) bool {
+	if f.suspected(config, m) {
+		return true
+	}
 	if !f.restarted(m) {
 		return false
 	}
 	return f.lacksRecorded(config.ID, m.Chunkserver) || f.hasLostWrites(m.Chunkserver) && f.hasTrusted(config)
+}
+
+// suspected reports whether an in-sync or current member was reported as a suspect, and has not been resynced since.
+func (f *Fleet) suspected(config chunk.Copyset, m chunk.Member) bool {
+	epoch, found := f.suspects[copyID{config.ID, m.Chunkserver}]
+	return found && epoch >= config.Epoch && (m.State == chunk.InSync || m.Current)
 }
 
 // restarted reports whether an in-sync or current member is connected with another process than it is listed with.
@@ -205,12 +214,15 @@ func (o *outlook) held(config chunk.Copyset) bool {
 	})
 }
 
-// suspectRemoved makes suspects of the replicas that next takes out for being behind. Their disks
-// may have lost writes, and their data may still be needed.
-func (f *Fleet) suspectRemoved(next []chunk.Copyset) {
+// carrySuspects records the suspects of the next configurations. A suspect that stays in sync remains one,
+// although the next primary may never report it. A replica that is taken out for being behind becomes one,
+// because its disk may have lost writes and its data may still be needed.
+func (f *Fleet) carrySuspects(next []chunk.Copyset) {
 	for _, config := range next {
-		for _, m := range config.Members {
-			if m.State == chunk.Out && f.last.isBehind(config, m) {
+		before := f.copysets[config.ID]
+		for _, m := range before.Members {
+			after := config.Member(m.Chunkserver)
+			if f.last.isBehind(config, m) && after != nil && (after.State == chunk.Out || f.suspected(before, m)) {
 				f.everSuspect[m.Chunkserver] = true
 				f.suspects[copyID{config.ID, m.Chunkserver}] = config.Epoch
 			}

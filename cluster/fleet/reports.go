@@ -160,7 +160,8 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 			set(&reports, r.Copyset, r)
 			for _, chunkserver := range r.Suspects {
 				f.everSuspect[chunkserver] = true
-				f.suspects[copyID{r.Copyset, chunkserver}] = r.Epoch
+				c := copyID{r.Copyset, chunkserver}
+				f.suspects[c] = max(f.suspects[c], r.Epoch)
 			}
 			for _, chunkserver := range r.Lagging {
 				_, suspected := f.suspects[copyID{r.Copyset, chunkserver}]
