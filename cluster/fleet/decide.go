@@ -153,7 +153,13 @@ func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	if next.Primary == config.Primary && slices.Equal(next.Members, config.Members) {
 		return o.raiseCount(config)
 	}
-	return next, countInSync(next) >= minInSync(config) && o.chunkservers[next.Primary].standing == present
+	return next, countInSync(next) >= minInSync(config) && o.canLead(next.Primary)
+}
+
+// canLead reports whether a primary works. A step under one that hangs would only discard replicas.
+func (o *outlook) canLead(id chunk.ChunkserverID) bool {
+	seen := o.chunkservers[id]
+	return seen.standing == present && !seen.disk.hung
 }
 
 // faultFree reports whether all members are in sync and no fault is known. That is true for almost
@@ -183,7 +189,7 @@ func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bo
 	members := InSync(config)
 	contradicted := func(m chunk.Member) bool { return o.contradicted(config, m) }
 	reliable := func(m chunk.Member) bool {
-		return !contradicted(m) && o.chunkservers[m.Chunkserver].standing == present
+		return !contradicted(m) && o.canLead(m.Chunkserver)
 	}
 	i := slices.IndexFunc(members, contradicted)
 	if i < 0 || !slices.ContainsFunc(members, reliable) {
@@ -210,7 +216,10 @@ func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bo
 		second.State = chunk.Syncing
 	}
 	next.Primary = o.successor(next)
-	return next, o.chunkservers[next.Primary].standing == present
+	if o.chunkservers[next.Primary].disk.hung {
+		next.Primary = members[slices.IndexFunc(members, reliable)].Chunkserver
+	}
+	return next, o.canLead(next.Primary)
 }
 
 // contradicted reports whether a member lacks writes that it has acknowledged.

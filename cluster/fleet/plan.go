@@ -31,7 +31,7 @@ func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waitin
 			waiting++
 		case o.stuck(config):
 			stuck = append(stuck, config)
-		case o.isIdle(config):
+		case o.isIdle(config) && o.canLead(config.Primary):
 			resting = append(resting, config)
 		}
 	}

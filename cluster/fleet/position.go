@@ -210,7 +210,7 @@ func (o *outlook) hasBehind(config chunk.Copyset) bool {
 // Any of its replicas may then be the best one left, so none is resynced or removed.
 func (o *outlook) held(config chunk.Copyset) bool {
 	return o.hasBehind(config) && !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && !o.isBehind(config, m) && o.chunkservers[m.Chunkserver].standing == present
+		return m.State == chunk.InSync && !o.isBehind(config, m) && o.canLead(m.Chunkserver)
 	})
 }
 
