@@ -240,10 +240,12 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 		return next, true
 	}
 	if countInSync(config) < p.wanted(config) {
-		return p.replaceOut(config)
+		if next, ok = p.replaceOut(config); ok || !p.outOfSpace(config) {
+			return next, ok
+		}
 	}
 	inSync := config
-	if len(config.Members) > p.wanted(config) { // the others are listed only for their machines
+	if countInSync(config) < len(config.Members) {
 		inSync.Members = InSync(config)
 	}
 	move, ok := p.move(inSync)
@@ -252,6 +254,17 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	}
 	p.release(config, move.from)
 	return p.join(config, move.to), true
+}
+
+// outOfSpace reports whether a full member makes the writes of a degraded copyset fail, and waiting will not
+// end that. It waits for a member that is down, until that returns or is due to be replaced.
+func (o *outlook) outOfSpace(config chunk.Copyset) bool {
+	full := func(m chunk.Member) bool { return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].full }
+	expected := func(m chunk.Member) bool {
+		seen := o.chunkservers[m.Chunkserver]
+		return seen.standing != present && (!seen.away || seen.maintenance)
+	}
+	return slices.ContainsFunc(config.Members, full) && !slices.ContainsFunc(config.Members, expected)
 }
 
 // join adds newcomer to a copyset, replacing the given out members.

@@ -158,7 +158,7 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 	}
 	needsSecond := forSpace && p.wanted(config) > 1 && p.losesSecondMachine(config.Members, live)
-	var least [8]float64
+	var least [9]float64
 	for _, d := range p.candidates(config) {
 		shares := (needsSecond || needed && !forSpace) && p.sharesHost(d.id, live)
 		if config.Member(d.id) != nil || shares && needsSecond && countInSync(config) >= p.wanted(config) {
@@ -166,7 +166,7 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 		// Ranks compare lexicographically.
 		rank := [...]float64{
-			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(!d.acceptsReplicas), float64(d.overlap(staying)),
+			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(!d.acceptsReplicas), penalty(forSpace && d.maintenance), float64(d.overlap(staying)),
 			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
 		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
