@@ -1,0 +1,257 @@
+package fleet
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+var faultsFlag = flag.Int("faults", 2, "number of faults at once in TestSmallCases; 1 with -short")
+
+// maxStories bounds the failures that TestSmallCases prints.
+const maxStories = 5
+
+// TestSmallCases checks the leader's decisions for every shape of a copyset, every replica count of its pool, and
+// every combination of a few faults (cases_test.go). In each case the leader decides until it has nothing left to
+// do (rig_test.go). The test requires that:
+//
+//   - the metadata accepts each step, and no sequence of steps cycles;
+//   - no step gives up the last replica that has every acknowledged write, or the last such replica that works;
+//   - no step removes the last copy of a block;
+//   - the copyset never serves from a replica that lacks an acknowledged write;
+//   - writes resume if a complete replica works, and reaches a second drive with room.
+//
+// It covers states, but neither timers nor several copysets. TestCluster samples those.
+func TestSmallCases(t *testing.T) {
+	t.Parallel()
+	n := *faultsFlag
+	if testing.Short() {
+		n = 1
+	}
+	var cases, failures atomic.Int64
+	sets := make(chan []fault)
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			k := newChecker()
+			for faults := range sets {
+				checked, err := k.checkAll(faults)
+				cases.Add(checked)
+				if err != nil && failures.Add(1) <= maxStories {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	for faults := range faultSets(n) {
+		if failures.Load() >= maxStories {
+			break
+		}
+		sets <- faults
+	}
+	close(sets)
+	workers.Wait()
+	t.Logf("%d cases of %d shapes with up to %d faults", cases.Load(), len(shapes()), n)
+}
+
+// A checker plays cases, one at a time.
+type checker struct {
+	shapes   []chunk.Copyset
+	metadata *fsm.Trial
+	accepted map[[2]configKey]bool // steps that the metadata has accepted
+	passed   map[rigState]bool     // states from which an earlier case with the same pool and faults has passed
+}
+
+func newChecker() *checker {
+	return &checker{shapes: shapes(), metadata: fsm.NewTrial(), accepted: make(map[[2]configKey]bool), passed: make(map[rigState]bool)}
+}
+
+// checkAll plays the cases that have the given faults. The error is the story of the first one that fails.
+func (k *checker) checkAll(faults []fault) (cases int64, err error) {
+	for pool := 1; pool <= 3; pool++ {
+		clear(k.passed)
+		for _, config := range k.shapes {
+			c := smallCase{config, pool, faults}
+			if !c.possible() {
+				continue
+			}
+			cases++
+			if steps, err := k.play(c); err != nil {
+				return cases, story(c, steps, err)
+			}
+		}
+	}
+	return cases, nil
+}
+
+func story(c smallCase, steps []chunk.Copyset, outcome error) error {
+	lines := []string{c.String()}
+	for _, step := range steps {
+		lines = append(lines, fmt.Sprintf("The leader commits %s.", describeConfig(step)))
+	}
+	return fmt.Errorf("\n%s\nFault: %w", strings.Join(lines, "\n"), outcome)
+}
+
+// play returns the leader's steps in a case, up to the first that breaks a requirement.
+func (k *checker) play(c smallCase) (steps []chunk.Copyset, err error) {
+	r := newRig(c)
+	var visited []rigState
+	for {
+		next, ok := r.decide()
+		if !ok {
+			r.run()
+			next, ok = r.decide()
+		}
+		if !ok {
+			err = r.checkResumed(c)
+			break
+		}
+		steps = append(steps, next)
+		if err = k.checkStep(r, next); err != nil {
+			break
+		}
+		state := r.state()
+		if slices.Contains(visited, state) {
+			return steps, errors.New("the steps cycle")
+		}
+		if k.passed[state] {
+			break
+		}
+		visited = append(visited, state)
+	}
+	for _, state := range visited {
+		k.passed[state] = err == nil
+	}
+	return steps, err
+}
+
+// checkStep commits a step, and returns an error if it endangers data.
+func (k *checker) checkStep(r *rig, next chunk.Copyset) error {
+	if err := k.accepts(r.config, next); err != nil {
+		return fmt.Errorf("the metadata refuses the step: %w", err)
+	}
+	before, had := r.config, r.holdings()
+	r.commit(next)
+	switch has := r.holdings(); {
+	case had.complete && !has.complete:
+		return errors.New("the step gives up the last replica that has every acknowledged write")
+	case had.working && !has.working:
+		return errors.New("the step gives up the last working replica that has every acknowledged write")
+	case had.block && !has.block:
+		return errors.New("the step removes the last copy of a block")
+	case !had.complete && discardsReplica(before, next):
+		return errors.New("the step removes or overwrites a replica, although it may be the best one left")
+	case r.serves() && !r.drives[next.Primary].complete:
+		return errors.New("the copyset serves from a replica that lacks acknowledged writes")
+	}
+	return nil
+}
+
+// accepts returns the metadata's error for a step.
+func (k *checker) accepts(config, next chunk.Copyset) error {
+	step := [2]configKey{keyOf(config), keyOf(next)}
+	if next.Epoch != config.Epoch+1 {
+		return fmt.Errorf("epoch %d follows %d", next.Epoch, config.Epoch)
+	}
+	if k.accepted[step] {
+		return nil
+	}
+	config.Epoch, next.Epoch = 1, 2
+	commands := []fsm.Command{fsm.Upgrade{Format: fsm.Format}}
+	for _, id := range allDrives {
+		commands = append(commands, fsm.RegisterChunkserver{Store: uuid.UUID{byte(id)}, Address: fmt.Sprint(id)})
+	}
+	commands = append(commands, fsm.CreatePool{Name: fsm.DefaultPool, Copysets: []chunk.Copyset{config}}, fsm.Reconfigure{Copysets: []chunk.Copyset{next}})
+	k.metadata.Undo()
+	for _, command := range commands {
+		if _, err := k.metadata.Apply(command); err != nil {
+			return err
+		}
+	}
+	k.accepted[step] = true
+	return nil
+}
+
+// holdings says what at least one member of the copyset has.
+type holdings struct {
+	complete bool // every acknowledged write, and the configuration lists it so
+	working  bool // the same, on a drive that works
+	block    bool // see modelDrive.hasBlock
+}
+
+func (r *rig) holdings() (h holdings) {
+	for _, m := range r.config.Members {
+		d := r.drives[m.Chunkserver]
+		complete := d.complete && listedComplete(m)
+		h.complete = h.complete || complete
+		h.working = h.working || complete && r.works(m.Chunkserver)
+		h.block = h.block || d.hasBlock
+	}
+	return h
+}
+
+// discardsReplica reports whether a step removes a member, or starts its resync.
+func discardsReplica(config, next chunk.Copyset) bool {
+	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		after := next.Member(m.Chunkserver)
+		return after == nil || m.State != chunk.Syncing && after.State == chunk.Syncing && !after.Current
+	})
+}
+
+// checkResumed returns an error if the leader has stopped, although further steps could restore I/O.
+func (r *rig) checkResumed(c smallCase) error {
+	if c.has(awaited) {
+		return nil
+	}
+	writable := r.serves() && countInSync(r.config) >= r.config.WriteMinimum()
+	full := slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull) })
+	if c.has(isDown | isUnreadable) {
+		full = false // the full member stays until the other is due to be replaced, or while it has the last copy of a block
+	}
+	for _, m := range r.config.Members {
+		holder := m.Chunkserver
+		if !r.drives[holder].complete || !listedComplete(m) || !r.works(holder) {
+			continue
+		}
+		if c.pool < 3 && !writable {
+			return fmt.Errorf("I/O waits, although drive %d has every write and could continue alone", holder)
+		}
+		for _, second := range allDrives {
+			switch {
+			case second == holder, !r.works(second), !r.reach(holder, second):
+			case !writable && r.mayBeSecond(second):
+				return fmt.Errorf("I/O waits, although drive %d has every write and reaches drive %d", holder, second)
+			case full && !r.has(holder, isFull) && r.mayRelieve(holder, second):
+				return fmt.Errorf("writes fail for lack of space, although drives %d and %d have room", holder, second)
+			}
+		}
+	}
+	return nil
+}
+
+// mayBeSecond reports whether a drive has a complete replica, or could receive one for which writes wait.
+func (r *rig) mayBeSecond(id chunk.ChunkserverID) bool {
+	m := r.config.Member(id)
+	if m != nil && m.State == chunk.InSync && r.drives[id].complete {
+		return true
+	}
+	return !r.has(id, isFull|hasNoRoom) && (m != nil || !r.has(id, isDraining))
+}
+
+// mayRelieve reports whether a drive could take the place of a full member beside holder. A copyset that serves
+// reads waits for a drive in good order, and keeps its second machine.
+func (r *rig) mayRelieve(holder, id chunk.ChunkserverID) bool {
+	const unfit = isFull | isCramped | hasNoRoom | isSlow | isInBackoff | isDraining | isInMaintenance
+	return !r.has(id, unfit) && r.drives[id].machine != r.drives[holder].machine
+}
