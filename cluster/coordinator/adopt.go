@@ -46,7 +46,7 @@ func (r *reconciler) adopt(ctx context.Context) error {
 		return nil
 	}
 	if len(unstarted) > 0 {
-		if err := r.commit(ctx, unstarted, ""); err != nil {
+		if err := r.commit(ctx, unstarted); err != nil {
 			return err
 		}
 		r.wake() // for the other orphans
@@ -66,7 +66,7 @@ func (r *reconciler) adopt(ctx context.Context) error {
 		next, err = r.fleet.Resume(state, orphans, found)
 		return err
 	})
-	return errors.Join(waiting, missing, r.commit(ctx, next, ""))
+	return errors.Join(waiting, missing, r.commit(ctx, next))
 }
 
 // seal makes chunkservers reject the current epochs of copysets, and returns where each replica's

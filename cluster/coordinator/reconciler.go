@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,8 +36,6 @@ type reconciler struct {
 	waiting  int    // copysets blocked for lack of replicas
 	degraded int    // degraded copysets
 	orphaned string // last logged reason why copysets have no members
-
-	incomplete incompleteReplicas
 }
 
 // reconcile creates the pool once there are enough chunkservers, commits new configurations, and sends
@@ -65,17 +62,13 @@ func (r *reconciler) reconcile(ctx context.Context) error {
 	r.mu.Lock()
 	lacking := r.fleet.Lacking()
 	next, waiting := r.fleet.Decide(time.Now())
-	reason := ""
-	if len(next) == 0 {
-		next, reason = r.incomplete.takeOut(time.Now(), r.fleet.Sessions(), r.fleet.Copysets()), "has lost index records to corruption"
-	}
 	r.mu.Unlock()
 	r.logDegraded(lacking)
 	if waiting != r.waiting {
 		r.waiting = waiting
 		r.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
 	}
-	return errors.Join(r.commit(ctx, next, reason), r.confirmPools(ctx))
+	return errors.Join(r.commit(ctx, next), r.confirmPools(ctx))
 }
 
 // locateChunkservers records the hosts and zones of connected chunkservers in the metadata.
@@ -188,9 +181,8 @@ func (r *reconciler) logOrphaned(err error) {
 	}
 }
 
-// commit commits new configurations and starts distributing them. reason explains their evictions,
-// and is empty if package fleet has decided them.
-func (r *reconciler) commit(ctx context.Context, configs []chunk.Copyset, reason string) error {
+// commit commits new configurations and starts distributing them.
+func (r *reconciler) commit(ctx context.Context, configs []chunk.Copyset) error {
 	if len(configs) == 0 {
 		return nil
 	}
@@ -203,7 +195,7 @@ func (r *reconciler) commit(ctx context.Context, configs []chunk.Copyset, reason
 		return fmt.Errorf("configure %s: %w", english.Plural(len(configs), "copyset", ""), err)
 	}
 	for _, e := range evictions {
-		r.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+cmp.Or(reason, e.Reason), "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
+		r.log.Warn("evicted replicas", "chunkserver", e.Chunkserver, "because", "it "+e.Reason, "copysets", fsm.Ranges(slices.Sorted(slices.Values(e.Copysets))))
 	}
 	r.log.Info("reconfigured copysets", "copysets", len(configs), "because", why)
 	if err := r.reload(); err != nil {

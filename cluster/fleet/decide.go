@@ -52,6 +52,7 @@ type serverStatus struct {
 	full                bool                  // it accepts no more writes
 	noResyncSpace       []chunk.CopysetID     // copysets whose resync does not fit
 	fitsWithoutHeadroom []chunk.CopysetID     // those of noResyncSpace that fit without headroom
+	incomplete          []chunk.CopysetID     // copysets whose replica has lost index records
 	inBackoff           bool                  // in backoff after lagging
 	justLagged          bool                  // it has lagged within blockedBackoff
 	overdue             bool                  // down for blockedPatience
@@ -76,7 +77,7 @@ func (s *serverStatus) equal(o *serverStatus) bool {
 		s.full == o.full && s.inBackoff == o.inBackoff && s.slow == o.slow && s.away == o.away && s.draining == o.draining && s.acceptsReplicas == o.acceptsReplicas &&
 		s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone && s.disk == o.disk &&
 		s.removal == o.removal && s.maintenance == o.maintenance &&
-		slices.Equal(s.cutOff, o.cutOff) && s.justLagged == o.justLagged && s.overdue == o.overdue && s.releasing == o.releasing && s.catchesUp == o.catchesUp
+		slices.Equal(s.incomplete, o.incomplete) && slices.Equal(s.cutOff, o.cutOff) && s.justLagged == o.justLagged && s.overdue == o.overdue && s.releasing == o.releasing && s.catchesUp == o.catchesUp
 }
 
 // holds reports whether a resync of the copyset fits.

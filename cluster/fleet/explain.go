@@ -164,6 +164,8 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return fmt.Sprintf("and chunkserver %d can't reach each other", next.Primary)
 	case seen.disk.evicted:
 		return "has a slow disk"
+	case slices.Contains(seen.incomplete, before.ID):
+		return "has lost index records to corruption"
 	case seen.draining:
 		return "is draining"
 	}

@@ -159,6 +159,8 @@ type Fleet struct {
 	lostWrites map[chunk.ChunkserverID]chunk.Incarnation // the latest process of each that lacked recorded writes
 	lastCopies lastCopies
 
+	incompleteOut map[chunk.CopysetID]time.Time // when an incomplete replica was last taken out
+
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
 
 	// The input for balancing (load.go).
@@ -272,9 +274,17 @@ func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 // Decide returns the next configurations of the copysets that have members, and the number of
 // copysets that are blocked for lack of replicas.
 func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
-	if changed := f.observe(now); f.idle && !changed {
-		return nil, f.waiting
+	if changed := f.observe(now); changed || !f.idle {
+		next = f.nextSteps(now)
 	}
+	if len(next) == 0 {
+		next = f.takeOutIncomplete(now)
+	}
+	return next, f.waiting
+}
+
+// nextSteps plans with the latest outlook.
+func (f *Fleet) nextSteps(now time.Time) (next []chunk.Copyset) {
 	configs := f.copysets
 	if slices.ContainsFunc(configs, orphaned) {
 		configs = slices.DeleteFunc(slices.Clone(configs), orphaned)
@@ -286,7 +296,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.carrySuspects(next)
 	f.recordReleases(now, next)
 	f.idle = len(next) == 0
-	return f.keepLastCopies(next), f.waiting
+	return f.keepLastCopies(next)
 }
 
 // Orphans returns the copysets that have no members because their replicas have not been located

@@ -217,7 +217,7 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 			seen.unreachable, seen.cutOff, seen.severed = f.unreachable(now, s), f.severed(now, s, patience), f.severed(now, s, f.cfg.ReplaceAfter)
 		}
 		seen.catchesUp, seen.releasing = s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
-		seen.disk = f.diskStatus(now, s)
+		seen.disk, seen.incomplete = f.diskStatus(now, s), s.Sign.Incomplete
 		seen.acceptsReplicas = s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare
 	}
 	return seen
