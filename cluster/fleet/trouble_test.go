@@ -80,7 +80,7 @@ func (w *world) trouble() {
 		w.drain(cs.id, false)
 	}
 	w.restock()
-	w.after(complete/2, func() { w.partTime = 0 }) // a limit below the tenants' rate of change can prolong a resync for minutes
+	w.after(complete/2, w.liftLimitForChurn)
 	if w.pooled {
 		w.after(resumed, w.acceptNarrowClasses)    // once the chunkservers have registered
 		w.after(complete/2, w.acceptNarrowClasses) // a copyset may have spread to another zone since
@@ -89,6 +89,14 @@ func (w *world) trouble() {
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
 		cs := w.chunkservers[slices.IndexFunc(w.chunkservers, unsure)]
 		w.fail(known, "after %v a chunkserver at %s is neither taken in nor refused permanently", complete, cs.address)
+	}
+}
+
+// liftLimitForChurn ends the rebuild limit if a tenant replaces a volume's data every second. A limit below that
+// rate of change prolongs a resync for minutes.
+func (w *world) liftLimitForChurn() {
+	if slices.ContainsFunc(w.volumes, (*volume).churns) {
+		w.partTime = 0
 	}
 }
 

@@ -132,10 +132,13 @@ func (w *world) tidyUp() {
 	}
 }
 
+// churns reports whether a tenant tries to delete the volume every second, and may roll it back if that fails.
+func (v *volume) churns() bool { return v.w.frugal && !v.tidied || v.spoilt }
+
 // age has the writer be lost some day.
 func (v *volume) age() {
 	pause := v.w.between(10*time.Second, 10*time.Minute)
-	if v.w.frugal && !v.tidied || v.spoilt {
+	if v.churns() {
 		pause = v.w.between(0, time.Second)
 	}
 	v.ages++
