@@ -68,7 +68,7 @@ func (l *leader) checkStaysCurrent(before, next chunk.Copyset) {
 	seen := l.fleet.Presences(l.time())
 	for _, m := range before.Members {
 		after := next.Member(m.Chunkserver)
-		if !m.Current || after != nil && (after.Current || after.State == chunk.InSync) || l.w.doubtful != nil || seen[m.Chunkserver].Forgetful {
+		if !m.Current || after != nil && (after.Current || after.State == chunk.InSync) || l.w.doubtful != nil || l.w.forgot(m.Chunkserver) {
 			continue
 		}
 		otherSyncs := slices.ContainsFunc(next.Members, func(o chunk.Member) bool {

@@ -69,6 +69,7 @@ type directory struct {
 	space    int     // blocks that fit there
 	advanced bool    // has a format that old chunkservers don't know
 	scrub    scrub
+	forgot   bool // it was replaced by an older copy of itself
 }
 
 // maxChunkservers is how many there are at most.
@@ -94,7 +95,7 @@ func (w *world) newChunkserver(machine int) *chunkserver {
 
 // format gives a chunkserver an empty directory.
 func (cs *chunkserver) format() {
-	cs.id, cs.shelf, cs.cluster, cs.advanced, cs.scrub = 0, nil, "", false, scrub{}
+	cs.id, cs.shelf, cs.cluster, cs.advanced, cs.scrub, cs.forgot = 0, nil, "", false, scrub{}, false
 	for i := range cs.store {
 		cs.store[i] = byte(cs.w.rng.Uint32())
 	}

@@ -22,7 +22,7 @@ func (cs *chunkserver) forget(all bool) {
 	} else {
 		w.logf("chunkserver %d gets its directory back as it was", cs.id)
 		w.tally.Forgotten++
-		cs.disks, cs.shelf = cs.shelf, nil
+		cs.disks, cs.shelf, cs.forgot = cs.shelf, nil, true
 	}
 	w.disturb()
 	w.after(w.between(time.Millisecond, 5*time.Second), func() { w.logf("chunkserver %d starts", cs.id); cs.start() })

@@ -297,7 +297,7 @@ func (l *leader) checkPatient(before, next chunk.Copyset) {
 func (l *leader) hasTwo(config chunk.Copyset) bool {
 	seen, there := l.fleet.Presences(l.time()), 0
 	for _, m := range fleet.InSync(config) {
-		there += count(seen[m.Chunkserver].Present && len(seen[m.Chunkserver].Unreachable) == 0 && !seen[m.Chunkserver].Forgetful && !l.w.lagged[m.Chunkserver])
+		there += count(seen[m.Chunkserver].Present && len(seen[m.Chunkserver].Unreachable) == 0 && !l.w.forgot(m.Chunkserver) && !l.w.lagged[m.Chunkserver])
 	}
 	return there >= fsm.MinInSync
 }

@@ -85,6 +85,12 @@ func (l *leader) endIfUndetectable(next chunk.Copyset) {
 	}
 }
 
+// forgot reports whether a chunkserver's directory has ever been rolled back.
+func (w *world) forgot(id chunk.ChunkserverID) bool {
+	cs := w.byID(id)
+	return cs != nil && cs.forgot
+}
+
 // copyOfDisks returns a copy of the replicas in a chunkserver's directory.
 func (cs *chunkserver) copyOfDisks() []*disk {
 	disks := make([]*disk, len(cs.disks))
@@ -111,7 +117,7 @@ func (w *world) rollBack(chunkservers ...*chunkserver) (latest [][]*disk) {
 	for _, cs := range chunkservers {
 		cs.die()
 		latest = append(latest, cs.disks)
-		cs.disks, cs.shelf = cs.shelf, nil
+		cs.disks, cs.shelf, cs.forgot = cs.shelf, nil, true
 	}
 	return latest
 }
