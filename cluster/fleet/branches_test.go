@@ -27,7 +27,7 @@ var decisions = []string{
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 
-// corruption are the files among those that decide about corrupt blocks, which simulated disks do not have.
+// corruption are the files among those that handle waivers and unreadable ranges, which the simulator lacks.
 // TestFlipsWithOutages in package chunkserver, and the tests of last copies in package role, use real stores.
 var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable.go"}
 

@@ -56,6 +56,8 @@ type chunkserver struct {
 	beats   int
 	load    wire.DiskLoad
 
+	verified []chunk.CopysetID // the replicas that it has read in full, because the leader asked for that
+
 	pacedUntil time.Duration // when the rebuild limit allows its next pull
 }
 
@@ -183,7 +185,7 @@ func (cs *chunkserver) start() {
 	cs.up, cs.dark, cs.run, cs.frozen = true, false, cs.w.runs, 0
 	cs.room = resync.NewRoom(chunk.PartSize)
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.ids()), nil, nil
-	cs.self, cs.links, cs.load = 0, nil, wire.DiskLoad{}
+	cs.self, cs.links, cs.load, cs.verified = 0, nil, wire.DiskLoad{}, nil
 	cs.seek(20 * time.Millisecond)
 }
 
@@ -330,6 +332,7 @@ func (cs *chunkserver) beat() {
 		}
 		if w.leader == l && l.frozen <= w.now && w.carries(theLeader, cs.index) {
 			cs.replied = w.now
+			cs.verify(l.fleet.Verify(s))
 			cs.advanced = cs.advanced || l.fleet.Format() >= present
 		}
 	}
@@ -352,6 +355,7 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
 		sign.Positions = cs.positions()
 		sign.Disk = cs.load
+		sign.Unreadable, sign.Incomplete = cs.unreadable(), cs.incomplete()
 		if cs.littered {
 			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
 		}

@@ -17,6 +17,9 @@ type scrub struct {
 
 // rot has some blocks of a disk become something else than was written.
 func (w *world) rot(cs *chunkserver) {
+	if w.rng.IntN(4) == 0 {
+		w.loseRecords(cs)
+	}
 	n := 0
 	for range 1 + w.rng.IntN(3) {
 		d := cs.disks[w.rng.IntN(len(cs.disks))]
@@ -141,9 +144,11 @@ func (s *scrub) said() wire.Damage {
 
 // rotten reports whether something is damaged on the disk, as far as is known or in truth.
 func (cs *chunkserver) rotten() bool {
-	return !cs.left && (cs.scrub.damaged > 0 || slices.ContainsFunc(cs.disks, func(d *disk) bool {
-		return slices.ContainsFunc(d.layers, func(l layer) bool {
-			return slices.ContainsFunc(l.blocks[:], func(b block) bool { return b.damaged })
-		})
-	}))
+	return !cs.left && (cs.scrub.damaged > 0 || slices.ContainsFunc(cs.disks, (*disk).rotten))
+}
+
+func (d *disk) rotten() bool {
+	return slices.ContainsFunc(d.layers, func(l layer) bool {
+		return slices.ContainsFunc(l.blocks[:], func(b block) bool { return b.damaged })
+	})
 }

@@ -39,6 +39,8 @@ type disk struct {
 	layers    []layer // in order
 	data      int     // blocks that take room
 
+	incomplete bool // it has lost index records, and no resync has begun since
+
 	whole   chunk.Epoch // in which it was in sync last, if the layers are what the history says; else 0
 	trusted chunk.LSN   // if they aren't: up to where they were
 }

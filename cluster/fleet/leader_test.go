@@ -240,6 +240,7 @@ func (l *leader) decide() {
 		l.checkSpread(l.fleet.Copysets()[config.ID], config)
 		l.checkPatient(l.fleet.Copysets()[config.ID], config)
 		l.checkStaysCurrent(l.fleet.Copysets()[config.ID], config)
+		l.checkLastCopies(l.fleet.Copysets()[config.ID], config)
 	}
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {

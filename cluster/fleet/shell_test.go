@@ -169,7 +169,7 @@ func (s *shell) execute(effects replica.Effects) {
 		return
 	}
 	if effects.Reset != nil {
-		d.trusted, d.whole = d.trustedTo(), 0
+		d.trusted, d.whole, d.incomplete = d.trustedTo(), 0, false
 		d.last, d.lastEpoch, d.commit, d.tail = effects.Reset.LSN, effects.Reset.LastEpoch, effects.Reset.LSN, nil
 		d.tokens = make(map[chunk.VolumeID]chunk.Token)
 		maps.Copy(d.tokens, effects.Reset.Tokens)
@@ -400,11 +400,22 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		p.pace(func() { p.get(t.Part, result) })
 	case resync.Finish:
 		room.Release(s.id)
-		s.consult(p.primary, func(o *shell, reply func(error)) {
-			ticket := o.ticket(func(r replica.Reply) { reply(r.Err) })
-			o.step(replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round})
-		}, result)
+		p.finish(result)
 	}
+}
+
+// finish tells the primary that the resync is complete, once the leader knows of the blocks that it could not get.
+func (p *pull) finish(done func(error)) {
+	s := p.shell
+	if s.pull == p && s.cs.hidesDamage(s.id) {
+		s.cs.w.stir()
+		s.cs.later(round, func() { p.finish(done) })
+		return
+	}
+	s.consult(p.primary, func(o *shell, reply func(error)) {
+		ticket := o.ticket(func(r replica.Reply) { reply(r.Err) })
+		o.step(replica.Need{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round})
+	}, done)
 }
 
 // pace calls get when the rebuild limit allows another part.

@@ -143,6 +143,8 @@ type tally struct {
 
 	Damaged, Repaired, Remained, Lost int // blocks
 
+	Incomplete int // replicas that lost index records
+
 	Busiest int // the most configurations that a copyset got in a while (see steady)
 
 	// The longest that it took after all trouble, until writes went on and all copies were
@@ -182,6 +184,7 @@ func (t *tally) add(o *tally) {
 	t.Repaired += o.Repaired
 	t.Remained += o.Remained
 	t.Lost += o.Lost
+	t.Incomplete += o.Incomplete
 	t.Handed += o.Handed
 	t.Exchanged += o.Exchanged
 	t.Duplicates += o.Duplicates
