@@ -202,22 +202,19 @@ func (c smallCase) admits(f fault) bool {
 	case isRestarted, isUnreadable:
 		return m != nil
 	case isOldCopy, isDiverged:
-		return m != nil && listedComplete(*m)
+		return m != nil && isComplete(*m)
 	case isIncomplete:
 		return m != nil && m.State == chunk.InSync
 	case isSynced:
 		return m != nil && m.State == chunk.Syncing
 	case isSuspect: // the primary notices a suspect by comparing it with a sound member
-		compared := func(m chunk.Member) bool { return listedComplete(m) && m.State != chunk.Out }
+		compared := func(m chunk.Member) bool { return isComplete(m) && m.State != chunk.Out }
 		return m != nil && compared(*m) && slices.ContainsFunc(c.config.Members, func(o chunk.Member) bool {
 			return compared(o) && !slices.Contains(c.faults, fault{isSuspect, o.Chunkserver, 0})
 		})
 	}
 	return true
 }
-
-// listedComplete reports whether a configuration claims that a member has every acknowledged write.
-func listedComplete(m chunk.Member) bool { return m.State == chunk.InSync || m.Current }
 
 // String describes a case in a few sentences.
 func (c smallCase) String() string {

@@ -9,8 +9,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// outlook is the input for decisions, apart from the configurations. Errors in it cannot endanger
-// data.
+// outlook is the input for decisions, apart from the configurations.
 type outlook struct {
 	spans   []span // the ranges of all pools
 	copies  int    // replicas per copyset, if there are no spans
@@ -217,7 +216,7 @@ func (o *outlook) removeSuspect(config chunk.Copyset) (next chunk.Copyset, ok bo
 		second.State = chunk.Syncing
 	}
 	next.Primary = o.successor(next)
-	if o.chunkservers[next.Primary].disk.hung {
+	if !reliable(memberOf(config, next.Primary)) {
 		next.Primary = members[slices.IndexFunc(members, reliable)].Chunkserver
 	}
 	return next, o.canLead(next.Primary)

@@ -77,6 +77,9 @@ type diskWatch struct {
 	strikes    int           // consecutive slow samples
 }
 
+// hangs reports whether a write has waited for so long that the disk counts as failed.
+func (d *diskWatch) hangs() bool { return d.stalled >= stalledAfter+hungAfter }
+
 // slowDisk is the record of a disk that was found to be slow.
 type slowDisk struct {
 	latency, usual time.Duration // of its last slow sample, and of the other disks then
@@ -200,7 +203,7 @@ func (f *Fleet) evicting(now time.Time, id chunk.ChunkserverID) bool {
 
 // diskStatus returns the verdict on a present chunkserver's disk.
 func (f *Fleet) diskStatus(now time.Time, s *Session) diskStatus {
-	d := diskStatus{busy: now.Before(s.disk.busyUntil), stalled: s.disk.stalled >= stalledAfter, hung: s.disk.stalled >= stalledAfter+hungAfter}
+	d := diskStatus{busy: now.Before(s.disk.busyUntil), stalled: s.disk.stalled >= stalledAfter, hung: s.disk.hangs()}
 	if record, slow := f.slowDisks[s.Chunkserver.ID]; slow {
 		d.demoted = now.Before(record.demotedUntil) || now.Before(record.eviction.ends.Add(demotion))
 		d.evicted = now.Before(record.eviction.ends)

@@ -17,16 +17,25 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-var faultsFlag = flag.Int("faults", 2, "number of faults at once in TestSmallCases; 1 with -short")
+var (
+	faultsFlag   = flag.Int("faults", 2, "number of faults at once in TestSmallCases; 1 with -short")
+	allCasesFlag = flag.Bool("all-cases", false, "let TestSmallCases continue after its first failures")
+)
 
 // maxStories bounds the failures that TestSmallCases prints.
 const maxStories = 5
+
+// The kinds of failure that TestSmallCases counts.
+var (
+	errVetoed     = errors.New("the guard vetoes the next step")
+	errEndangered = errors.New("data is endangered")
+)
 
 // TestSmallCases checks the leader's decisions for every shape of a copyset, every replica count of its pool, and
 // every combination of a few faults (cases_test.go). In each case the leader decides until it has nothing left to
 // do (rig_test.go). The test requires that:
 //
-//   - the metadata accepts each step, and no sequence of steps cycles;
+//   - the guard and the metadata accept each step, and no sequence of steps cycles;
 //   - no step gives up the last replica that has every acknowledged write, or the last such replica that works;
 //   - no step removes the last copy of a block;
 //   - the copyset never serves from a replica that lacks an acknowledged write;
@@ -39,30 +48,34 @@ func TestSmallCases(t *testing.T) {
 	if testing.Short() {
 		n = 1
 	}
-	var cases, failures atomic.Int64
+	var cases, failures, vetoed, endangered atomic.Int64
+	record := func(err error) {
+		cases.Add(1)
+		vetoed.Add(int64(count(errors.Is(err, errVetoed))))
+		endangered.Add(int64(count(errors.Is(err, errEndangered))))
+		if err != nil && failures.Add(1) <= maxStories {
+			t.Error(err)
+		}
+	}
 	sets := make(chan []fault)
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			k := newChecker()
 			for faults := range sets {
-				checked, err := k.checkAll(faults)
-				cases.Add(checked)
-				if err != nil && failures.Add(1) <= maxStories {
-					t.Error(err)
-				}
+				k.playAll(faults, record)
 			}
 		})
 	}
 	for faults := range faultSets(n) {
-		if failures.Load() >= maxStories {
+		if failures.Load() >= maxStories && !*allCasesFlag {
 			break
 		}
 		sets <- faults
 	}
 	close(sets)
 	workers.Wait()
-	t.Logf("%d cases of %d shapes with up to %d faults", cases.Load(), len(shapes()), n)
+	t.Logf("%d cases with up to %d faults: %d failed, %d with a veto, %d with data endangered", cases.Load(), n, failures.Load(), vetoed.Load(), endangered.Load())
 }
 
 // A checker plays cases, one at a time.
@@ -77,8 +90,8 @@ func newChecker() *checker {
 	return &checker{shapes: shapes(), metadata: fsm.NewTrial(), accepted: make(map[[2]configKey]bool), passed: make(map[rigState]bool)}
 }
 
-// checkAll plays the cases that have the given faults. The error is the story of the first one that fails.
-func (k *checker) checkAll(faults []fault) (cases int64, err error) {
+// playAll plays the cases that have the given faults, and records the story of each failure, or nil.
+func (k *checker) playAll(faults []fault, record func(error)) {
 	for pool := 1; pool <= 3; pool++ {
 		clear(k.passed)
 		for _, config := range k.shapes {
@@ -86,13 +99,13 @@ func (k *checker) checkAll(faults []fault) (cases int64, err error) {
 			if !c.possible() {
 				continue
 			}
-			cases++
-			if steps, err := k.play(c); err != nil {
-				return cases, story(c, steps, err)
+			steps, err := k.play(c)
+			if err != nil {
+				err = story(c, steps, err)
 			}
+			record(err)
 		}
 	}
-	return cases, nil
 }
 
 func story(c smallCase, steps []chunk.Copyset, outcome error) error {
@@ -112,6 +125,9 @@ func (k *checker) play(c smallCase) (steps []chunk.Copyset, err error) {
 		if !ok {
 			r.run()
 			next, ok = r.decide()
+		}
+		if vetoes := r.fleet.Vetoes(rigTime); len(vetoes) > 0 {
+			return steps, fmt.Errorf("%w: %s", errVetoed, vetoes[0].Rule)
 		}
 		if !ok {
 			err = r.checkResumed(c)
@@ -145,15 +161,15 @@ func (k *checker) checkStep(r *rig, next chunk.Copyset) error {
 	r.commit(next)
 	switch has := r.holdings(); {
 	case had.complete && !has.complete:
-		return errors.New("the step gives up the last replica that has every acknowledged write")
+		return fmt.Errorf("%w: the step gives up the last replica that has every acknowledged write", errEndangered)
 	case had.working && !has.working:
-		return errors.New("the step gives up the last working replica that has every acknowledged write")
+		return fmt.Errorf("%w: the step gives up the last working replica that has every acknowledged write", errEndangered)
 	case had.block && !has.block:
-		return errors.New("the step removes the last copy of a block")
+		return fmt.Errorf("%w: the step removes the last copy of a block", errEndangered)
 	case !had.complete && discardsReplica(before, next):
-		return errors.New("the step removes or overwrites a replica, although it may be the best one left")
+		return fmt.Errorf("%w: the step removes or overwrites a replica, although it may be the best one left", errEndangered)
 	case r.serves() && !r.drives[next.Primary].complete:
-		return errors.New("the copyset serves from a replica that lacks acknowledged writes")
+		return fmt.Errorf("%w: the copyset serves from a replica that lacks acknowledged writes", errEndangered)
 	}
 	return nil
 }
@@ -193,7 +209,7 @@ type holdings struct {
 func (r *rig) holdings() (h holdings) {
 	for _, m := range r.config.Members {
 		d := r.drives[m.Chunkserver]
-		complete := d.complete && listedComplete(m)
+		complete := d.complete && isComplete(m)
 		h.complete = h.complete || complete
 		h.working = h.working || complete && r.works(m.Chunkserver)
 		h.block = h.block || d.hasBlock
@@ -221,7 +237,7 @@ func (r *rig) checkResumed(c smallCase) error {
 	}
 	for _, m := range r.config.Members {
 		holder := m.Chunkserver
-		if !r.drives[holder].complete || !listedComplete(m) || !r.works(holder) {
+		if !r.drives[holder].complete || !isComplete(m) || !r.works(holder) {
 			continue
 		}
 		if c.pool < 3 && !writable {

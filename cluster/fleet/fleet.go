@@ -8,13 +8,17 @@
 //
 // A new leader starts with an empty [Fleet]. It reads earlier decisions from the metadata
 // ([Fleet.Learn]) and receives status from chunkservers ([Fleet.Register], [Fleet.Heartbeat]). From
-// these, [Fleet.Decide] computes the next configurations. The leader commits them if the metadata
-// has not changed meanwhile, and then sends them to the chunkservers ([Fleet.Tell]).
+// these, [Fleet.Decide] plans the next configurations and checks them with the guard. The leader
+// commits them if the metadata has not changed meanwhile, and then sends them to the chunkservers
+// ([Fleet.Tell]).
 //
 // # Invariants
 //
-//   - Data safety does not depend on reports being correct, complete or recent. A wrong decision
-//     costs time or an unnecessary resync.
+//   - Every change to an existing configuration passes the guard (guard.go), which drops a step that
+//     would give up a needed replica or rely on an outdated one. A mistake elsewhere in the planner
+//     can leave a copyset degraded or blocked, but loses no acknowledged write.
+//   - Failures need not be detected correctly, completely or in time. The guard does rely on the
+//     replicas' reports of their data: completed resyncs, lost writes and unreadable blocks.
 //   - An in-sync member is taken out of the configuration before any write is acknowledged without
 //     it. A member becomes in sync only after the primary reports that its resync is complete.
 //   - The next step depends only on the configurations and current reports, so a leader needs no
@@ -160,6 +164,7 @@ type Fleet struct {
 	lastCopies lastCopies
 
 	incompleteOut map[chunk.CopysetID]time.Time // when an incomplete replica was last taken out
+	vetoes        map[chunk.CopysetID]Veto
 
 	refusals map[copyID]refusal // replicas that did not fit (reports.go)
 
@@ -275,16 +280,22 @@ func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 // copysets that are blocked for lack of replicas.
 func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	if changed := f.observe(now); changed || !f.idle {
-		next = f.nextSteps(now)
+		next = f.nextSteps()
 	}
 	if len(next) == 0 {
 		next = f.takeOutIncomplete(now)
 	}
+	if len(next) == 0 {
+		return nil, f.waiting
+	}
+	next = f.permitted(now, next)
+	f.carrySuspects(next)
+	f.recordReleases(now, next)
 	return next, f.waiting
 }
 
 // nextSteps plans with the latest outlook.
-func (f *Fleet) nextSteps(now time.Time) (next []chunk.Copyset) {
+func (f *Fleet) nextSteps() (next []chunk.Copyset) {
 	configs := f.copysets
 	if slices.ContainsFunc(configs, orphaned) {
 		configs = slices.DeleteFunc(slices.Clone(configs), orphaned)
@@ -293,8 +304,6 @@ func (f *Fleet) nextSteps(now time.Time) (next []chunk.Copyset) {
 	f.findLostWrites()
 	f.last.behind = f.allBehind()
 	next, f.waiting = f.last.plan(configs)
-	f.carrySuspects(next)
-	f.recordReleases(now, next)
 	f.idle = len(next) == 0
 	return f.keepLastCopies(next)
 }

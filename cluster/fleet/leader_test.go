@@ -229,6 +229,9 @@ func (l *leader) decide() {
 		l.w.logf("%d copysets lack copies", lacking)
 	}
 	next, _ := l.fleet.Decide(l.time())
+	for _, v := range l.fleet.Vetoes(l.time()) {
+		l.w.fail(guarded, "in copyset %d, %s: %s", v.Copyset, v.Rule, shown(l.fleet.Copysets()[v.Copyset]))
+	}
 	if len(next) == 0 {
 		return
 	}

@@ -111,6 +111,9 @@ func (f *Fleet) Successors(now time.Time, state *fsm.State, c fsm.AcceptLoss, st
 			}
 			replicas[next.Chunkserver]++
 		}
+		if err := f.guardLoss(now, config, next, c.Lost); err != nil {
+			return nil, badStatus("copyset %d cannot continue from chunkserver %d, because %v: run localsnap doctor", config.ID, next.Chunkserver, err)
+		}
 		successors = append(successors, fsm.Successor{Copyset: config.ID, Epoch: config.Epoch, Chunkserver: next.Chunkserver, Incarnation: next.Incarnation})
 	}
 	switch {

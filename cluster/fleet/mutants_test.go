@@ -61,7 +61,7 @@ var decisionMutants = []mutants.Mutant{
 
 	// Copies and rollbacks.
 	{Name: "count an older copy as in sync", File: "position.go", By: "TestRollbackOfAll",
-		Old: "return (m.State == chunk.InSync || m.Current) && s != nil &&", New: "return false && s != nil &&"},
+		Old: "return isComplete(m) && s != nil &&", New: "return false && s != nil &&"},
 	{Name: "trust the other replicas of an older copy", File: "position.go", By: "TestRollbackOfUnrecordedWrites",
 		Old: "&& f.hasTrusted(config)", New: "&& false"},
 	{Name: "keep positions only in the leader's memory", File: "position.go", By: "TestRollbackOfAll",

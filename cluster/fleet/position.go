@@ -144,13 +144,13 @@ func (f *Fleet) behind(config chunk.Copyset, m chunk.Member) bool {
 // suspected reports whether an in-sync or current member was reported as a suspect, and has not been resynced since.
 func (f *Fleet) suspected(config chunk.Copyset, m chunk.Member) bool {
 	epoch, found := f.suspects[copyID{config.ID, m.Chunkserver}]
-	return found && epoch >= config.Epoch && (m.State == chunk.InSync || m.Current)
+	return found && epoch >= config.Epoch && isComplete(m)
 }
 
 // restarted reports whether an in-sync or current member is connected with another process than it is listed with.
 func (f *Fleet) restarted(m chunk.Member) bool {
 	s := f.sessions[m.Chunkserver]
-	return (m.State == chunk.InSync || m.Current) && s != nil && s.Chunkserver.Incarnation != m.Incarnation
+	return isComplete(m) && s != nil && s.Chunkserver.Incarnation != m.Incarnation
 }
 
 // lacksRecorded reports whether a connected chunkserver has less of a copyset than it once reported.
@@ -169,7 +169,7 @@ func (f *Fleet) hasLostWrites(id chunk.ChunkserverID) bool {
 // hasTrusted reports whether a copyset has an in-sync or current member that is not known to have lost writes.
 func (f *Fleet) hasTrusted(config chunk.Copyset) bool {
 	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return (m.State == chunk.InSync || m.Current) && !f.hasLostWrites(m.Chunkserver)
+		return isComplete(m) && !f.hasLostWrites(m.Chunkserver)
 	})
 }
 

@@ -31,6 +31,7 @@ const (
 	purged   promise = "space is freed also while members are resynced"
 	rested   promise = "a copy on a disk that was full a moment ago is left alone, unless writes wait for it"
 	repeated promise = "what a chunkserver has not confirmed, it is told again"
+	guarded  promise = "the guard vetoes no step of the planner"
 	accepted promise = "the metadata servers accept what leaders decide"
 )
 

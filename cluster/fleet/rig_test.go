@@ -49,7 +49,7 @@ func newRig(c smallCase) *rig {
 		r.apply(f)
 	}
 	for _, m := range c.config.Members {
-		id, hasData := m.Chunkserver, listedComplete(m) || r.has(m.Chunkserver, isSynced)
+		id, hasData := m.Chunkserver, isComplete(m) || r.has(m.Chunkserver, isSynced)
 		r.drives[id].complete = hasData && !r.has(id, isOldCopy|isSuspect)
 		r.drives[id].hasBlock = (hasData || m.State == chunk.Out) && !r.has(id, isUnreadable)
 	}
@@ -236,7 +236,7 @@ func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartb
 	if r.has(id, isIncomplete) {
 		beat.Incomplete = theCopyset
 	}
-	if !listedComplete(*m) && r.has(id, isFull|isCramped|hasNoRoom) {
+	if !isComplete(*m) && r.has(id, isFull|isCramped|hasNoRoom) {
 		beat.Crowded = theCopyset
 		if r.has(id, isCramped) {
 			beat.Cramped = theCopyset
@@ -250,7 +250,7 @@ func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartb
 func (r *rig) commit(next chunk.Copyset) {
 	for _, id := range allDrives {
 		d, m := &r.drives[id], next.Member(id)
-		d.complete = d.complete && m != nil && listedComplete(*m)
+		d.complete = d.complete && m != nil && isComplete(*m)
 		d.hasBlock = d.hasBlock && m != nil
 	}
 	r.config, r.report = next, wire.Report{}
@@ -272,10 +272,10 @@ func (r *rig) run() {
 		case m.State == chunk.Out, id == primary:
 		case !r.responds(m), r.has(id, isStalled):
 			r.report.Lagging = append(r.report.Lagging, id)
-		case listedComplete(m) && r.drives[id].complete && !r.drives[primary].complete:
+		case isComplete(m) && r.drives[id].complete && !r.drives[primary].complete:
 			r.report = wire.Report{Epoch: r.config.Epoch, Suspects: []chunk.ChunkserverID{primary}, Lagging: []chunk.ChunkserverID{primary}}
 			return
-		case listedComplete(m) && !r.drives[id].complete && r.drives[primary].complete:
+		case isComplete(m) && !r.drives[id].complete && r.drives[primary].complete:
 			r.report.Suspects, r.report.Lagging = append(r.report.Suspects, id), append(r.report.Lagging, id)
 		case m.Current && r.has(id, isDiverged):
 			r.report.Diverged = append(r.report.Diverged, id)
