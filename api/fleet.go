@@ -69,6 +69,9 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 				unreachable = append(unreachable, uint64(id))
 			}
 		}
+		for _, v := range p.Vetoes {
+			answer.Vetoes = append(answer.Vetoes, client.Veto{Copyset: uint64(v.Copyset), Rule: v.Rule})
+		}
 		var links []client.Link
 		for _, l := range p.Links {
 			links = append(links, client.Link(l))

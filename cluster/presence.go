@@ -15,6 +15,7 @@ type Presence struct {
 	Replaced  time.Duration // time until its replicas are rebuilt elsewhere, if it stays down
 
 	LastCopies []LastCopy // its replicas that are not removed without an operator's consent
+	Vetoes     []Veto     // the recent ones in the copysets of which it is the primary
 
 	// The remaining fields are valid only if it is Connected.
 	Silent     time.Duration // time since its last heartbeat
@@ -59,6 +60,12 @@ type Presence struct {
 	// primary. MoreUnreadable means that the list is cut off.
 	Unreadable     []UnreadableRange
 	MoreUnreadable bool
+}
+
+// Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.
+type Veto struct {
+	Copyset chunk.CopysetID
+	Rule    string // what the step would have done
 }
 
 // UnreadableRange is a range of a chunk that is corrupt in some layer.

@@ -75,6 +75,9 @@ type ChunkserversReply struct {
 	// Unreadable lists lost data, by volume and offset. MoreUnreadable means that the list is cut off.
 	Unreadable     []UnreadableRange `json:",omitempty"`
 	MoreUnreadable bool              `json:",omitempty"`
+
+	// Vetoes lists some of the steps that the leader has dropped in the last hour.
+	Vetoes []Veto `json:",omitempty"`
 }
 
 // UnreadableRange is a range that is corrupt on all in-sync replicas. Reads of it fail in the volume, or
@@ -84,6 +87,13 @@ type UnreadableRange struct {
 	Offset, Length uint64 // bytes
 	Copyset        uint64
 	Retained       bool `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
+}
+
+// Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.
+// The cause is always a bug in localsnap.
+type Veto struct {
+	Copyset uint64
+	Rule    string // what the step would have done
 }
 
 // Stranger is a chunkserver that the cluster refuses to register. Either its directory belongs to

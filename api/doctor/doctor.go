@@ -40,6 +40,7 @@ var checks = []check{
 	{"stranded", checkStranded},
 	{"rolled-back", checkRolledBack},
 	{"copysets", checkCopysets},
+	{"vetoes", checkVetoes},
 	{"rebuild", checkRebuild},
 	{"pool-redundancy", checkRedundancy},
 	{"placement", checkPlacement},

@@ -67,6 +67,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 			e.Fleet.Chunkservers[i].Behind = []uint64{0}
 		}
 	},
+	"a veto":    func(e *Evidence) { e.Fleet.Vetoes = []client.Veto{{Copyset: 7, Rule: "a replica would be removed"}} },
 	"lost data": func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/db", Length: 4096}} },
 	"a last copy": func(e *Evidence) {
 		e.Fleet.Chunkservers[0].Draining, e.Fleet.Chunkservers[0].LastCopies = true, []string{"/db"}

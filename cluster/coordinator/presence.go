@@ -51,6 +51,12 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 		}
 	}
 	addLosses(presences, f)
+	for _, v := range f.Vetoes(now) {
+		primary := f.Copysets()[v.Copyset].Primary
+		p := presences[primary]
+		p.Vetoes = append(p.Vetoes, cluster.Veto{Copyset: v.Copyset, Rule: v.Rule})
+		presences[primary] = p
+	}
 	return presences
 }
 

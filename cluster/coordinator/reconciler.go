@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -36,6 +37,8 @@ type reconciler struct {
 	waiting  int    // copysets blocked for lack of replicas
 	degraded int    // degraded copysets
 	orphaned string // last logged reason why copysets have no members
+
+	vetoes []fleet.Veto // already logged
 }
 
 // reconcile creates the pool once there are enough chunkservers, commits new configurations, and sends
@@ -62,8 +65,10 @@ func (r *reconciler) reconcile(ctx context.Context) error {
 	r.mu.Lock()
 	lacking := r.fleet.Lacking()
 	next, waiting := r.fleet.Decide(time.Now())
+	vetoes := r.fleet.Vetoes(time.Now())
 	r.mu.Unlock()
 	r.logDegraded(lacking)
+	r.logVetoes(vetoes)
 	if waiting != r.waiting {
 		r.waiting = waiting
 		r.log.Warn("copysets are blocked: too few replicas are available", "copysets", waiting)
@@ -171,6 +176,16 @@ func (r *reconciler) logDegraded(lacking int) {
 		r.log.Info("all replicas are in sync")
 	}
 	r.degraded = lacking
+}
+
+// logVetoes logs the vetoes that are new.
+func (r *reconciler) logVetoes(vetoes []fleet.Veto) {
+	for _, v := range vetoes {
+		if !slices.ContainsFunc(r.vetoes, func(old fleet.Veto) bool { return old.Copyset == v.Copyset && old.Rule == v.Rule }) {
+			r.log.Error("vetoed a step that would have endangered data", "copyset", v.Copyset, "because", v.Rule)
+		}
+	}
+	r.vetoes = vetoes
 }
 
 // logOrphaned logs why copysets have no members, whenever the reason changes.

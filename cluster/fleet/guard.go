@@ -14,7 +14,7 @@ import (
 // The rules of the guard, each as the error that reports its violation.
 var (
 	errUnsynced      = errors.New("a member would become in sync, although it has not completed a resync")
-	errBehind        = errors.New("the copyset would rely on a replica that lacks acknowledged writes")
+	errBehind        = errors.New("a replica would be used, although it lacks acknowledged writes")
 	errCurrentLost   = errors.New("a current member would be given up, although no sound one is in sync")
 	errFallbackLost  = errors.New("a replica would be removed or overwritten, although it may be needed as a fallback")
 	errLastCopyLost  = errors.New("a replica would be removed, although it may have the last copy of a block")

@@ -68,6 +68,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.follow(command)
 	}
 	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
+	o.run(append(o.cover("localsnap doctor --bundle report")[:2], filepath.Join(dir, "report.tar.gz"), o.noRoles)...)
 
 	for _, do := range []doctor.Verb{doctor.AcceptLoss, doctor.Recreate} { // package nemesis runs them after a loss
 		o.follow("localsnap copyset %s %s", string(do), "--help")

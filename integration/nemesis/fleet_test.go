@@ -120,6 +120,9 @@ func (f *fleet) newProcess(name string) *process {
 	must(f.t, os.Mkdir(p.dir, 0o755))
 	f.t.Cleanup(func() {
 		p.kill()
+		if log, _ := os.ReadFile(p.log); strings.Contains(string(log), "vetoed a step") {
+			f.t.Errorf("the guard of %s has vetoed a step", p.name)
+		}
 		if f.t.Failed() {
 			f.t.Logf("%s:\n%s", p.name, integration.Tail(p.log))
 		}
