@@ -178,19 +178,21 @@ lint-text:
 	if [ $$? != 1 ]; then echo "reword the lines above: see CONTRIBUTING.md"; exit 1; fi
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
-# COMMAND:PACKAGE for each outside program that the tests run.
-PACKAGES := gcc:gcc nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
+# COMMAND:PACKAGE for each outside program that the tests run, or FILE:PACKAGE.
+PACKAGES := gcc:gcc /usr/include/stdio.h:libc6-dev nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
-	  PATH="$$PATH:/usr/sbin:/sbin" command -v $${p%%:*} >/dev/null || missing="$$missing $${p##*:}"; done; \
+	  PATH="$$PATH:/usr/sbin:/sbin" command -v $${p%%:*} >/dev/null || test -f $${p%%:*} || missing="$$missing $${p##*:}"; done; \
 	if [ -n "$$missing" ]; then \
 	  if [ "$$(id -u)" != 0 ]; then echo "please install:$$missing"; exit 1; fi; \
 	  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing; fi
-	@# Extract only promtool: installing the prometheus package would start a server.
+	@# Before Debian 13, promtool is part of the package prometheus. Installing that would start a server.
 	@if [ "$$(id -u)" = 0 ] && ! command -v promtool >/dev/null; then \
-	  dir=$$(mktemp -d) && cd $$dir && apt-get update -qq && apt-get download -qq -o APT::Sandbox::User=root prometheus && \
-	  dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x -C /usr/local --strip-components=2 ./usr/bin/promtool && rm -r $$dir; fi
+	  dir=$$(mktemp -d) && cd $$dir && apt-get update -qq && \
+	  package=$$(apt-cache show promtool >/dev/null 2>&1 && echo promtool || echo prometheus) && \
+	  apt-get download -qq -o APT::Sandbox::User=root $$package && \
+	  dpkg-deb --fsys-tarfile *.deb | tar -x -C /usr/local --strip-components=2 ./usr/bin/promtool && rm -r $$dir; fi
 
 FUZZTIME ?= 30s
 
