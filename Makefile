@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -138,6 +138,13 @@ test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a r
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
 	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
+
+# The releases of Debian on which README's commands and the package are tested.
+DEBIAN ?= bookworm trixie
+
+test-debian: ## follow README on a minimal Debian 12 and 13, and test the package under their systemd; takes about an hour
+	$(MAKE) deps PACKAGES='debootstrap:debootstrap'
+	for release in $(DEBIAN); do PREVIOUS=$(lastword $(PREVIOUS)) integration/debian/run $$release || exit; done
 
 test-release: deps ## build the release of the last commit twice, compare the bytes, and inspect the files
 	$(MAKE) deps PACKAGES='lintian:lintian'
