@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"strings"
 	"testing"
 	"time"
 )
@@ -35,7 +36,43 @@ func TestPackageUpgrade(t *testing.T) {
 		localsnap cluster status
 
 		apt-get purge -y localsnap
-		test ! -e /etc/localsnap`)
+		test ! -e /etc/localsnap
+
+		apt-get install -y ./localsnap_*.deb
+		localsnap backup key /etc/localsnap/backup.key
+		apt-get purge -y localsnap | grep -x /etc/localsnap/backup.key
+		test "$(ls /etc/localsnap)" = backup.key`)
+}
+
+// A purge deletes the settings and the machine's certificates. It keeps all other files and names them, because
+// data cannot be read without its keys.
+func TestPurgeKeepsKeys(t *testing.T) {
+	t.Parallel()
+	const script = `
+		config=$DPKG_ROOT/etc/localsnap
+		mkdir -p "$config/tls" "$config/drives" "$config/keys" "$DPKG_ROOT/bin"
+		touch "$config/tls/key.pem" "$config/drives/1" "$config/chunkserver2.conf"
+		cp conf/* "$config"
+		for file; do touch "$config/$file"; done
+		ln -s /bin/true "$DPKG_ROOT/bin/systemctl"
+		PATH=$DPKG_ROOT/bin:$PATH sh postremove.sh purge
+		find "$DPKG_ROOT/etc" -mindepth 1 -printf 'left: %P\n'`
+	for _, kept := range [][]string{nil, {"keys/db", "repositories.conf", "backup.conf", "my backup.key"}} {
+		root := t.TempDir()
+		out, err := run(t.Context(), "../deploy", "env", append([]string{"DPKG_ROOT=" + root, "sh", "-ec", script, "sh"}, kept...)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(kept) == 0 && out != "" || len(kept) > 0 && strings.Count(out, "left: ") != len(kept)+2 { // with the two directories
+			t.Errorf("with the files %q, the purge leaves:\n%s", kept, out)
+		}
+		for _, file := range kept {
+			top, _, _ := strings.Cut(file, "/")
+			if !strings.Contains(out, "left: localsnap/"+file) || !strings.Contains(out, root+"/etc/localsnap/"+top) {
+				t.Errorf("the purge does not keep and name %s:\n%s", file, out)
+			}
+		}
+	}
 }
 
 // The package exempts all its services from needrestart, and retains the other exemptions.
