@@ -144,7 +144,8 @@ func (d Disk) probe(ctx context.Context, tag string) (string, error) {
 	case errors.Is(err, exec.ErrNotFound) && tag == "TYPE":
 		value, err = readType(d.Device)
 	case program.ExitedWith(err, blkidNotFound):
-		err = nil
+		// The blkid of Debian 13 exits so for several signatures too. A single one that it has rejected does not count.
+		_, err = readType(d.Device)
 	case program.ExitedWith(err, blkidAmbivalent):
 		err = errAmbivalent
 	}
