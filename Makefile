@@ -120,9 +120,9 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
-test-kernel: deps ## test the kernel's nbd driver, libvirt and live migration in virtual machines, and a reboot with a disk; takes up to half an hour
+test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot with a disk; takes half an hour for each of KERNELS='bookworm trixie-backports', and also knows trixie
 	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk libvirtd:libvirt-daemon-system virsh:libvirt-clients'
-	$(GO) test -v -count=1 -timeout 60m ./integration -kernel
+	$(GO) test -v -count=1 -timeout 3h ./integration -kernel $(if $(KERNELS),-kernels '$(KERNELS)')
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
 # A real S3 server. It takes minutes to build, so it is cached outside the checkout.

@@ -16,7 +16,12 @@ import (
 
 var withKernel = flag.Bool("kernel", false, "run the tests that need virtual machines and systemd containers; takes minutes")
 
-var kernelKills = flag.Int("kills", 3, "how often TestKernel/reconnect kills the gateway and the watcher")
+var kernelSuites = flag.String("kernels", "bookworm "+newestSuite, "the Debian suites whose kernels TestKernel boots, separated by spaces")
+
+// newestSuite is the Debian suite with the newest kernel.
+const newestSuite = "trixie-backports"
+
+var kernelKills = flag.Int("kills", 3, "how often TestKernel's job reconnect kills the gateway and the watcher")
 
 // guestTimeout bounds the wall-clock time of one virtual machine on a busy host without KVM.
 const guestTimeout = 30 * time.Minute
@@ -24,14 +29,24 @@ const guestTimeout = 30 * time.Minute
 // kernelTrouble matches the kernel's reports of a failing disk or a stuck machine.
 var kernelTrouble = regexp.MustCompile(`I/O error|EXT4-fs error|blocked for more than|Out of memory`)
 
-// TestKernel attaches volumes with the nbd driver of a real kernel. Each subtest boots a
-// virtual machine that runs the script of the same name in the directory kernel.
+// TestKernel attaches volumes with the nbd driver of each kernel that -kernels selects.
 func TestKernel(t *testing.T) {
 	if !*withKernel {
 		t.Skip("takes minutes: make test-kernel")
 	}
 	t.Parallel()
-	dir := buildGuest(t)
+	suites := strings.Fields(*kernelSuites)
+	if len(suites) == 0 {
+		t.Fatal("-kernels names no suite")
+	}
+	for _, suite := range suites {
+		t.Run(suite, func(t *testing.T) { testKernel(t, suite) })
+	}
+}
+
+// testKernel boots a virtual machine for each subtest, which runs the script of the same name in the directory kernel.
+func testKernel(t *testing.T, suite string) {
+	dir := buildGuest(t, suite)
 	// Small journals save the chunkservers from zeroing hundreds of MiB at each boot.
 	for i := range chunkservers {
 		beginSmall(t, filepath.Join(dir, "root", "small", fmt.Sprint("c", i+1)))
@@ -59,12 +74,12 @@ func TestKernel(t *testing.T) {
 	}
 }
 
-// buildGuest builds the virtual machine, and returns its directory.
-func buildGuest(t *testing.T) string {
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk")
+// buildGuest builds a virtual machine with the kernel of a Debian suite, and returns its directory.
+func buildGuest(t *testing.T, suite string) string {
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk")
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
-	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary)
+	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary, "SUITE="+suite)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the virtual machine: %v\n%s", err, out)
 	}

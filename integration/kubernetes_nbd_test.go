@@ -12,7 +12,7 @@ func TestKubernetesNBD(t *testing.T) {
 		t.Skip("runs with make test-kubernetes, unless PARTS is set")
 	}
 	programs := prepareKubernetes(t)
-	runKubernetes(t, programs, "NODES=1", "JOB="+absolute(t, "kubernetes/nbd"), "GUEST="+buildGuest(t), "NFS_PACKAGES="+unpackNFS(t))
+	runKubernetes(t, programs, "NODES=1", "JOB="+absolute(t, "kubernetes/nbd"), "GUEST="+buildGuest(t, newestSuite), "NFS_PACKAGES="+unpackNFS(t))
 }
 
 // unpackNFS returns a directory with the files of Debian's NFS server and client. Installing them would start servers.
