@@ -63,6 +63,7 @@ func testKernel(t *testing.T, suite string) {
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
 		// times do not depend on the host's load.
 		{"reconnect", []string{"-m", "1024", "-icount", "shift=1"}}, // on a slower CPU, its fences delay the heartbeats
+		{"signals", []string{"-m", "1024", "-icount", "shift=1"}},
 		{"pressure", []string{"-m", "512", "-icount", "shift=2"}},
 		{"disks", []string{"-m", "1024", "-icount", "shift=2"}},
 		{"streams", []string{"-m", "1024", "-icount", "shift=2"}},

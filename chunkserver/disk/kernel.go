@@ -100,7 +100,7 @@ func (kernel) connect(ctx context.Context, d Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return deviceOf(index), errors.Join(setResend(index), tuneQueue(index), announce(index))
+	return deviceOf(index), errors.Join(setResend(index), tuneQueue(index), limitQueue(index), announce(index))
 }
 
 // The kernel may take a moment to notice that a connection is closed, so reconnect retries.
@@ -258,7 +258,7 @@ func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
 		return false, err
 	}
 	// Resize last: only the new connection serves offsets beyond the old size.
-	return true, c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, l.size) })
+	return true, errors.Join(limitQueue(index), c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, l.size) }))
 }
 
 // reconfigure changes a device. The kernel rejects the change unless the device belongs to the named disk.
@@ -436,6 +436,14 @@ func announce(index int) error { return writeSysfs(index, "uevent", "change") }
 func readSysfs(index int, file string) (string, error) {
 	text, err := os.ReadFile(fmt.Sprintf("%s/nbd%d/%s", sysfs, index, file))
 	return strings.TrimSuffix(string(text), "\n"), err
+}
+
+func readSysfsNumber(index int, file string) (uint64, error) {
+	text, err := readSysfs(index, file)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseUint(text, 10, 64)
 }
 
 func writeSysfs(index int, file, value string) error {

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -26,7 +27,17 @@ func dial(ctx context.Context, gateway, export string) (*link, error) {
 	}
 	defer conn.Close() // the link has a descriptor of its own
 	file, err := conn.Conn.(interface{ File() (*os.File, error) }).File()
-	return &link{file, conn.Size, conn.Flags}, err
+	if err != nil {
+		return nil, err
+	}
+	if needsSendBuffer() {
+		// A small buffer is better than no connection. The watcher warns of it.
+		if err := enlargeSendBuffer(int(file.Fd())); err != nil && !errors.Is(err, errSmallBuffer) {
+			file.Close()
+			return nil, err
+		}
+	}
+	return &link{file, conn.Size, conn.Flags}, nil
 }
 
 func (l *link) close() { l.file.Close() }

@@ -37,6 +37,9 @@ func (m *Machine) Watch(ctx context.Context) error {
 	if err := (kernel{}).check(); err != nil {
 		return err
 	}
+	if err := checkSendBuffer(); err != nil {
+		m.log().Warn("cannot enlarge the send buffers of disks: see Requirements in docs/use/disks.md", "err", err)
+	}
 	return m.watch(ctx, new(monitor), sinceBoot)
 }
 
