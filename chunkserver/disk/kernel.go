@@ -257,8 +257,45 @@ func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
 	if taken, err = l.handedOver(); err != nil || !taken {
 		return false, err
 	}
-	// Resize last: only the new connection serves offsets beyond the old size.
-	return true, errors.Join(limitQueue(index), c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, l.size) }))
+	// An older version may have connected the device without a limit on its queue.
+	limitErr := limitQueue(index)
+	// Grow last: only the new connection serves offsets beyond the old size.
+	return true, errors.Join(limitErr, c.grow(index, d.Name, l.size))
+}
+
+// grow enlarges a device that has just got a new connection, if it has fewer than size bytes.
+//
+// A newer driver waits for the requests in flight before it resizes a device, and accepts no connection
+// until then. If the connection breaks during that wait, the requests hang or fail. The wait would take
+// seconds, because the driver has not yet resent the requests of the old connection. So grow first waits
+// for those in a way that lets the watcher reconnect.
+func (c *control) grow(index int, name string, size uint64) error {
+	if smaller, err := isSmaller(index, size); err != nil || !smaller {
+		return err
+	}
+	if err := drainQueue(index); err != nil {
+		return err
+	}
+	if smaller, err := isSmaller(index, size); err != nil || !smaller { // another reconnect may have grown it further
+		return err
+	}
+	return c.reconfigure(index, name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrSize, size) })
+}
+
+// isSmaller reports whether a device is connected and has fewer than size bytes.
+func isSmaller(index int, size uint64) (bool, error) {
+	sectors, err := readSysfsNumber(index, "size")
+	return sectors > 0 && sectors*smallSector < size, err
+}
+
+// drainQueue rewrites a limit of a device's queue, for which newer kernels wait for the requests in flight.
+func drainQueue(index int) error {
+	const limit = "queue/max_sectors_kb"
+	value, err := readSysfs(index, limit)
+	if err != nil {
+		return err
+	}
+	return writeSysfs(index, limit, value)
 }
 
 // reconfigure changes a device. The kernel rejects the change unless the device belongs to the named disk.
