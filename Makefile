@@ -132,7 +132,7 @@ $(VERSITYGW):
 	GOBIN=$(dir $@) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
 
 test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
-	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 nft:nftables /usr/lib/cni/ptp:containernetworking-plugins'
+	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs debootstrap:debootstrap xz:xz-utils busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 nft:nftables /usr/lib/cni/ptp:containernetworking-plugins'
 	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
 
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server

@@ -9,6 +9,8 @@ data:
       Enable_UDP = false;
       Enable_NLM = false;
       Enable_RQUOTA = false;
+      # The pod lacks CAP_SYS_RESOURCE, which PR_SET_IO_FLUSHER needs.
+      Allow_Set_Io_Flusher_Fail = true;
     }
     NFSv4 {
       Minor_Versions = 1, 2;
@@ -76,13 +78,45 @@ spec:
         - sh
         - -ec
         - |
-          mkdir -p /volume/recovery
+          # Older versions return zeros to Linux 6.6 and later, or fail the listings of Linux 6.19 and later.
+          oldest=9.14
+          version=$(ganesha.nfsd -v | sed -n 's/.*Release = V//p')
+          if ! printf '%s\n' $oldest "$version" | sort -CV; then
+            echo "NFS-Ganesha ${version:-of unknown version} is too old and can destroy data: use $oldest or later, as deploy/nfs/Dockerfile does" >&2
+            exit 1
+          fi
+          capabilities=$(sed -n 's/^CapEff:\s*/0x/p' /proc/self/status)
+          if [ $((capabilities & 4)) = 0 ]; then
+            echo "the server cannot open files: give its container the capability DAC_READ_SEARCH" >&2
+            exit 1
+          fi
+          type=$(findmnt -n -o FSTYPE -T /volume | tail -n 1)
+          if [ "$type" != ext4 ]; then
+            echo "warning: the claim nfs has $type, so clients can lose their open files when this pod moves: use a claim with ext4" >&2
+          fi
+          mkdir -p /volume/recovery /run/dbus
           mkdir -p -m 1777 /volume/files
           [ -e /etc/mtab ] || ln -s /proc/mounts /etc/mtab
-          exec ganesha.nfsd -F -L STDOUT -p /run/ganesha.pid -f /config/ganesha.conf
+          dbus-daemon --system --nopidfile # for the readiness probe
+          # With -x, the server exits if its configuration has an error.
+          exec ganesha.nfsd -F -x -L STDOUT -p /run/ganesha.pid -f /config/ganesha.conf
         securityContext:
           capabilities: {add: [DAC_READ_SEARCH]} # to open files by their handles
-        readinessProbe: {tcpSocket: {port: 2049}, periodSeconds: 2}
+        terminationMessagePolicy: FallbackToLogsOnError
+        # The server listens even without its export. The probe does no I/O, which would wait during an outage of the volume.
+        readinessProbe:
+          periodSeconds: 2
+          timeoutSeconds: 10
+          exec:
+            command:
+            - sh
+            - -ec
+            - |
+              dbus-send --system --print-reply --dest=org.ganesha.nfsd /org/ganesha/nfsd/ExportMgr org.ganesha.nfsd.exportmgr.DisplayExport uint16:1 >/dev/null
+              if grep -E ' /volume [^ ]+ (ro,|[^ ]*,(emergency_ro|shutdown))' /proc/mounts; then
+                echo "the file system of the claim nfs has failed: delete this pod"
+                exit 1
+              fi
         resources: {requests: {cpu: 100m, memory: 256Mi}}
         volumeMounts:
         - {name: volume, mountPath: /volume}
