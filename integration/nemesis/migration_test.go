@@ -143,9 +143,10 @@ func (m *migrations) migrate(n int) (moved bool) {
 		m.end(target)
 		return false
 	}
-	uri := "unix:" + filepath.Join(m.dir, fmt.Sprint("migration", n))
-	m.run(target, "-S", "-incoming", uri)
-	source.Execute("migrate-set-parameters", map[string]any{"max-bandwidth": 4096}) // so that the transfer lasts
+	incoming := filepath.Join(m.dir, fmt.Sprint("migration", n))
+	m.run(target, "-S", "-incoming", "unix:"+incoming)
+	uri, release := qemu.HoldMigration(m.t, incoming)
+	source.Execute("migrate-set-parameters", map[string]any{"downtime-limit": 1}) // or it would pause the guest early
 	source.Execute("migrate", map[string]any{"uri": uri})
 	m.awaitMigration(source, "active")
 	if m.strike(duringTransfer, source, target) {
@@ -154,7 +155,8 @@ func (m *migrations) migrate(n int) (moved bool) {
 		m.end(target)
 		return false
 	}
-	source.Execute("migrate-set-parameters", map[string]any{"max-bandwidth": 1 << 30})
+	source.Execute("migrate-set-parameters", map[string]any{"downtime-limit": 300})
+	release()
 	m.awaitMigration(source, "completed")
 	polltest.AwaitWithin(m.t, patient, "the target to load the guest", func() bool { return target.Status("query-status") == "paused" })
 	if m.strike(beforeResume, source, target) {
