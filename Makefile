@@ -120,7 +120,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(MAKE) deps PACKAGES='busybox:busybox-static podman:podman'
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
-test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot with a disk; takes half an hour for each of KERNELS='bookworm trixie-backports', and also knows trixie
+test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot with a disk; takes half an hour for each Debian suite in KERNELS='bookworm trixie-backports'
 	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kernel $(if $(KERNELS),-kernels '$(KERNELS)')
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
