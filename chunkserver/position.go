@@ -59,8 +59,7 @@ func (s *Server) summarize() *wire.Past {
 	}
 	s.mu.Lock()
 	for _, state := range s.found { // set only before joining
-		end := chunk.Position{Epoch: state.LastEpoch, LSN: state.Last}
-		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0, End: end}, state.Attachment())
+		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0, End: state.End()}, state.Attachment())
 	}
 	s.mu.Unlock()
 	for _, c := range s.all() {

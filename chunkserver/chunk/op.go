@@ -306,4 +306,17 @@ type CopysetState struct {
 	Commit    LSN                // highest LSN known to be committed
 	Tail      []Entry            // the entries after Commit, in order, with their data
 	Tokens    map[VolumeID]Token // largest token seen for each volume, including those of writes
+
+	// Corrupt, unless 0, is an LSN in Tail up to which no entry may be sent to another member. The entries up
+	// to it may have corrupt data. One that the store could not read at all has only its copyset and LSN.
+	Corrupt LSN
+}
+
+// End returns the position up to which the replica has the effects of all entries. It is the zero
+// Position if the replica has a gap.
+func (s CopysetState) End() Position {
+	if HasGap(s.Tokens) {
+		return Position{}
+	}
+	return Position{Epoch: s.LastEpoch, LSN: s.Last}
 }

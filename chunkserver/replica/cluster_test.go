@@ -35,6 +35,8 @@ type chunkserver struct {
 	disk    disk
 	pending []pending
 	shelf   *disk // what an earlier disk had, or nil
+
+	corrupt chunk.LSN // of the entry that each process finds corrupt, if it is in the tail; or 0
 }
 
 // A link carries messages in one direction.
@@ -90,7 +92,12 @@ func (cs *chunkserver) entry(lsn chunk.LSN) *chunk.Entry {
 // start runs a process, which connects to those that run.
 func (c *cluster) start(cs *chunkserver) {
 	cs.run++
-	cs.core = New(cs.id, cs.run, cs.disk.state())
+	state := cs.disk.state()
+	if state.Commit < cs.corrupt && cs.corrupt <= state.Last {
+		state.Corrupt = cs.corrupt
+		state.Tail[cs.corrupt-state.Commit-1].Op = chunk.Op{}
+	}
+	cs.core = New(cs.id, cs.run, state)
 	for _, peer := range c.chunkservers {
 		if peer != cs && peer.core != nil {
 			c.connect(cs.id, peer.id)
@@ -204,6 +211,7 @@ func (c *cluster) step(cs *chunkserver, e Event) {
 	if effects.Reset != nil {
 		cs.flush(len(cs.pending))
 		cs.disk.reset(effects.Reset)
+		cs.corrupt = 0
 	}
 	for _, e := range effects.Journal {
 		if e.LSN != cs.last()+1 {

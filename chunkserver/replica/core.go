@@ -16,6 +16,11 @@ type Core struct {
 	suspect bool // see Doubt
 	trusted bool // the store may have a record of Effects.Trust
 
+	// Corruption that the store has found (corrupt.go).
+	corrupt  chunk.LSN // see chunk.CopysetState
+	gap      bool      // see chunk.HasGap
+	withheld bool      // the sender of the last probe needs a corrupt entry
+
 	// State of a syncing member.
 	joined  uint64                         // round in which it last joined the stream, or 0
 	arrived map[chunk.VolumeID]chunk.Token // tokens received in this round, before the Reset
@@ -51,6 +56,8 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 		durable:   s.Last,
 		commit:    s.Commit,
 		tokens:    s.Tokens,
+		corrupt:   s.Corrupt,
+		gap:       chunk.HasGap(s.Tokens),
 
 		durableEpoch: s.LastEpoch,
 		attachment:   s.Attachment(),
@@ -192,7 +199,10 @@ func (c *Core) configure(config chunk.Copyset) {
 	if m := config.Member(c.self); m != nil && m.Incarnation == c.run {
 		c.memberState = m.State
 	}
-	c.effects.Trust = c.memberState == chunk.InSync && !c.suspect
+	if config.Loss.Attachment > c.tokens[chunk.GapVolume].Attachment && c.memberState == chunk.InSync && inSync(&config) == 1 {
+		c.gap = false // an operator has accepted it
+	}
+	c.effects.Trust = c.memberState == chunk.InSync && !c.suspect && !c.gap
 	if config.Member(c.self) == nil {
 		c.leave()
 	}
@@ -207,7 +217,7 @@ func (c *Core) leave() {
 	if c.tail.last() == 0 && !c.trusted {
 		return
 	}
-	c.trusted = false
+	c.trusted, c.gap = false, false
 	c.jump(0, 0)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token)
 	c.tombstones = nil
@@ -219,7 +229,7 @@ func (c *Core) leave() {
 func (c *Core) jump(last chunk.LSN, epoch chunk.Epoch) {
 	c.tail = newTail(last, nil) // the garbage collector frees the old tail's pinned memory
 	c.lastEpoch, c.durable, c.commit, c.suspect = epoch, last, last, false
-	c.durableEpoch = epoch
+	c.durableEpoch, c.corrupt = epoch, 0
 	for i := range c.settling {
 		c.settling[i].lsn = last
 	}
@@ -291,6 +301,9 @@ func (c *Core) answerSettled() {
 // reliable reports whether the local history is a prefix of the current primary's. For a member that
 // is catching up, the primary checks that before it sends an entry or counts an acknowledgment.
 func (c *Core) reliable() bool {
+	if c.gap {
+		return false
+	}
 	return c.memberState == chunk.InSync || c.memberState == chunk.Syncing && c.joined != 0 || c.catchingUp()
 }
 

@@ -105,6 +105,10 @@ func (c *Core) catchUp(p *peer, m *Message) {
 		return
 	}
 	p.suspect = m.Last < c.commit
+	if !p.suspect && c.cannotSupply(m.Last) {
+		c.disqualifySelf()
+		return
+	}
 	p.diverged = !p.suspect && !c.extends(m.Last, m.LastEpoch)
 	if p.suspect {
 		c.effects.Suspects = append(c.effects.Suspects, p.id)

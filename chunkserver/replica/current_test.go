@@ -27,8 +27,10 @@ func (w *world) recordFence(config chunk.Copyset, op *chunk.Op) bool {
 }
 
 // continueFromCurrent may replace the only in-sync member with a current one, even if the former runs.
-func (s *sim) continueFromCurrent(next *chunk.Copyset) {
-	if s.quiet || inSync(next) > 1 || next.WriteMinimum() == 1 || s.rng.IntN(4) > 0 {
+// Without faults, it does so only if that member has disqualified itself.
+func (s *sim) continueFromCurrent(next *chunk.Copyset, r *report) {
+	disqualified := r.epoch == s.config.Epoch && slices.Contains(r.Corrupt, s.config.Primary)
+	if s.quiet && !disqualified || inSync(next) > 1 || next.WriteMinimum() == 1 || s.rng.IntN(4) > 0 {
 		return
 	}
 	i := s.rng.IntN(len(next.Members))

@@ -158,6 +158,19 @@
 // metadata restore. A member from the abandoned branch discards its replica when it is resynced,
 // because its LSNs now denote other operations (loss.go).
 //
+// # Corrupt entries
+//
+// After a restart, a store may find that an entry above its commit point is corrupt. The entry may have been
+// acknowledged, so it stays in the history, and the member takes part as usual. Reads of its corrupt
+// blocks fail until they are repaired. But the member never sends that entry (corrupt.go).
+//
+// If an in-sync or current member needs the entry, it was never acknowledged. The member with the corrupt
+// entry then disqualifies itself. It is reported as a suspect, the copyset continues without it, and a resync
+// replaces the blocks. So the corruption does not spread to replicas that have an intact older version.
+//
+// A replica with a gap ([chunk.HasGap]) lacks the effect of an unknown operation. It always disqualifies
+// itself, and reports no position, until it is resynced or an operator accepts the loss.
+//
 // # Invariants
 //
 //  1. An in-sync member's history is a prefix of the primary's.

@@ -69,7 +69,7 @@ func (s *sim) reconfigure(turn bool) {
 	}
 	s.recount(&next)
 	s.move(&next)
-	s.continueFromCurrent(&next)
+	s.continueFromCurrent(&next, r)
 	s.markCurrent(&next, r)
 	if p := next.Member(next.Primary); p == nil || p.State != chunk.InSync || turn {
 		next.Primary = s.successor(&next)

@@ -5,7 +5,7 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 // Following returns the epoch in which this chunkserver is an in-sync secondary, or 0 if it is not.
 // The member may have been dropped from a later configuration without knowing it.
 func (c *Core) Following() chunk.Epoch {
-	if c.primary != nil || c.memberState != chunk.InSync {
+	if c.primary != nil || c.memberState != chunk.InSync || c.gap {
 		return 0
 	}
 	return c.config.Epoch

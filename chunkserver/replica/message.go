@@ -70,7 +70,7 @@ type Message struct {
 
 	Round     uint64                         // Probe, Status: numbers a member's probes within an epoch; Reset, Copy, Tokens: the last probe's
 	LSN       chunk.LSN                      // Status, Ack: durable up to here; Commit: the commit point; Reset, Copy: the end of the history
-	Last      chunk.LSN                      // Probe, Status: the end of the history, durable or not
+	Last      chunk.LSN                      // Probe, Status: the end of the history, durable or not; see also noEnd
 	LastEpoch chunk.Epoch                    // Probe, Status: the epoch of the entry at Last; Reset: of that at LSN
 	Committed chunk.LSN                      // Status: the sender's commit point
 	Config    *chunk.Copyset                 // Probe, Appoint; its Epoch and ID are the message's

@@ -241,4 +241,10 @@ var protocolMutants = []mutants.Mutant{
 		Old: "longer = c.extends(probe.Last, probe.LastEpoch)", New: "longer = true"},
 	{Name: "current: take a configuration without its marks", File: "secondary.go",
 		Old: "return inSync(config) > 1", New: "return true"},
+	{Name: "corrupt: resend the entry", File: "primary.go",
+		Old: "case m.Last >= p.floor && c.cannotSupply(m.Last):", New: "case false:"},
+	{Name: "corrupt: resend the entry to a current member", File: "current.go",
+		Old: "if !p.suspect && c.cannotSupply(m.Last) {", New: "if false {"},
+	{Name: "corrupt: offer the entry", File: "secondary.go",
+		Old: "if !longer || corrupt || c.gap {", New: "if !longer {"},
 }

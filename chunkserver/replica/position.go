@@ -3,8 +3,11 @@ package replica
 import "github.com/localsnap/localsnap/chunkserver/chunk"
 
 // Position returns the durable end of the history. It moves back only when the member is resynced or
-// leaves the copyset.
+// leaves the copyset. It is the zero Position while the replica has a gap.
 func (c *Core) Position() chunk.Position {
+	if c.gap {
+		return chunk.Position{}
+	}
 	return chunk.Position{Epoch: c.durableEpoch, LSN: c.durable}
 }
 

@@ -16,6 +16,7 @@ type primary struct {
 	agreed       chunk.LSN  // entries up to it are durable on all required members
 	provisional  bool       // members are current, so entries up to agreed are not committed
 	missingEntry bool       // a committed entry is missing locally
+	corrupt      bool       // the local replica has a gap, or a peer needs a corrupt entry of it
 	idle         int        // ticks for which entries have waited for the local disk
 	reads        []waiting  // unordered
 	holds        []hold     // in arrival order
@@ -32,6 +33,7 @@ type peer struct {
 
 	trusted   bool // its reported history is consistent with ours
 	suspect   bool // its history contradicts the configuration
+	corrupt   bool // it is a suspect because it has disqualified itself
 	streaming bool // it has replied to the last probe and receives every new entry
 	idle      int  // ticks without progress while entries wait for it
 
@@ -90,6 +92,10 @@ func (l *primary) peer(id chunk.ChunkserverID) *peer {
 func (c *Core) becomePrimary() {
 	l := &primary{inSync: inSync(&c.config), provisional: c.config.HasCurrent(), loss: c.loss()}
 	c.primary = l
+	if c.gap {
+		c.disqualifySelf()
+		return
+	}
 	c.recordLoss()
 	c.reissueFences()
 	l.start = c.tail.last()
@@ -286,6 +292,10 @@ func (c *Core) handleStatus(p *peer, m *Message) {
 		return // a reply to an older probe, or the stream was ended
 	}
 	if !p.streaming {
+		if m.Last == noEnd && (p.counts() || p.current) {
+			c.disqualifyPeer(p)
+			return
+		}
 		if p.current && !p.needed {
 			c.catchUp(p, m)
 			return
@@ -302,6 +312,9 @@ func (c *Core) handleStatus(p *peer, m *Message) {
 			return
 		case beyond:
 			c.probe(p) // the entries it offered were lost
+			return
+		case m.Last >= p.floor && c.cannotSupply(m.Last):
+			c.disqualifySelf()
 			return
 		case m.Last < p.floor || !c.extends(m.Last, m.LastEpoch):
 			p.trusted, p.suspect = false, true
@@ -354,6 +367,9 @@ func (c *Core) acked(p *peer, lsn chunk.LSN) {
 // advance acknowledges the entries that are durable on all required members. It commits them, unless
 // a current member may lack them.
 func (c *Core) advance() {
+	if c.gap {
+		return
+	}
 	l := c.primary
 	lsn := c.durable
 	for i := range l.peers {
@@ -402,7 +418,7 @@ func (c *Core) Idle() bool {
 			return false
 		}
 	}
-	return !c.suspect && !l.missingEntry && l.idle == 0 && c.durable == c.tail.last() && !c.backlogged(chunk.OpPurge)
+	return !c.suspect && !l.missingEntry && !l.corrupt && l.idle == 0 && c.durable == c.tail.last() && !c.backlogged(chunk.OpPurge)
 }
 
 // tick sends the commit point to peers that have not received it with an entry, and detects members

@@ -120,6 +120,7 @@ func (c *Core) receiveSyncing(m *Message) {
 func (c *Core) join(m *Message) {
 	c.effects.Drop = c.forked()
 	c.jump(m.LSN, m.LastEpoch)
+	c.gap = false
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
 	maps.Copy(c.tokens, c.arrived)
 	c.tombstones = chunk.Tombstones(c.tokens)
@@ -160,7 +161,11 @@ func (c *Core) offer(probe *Message) {
 	if c.catchingUp() {
 		longer = c.extends(probe.Last, probe.LastEpoch)
 	}
-	if !longer {
+	corrupt := longer && c.cannotSupply(probe.Last)
+	// A primary that has lost committed entries must learn that from the Status. A current member need not
+	// disqualify itself, because the primary reports its longer history as diverged.
+	c.withheld = corrupt && probe.Last >= c.commit && c.memberState == chunk.InSync
+	if !longer || corrupt || c.gap {
 		return
 	}
 	for lsn := max(probe.Last+1, c.tail.first); lsn < c.tail.next; lsn++ {
@@ -173,6 +178,9 @@ func (c *Core) sendStatus() {
 	m := Message{Kind: Status, Round: c.round, Last: c.tail.last(), LastEpoch: c.lastEpoch, Committed: c.commit}
 	if c.reliable() {
 		m.LSN = c.durable
+	}
+	if c.gap || c.withheld {
+		m = Message{Kind: Status, Round: c.round, Last: noEnd}
 	}
 	c.send(c.config.Primary, m)
 }

@@ -38,7 +38,7 @@ func TestSim(t *testing.T) {
 		t.Fatalf("%sseed %d: %v\nits story: go test ./chunkserver/replica -run TestSim -seed %d -seeds 1", &story, r.seed, r.err, r.seed)
 	}
 	t.Logf("%d schedules: %+v", count, r.tally)
-	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100 ||
+	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.disqualified < n/100 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100 ||
 		r.continued < n/20 || r.caughtUp < n/20 || r.inherited < n/1000 || r.diverged < n/200 || r.reissued < n/500) {
 		t.Errorf("that is too little to mean something")
 	}
@@ -262,7 +262,10 @@ func (s *sim) crashOne() {
 	}
 	delete(s.paused, cs.id)
 	s.disconnect(cs)
-	if s.mayForget(cs) {
+	if tail := len(cs.disk.entries) - int(cs.disk.commit); tail > 0 && s.forgetful == 0 && s.rng.IntN(2) == 0 {
+		cs.corrupt = cs.disk.commit + 1 + chunk.LSN(s.rng.IntN(tail))
+		s.logf("entry %d of chunkserver %d is corrupt", cs.corrupt, cs.id)
+	} else if s.mayForget(cs) {
 		cs.disk.forget(s.rng.IntN(len(cs.disk.entries) + 1))
 		s.forgetful = cs.id
 		s.logf("chunkserver %d has forgotten what follows %d", cs.id, len(cs.disk.entries))

@@ -258,6 +258,7 @@ type Report struct {
 	Synced   []chunk.ChunkserverID // syncing members that the next configuration may mark in sync
 	Lagging  []chunk.ChunkserverID // members that stall operations
 	Suspects []chunk.ChunkserverID // members that contradict their own acknowledgments
+	Corrupt  []chunk.ChunkserverID // the suspects whose own stores have found the corruption
 	Diverged []chunk.ChunkserverID // current members that cannot catch up without a resync
 
 	Backlogged bool // purges wait, because current members keep too many entries uncommitted
@@ -272,6 +273,10 @@ func (c *Core) Report() (r Report) {
 		r.Suspects = append(r.Suspects, c.self)
 		return r
 	}
+	if c.primary.corrupt {
+		r.Suspects, r.Corrupt = []chunk.ChunkserverID{c.self}, []chunk.ChunkserverID{c.self}
+		return r
+	}
 	if c.primary.idle >= maxIdle {
 		r.Lagging = append(r.Lagging, c.self)
 	}
@@ -280,6 +285,9 @@ func (c *Core) Report() (r Report) {
 		switch p := &c.primary.peers[i]; {
 		case p.suspect:
 			r.Suspects = append(r.Suspects, p.id)
+			if p.corrupt {
+				r.Corrupt = append(r.Corrupt, p.id)
+			}
 		case p.diverged:
 			r.Diverged = append(r.Diverged, p.id)
 		case p.idle >= maxIdle:

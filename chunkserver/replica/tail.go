@@ -68,6 +68,9 @@ func (t *tail) changes(ref chunk.Ref, off, n uint32) chunk.LSN {
 	for lsn := t.next; lsn > t.first; {
 		lsn--
 		op := &t.at(lsn).entry.Op
+		if op.Kind == 0 { // the store could not read the entry, which may have changed anything
+			return lsn
+		}
 		if op.Kind != chunk.OpWrite && op.Kind != chunk.OpZero {
 			continue
 		}

@@ -58,12 +58,13 @@ type world struct {
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued int }
+type tally struct{ committed, epochs, suspects, disqualified, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
 	t.epochs += o.epochs
 	t.suspects += o.suspects
+	t.disqualified += o.disqualified
 	t.joins += o.joins
 	t.copies += o.copies
 	t.waited += o.waited
@@ -183,6 +184,10 @@ func (w *world) check(cs *chunkserver, e Event, effects Effects) {
 	for _, suspect := range effects.Suspects {
 		if cs.core.config.Epoch < w.config.Epoch {
 			continue // the leader does not listen
+		}
+		if slices.Contains(cs.core.Report().Corrupt, suspect) {
+			w.tally.disqualified++
+			continue
 		}
 		if suspect != w.forgetful {
 			w.fail("chunkserver %d suspects %d of lying", cs.id, suspect)

@@ -185,6 +185,9 @@ type Report struct {
 	// Suspects lists members that contradict their own acknowledgments, and so have lost or changed
 	// data. Older primaries list them only as Lagging.
 	Suspects []chunk.ChunkserverID `json:",omitempty"`
+	// Corrupt lists the suspects that have found corruption in their own journals. Nothing suggests that their
+	// drives ignore fsync.
+	Corrupt []chunk.ChunkserverID `json:",omitempty"`
 	// Diverged lists current members that cannot catch up without a resync.
 	Diverged []chunk.ChunkserverID `json:",omitempty"`
 	// Backlogged means that purges wait, because current members keep too many entries uncommitted.
@@ -197,7 +200,7 @@ func ReportOf(c *replica.Core) Report {
 	r, config := c.Report(), c.Config()
 	return Report{
 		Copyset: config.ID, Epoch: config.Epoch, Synced: r.Synced, Lagging: slices.Concat(r.Lagging, r.Suspects), Suspects: r.Suspects,
-		Diverged: r.Diverged, Backlogged: r.Backlogged,
+		Corrupt: r.Corrupt, Diverged: r.Diverged, Backlogged: r.Backlogged,
 	}
 }
 
@@ -209,7 +212,8 @@ func (r Report) Empty() bool {
 // Equal reports whether two reports are identical.
 func (r Report) Equal(o Report) bool {
 	return r.Copyset == o.Copyset && r.Epoch == o.Epoch && slices.Equal(r.Synced, o.Synced) &&
-		slices.Equal(r.Lagging, o.Lagging) && slices.Equal(r.Suspects, o.Suspects) && slices.Equal(r.Diverged, o.Diverged) && r.Backlogged == o.Backlogged
+		slices.Equal(r.Lagging, o.Lagging) && slices.Equal(r.Suspects, o.Suspects) && slices.Equal(r.Corrupt, o.Corrupt) &&
+		slices.Equal(r.Diverged, o.Diverged) && r.Backlogged == o.Backlogged
 }
 
 // Configure sends a chunkserver copyset configurations and the addresses of all chunkservers.
