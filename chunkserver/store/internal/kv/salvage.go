@@ -31,6 +31,8 @@ type Remains struct {
 	damaged  map[uint64]bool   // the pages that Damaged counts
 	conflict bool              // a reachable page is on the freelist
 
+	corrected map[uint64]page // see correctList
+
 	buckets  []Bucket
 	leaves   map[Bucket][]uint64 // the pages that have values of each bucket
 	complete map[Bucket]bool
@@ -51,6 +53,12 @@ func Salvage(read func(p []byte, off int64) error, buckets []Bucket) (*Remains, 
 	r.visited = make(map[uint64]Bucket)
 	listed, err := r.readFreelist(freelist)
 	if err != nil {
+		return nil, err
+	}
+	if r.isFree(root) { // the freelist is wrong, because the meta page has a checksum
+		r.free, r.conflict = slices.DeleteFunc(r.free, func(id uint64) bool { return id == root }), true
+	}
+	if err := r.correctList(root); err != nil {
 		return nil, err
 	}
 	for _, b := range buckets {
@@ -168,6 +176,9 @@ func (r *Remains) isFree(id uint64) bool {
 func (r *Remains) page(id uint64) (page, error) {
 	if id < 2 || id >= r.pages {
 		return nil, nil
+	}
+	if p := r.corrected[id]; p != nil {
+		return p, nil
 	}
 	p := make(page, r.pageSize)
 	err := r.read(p, int64(id)*int64(r.pageSize))
