@@ -67,6 +67,8 @@
 //     records, so that a stale replica can prove that it has the current ones (unreadable.go).
 //   - A resync never erases a block in favor of a lost one. The replica retains its older version,
 //     unreadable, until the block is restored, overwritten or purged (retain.go).
+//   - Corruption in the journal costs the blocks or the copyset that it belongs to, and no record is dropped
+//     because of it (journaldamage.go).
 //   - Corruption in index.db stops the store before any call uses it, and the next Open rebuilds
 //     the file (rebuild.go). No transaction that matters is the file's last (meta.commit).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
@@ -91,13 +93,17 @@
 //
 // # Limits
 //
-//   - Corruption of the journal's last batch looks like a torn write. Only the other members can
-//     detect it: the history then ends before the commit point that they know.
+//   - Corruption of the journal's last batch looks like a torn write, unless it is one flipped bit. Only the
+//     other members can detect it: the history then ends before the commit point that they know.
+//   - Conversely, a torn write that differs from its record in one bit makes that block unreadable, unless
+//     the sector is all zeros.
 //   - The same holds if the newest segments are all deleted, including the preallocated one. Any
 //     other missing or truncated segment that replay needs is detected.
+//   - A store does not open if a record after the checkpoint has lost more than one bit of its header. Any
+//     copyset may then have lost a change.
 //   - A rebuild of index.db reads the whole index. It fails if both copies of a copyset's state are
 //     corrupt (mirror.go), or both lists of chunks. That takes two corrupt pages, unless the store
-//     has so few chunks that one page holds both.
+//     has so few chunks that one page holds both. It then takes more than one bit.
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
 //     of that entry before it is restored, the replica's digest differs until the chunk's next purge.
 //     No view reads those blocks.

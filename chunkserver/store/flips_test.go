@@ -88,6 +88,13 @@ func newSpecimen(t *testing.T) *specimen {
 	c.Store = mustOpen(t, dir, specimenOptions())
 	c.must(t, writeOp(ref10, 2, 5, stamped(1, 1))) // only the journal has it
 	p := &specimen{files: make(map[string][]byte)}
+	p.load(t, dir)
+	p.before, p.after = p.intactReplica(t, nil), p.intactReplica(t, specimenChanges())
+	return p
+}
+
+// load reads the specimen's files from dir.
+func (p *specimen) load(t *testing.T, dir string) {
 	must(t, filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
 		if err == nil && !entry.IsDir() {
 			p.files[path[len(dir)+1:]], err = os.ReadFile(path)
@@ -97,8 +104,6 @@ func newSpecimen(t *testing.T) *specimen {
 	db := p.files[indexDBFile]
 	pages := max(binary.LittleEndian.Uint64(db[56:]), binary.LittleEndian.Uint64(db[os.Getpagesize()+56:]))
 	p.files[indexDBFile] = db[:int(pages)*os.Getpagesize()]
-	p.before, p.after = p.intactReplica(t, nil), p.intactReplica(t, specimenChanges())
-	return p
 }
 
 func (p *specimen) intactReplica(t *testing.T, changes []chunk.Op) *intactReplica {
@@ -389,7 +394,7 @@ func TestFlippedBitInRootIsOnePage(t *testing.T) {
 	}
 	buckets := []kv.Bucket{"chunks", "layers", "members", "copysets", "mirror", "tokens", "journal", "slots.counts"}
 	used := len(bytes.TrimRight(root, "\x00"))
-	for bit := 0; bit < 8*used; bit += 7 {
+	for _, bit := range seeded(t).Perm(8 * used)[:min(8*used, *flipCount)] { // the correction of a bit tries thousands
 		root[bit/8] ^= 1 << (bit % 8)
 		left, err := kv.Salvage(read, buckets)
 		must(t, err)

@@ -1,10 +1,12 @@
 package store
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math/bits"
 	"os"
 	"slices"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/bitflip"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -32,7 +35,11 @@ type format struct {
 	store    uuid.UUID
 	cluster  uuid.UUID // or uuid.Nil
 	segments int64
+
+	corrected bool // the file has a flipped bit
 }
+
+const correctedFormat = `file "` + formatFile + `": a flipped bit was corrected`
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -140,6 +147,12 @@ func parseFormat(fs vfs.FS) (format, error) {
 	if err := errors.Join(err, file.ReadAt(b, 0)); err != nil {
 		return format{}, fmt.Errorf("read format: %w", err)
 	}
+	read := bytes.Clone(b)
+	if size == formatLen {
+		if err := correctFormat(fs, b); err != nil {
+			return format{}, err
+		}
+	}
 	le := binary.LittleEndian
 	switch {
 	case size < formatLen && strings.HasPrefix(formatMagic, string(b[:min(size, 8)])):
@@ -151,7 +164,35 @@ func parseFormat(fs vfs.FS) (format, error) {
 	case le.Uint32(b[12:]) != crc32.Checksum(b[16:], castagnoli):
 		return format{}, fmt.Errorf("%w: file %q", ErrDamaged, formatFile)
 	}
-	return format{version: le.Uint32(b[8:]), store: uuid.UUID(b[16:32]), cluster: uuid.UUID(b[32:48]), segments: int64(le.Uint64(b[48:]))}, nil
+	return format{
+		version: le.Uint32(b[8:]), store: uuid.UUID(b[16:32]), cluster: uuid.UUID(b[32:48]), segments: int64(le.Uint64(b[48:])),
+		corrected: !bytes.Equal(b, read),
+	}, nil
+}
+
+// correctFormat undoes a flipped bit in the content of a format file.
+//
+// The checksum does not cover the version. One that differs from 7 in one bit counts as 7, unless the directory
+// has the database of an older format. A later format must therefore not be numbered 15, 23 or the like.
+func correctFormat(fs vfs.FS, b []byte) error {
+	le := binary.LittleEndian
+	if bits.OnesCount64(le.Uint64(b)^le.Uint64([]byte(formatMagic))) == 1 {
+		copy(b, formatMagic)
+	}
+	if sum, ok := bitflip.Correct(b[16:], crc32.Checksum(b[16:], castagnoli), le.Uint32(b[12:])); ok {
+		le.PutUint32(b[12:], sum)
+	}
+	if bits.OnesCount32(le.Uint32(b[8:])^Newest) != 1 {
+		return nil
+	}
+	names, err := fs.List(".")
+	if err != nil {
+		return fmt.Errorf("list store: %w", err)
+	}
+	if slices.Contains(names, indexFile) && !slices.Contains(names, metaFile) && !slices.Contains(names, files.Dir) {
+		le.PutUint32(b[8:], Newest)
+	}
+	return nil
 }
 
 // write durably replaces the format file with f.

@@ -44,7 +44,7 @@ func TestFormatFile(t *testing.T) {
 		{"magic", "wrong magic number", false, func(b []byte) { b[0] = 'X' }},
 		{"newer", "version 8, this program supports up to 7", false, func(b []byte) { b[8] = 8 }},
 		{"older", "version 1, this program supports up to 7", false, func(b []byte) { b[8] = 1 }},
-		{"flipped bit", "damaged", true, func(b []byte) { b[20] ^= 1 }},
+		{"two flipped bits", "damaged", true, func(b []byte) { b[20] ^= 3 }},
 		{"another store's journal", "another store", true, func(b []byte) { b[20] ^= 1; reseal(b) }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -77,7 +77,7 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		{"empty database", indexDBFile, "state of the copysets", true, truncate},
 		{"no database", indexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
-		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("X"))},
+		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("XX"))},
 		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
 		{"segment with a damaged header", segment, "header of", true, overwrite(20, []byte{1, 2, 3})},
 		{"empty segment", segment, "0 bytes long", true, truncate},
@@ -186,7 +186,7 @@ func TestFormatsDoNotChange(t *testing.T) {
 	}
 }
 
-// A corrupt database is rebuilt or causes an error, never a panic.
+// A database with a flipped bit is rebuilt. One that has lost a page may cause an error instead, but no panic.
 func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 	t.Parallel()
 	whole := killedStore(t)
@@ -212,7 +212,7 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 		s, err := Open(dir, small)
 		if err != nil {
 			found++
-			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), indexDBFile) || !strings.Contains(err.Error(), "keep this directory") {
+			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), indexDBFile) || !strings.Contains(err.Error(), "do not erase") || seed%2 == 0 {
 				t.Errorf("seed %d: %v", seed, err)
 			}
 			continue

@@ -83,7 +83,9 @@ func (hs *histories) record(r *journal.Record) {
 		h.epoch, h.last, h.commit, h.trusted = 0, 0, 0, 0
 	case r.Kind == journal.KindEntry && !r.Kept():
 		h.epoch, h.last = r.Epoch, r.LSN
-		h.take(r.Op.Ref.Volume, r.Op.Token)
+		if r.Op != nil { // otherwise its payload is corrupt
+			h.take(r.Op.Ref.Volume, r.Op.Token)
+		}
 	}
 	h.retain(r)
 	h.committed(r.Commit)
@@ -96,6 +98,11 @@ func (hs *histories) retained(r *journal.Record) {
 	defer hs.mu.Unlock()
 	if r.Kind == journal.KindEntry || r.Kind == journal.KindReset || r.Kind == journal.KindDrop {
 		hs.of(r.Copyset).retain(r)
+	}
+	if r.Damage == journal.Skipped { // it may stand for a reset, which has discarded the entries so far
+		for _, h := range hs.byID {
+			h.tail = nil
+		}
 	}
 }
 
@@ -162,11 +169,20 @@ func (h *history) committed(lsn chunk.LSN) {
 // leave abandons the history. The data stays trusted up to the commit point, unless a resync was in
 // progress.
 func (h *history) leave() {
-	if h.whole != 0 {
-		h.whole, h.trusted = 0, h.commit
-	}
+	h.whole, h.trusted = 0, h.trustedLSN()
 	h.tokens, h.replaced = make(map[chunk.VolumeID]chunk.Token), true
 	clear(h.changed)
+}
+
+// trustedLSN implements [Store.Trusted].
+func (h *history) trustedLSN() chunk.LSN {
+	switch {
+	case chunk.HasGap(h.tokens):
+		return 0
+	case h.whole != 0:
+		return h.commit
+	}
+	return h.trusted
 }
 
 // end returns the last LSN of a copyset.

@@ -262,10 +262,7 @@ func TestRefusedConversionChangesNothing(t *testing.T) {
 		}},
 		"corrupt journal": {1 << 30, func(dir string) {
 			segments, _ := filepath.Glob(filepath.Join(dir, journal.Dir, "*.seg"))
-			file, err := os.OpenFile(segments[0], os.O_RDWR, 0)
-			must(t, err)
-			_, err = file.WriteAt(bytes.Repeat([]byte("x"), 1<<20), chunk.BlockSize)
-			must(t, errors.Join(err, file.Close()))
+			must(t, os.Truncate(segments[0], 1<<20-chunk.BlockSize))
 		}, func(err error) bool { return errors.Is(err, store.ErrDamaged) }},
 		"no database": {1 << 30, func(dir string) { must(t, os.Remove(filepath.Join(dir, "meta.db"))) },
 			func(err error) bool { return errors.Is(err, store.ErrDamaged) }},

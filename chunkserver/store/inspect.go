@@ -37,6 +37,7 @@ type Inspection struct {
 	Damage error
 
 	store    *Store
+	salvaged journalDamage
 	database string // path of the directory's own
 	scratch  string // directory of the temporary index, if any
 }
@@ -148,7 +149,7 @@ func (i *Inspection) replay() error {
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
-	found, err := s.replay(saved, pending)
+	found, err := s.replay(saved, pending, &i.salvaged)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
@@ -206,9 +207,15 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 		return err // all other checks depend on the database
 	}
 	for _, state := range i.Copysets {
-		if err := i.store.readTail(&state); err != nil {
+		if err := i.store.readTail(&state, &i.salvaged); err != nil {
 			damaged(err)
 		}
+	}
+	if i.store.format.corrected {
+		report(Finding{Block: -1, Reason: correctedFormat})
+	}
+	for _, f := range i.salvaged.findings {
+		report(f)
 	}
 	if err := i.store.index.Audit(damaged); err != nil {
 		damaged(err)

@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// Each record is corrupted in turn. The last one counts as torn and is dropped; any other is
-// reported with its file and offset.
+// A byte of each record is inverted in turn. The last record counts as torn and is dropped. The corrupt header
+// of any other is reported with its file and offset.
 func TestDamageAndTornTail(t *testing.T) {
 	const n = 6
 	for i := 1; i <= n; i++ {
@@ -46,6 +46,11 @@ func TestDamageAndTornTail(t *testing.T) {
 					if got := lastOf(s, 0).Last; got != n-1 {
 						t.Errorf("history ends at %d, want %d", got, n-1)
 					}
+					return
+				}
+				if what == "payload" { // see TestCostOfCorruptJournal
+					must(t, err)
+					must(t, s.Close())
 					return
 				}
 				if !errors.Is(err, ErrDamaged) {
@@ -490,8 +495,12 @@ func TestCleanStopLeavesNothingToReplay(t *testing.T) {
 	c.Store = s
 	c.must(t, writeOp(ref10, 1, 0, filled(1, 9)))
 	d.Kill(s)
-	if _, err := Open("", onDisk(d)); !errors.Is(err, ErrDamaged) {
-		t.Errorf("opened after a crash, with a damaged journal: %v", err)
+	if s.Scrub().Suspect {
+		t.Error("Open has read the committed entries after a clean stop")
+	}
+	s = mustOpen(t, "", onDisk(d))
+	if state := lastOf(s, 0); state.Last != 11 || state.Corrupt != 0 || !s.Scrub().Suspect {
+		t.Errorf("after a crash: found %+v, scrub %+v", state, s.Scrub())
 	}
 }
 

@@ -21,8 +21,8 @@ const lockFile = "lock"
 
 // Open opens the store in dir and replays its journal. It creates a store if dir is missing or
 // empty, and converts one of an older format, which cannot be undone. It rejects a directory that is
-// in use, is not a store, or has a newer format. If the journal is corrupt before its end, the error is
-// [ErrDamaged] and names the file and offset.
+// in use, is not a store, or has a newer format. Corruption that belongs to one block or one copyset
+// costs only that (journaldamage.go). For any other, the error is [ErrDamaged] and names the file.
 func Open(dir string, opts Options) (*Store, error) {
 	unlock, err := claimDir(dir, &opts)
 	if err != nil {
@@ -31,7 +31,7 @@ func Open(dir string, opts Options) (*Store, error) {
 	opts = opts.withDefaults(dir)
 	s, err := open(opts)
 	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w; keep this directory for analysis and restart with an empty one, which the cluster refills from other replicas", err)
+		err = fmt.Errorf("%w; do not erase this directory, which may have the only copy of some data: run localsnap doctor", err)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), unlock())
@@ -92,6 +92,9 @@ func open(opts Options) (*Store, error) {
 		f, err = create(fs, opts)
 	case f.version < Newest:
 		f, err = convert(fs, reserve, f, opts)
+	case f.corrected:
+		opts.Log.Error("damage found", "where", correctedFormat)
+		err = f.write(fs)
 	}
 	if err != nil {
 		return nil, err
@@ -218,6 +221,7 @@ func (s *Store) start() error {
 	}
 	s.scrubber.state = saved.scrub
 	s.scrubber.damage.restore(saved.damage)
+	s.scrubber.damage.suspect = s.scrubber.damage.suspect || s.format.corrected
 	if err := s.recover(saved); err != nil {
 		return err
 	}

@@ -24,7 +24,8 @@ func (s *Store) recover(saved *capture) error {
 			return err
 		}
 	}
-	found, err := s.replay(saved, pending)
+	var damage journalDamage
+	found, err := s.replay(saved, pending, &damage)
 	if err != nil {
 		return err
 	}
@@ -33,7 +34,7 @@ func (s *Store) recover(saved *capture) error {
 	ends := make(map[chunk.CopysetID]chunk.LSN)
 	for i := range s.found {
 		state := &s.found[i]
-		if err := s.readTail(state); err != nil {
+		if err := s.readTail(state, &damage); err != nil {
 			return err
 		}
 		ends[state.Copyset] = state.Last
@@ -43,7 +44,10 @@ func (s *Store) recover(saved *capture) error {
 			return err
 		}
 	}
-	return s.journal.Resume(ends)
+	if err := s.journal.Resume(ends); err != nil {
+		return err
+	}
+	return s.handleDamage(&damage)
 }
 
 // A backlog describes the records that a replay will apply.
@@ -81,17 +85,20 @@ func (s *Store) checkLengths() {
 	}
 }
 
-// replay applies the journal. After an error, the state reflects the records before the failure.
-func (s *Store) replay(saved *capture, pending backlog) (journal.Found, error) {
+// replay applies the journal, and adds its corruption to damage. After an error, the state reflects the
+// records before the failure.
+func (s *Store) replay(saved *capture, pending backlog, damage *journalDamage) (journal.Found, error) {
 	s.applied, s.appliedBatch = saved.applied, saved.batch
 	s.histories.restore(saved.copysets)
 	defer s.histories.trim()
+	defer func() { s.histories.markGaps(damage.gaps) }()
 	if err := s.index.Restore(); err != nil {
 		return journal.Found{First: saved.first}, err
 	}
 	s.prefetchAll(pending.written)
 	applied, reported := 0, 0
 	return s.journal.Replay(saved.start(), func(r *journal.Record, executed bool) error {
+		damage.addRecord(r, executed)
 		if executed {
 			s.histories.retained(r)
 			return nil

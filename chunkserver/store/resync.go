@@ -43,11 +43,7 @@ func (s *Store) Trust(ctx context.Context, copyset chunk.CopysetID, epoch chunk.
 func (s *Store) Trusted(copyset chunk.CopysetID) chunk.LSN {
 	s.histories.mu.Lock()
 	defer s.histories.mu.Unlock()
-	h := s.histories.of(copyset)
-	if h.whole != 0 {
-		return h.commit
-	}
-	return h.trusted
+	return s.histories.of(copyset).trustedLSN()
 }
 
 // Whole returns 0 if the replica's data does not match its history. Otherwise it returns the last

@@ -2,11 +2,12 @@ package store
 
 import (
 	"cmp"
-	"fmt"
+	"errors"
 	"maps"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -37,34 +38,49 @@ func (hs *histories) states() []chunk.CopysetState {
 	return states
 }
 
-// readTail reads a copyset's tail from the journal into state. No record may be applied meanwhile.
-func (s *Store) readTail(state *chunk.CopysetState) error {
+// readTail reads a copyset's tail from the journal into state, and adds its corruption to damage. No record
+// may be applied meanwhile.
+func (s *Store) readTail(state *chunk.CopysetState, damage *journalDamage) error {
 	h := s.histories.byID[state.Copyset]
-	next := h.commit + 1
-	for i, k := range h.tail {
-		if k.lsn != next {
-			break
-		}
-		e, in, err := s.journal.Entry(k.at)
-		if err != nil {
+	for lsn := h.commit + 1; lsn <= h.last; lsn++ {
+		e, err := s.readKept(h, lsn)
+		if errors.Is(err, ErrDamaged) {
+			damage.add("entry %d of copyset %d is unreadable, but was applied", lsn, state.Copyset)
+			// The protocol needs the entry's epoch to check a member that lacks the next entry.
+			e, state.Corrupt = chunk.Entry{Copyset: state.Copyset, LSN: lsn}, min(lsn+1, h.last)
+		} else if err != nil {
 			return err
 		}
-		if in != nil {
-			if e.Op.Data, err = s.data.ReadSlots(in); err == nil {
-				err = e.Op.Verify()
-			}
-			if err != nil {
-				return fmt.Errorf("%w: data of entry %d of copyset %d: %w", ErrDamaged, e.LSN, state.Copyset, err)
-			}
-			h.tail[i].slots = in
+		if damage.addBlocks(&e.Op) {
+			damage.add("entry %d of copyset %d has corrupt data", lsn, state.Copyset)
+			state.Corrupt = max(state.Corrupt, lsn)
 		}
 		state.Tail = append(state.Tail, e)
-		next++
-	}
-	if next != h.last+1 {
-		return fmt.Errorf("%w: entry %d of copyset %d is missing from the journal", ErrDamaged, next, state.Copyset)
 	}
 	return nil
+}
+
+// readKept returns an entry of a history's tail with its data, which may be corrupt. It returns
+// [ErrDamaged] if the journal has lost the entry.
+func (s *Store) readKept(h *history, lsn chunk.LSN) (chunk.Entry, error) {
+	i, found := h.search(lsn)
+	if !found {
+		return chunk.Entry{}, ErrDamaged
+	}
+	e, in, err := s.journal.Entry(h.tail[i].at)
+	if err != nil || in == nil {
+		return e, err
+	}
+	h.tail[i].slots = in
+	read := func() (err error) {
+		e.Op.Data, err = s.data.ReadSlots(in)
+		return err
+	}
+	err = blockspace.Diagnose(read, func() error { return probeDisk(s.fs) })
+	if errors.Is(err, blockspace.ErrBadSector) {
+		e.Op.Data, err = make([]byte, e.Op.Len), nil
+	}
+	return e, err
 }
 
 // maxKept is the number of segments that uncommitted entries may pin. Older entries are copied to
@@ -75,7 +91,24 @@ const maxKept = 4
 // the journal, and waits until the copies are durable.
 func (s *Store) keepTails() error {
 	last := s.journal.Last()
-	return s.journal.Keep(s.histories.before(last - min(maxKept, last)))
+	var readable []journal.Position
+	for _, at := range s.histories.before(last - min(maxKept, last)) {
+		if _, _, err := s.journal.Entry(at); errors.Is(err, ErrDamaged) {
+			s.histories.forget(at)
+		} else {
+			readable = append(readable, at)
+		}
+	}
+	return s.journal.Keep(readable)
+}
+
+// forget removes the entry at a position from its tail, so that the journal can free its segment.
+func (hs *histories) forget(at journal.Position) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	for _, h := range hs.byID {
+		h.tail = slices.DeleteFunc(h.tail, func(k keptEntry) bool { return k.at == at })
+	}
 }
 
 // A keepingFS ignores the requests with which a replay discards unused segments.
@@ -84,7 +117,7 @@ type keepingFS struct{ vfs.FS }
 func (keepingFS) Remove(string) error         { return nil }
 func (keepingFS) Rename(string, string) error { return nil }
 
-// scanJournal reads the journal of a checkpoint without changing anything, and fails if it is corrupt.
+// scanJournal reads the journal of a checkpoint without changing anything, and fails if a replay would.
 // It passes the records that a replay would apply to pending, and returns the slots of the entries that
 // were uncommitted at the checkpoint.
 func scanJournal(dir vfs.FS, f format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
@@ -104,7 +137,7 @@ func scanJournal(dir vfs.FS, f format, saved *capture, pending func(*journal.Rec
 	hs.trim()
 	for _, h := range hs.byID {
 		for i := range h.tail {
-			if _, h.tail[i].slots, err = j.Entry(h.tail[i].at); err != nil {
+			if _, h.tail[i].slots, err = j.Entry(h.tail[i].at); err != nil && !errors.Is(err, ErrDamaged) {
 				return nil, err
 			}
 		}

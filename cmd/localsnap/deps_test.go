@@ -62,17 +62,18 @@ var imports = map[string][]string{
 	"chunkserver/resync": {"chunkserver/chunk"},
 	"chunkserver/sleep":  {},
 	"chunkserver/space":  {"chunkserver/chunk"},
-	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn", "internal/backoff"},
+	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/bitflip", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn", "internal/backoff"},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	// Stores records; callbacks apply them.
-	"chunkserver/store/journal": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
+	"chunkserver/store/journal": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/store/internal/bitflip", "chunkserver/store/internal/blockspace", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn"},
 	// Metadata only: never opens a data file.
 	"chunkserver/store/layer":               {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/space", "chunkserver/store/internal/digest", "chunkserver/store/slots"},
+	"chunkserver/store/internal/bitflip":    {},
 	"chunkserver/store/internal/blockspace": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/internal/kv", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	"chunkserver/store/internal/digest":     {"chunkserver/chunk"},
 	"chunkserver/store/internal/index":      {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/space", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/digest", "chunkserver/store/internal/kv", "chunkserver/store/slots"},
-	"chunkserver/store/internal/kv":         {"chunkserver/bolt", "chunkserver/chunk"},
+	"chunkserver/store/internal/kv":         {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/store/internal/bitflip"},
 	"chunkserver/store/internal/writeback":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/store/internal/blockspace"},
 	"chunkserver/store/slots":               {"chunkserver/chunk"},
 	"chunkserver/store/vfs":                 {"chunkserver/chunk", "chunkserver/turn", "internal/backoff"},

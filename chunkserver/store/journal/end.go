@@ -1,8 +1,11 @@
 package journal
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // End is the end of the journal at a clean shutdown, when a checkpoint covers every record. With
@@ -45,6 +48,9 @@ func (r *replay) endsAt(end *End) (bool, error) {
 	}
 	for _, at := range end.Kept {
 		rec, _, err := r.journal.read(at)
+		if errors.Is(err, chunk.ErrDamaged) {
+			rec, err = Record{Kind: KindMark, At: at, Damage: Skipped}, nil
+		}
 		if err == nil {
 			err = r.take(&rec, true)
 		}
@@ -64,7 +70,7 @@ func (r *replay) continues(from Position, last uint64) (bool, error) {
 	}
 	defer file.Close()
 	blocks := make([]byte, min(probeBytes, max(0, size-from.Off)))
-	if err := file.ReadAt(blocks, from.Off); err != nil {
+	if _, err := readAround(file, blocks, from.Off); err != nil {
 		return false, fmt.Errorf("read journal segment: %w", err)
 	}
 	return beginsLater(blocks, segmentSeed(r.journal.store, from.Segment), last), nil

@@ -9,7 +9,8 @@
 //   - The records of one copyset stay in order of acceptance. Records of other copysets may
 //     overtake them.
 //   - At most one batch is in flight, so only the last batch can be torn. A bad record followed by
-//     a later batch is corruption, which [Journal.Replay] reports without changing anything.
+//     a later batch is corruption, and so is a single flipped bit. [Journal.Replay] salvages what it can
+//     without changing any file (damage.go).
 //   - Data that a killed process left only in the page cache is synced before replay relies on it
 //     (readSegment).
 //   - After replay, a mark record makes the end of the journal the end of a batch
@@ -546,7 +547,8 @@ func (j *Journal) discard(number uint64) error {
 	return nil
 }
 
-// read returns the record and payload at a position that is known to hold an entry.
+// read returns the record and payload at a position that is known to hold an entry. The data of a write
+// may be corrupt.
 func (j *Journal) read(at Position) (Record, []byte, error) {
 	name := SegmentName(at.Segment)
 	file, err := j.fs.Open(name)
@@ -555,26 +557,27 @@ func (j *Journal) read(at Position) (Record, []byte, error) {
 	}
 	defer file.Close()
 	header := make([]byte, recordHeader)
-	if err := file.ReadAt(header, at.Off); err != nil {
+	if _, err := readAround(file, header, at.Off); err != nil {
 		return Record{}, nil, fmt.Errorf("read journal: %w", err)
 	}
-	r, _, ok := parseRecord(header, segmentSeed(j.store, at.Segment))
+	r, _, ok := mendHeader(header, segmentSeed(j.store, at.Segment))
 	if !ok || at.Off+r.size() > j.length {
 		return Record{}, nil, damagedAt(at)
 	}
 	r.At = at
 	payload := make([]byte, r.payloadLen)
-	if err := file.ReadAt(payload, at.Off+recordHeader); err != nil {
+	if _, err := readAround(file, payload, at.Off+recordHeader); err != nil {
 		return Record{}, nil, fmt.Errorf("read journal: %w", err)
 	}
-	if !r.holds(payload) {
+	r.mendPayload(payload)
+	if r.Damage == CorruptPayload {
 		return Record{}, nil, damagedAt(at)
 	}
 	return r, payload, nil
 }
 
 // Entry returns the entry at a position that is known to hold one. If the data is in slots, it
-// returns their numbers instead of the data.
+// returns their numbers instead of the data. The caller must verify the data.
 func (j *Journal) Entry(at Position) (chunk.Entry, []slots.ID, error) {
 	r, payload, err := j.read(at)
 	if err != nil {
@@ -592,7 +595,7 @@ func (j *Journal) Keep(places []Position) error {
 		if err != nil {
 			return err
 		}
-		r.flags = flagKept | r.flags&flagInSlots
+		r.flags, r.Damage = flagKept|r.flags&flagInSlots, Intact
 		it := newItem()
 		it.head = append(it.head, payload...)
 		it.fill(r, nil, nil)

@@ -56,7 +56,8 @@ type Record struct {
 	Copied *chunk.Copy                    // for KindCopy and KindPackedCopy
 	Placed []uint64                       // the address of each sent block of Copied, if its content is in slots
 
-	At Position
+	At     Position
+	Damage Damage
 }
 
 // Kept reports whether r is a copy of an earlier entry, which was applied at its original position.

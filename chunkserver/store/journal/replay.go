@@ -92,6 +92,7 @@ type replay struct {
 	ended     bool     // whether it was the last of its batch
 	end       Position // its end; when done, the end of the journal
 	done      bool     // the journal has ended
+	obscured  bool     // a bad sector shortly after end may hide another batch
 	numbers   []uint64 // of the segments
 }
 
@@ -104,9 +105,9 @@ type Found struct {
 }
 
 // Replay reads the journal and calls take for each record; executed is true if the checkpoint
-// already covers the record. If start.End is still valid, it reads only the tail records. If the
-// journal is corrupt before its end, it returns [chunk.ErrDamaged] with the position. After any
-// error, Found describes the part that was read.
+// already covers the record. If start.End is still valid, it reads only the tail records. It passes on
+// corrupt records with their [Damage]. If it cannot tell what corruption has destroyed, it returns
+// [chunk.ErrDamaged] with the position. After any error, Found describes the part that was read.
 func (j *Journal) Replay(start Start, take func(r *Record, executed bool) error) (Found, error) {
 	j.found = replay{
 		journal: j, from: start.Saved, take: take,
@@ -135,7 +136,7 @@ func (r *replay) read(start Start) error {
 			return err
 		}
 	}
-	if r.end.Before(start.Saved) {
+	if r.end.Before(start.Saved) || r.obscured {
 		return r.damage()
 	}
 	return nil
@@ -144,7 +145,7 @@ func (r *replay) read(start Start) error {
 // segment replays one segment. Past the end of the journal, it checks that the segment holds no
 // later batch.
 func (r *replay) segment(number uint64) error {
-	content, err := readSegment(r.journal.fs, r.journal.store, number)
+	content, bad, err := readSegment(r.journal.fs, r.journal.store, number)
 	if err != nil {
 		return err
 	}
@@ -153,7 +154,7 @@ func (r *replay) segment(number uint64) error {
 		if err := r.records(segment, content); err != nil {
 			return err
 		}
-		r.done = r.end.Segment != number
+		r.done = !r.any || r.end.Segment != number
 	}
 	rest := int64(segmentHeader)
 	if !r.done {
@@ -162,42 +163,61 @@ func (r *replay) segment(number uint64) error {
 	if r.lost(segment, content, rest) {
 		return r.damage()
 	}
+	r.obscured = r.obscured || slices.ContainsFunc(bad, func(off int64) bool { return rest <= off && off < rest+maxBatch })
 	return nil
 }
 
 // damage returns the error for a missing or corrupt record after r.end.
-func (r *replay) damage() error {
+func (r *replay) damage() error { return damagedAt(r.following()) }
+
+// following returns the position of the record after r.end, if that is in the same segment.
+func (r *replay) following() Position {
 	at := r.end
 	if r.ended {
 		at.Off = align(at.Off, chunk.BlockSize)
 	}
-	return damagedAt(at)
+	return at
 }
 
 // records replays a segment up to the first position without a valid record.
 func (r *replay) records(segment *segment, content []byte) error {
 	for off := int64(segmentHeader); ; {
-		rec, sum, ok := r.at(segment, content, off)
-		if !ok {
-			return nil
+		rec, sum, ok, err := r.next(segment, content, off)
+		if !ok || err != nil {
+			return err
 		}
 		if err := r.execute(&rec); err != nil {
 			return fmt.Errorf("%v: %w", rec.At, err)
 		}
 		r.any, r.chain, r.lastBatch = true, sum, rec.Batch
 		r.ended = rec.flags&flagLast != 0
-		r.end = rec.End()
+		r.end, r.obscured = rec.End(), false
 		off = r.end.Off
 	}
+}
+
+// next returns the record that follows off, even if it or its predecessors are corrupt.
+func (r *replay) next(segment *segment, content []byte, off int64) (rec found, sum uint32, ok bool, err error) {
+	if rec, sum, ok = r.at(segment, content, off); ok {
+		return rec, sum, true, nil
+	}
+	if rec, sum, ok, err = r.salvage(segment, content, off); ok || err != nil {
+		return rec, sum, ok, err
+	}
+	if rec, sum, ok = r.skip(segment, content, off); ok {
+		err = r.take(&Record{Kind: KindMark, At: r.following(), Damage: Skipped}, true)
+	}
+	return rec, sum, ok, err
 }
 
 // found is a decoded record header with its payload.
 type found struct {
 	Record
-	payload []byte
+	payload   []byte
+	mayBeTorn bool
 }
 
-// at returns the next record, which is at off or, if it starts a batch, at the next block boundary.
+// at returns the next record if it is intact. It is at off or, if it starts a batch, at the next block boundary.
 func (r *replay) at(segment *segment, content []byte, off int64) (found, uint32, bool) {
 	block := align(off, chunk.BlockSize)
 	if !r.ended {
@@ -240,7 +260,7 @@ func readRecord(segment *segment, content []byte, off int64) (found, uint32, boo
 	}
 	rec.At = Position{segment.number, off}
 	payload := content[off+recordHeader:][:rec.payloadLen:rec.payloadLen]
-	return found{rec, payload}, sum, rec.holds(payload)
+	return found{Record: rec, payload: payload}, sum, rec.holds(payload)
 }
 
 // execute passes a record to take. It decodes the payload only if the checkpoint does not cover the
@@ -253,8 +273,10 @@ func (r *replay) execute(rec *found) error {
 		return r.take(&rec.Record, true)
 	}
 	r.pending++
-	if err := rec.read(rec.payload); err != nil {
-		return err
+	if rec.Damage != CorruptPayload {
+		if err := rec.read(rec.payload); err != nil {
+			return err
+		}
 	}
 	return r.take(&rec.Record, false)
 }

@@ -79,15 +79,7 @@ func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycl
 	if err != nil {
 		return nil, fmt.Errorf("create journal segment: %w", err)
 	}
-	header := make([]byte, segmentHeader)
-	le := binary.LittleEndian
-	copy(header, segmentMagic)
-	le.PutUint32(header[8:], segmentVersion)
-	copy(header[16:], store[:])
-	le.PutUint64(header[32:], number)
-	le.PutUint64(header[40:], uint64(length))
-	le.PutUint32(header[12:], crc32.Checksum(header[16:48], castagnoli))
-	err = file.WriteAt(header, 0)
+	err = file.WriteAt(encodeHeader(store, number, length), 0)
 	if err == nil {
 		err = file.Sync()
 	}
@@ -102,6 +94,19 @@ func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycl
 		return nil, fmt.Errorf("create journal segment: %w", err)
 	}
 	return openForWriting(fs, store, number)
+}
+
+// encodeHeader returns the first block of a segment.
+func encodeHeader(store uuid.UUID, number uint64, length int64) []byte {
+	header := make([]byte, segmentHeader)
+	le := binary.LittleEndian
+	copy(header, segmentMagic)
+	le.PutUint32(header[8:], segmentVersion)
+	copy(header[16:], store[:])
+	le.PutUint64(header[32:], number)
+	le.PutUint64(header[40:], uint64(length))
+	le.PutUint32(header[12:], crc32.Checksum(header[16:48], castagnoli))
+	return header
 }
 
 // openForWriting opens an existing segment for appending.
@@ -152,23 +157,23 @@ func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest fun
 	return file, nil
 }
 
-// readSegment returns the content of a segment.
-func readSegment(fs vfs.FS, store uuid.UUID, number uint64) ([]byte, error) {
+// readSegment returns the content of a segment, and the offsets of its bad sectors.
+func readSegment(fs vfs.FS, store uuid.UUID, number uint64) (content []byte, bad []int64, err error) {
 	file, size, err := openForReading(fs, store, number)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer file.Close()
 	// A killed process may have left records only in the page cache. They must be durable before
 	// replay relies on them.
 	if err := file.Sync(); err != nil {
-		return nil, fmt.Errorf("sync journal segment: %w", err)
+		return nil, nil, fmt.Errorf("sync journal segment: %w", err)
 	}
-	content := make([]byte, size)
-	if err := file.ReadAt(content, 0); err != nil {
-		return nil, fmt.Errorf("read journal segment: %w", err)
+	content = make([]byte, size)
+	if bad, err = readAround(file, content, 0); err != nil {
+		return nil, nil, fmt.Errorf("read journal segment: %w", err)
 	}
-	return content, nil
+	return content, bad, nil
 }
 
 // openForReading opens and validates a segment, and returns its length.
@@ -194,12 +199,15 @@ func openForReading(fs vfs.FS, store uuid.UUID, number uint64) (file vfs.File, s
 	return file, size, nil
 }
 
-// checkSegment validates a segment's length and header.
+// checkSegment validates a segment's length and header. The header has nothing that the caller does not know,
+// so one corrupt byte is harmless. That of another segment differs in its checksum too.
 func checkSegment(name string, size int64, header []byte, store uuid.UUID, number uint64) error {
 	le := binary.LittleEndian
 	switch {
 	case size < minSegment || size > maxSegment:
 		return fmt.Errorf("%w: %s is %d bytes long", chunk.ErrDamaged, name, size)
+	case differingBytes(header, encodeHeader(store, number, size)) <= 1:
+		return nil
 	case string(header[:8]) != segmentMagic:
 		return fmt.Errorf("%w: %s is not a journal segment", chunk.ErrDamaged, name)
 	case le.Uint32(header[8:]) != segmentVersion:
@@ -212,4 +220,14 @@ func checkSegment(name string, size int64, header []byte, store uuid.UUID, numbe
 		return fmt.Errorf("%w: %s is %d bytes long, want %d", chunk.ErrDamaged, name, size, le.Uint64(header[40:]))
 	}
 	return nil
+}
+
+// differingBytes counts the bytes of a that differ from those at the start of b.
+func differingBytes(a, b []byte) (n int) {
+	for i := range a {
+		if a[i] != b[i] {
+			n++
+		}
+	}
+	return n
 }
