@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -199,6 +200,18 @@ func (c *copyset) check(epoch chunk.Epoch) error {
 func (c *copyset) decide(request func(replica.Ticket) replica.Event) (err error) {
 	c.request(request, func(r replica.Reply) { err = r.Err })
 	return err
+}
+
+// await processes a request, and waits for its reply.
+func (c *copyset) await(ctx context.Context, request func(replica.Ticket) replica.Event) error {
+	replied := make(chan error, 1)
+	c.request(request, func(r replica.Reply) { replied <- r.Err })
+	select {
+	case err := <-replied:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // linked switches to a new connection to a peer.

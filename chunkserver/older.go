@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/bits"
 	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -257,6 +259,9 @@ func (c *copyset) acceptChunk(ctx context.Context, ref chunk.Ref) error {
 		return err
 	}
 	c.server.log.Warn("accepting older blocks", "chunk", ref)
+	if err := c.advanceHistory(ctx); err != nil {
+		return err
+	}
 	return c.restoreWith(ctx, ref, func(r *restoration) error {
 		for _, g := range gaps {
 			if err := r.copyRetained(ctx, g.Part); err != nil {
@@ -264,6 +269,15 @@ func (c *copyset) acceptChunk(ctx context.Context, ref chunk.Ref) error {
 			}
 		}
 		return nil
+	})
+}
+
+// advanceHistory orders an operation that changes nothing, and waits for its acknowledgment. Copies count as
+// changed by the last operation, so a resync of any member that is stale by now compares the later ones.
+func (c *copyset) advanceHistory(ctx context.Context) error {
+	epoch := chunk.Epoch(c.serving.Load())
+	return c.await(ctx, func(t replica.Ticket) replica.Event {
+		return replica.Submit{Ticket: t, Epoch: epoch, Op: chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: math.MaxUint64}}}
 	})
 }
 

@@ -406,6 +406,39 @@ func TestResyncedPrimaryTakesFromNewerReplica(t *testing.T) {
 	})
 }
 
+// A replica supplies what it has repaired, although nothing was written since.
+func TestRepairedReplicaSupplies(t *testing.T) {
+	forEachFlip(t, 2, func(s *story, how flip) {
+		s.write(first, 1)
+		for _, id := range []chunk.ChunkserverID{2, 1} {
+			s.mustCorrupt(id, how, first, 1)
+			s.lead(id)
+			s.expect(head(), first, 1)
+		}
+		s.down(2)
+		s.mustCorrupt(1, how, first, 1)
+		s.expect(head(), first, unreadable)
+		s.resync(2)
+		s.expect(head(), first, 1)
+	})
+}
+
+// A replica that has the lost version gets the accepted one, although nothing was written since it left.
+func TestAcceptanceReachesStaleReplica(t *testing.T) {
+	forEachFlip(t, 3, func(s *story, how flip) {
+		s.write(first, 1)
+		s.down(2)
+		s.write(first, 2)
+		s.down(3)
+		s.mustCorrupt(1, how, first, 2)
+		s.resync(2)
+		s.accept(1, 2)
+		s.resync(3)
+		s.lead(3)
+		s.expect(head(), first, 1)
+	})
+}
+
 // A replica does not vouch for an entry that it changed outside the history that continued.
 func TestAbandonedWriteIsNotSupplied(t *testing.T) {
 	virtual(t, func(t *testing.T) {

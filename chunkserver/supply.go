@@ -124,16 +124,7 @@ func (s *Server) dataBlocks(ctx context.Context, req wire.DataBlocks) (bitmaps [
 
 // awaitVisible waits until the current history is visible in the store.
 func (c *copyset) awaitVisible(ctx context.Context, epoch chunk.Epoch) error {
-	settled := make(chan error, 1)
-	c.request(func(t replica.Ticket) replica.Event {
-		return replica.Settle{Ticket: t, Epoch: epoch}
-	}, func(r replica.Reply) { settled <- r.Err })
-	select {
-	case err := <-settled:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return c.await(ctx, func(t replica.Ticket) replica.Event { return replica.Settle{Ticket: t, Epoch: epoch} })
 }
 
 // hold blocks writes to a range for a syncing member, and waits until earlier ones are visible. If

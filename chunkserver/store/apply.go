@@ -69,9 +69,7 @@ func (s *Store) apply(r *journal.Record) error {
 			return fmt.Errorf("%v of chunk %v, entry %d of copyset %d: %w", r.Op.Kind, r.Op.Ref, r.LSN, r.Copyset, err)
 		}
 	case r.Copied != nil:
-		// The copy reflects every operation up to this point.
-		by := index.Stamp{Copyset: r.Copyset, LSN: s.histories.end(r.Copyset) + 1}
-		if err = s.replace(r, by); err != nil && !errors.Is(err, ErrNotReady) {
+		if err = s.replace(r, s.stampOfCopy(r.Copyset)); err != nil && !errors.Is(err, ErrNotReady) {
 			return fmt.Errorf("copy of %v, of copyset %d: %w", r.Copied.Part, r.Copyset, err)
 		}
 	case r.Kind == journal.KindDrop:
@@ -85,6 +83,17 @@ func (s *Store) apply(r *journal.Record) error {
 	s.unsaved.Add(1)
 	s.applied, s.appliedBatch = r.End(), r.Batch
 	return err
+}
+
+// stampOfCopy returns the stamp of a copy, which reflects every operation so far. A resync's copy counts as
+// the next change. A whole replica only gets back what those operations had given it, so it can still
+// supply the part if it becomes stale before the next one.
+func (s *Store) stampOfCopy(copyset chunk.CopysetID) index.Stamp {
+	by := index.Stamp{Copyset: copyset, LSN: s.histories.end(copyset)}
+	if s.Whole(copyset) == 0 {
+		by.LSN++
+	}
+	return by
 }
 
 // blocks converts a byte range to blocks.
