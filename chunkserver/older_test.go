@@ -351,6 +351,9 @@ func TestOlderBlocksAreRetained(t *testing.T) {
 		if got := s.report(2).Ranges; len(got) == 0 || got[0] != want {
 			s.t.Fatalf("the report has %+v, want %+v first", got, want)
 		}
+		if at := s.storeOf(2).Scrub(); at.Suspect || at.Damaged > 0 || !at.Found.IsZero() || at.Left == 0 {
+			s.t.Errorf("the scrub of the drive that was never corrupt is at %+v", at)
+		}
 		s.accept(1)
 		s.expect(head(), first, 1)
 		s.lead(2)

@@ -9,7 +9,8 @@ import (
 	"github.com/localsnap/localsnap/internal/backoff"
 )
 
-// damage tracks a store's known corrupt blocks. The zero value has none.
+// damage tracks a store's known corrupt blocks. The zero value has none. They include the missing ones, which
+// were corrupt on the replica that a resync has copied them from. Those say nothing about this disk.
 type damage struct {
 	suspect bool // corruption was found, and no full pass has been clean since
 	pass    int  // number of the current scrub pass
@@ -50,16 +51,39 @@ func (d *damage) left() uint64 { return max(d.before, uint64(len(d.blocks))) }
 
 // damagedAt records a corrupt block and returns the error that describes it.
 func (s *Store) damagedAt(id chunk.LayerID, block int) error {
-	s.scrubber.markDamaged(id, block)
+	s.markUnreadable(id, block)
 	return &DamageError{id.Ref, id.Seq, block}
 }
 
-// markDamaged records a corrupt block, whether a read or the scrub found it.
+// markUnreadable records a block that a read has found to be corrupt or missing.
+func (s *Store) markUnreadable(id chunk.LayerID, block int) {
+	if s.isMissing(id, block) {
+		s.scrubber.markMissing(id, block)
+	} else {
+		s.scrubber.markDamaged(id, block)
+	}
+}
+
+// isMissing reports whether a block has no location on this disk.
+func (s *Store) isMissing(id chunk.LayerID, block int) bool {
+	entry, err := s.index.Entry(partOf(id, block/chunk.PartBlocks))
+	return err == nil && entry.Unstored()>>(block%chunk.PartBlocks)&1 != 0
+}
+
+// markDamaged records a block that is corrupt on this disk, which becomes suspect.
 func (s *scrubber) markDamaged(id chunk.LayerID, block int) {
+	s.mu.Lock()
+	d := &s.damage
+	d.suspect, d.last, d.found = true, d.pass, time.Now()
+	s.mu.Unlock()
+	s.markMissing(id, block)
+}
+
+// markMissing records a block that needs a repair.
+func (s *scrubber) markMissing(id chunk.LayerID, block int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d := &s.damage
-	d.suspect, d.last, d.found = true, d.pass, time.Now()
 	s.anyDamage.Store(true)
 	if len(d.blocks) == 0 {
 		d.blocks = make(map[damagedBlock]int)
@@ -129,12 +153,12 @@ func (s *scrubber) passed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d := &s.damage
-	d.suspect, d.before = d.last == d.pass, 0
 	for block, pass := range d.blocks {
 		if pass < d.pass {
 			delete(d.blocks, block)
 		}
 	}
+	d.suspect, d.before = d.last == d.pass || d.suspect && len(d.blocks) > 0, 0
 }
 
 // due returns the blocks to repair, if the backoff has expired.

@@ -259,7 +259,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 					entry.Set(j, index.Missing+index.Location(j), sum)
 				}
 				// Repair it when a replica that has it returns.
-				s.scrubber.markDamaged(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
+				s.scrubber.markMissing(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
 			}
 		}
 		if stale && unknown != 0 {
@@ -270,7 +270,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		entry.Zero = c.Zero | entry.Zero&unknown
 		entry.Lost = entry.Lost && unknown != 0
 		if entry.Lost {
-			s.scrubber.markDamaged(chunk.LayerID{Ref: c.Ref}, -1)
+			s.scrubber.markMissing(chunk.LayerID{Ref: c.Ref}, -1)
 		}
 		return nil
 	})

@@ -37,6 +37,7 @@ import (
 //	            u64 batch, u32 header checksum of the last record; u64 segment and u64 offset of
 //	            each tail record
 //	          "damage" -> u64 unrepaired blocks; absent unless the disk is suspect
+//	          "missing" -> the same, if the disk is not suspect and the number is not 0
 //	          "count" -> u64 number of copysets and tokens
 //	mirror    a copy of those three (mirror.go)
 type meta struct {
@@ -77,12 +78,13 @@ const (
 )
 
 var (
-	keyStore  = []byte("store")
-	keyState  = []byte("state")
-	keyScrub  = []byte("scrub")
-	keyDamage = []byte("damage")
-	keyEnd    = []byte("end")
-	keyCount  = []byte("count")
+	keyStore   = []byte("store")
+	keyState   = []byte("state")
+	keyScrub   = []byte("scrub")
+	keyDamage  = []byte("damage")
+	keyMissing = []byte("missing")
+	keyEnd     = []byte("end")
+	keyCount   = []byte("count")
 )
 
 // metaMap is the initial size of the database's mapping. Remapping blocks until all read
@@ -276,6 +278,8 @@ func (m *meta) load() (*capture, error) {
 		}
 		if b := values[string(keyDamage)]; len(b) == 8 {
 			c.damage = savedDamage{true, le.Uint64(b)}
+		} else if b := values[string(keyMissing)]; len(b) == 8 {
+			c.damage.left = le.Uint64(b)
 		}
 		err = m.each(tx, bucketCopysets, func(k, v []byte) bool {
 			if len(k) != 4 || len(v) != 48 {
@@ -393,10 +397,15 @@ func (m *meta) forgetEnd() error {
 // saveDamage saves the suspect flag and the unrepaired count.
 func (m *meta) saveDamage(d savedDamage) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
-		if !d.suspect {
-			return bucketJournal.DeletePrefix(tx, keyDamage)
+		err := errors.Join(bucketJournal.DeletePrefix(tx, keyDamage), bucketJournal.DeletePrefix(tx, keyMissing))
+		if err != nil || d == (savedDamage{}) {
+			return err
 		}
-		return bucketJournal.Put(tx, keyDamage, binary.LittleEndian.AppendUint64(nil, d.left))
+		key := keyMissing
+		if d.suspect {
+			key = keyDamage
+		}
+		return bucketJournal.Put(tx, key, binary.LittleEndian.AppendUint64(nil, d.left))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)

@@ -225,7 +225,7 @@ func (s *Store) start() error {
 	if err := s.recover(saved); err != nil {
 		return err
 	}
-	if s.scrubber.damage.suspect {
+	if s.scrubber.damage.suspect || saved.damage.left > 0 {
 		s.scrubber.state.Next = chunk.Ref{} // restart the pass
 	}
 	if err := s.resumeConversion(); err != nil {

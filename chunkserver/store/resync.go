@@ -107,7 +107,7 @@ func (s *Store) Outline(of chunk.Part) (chunk.Outline, error) {
 		return chunk.Outline{}, err
 	}
 	for m := wrong; m != 0; m &= m - 1 {
-		s.scrubber.markDamaged(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
+		s.markUnreadable(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+bits.TrailingZeros64(m))
 	}
 	o := chunk.Outline{Data: p.Data &^ wrong, Zero: p.Zero}
 	for m := o.Data; m != 0; m &= m - 1 {

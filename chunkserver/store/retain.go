@@ -170,7 +170,7 @@ func (s *Store) release(of chunk.Part, copyset chunk.CopysetID) error {
 		keep = 0
 	}
 	for j := range index.Each(keep & original.Unstored() &^ s.scrubber.corruptIn(of)) { // a restart has forgotten them
-		s.scrubber.markDamaged(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+j)
+		s.scrubber.markMissing(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+j)
 	}
 	s.scrubber.markReplaced(blocks, corrupt)
 	if keep != 0 && keep == positions.Zero {

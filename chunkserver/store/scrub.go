@@ -43,7 +43,7 @@ type Scrub struct {
 	Damaged uint64  // corrupt blocks among them
 
 	Suspect bool   // corruption was found, and no full pass has been clean since
-	Left    uint64 // known corrupt blocks that are not yet repaired
+	Left    uint64 // known corrupt or missing blocks that are not yet repaired
 
 	Found time.Time // when corruption was last found; zero if none was since Open
 }
@@ -186,7 +186,12 @@ func (s *Store) scrub(ctx context.Context) error {
 
 // damage records and reports a finding of the scrub.
 func (s *Store) damage(f Finding) {
-	s.record(f)
+	// A lost record needs no report here: the index has made one if it was lost on this disk.
+	if id := (chunk.LayerID{Ref: f.Ref, Seq: f.Seq}); f.Ref.Volume != 0 && (f.Block < 0 || s.isMissing(id, f.Block)) {
+		s.scrubber.markMissing(id, f.Block)
+	} else {
+		s.record(f)
+	}
 	if !isShadow(f.Ref.Volume) { // ReleaseRetained gives up a corrupt block of a shadow
 		s.notify(f)
 	}
@@ -237,9 +242,9 @@ func (s *scrubber) note(change func(*Scrub)) {
 func (s *scrubber) pace(ctx context.Context, blocks int) error {
 	s.mu.Lock()
 	s.state.Blocks += uint64(blocks)
-	suspect := s.damage.suspect
+	urgent := s.damage.suspect || s.damage.before > 0
 	s.mu.Unlock()
-	if suspect && s.hurry != nil {
+	if urgent && s.hurry != nil {
 		return s.hurry(ctx, blocks*chunk.BlockSize)
 	}
 	return sleep.For(ctx, time.Duration(float64(blocks)*chunk.BlockSize/float64(s.rate)*float64(time.Second)))
