@@ -82,9 +82,14 @@ func acceptOlderBlocks(path string, confirm bool) operation {
 				return v.Path == path
 			})
 			if volume.ID == 0 {
-				volume, err = s.Volume(fsm.Root, path)
+				if volume, err = s.Volume(fsm.Root, path); err != nil {
+					return err
+				}
 			}
-			return err
+			if len(answer.Unreadable) > 0 {
+				answer.Volumes = affectedBy(s, volume)
+			}
+			return nil
 		})
 		retained := slices.ContainsFunc(answer.Unreadable, func(r client.UnreadableRange) bool { return r.Retained })
 		if err == nil && confirm && (retained || answer.MoreUnreadable) {
@@ -92,6 +97,15 @@ func acceptOlderBlocks(path string, confirm bool) operation {
 		}
 		return answer, err
 	}
+}
+
+// affectedBy returns the volumes that may change with the blocks of v, by path.
+func affectedBy(s *fsm.State, v fsm.Volume) (affected []client.AffectedVolume) {
+	for _, reader := range s.Readers(v) {
+		affected = append(affected, client.AffectedVolume{File: reader.Path, User: reader.User, Snapshots: []string{}})
+	}
+	slices.SortFunc(affected, func(a, b client.AffectedVolume) int { return cmp.Compare(a.File, b.File) })
+	return affected
 }
 
 // discardLastCopies lists the volumes whose last copies are on a chunkserver or in a pool and, if confirmed,

@@ -52,7 +52,8 @@ const (
 	//	   a successor ends the maintenance of the drives (nodejob.go);
 	//	   accepted older blocks, and waivers of last copies (unreadable.go);
 	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
-	Format uint64 = 8
+	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go)
+	Format uint64 = 9
 )
 
 // newer maps each command that is not in the oldest format to the format that introduced it.

@@ -36,6 +36,7 @@ const (
 	metaLimited  = "limited"  // see Limited
 
 	metaLoss      = "loss"   // the attachment ID that the last AcceptLoss allocated
+	metaOlder     = "older"  // 1 after an AcceptOlderBlocks
 	metaUsesPools = "pooled" // see UsesPools
 )
 

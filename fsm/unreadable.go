@@ -10,8 +10,8 @@ import (
 // commands in this file record the operator's two choices: to accept that version, or to give it up.
 
 // AcceptOlderBlocks records that older blocks are about to replace the unreadable ones of a volume. Its
-// existing snapshots may change, so the next backup reads all of it. The leader then instructs the
-// chunkservers.
+// existing snapshots may change, and so may the clones that read from it. The next backup of each therefore
+// reads all of it, and its move starts over. The leader then instructs the chunkservers.
 type AcceptOlderBlocks struct {
 	Volume chunk.VolumeID
 }
@@ -21,11 +21,33 @@ func (c AcceptOlderBlocks) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.Loss.Seq = v.Seq
-	v.Recovered, v.Saved = uuid.Nil, uuid.Nil
-	put(s, v)
+	changed := []Volume{v}
+	if s.Format() >= 9 {
+		changed = s.Readers(v)
+		s.setMeta(metaOlder, 1)
+	}
+	for _, v := range changed {
+		v.Loss.Seq = v.Seq
+		v.Recovered, v.Saved = uuid.Nil, uuid.Nil
+		put(s, v)
+	}
 	return nil, nil
 }
+
+// Readers returns the volumes that may read blocks of v: v itself, its unflattened clones, their clones and
+// so on. It includes those in /RecycleBin.
+func (s *State) Readers(v Volume) []Volume {
+	readers := []Volume{v}
+	for i := 0; i < len(readers); i++ {
+		for _, id := range s.dependents(readers[i]) {
+			readers = append(readers, s.volume(id))
+		}
+	}
+	return readers
+}
+
+// LossAccepted reports whether an operator has ever accepted a loss of data in this cluster.
+func (s *State) LossAccepted() bool { return s.meta(metaLoss) != 0 || s.meta(metaOlder) != 0 }
 
 // A Waiver permits the removal of a replica that may have the last copy of unreadable blocks.
 type Waiver struct {

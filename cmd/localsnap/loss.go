@@ -90,6 +90,12 @@ func printUnreadable(w io.Writer, reply client.LossReply, accepted bool) error {
 	if reply.MoreUnreadable {
 		fmt.Fprintln(w, "The list is incomplete. The command applies to all ranges.")
 	}
+	if len(reply.Volumes) > 1 {
+		fmt.Fprintln(w, "Clones may read these ranges too. The affected volumes are:")
+		for _, v := range reply.Volumes {
+			fmt.Fprintln(w, " ", plain(v.File))
+		}
+	}
 	return err
 }
 
