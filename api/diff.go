@@ -2,11 +2,14 @@ package api
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"time"
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -110,7 +113,9 @@ func (d diff) fill(ctx context.Context, m Metadata, c compared, page *client.Cha
 		}
 		first, until := layout.Span(at, end)
 		found, err := m.Diff(ctx, c.now.Volume.Root, c.now.View, c.then.View, first, until)
-		if err != nil {
+		if errors.Is(err, chunk.ErrDamaged) {
+			return fmt.Errorf("%w: %w", refuseUnreadable(m, c.now), err)
+		} else if err != nil {
 			return err
 		}
 		_, reach := found.Reach(layout)

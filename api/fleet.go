@@ -47,7 +47,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 	for _, s := range strangers {
 		answer.Strangers = append(answer.Strangers, client.Stranger(s))
 	}
-	answer.Promised = s.Provisioned()
+	answer.Promised, answer.LossAccepted = s.Provisioned(), s.LossAccepted()
 	answer.Unreadable, answer.MoreUnreadable = renderUnreadable(s, presences, func(fsm.Volume) bool { return true })
 	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), known, presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {

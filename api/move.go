@@ -103,44 +103,64 @@ func snapshotMove(p *params) operation {
 	return just(fsm.SnapshotMove{MoveRun: p.moveRun(), Time: p.now, UUID: uuid.New()})
 }
 
+// advanceMove starts a repair of the copy only between rounds, or after a step has failed. Otherwise the
+// end of one repair would start the next, until the drives report that the damage is gone.
 func advanceMove(p *params) operation {
-	return change(fsm.AdvanceMove{MoveRun: p.moveRun(), Done: p.uuid("Done"), Next: uuid.New()}, func(m fsm.Move) reply {
-		if m.Step == (fsm.MoveStep{}) {
-			return new(client.MoveStepReply)
+	c := fsm.AdvanceMove{MoveRun: p.moveRun(), Done: p.uuid("Done"), Next: uuid.New()}
+	return func(ctx context.Context, m Metadata) (_ reply, err error) {
+		if c.Done == uuid.Nil {
+			if c.Damage, err = damageOfCopy(m, c.Target); err != nil {
+				return nil, err
+			}
 		}
-		return &client.MoveStepReply{
-			Snapshot: m.Step.Snapshot.String(), Reservation: m.Step.Reservation.String(), Offset: m.Step.Offset,
-			Compare: m.Step.Compare, Background: m.Step.Compare || len(m.Compared) == 0,
-		}
-	})
+		return change(c, renderStep)(ctx, m)
+	}
 }
 
-// getMoveRanges returns the ranges in which a snapshot or its twin differs from its base.
+func renderStep(m fsm.Move) reply {
+	if m.Step == (fsm.MoveStep{}) {
+		return new(client.MoveStepReply)
+	}
+	return &client.MoveStepReply{
+		Snapshot: given(m.Step.Snapshot), Reservation: m.Step.Reservation.String(), Offset: m.Step.Offset,
+		Compare: m.Step.Compare, Clear: m.Step.Clear, Rewrite: m.Step.Rewrite, Background: m.Step.Compare || len(m.Compared) == 0,
+	}
+}
+
+// getMoveRanges returns the ranges in which a snapshot or its twin differs from its base, or those of a repair.
 func getMoveRanges(p *params) operation {
 	run, reservation := p.moveRun(), p.requiredUUID("Reservation")
 	d := diff{from: p.number("Offset", math.MaxInt64, 0), length: math.MaxInt64}
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		find := func() (source, twin compared, err error) {
-			err = m.Read(ctx, func(s *fsm.State) error {
-				views, err := s.MoveViews(run, reservation)
-				source, twin = compared{views.Snapshot, views.Base}, compared{views.Twin, views.TwinBase}
+		find := func() (views fsm.MoveViews, err error) {
+			err = m.Read(ctx, func(s *fsm.State) (err error) {
+				views, err = s.MoveViews(run, reservation)
 				return err
 			})
-			return source, twin, err
+			return views, err
 		}
 		for {
-			source, twin, err := find()
+			views, err := find()
 			if err != nil {
 				return nil, err
 			}
+			if views.Repair != nil {
+				return pageOfRepair(views.Repair, d.from, views.Twin.Volume.Size), nil
+			}
 			var a, b client.ChangedRangesReply
-			if err := cmp.Or(d.fill(ctx, m, source, &a), d.fill(ctx, m, twin, &b)); err != nil {
+			if err := d.fill(ctx, m, compared{views.Snapshot, views.Base}, &a); err != nil {
+				return nil, err
+			}
+			err = d.fill(ctx, m, compared{views.Twin, views.TwinBase}, &b)
+			if errors.Is(err, chunk.ErrDamaged) {
+				return nil, refuse(client.InvalidSnapshot, "the copy of %s has unreadable data, which the next step repairs", views.Snapshot.Volume.Path)
+			} else if err != nil {
 				return nil, err
 			}
 			// The blocks of a snapshot that was deleted meanwhile may have been purged.
-			after, _, err := find()
-			if err != nil || after.now.Snapshot == source.now.Snapshot && after.then.Snapshot == source.then.Snapshot {
-				return union(a, b, source.now.Volume.Size), err
+			after, err := find()
+			if err != nil || after.Snapshot.Snapshot == views.Snapshot.Snapshot && after.Base.Snapshot == views.Base.Snapshot {
+				return union(a, b, views.Snapshot.Volume.Size), err
 			}
 		}
 	}
@@ -218,7 +238,7 @@ func swapMove(p *params) operation {
 }
 
 // checkDestination returns an Occupied error if a fault of the new pool would make the volume less available or
-// less redundant than it is. The copy of a sparse volume can succeed nonetheless.
+// less redundant than it is. The copy of a sparse volume can succeed nonetheless. It also calls checkIntact.
 func checkDestination(m Metadata, run fsm.MoveRun) error {
 	presences, err := m.Presences()
 	if err != nil {
@@ -250,7 +270,7 @@ func checkDestination(m Metadata, run fsm.MoveRun) error {
 		case health.Degraded > 0:
 			fault = client.PoolDegraded
 		default:
-			return nil
+			return checkIntact(s, presences, target)
 		}
 		return &fsm.Error{Kind: fsm.Occupied, Detail: fmt.Sprintf("pool %s is %s (see localsnap doctor)", pool.Name, fault)}
 	})
@@ -258,6 +278,9 @@ func checkDestination(m Metadata, run fsm.MoveRun) error {
 
 // attempted renders the result of a pause or swap.
 func attempted(err error) (reply, error) {
+	if damaged, ok := errors.AsType[damagedCopyError](err); ok {
+		return &client.MoveAttemptReply{Obstacle: damaged.Error(), Damaged: true}, nil
+	}
 	if e, ok := errors.AsType[*fsm.Error](err); ok && (e.Kind == fsm.Occupied || e.Kind == fsm.Stale) {
 		return &client.MoveAttemptReply{Obstacle: e.Detail}, nil
 	}

@@ -3,12 +3,14 @@ package api
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/size"
 )
 
 // maxUnreadable bounds the ranges in a reply.
@@ -24,8 +26,11 @@ func renderUnreadable(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Pr
 			if err != nil || v.Purging || !match(v) {
 				continue
 			}
+			source, _ := s.VolumeByID(v.TargetOf)
 			for off, n := range v.Layout.Extents(r.Chunk.Index, r.Off, r.Len) {
-				ranges = append(ranges, client.UnreadableRange{File: nameOf(s, v), User: v.User, Offset: off, Length: n, Copyset: uint64(r.Copyset), Retained: r.Retained})
+				ranges = append(ranges, client.UnreadableRange{
+					File: nameOf(s, v), User: v.User, Offset: off, Length: n, Copyset: uint64(r.Copyset), Retained: r.Retained, CopyOf: source.Path,
+				})
 			}
 		}
 	}
@@ -49,6 +54,29 @@ func joinRanges(ranges []client.UnreadableRange) (joined []client.UnreadableRang
 		joined = append(joined, r)
 	}
 	return joined
+}
+
+// refuseUnreadable returns the error for a request that has met unreadable data in some content. It names
+// the first such range, once the drives have reported it.
+func refuseUnreadable(m Metadata, in fsm.Content) *client.Error {
+	reads := func(v fsm.Volume) bool {
+		view := in.View
+		for view != nil && view.Volume() != v.ID {
+			view = view.Parent()
+		}
+		return view != nil
+	}
+	var ranges []client.UnreadableRange
+	presences, _ := m.Presences() // without them, the message only lacks the range
+	_ = m.ReadLocal(func(s *fsm.State) error {
+		ranges, _ = renderUnreadable(s, presences, reads)
+		return nil
+	})
+	where := ""
+	if len(ranges) > 0 {
+		where = fmt.Sprintf(" (%s at offset %d)", size.About(ranges[0].Length), ranges[0].Offset)
+	}
+	return refuse(client.InvalidStatus, "%s has unreadable data%s, because its index is corrupt on all replicas: run localsnap doctor", in.Volume.Path, where)
 }
 
 // lastCopyPaths returns the sorted paths of the volumes in copies.

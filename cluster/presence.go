@@ -60,6 +60,11 @@ type Presence struct {
 	// primary. MoreUnreadable means that the list is cut off.
 	Unreadable     []UnreadableRange
 	MoreUnreadable bool
+
+	// Corrupt lists the copysets, in order, in which its own replica has unreadable blocks. Unlocated means
+	// that any other may have some too, because it has not reported them since it started or connected.
+	Corrupt   []chunk.CopysetID
+	Unlocated bool
 }
 
 // Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.
@@ -72,8 +77,9 @@ type Veto struct {
 type UnreadableRange struct {
 	Copyset  chunk.CopysetID
 	Chunk    chunk.Ref
-	Off, Len uint32 // bytes
-	Retained bool   // a replica has an older version
+	Seq      chunk.Seq // of the layer
+	Off, Len uint32    // bytes
+	Retained bool      // a replica has an older version
 }
 
 // LastCopy is a replica that may have the last intact or older copy of unreadable ranges.

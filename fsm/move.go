@@ -25,7 +25,7 @@ import (
 // # Invariants
 //
 //   - Until the swap, no client but the mover depends on the target.
-//   - Each live snapshot up to Move.Copied equals its twin.
+//   - Each live snapshot up to Move.Copied equals its twin, except during a repair (moverepair.go).
 //   - A target has no path and no snapshots, and counts toward no total or quota.
 //   - A target is not purged while the move lasts, because its future views are unknown.
 //   - Only AdvanceMove changes the view of a target, and only while the target has no attachment.
@@ -44,6 +44,7 @@ type Move struct {
 	Copied   chunk.Seq   // the last snapshot that has a twin
 	Compared []chunk.Seq `json:",omitempty"` // the snapshots that were compared with their twins
 	Step     MoveStep    `json:",omitzero"`
+	Repair   *MoveRepair `json:",omitempty"`
 }
 
 // MoveRun identifies one run of a mover.

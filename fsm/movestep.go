@@ -18,6 +18,8 @@ type MoveStep struct {
 	Seq      chunk.Seq // of the snapshot; 0 between rounds
 	Snapshot uuid.UUID
 	Compare  bool   `json:",omitempty"` // the mover compares the twin instead of writing it
+	Clear    bool   `json:",omitempty"` // a repair clears the layer Seq, which needs no snapshot
+	Rewrite  bool   `json:",omitempty"` // a repair rewrites the twin
 	Offset   uint64 `json:",omitempty"` // the step is complete below this byte
 
 	// Reservation opens the target. Each attempt at a step has its own, so that a delayed write cannot
@@ -40,6 +42,8 @@ type AdvanceMove struct {
 	MoveRun
 	Done uuid.UUID // the reservation of the step that the mover has completed, if any
 	Next uuid.UUID // for the next reservation
+
+	Damage *MoveDamage `json:",omitempty" since:"9"` // starts a repair, unless one is running
 }
 
 // RenewMove records that the mover is running, and how far its step has come.
@@ -78,7 +82,7 @@ func (s *State) nameMoveSnapshot(v Volume, id uuid.UUID) (string, error) {
 
 // needs reports whether the mover works on the snapshot at seq, will do so, or will use it as a base.
 func (m *Move) needs(seq chunk.Seq) bool {
-	return m != nil && (seq == m.Step.Seq || seq == m.Goal || seq == m.Copied)
+	return m != nil && (seq == m.Step.Seq || seq == m.Goal || seq == m.Copied || m.Repair != nil && seq == m.Repair.Resume.Seq)
 }
 
 // keepForMove gives the mover a snapshot of its own in place of n, which is about to be deleted. Each
@@ -184,7 +188,8 @@ func (c AdvanceMove) apply(s *State) (any, error) {
 	if done {
 		m.completeStep()
 	}
-	step, n, ok := s.nextStep(v)
+	m.beginRepair(c.Damage)
+	step, n, ok := s.continueMove(v)
 	if ok {
 		step.Snapshot, step.Reservation = n.UUID, c.Next
 		target := s.volume(c.Target)
@@ -199,9 +204,12 @@ func (c AdvanceMove) apply(s *State) (any, error) {
 }
 
 func (m *Move) completeStep() {
-	if m.Step.Compare {
+	switch {
+	case m.Repair != nil:
+		m.Repair.complete(m.Step)
+	case m.Step.Compare:
 		m.Compared = append(m.Compared, m.Step.Seq)
-	} else {
+	default:
 		m.Copied = m.Step.Seq
 	}
 	m.Step = MoveStep{}
@@ -234,6 +242,10 @@ type MoveViews struct {
 	// The bases are the newest live ancestor of the snapshot, and its twin. They are zero if there is
 	// none, and for a comparison, which must not rely on changed ranges.
 	Base, TwinBase Content
+
+	// Repair has the ranges of a step of a repair, which needs no diff. If that step clears a layer, only
+	// Twin.Volume is set besides.
+	Repair []ByteRange
 }
 
 // MoveViews returns the views of the step that has a reservation. It fails with InvalidSnapshot if the
@@ -245,8 +257,15 @@ func (s *State) MoveViews(run MoveRun, reservation uuid.UUID) (views MoveViews, 
 	}
 	step, live := v.Move.Step, s.liveSnapshots(v)
 	i := slices.IndexFunc(live, func(r snapshotRef) bool { return r.seq == step.Seq })
-	if i < 0 || step.Reservation != reservation {
+	if i < 0 && !step.Clear || step.Reservation != reservation {
 		return views, refuse(InvalidSnapshot, "the step of the move of %s has ended, or its snapshot was deleted", v.Path)
+	}
+	if v.Move.Repair != nil {
+		views.Repair = v.Move.Repair.Ranges
+	}
+	if step.Clear {
+		views.Twin.Volume = s.volume(run.Target)
+		return views, nil
 	}
 	// Neither view predates a loss in the sense of Content, because the mover has read it after the last one.
 	pair := func(n Snapshot) (original, twin Content) {

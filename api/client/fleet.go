@@ -76,6 +76,8 @@ type ChunkserversReply struct {
 	Unreadable     []UnreadableRange `json:",omitempty"`
 	MoreUnreadable bool              `json:",omitempty"`
 
+	LossAccepted bool `json:",omitempty"` // an operator has accepted a loss of data at some time
+
 	// Vetoes lists some of the steps that the leader has dropped in the last hour.
 	Vetoes []Veto `json:",omitempty"`
 }
@@ -86,7 +88,8 @@ type UnreadableRange struct {
 	File, User     string
 	Offset, Length uint64 // bytes
 	Copyset        uint64
-	Retained       bool `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
+	Retained       bool   `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
+	CopyOf         string `json:",omitempty"` // path of the volume, if the range is in the copy of its unfinished move
 }
 
 // Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.

@@ -88,6 +88,8 @@ type MoveStepReply struct {
 	Reservation string `json:",omitempty"` // UUID of the reservation that opens the copy
 	Offset      uint64 `json:",omitempty"` // where to start
 	Compare     bool   `json:",omitempty"` // compare the ranges instead of copying them
+	Clear       bool   `json:",omitempty"` // discard the ranges of the copy; there is no Snapshot
+	Rewrite     bool   `json:",omitempty"` // copy only the ranges that differ
 	Background  bool   `json:",omitempty"` // give way to other clients
 }
 
@@ -120,6 +122,7 @@ type PauseMoveRequest struct {
 type MoveAttemptReply struct {
 	Reply
 	Obstacle string `json:",omitempty"` // why the attempt has failed; a later one may succeed
+	Damaged  bool   `json:",omitempty"` // the obstacle is unreadable data in the copy, which another round repairs
 }
 
 // CancelMoveRequest is the request of [Client.CancelMove].

@@ -11,6 +11,7 @@ import (
 	"math"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -368,5 +369,5 @@ func failure(errno uint32, text string) error {
 			return withMessage(v.err, text)
 		}
 	}
-	return withMessage(fmt.Errorf("nbd: input/output error (%d)", errno), text)
+	return withMessage(fmt.Errorf("nbd: %w (%d)", syscall.EIO, errno), text)
 }

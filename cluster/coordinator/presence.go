@@ -39,6 +39,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			continue
 		}
 		sign := seen.Sign
+		corrupt, unlocated := corruptionOf(seen.Session)
 		presences[id] = cluster.Presence{
 			Connected: true, Boot: seen.Said.Boot, Build: seen.Said.Build, Silent: seen.Silent,
 			Used: sign.Used, Free: sign.Free, Full: sign.Full,
@@ -48,6 +49,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Rebuild: cluster.Rebuild(sign.Rebuild), Links: sign.Links,
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung, Behind: seen.Behind,
+			Corrupt: corrupt, Unlocated: unlocated,
 		}
 	}
 	addLosses(presences, f)
@@ -60,6 +62,18 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 	return presences
 }
 
+// corruptionOf returns the fields Corrupt and Unlocated of a presence.
+func corruptionOf(s *fleet.Session) (corrupt []chunk.CopysetID, unlocated bool) {
+	report := s.Sign.Unreadable
+	if report == nil { // a version that can move volumes has it in each heartbeat
+		return nil, s.Said.Moves
+	}
+	for _, d := range report.Copysets {
+		corrupt = append(corrupt, d.Copyset)
+	}
+	return corrupt, report.Unlocated
+}
+
 // addLosses adds the unreadable ranges to the presences of their primaries, and the last copies to those
 // of their chunkservers.
 func addLosses(presences map[chunk.ChunkserverID]cluster.Presence, f *fleet.Fleet) {
@@ -67,7 +81,7 @@ func addLosses(presences map[chunk.ChunkserverID]cluster.Presence, f *fleet.Flee
 		p := presences[config.Primary]
 		ranges, more := f.Unreadable(config)
 		for _, r := range ranges {
-			p.Unreadable = append(p.Unreadable, cluster.UnreadableRange{Copyset: r.Copyset, Chunk: r.Layer.Ref, Off: r.Off, Len: r.Len, Retained: r.Retained})
+			p.Unreadable = append(p.Unreadable, cluster.UnreadableRange{Copyset: r.Copyset, Chunk: r.Layer.Ref, Seq: r.Layer.Seq, Off: r.Off, Len: r.Len, Retained: r.Retained})
 		}
 		p.MoreUnreadable = p.MoreUnreadable || more
 		presences[config.Primary] = p

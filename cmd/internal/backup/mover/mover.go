@@ -31,6 +31,10 @@ const (
 	// maxAttempts is the number of pauses after which a run gives up.
 	maxAttempts = 3
 
+	// maxRepairs is the number of times that a run meets unreadable data in the copy before it gives up. One
+	// fault counts several times, because the drives take seconds to report it and its end.
+	maxRepairs = 30
+
 	// maxThrottle is how long a run may slow the writer.
 	maxThrottle = time.Minute
 	// minBandwidth is the lowest throttle, in bytes per second.
@@ -54,6 +58,7 @@ type Mover struct {
 
 	run     client.MoveRun
 	reached bool // the gateway has opened an export of this cluster
+	repairs int  // see maxRepairs
 
 	total, done atomic.Uint64 // see Progress
 	busy        atomic.Bool   // other clients use the cluster
@@ -174,7 +179,7 @@ func (m *Mover) catchUp(ctx context.Context) (obstacle string, err error) {
 	}
 }
 
-// awaitOthers waits until only the writer keeps the volume from being swapped.
+// awaitOthers waits until only the writer keeps the volume from being swapped, or until the copy needs a repair.
 func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
 	for noted := ""; ; {
 		found, err := call(ctx, m, m.API.PauseMove, client.PauseMoveRequest{MoveRun: m.run, DryRun: true})
@@ -184,6 +189,9 @@ func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
 		m.mu.Lock()
 		m.bandwidth = 0
 		m.mu.Unlock()
+		if found.Damaged {
+			return true, m.prepareRepair(ctx, errors.New(found.Obstacle))
+		}
 		if found.Obstacle != noted {
 			noted = found.Obstacle
 			m.Note("waiting, because " + noted)
@@ -192,6 +200,18 @@ func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
 			return true, err
 		}
 	}
+}
+
+// prepareRepair gives the drives time to report unreadable data in the copy. The next step then repairs it.
+func (m *Mover) prepareRepair(ctx context.Context, cause error) error {
+	m.repairs++
+	if m.repairs > maxRepairs {
+		return fmt.Errorf("copying again has not helped, because %w (see localsnap doctor)", cause)
+	}
+	if m.repairs == 1 {
+		m.Note(fmt.Sprintf("copying a range again, because %v", cause))
+	}
+	return sleep.For(ctx, renewPeriod)
 }
 
 // swap pauses the writer, copies the last round, and swaps the volume with its copy.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/google/uuid"
@@ -40,6 +41,9 @@ const (
 // ErrDiffers means that the copy is wrong. The volume is unaffected, but the move cannot be resumed.
 var ErrDiffers = errors.New("the copy differs from the volume")
 
+// errUnreadableCopy means that a step cannot read the twin.
+var errUnreadableCopy = errors.New("the copy has unreadable data")
+
 // reachGateway waits for the gateway, so that a run without one changes nothing.
 func (m *Mover) reachGateway(ctx context.Context) error {
 	for began := time.Now(); ; {
@@ -63,7 +67,7 @@ func gatewayError(err error) error {
 }
 
 // round takes a snapshot, and executes all steps up to it. It repeats a step that loses its gateway or
-// its snapshot.
+// its snapshot, or that cannot read the copy.
 func (m *Mover) round(ctx context.Context) error {
 	limited, cancel := m.patiently(ctx)
 	defer cancel()
@@ -87,7 +91,12 @@ func (m *Mover) round(ctx context.Context) error {
 		case err == nil:
 			done = next.Reservation
 			continue
-		case !errors.Is(err, nbd.ErrShutdown) && !errors.Is(err, nbd.ErrUnknownExport) && !client.Refused(err, client.InvalidSnapshot):
+		case errors.Is(err, errUnreadableCopy):
+			if err := m.prepareRepair(ctx, err); err != nil {
+				return err
+			}
+		case client.Refused(err, client.InvalidSnapshot) && stalled <= m.Patience:
+		case !errors.Is(err, nbd.ErrShutdown) && !errors.Is(err, nbd.ErrUnknownExport):
 			return err
 		case stalled > m.Patience, stalled > firstPatience && !m.reached:
 			return gatewayError(err)
@@ -100,11 +109,11 @@ func (m *Mover) round(ctx context.Context) error {
 	}
 }
 
-// A step copies a snapshot to its twin, or compares the two.
+// A step copies a snapshot to its twin, or compares the two, or is part of a repair of the twin.
 type step struct {
 	*Mover
 	client.MoveStepReply
-	snapshot, twin nbd.Device // nil until there is a range
+	snapshot, twin nbd.Device // nil until there is a range; a step that clears has no snapshot
 }
 
 func (s *step) execute(ctx context.Context) error {
@@ -155,16 +164,18 @@ func (s *step) open(ctx context.Context) error {
 	if s.twin != nil {
 		return nil
 	}
-	snapshot, err := s.Open(ctx, "backup:"+s.Snapshot)
-	if err != nil {
-		return err
+	if !s.Clear {
+		snapshot, err := s.Open(ctx, "backup:"+s.Snapshot)
+		if err != nil {
+			return err
+		}
+		s.snapshot = snapshot
 	}
 	twin, err := s.Open(ctx, client.Reservation{UUID: s.Reservation}.Export())
 	if err != nil {
-		snapshot.Close(true)
 		return err
 	}
-	s.snapshot, s.twin, s.reached = snapshot, twin, true
+	s.twin, s.reached = twin, true
 	return nil
 }
 
@@ -172,6 +183,8 @@ func (s *step) open(ctx context.Context) error {
 func (s *step) close() {
 	if s.twin != nil {
 		s.twin.Close(true)
+	}
+	if s.snapshot != nil {
 		s.snapshot.Close(true)
 	}
 }
@@ -210,13 +223,23 @@ func (s *step) process(ctx context.Context, pieces []client.Range) error {
 }
 
 func (s *step) processPiece(ctx context.Context, off, n int64) error {
+	if s.Clear {
+		if err := s.twin.Zero(ctx, off, n, true); err != nil {
+			return fmt.Errorf("clear the copy: %w", err)
+		}
+		return nil
+	}
 	data, err := s.snapshot.Read(ctx, off, n)
-	if err != nil {
+	if isUnreadable(err) {
+		return s.locateUnreadable(ctx, off, n, err)
+	} else if err != nil {
 		return fmt.Errorf("read the volume: %w", err)
 	}
 	defer buffer.Give(data)
-	if s.Compare {
-		return s.compare(ctx, data, off)
+	if s.Compare || s.Rewrite {
+		if err := s.compare(ctx, data, off); s.Compare || !errors.Is(err, ErrDiffers) && !errors.Is(err, errUnreadableCopy) {
+			return err
+		}
 	}
 	if err := s.write(ctx, data, off); err != nil {
 		return fmt.Errorf("write the copy: %w", err)
@@ -224,9 +247,31 @@ func (s *step) processPiece(ctx context.Context, off, n int64) error {
 	return nil
 }
 
+// isUnreadable reports whether a read has failed because of the data, as opposed to the connection.
+func isUnreadable(err error) bool {
+	return errors.Is(err, syscall.EIO) || errors.Is(err, chunk.ErrDamaged)
+}
+
+// locateUnreadable returns the error for a piece of the snapshot whose read has failed with cause. It names the
+// first block that cannot be read.
+func (s *step) locateUnreadable(ctx context.Context, off, n int64, cause error) error {
+	for at := off; at < off+n; at += chunk.BlockSize {
+		block, err := s.snapshot.Read(ctx, at, min(chunk.BlockSize, off+n-at))
+		if isUnreadable(err) {
+			return fmt.Errorf("the volume has unreadable data at offset %d of snapshot %s (see localsnap doctor): %w", at, s.Snapshot, err)
+		} else if err != nil {
+			break
+		}
+		buffer.Give(block)
+	}
+	return fmt.Errorf("read the volume: %w", cause)
+}
+
 func (s *step) compare(ctx context.Context, data []byte, off int64) error {
 	copied, err := s.twin.Read(ctx, off, int64(len(data)))
-	if err != nil {
+	if isUnreadable(err) {
+		return fmt.Errorf("%w in the %d bytes at offset %d", errUnreadableCopy, len(data), off)
+	} else if err != nil {
 		return fmt.Errorf("read the copy: %w", err)
 	}
 	defer buffer.Give(copied)
