@@ -268,7 +268,8 @@ func (c *copyset) acceptChunk(ctx context.Context, ref chunk.Ref) error {
 				return err
 			}
 		}
-		return nil
+		_, err := c.server.store.Lost(ref) // the store stops counting the records as unrepaired
+		return err
 	})
 }
 

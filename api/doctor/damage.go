@@ -24,7 +24,7 @@ func checkLostWrites(e *examination) {
 		if event, open := e.open[k]; c.Forgetful || open && micros(event.Age) < lostWritesMemory {
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " has lost acknowledged writes", What: e.name(c) + " has lost acknowledged writes",
-				Why:     "Its drive does not honor fsync, or its directory was restored from an old copy; a power failure of all replicas can then lose data.",
+				Why:     "Its drive does not honor fsync or has corrupted its journal, or its directory was restored from an old copy; a power failure of all replicas can then lose data.",
 				Actions: e.suspect(c, e.at(c).hand("check that its write cache survives power loss")),
 			}).immediately()
 		}
@@ -47,13 +47,20 @@ func checkBlocks(e *examination, c client.Chunkserver) {
 	left, damaged := c.Unmended, c.Damaged > 0 // older versions report only counters since their start
 	unrepaired := fmt.Sprintf("could not repair corrupt blocks (%s)", english.Plural(int(left), "attempt", ""))
 	repaired := "found and repaired " + english.Plural(int(c.Damaged), "corrupt block", "")
+	title := "corruption on " + e.label(c) + " was repaired"
 	if s := c.Search; s != nil {
 		left, damaged = s.Left, s.Suspect || s.Recent
 		scrub := fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
 		unrepaired = "has " + english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages") + scrub
 		repaired = "found and repaired corrupt blocks" + scrub
+		if e.Fleet.LossAccepted { // older blocks may have replaced them
+			title, repaired = "corruption on "+e.label(c)+" is gone", "had corrupt blocks, which were repaired or replaced"+scrub
+		}
 	}
 	switch {
+	case left > 0 && c.Search != nil && !damaged && len(e.Fleet.Unreadable) > 0:
+		// The blocks were corrupt on the replica that this one was copied from. checkLostData reports them.
+		e.unknown(k)
 	case left > 0:
 		patience := maxRepair
 		if unchanged, _ := e.observe("left "+k, fmt.Sprint(left)); unchanged >= maxRepairPause || e.open[k].Severity == string(Problem) {
@@ -69,8 +76,8 @@ func checkBlocks(e *examination, c client.Chunkserver) {
 			"It copies them from the other replicas, so waiting is enough for now.")
 	case damaged:
 		e.add(Finding{
-			Key: k, Severity: Warning, Title: "corruption on " + e.label(c) + " was repaired", What: e.name(c) + " " + repaired,
-			Why: "No data is lost, but a drive that has corrupted data is likely to do so again.", Actions: e.suspect(c),
+			Key: k, Severity: Warning, Title: title, What: e.name(c) + " " + repaired,
+			Why: e.reassure(noLoss, "a drive that has corrupted data is likely to do so again."), Actions: e.suspect(c),
 		}).immediately()
 	default:
 		e.sound(k, e.label(c)+" has passed a scrub").immediately()

@@ -254,9 +254,9 @@ func (e *examination) risk(down ...client.Chunkserver) string {
 	case alone.copysets > 0:
 		return e.alone(alone)
 	case degraded.copysets > 0:
-		return fmt.Sprintf("No data is lost and I/O continues%s, but one more failure can block it.", e.inPools(degraded))
+		return e.reassure("No data is lost and ", fmt.Sprintf("I/O continues%s, but one more failure can block it.", e.inPools(degraded)))
 	case unrebuilt:
-		return "No data is lost, but not all replicas have been rebuilt on other drives."
+		return e.reassure(noLoss, "not all replicas have been rebuilt on other drives.")
 	}
 	return "No data is at risk, because it holds no replicas."
 }

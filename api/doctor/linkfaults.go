@@ -118,11 +118,11 @@ func (s survey) describe(fault linkFault, n client.Node, others []client.Node) F
 	f := Finding{Key: networkKey(n.Name), Severity: Warning, Title: fault.title(n.Name), Why: "No data is at risk, but each write with a replica there is slower."}
 	switch {
 	case slices.ContainsFunc(s.chunkserversOf(n.Drives...), func(c client.Chunkserver) bool { return s.partitioned(c).copysets > 0 }):
-		f.Why = "No data is lost, but some I/O waits until the connection returns or a replica is rebuilt elsewhere."
+		f.Why = s.reassure(noLoss, "some I/O waits until the connection returns or a replica is rebuilt elsewhere.")
 	case !n.Up, slices.ContainsFunc(s.chunkserversOf(n.Drives...), s.leftOut):
 		f.Why = s.impact(n)
 	case fault.blocks():
-		f.Why = "No data is lost, but I/O that needs these connections can stall."
+		f.Why = s.reassure(noLoss, "I/O that needs these connections can stall.")
 	}
 	switch fault {
 	case blackHole:

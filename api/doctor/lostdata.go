@@ -11,6 +11,22 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
+const noLoss = "No data is lost, but "
+
+// hasLostData reports whether some data is unreadable, or an operator has ever accepted a loss.
+func (e *Evidence) hasLostData() bool {
+	isOriginal := func(r client.UnreadableRange) bool { return r.CopyOf == "" }
+	return e.Fleet.LossAccepted || slices.ContainsFunc(e.Fleet.Unreadable, isOriginal)
+}
+
+// reassure returns a sentence that starts with the claim that no data is lost, or without it if it may be false.
+func (e *Evidence) reassure(claim, rest string) string {
+	if e.hasLostData() {
+		return strings.ToUpper(rest[:1]) + rest[1:]
+	}
+	return claim + rest
+}
+
 // checkLostData reports, for each volume, the ranges that no in-sync replica can supply.
 func checkLostData(e *examination) {
 	const kind = "lost-data"
@@ -49,9 +65,13 @@ func reportLostData(e *examination, k, volume string, ranges []client.Unreadable
 		do = append(do, accept)
 	}
 	title := "volume " + abridge(volume) + " has unreadable data"
+	why := "These ranges are corrupt on all in-sync replicas, so reads of them fail in the volume or in its snapshots and clones."
+	if source := ranges[0].CopyOf; source != "" {
+		why = "The volume does not depend on its copy, and the move copies these ranges again before it switches."
+		do = steps(run("if the move is not running, resume it", resumeCommand(e, source)))
+	}
 	e.add(Finding{
-		Key: k, Severity: Problem, Title: title, What: title + ": " + firstFew(places),
-		Why: "These ranges are corrupt on all in-sync replicas, so reads of them fail in the volume or in its snapshots and clones.", Actions: do,
+		Key: k, Severity: Problem, Title: title, What: title + ": " + firstFew(places), Why: why, Actions: do,
 	}).waitFor(maxRepairPause, "volume "+volume+" is being repaired", "The drives are looking for intact copies of "+firstFew(places)+", so waiting is enough for now.")
 }
 

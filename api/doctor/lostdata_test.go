@@ -57,3 +57,46 @@ func TestStoppedRemovalNamesTheVolume(t *testing.T) {
 		t.Errorf("found %+v", found)
 	}
 }
+
+func TestNoFindingDeniesALoss(t *testing.T) {
+	t.Parallel()
+	for accepted, want := range map[bool]int{false: 2, true: 0} {
+		e := healthy()
+		e.Fleet.LossAccepted = accepted
+		e.Fleet.Chunkservers[0].Search = &client.Search{Suspect: true}
+		e.Fleet.Chunkservers[1].Connected = false
+		denials := 0
+		for _, s := range Assess(e).Subjects {
+			denials += strings.Count(s.Why, "No data is lost")
+			if accepted && strings.Contains(s.Title+s.What, "was repaired") {
+				t.Errorf("found %+v", s)
+			}
+		}
+		if denials != want {
+			t.Errorf("accepted %t: %d findings say that no data is lost, want %d", accepted, denials, want)
+		}
+	}
+}
+
+// A drive that only lacks the blocks which another has corrupted is not at fault.
+func TestMissingBlocksBlameNoDrive(t *testing.T) {
+	t.Parallel()
+	e := healthy()
+	e.Fleet.Unreadable = []client.UnreadableRange{{File: "/a", Length: 4096}}
+	e.Fleet.Chunkservers[0].Search = &client.Search{Left: 1}
+	for _, s := range Assess(e).Subjects {
+		if s.Key == corruptionKey(e.Fleet.Chunkservers[0]) && s.Status != Unknown {
+			t.Errorf("found %+v", s)
+		}
+	}
+}
+
+func TestUnreadableCopyNeedsNoBackup(t *testing.T) {
+	t.Parallel()
+	e := healthy()
+	e.Pools.Moves = []client.VolumeMove{{File: "/a", Pool: "fast"}}
+	e.Fleet.Unreadable = []client.UnreadableRange{{File: "the unfinished copy of /a", CopyOf: "/a", Length: 4096, Retained: true}}
+	if found := aged("lost-data", e, time.Hour); len(found) != 1 || !strings.HasSuffix(found[0].Do, "localsnap volume move /a --pool fast") {
+		t.Errorf("found %+v", found)
+	}
+}

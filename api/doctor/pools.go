@@ -63,7 +63,7 @@ func checkPools(e *examination) {
 			if full := e.filter(func(c client.Chunkserver) bool { return c.Full && c.Class == p.Class }); len(full) > 0 {
 				what += ": there is no space on " + e.names(full)
 			}
-			e.add(Finding{Key: k, Severity: Problem, Title: k + " is full", What: what, Why: "No data is lost, but writes to its volumes can fail.", Actions: e.makeSpace()})
+			e.add(Finding{Key: k, Severity: Problem, Title: k + " is full", What: what, Why: e.reassure(noLoss, "writes to its volumes can fail."), Actions: e.makeSpace()})
 		default:
 			e.sound(k, k+" accepts writes again")
 		}
@@ -124,7 +124,7 @@ func checkColocated(e *examination, p client.Pool, outage string) {
 	f := Finding{
 		Key: k, Severity: Warning, Title: poolKey(p) + " would not survive the loss of a machine",
 		What: fmt.Sprintf("%s of the data in %s has replicas that share a machine", percent.Of(p.Colocated, p.Copysets), poolKey(p)),
-		Why:  "No data is lost, but I/O on the pool may block if that machine fails.", Actions: steps(watchMoves),
+		Why:  e.reassure(noLoss, "I/O on the pool may block if that machine fails."), Actions: steps(watchMoves),
 	}
 	short := e.filter(func(c client.Chunkserver) bool { return c.Class == p.Class && tight(c) })
 	if len(short) == 0 {

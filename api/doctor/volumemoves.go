@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -41,4 +42,13 @@ func checkVolumeMoves(e *examination) {
 			})
 		}
 	}
+}
+
+// resumeCommand returns the command that resumes the move of a volume.
+func resumeCommand(e *examination, volume string) string {
+	pool := "POOL"
+	if i := slices.IndexFunc(e.Pools.Moves, func(m client.VolumeMove) bool { return m.File == volume }); i >= 0 {
+		pool = cmp.Or(e.Pools.Moves[i].Pool, pool)
+	}
+	return fmt.Sprintf("localsnap volume move %s --pool %s", quote.Argument(volume), pool)
 }

@@ -111,9 +111,11 @@ func (s *Store) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 
 func (s *Store) zero(op *chunk.Op, by index.Stamp) error {
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
-		if err := s.setZero(chunk.Part{Ref: op.Ref, Seq: op.Token.Seq, Part: uint8(i)}, blocks, by); err != nil {
+		of := chunk.Part{Ref: op.Ref, Seq: op.Token.Seq, Part: uint8(i)}
+		if err := s.setZero(of, blocks, by); err != nil {
 			return err
 		}
+		s.scrubber.markReplaced(of, blocks)
 	}
 	return nil
 }
