@@ -38,6 +38,6 @@ func checkNotDuplicate(dir string) error {
 }
 
 func duplicateAdvice(dir string) string {
-	return fmt.Sprintf("To add a chunkserver, empty %s. To use this directory instead of the other, stop that chunkserver permanently and delete %s",
-		dir, filepath.Join(dir, duplicateFile))
+	return fmt.Sprintf("To add a chunkserver, give it a new directory. To use this one instead of the other, stop that chunkserver permanently and delete %s",
+		filepath.Join(dir, duplicateFile))
 }

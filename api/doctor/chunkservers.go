@@ -42,13 +42,13 @@ func checkRejected(e *examination, s client.Stranger) {
 	case s.Newer:
 		reason = "its directory is newer than the metadata"
 		f.Why = "The metadata servers run on older copies of their directories, so its replicas may hold writes that the others lack, and are not modified."
-		empty := at.hand("to give up its data, restart it with an empty directory").or()
+		empty := at.hand("to give up its data, restart it with a new directory, and keep this one").or()
 		empty.GivesUp = true
 		f.Actions = steps(run("to continue with its data, restore the metadata from a server's directory", "localsnap cluster restore --help"), empty)
 	case s.CopyOf != 0:
 		reason = "its directory is an older copy of that of " + e.brief(client.Chunkserver{ID: s.CopyOf})
 		f.Why = "It is admitted only if the original stays down until its replicas are due to be rebuilt."
-		f.Actions = steps(at.hand("stop it, or restart it with an empty directory"), wait("if the original is permanently lost, wait", "").or())
+		f.Actions = steps(at.hand("stop it, and keep its directory until the original is back"), wait("if the original is permanently lost, wait", "").or())
 	default:
 		reason = "it has " + english.Plural(s.Copies, "replica that predates", "replicas that predate") + " the cluster restore"
 		f.Why = "They may hold writes that the other replicas have lost, so its directory is not modified."

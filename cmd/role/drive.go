@@ -155,7 +155,7 @@ func (d *drive) checkOther(table drives.Table, found string) error {
 			return nil
 		}
 		if id, _ := d.identify(other.Dir); id == found {
-			return missingError(fmt.Sprintf("%s has a copy of the store in %s: mount the right drive there, or empty the directory", d.dir, other.Dir))
+			return missingError(fmt.Sprintf("%s has a copy of the store in %s: mount the right drive there, or move the copy elsewhere", d.dir, other.Dir))
 		}
 		return nil // the store has moved here
 	}

@@ -104,7 +104,8 @@ func (p *Plan) planNew() error {
 	}
 	switch {
 	case s.unreadable != nil:
-		return fmt.Errorf("cannot tell whether %s has a store that the cluster needs: %w; if it has none, erase it yourself, and repeat with --wipe", s.path, s.unreadable)
+		return fmt.Errorf("cannot tell whether %s has a store that the cluster needs: %w; it may have the only copy of some data. "+
+			"Only once localsnap doctor shows all data in sync on other drives, erase it yourself, and repeat with --wipe", s.path, s.unreadable)
 	case s.contents == "":
 		return nil
 	case s.device == nil && len(s.stores) == 0:
