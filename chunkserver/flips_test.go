@@ -32,6 +32,7 @@ type trial struct {
 	content   map[*chunk.View]map[spot]uint32
 	head      *chunk.View
 	snapshots []*chunk.View
+	clones    []*chunk.View // flattened
 }
 
 // A place is a block of a view.
@@ -40,7 +41,8 @@ type place struct {
 	spot
 }
 
-// TestFlipsWithOutages combines bit flips in real stores with outages, writes, snapshots, purges and moves.
+// TestFlipsWithOutages combines bit flips in real stores with outages, writes, snapshots, clones, purges,
+// repeated repairs and moves of replicas. Package role has its counterpart for backups and moves of volumes.
 // No read may return stale data. Current content that a replica had intact before its resync or deletion
 // must be readable afterward, or retained.
 func TestFlipsWithOutages(t *testing.T) {
@@ -71,7 +73,7 @@ func pick[T any](rng *rand.Rand, from []T) T { return from[rng.IntN(len(from))] 
 
 func (r *trial) step() {
 	inSync, out := r.members(chunk.InSync), r.members(chunk.Out)
-	switch n := r.rng.IntN(20); {
+	switch n := r.rng.IntN(23); {
 	case n < 4:
 		r.writeOne()
 	case n < 6 && len(r.snapshots) < 3:
@@ -94,6 +96,10 @@ func (r *trial) step() {
 		r.bringBack(pick(r.rng, out))
 	case n < 19:
 		r.move()
+	case n == 20 && len(inSync) > 1 && len(r.snapshots) > 0:
+		r.clone(pick(r.rng, r.snapshots))
+	case n == 21 && len(inSync) > 1:
+		r.repairRepeatedly(inSync)
 	default:
 		r.lead(pick(r.rng, inSync))
 		r.checkReads()
@@ -113,6 +119,48 @@ func (r *trial) flip(members []chunk.ChunkserverID) {
 			r.corrupt(id, flips[how], at, version)
 		}
 	}
+}
+
+// clone flattens a clone of a snapshot, which then shares its blocks and their corruption.
+func (r *trial) clone(snapshot *chunk.View) {
+	id := volume + 1 + chunk.VolumeID(len(r.clones))
+	r.t.Log("clone", snapshot.Lineage(), "to", id)
+	for _, at := range spots {
+		r.order(chunk.Op{
+			Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: id, Index: at.index}, Off: at.block / chunk.PartBlocks * chunk.PartSize, Len: chunk.PartSize,
+			Views: []*chunk.View{chunk.NewView(id, chunk.NewLineage().Freeze(1), snapshot)},
+		})
+	}
+	view := chunk.NewView(id, chunk.NewLineage(), nil)
+	r.clones, r.content[view] = append(r.clones, view), r.content[snapshot]
+}
+
+// repairRepeatedly corrupts a block on each member in turn. Each must get it back from one that has just
+// repaired it. The last gets it from a stale one.
+func (r *trial) repairRepeatedly(members []chunk.ChunkserverID) {
+	at := pick(r.rng, spots)
+	version := r.content[r.head][at]
+	for _, id := range members {
+		if !slices.Contains(r.intact(id), place{r.head, at}) {
+			return
+		}
+	}
+	corrupt := func(id chunk.ChunkserverID) {
+		how := pick(r.rng, slices.Sorted(maps.Keys(flips)))
+		r.t.Log("flip", how, "of", id, at, "for a repair")
+		r.corrupt(id, flips[how], at, version)
+		r.lead(id)
+	}
+	for _, id := range members {
+		corrupt(id)
+		r.expect(r.head, at, version)
+	}
+	for _, id := range members[1:] {
+		r.down(id)
+	}
+	corrupt(members[0])
+	r.bringBack(members[1])
+	r.expect(r.head, at, version)
 }
 
 func (r *trial) views() []*chunk.View { return append(slices.Clone(r.snapshots), r.head) }
@@ -214,7 +262,7 @@ func (r *trial) verified(id chunk.ChunkserverID) *wire.Unreadable {
 }
 
 func (r *trial) checkReads() {
-	for _, view := range r.views() {
+	for _, view := range append(r.views(), r.clones...) {
 		for _, at := range spots {
 			if got, want := r.read(view, at), r.content[view][at]; got != want && got != unreadable {
 				r.fatalf("block %v of %v has version %d, want %d", at, view.Lineage(), got, want)

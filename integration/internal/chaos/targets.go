@@ -86,7 +86,7 @@ func targets(releases []string) []target {
 				"-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10 -pair-seed %[1]d -pair-rounds 40", seed)}
 		}),
 		repeated("moves", 3, 150*time.Second, func(seed uint64) []step {
-			return []step{goTest("cmd/role", "TestMoveModel", "-move-seed %d -move-seeds 16", seed)}
+			return []step{goTest("cmd/role", "TestMoveModel TestFlipsInCluster", "-move-seed %[1]d -move-seeds 16 -flip-seed %[1]d -flip-seeds 3", seed)}
 		}),
 		// The tests of the next four targets choose their own seeds or need none.
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
