@@ -114,7 +114,7 @@ func (d diff) fill(ctx context.Context, m Metadata, c compared, page *client.Cha
 		first, until := layout.Span(at, end)
 		found, err := m.Diff(ctx, c.now.Volume.Root, c.now.View, c.then.View, first, until)
 		if errors.Is(err, chunk.ErrDamaged) {
-			return fmt.Errorf("%w: %w", refuseUnreadable(m, c.now), err)
+			return fmt.Errorf("%w: %w", refuseUnreadable(ctx, m, c.now), err)
 		} else if err != nil {
 			return err
 		}

@@ -5,16 +5,21 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/size"
 )
 
 // maxUnreadable bounds the ranges in a reply.
 const maxUnreadable = 1000
+
+// reportTime is how long a drive normally takes to report the unreadable data that it has found.
+const reportTime = 6 * time.Second
 
 // renderUnreadable returns the unreadable ranges of the volumes that match, in order and in volume offsets.
 // more means that there are others.
@@ -57,8 +62,8 @@ func joinRanges(ranges []client.UnreadableRange) (joined []client.UnreadableRang
 }
 
 // refuseUnreadable returns the error for a request that has met unreadable data in some content. It names
-// the first such range, once the drives have reported it.
-func refuseUnreadable(m Metadata, in fsm.Content) *client.Error {
+// the first such range. If the request itself has found the damage, that takes a wait for the drives' report.
+func refuseUnreadable(ctx context.Context, m Metadata, in fsm.Content) *client.Error {
 	reads := func(v fsm.Volume) bool {
 		view := in.View
 		for view != nil && view.Volume() != v.ID {
@@ -67,10 +72,18 @@ func refuseUnreadable(m Metadata, in fsm.Content) *client.Error {
 		return view != nil
 	}
 	var ranges []client.UnreadableRange
-	presences, _ := m.Presences() // without them, the message only lacks the range
-	_ = m.ReadLocal(func(s *fsm.State) error {
-		ranges, _ = renderUnreadable(s, presences, reads)
-		return nil
+	ctx, cancel := context.WithTimeout(ctx, reportTime)
+	defer cancel()
+	_ = poll.Until(ctx, reportTime/20, func() (bool, error) { // after an error, the message only lacks the range
+		presences, err := m.Presences()
+		if err != nil {
+			return false, err
+		}
+		err = m.ReadLocal(func(s *fsm.State) error {
+			ranges, _ = renderUnreadable(s, presences, reads)
+			return nil
+		})
+		return len(ranges) > 0, err
 	})
 	where := ""
 	if len(ranges) > 0 {

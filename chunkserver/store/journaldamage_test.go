@@ -213,7 +213,7 @@ func TestFlippedBitInJournal(t *testing.T) {
 	}
 }
 
-// A resync closes a gap for good, and trusts nothing of the replica.
+// A resync closes a gap permanently, and trusts nothing of the replica.
 func TestResyncClosesGap(t *testing.T) {
 	t.Parallel()
 	w := newWreck(t, true)

@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/webhook", "internal/size"},
+	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/poll", "internal/webhook", "internal/size"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.

@@ -147,7 +147,7 @@ func TestComparisonRepairsTheCopy(t *testing.T) {
 func TestMoveNamesTheDamageOfItsSource(t *testing.T) {
 	forEachFlip(t, func(t *testing.T, m *moving, how flip) {
 		at := m.places[3]
-		m.flipOn(how, m.volumes["/v"].head[at], true, 0, 1, 2)
+		m.flipOn(how, m.volumes["/v"].head[at], false, 0, 1, 2)
 		err := m.run(m.ctx, "fast")
 		if err == nil || !strings.Contains(err.Error(), "has unreadable data") || !strings.Contains(err.Error(), fmt.Sprint("at offset ", at)) {
 			t.Errorf("the move returned %v", err)
