@@ -17,8 +17,7 @@ const maxMoveIdle = 10 * time.Minute
 // checkVolumeMoves reports the moves between pools that need the operator.
 func checkVolumeMoves(e *examination) {
 	for _, m := range e.Pools.Moves {
-		command := "localsnap volume move " + quote.Argument(m.File)
-		pool := " --pool " + cmp.Or(m.Pool, "POOL")
+		command, pool := moveCommand(m)
 		switch {
 		case m.Superseded:
 			do := steps(run("", command+" --adopt"))
@@ -44,11 +43,17 @@ func checkVolumeMoves(e *examination) {
 	}
 }
 
+// moveCommand returns the command for a move without any flags, and the flag that names its pool.
+func moveCommand(m client.VolumeMove) (command, pool string) {
+	return "localsnap volume move " + quote.Argument(m.File), " --pool " + cmp.Or(m.Pool, "POOL")
+}
+
 // resumeCommand returns the command that resumes the move of a volume.
 func resumeCommand(e *examination, volume string) string {
-	pool := "POOL"
+	m := client.VolumeMove{File: volume}
 	if i := slices.IndexFunc(e.Pools.Moves, func(m client.VolumeMove) bool { return m.File == volume }); i >= 0 {
-		pool = cmp.Or(e.Pools.Moves[i].Pool, pool)
+		m = e.Pools.Moves[i]
 	}
-	return fmt.Sprintf("localsnap volume move %s --pool %s", quote.Argument(volume), pool)
+	command, pool := moveCommand(m)
+	return command + pool
 }
