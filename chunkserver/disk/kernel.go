@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -457,9 +456,10 @@ const (
 
 // tuneQueue sets a device's request size, read-ahead and, if the kernel has it, scheduler.
 func tuneQueue(index int) error {
-	schedulers, err := readSysfs(index, "queue/scheduler")
-	if slices.Contains(strings.Fields(schedulers), scheduler) { // the current one is in brackets
-		err = writeSysfs(index, "queue/scheduler", scheduler)
+	// The scheduler may be a module, which the kernel lists only after this write has loaded it.
+	err := writeSysfs(index, "queue/scheduler", scheduler)
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EBUSY) { // the kernel lacks it, or udev is setting one
+		err = nil
 	}
 	return errors.Join(err,
 		writeSysfs(index, "queue/max_sectors_kb", strconv.Itoa(maxRequestKiB)),
