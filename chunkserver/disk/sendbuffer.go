@@ -19,19 +19,21 @@ import (
 //
 // Only a send that waits can be interrupted. So each socket gets a buffer that holds all requests in flight.
 // The buffer takes memory only for the writes that the gateway has not read yet. The kernel allocates that
-// memory without reclaiming any, so the depth of the device's queue bounds it.
+// memory without reclaiming any, so the limits of the device's queue bound it.
 
 const (
 	// sendBuffer is the largest size that the kernel accepts, and doubles. The driver's requests need less, even
 	// if they consist of 512-byte segments, each of which takes 1,280 bytes in the buffer of a Unix socket.
 	sendBuffer = math.MaxInt32 / 2
 
-	// maxQueueDepth is the number of requests that the driver can have in flight.
-	maxQueueDepth = 128
-	// minQueueDepth keeps small requests fast on a machine with little memory.
-	minQueueDepth = 16
 	// The requests in flight on one disk may take 1/memoryShare of the machine's memory.
 	memoryShare = 32
+	// maxQueueDepth is the number of requests that the driver can have in flight.
+	maxQueueDepth = 128
+	// minQueueDepth keeps small requests fast. A machine with little memory gets a smaller request size instead.
+	minQueueDepth = 12
+	// minRequestKiB is the driver's own request size.
+	minRequestKiB = 128
 )
 
 // errSmallBuffer means that the process may not enlarge send buffers.
@@ -80,12 +82,23 @@ func checkSendBuffer() error {
 	return enlargeSendBuffer(fd)
 }
 
-// queueDepth returns how many requests a disk may have in flight on a machine with that many bytes of memory.
-func queueDepth(memory uint64) int {
-	return int(min(max(memory/memoryShare/(maxRequestKiB<<10), minQueueDepth), maxQueueDepth))
+// queueLimits bound the bytes in flight on a device.
+type queueLimits struct {
+	depth      uint64 // requests
+	requestKiB uint64
 }
 
-// limitQueue bounds the memory of a device's send buffer. If it has to lower the depth of the queue, it
+// queueLimitsFor returns the limits for a machine with that many bytes of memory.
+func queueLimitsFor(memory uint64) queueLimits {
+	budgetKiB := memory / memoryShare >> 10
+	requestKiB := uint64(maxRequestKiB)
+	for requestKiB > minRequestKiB && budgetKiB/requestKiB < minQueueDepth {
+		requestKiB /= 2
+	}
+	return queueLimits{min(max(budgetKiB/requestKiB, minQueueDepth), maxQueueDepth), requestKiB}
+}
+
+// limitQueue bounds the memory of a device's send buffer. If it has to lower a limit of the queue, it
 // waits for the requests in flight. A change of the scheduler resets the depth.
 func limitQueue(index int) error {
 	if !needsSendBuffer() {
@@ -95,10 +108,19 @@ func limitQueue(index int) error {
 	if err := unix.Sysinfo(&machine); err != nil {
 		return os.NewSyscallError("sysinfo", err)
 	}
-	depth := queueDepth(uint64(machine.Totalram) * uint64(machine.Unit))
-	current, err := readSysfsNumber(index, "queue/nr_requests")
-	if err != nil || min(current, maxQueueDepth) <= uint64(depth) {
+	limits := queueLimitsFor(uint64(machine.Totalram) * uint64(machine.Unit))
+	err := lowerSysfs(index, "queue/max_sectors_kb", limits.requestKiB)
+	if err != nil || limits.depth == maxQueueDepth { // a scheduler may then hold more requests than the driver takes
 		return err
 	}
-	return writeSysfs(index, "queue/nr_requests", strconv.Itoa(depth))
+	return lowerSysfs(index, "queue/nr_requests", limits.depth)
+}
+
+// lowerSysfs sets a number of a device to limit, if it is larger.
+func lowerSysfs(index int, file string, limit uint64) error {
+	current, err := readSysfsNumber(index, file)
+	if err != nil || current <= limit {
+		return err
+	}
+	return writeSysfs(index, file, strconv.FormatUint(limit, 10))
 }

@@ -22,11 +22,13 @@ func TestFailsInterruptedSends(t *testing.T) {
 	}
 }
 
-func TestQueueDepth(t *testing.T) {
+func TestQueueLimits(t *testing.T) {
 	t.Parallel()
-	for memory, want := range map[uint64]int{512 << 20: 16, 2 << 30: 16, 4 << 30: 32, 16 << 30: 128, 1 << 40: 128} {
-		if got := queueDepth(memory); got != want {
-			t.Errorf("%d MiB of memory: depth %d, want %d", memory>>20, got, want)
+	for mib, want := range map[uint64]queueLimits{
+		16: {12, 128}, 458: {14, 1024}, 961: {15, 2048}, 1950: {15, 4096}, 8 << 10: {64, 4096}, 16 << 10: {128, 4096}, 1 << 20: {128, 4096},
+	} {
+		if got := queueLimitsFor(mib << 20); got != want {
+			t.Errorf("%d MiB of memory: %+v, want %+v", mib, got, want)
 		}
 	}
 }
@@ -57,7 +59,7 @@ func TestSendBufferHoldsFullQueue(t *testing.T) {
 	}
 }
 
-// fillSendBuffer writes a full queue to a non-blocking socket, a page at a time as the driver does.
+// fillSendBuffer writes the full queue of a small machine to a non-blocking socket, a page at a time as the driver does.
 func fillSendBuffer(t *testing.T, fd int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 16<<10) // like the sysctl; fails for a Unix socket
 	err := enlargeSendBuffer(fd)
