@@ -30,8 +30,8 @@ const (
 	memoryShare = 32
 	// maxQueueDepth is the number of requests that the driver can have in flight.
 	maxQueueDepth = 128
-	// minQueueDepth keeps small requests fast. A machine with little memory gets a smaller request size instead.
-	minQueueDepth = 12
+	// minQueueDepth keeps some requests in parallel. A machine with little memory gets a smaller request size instead.
+	minQueueDepth = 6
 	// minRequestKiB is the driver's own request size.
 	minRequestKiB = 128
 )

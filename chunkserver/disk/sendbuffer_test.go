@@ -25,7 +25,7 @@ func TestFailsInterruptedSends(t *testing.T) {
 func TestQueueLimits(t *testing.T) {
 	t.Parallel()
 	for mib, want := range map[uint64]queueLimits{
-		16: {12, 128}, 458: {14, 1024}, 961: {15, 2048}, 1950: {15, 4096}, 8 << 10: {64, 4096}, 16 << 10: {128, 4096}, 1 << 20: {128, 4096},
+		16: {6, 128}, 458: {7, 2048}, 961: {7, 4096}, 1950: {15, 4096}, 8 << 10: {64, 4096}, 16 << 10: {128, 4096}, 1 << 20: {128, 4096},
 	} {
 		if got := queueLimitsFor(mib << 20); got != want {
 			t.Errorf("%d MiB of memory: %+v, want %+v", mib, got, want)
