@@ -58,6 +58,10 @@ func TestFlipsWithOutages(t *testing.T) {
 				for range 40 {
 					r.step()
 				}
+				for range 4 {
+					r.cloneOrRepair()
+					r.step()
+				}
 				r.finish()
 			})
 		})
@@ -73,7 +77,7 @@ func pick[T any](rng *rand.Rand, from []T) T { return from[rng.IntN(len(from))] 
 
 func (r *trial) step() {
 	inSync, out := r.members(chunk.InSync), r.members(chunk.Out)
-	switch n := r.rng.IntN(23); {
+	switch n := r.rng.IntN(20); {
 	case n < 4:
 		r.writeOne()
 	case n < 6 && len(r.snapshots) < 3:
@@ -96,10 +100,6 @@ func (r *trial) step() {
 		r.bringBack(pick(r.rng, out))
 	case n < 19:
 		r.move()
-	case n == 20 && len(inSync) > 1 && len(r.snapshots) > 0:
-		r.clone(pick(r.rng, r.snapshots))
-	case n == 21 && len(inSync) > 1:
-		r.repairRepeatedly(inSync)
 	default:
 		r.lead(pick(r.rng, inSync))
 		r.checkReads()
@@ -118,6 +118,17 @@ func (r *trial) flip(members []chunk.ChunkserverID) {
 			r.t.Log("flip", how, "of", id, at)
 			r.corrupt(id, flips[how], at, version)
 		}
+	}
+}
+
+// cloneOrRepair takes one of the steps that need two members in sync.
+func (r *trial) cloneOrRepair() {
+	switch inSync := r.members(chunk.InSync); {
+	case len(inSync) < 2:
+	case len(r.snapshots) > 0 && r.rng.IntN(2) == 0:
+		r.clone(pick(r.rng, r.snapshots))
+	default:
+		r.repairRepeatedly(inSync)
 	}
 }
 

@@ -122,6 +122,7 @@ func TestMoveRepairsItsCopy(t *testing.T) {
 func TestSwapRefusesACorruptCopy(t *testing.T) {
 	movingTest(t, func(t *testing.T, m *moving) {
 		at, flipped := m.places[0], false
+		m.unreserve() // or the writer would return after the pause, and so prevent the swap
 		s := &moveStory{moving: m}
 		m.must(s.supervise("fast", func(point string) {
 			if point == "SwapMove" && !flipped {
