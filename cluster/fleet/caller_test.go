@@ -28,6 +28,9 @@ type caller struct {
 func (w *world) patrol() {
 	for _, c := range w.callers {
 		if c.under != nil && w.now-c.since > 15*time.Second {
+			if c.misdirected() {
+				w.stir() // its retry is a chore too
+			}
 			c.under.lost()
 		}
 	}
@@ -42,6 +45,11 @@ func (w *world) learn(copysets []chunk.Copyset, addresses map[chunk.ChunkserverI
 			c.under.lost()
 		}
 	}
+}
+
+// misdirected reports whether a caller waits for a former primary. Its timeout is a chore, which a lull would delay.
+func (c *caller) misdirected() bool {
+	return c.under != nil && int(c.copyset) < len(c.w.known) && c.at.address != c.w.addresses[c.w.known[c.copyset].Primary]
 }
 
 // rest notes that the caller has what it wanted, or wants it no more.

@@ -294,7 +294,7 @@ func (w *world) run(end time.Duration, stop func() bool) bool {
 // doze has time pass at once, at most until something is to happen, if there is a lull.
 func (w *world) doze(until time.Duration) bool {
 	if w.now-w.stirred < drowsiness || w.now < w.thawed || w.now-w.slept < w.chored ||
-		slices.ContainsFunc(w.callers, func(c *caller) bool { return c.asked >= 0 && w.now-c.asked < resumed }) {
+		slices.ContainsFunc(w.callers, func(c *caller) bool { return c.asked >= 0 && w.now-c.asked < resumed || c.misdirected() }) {
 		return false
 	}
 	if w.now-w.disturbed < resumed && slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.slow == hanging }) {
