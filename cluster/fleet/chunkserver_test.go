@@ -71,7 +71,7 @@ type directory struct {
 	space    int     // blocks that fit there
 	advanced bool    // has a format that old chunkservers don't know
 	scrub    scrub
-	forgot   bool // it was replaced by an older copy of itself
+	forgot   bool // a chunkserver has run on an older copy of it
 }
 
 // maxChunkservers is how many there are at most.

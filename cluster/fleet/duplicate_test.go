@@ -50,6 +50,7 @@ func (w *world) duplicate(cs *chunkserver, begin func(end func())) {
 		known := w.must(registration).(fsm.Chunkserver)
 		l.fleet.Register(l.time(), s, known, said)
 		w.logf("the copy of chunkserver %d is admitted", id)
+		cs.forgot = true // the copy lacks the writes since it was made
 		w.disturb()
 		l.ring()
 		l.later(lives, func() {

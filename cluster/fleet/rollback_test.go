@@ -85,7 +85,7 @@ func (l *leader) endIfUndetectable(next chunk.Copyset) {
 	}
 }
 
-// forgot reports whether a chunkserver's directory has ever been rolled back.
+// forgot reports whether a chunkserver has ever run on an older copy of its directory.
 func (w *world) forgot(id chunk.ChunkserverID) bool {
 	cs := w.byID(id)
 	return cs != nil && cs.forgot
