@@ -164,7 +164,7 @@ func (f *Fleet) Duplicate(now time.Time, said wire.Register) (news bool, err err
 // reported. The original may only be restarting, so the copy waits until that is down for long.
 func (f *Fleet) OlderCopy(now time.Time, said wire.Register) *Stranger {
 	cs := f.byStore(said.Store)
-	if cs.Address == said.Address || f.standing(now, cs.ID) == present || f.status(now, cs.ID).away || !f.outdated(cs.ID, endsOf(said), anyMember) {
+	if cs.Address == said.Address || f.standing(now, cs.ID) == present || f.standing(now, cs.ID) == away || !f.outdated(cs.ID, endsOf(said), anyMember) {
 		return nil
 	}
 	return &Stranger{Address: said.Address, Copies: said.Past.Copies, CopyOf: uint64(cs.ID)}

@@ -34,8 +34,6 @@ var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
-	"decide.go: if second == nil || m.State != chunk.Out {": "of four members seldom one contradicts itself: not all runs of 20,000 have that",
-
 	"task.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
 	"task.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
 	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                 "a connection is closed long before its gateway is lost, if that does not hang",
@@ -70,8 +68,6 @@ var untried = map[string]string{
 	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
 	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
-
-	"blocked.go: if after := o.nextState(next, m); after.State != chunk.InSync { // that report came from the former primary": "a completed resync is recorded before its primary is given up",
 
 	"chunkservers.go: if e.byKey[f.Key] == nil { // several directories may have been tried at one address": "no schedule has two rejected directories at one address",
 	"space.go: case percent >= fullPercent, percent >= spaciousPercent && e.isOpen(k):":                     unmeasured,

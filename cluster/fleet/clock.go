@@ -61,11 +61,11 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 	for i := range f.known {
 		id, before := f.known[i].ID, f.known[i].Away != 0
 		standing := f.standing(now, id)
-		away := standing == failed || standing == absent && before // an absent one keeps its previous status
-		if away {
+		down := standing >= failed || standing == absent && before // an absent one keeps its previous status
+		if down {
 			next.Away = append(next.Away, id)
 		}
-		due = due || away != before
+		due = due || down != before
 	}
 	a, period := &f.activity, min(tickPeriod, f.cfg.ReplaceAfter/ticks)
 	if a.applied == a.idleAt && len(next.Away) == 0 && next.Clock < a.deadline {

@@ -27,8 +27,11 @@ func TestBlockedReleasesCurrentAsLastResort(t *testing.T) {
 		config := testConfig("ioo")
 		config.Members[1].Current = true
 		o := outlook{chunkservers: seen(tt.chunkservers), reports: map[chunk.CopysetID]wire.Report{0: {Epoch: tt.reported, Backlogged: tt.backlogged}}}
-		o.chunkservers[2] = serverStatus{standing: failed, away: tt.away}
-		if next, released := o.releaseCurrent(config); released != tt.want || next.HasCurrent() == tt.want || !config.HasCurrent() {
+		o.chunkservers[2] = serverStatus{standing: either(tt.away, away, failed)}
+		r, next := o.measure(nil).roster(config), config
+		next.Members = slices.Clone(config.Members)
+		r.releaseCurrent(next)
+		if next.HasCurrent() == tt.want || !config.HasCurrent() {
 			t.Errorf("%s: %v follows %v", tt.name, next, config)
 		}
 	}
@@ -51,12 +54,12 @@ func TestBlockedKeepsCurrentInFullList(t *testing.T) {
 	t.Parallel()
 	config := testConfig("iooooooo")
 	for last := len(config.Members); last > 1; last-- {
-		if dropped := new(placement).overflow(config); !slices.Equal(dropped, []chunk.ChunkserverID{chunk.ChunkserverID(last)}) {
+		if dropped := (&roster{config: config}).overflow(); !slices.Equal(dropped, []chunk.ChunkserverID{chunk.ChunkserverID(last)}) {
 			t.Errorf("%v is dropped from %+v", dropped, config.Members)
 		}
 		config.Members[last-1].Current = true
 	}
-	if dropped := new(placement).overflow(config); dropped != nil {
+	if dropped := (&roster{config: config}).overflow(); dropped != nil {
 		t.Errorf("%v is dropped although it is current", dropped)
 	}
 }

@@ -78,6 +78,32 @@ func TestRemovedIsNotUnreachable(t *testing.T) {
 	}
 }
 
+// A member is cut off from both others, of which one is full. The copyset must continue from those two, so that
+// it can move the full replica to the spare drive.
+func TestCutOffBesideFullMember(t *testing.T) {
+	scenario(t, 3, func(w *world) {
+		w.beginOn(3, 1, 4, 1)
+		w.load(time.Minute, nil)
+		members := w.configs()[0].Members
+		isolated, full, third := w.byID(members[w.seed].Chunkserver), w.byID(members[(w.seed+1)%3].Chunkserver), w.byID(members[(w.seed+2)%3].Chunkserver)
+		cutFrom := func(other *chunkserver) {
+			w.cuts[way{isolated.index, other.index}]++
+			w.disturb()
+		}
+		cutFrom(third)
+		w.load(resumed, nil)
+		w.all(time.Minute, "change its primary", func(config chunk.Copyset) bool { return config.Primary == full.id })
+		w.partTime, full.alien = time.Hour, full.space // it stays, because the others need it, and its move takes long
+		w.load(resumed, nil)
+		cutFrom(full)
+		w.all(time.Minute, "continue", func(config chunk.Copyset) bool { return config.Member(isolated.id).State == chunk.Out })
+		w.endRebuildLimit(w.chunkservers[slices.IndexFunc(w.chunkservers, func(cs *chunkserver) bool { return cs != isolated && cs != full && cs != third })])
+		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool {
+			return writable(config) && !slices.ContainsFunc(fleet.InSync(config), func(m chunk.Member) bool { return m.Chunkserver == full.id })
+		})
+	})
+}
+
 // Three chunkservers cannot reach each other, but all reach a fourth. That one joins their copysets.
 // It must stay, or the others would be blocked again, and it would rejoin forever.
 func TestThreeApart(t *testing.T) {

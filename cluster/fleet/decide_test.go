@@ -36,15 +36,15 @@ func seen(how string) map[chunk.ChunkserverID]serverStatus {
 		case 'f':
 			chunkservers[id] = serverStatus{standing: failed}
 		case 'F':
-			chunkservers[id] = serverStatus{standing: present, incarnation: 1, full: true}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, space: full}
 		case 'C':
 			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}}
 		case 'c':
 			chunkservers[id] = serverStatus{standing: present, incarnation: 1, noResyncSpace: []chunk.CopysetID{0}, fitsWithoutHeadroom: []chunk.CopysetID{0}}
 		case 'H':
-			chunkservers[id] = serverStatus{standing: present, incarnation: 1, disk: diskStatus{busy: true, stalled: true, hung: true}}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, disk: hung}
 		case 'r':
-			chunkservers[id] = serverStatus{standing: present, incarnation: 1, inBackoff: true}
+			chunkservers[id] = serverStatus{standing: present, incarnation: 1, trust: inBackoff}
 		}
 	}
 	return chunkservers
@@ -161,6 +161,12 @@ func TestLagging(t *testing.T) {
 	}
 }
 
+// decide returns the next configuration of a single copyset, if it changes.
+func (o *outlook) decide(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+	next, v := o.measure([]chunk.Copyset{config}).decide(config)
+	return next, v == changed
+}
+
 // decided tells the next primary, and who is in sync; "" if all stays as it is.
 func (o *outlook) decided(config chunk.Copyset) string {
 	next, ok := o.decide(config)
@@ -195,8 +201,8 @@ func TestApart(t *testing.T) {
 		{"the last two miss each other", "iio", "ppf", missing{1: {2}, 2: {1}}, ""},
 		{"one that may be back is missed", "iii", "ppa", missing{1: {3}, 2: {3}}, ""},
 		{"one that may be back misses all", "iii", "app", missing{1: {2, 3}}, ""},
-		{"the last two miss each other, and a third one is there", "iio", "ppp", missing{1: {2}}, "1: 1 2"},
-		{"the last two miss each other, and one of them a third one", "iio", "ppp", missing{1: {2, 3}}, "2: 1 2"},
+		{"the last two miss each other, and a third one is there", "iio", "ppp", missing{1: {2}}, ""},
+		{"the last two miss each other, and one of them a third one", "iio", "ppp", missing{1: {2, 3}}, ""},
 		{"the last two and a third one miss each other", "iio", "ppp", missing{1: {2, 3}, 2: {3}}, ""},
 		{"the primary misses one that is out", "iio", "ppp", missing{1: {3}}, "2: 1 2"},
 		{"one that is out is missed by a secondary", "iio", "ppp", missing{2: {3}}, "1: 1 2"},
@@ -231,9 +237,7 @@ func TestSevered(t *testing.T) {
 		o := outlook{copies: copies, chunkservers: seen(tc.chunkservers)}
 		o.miss(1, 2)
 		if tc.severed {
-			first := o.chunkservers[1]
-			first.cutOff, first.severed = first.unreachable, first.unreachable
-			o.chunkservers[1] = first
+			o.chunkservers[1].links[2] = severed
 		}
 		pool := []chunk.Copyset{testConfig(tc.config)}
 		if changes, _ := o.plan(pool); planned(pool, changes) != tc.want {
@@ -242,10 +246,20 @@ func TestSevered(t *testing.T) {
 	}
 }
 
+func either[T any](first bool, a, b T) T {
+	if first {
+		return a
+	}
+	return b
+}
+
 // miss has a chunkserver say that it can't reach others.
 func (o *outlook) miss(id chunk.ChunkserverID, others ...chunk.ChunkserverID) {
 	n := o.chunkservers[id]
-	n.unreachable = append(slices.Clone(n.unreachable), others...)
+	n.links = maps.Clone(n.links)
+	for _, other := range others {
+		set(&n.links, other, parted)
+	}
 	o.chunkservers[id] = n
 }
 
@@ -257,9 +271,7 @@ func TestFullPrimaryBetweenTwo(t *testing.T) {
 	if next, _ := o.decide(testConfig("iii")); next.Member(1).State != chunk.Out {
 		t.Errorf("the others reach each other: %+v", next)
 	}
-	second := o.chunkservers[2]
-	second.unreachable = []chunk.ChunkserverID{3}
-	o.chunkservers[2] = second
+	o.miss(2, 3)
 	if next, ok := o.decide(testConfig("iii")); ok {
 		t.Errorf("the others don't reach each other: %+v", next)
 	}
@@ -491,16 +503,16 @@ func (w *walk) step() {
 
 // lead is a pass of the leader, to which each call succeeds with a chance.
 func (w *walk) lead(chance float64) {
-	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), suspects: make(map[copyID]chunk.Epoch)}
+	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), suspects: make(map[copyID]chunk.Epoch), behind: make(map[copyID]bool)}
 	for id, n := range w.chunkservers {
 		switch {
 		case n.up && w.rng.Float64() < chance:
-			o.chunkservers[id] = serverStatus{standing: present, incarnation: n.run, full: w.rng.IntN(8) == 0, inBackoff: w.rng.IntN(4) == 0}
+			o.chunkservers[id] = serverStatus{standing: present, incarnation: n.run, space: either(w.rng.IntN(8) == 0, full, tight), trust: either(w.rng.IntN(4) == 0, inBackoff, keepsUp)}
 			if w.rng.Float64() > chance && w.rng.IntN(2) == 0 {
 				o.miss(id, chunk.ChunkserverID(1+w.rng.IntN(walkers)))
 			}
 		case w.rng.IntN(2) == 0:
-			o.chunkservers[id] = serverStatus{standing: failed, away: w.rng.IntN(2) == 0} // or so it seems
+			o.chunkservers[id] = serverStatus{standing: either(w.rng.IntN(2) == 0, away, failed)} // or so it seems
 		}
 	}
 	report := wire.Report{Epoch: w.config.Epoch}
@@ -514,6 +526,7 @@ func (w *walk) lead(chance float64) {
 		if w.rng.Float64() > chance && w.rng.IntN(8) == 0 {
 			report.Suspects = append(report.Suspects, id) // wrongly, so that it has everything
 			o.suspects[copyID{w.config.ID, id}] = w.config.Epoch
+			o.behind[copyID{w.config.ID, id}] = isComplete(memberOf(w.config, id))
 		}
 	}
 	o.reports = map[chunk.CopysetID]wire.Report{w.config.ID: report}

@@ -77,20 +77,24 @@ type diskWatch struct {
 	strikes    int           // consecutive slow samples
 }
 
-// hangs reports whether a write has waited for so long that the disk counts as failed.
-func (d *diskWatch) hangs() bool { return d.stalled >= stalledAfter+hungAfter }
+// stall returns how long the disk keeps writes waiting.
+func (d *diskWatch) stall(now time.Time) stall {
+	switch {
+	case d.stalled >= stalledAfter+hungAfter:
+		return hung
+	case d.stalled >= stalledAfter:
+		return stalled
+	case now.Before(d.busyUntil):
+		return busy
+	}
+	return prompt
+}
 
 // slowDisk is the record of a disk that was found to be slow.
 type slowDisk struct {
 	latency, usual time.Duration // of its last slow sample, and of the other disks then
 	demotedUntil   time.Time
 	eviction       backoff
-}
-
-// diskStatus is the verdict on a disk.
-type diskStatus struct {
-	busy, stalled, hung bool
-	demoted, evicted    bool
 }
 
 // watchDisk records the disk counters of a session's latest heartbeat. before has those of the
@@ -115,10 +119,10 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 	case first, now.Sub(d.sampled) > sampleExpiry: // the counters may include old rounds
 		d.base, d.sampled, d.latency, d.strikes = load, now, 0, 0
 	case now.Sub(d.sampled) >= samplePeriod && rounds >= minRounds:
-		busy := load.Busy - d.base.Busy
+		took := load.Busy - d.base.Busy
 		syncs := rounds + (load.Bytes-d.base.Bytes)/syncBytes
 		reads := load.Reads - d.base.Reads + (load.ReadBytes-d.base.ReadBytes)/syncBytes
-		d.latency, d.perRequest = busy/time.Duration(syncs), busy/time.Duration(syncs+reads)
+		d.latency, d.perRequest = took/time.Duration(syncs), took/time.Duration(syncs+reads)
 		d.base, d.sampled = load, now
 		f.judgeDisk(now, s)
 	}
@@ -201,14 +205,16 @@ func (f *Fleet) evicting(now time.Time, id chunk.ChunkserverID) bool {
 	return false
 }
 
-// diskStatus returns the verdict on a present chunkserver's disk.
-func (f *Fleet) diskStatus(now time.Time, s *Session) diskStatus {
-	d := diskStatus{busy: now.Before(s.disk.busyUntil), stalled: s.disk.stalled >= stalledAfter, hung: s.disk.hangs()}
-	if record, slow := f.slowDisks[s.Chunkserver.ID]; slow {
-		d.demoted = now.Before(record.demotedUntil) || now.Before(record.eviction.ends.Add(demotion))
-		d.evicted = now.Before(record.eviction.ends)
+// speed returns the verdict on a chunkserver's disk.
+func (f *Fleet) speed(now time.Time, id chunk.ChunkserverID) speed {
+	switch record, slow := f.slowDisks[id]; {
+	case !slow:
+	case now.Before(record.eviction.ends):
+		return evicted
+	case now.Before(record.demotedUntil), now.Before(record.eviction.ends.Add(demotion)):
+		return demoted
 	}
-	return d
+	return normal
 }
 
 // lastingStall returns how long a disk has kept writes waiting, in one round or in consecutive stalled
@@ -220,42 +226,7 @@ func (s *Session) lastingStall() time.Duration {
 	return 0
 }
 
-// unreachable returns the peers that a chunkserver reports as silent, except those whose disks
-// explain their silence.
-func (f *Fleet) unreachable(now time.Time, s *Session) []chunk.ChunkserverID {
-	return slices.DeleteFunc(slices.Clone(s.Sign.Silent), func(id chunk.ChunkserverID) bool {
-		peer := f.sessions[id]
-		return peer != nil && (peer.disk.stalled >= stalledAfter || now.Before(peer.disk.busyUntil) && now.Sub(s.unreachable[id]) < maxBacklog)
-	})
-}
-
-// hangs reports whether a member has made no progress for so long that its disk counts as failed.
-func (o *outlook) hangs(config chunk.Copyset, id chunk.ChunkserverID) bool {
-	return o.hung[copyID{config.ID, id}] || o.chunkservers[id].disk.hung
-}
-
-// delays reports whether a member lags while the other in-sync members could continue faster
-// without it. If they are all busy too, taking it out would only add a resync to their load.
-func (o *outlook) delays(config chunk.Copyset, id chunk.ChunkserverID) bool {
-	return o.lags(config, id) && (o.hangs(config, id) || slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && m.Chunkserver != id && !o.chunkservers[m.Chunkserver].disk.busy
-	}))
-}
-
-// evictSlow takes an evicted disk out of a copyset in which two other members are in sync, present
-// and healthy. The disk stays if the in-sync members would otherwise shrink from several machines to one.
-func (o *outlook) evictSlow(config *chunk.Copyset) {
-	i := slices.IndexFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].disk.evicted
-	})
-	if i < 0 {
-		return
-	}
-	others := slices.DeleteFunc(InSync(*config), func(m chunk.Member) bool {
-		seen := o.chunkservers[m.Chunkserver]
-		return seen.disk.evicted || seen.standing != present || seen.full || o.lags(*config, m.Chunkserver)
-	})
-	if o.canContinue(others) && !o.losesSecondMachine(InSync(*config), others) {
-		config.Members[i].State = chunk.Out
-	}
+// explainsSilence reports whether a peer's disk explains why it has not answered pings since some time.
+func (d *diskWatch) explainsSilence(now, since time.Time) bool {
+	return d.stall(now) >= stalled || d.stall(now) == busy && now.Sub(since) < maxBacklog
 }

@@ -57,7 +57,7 @@ func TestBottleneckIsNotSlow(t *testing.T) {
 			sign.Disk.Busy += busy
 			sign.Disk.Bytes += bytes
 		})
-		if slow := b.statuses(b.now)[1].disk.demoted; slow != wantSlow {
+		if slow := b.statuses(b.now)[1].speed >= demoted; slow != wantSlow {
 			t.Errorf("with %d bytes per heartbeat, the disk is demoted: %v", bytes, slow)
 		}
 	}
@@ -83,7 +83,7 @@ func TestSlowDiskAmongNoisyOnes(t *testing.T) {
 			b.run(20*time.Second, others(10*time.Millisecond))
 			b.run(10*time.Second, others(15*time.Millisecond))
 		}
-		if got := b.statuses(b.now)[1].disk; got.evicted != want || got.demoted != want {
+		if got := b.statuses(b.now)[1].speed; got != either(want, evicted, normal) {
 			t.Errorf("at %v per sync: %+v", latency, got)
 		}
 	}
@@ -125,14 +125,13 @@ func TestSlowDiskUnderReads(t *testing.T) {
 		took             time.Duration
 		reads, readBytes uint64
 	}
-	healthy, demoted, evicted := diskStatus{}, diskStatus{demoted: true}, diskStatus{demoted: true, evicted: true}
 	for name, test := range map[string]struct {
 		first, others round
-		want          diskStatus
+		want          speed
 	}{
-		"random reads":              {round{130 * ms, 30, 0}, round{took: 8 * ms}, healthy},
-		"a backup":                  {round{200 * ms, 2, 32 << 20}, round{took: 8 * ms}, healthy},
-		"only the others read":      {round{took: 25 * ms}, round{25 * ms, 30, 0}, healthy},
+		"random reads":              {round{130 * ms, 30, 0}, round{took: 8 * ms}, normal},
+		"a backup":                  {round{200 * ms, 2, 32 << 20}, round{took: 8 * ms}, normal},
+		"only the others read":      {round{took: 25 * ms}, round{25 * ms, 30, 0}, normal},
 		"limps, and reads":          {round{300 * ms, 2, 0}, round{took: 8 * ms}, evicted},
 		"limps while all read":      {round{300 * ms, 2, 0}, round{24 * ms, 2, 0}, evicted},
 		"a slower kind of drive":    {round{took: 25 * ms}, round{took: ms / 5}, demoted},
@@ -159,7 +158,7 @@ func TestSlowDiskUnderReads(t *testing.T) {
 			sign.Disk.Reads += r.reads
 			sign.Disk.ReadBytes += r.readBytes
 		})
-		if got := b.statuses(b.now)[1].disk; got != test.want {
+		if got := b.statuses(b.now)[1].speed; got != test.want {
 			t.Errorf("%s: the verdict is %+v, want %+v", name, got, test.want)
 		}
 	}

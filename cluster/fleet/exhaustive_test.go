@@ -25,11 +25,13 @@ var (
 // maxStories bounds the failures that TestSmallCases prints.
 const maxStories = 5
 
-// The kinds of failure that TestSmallCases counts.
-var (
-	errVetoed     = errors.New("the guard vetoes the next step")
-	errEndangered = errors.New("data is endangered")
-)
+// errEndangered marks the failures that can lose data.
+var errEndangered = errors.New("data is endangered")
+
+// A veto is the failure of a case in which the guard drops a step. Its value is the rule.
+type veto string
+
+func (v veto) Error() string { return "the guard vetoes a step, because " + string(v) }
 
 // TestSmallCases checks the leader's decisions for every shape of a copyset, every replica count of its pool, and
 // every combination of a few faults (cases_test.go). In each case the leader decides until it has nothing left to
@@ -37,7 +39,7 @@ var (
 //
 //   - the guard and the metadata accept each step, and no sequence of steps cycles;
 //   - no step gives up the last replica that has every acknowledged write, or the last such replica that works;
-//   - no step removes the last copy of a block;
+//   - no step removes or overwrites any replica unless such a one works, and none removes the last copy of a block;
 //   - the copyset never serves from a replica that lacks an acknowledged write;
 //   - writes resume if a complete replica works, and reaches a second drive with room.
 //
@@ -48,34 +50,50 @@ func TestSmallCases(t *testing.T) {
 	if testing.Short() {
 		n = 1
 	}
-	var cases, failures, vetoed, endangered atomic.Int64
-	record := func(err error) {
-		cases.Add(1)
-		vetoed.Add(int64(count(errors.Is(err, errVetoed))))
-		endangered.Add(int64(count(errors.Is(err, errEndangered))))
-		if err != nil && failures.Add(1) <= maxStories {
-			t.Error(err)
-		}
-	}
+	var sum outcomes
 	sets := make(chan []fault)
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			k := newChecker()
 			for faults := range sets {
-				k.playAll(faults, record)
+				k.playAll(faults, func(err error) { sum.record(t, err) })
 			}
 		})
 	}
 	for faults := range faultSets(n) {
-		if failures.Load() >= maxStories && !*allCasesFlag {
+		if sum.failures.Load() >= maxStories && !*allCasesFlag {
 			break
 		}
 		sets <- faults
 	}
 	close(sets)
 	workers.Wait()
-	t.Logf("%d cases with up to %d faults: %d failed, %d with a veto, %d with data endangered", cases.Load(), n, failures.Load(), vetoed.Load(), endangered.Load())
+	t.Logf("%d cases with up to %d faults: %d fail, and %d endanger data; vetoes: %v", sum.cases.Load(), n, sum.failures.Load(), sum.endangered.Load(), sum.vetoes)
+}
+
+// outcomes counts the results of cases. It is safe for concurrent use.
+type outcomes struct {
+	cases, failures, endangered atomic.Int64
+
+	mu     sync.Mutex
+	vetoes map[veto]int
+}
+
+// record counts the result of a case, and prints the first failures.
+func (o *outcomes) record(t *testing.T, err error) {
+	o.cases.Add(1)
+	if err != nil && o.failures.Add(1) <= maxStories {
+		t.Error(err)
+	}
+	if errors.Is(err, errEndangered) {
+		o.endangered.Add(1)
+	}
+	if rule, ok := errors.AsType[veto](err); ok {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		set(&o.vetoes, rule, o.vetoes[rule]+1)
+	}
 }
 
 // A checker plays cases, one at a time.
@@ -127,7 +145,7 @@ func (k *checker) play(c smallCase) (steps []chunk.Copyset, err error) {
 			next, ok = r.decide()
 		}
 		if vetoes := r.fleet.Vetoes(rigTime); len(vetoes) > 0 {
-			return steps, fmt.Errorf("%w: %s", errVetoed, vetoes[0].Rule)
+			return steps, veto(vetoes[0].Rule)
 		}
 		if !ok {
 			err = r.checkResumed(c)
@@ -166,8 +184,8 @@ func (k *checker) checkStep(r *rig, next chunk.Copyset) error {
 		return fmt.Errorf("%w: the step gives up the last working replica that has every acknowledged write", errEndangered)
 	case had.block && !has.block:
 		return fmt.Errorf("%w: the step removes the last copy of a block", errEndangered)
-	case !had.complete && discardsReplica(before, next):
-		return fmt.Errorf("%w: the step removes or overwrites a replica, although it may be the best one left", errEndangered)
+	case !has.working && discardsReplica(before, next):
+		return fmt.Errorf("%w: the step removes or overwrites a replica, although no complete one works", errEndangered)
 	case r.serves() && !r.drives[next.Primary].complete:
 		return fmt.Errorf("%w: the copyset serves from a replica that lacks acknowledged writes", errEndangered)
 	}
@@ -266,8 +284,8 @@ func (r *rig) mayBeSecond(id chunk.ChunkserverID) bool {
 }
 
 // mayRelieve reports whether a drive could take the place of a full member beside holder. A copyset that serves
-// reads waits for a drive in good order, and keeps its second machine.
+// reads waits for a drive in good order that its primary reaches, and keeps its second machine.
 func (r *rig) mayRelieve(holder, id chunk.ChunkserverID) bool {
 	const unfit = isFull | isCramped | hasNoRoom | isSlow | isInBackoff | isDraining | isInMaintenance
-	return !r.has(id, unfit) && r.drives[id].machine != r.drives[holder].machine
+	return !r.has(id, unfit) && r.reach(r.config.Primary, id) && r.drives[id].machine != r.drives[holder].machine
 }

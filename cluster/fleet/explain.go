@@ -77,13 +77,13 @@ func (f *Fleet) Evictions(now time.Time, next []chunk.Copyset) (evictions []Evic
 func (f *Fleet) evidence(now time.Time, id chunk.ChunkserverID) string {
 	const precision = 10 * time.Microsecond
 	switch seen, s := f.last.chunkservers[id], f.sessions[id]; {
-	case seen.standing == failed && f.gone[id]:
+	case seen.standing >= failed && f.gone[id]:
 		return " (its port refuses connections)"
-	case seen.standing == failed:
+	case seen.standing >= failed:
 		return fmt.Sprintf(" (no heartbeat for %.1f s)", f.Silent(now, f.lastContact[id]).Seconds())
-	case seen.disk.stalled && s != nil:
+	case seen.disk >= stalled && s != nil:
 		return fmt.Sprintf(" (a write has waited for %.1f s)", s.disk.stalled.Seconds())
-	case seen.disk.evicted:
+	case seen.speed == evicted:
 		return fmt.Sprintf(" (%v per sync, other disks %v)", f.slowDisks[id].latency.Round(precision), f.slowDisks[id].usual.Round(precision))
 	}
 	return ""
@@ -119,7 +119,7 @@ func (o *outlook) change(before, next chunk.Copyset, id chunk.ChunkserverID) str
 		return "was restarted"
 	case next.Primary == id && before.Primary != id:
 		return "becomes primary"
-	case next.Primary != id && before.Primary == id && o.chunkservers[id].disk.demoted:
+	case next.Primary != id && before.Primary == id && o.chunkservers[id].speed >= demoted:
 		return "is no longer primary, as it has a slow disk"
 	case next.Primary != id && before.Primary == id && o.chunkservers[id].maintenance:
 		return "is no longer primary, as it is in maintenance"
@@ -138,35 +138,32 @@ func because(reason string) string {
 
 // unfitReason returns the most serious reason why a member is unfit for a copyset.
 func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID) string {
-	seen := o.chunkservers[id]
-	switch {
-	case seen.away:
+	switch m := o.judge(before, memberOf(before, id)); {
+	case m.standing == away:
 		return "has been down too long"
-	case seen.standing == failed:
+	case m.standing >= failed:
 		return "has failed"
-	case slices.Contains(o.reports[before.ID].Suspects, id):
-		return "lost acknowledged writes"
-	case o.behind[copyID{before.ID, id}]:
+	case m.data == outdated && !slices.Contains(o.reports[before.ID].Suspects, id):
 		return "has less than it once reported: its directory is an older copy, or its disk lost writes"
 	case o.suspects[copyID{before.ID, id}] != 0:
 		return "lost acknowledged writes"
-	case seen.full:
+	case m.space == full:
 		return "is full"
-	case !seen.holds(before.ID):
+	case m.room >= cramped:
 		return "has no space for a resync"
-	case o.hangs(before, id):
+	case m.disk == hung:
 		return "hangs"
-	case seen.disk.stalled:
+	case o.chunkservers[id].disk >= stalled:
 		return "has stalled on its disk"
-	case o.lags(before, id):
+	case m.disk == stalled:
 		return "is lagging"
 	case o.partitioned(next.Primary, id):
 		return fmt.Sprintf("and chunkserver %d can't reach each other", next.Primary)
-	case seen.disk.evicted:
+	case m.speed == evicted:
 		return "has a slow disk"
-	case slices.Contains(seen.incomplete, before.ID):
+	case slices.Contains(m.incomplete, before.ID):
 		return "has lost index records to corruption"
-	case seen.draining:
+	case m.draining:
 		return "is draining"
 	}
 	return ""

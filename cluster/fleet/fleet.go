@@ -36,13 +36,14 @@
 //
 // A chunkserver has failed if its port refuses connections, or if it has been silent for two
 // seconds of the current term (watch.go). Chunkservers also report unreachable peers, because one
-// that is partitioned from the others may still reach the leader. A pure function turns all this
-// into configurations (decide.go).
+// that is partitioned from the others may still reach the leader. All this forms an outlook
+// (outlook.go). A decision judges each member once (member.go), chooses the primary and the in-sync
+// members (failover.go), and then starts or ends the resyncs of the others (repair.go).
 //
 // When an out member returns, the primary resyncs it and reports when it is in sync. Of three
 // replicas, writes need two. If one of the last two is down, hung or partitioned for 15 seconds, the
 // other resyncs a second member, and writes are blocked until that completes. The one that was taken out
-// stays current meanwhile, and the copyset can continue from it (blocked.go). Of two replicas, either
+// stays current meanwhile, and the copyset can continue from it. Of two replicas, either
 // continues alone (replicas.go). Any other out member becomes the primary only if an operator accepts
 // the loss of the writes that it missed (loss.go).
 //

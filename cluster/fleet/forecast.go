@@ -41,8 +41,8 @@ func (c *Forecast) Without(leaving map[chunk.ChunkserverID]fsm.Removal) *Forecas
 	next := &Forecast{outlook{spans: c.outlook.spans, copies: c.outlook.copies}, maps.Clone(c.room)}
 	for id, seen := range c.outlook.chunkservers {
 		seen.removal, seen.draining = leaving[id]
-		seen.inBackoff, seen.unreachable = false, nil
-		seen.full = false // Move reports that as a lack of space
+		seen.trust, seen.links = keepsUp, nil
+		seen.space = min(seen.space, tight) // Move reports that as a lack of space
 		set(&next.outlook.chunkservers, id, seen)
 	}
 	next.outlook.measure(nil)

@@ -64,7 +64,7 @@ func guard(config, next chunk.Copyset, f facts) error {
 		case leads && f.lossAccepted: // the operator has accepted what it lacks
 		case enters && !takesOver && !known.synced:
 			return errUnsynced
-		case relied && known.behind, overwrites && f.members[next.Primary].behind:
+		case relied && known.behind, overwrites && f.members[next.Primary].behind, enters && !takesOver && f.members[config.Primary].behind:
 			return errBehind
 		case givenUp && was.Current && !soundStays && !known.behind && !known.lost:
 			return errCurrentLost
@@ -88,9 +88,3 @@ func memberOf(config chunk.Copyset, id chunk.ChunkserverID) chunk.Member {
 	}
 	return chunk.Member{}
 }
-
-// isComplete reports whether a configuration says that a member has every acknowledged write.
-func isComplete(m chunk.Member) bool { return m.State == chunk.InSync || m.Current }
-
-// isResyncing reports whether the primary overwrites a member's replica. A current member only catches up.
-func isResyncing(m chunk.Member) bool { return m.State == chunk.Syncing && !m.Current }

@@ -41,11 +41,11 @@ func (f *Fleet) takeOutIncomplete(now time.Time) (next []chunk.Copyset) {
 // false unless the copyset has all its replicas, and no other fault.
 func (o *outlook) withoutIncomplete(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	var intact, incomplete []chunk.ChunkserverID
-	for _, m := range config.Members {
-		switch seen := o.chunkservers[m.Chunkserver]; {
-		case m.State != chunk.InSync, seen.incarnation != m.Incarnation, !o.usable(config, m):
+	for _, listed := range config.Members {
+		switch m := o.judge(config, listed); {
+		case m.data != inSync, !m.sound(), m.incarnation != m.Incarnation:
 			return next, false
-		case slices.Contains(seen.incomplete, config.ID):
+		case slices.Contains(m.incomplete, config.ID):
 			incomplete = append(incomplete, m.Chunkserver)
 		default:
 			intact = append(intact, m.Chunkserver)

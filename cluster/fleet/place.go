@@ -91,11 +91,12 @@ func (f *Fleet) draft(p fsm.Pool, eligible func(chunk.ChunkserverID) bool) *Draf
 		if f.class(id) != p.Class || !eligible(id) {
 			continue
 		}
-		d.disks[id] = serverStatus{
-			standing: present, incarnation: s.Chunkserver.Incarnation, class: p.Class, host: s.Said.Host, zone: s.Said.Zone,
-			capacity:        f.space[id].capacityIn(c),
-			acceptsReplicas: s.Sign.Free >= (s.Sign.Used+s.Sign.Free)/headroomShare,
+		seen := serverStatus{standing: present, incarnation: s.Chunkserver.Incarnation, class: p.Class, host: s.Said.Host, zone: s.Said.Zone}
+		seen.capacity = f.space[id].capacityIn(c)
+		if s.Sign.Free >= (s.Sign.Used+s.Sign.Free)/headroomShare {
+			seen.space = ample
 		}
+		d.disks[id] = seen
 	}
 	return d
 }
@@ -135,7 +136,7 @@ func (f *Fleet) Grow(now time.Time, state *fsm.State) *Draft {
 	for id := range f.addresses {
 		seen := f.status(now, id)
 		disks[seen.class] += count(seen.standing == present && !seen.draining)
-		unsettled[seen.class] = unsettled[seen.class] || seen.standing != present && !seen.away
+		unsettled[seen.class] = unsettled[seen.class] || seen.standing != present && seen.standing != away
 	}
 	_, _, limit := state.NextRange()
 	for _, p := range f.pools {
@@ -201,7 +202,7 @@ func emptiest(ids []chunk.ChunkserverID, disks map[chunk.ChunkserverID]*disk, ch
 		if slices.Contains(chosen, d) {
 			continue
 		}
-		rank := [...]float64{float64(d.overlap(chosen)), float64(count(!d.acceptsReplicas)), d.fillWith(scramble(id, uint32(d.load)))}
+		rank := [...]float64{float64(d.overlap(chosen)), float64(count(d.space != ample)), d.fillWith(scramble(id, uint32(d.load)))}
 		if best == nil || slices.Compare(rank[:], least[:]) < 0 {
 			best, least = d, rank
 		}

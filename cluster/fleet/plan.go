@@ -13,42 +13,28 @@ import (
 const maxJoining = 4
 
 // plan returns the next configurations of the copysets that need one, and the number that are
-// blocked for lack of replicas. Failures are handled first (see decide). Idle copysets are then
+// blocked for lack of replicas. Failures are handled first (failover.go). Idle copysets are then
 // rearranged so that each has all its replicas, spread over the chunkservers of its class that are
 // staying, in proportion to their capacity.
 //
 // The plan depends only on the configurations and the outlook, so a new leader continues where the
 // last one stopped. Every optional move improves spread or balance, so moves terminate.
 func (o *outlook) plan(configs []chunk.Copyset) (changes []chunk.Copyset, waiting int) {
-	var stuck []chunk.Copyset
+	p := o.measure(configs)
 	resting := make([]chunk.Copyset, 0, len(configs))
 	for _, config := range configs {
-		next, ok := o.decide(config)
-		switch {
-		case ok:
+		switch next, v := p.decide(config); {
+		case v == changed:
+			p.book(config, next)
 			changes = append(changes, o.markCurrent(config, next))
-		case o.held(config) && !config.HasCurrent(), config.WriteMinimum() == 1 && countInSync(next) == 0:
+		case v == blocked:
 			waiting++
-		case o.stuck(config):
-			stuck = append(stuck, config)
-		case o.isIdle(config) && o.canLead(config.Primary):
+		case v == steady && o.isIdle(config):
 			resting = append(resting, config)
 		}
 	}
-	p := o.measure(configs)
-	for _, config := range stuck {
-		if next, ok := p.unblock(config); ok {
-			changes = append(changes, o.markCurrent(config, next))
-		} else {
-			waiting++
-		}
-	}
 	for _, config := range resting {
-		next, ok := p.nextStep(config)
-		if !ok && p.writesBlocked(config) {
-			next, ok = p.forceResync(config)
-		}
-		if ok {
+		if next, ok := p.nextStep(config); ok {
 			changes = append(changes, next)
 		}
 	}
@@ -67,11 +53,13 @@ func (o *outlook) isIdle(config chunk.Copyset) bool {
 }
 
 // mayReceive reports whether a chunkserver may receive replicas.
-func (s serverStatus) mayReceive() bool { return s.mayUnblock() && !s.inBackoff && !s.disk.evicted }
+func (s serverStatus) mayReceive() bool {
+	return s.mayUnblock() && s.trust < inBackoff && s.speed < evicted
+}
 
 // mayUnblock reports whether a chunkserver may receive a replica for which writes wait.
 func (s serverStatus) mayUnblock() bool {
-	return s.standing == present && !s.full && !s.draining && !(s.inBackoff && s.justLagged)
+	return s.standing == present && s.space < full && !s.draining && s.trust < justLagged
 }
 
 // placement tracks the load of each chunkserver while moves are planned.
@@ -85,6 +73,9 @@ type placement struct {
 	degraded  map[string]bool             // classes with a degraded copyset, which are not rebalanced
 	lowest    map[chunk.CopysetID]float64 // cache of lowestFill, by the first ID of each span
 	all       []disk                      // backs disks
+
+	judged     []member    // backs each roster
+	hindrances []hindrance // backs the result of roster.costs
 }
 
 // A disk is a chunkserver in a placement.
@@ -222,7 +213,7 @@ func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m 
 	accepted := misplaced && p.narrowingAccepted(config, p.machines(staying, d.id))
 	keepsTwo := p.machines(staying, d.id) >= min(redundant, p.machines(staying))
 	return [...]float64{
-		penalty(m.State == chunk.InSync), penalty(keepsTwo && p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.full), penalty(accepted),
+		penalty(m.State == chunk.InSync), penalty(keepsTwo && p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.space == full), penalty(accepted),
 		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(p.common(d, staying)), penalty(misplaced), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
@@ -240,58 +231,83 @@ func (p *placement) nextStep(config chunk.Copyset) (next chunk.Copyset, ok bool)
 		return next, true
 	}
 	if countInSync(config) < p.wanted(config) {
-		if next, ok = p.replaceOut(config); ok || !p.outOfSpace(config) {
+		if next, ok = p.restore(config); ok || !p.outOfSpace(config) {
 			return next, ok
 		}
 	}
-	inSync := config
+	live := config
 	if countInSync(config) < len(config.Members) {
-		inSync.Members = InSync(config)
+		live.Members = InSync(config)
 	}
-	move, ok := p.move(inSync)
+	move, ok := p.move(live)
 	if !ok || config.Member(move.to) != nil {
 		return next, false
 	}
+	next = p.join(config, move.to)
+	p.book(config, next)
 	p.release(config, move.from)
-	return p.join(config, move.to), true
+	return next, true
+}
+
+// restore starts the resync of a missing replica. It replaces an out member that cannot return. Otherwise, if the
+// copyset is on one disk, it uses an out member that is short of space.
+func (p *placement) restore(config chunk.Copyset) (next chunk.Copyset, ok bool) {
+	if next, ok = p.replaceOut(config); ok {
+		p.book(config, next)
+		return next, true
+	}
+	if countInSync(config) >= config.Redundancy() {
+		return next, false
+	}
+	r, next := p.roster(config), config
+	next.Members = slices.Clone(config.Members)
+	return next, r.forceResync(next)
 }
 
 // outOfSpace reports whether a full member makes the writes of a degraded copyset fail, and waiting will not
 // end that. It waits for a member that is down, until that returns or is due to be replaced.
 func (o *outlook) outOfSpace(config chunk.Copyset) bool {
-	full := func(m chunk.Member) bool { return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].full }
+	isFull := func(m chunk.Member) bool {
+		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].space == full
+	}
 	expected := func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]
-		return seen.standing != present && (!seen.away || seen.maintenance)
+		return seen.standing != present && (seen.standing < away || seen.maintenance)
 	}
-	return slices.ContainsFunc(config.Members, full) && !slices.ContainsFunc(config.Members, expected)
+	return slices.ContainsFunc(config.Members, isFull) && !slices.ContainsFunc(config.Members, expected)
 }
 
-// join adds newcomer to a copyset, replacing the given out members.
+// join adds newcomer to a copyset as a syncing member, replacing the given out members.
 func (p *placement) join(config chunk.Copyset, newcomer chunk.ChunkserverID, instead ...chunk.ChunkserverID) chunk.Copyset {
-	for _, id := range instead {
-		p.release(config, id)
-	}
-	config.Members = append(without(config.Members, instead), p.admit(config, newcomer))
+	m := chunk.Member{Chunkserver: newcomer, Incarnation: p.disk(newcomer).incarnation, State: chunk.Syncing}
+	config.Members = append(without(config.Members, instead), m)
 	return config
 }
 
-// admit counts a new replica on newcomer and returns it as a syncing member.
-func (p *placement) admit(config chunk.Copyset, newcomer chunk.ChunkserverID) chunk.Member {
-	d := p.disk(newcomer)
-	d.load += p.span(config.ID).weight
-	p.countResync(config, d)
-	return chunk.Member{Chunkserver: newcomer, Incarnation: d.incarnation, State: chunk.Syncing}
+// book updates the loads for the members that join or leave in a step.
+func (p *placement) book(config, next chunk.Copyset) {
+	for _, m := range config.Members {
+		if next.Member(m.Chunkserver) == nil {
+			p.release(config, m.Chunkserver)
+		}
+	}
+	for _, m := range next.Members {
+		if config.Member(m.Chunkserver) == nil {
+			d := p.disk(m.Chunkserver)
+			d.load += p.span(config.ID).weight
+			p.countResync(next, d)
+		}
+	}
 }
 
 // leave removes the surplus members.
 func (p *placement) leave(config chunk.Copyset, surplus []chunk.ChunkserverID) chunk.Copyset {
-	staying := config
+	r, staying := p.roster(config), config
 	staying.Members = slices.Clone(config.Members)
 	for _, id := range surplus {
 		staying.Member(id).State = chunk.Out
 	}
-	config.Primary = p.successor(staying)
+	config.Primary = r.successor(staying)
 	config.Members = without(config.Members, surplus)
 	return config
 }
@@ -397,7 +413,7 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 					if _, known := reached[m.Chunkserver]; known || m.State != chunk.InSync {
 						continue
 					}
-					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.maintenance || seen.slow || seen.disk.demoted || o.missing(config, m.Chunkserver) > 0 {
+					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.maintenance || seen.trust >= laggedOften || seen.speed >= demoted || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

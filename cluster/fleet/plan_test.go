@@ -43,7 +43,6 @@ func planned(pool, changes []chunk.Copyset) string {
 
 func TestPlan(t *testing.T) {
 	t.Parallel()
-	const away, draining = 'A', 'D'
 	for _, tc := range []struct {
 		name         string
 		config       string // see testConfig
@@ -96,11 +95,11 @@ func TestPlan(t *testing.T) {
 			for i, c := range tc.chunkservers {
 				id := chunk.ChunkserverID(i + 1)
 				switch c {
-				case away:
-					o.chunkservers[id] = serverStatus{standing: failed, overdue: true, away: true}
+				case 'A':
+					o.chunkservers[id] = serverStatus{standing: away}
 				case 'O':
-					o.chunkservers[id] = serverStatus{standing: failed, overdue: true}
-				case draining:
+					o.chunkservers[id] = serverStatus{standing: overdue}
+				case 'D':
 					o.chunkservers[id] = serverStatus{standing: present, incarnation: 1, draining: true}
 				}
 			}
@@ -119,7 +118,7 @@ func sharing() ([]chunk.Copyset, *outlook) {
 	pool := place(registered(3))
 	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for id := range chunk.ChunkserverID(4) {
-		o.chunkservers[id+1] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), acceptsReplicas: true}
+		o.chunkservers[id+1] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (id + 1)), space: ample}
 	}
 	return pool, o
 }
@@ -145,7 +144,7 @@ func TestAFewCopiesAreMovedAtATime(t *testing.T) {
 	}
 	out := &pool[62].Members[1]
 	out.State = chunk.Out
-	o.chunkservers[out.Chunkserver] = serverStatus{standing: present, incarnation: out.Incarnation, inBackoff: true}
+	o.chunkservers[out.Chunkserver] = serverStatus{standing: present, incarnation: out.Incarnation, trust: inBackoff}
 	if n := count(); n != 0 {
 		t.Errorf("%d copies are moved while one is missing", n)
 	}
@@ -288,7 +287,7 @@ func TestPrimariesAreSharedByChains(t *testing.T) {
 	pool := []chunk.Copyset{led(0, 1, 2, 3), led(1, 1, 2, 3), led(2, 2, 3, 4), led(3, 3, 2, 4)}
 	_, o := sharing()
 	for id, n := range o.chunkservers {
-		n.acceptsReplicas = false // nothing is moved
+		n.space = tight // nothing is moved
 		o.chunkservers[id] = n
 	}
 	changes, _ := o.plan(pool)
@@ -304,7 +303,7 @@ func TestPrimariesAreSharedByChains(t *testing.T) {
 	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is to leave: %s", got)
 	}
-	o.chunkservers[4] = serverStatus{standing: present, incarnation: 400, slow: true}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 400, trust: laggedOften}
 	if got := planned(pool, o.balancePrimaries(pool)); got != "" {
 		t.Errorf("planned for one that is slow: %s", got)
 	}
@@ -365,7 +364,7 @@ func newPark(t *testing.T, rng *rand.Rand, state *fsm.FSM, round int) *park {
 	for i := range byte(3 + rng.IntN(10)) {
 		p.do(fsm.RegisterChunkserver{Store: uuid.NewSHA1(uuid.Nil, []byte{i}), Address: "n"})
 		machine := rng.IntN(machines)
-		n := &serverStatus{standing: present, incarnation: 1, acceptsReplicas: true, host: fmt.Sprint("m", machine)}
+		n := &serverStatus{standing: present, incarnation: 1, space: ample, host: fmt.Sprint("m", machine)}
 		if zones > 0 {
 			n.zone = fmt.Sprint("z", machine%zones)
 		}
@@ -399,19 +398,18 @@ func (p *park) happen() {
 	case 1:
 		n.standing = failed
 	case 2:
-		n.standing, n.away = failed, true
+		n.standing = away
 	case 3:
 		n.incarnation++
-		n.standing, n.away = present, false
+		n.standing = present
 	case 4:
-		n.full = !n.full
-		n.acceptsReplicas = !n.full
+		n.space = either(n.space == full, ample, full)
 	case 5:
 		n.draining = !n.draining
 	case 6:
-		n.unreachable = []chunk.ChunkserverID{chunk.ChunkserverID(1 + (i+1+p.rng.IntN(all-1))%all)} // not itself
+		n.links = map[chunk.ChunkserverID]partition{chunk.ChunkserverID(1 + (i+1+p.rng.IntN(all-1))%all): parted} // not itself
 	default:
-		n.standing, n.away, n.unreachable = present, false, nil
+		n.standing, n.links = present, nil
 	}
 }
 
@@ -420,7 +418,6 @@ func (p *park) happen() {
 func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), reports: make(map[chunk.CopysetID]wire.Report)}
 	for id, n := range p.chunkservers {
-		n.overdue = n.away
 		o.chunkservers[id] = *n
 	}
 	for _, config := range p.sets {
@@ -444,14 +441,14 @@ func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 			before := InSync(p.sets[config.ID])
 			for _, m := range before {
 				if next := config.Member(m.Chunkserver); len(InSync(config)) < min(len(before), copies) && (next == nil || next.State != chunk.InSync) &&
-					p.chunkservers[m.Chunkserver].standing == present && !p.chunkservers[m.Chunkserver].full && !o.partitioned(config.Primary, m.Chunkserver) && !o.partitioned(p.sets[config.ID].Primary, m.Chunkserver) {
+					p.chunkservers[m.Chunkserver].standing == present && p.chunkservers[m.Chunkserver].space < full && !o.partitioned(config.Primary, m.Chunkserver) && !o.partitioned(p.sets[config.ID].Primary, m.Chunkserver) {
 					p.t.Fatalf("chunkserver %d left too early: %+v after %+v", m.Chunkserver, config, p.sets[config.ID])
 				}
 			}
 			if len(InSync(config)) < min(len(before), fsm.MinInSync) {
 				p.parts++
 				for _, m := range before {
-					if config.Member(m.Chunkserver).State != chunk.InSync && !p.chunkservers[m.Chunkserver].away {
+					if config.Member(m.Chunkserver).State != chunk.InSync && p.chunkservers[m.Chunkserver].standing != away {
 						p.t.Fatalf("too few in sync: %+v after %+v", config, p.sets[config.ID])
 					}
 				}
@@ -468,28 +465,24 @@ func (p *park) pass(chance float64) (changes []chunk.Copyset) {
 func (p *park) settle() {
 	good := 0
 	for _, n := range p.chunkservers {
-		n.unreachable = nil
-		if n.standing != present || n.full || n.draining {
-			n.standing = present
-			n.away = false
-		}
+		n.standing, n.links = present, nil
 	}
 	// One of a copyset's last two members must be back before it can leave.
 	p.rest()
 	for _, id := range p.rng.Perm(len(p.chunkservers)) {
 		n := p.chunkservers[chunk.ChunkserverID(id+1)]
 		if good < copies {
-			n.full, n.draining, n.acceptsReplicas = false, false, true
+			n.space, n.draining = ample, false
 		}
-		if !n.full && !n.draining {
+		if n.space < full && !n.draining {
 			good++
 		}
 	}
 	p.rest()
 	lost := p.rng.IntN(min(good-copies, copies-1) + 1) // at once, of which no copyset has all members
 	for id := range len(p.chunkservers) {              // in order, so that a seed tells all
-		if n := p.chunkservers[chunk.ChunkserverID(id+1)]; lost > 0 && !n.full && !n.draining {
-			n.standing, n.away = failed, true
+		if n := p.chunkservers[chunk.ChunkserverID(id+1)]; lost > 0 && n.space < full && !n.draining {
+			n.standing = away
 			lost--
 		}
 	}
@@ -528,7 +521,7 @@ func (p *park) check() {
 			p.t.Fatalf("copies are missing, or too many, in %+v of %s", config, p.describe())
 		}
 		for _, m := range config.Members {
-			if p.chunkservers[m.Chunkserver].full && len(hosts) == redundant {
+			if p.chunkservers[m.Chunkserver].space == full && len(hosts) == redundant {
 				return // it stays for the second machine, so neither spread nor shares can be ideal
 			}
 			if !p.chunkservers[m.Chunkserver].mayReceive() {
@@ -568,7 +561,7 @@ func TestCrowded(t *testing.T) {
 	for _, roomy := range []bool{false, true} {
 		o := outlook{copies: copies, chunkservers: seen("ppCp")}
 		n := o.chunkservers[4]
-		n.acceptsReplicas = roomy
+		n.space = either(roomy, ample, tight)
 		o.chunkservers[4] = n
 		changes, _ := o.plan([]chunk.Copyset{testConfig("iio")})
 		if moved := len(changes) == 1 && changes[0].Member(3) == nil && changes[0].Member(4).State == chunk.Syncing; moved != roomy || !moved && len(changes) > 0 {
@@ -623,9 +616,9 @@ func TestBlockedCopysetOvertakesRebuilds(t *testing.T) {
 	t.Parallel()
 	o := outlook{copies: copies, chunkservers: seen("ppfpf")}
 	for _, id := range []chunk.ChunkserverID{3, 5} {
-		o.chunkservers[id] = serverStatus{standing: failed, overdue: true, away: true}
+		o.chunkservers[id] = serverStatus{standing: away}
 	}
-	o.chunkservers[2] = serverStatus{standing: present, incarnation: 1, full: true}
+	o.chunkservers[2] = serverStatus{standing: present, incarnation: 1, space: full}
 	var pool []chunk.Copyset
 	for i := range chunk.CopysetID(maxJoining + 1) {
 		config := testConfig("iios")
@@ -649,7 +642,7 @@ func TestSurplusKeepsSecondMachine(t *testing.T) {
 	for i, host := range []string{"a", "a", "a", "b"} {
 		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, incarnation: 1, host: host}
 	}
-	o.chunkservers[4] = serverStatus{standing: present, incarnation: 1, host: "b", unreachable: []chunk.ChunkserverID{2}}
+	o.chunkservers[4] = serverStatus{standing: present, incarnation: 1, host: "b", links: map[chunk.ChunkserverID]partition{2: parted}}
 	pool := []chunk.Copyset{testConfig("iiii")}
 	pool[0].SetReplicaCount(2)
 	changes, _ := o.plan(pool)

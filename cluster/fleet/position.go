@@ -196,24 +196,6 @@ func (f *Fleet) allBehind() (behind map[copyID]bool) {
 	return behind
 }
 
-// isBehind reports whether a member was behind when the outlook was taken.
-func (o *outlook) isBehind(config chunk.Copyset, m chunk.Member) bool {
-	return o.behind[copyID{config.ID, m.Chunkserver}]
-}
-
-// hasBehind reports whether any member of a copyset is behind.
-func (o *outlook) hasBehind(config chunk.Copyset) bool {
-	return len(o.behind) > 0 && slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return o.isBehind(config, m) })
-}
-
-// held reports whether a copyset has a member that is behind, and no current one that is present.
-// Any of its replicas may then be the best one left, so none is resynced or removed.
-func (o *outlook) held(config chunk.Copyset) bool {
-	return o.hasBehind(config) && !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && !o.isBehind(config, m) && o.canLead(m.Chunkserver)
-	})
-}
-
 // carrySuspects records the suspects of the next configurations. A suspect that stays in sync remains one,
 // although the next primary may never report it. A replica that is taken out for being behind becomes one,
 // because its disk may have lost writes and its data may still be needed.
@@ -222,7 +204,7 @@ func (f *Fleet) carrySuspects(next []chunk.Copyset) {
 		before := f.copysets[config.ID]
 		for _, m := range before.Members {
 			after := config.Member(m.Chunkserver)
-			if f.last.isBehind(config, m) && after != nil && (after.State == chunk.Out || f.suspected(before, m)) {
+			if f.last.behind[copyID{config.ID, m.Chunkserver}] && after != nil && (after.State == chunk.Out || f.suspected(before, m)) {
 				f.everSuspect[m.Chunkserver] = true
 				f.suspects[copyID{config.ID, m.Chunkserver}] = config.Epoch
 			}

@@ -41,9 +41,9 @@ func (p *placement) needsReplacement(config chunk.Copyset, id chunk.ChunkserverI
 	switch seen := p.chunkservers[id]; {
 	case p.postponed(config, id):
 		return false
-	case countInSync(config) == 1 && p.severed(config.Primary, id):
+	case countInSync(config) == 1 && p.partition(config.Primary, id) == severed:
 		return true // writes would stay on one disk for as long as the partition lasts
-	case seen.away, seen.draining, p.mayChangeClass(config, id):
+	case seen.standing == away, seen.draining, p.mayChangeClass(config, id):
 		return true
 	}
 	return p.lacksSpace(config, id) && p.hasSpaceFor(config, id)
@@ -51,14 +51,15 @@ func (p *placement) needsReplacement(config chunk.Copyset, id chunk.ChunkserverI
 
 // lacksSpace reports whether a member's chunkserver has no space for its replica.
 func (o *outlook) lacksSpace(config chunk.Copyset, id chunk.ChunkserverID) bool {
-	return !o.chunkservers[id].holds(config.ID)
+	seen := o.chunkservers[id]
+	return o.room(config.ID, id, &seen) >= cramped
 }
 
 // hasSpaceFor reports whether another chunkserver should take a replica that does not fit on member id.
 // Unless that member is full, the other must have ample space, or the replica might be passed on again.
 func (p *placement) hasSpaceFor(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	to, ok := p.bestCandidate(config, id)
-	if !ok || p.refuses(to, config.ID) || !p.chunkservers[to].acceptsReplicas && !p.chunkservers[id].full {
+	if !ok || p.refuses(to, config.ID) || p.chunkservers[to].space != ample && p.chunkservers[id].space != full {
 		return false
 	}
 	return !p.mustRation(config, id, to)
@@ -75,13 +76,13 @@ func (p *placement) mustRation(config chunk.Copyset, from, to chunk.ChunkserverI
 // awaitsMachine reports whether a copyset with two in-sync members should wait, instead of adding
 // newcomer on the machine of one of them, because a chunkserver elsewhere is unavailable only briefly.
 func (p *placement) awaitsMachine(config chunk.Copyset, newcomer chunk.ChunkserverID) bool {
-	inSync := InSync(config)
-	if len(inSync) < redundant || !p.sharesHost(newcomer, inSync) {
+	live := InSync(config)
+	if len(live) < redundant || !p.sharesHost(newcomer, live) {
 		return false
 	}
 	return slices.ContainsFunc(p.all, func(d disk) bool {
-		returns := !d.mayReceive() && !d.away && !d.draining && !d.full && !p.refuses(d.id, config.ID)
-		return returns && d.class == p.span(config.ID).class && config.Member(d.id) == nil && !p.sharesHost(d.id, inSync)
+		returns := !d.mayReceive() && d.standing < away && !d.draining && d.space < full && !p.refuses(d.id, config.ID)
+		return returns && d.class == p.span(config.ID).class && config.Member(d.id) == nil && !p.sharesHost(d.id, live)
 	})
 }
 

@@ -31,7 +31,10 @@ const (
 // copyset no longer depends on them.
 func (o *outlook) lowerCount(config chunk.Copyset) (next chunk.Copyset, ok bool) {
 	wanted := o.wanted(config)
-	if wanted >= config.ReplicaCount() || config.HasCurrent() && !o.usable(config, *config.Member(config.Primary)) {
+	if wanted >= config.ReplicaCount() {
+		return config, false
+	}
+	if primary := o.judge(config, memberOf(config, config.Primary)); config.HasCurrent() && !primary.sound() {
 		return config, false
 	}
 	config.SetReplicaCount(wanted)
@@ -49,44 +52,23 @@ func (o *outlook) raiseCount(config chunk.Copyset) (next chunk.Copyset, ok bool)
 	return config, true
 }
 
-// continueAlone picks the in-sync member that continues when no two can continue together. It takes
-// out the members that hang or that this one cannot reach.
-func (o *outlook) continueAlone(config *chunk.Copyset) {
-	hangs := func(id chunk.ChunkserverID) bool { return o.hangs(*config, id) }
-	survivor := config.Primary
-	for _, m := range InSync(*config) {
-		id := m.Chunkserver
-		if !hangs(id) && (hangs(survivor) || o.partitioned(survivor, id) && o.precedence[id] < o.precedence[survivor]) {
-			survivor = id
-		}
-	}
-	if hangs(survivor) {
-		return
-	}
-	config.Primary = survivor
-	for i := range config.Members {
-		if m := &config.Members[i]; m.State == chunk.InSync && (hangs(m.Chunkserver) || o.partitioned(survivor, m.Chunkserver)) {
-			m.State = chunk.Out
-		}
-	}
-}
-
 // canJoin reports whether a new member would reach the members that it needs.
 func (o *outlook) canJoin(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	return !o.partitioned(config.Primary, id) && !o.splits(config, id)
 }
 
 // splits reports whether a chunkserver is partitioned from an in-sync member of a copyset with a write
-// minimum of one. If a move left only those two, one would be taken out.
+// minimum of one. If a move left only those two, one would be taken out. A full member does not count, because
+// it is the one that leaves.
 func (o *outlook) splits(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	return config.WriteMinimum() == 1 && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && o.partitioned(m.Chunkserver, id)
+		return m.State == chunk.InSync && o.partitioned(m.Chunkserver, id) && o.chunkservers[m.Chunkserver].space < full
 	})
 }
 
 // hung returns the replicas that their primaries have reported as lagging for hungAfter, without
 // interruption.
-func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) (hung map[copyID]bool) {
+func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) (replicas map[copyID]bool) {
 	if now.Sub(f.stallsSeen) >= stalledAfter {
 		f.stalls = nil // a replica may have made progress and lagged again since
 	}
@@ -100,12 +82,12 @@ func (f *Fleet) hung(now time.Time, reports map[chunk.CopysetID]wire.Report) (hu
 			c := copyID{r.Copyset, id}
 			set(&stalls, c, cmp.Or(f.stalls[c], now))
 			if f.Silent(now, stalls[c]) >= hungAfter {
-				set(&hung, c, true)
+				set(&replicas, c, true)
 			}
 		}
 	}
 	f.stalls = stalls
-	return hung
+	return replicas
 }
 
 // rankSurvivors numbers the chunkservers in the order in which they survive a partition. It returns
@@ -120,14 +102,14 @@ func (o *outlook) rankSurvivors(configs []chunk.Copyset) map[chunk.ChunkserverID
 	if len(partitions) == 0 {
 		return nil
 	}
-	cutOff := make(map[string]map[string]bool) // by machine
+	unreached := make(map[string]map[string]bool) // by machine
 	for id, others := range partitions {
 		host := o.chunkservers[id].host
-		if cutOff[host] == nil {
-			cutOff[host] = make(map[string]bool)
+		if unreached[host] == nil {
+			unreached[host] = make(map[string]bool)
 		}
 		for _, other := range others {
-			cutOff[host][o.chunkservers[other].host] = true
+			unreached[host][o.chunkservers[other].host] = true
 		}
 	}
 	sole := make(map[string]int) // by machine
@@ -138,7 +120,7 @@ func (o *outlook) rankSurvivors(configs []chunk.Copyset) map[chunk.ChunkserverID
 	}
 	order := slices.SortedFunc(maps.Keys(partitions), func(a, b chunk.ChunkserverID) int {
 		at, bt := o.chunkservers[a].host, o.chunkservers[b].host
-		return cmp.Or(len(cutOff[at])-len(cutOff[bt]), sole[bt]-sole[at], cmp.Compare(at, bt), cmp.Compare(a, b))
+		return cmp.Or(len(unreached[at])-len(unreached[bt]), sole[bt]-sole[at], cmp.Compare(at, bt), cmp.Compare(a, b))
 	})
 	precedence := make(map[chunk.ChunkserverID]int, len(order))
 	for i, id := range order {

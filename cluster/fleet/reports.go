@@ -47,6 +47,19 @@ func (r backoff) slow(now time.Time) bool {
 	return r.length > minBackoff && now.Sub(r.ends) < backoffExpiry
 }
 
+// trust returns how far a chunkserver with this backoff is trusted to keep up.
+func (r backoff) trust(now time.Time) trust {
+	switch {
+	case now.Before(r.ends) && now.Sub(r.failed) < blockedBackoff:
+		return justLagged
+	case now.Before(r.ends):
+		return inBackoff
+	case r.slow(now):
+		return laggedOften
+	}
+	return keepsUp
+}
+
 // copyID identifies one replica.
 type copyID struct {
 	copyset chunk.CopysetID
@@ -121,10 +134,10 @@ func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
 func (f *Fleet) observe(now time.Time) (changed bool) {
 	o, classes := &f.last, f.classes()
 	reports := f.reports(now) // first, because it updates the backoffs
-	refused, hung := f.refused(now), f.hung(now, reports)
-	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.hung, hung)
+	refused, stalls := f.refused(now), f.hung(now, reports)
+	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.hung, stalls)
 	changed = changed || o.format8 != f.format8
-	o.reports, o.refused, o.hung, o.format8 = reports, refused, hung, f.format8
+	o.reports, o.refused, o.hung, o.format8 = reports, refused, stalls, f.format8
 	if !maps.Equal(o.suspects, f.suspects) {
 		o.suspects, changed = maps.Clone(f.suspects), true
 	}
@@ -133,9 +146,9 @@ func (f *Fleet) observe(now time.Time) (changed bool) {
 		o.spans, changed = append(o.spans[:0], spans...), true
 	}
 	for id := range f.addresses {
-		seen, space := f.status(now, id), f.space[id]
+		seen, d := f.status(now, id), f.space[id]
 		c := classes.of(seen.class)
-		seen.capacity, seen.withheld = space.capacityIn(c), space.withheld(now, f.sessions[id], c)
+		seen.capacity, seen.withheld = d.capacityIn(c), d.withheld(now, f.sessions[id], c)
 		if before, known := o.chunkservers[id]; !known || !before.equal(&seen) {
 			o.chunkservers[id], changed = seen, true
 		}

@@ -27,16 +27,16 @@ func TestSuspects(t *testing.T) {
 		suspects             []chunk.ChunkserverID
 		want                 string // the states that members go through
 	}{
-		{"a secondary, and the third was late", "iio", "ppp", []chunk.ChunkserverID{2}, "ios ioi isi iii"},
+		{"a secondary, and the third was late", "iio", "ppp", []chunk.ChunkserverID{2}, "ios isi iii"},
 		{"a secondary, and the third is away", "iio", "ppf", []chunk.ChunkserverID{2}, "ios iso iio"},
 		{"a secondary, and the third may be back", "iio", "ppa", []chunk.ChunkserverID{2}, "ios"},
-		{"the primary, and the third was late", "iio", "ppp", []chunk.ChunkserverID{1}, "ois oii sii iii"},
+		{"the primary, and the third was late", "iio", "ppp", []chunk.ChunkserverID{1}, "ois sii iii"},
 		{"a secondary of three", "iii", "ppp", []chunk.ChunkserverID{2}, "ioi isi iii"},
 		{"both secondaries", "iii", "ppp", []chunk.ChunkserverID{2, 3}, "ioi iso iis iii"},
 		{"a secondary, and the other is away", "iii", "ppf", []chunk.ChunkserverID{2}, "ioi"},
 		{"a secondary that is away", "iio", "pfp", []chunk.ChunkserverID{2}, "ios ioi"},
 		{"a secondary, and the primary may be back", "iio", "app", []chunk.ChunkserverID{2}, ""},
-		{"the only one in sync", "ioo", "ppp", []chunk.ChunkserverID{1}, "iss"},
+		{"the only one in sync", "ioo", "ppp", []chunk.ChunkserverID{1}, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
@@ -66,6 +66,7 @@ func TestSuspects(t *testing.T) {
 				o := outlook{copies: copies, chunkservers: seen(tc.chunkservers)}
 				f.sessions = map[chunk.ChunkserverID]*Session{config.Primary: {Sign: wire.Heartbeat{Reports: []wire.Report{told(config, o.chunkservers, tc.suspects)}}}}
 				o.reports, o.suspects = f.reports(now), f.suspects
+				o.behind = f.allBehind()
 				changes, _ := o.plan([]chunk.Copyset{config})
 				if len(changes) == 0 {
 					break
@@ -218,6 +219,7 @@ func TestDiskThatFillsAgainAndAgain(t *testing.T) {
 	say(true)
 	say(false)
 	o := outlook{copies: copies, chunkservers: seen("pfp"), refused: f.refused(now)}
+	o.chunkservers[2] = serverStatus{standing: away}
 	if next, _ := o.decide(config); next.Members[2].State != chunk.Syncing {
 		t.Error("rests while writes wait for it")
 	}

@@ -86,7 +86,7 @@ func (p *placement) replacing(config chunk.Copyset, from, to *disk) move {
 	machines := p.machines(append(append(buffer[:0], config.Members...), chunk.Member{Chunkserver: to.id}), from.id)
 	overlap := p.common(to, config.Members) - to.overlapWith(&from.serverStatus) // after the move
 	m := move{
-		from: from.id, to: to.id, must: from.draining || from.full,
+		from: from.id, to: to.id, must: from.draining || from.space == full,
 		spread: p.common(from, config.Members) - overlap, relief: from.fillWith(0) / to.fillWith(p.span(config.ID).weight),
 	}
 	if machines < p.machines(config.Members) {
@@ -112,7 +112,7 @@ func (p *placement) mayChangeClass(config chunk.Copyset, id chunk.ChunkserverID)
 func (o *outlook) located(class string) bool {
 	chunkservers, hosts, zones := 0, 0, 0
 	for _, seen := range o.chunkservers {
-		if seen.away || seen.class != class {
+		if seen.standing == away || seen.class != class {
 			continue
 		}
 		chunkservers++
@@ -166,7 +166,7 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 		// Ranks compare lexicographically.
 		rank := [...]float64{
-			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(!d.acceptsReplicas), penalty(forSpace && d.maintenance), float64(d.overlap(staying)),
+			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(d.space != ample), penalty(forSpace && d.maintenance), float64(d.overlap(staying)),
 			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
 		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
@@ -242,7 +242,7 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		return best, false // the operator has not accepted fewer machines or zones
 	case best.must:
 		return best, from.draining || !p.mustRation(config, from.id, to.id)
-	case !to.acceptsReplicas || s.restored:
+	case to.space != ample || s.restored:
 		return best, false
 	case best.misplaced:
 		return best, true
@@ -261,7 +261,7 @@ func (p *placement) wellPlaced(config chunk.Copyset) bool {
 	lowest := p.lowestFill(p.span(config.ID))
 	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		d := p.disk(m.Chunkserver)
-		return d.draining || d.full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d, config.Members) > 0
+		return d.draining || d.space == full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d, config.Members) > 0
 	})
 }
 
@@ -272,7 +272,7 @@ func (p *placement) lowestFill(s span) float64 {
 	if !known {
 		lowest = math.Inf(1)
 		for _, d := range p.targets[s.class] {
-			if d.acceptsReplicas && d.hasRoom() {
+			if d.space == ample && d.hasRoom() {
 				lowest = min(lowest, d.fillWith(s.weight))
 			}
 		}

@@ -18,7 +18,7 @@ func uneven() (sessions map[chunk.ChunkserverID]*Session, o *outlook) {
 	for i, host := range []string{"a", "a", "a", "b", "c"} {
 		id, process := chunk.ChunkserverID(i+1), chunk.Incarnation(100*(i+1))
 		sessions[id] = &Session{Chunkserver: fsm.Chunkserver{ID: id, Incarnation: process}, Said: wire.Register{Host: host}}
-		o.chunkservers[id] = serverStatus{standing: present, incarnation: process, acceptsReplicas: true, host: host}
+		o.chunkservers[id] = serverStatus{standing: present, incarnation: process, space: ample, host: host}
 	}
 	return sessions, o
 }
@@ -86,11 +86,11 @@ func TestCopiesThatShareAMachineAreParted(t *testing.T) {
 	pool := place(registered(5))
 	_, o := uneven()
 	last := o.chunkservers[5]
-	o.chunkservers[5] = serverStatus{standing: present, incarnation: last.incarnation, acceptsReplicas: true} // an older version
+	o.chunkservers[5] = serverStatus{standing: present, incarnation: last.incarnation, space: ample} // an older version
 	if moved, _ := o.rest(pool); moved > 0 {
 		t.Errorf("%d copies were moved before all had told their machines", moved)
 	}
-	lost := serverStatus{standing: failed, away: true}
+	lost := serverStatus{standing: away}
 	o.chunkservers[5], o.chunkservers[6] = last, lost // it will never tell
 	want := 2 * poolSize
 	for _, config := range pool {
@@ -106,7 +106,7 @@ func TestCopiesThatShareAMachineAreParted(t *testing.T) {
 	checkUneven(t, pool)
 
 	// One that has told nothing joins: it gets a share, but nothing that was parted comes together.
-	o.chunkservers[6] = serverStatus{standing: present, incarnation: 600, acceptsReplicas: true}
+	o.chunkservers[6] = serverStatus{standing: present, incarnation: 600, space: ample}
 	o.rest(pool)
 	for _, config := range pool {
 		m := config.Members
@@ -122,7 +122,7 @@ func TestCopiesStayTogetherWhereOthersLackRoom(t *testing.T) {
 	_, o := uneven()
 	for _, id := range []chunk.ChunkserverID{4, 5} {
 		n := o.chunkservers[id]
-		n.acceptsReplicas = false
+		n.space = tight
 		o.chunkservers[id] = n
 	}
 	if moved, _ := o.rest(pool); moved > 0 {
@@ -135,7 +135,7 @@ func TestZones(t *testing.T) {
 	t.Parallel()
 	o := &outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus)}
 	for i, at := range []string{"ax", "ay", "az", "bu", "cv"} {
-		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (i + 1)), acceptsReplicas: true, host: at[1:], zone: at[:1]}
+		o.chunkservers[chunk.ChunkserverID(i+1)] = serverStatus{standing: present, incarnation: chunk.Incarnation(100 * (i + 1)), space: ample, host: at[1:], zone: at[:1]}
 	}
 	third := o.chunkservers[3]
 	without := third

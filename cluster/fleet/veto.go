@@ -52,7 +52,7 @@ func (f *Fleet) gatherFacts(now time.Time, config, next chunk.Copyset, known *fa
 	for _, id := range members(config, next) {
 		m := memberOf(config, id)
 		r := replicaFacts{
-			works:  f.standing(now, id) == present && !f.sessions[id].disk.hangs(),
+			works:  f.standing(now, id) == present && f.sessions[id].disk.stall(now) < hung,
 			behind: f.behind(config, m),
 			synced: report.Epoch == config.Epoch && slices.Contains(report.Synced, id),
 		}

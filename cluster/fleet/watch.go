@@ -105,9 +105,10 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		s.miss(f.lastContact[s.Chunkserver.ID])
 	}
 	if s.Chunkserver.ID != 0 {
-		verdict := f.diskStatus(s.lastContact, s)
+		now, id := s.lastContact, s.Chunkserver.ID
+		stall, speed := s.disk.stall(now), f.speed(now, id)
 		f.watchDisk(s, before.Disk)
-		news = news || verdict != f.diskStatus(s.lastContact, s)
+		news = news || stall != s.disk.stall(now) || speed != f.speed(now, id)
 	}
 	if f.outlived(s) {
 		f.activate(s)
@@ -141,16 +142,24 @@ func (s *Session) miss(now time.Time) {
 	s.unreachable = misses
 }
 
-// severed returns the connected peers that a chunkserver has been unable to reach for longer than
-// limit. As with silence, only time during which this process ran counts.
-func (f *Fleet) severed(now time.Time, s *Session, limit time.Duration) (severed []chunk.ChunkserverID) {
+// links returns the state of a chunkserver's links to the peers that it cannot reach. As with silence, only time
+// during which this process ran counts.
+func (f *Fleet) links(now time.Time, s *Session) (links map[chunk.ChunkserverID]partition) {
 	for id, since := range s.unreachable {
-		if o := f.sessions[id]; o != nil && f.Silent(now, since) > limit && f.Silent(now, o.since) > limit {
-			severed = append(severed, id)
+		peer := f.sessions[id]
+		if peer == nil || peer.disk.explainsSilence(now, since) {
+			continue
+		}
+		switch lasted := min(f.Silent(now, since), f.Silent(now, peer.since)); {
+		case lasted > f.cfg.ReplaceAfter:
+			set(&links, id, severed)
+		case lasted > blockedPatience:
+			set(&links, id, cutOff)
+		default:
+			set(&links, id, parted)
 		}
 	}
-	slices.Sort(severed)
-	return severed
+	return links
 }
 
 // Close records that a session has ended.
@@ -202,36 +211,39 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.standing, seen.draining, seen.class, seen.host, seen.zone = f.standing(now, id), cs.Draining, f.class(id), cs.Host, cs.Zone
 	seen.removal, seen.maintenance = cs.Removal, f.maintenanceLeft(now, id) > 0
 	if b, lagged := f.backoffs[id]; lagged {
-		seen.inBackoff, seen.slow = now.Before(b.ends), b.slow(now)
-		seen.justLagged = now.Sub(b.failed) < blockedBackoff
+		seen.trust = b.trust(now)
 	}
-	patience := min(blockedPatience, f.cfg.ReplaceAfter)
-	switch seen.standing {
-	case failed:
-		absence := f.absence(now, id)
-		seen.overdue, seen.away = absence > patience, absence > f.cfg.ReplaceAfter
-	case present:
-		s := f.sessions[id]
-		seen.incarnation, seen.full, seen.noResyncSpace, seen.fitsWithoutHeadroom = s.Chunkserver.Incarnation, s.Sign.Full, s.Sign.Crowded, s.Sign.Cramped
-		if len(s.Sign.Silent) > 0 {
-			seen.unreachable, seen.cutOff, seen.severed = f.unreachable(now, s), f.severed(now, s, patience), f.severed(now, s, f.cfg.ReplaceAfter)
-		}
-		seen.catchesUp, seen.releasing = s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
-		seen.disk, seen.incomplete = f.diskStatus(now, s), s.Sign.Incomplete
-		seen.acceptsReplicas = s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare
+	if seen.standing != present {
+		return seen
+	}
+	s := f.sessions[id]
+	seen.links, seen.disk, seen.speed = f.links(now, s), s.disk.stall(now), f.speed(now, id)
+	seen.incarnation, seen.catchesUp, seen.releasing = s.Chunkserver.Incarnation, s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
+	seen.noResyncSpace, seen.fitsWithoutHeadroom, seen.incomplete = s.Sign.Crowded, s.Sign.Cramped, s.Sign.Incomplete
+	switch {
+	case s.Sign.Full:
+		seen.space = full
+	case s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare:
+		seen.space = ample
 	}
 	return seen
 }
 
-// standing returns a chunkserver's availability.
+// standing returns for how long a chunkserver has been silent.
 func (f *Fleet) standing(now time.Time, id chunk.ChunkserverID) standing {
-	switch {
-	case f.Failed(now, id):
-		return failed
-	case f.sessions[id] != nil && now.Sub(f.lastContact[id]) <= silenceTimeout:
-		return present
+	if !f.Failed(now, id) {
+		if f.sessions[id] != nil && now.Sub(f.lastContact[id]) <= silenceTimeout {
+			return present
+		}
+		return absent
 	}
-	return absent
+	switch absence := f.absence(now, id); {
+	case absence > f.cfg.ReplaceAfter:
+		return away
+	case absence > blockedPatience:
+		return overdue
+	}
+	return failed
 }
 
 // absence returns how long a disconnected chunkserver has been down, including under earlier
@@ -280,18 +292,18 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	}
 	for id, seen := range o.chunkservers {
 		p := Presence{
-			Session: f.sessions[id], Present: seen.standing == present, Full: seen.full, Draining: seen.draining,
-			Silent: now.Sub(f.lastContact[id]), Slow: seen.slow, Forgetful: f.everSuspect[id], Unreachable: partitions[id], Behind: behind[id],
+			Session: f.sessions[id], Present: seen.standing == present, Full: seen.space == full, Draining: seen.draining,
+			Silent: now.Sub(f.lastContact[id]), Slow: f.backoffs[id].slow(now), Forgetful: f.everSuspect[id], Unreachable: partitions[id], Behind: behind[id],
 		}
 		slices.Sort(p.Behind)
-		if seen.disk.demoted {
+		if seen.speed >= demoted {
 			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}
 		if p.Present {
 			p.Hung = p.lastingStall()
 		}
 		if p.Session == nil {
-			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing != failed
+			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing < failed
 			p.Away = f.absence(now, id)
 			p.Replaced = max(f.cfg.ReplaceAfter-p.Away, f.maintenanceLeft(now, id))
 		}

@@ -106,7 +106,7 @@ func TestSevering(t *testing.T) {
 		{"when it has run for long again", func() { run(62 * time.Second) }, true},
 	} {
 		step.do()
-		if got := len(f.statuses(now)[1].severed) > 0; got != step.want {
+		if got := f.statuses(now)[1].links[2] == severed; got != step.want {
 			t.Errorf("%s: severed %v", step.what, got)
 		}
 	}
