@@ -25,6 +25,7 @@ type Mutant struct {
 	Old, New string // Old must occur exactly once, and is replaced by New
 	More     []Edit // further edits, for a rule that another one backs up
 	By       string // the test that catches it, if not the Hunt's
+	Says     string // with By, a regular expression that the output of that test must match
 }
 
 // An Edit is an additional change of a Mutant.
@@ -105,6 +106,8 @@ func (h Hunt) catch(t *testing.T, m *Mutant, binary string, n int) {
 	switch {
 	case err == nil:
 		t.Errorf("the test passed with this mutant")
+	case !regexp.MustCompile(m.Says).Match(out):
+		t.Errorf("the test's output does not match %q:\n%s", m.Says, out[max(0, len(out)-2000):])
 	case m.By != "" && bytes.Contains(out, []byte("--- FAIL: "+m.By)):
 		t.Logf("caught by %s", m.By)
 	case found == nil:

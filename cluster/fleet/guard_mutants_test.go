@@ -1,0 +1,44 @@
+package fleet
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/localsnap/localsnap/integration/mutants"
+)
+
+// unsafePlanners has one mistake of the planner for each rule of the guard.
+var unsafePlanners = []struct {
+	rule error
+	mutants.Mutant
+}{
+	{errUnsynced, mutants.Mutant{Name: "count every syncing member as synced", File: "member.go",
+		Old: "resynced := reported && m.State == chunk.Syncing && slices.Contains(report.Synced, id) &&", New: "resynced := m.State == chunk.Syncing &&"}},
+	{errBehind, mutants.Mutant{Name: "trust an outdated member", File: "member.go",
+		Old: "case o.behind[copyID{config.ID, id}]:", New: "case false:"}},
+	{errCurrentLost, mutants.Mutant{Name: "lower the replica count beside a dead primary", File: "replicas.go",
+		Old: "config.HasCurrent() && !primary.sound()", New: "false && !primary.sound()"}},
+	{errFallbackLost, mutants.Mutant{Name: "start resyncs from a silent primary", File: "failover.go",
+		Old: "case best.primary.standing != present:", New: "case false:"}},
+	{errLastCopyLost, mutants.Mutant{Name: "remove the last copy of a block", File: "lastcopy.go",
+		Old: "if f.damage(before.ID, m).MayBeLastCopy(", New: "if false && f.damage(before.ID, m).MayBeLastCopy("}},
+	{errRedundancyCut, mutants.Mutant{Name: "take out an incomplete member beside a hung one", File: "incomplete.go",
+		Old: "case m.data != inSync, !m.sound(),", New: "case m.data != inSync,"}},
+}
+
+// TestGuardMutants shows that each rule of the guard is needed, and suffices. With the guard, each mistake ends in
+// vetoes, and no case endangers data. Without it, the same mistake endangers data.
+func TestGuardMutants(t *testing.T) {
+	var guarded, unguarded []mutants.Mutant
+	for _, planner := range unsafePlanners {
+		m := planner.Mutant
+		m.By, m.Says = "TestSmallCases", " 0 endanger data; vetoes: .*"+planner.rule.Error()
+		guarded = append(guarded, m)
+
+		m.Name, m.Says = m.Name+", without the guard", errEndangered.Error()
+		m.More = append(slices.Clip(m.More), mutants.Edit{File: "veto.go", Old: "err := guard(config, next, known)", New: "var err error"})
+		unguarded = append(unguarded, m)
+	}
+	mutants.Hunt{Args: []string{"-all-cases"}}.Catch(t, guarded)
+	mutants.Hunt{}.Catch(t, unguarded)
+}
