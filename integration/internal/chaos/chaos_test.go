@@ -188,8 +188,8 @@ func TestCleanCommit(t *testing.T) {
 func TestChoose(t *testing.T) {
 	t.Parallel()
 	all := targets([]string{"a", "b", "c"})
-	if sum := sumShares(all); sum > 150*time.Minute {
-		t.Errorf("the shares add up to %v, want at most the two and a half hours that CONTRIBUTING.md states", sum)
+	if sum := sumShares(all); sum > 3*time.Hour {
+		t.Errorf("the shares add up to %v, want at most the three hours that CONTRIBUTING.md states", sum)
 	}
 	if one, err := choose(all, []string{"upgrade-b"}); err != nil || len(one) != 1 || one[0].name != "upgrade-b" {
 		t.Errorf("chose %v, %v", one, err)
