@@ -151,20 +151,21 @@ func (cs *chunkserver) incomplete() (ids []chunk.CopysetID) {
 	return ids
 }
 
-// isIncomplete reports whether a member has lost index records.
-func (w *world) isIncomplete(config chunk.Copyset, m chunk.Member) bool {
-	cs := w.byID(m.Chunkserver)
-	return cs != nil && cs.disks[config.ID].incomplete
+// heardIncomplete reports whether a member's last heartbeat says that it has lost index records.
+func (l *leader) heardIncomplete(config chunk.Copyset, m chunk.Member) bool {
+	s := l.fleet.Sessions()[m.Chunkserver]
+	return s != nil && slices.Contains(s.Sign.Incomplete, config.ID)
 }
 
 // awaitsRecords reports whether a copyset has an incomplete member, an intact one, and no other fault.
 func (w *world) awaitsRecords(config chunk.Copyset) bool {
 	incomplete := 0
 	for _, m := range config.Members {
-		if m.State != chunk.InSync {
+		cs := w.byID(m.Chunkserver)
+		if m.State != chunk.InSync || cs == nil {
 			return false
 		}
-		incomplete += count(w.isIncomplete(config, m))
+		incomplete += count(cs.disks[config.ID].incomplete)
 	}
 	return incomplete > 0 && incomplete < len(config.Members)
 }
