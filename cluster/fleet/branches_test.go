@@ -34,6 +34,9 @@ var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
+	"explain.go: case slices.Contains(o.reports[before.ID].Corrupt, id):": noCorruptJournal,
+	"reports.go: if !slices.Contains(r.Corrupt, chunkserver) {":           noCorruptJournal,
+
 	"task.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
 	"task.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
 	"lease.go: if r := l.runs[id]; r == nil || !r.connected {":                                                                                 "a connection is closed long before its gateway is lost, if that does not hang",
@@ -77,10 +80,11 @@ var untried = map[string]string{
 }
 
 const (
-	unmeasured    = "simulated leaders do not measure pools"
-	notDeciding   = "it tells others what is known"
-	classSurvives = "no scenario loses all disks of a class"
-	withoutSpans  = "only unit tests have copysets outside all ranges"
+	noCorruptJournal = "no simulated journal is corrupt"
+	unmeasured       = "simulated leaders do not measure pools"
+	notDeciding      = "it tells others what is known"
+	classSurvives    = "no scenario loses all disks of a class"
+	withoutSpans     = "only unit tests have copysets outside all ranges"
 )
 
 // simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events

@@ -182,7 +182,7 @@ type Fleet struct {
 	// Derived from the primaries' reports.
 	backoffs    map[chunk.ChunkserverID]backoff  // backoff of chunkservers that lagged
 	suspects    map[copyID]chunk.Epoch           // last epoch in which each suspect is known to lack writes
-	everSuspect map[chunk.ChunkserverID]bool     // chunkservers that ever had a suspect replica
+	everSuspect map[chunk.ChunkserverID]bool     // chunkservers that have lost acknowledged writes in this term
 	slowDisks   map[chunk.ChunkserverID]slowDisk // see disk.go
 	stalls      map[copyID]time.Time             // since when each lagging replica has been reported
 	stallsSeen  time.Time                        // when stalls was last updated

@@ -204,9 +204,13 @@ func (f *Fleet) carrySuspects(next []chunk.Copyset) {
 		before := f.copysets[config.ID]
 		for _, m := range before.Members {
 			after := config.Member(m.Chunkserver)
-			if f.last.behind[copyID{config.ID, m.Chunkserver}] && after != nil && (after.State == chunk.Out || f.suspected(before, m)) {
-				f.everSuspect[m.Chunkserver] = true
-				f.suspects[copyID{config.ID, m.Chunkserver}] = config.Epoch
+			c := copyID{config.ID, m.Chunkserver}
+			switch {
+			case after == nil || !f.last.behind[c]:
+			case f.suspected(before, m):
+				f.suspects[c] = config.Epoch
+			case after.State == chunk.Out:
+				f.suspects[c], f.everSuspect[m.Chunkserver] = config.Epoch, true
 			}
 		}
 	}

@@ -172,7 +172,9 @@ func (f *Fleet) reports(now time.Time) (reports map[chunk.CopysetID]wire.Report)
 			}
 			set(&reports, r.Copyset, r)
 			for _, chunkserver := range r.Suspects {
-				f.everSuspect[chunkserver] = true
+				if !slices.Contains(r.Corrupt, chunkserver) {
+					f.everSuspect[chunkserver] = true
+				}
 				c := copyID{r.Copyset, chunkserver}
 				f.suspects[c] = max(f.suspects[c], r.Epoch)
 			}

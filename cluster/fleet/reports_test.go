@@ -244,3 +244,18 @@ func TestWhoHasLessRoomIsNotAsked(t *testing.T) {
 		t.Errorf("refused: %v, want %v", got, want)
 	}
 }
+
+// A member that has found corruption in its own journal is taken out. Its drive is not blamed for losing writes.
+func TestCorruptSuspectIsNotForgetful(t *testing.T) {
+	t.Parallel()
+	r := newRig(smallCase{config: testConfig("iii"), pool: 3})
+	second := []chunk.ChunkserverID{2}
+	r.report = wire.Report{Epoch: r.config.Epoch, Suspects: second, Lagging: second, Corrupt: second}
+	next, _ := r.decide()
+	if why := r.fleet.Why([]chunk.Copyset{next}); why != "chunkserver 2 is out, as it has a corrupt entry in its journal" {
+		t.Errorf("the step is explained as %q", why)
+	}
+	if r.fleet.Presences(rigTime)[2].Forgetful {
+		t.Error("the drive counts as forgetful")
+	}
+}
