@@ -250,8 +250,9 @@ func (r *rig) checkResumed(c smallCase) error {
 	}
 	writable := r.serves() && countInSync(r.config) >= r.config.WriteMinimum()
 	full := slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull) })
-	if c.has(isDown | isUnreadable) {
-		full = false // the full member stays until the other is due to be replaced, or while it has the last copy of a block
+	// A full member stays while a member that is down is expected back, or while it has the last copy of a block.
+	if c.has(isDown|isUnreadable) || c.has(isAway) && c.has(isInMaintenance) {
+		full = false
 	}
 	for _, m := range r.config.Members {
 		holder := m.Chunkserver

@@ -98,14 +98,13 @@ func (r *roster) preserves(next chunk.Copyset, m *member) bool {
 // hasSecond reports whether a member is on its way into the in-sync set.
 func (r *roster) hasSecond(next chunk.Copyset) bool {
 	return r.has(func(m *member) bool {
-		return next.Member(m.Chunkserver).State == chunk.Syncing && r.reachable(next, m) && !r.needsResync(next, m)
+		return next.Member(m.Chunkserver).State == chunk.Syncing && r.reachable(next, m) && !needsResync(m)
 	})
 }
 
-// needsResync reports whether a current member cannot catch up with the next primary.
-func (r *roster) needsResync(next chunk.Copyset, m *member) bool {
-	return m.Current && m.Chunkserver != next.Primary && (!m.catchesUp || m.diverged && next.Primary == r.config.Primary)
-}
+// needsResync reports whether a current member cannot catch up. One that has diverged from this primary may have
+// diverged from any other too, so it is no reason to change the primary.
+func needsResync(m *member) bool { return m.Current && (!m.catchesUp || m.diverged) }
 
 // addSecond starts a resync in a copyset that has one in-sync member. In order of preference, it uses a new member
 // on another machine, an out member that is short of space, any new member, and a current member that cannot
@@ -124,8 +123,10 @@ func (r *roster) addSecond(next chunk.Copyset) (repaired chunk.Copyset, ok bool)
 		return next, true
 	case found:
 		return r.join(next, newcomer, r.overflow()...), true
+	case next.Primary != r.config.Primary:
+		return next, false // the new primary first finds out which members can catch up
 	}
-	return next, resync(next, r.find(func(m *member) bool { return r.needsResync(next, m) && r.mayResync(next, m) }))
+	return next, resync(next, r.find(func(m *member) bool { return needsResync(m) && r.mayResync(next, m) }))
 }
 
 // overflow returns the member that must make room for a new one, if the list is full. Of the members whose

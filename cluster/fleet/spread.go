@@ -142,8 +142,9 @@ func penalty(so bool) float64 { return float64(count(so)) }
 // that has all the other replicas.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	s := p.span(config.ID)
-	forSpace, needed := false, countInSync(config) < p.wanted(config)
+	forSpace, urgent, needed := false, false, countInSync(config) < p.wanted(config)
 	for _, id := range leaving {
+		urgent = urgent || p.lacksSpace(config, id) // writes may fail, so the replica waits for no maintenance
 		forSpace = forSpace || p.lacksSpace(config, id) && !p.disk(id).draining
 		needed = needed || p.disk(id).draining
 	}
@@ -166,7 +167,7 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 		// Ranks compare lexicographically.
 		rank := [...]float64{
-			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(d.space != ample), penalty(forSpace && d.maintenance), float64(d.overlap(staying)),
+			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(d.space != ample), penalty(urgent && d.maintenance), float64(d.overlap(staying)),
 			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
 		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
