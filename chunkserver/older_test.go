@@ -426,19 +426,26 @@ func TestRepairedReplicaSupplies(t *testing.T) {
 	})
 }
 
-// A replica that has the lost version gets the accepted one, although nothing was written since it left.
+// A resync gives a replica the accepted version, although nothing was written since it left.
 func TestAcceptanceReachesStaleReplica(t *testing.T) {
 	forEachFlip(t, 3, func(s *story, how flip) {
 		s.write(first, 1)
 		s.down(2)
 		s.write(first, 2)
-		s.down(3)
+		s.hosts[2].stop() // or it would repair the primary
+		how(s.t, s.hosts[2].dir, first, 2)
 		s.mustCorrupt(1, how, first, 2)
+		s.start(3)
 		s.resync(2)
+		s.down(3)
 		s.accept(1, 2)
-		s.resync(3)
-		s.lead(3)
-		s.expect(head(), first, 1)
+		s.start(3)
+		s.set(3, chunk.Syncing)
+		s.synced(0, s.current.Epoch, s.current.Primary, 3)
+		block := make([]byte, chunk.BlockSize)
+		if got := s.versionOf(block, s.storeOf(3).ReadAt(head(), chunk.Ref{Volume: volume}, block, 0)); got != 1 {
+			s.t.Errorf("the resync has left version %d", int32(got))
+		}
 	})
 }
 
