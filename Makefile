@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -134,6 +134,10 @@ $(VERSITYGW):
 test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
 	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs debootstrap:debootstrap xz:xz-utils busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 nft:nftables /usr/lib/cni/ptp:containernetworking-plugins'
 	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
+
+test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI driver; needs Docker; FOCUS=REGEXP selects cases
+	$(MAKE) deps PACKAGES='nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl jq:jq pgrep:procps openssl:openssl ip:iproute2 /usr/lib/cni/ptp:containernetworking-plugins'
+	$(GO) test -v -count=1 -timeout 3h ./integration -kubernetes-suite
 
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)

@@ -115,13 +115,22 @@ func buildKubernetes(t *testing.T) (string, error) {
 		return programs, nil
 	}
 	t.Log("building Kubernetes into", programs)
-	const release = "k8s.io/component-base/version.git"
-	// Inlining and debug information would only lengthen the build. The standard library keeps its cached form.
-	build := exec.Command("go", "build", "-gcflags=all=-l -dwarf=false", "-gcflags=std=",
-		"-ldflags", "-s -w -X "+release+"Version=v1.37.2 -X "+release+"Major=1 -X "+release+"Minor=37", "-o", programs+".new/", "tool")
-	build.Dir, build.Env = "kubernetes", append(os.Environ(), "CGO_ENABLED=0", "GOGC=800")
-	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build Kubernetes: %w\n%s", err, out)
+	if err := compileKubernetes([]string{"build"}, programs+".new/", "tool"); err != nil {
+		return "", err
 	}
 	return programs, os.Rename(programs+".new", programs)
+}
+
+// compileKubernetes runs a go command that builds packages of the module in kubernetes. All get the
+// same flags, so that they share the build cache.
+func compileKubernetes(command []string, output, packages string) error {
+	const release = "k8s.io/component-base/version.git"
+	// Inlining and debug information would only lengthen the build. The standard library keeps its cached form.
+	build := exec.Command("go", append(command, "-gcflags=all=-l -dwarf=false", "-gcflags=std=",
+		"-ldflags", "-s -w -X "+release+"Version=v1.37.2 -X "+release+"Major=1 -X "+release+"Minor=37", "-o", output, packages)...)
+	build.Dir, build.Env = "kubernetes", append(os.Environ(), "CGO_ENABLED=0", "GOGC=800")
+	if out, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("build Kubernetes: %w\n%s", err, out)
+	}
+	return nil
 }

@@ -14,10 +14,11 @@ import (
 func selectSuites() {
 	var names []string
 	for enabled, tests := range map[*bool][]func(*testing.T){
-		withContainers: {TestContainers, TestDockerVolumes, TestPodmanVolumes},
-		withKernel:     {TestKernel, TestReboot, TestLibvirt},
-		withKubernetes: {TestKubernetes, TestKubernetesNBD},
-		withMachines:   {TestOperations, TestDisaster},
+		withContainers:      {TestContainers, TestDockerVolumes, TestPodmanVolumes},
+		withKernel:          {TestKernel, TestReboot, TestLibvirt},
+		withKubernetes:      {TestKubernetes, TestKubernetesNBD},
+		withKubernetesSuite: {TestKubernetesSuite},
+		withMachines:        {TestOperations, TestDisaster},
 	} {
 		for _, test := range tests {
 			if *enabled {

@@ -30,5 +30,5 @@ func TestMain(m *testing.M) {
 func TestExternalStorage(t *testing.T) {
 	gomega.RegisterFailHandler(framework.Fail)
 	suite, reporter := framework.CreateGinkgoConfig()
-	ginkgo.RunSpecs(t, "External storage", suite, reporter)
+	ginkgo.RunSpecs(t, "Kubernetes", suite, reporter)
 }
