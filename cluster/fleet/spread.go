@@ -142,9 +142,10 @@ func penalty(so bool) float64 { return float64(count(so)) }
 // that has all the other replicas.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	s := p.span(config.ID)
-	forSpace, urgent, needed := false, false, countInSync(config) < p.wanted(config)
+	// While a member lacks space, writes may fail. The copyset then waits for no candidate's maintenance.
+	urgent := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return p.lacksSpace(config, m.Chunkserver) })
+	forSpace, needed := false, countInSync(config) < p.wanted(config)
 	for _, id := range leaving {
-		urgent = urgent || p.lacksSpace(config, id) // writes may fail, so the replica waits for no maintenance
 		forSpace = forSpace || p.lacksSpace(config, id) && !p.disk(id).draining
 		needed = needed || p.disk(id).draining
 	}
