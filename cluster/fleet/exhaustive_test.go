@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	faultsFlag   = flag.Int("faults", 2, "number of faults at once in TestSmallCases; 1 with -short")
-	allCasesFlag = flag.Bool("all-cases", false, "let TestSmallCases continue after its first failures")
+	faultsFlag    = flag.Int("faults", 2, "number of faults at once in TestSmallCases; 1 with -short")
+	untilLossFlag = flag.Bool("until-loss", false, "let TestSmallCases continue after failures, until one endangers data")
 )
 
 // maxStories bounds the failures that TestSmallCases prints.
@@ -62,7 +62,7 @@ func TestSmallCases(t *testing.T) {
 		})
 	}
 	for faults := range faultSets(n) {
-		if sum.failures.Load() >= maxStories && !*allCasesFlag {
+		if sum.endangered.Load() > 0 || sum.failures.Load() >= maxStories && !*untilLossFlag {
 			break
 		}
 		sets <- faults

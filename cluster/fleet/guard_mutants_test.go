@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/mutants"
@@ -29,16 +28,15 @@ var unsafePlanners = []struct {
 // TestGuardMutants shows that each rule of the guard is needed, and suffices. With the guard, each mistake ends in
 // vetoes, and no case endangers data. Without it, the same mistake endangers data.
 func TestGuardMutants(t *testing.T) {
-	var guarded, unguarded []mutants.Mutant
+	var all []mutants.Mutant
 	for _, planner := range unsafePlanners {
-		m := planner.Mutant
-		m.By, m.Says = "TestSmallCases", " 0 endanger data; vetoes: .*"+planner.rule.Error()
-		guarded = append(guarded, m)
+		guarded := planner.Mutant
+		guarded.By, guarded.Says = "TestSmallCases", " 0 endanger data; vetoes: .*"+planner.rule.Error()
 
-		m.Name, m.Says = m.Name+", without the guard", errEndangered.Error()
-		m.More = append(slices.Clip(m.More), mutants.Edit{File: "veto.go", Old: "err := guard(config, next, known)", New: "var err error"})
-		unguarded = append(unguarded, m)
+		unguarded := guarded
+		unguarded.Name, unguarded.Says = guarded.Name+", without the guard", ` [1-9]\d* endanger data`
+		unguarded.More = []mutants.Edit{{File: "veto.go", Old: "err := guard(config, next, known)", New: "var err error"}}
+		all = append(all, guarded, unguarded)
 	}
-	mutants.Hunt{Args: []string{"-all-cases"}}.Catch(t, guarded)
-	mutants.Hunt{}.Catch(t, unguarded)
+	mutants.Hunt{Args: []string{"-until-loss"}}.Catch(t, all)
 }
