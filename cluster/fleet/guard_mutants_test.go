@@ -21,8 +21,8 @@ var unsafePlanners = []struct {
 		Old: "case best.primary.standing != present:", New: "case false:"}},
 	{errLastCopyLost, mutants.Mutant{Name: "remove the last copy of a block", File: "lastcopy.go",
 		Old: "if f.damage(before.ID, m).MayBeLastCopy(", New: "if false && f.damage(before.ID, m).MayBeLastCopy("}},
-	{errRedundancyCut, mutants.Mutant{Name: "take out an incomplete member beside a hung one", File: "incomplete.go",
-		Old: "case m.data != inSync, !m.sound(),", New: "case m.data != inSync,"}},
+	{errRedundancyCut, mutants.Mutant{Name: "continue from a member whose disk hangs", File: "member.go",
+		Old: "// A report says nothing", New: "m.disk = min(m.disk, stalled)\n// A report says nothing"}},
 }
 
 // TestGuardMutants shows that each rule of the guard is needed, and suffices. With the guard, each mistake ends in
