@@ -190,7 +190,7 @@ lint-text:
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run, or FILE:PACKAGE.
-PACKAGES := gcc:gcc /usr/include/stdio.h:libc6-dev nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
+PACKAGES := gcc:gcc /usr/include/stdio.h:libc6-dev nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq lvm:lvm2 udevadm:udev pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
