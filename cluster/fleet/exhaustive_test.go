@@ -80,14 +80,12 @@ type outcomes struct {
 	vetoes map[veto]int
 }
 
-// record counts the result of a case, and prints the first failures.
+// record counts the result of a case, and prints the first failures and the first that endangers data.
 func (o *outcomes) record(t *testing.T, err error) {
 	o.cases.Add(1)
-	if err != nil && o.failures.Add(1) <= maxStories {
+	firstLoss := errors.Is(err, errEndangered) && o.endangered.Add(1) == 1
+	if err != nil && (o.failures.Add(1) <= maxStories || firstLoss) {
 		t.Error(err)
-	}
-	if errors.Is(err, errEndangered) {
-		o.endangered.Add(1)
 	}
 	if rule, ok := errors.AsType[veto](err); ok {
 		o.mu.Lock()

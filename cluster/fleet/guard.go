@@ -68,7 +68,7 @@ func guard(config, next chunk.Copyset, f facts) error {
 			return errBehind
 		case givenUp && was.Current && !soundStays && !known.behind && !known.lost:
 			return errCurrentLost
-		case overwrites && !sound(next.Primary):
+		case overwrites && !sound(next.Primary), removed && !givenUp && !soundStays:
 			return errFallbackLost
 		case removed && countInSync(next) < min(redundant, f.poolReplicas) && !makesRoom && !known.unneeded:
 			return errFallbackLost

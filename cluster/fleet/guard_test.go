@@ -59,6 +59,7 @@ func TestGuard(t *testing.T) {
 		{"a stale member is resynced from a dead primary", "poo", "pso", members{1: down}, errFallbackLost},
 		{"a stale member leaves the only replica", "poo", "p-o", nil, errFallbackLost},
 		{"an operator has confirmed that", "poo", "p-o", members{2: unneeded}, nil},
+		{"a stale member leaves dead ones", "pio", "pi-", members{1: down, 2: down}, errFallbackLost},
 		{"a stale member leaves two replicas", "pio", "pi-", nil, nil},
 		{"a stale member leaves a full list", "pcoooooo", "pcooooo-s", nil, nil},
 		{"a current member leaves a full list", "pcoooooo", "p-oooooos", nil, errFallbackLost},
