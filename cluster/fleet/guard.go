@@ -64,6 +64,8 @@ func guard(config, next chunk.Copyset, f facts) error {
 		case leads && f.lossAccepted: // the operator has accepted what it lacks
 		case enters && !takesOver && !known.synced:
 			return errUnsynced
+		case leads && known.behind && config.HasCurrent(): // it is alone, so it would serve in a new epoch
+			return errBehind
 		case relied && known.behind, overwrites && f.members[next.Primary].behind, enters && !takesOver && f.members[config.Primary].behind:
 			return errBehind
 		case givenUp && was.Current && !soundStays && !known.behind && !known.lost:

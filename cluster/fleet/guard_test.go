@@ -48,6 +48,7 @@ func TestGuard(t *testing.T) {
 
 		{"an older copy goes out", "pii", "opi", members{1: behind}, nil},
 		{"an older copy becomes the primary", "pii", "ipi", members{2: behind}, errBehind},
+		{"an outdated primary begins another epoch alone", "pco", "pco", members{1: behind}, errBehind},
 		{"an older copy becomes current", "pio", "pcs", members{2: behind}, errBehind},
 		{"an older copy was the source of a resync", "pso", "opo", members{1: behind, 2: synced}, errBehind},
 		{"an older copy is the source of a resync", "pio", "pis", members{1: behind}, errBehind},
