@@ -82,8 +82,9 @@ func (w *world) trouble() {
 	w.restock()
 	w.after(complete/2, w.liftLimitForChurn)
 	if w.pooled {
-		w.after(resumed, w.acceptNarrowClasses)    // once the chunkservers have registered
-		w.after(complete/2, w.acceptNarrowClasses) // a copyset may have spread to another zone since
+		w.after(resumed, w.acceptNarrowClasses)      // once the chunkservers have registered
+		w.after(complete/2, w.acceptNarrowClasses)   // a copyset may have spread to another zone since
+		w.after(complete*3/4, w.acceptNarrowClasses) // or after the longest backoff
 	}
 	unsure := func(cs *chunkserver) bool { return !cs.left && (cs.session == nil && cs.refused == nil || cs.pleading) }
 	if w.strange && !w.run(w.now+complete, func() bool { return !slices.ContainsFunc(w.chunkservers, unsure) }) {
