@@ -76,7 +76,7 @@ func guard(config, next chunk.Copyset, f facts) error {
 			return errFallbackLost
 		case removed && known.lastCopy && !known.waived:
 			return errLastCopyLost
-		case givenUp && !was.Current && !soundStays && !known.lost:
+		case was.State == chunk.InSync && is.State != chunk.InSync && !soundStays && !known.lost:
 			return errRedundancyCut
 		}
 	}

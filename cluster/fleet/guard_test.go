@@ -70,6 +70,7 @@ func TestGuard(t *testing.T) {
 
 		{"a member goes out beside a sound one", "pii", "pio", members{2: down}, nil},
 		{"a member goes out beside dead ones", "pii", "pio", members{1: down, 2: down}, errRedundancyCut},
+		{"a member becomes current beside an older copy", "pis", "pcs", members{1: behind}, errRedundancyCut},
 		{"a member leaves older copies", "piii", "pii-", members{1: behind, 2: behind, 3: behind}, errRedundancyCut},
 	} {
 		config, next := marked(tc.config), marked(tc.next)
