@@ -31,11 +31,17 @@ var decisions = []string{
 // TestFlipsWithOutages in package chunkserver, and the tests of last copies in package role, use real stores.
 var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable.go"}
 
+// vetoing are the files of the guard. No test may see a veto, except with a mutant of the planner.
+var vetoing = []string{"cluster/fleet/guard.go", "cluster/fleet/veto.go"}
+
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
 	"explain.go: case slices.Contains(o.reports[before.ID].Corrupt, id):": noCorruptJournal,
 	"reports.go: if !slices.Contains(r.Corrupt, chunkserver) {":           noCorruptJournal,
+
+	"loss.go: if err := f.guardLoss(now, config, next, c.Lost); err != nil {":                                                 "no test may see a veto",
+	"replicas.go: if primary := o.judge(config, memberOf(config, config.Primary)); config.HasCurrent() && !primary.sound() {": "it takes three faults and a lower count; TestSmallCases has those",
 
 	"task.go: if len(fences) > 0 {": "no volume is attached before there are copysets",
 	"task.go: if !e.begun && !e.done && l.endings[e.ending.attachment.ID] == e.ending { // skip tasks that bypassed the queue or are obsolete": "no client waits for a volume whose task is queued",
@@ -111,7 +117,9 @@ func TestBranches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	maps.DeleteFunc(counts, func(name string, _ stretches) bool { return slices.Contains(corruption, name) })
+	maps.DeleteFunc(counts, func(name string, _ stretches) bool {
+		return slices.Contains(corruption, name) || slices.Contains(vetoing, name)
+	})
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		for _, found := range oneSided(t, name, counts[name]) {
