@@ -70,7 +70,7 @@ type placement struct {
 	reserves  map[string][]*disk // by class, the others that may receive a replica for which writes wait
 	narrowing map[string]bool    // classes in which a replica is moving to a machine that has another
 	leaving   map[chunk.CopysetID][]chunk.ChunkserverID
-	degraded  map[string]bool             // classes with a degraded copyset, which are not rebalanced
+	degraded  map[string]bool             // classes that are not rebalanced, because a copyset is degraded or cannot finish its move
 	lowest    map[chunk.CopysetID]float64 // cache of lowestFill, by the first ID of each span
 	all       []disk                      // backs disks
 
@@ -157,9 +157,14 @@ func (o *outlook) measure(configs []chunk.Copyset) *placement {
 			if len(config.Members) <= o.wanted(config) || o.isIdle(config) != resting {
 				continue
 			}
-			set(&p.leaving, config.ID, p.surplus(config))
-			for _, id := range p.leaving[config.ID] {
+			surplus := p.surplus(config)
+			set(&p.leaving, config.ID, surplus)
+			staysForNow := resting && len(surplus) > 0 && !p.primaryReachesAll(p.leave(config, surplus))
+			for _, id := range surplus {
 				p.release(config, id)
+				if staysForNow { // its load is then too low for balancing
+					set(&p.degraded, p.disk(id).class, true)
+				}
 			}
 		}
 	}

@@ -174,6 +174,19 @@ func TestNewcomerStays(t *testing.T) {
 	}
 }
 
+// A surplus member stays as the only link between the others, but no longer counts toward its drive's load. A
+// replica would move there for balance, be found surplus, and move there again.
+func TestSurplusThatStaysStopsBalancing(t *testing.T) {
+	t.Parallel()
+	o := outlook{copies: copies, chunkservers: seen("pppp")}
+	o.chunkservers[1] = serverStatus{standing: present, incarnation: 1, draining: true}
+	o.miss(2, 3, 4)
+	o.miss(3, 4)
+	if !o.measure([]chunk.Copyset{testConfig("iiii")}).degraded[""] {
+		t.Error("the class is still rebalanced")
+	}
+}
+
 // joined is how many members a copyset has that it did not have before.
 func joined(before, next chunk.Copyset) (n int) {
 	for _, m := range next.Members {
