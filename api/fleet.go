@@ -84,7 +84,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			ID: uint64(cs.ID), Address: cs.Address, Host: cs.Host, Zone: cs.Zone, Class: cs.Class, Boot: p.Boot, Connected: p.Connected, Unheard: p.Unheard || !seen, Silent: uint64(p.Silent / time.Microsecond),
 			Away: uint64(p.Away / time.Microsecond), ReplacedIn: uint64(p.Replaced / time.Microsecond),
 			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
-			Full: p.Full, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
+			Full: p.Full, Margin: p.Margin, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,

@@ -21,6 +21,7 @@ type Presence struct {
 	Silent     time.Duration // time since its last heartbeat
 	Used, Free uint64        // disk space in bytes, as of that heartbeat
 	Full       bool          // it accepts no more writes
+	Margin     uint64        // the value of Free below which volumes grow only by small portions; 0 if it has none
 	FreeFiles  uint64        // free inodes, if Files is not 0
 	Files      uint64        // total inodes of its file system; 0 if not reported
 	Boot       string        // boot ID of its kernel; empty if the operator has named the host

@@ -142,6 +142,10 @@ type Chunkserver struct {
 	Forgetful bool   // it was found to have lost acknowledged writes during this leader's term
 	Traffic          // client I/O since its process started
 
+	// Margin is the value of Free below which volumes grow only by small portions. It is 0 while a
+	// node runs a version before 0.6.0.
+	Margin uint64 `json:",omitempty"`
+
 	FreeFiles uint64  `json:",omitempty"` // free inodes, if Files is not 0; each layer of a chunk needs one
 	Files     uint64  `json:",omitempty"` // total inodes; 0 if the file system reports no limit
 	Search    *Search `json:",omitempty"` // scrub state; nil for versions that do not report it

@@ -111,6 +111,10 @@ type Heartbeat struct {
 
 	Unreadable *Unreadable `json:",omitempty"` // nil before version 0.5.0
 
+	// Margin is the value of Free below which volumes grow only by small portions. It is 0 until
+	// the leader has sent Heard.Margins.
+	Margin uint64 `json:",omitempty"`
+
 	// Links has the results of its network probes. No decision of the leader depends on them.
 	Links []meter.Link `json:",omitempty"`
 }
@@ -149,6 +153,9 @@ type Heard struct {
 	Convert bool `json:",omitempty"`
 
 	Limits RebuildLimits `json:",omitzero"`
+
+	// Margins means that all nodes support the margin, so that the chunkserver should enforce it.
+	Margins bool `json:",omitempty"`
 
 	// Verify lists the copysets whose replica the chunkserver should read in full, because it is about to
 	// become the only one.
