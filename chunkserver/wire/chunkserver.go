@@ -132,6 +132,11 @@ type DiskLoad struct {
 	// Chunkservers before version 0.5.0 omit both.
 	Reads     uint64 `json:",omitempty"`
 	ReadBytes uint64 `json:",omitempty"`
+
+	// QuietReads counts the client reads that the disk served outside the rounds, once for each 32 KiB
+	// begun. QuietBusy is the disk's time for them. Chunkservers before version 0.6.0 omit both.
+	QuietReads uint64        `json:",omitempty"`
+	QuietBusy  time.Duration `json:",omitempty"`
 }
 
 // Alive is the reply to a ping between chunkservers.

@@ -21,6 +21,8 @@ type Tracker struct {
 	left   int       // completions until the current round ends
 	began  time.Time // start of the current round, or end of the last one
 
+	counted time.Time // when the last read of countReadLocked ended
+
 	reads    int             // in flight
 	waiting  []chan struct{} // reads above the limit, oldest first; empty unless reads are in flight
 	readCost time.Duration   // moving average of the drive's time per slow read
@@ -52,6 +54,24 @@ func (t *Tracker) EndWrite() {
 	t.load.Rounds++
 	t.load.Busy += now.Sub(t.began)
 	t.began, t.left = now, t.writes
+}
+
+// readUnit is the amount of data that counts as one quiet read. A fragmented read can take a seek for
+// each block, and a healthy drive must not look slow because of that.
+const readUnit = 32 << 10
+
+// countReadLocked adds a read of n bytes to the counters. The caller omits the reads that a cache has served.
+func (t *Tracker) countReadLocked(began, now time.Time, n int) {
+	switch {
+	case t.writes > 0:
+		t.load.Reads++
+		t.load.ReadBytes += uint64(n)
+	case !began.Before(t.began): // no round has delayed it
+		t.load.QuietReads += uint64((n + readUnit - 1) / readUnit)
+		// Concurrent reads share the drive, so each is charged only the time since the previous one ended.
+		t.load.QuietBusy += min(now.Sub(began), now.Sub(t.counted))
+	}
+	t.counted = now
 }
 
 // Load returns the counters.

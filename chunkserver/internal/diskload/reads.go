@@ -64,10 +64,7 @@ func (t *Tracker) EndRead(began time.Time, n int) {
 		cost := min(took, now.Sub(t.lastSlow), readBudget)
 		t.readCost += (cost - t.readCost) / smoothing
 		t.lastSlow = now
-		if t.writes > 0 {
-			t.load.Reads++
-			t.load.ReadBytes += uint64(n)
-		}
+		t.countReadLocked(began, now, n)
 	} else {
 		t.readCost -= t.readCost / fading
 	}
