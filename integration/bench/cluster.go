@@ -59,7 +59,7 @@ func (s setup) roles(i int) string {
 	return "server,chunkserver,gateway"
 }
 
-// cluster is a running setup. Clients use the first machine.
+// cluster is a running setup. Clients other than neighbors use the first machine.
 type cluster struct {
 	setup
 	binary    string
@@ -225,9 +225,9 @@ func (c *cluster) ready(ctx context.Context) error {
 	return execute(ctx, c.binary, "copyset", "list", "--wait", socket)
 }
 
-// uri returns the NBD URI of an export.
-func (c *cluster) uri(export string) string {
-	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(c.machine(0), "gateway", "nbd.sock"))
+// uri returns the NBD URI of an export on machine i.
+func (c *cluster) uri(i int, export string) string {
+	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(c.machine(i), "gateway", "nbd.sock"))
 }
 
 // traffic returns the bytes sent on all links, and the bytes written to drives divided by the number of

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
@@ -40,6 +41,9 @@ type modelDrives struct {
 func (b *bench) newModelDrives(s setup) modelDrives {
 	const smallest, journalAndReserve = 16 << 30, 3 << 30
 	data := int64(b.size) << 20
+	if slices.ContainsFunc(b.jobs, job.hasNeighbor) {
+		data *= 2
+	}
 	for _, j := range b.jobs {
 		if j.fresh {
 			data += int64(b.rounds) * min(int64(b.size)<<20, int64(gigabitPayload*b.span.Seconds()))

@@ -95,16 +95,13 @@ func runFio(ctx context.Context, t target, options []string) (r result, err erro
 	if err != nil {
 		return r, err
 	}
+	r = average(files)
 	var total, moved, written float64
 	n := float64(len(files))
 	for _, f := range files {
 		total += (f.Read.Total + f.Write.Total) / n
 		moved += (f.Read.Bytes + f.Write.Bytes) / n
 		written += f.Write.Bytes / n
-		r.rate += (f.Read.Rate + f.Write.Rate) / n
-		r.byteRate += (f.Read.ByteRate + f.Write.ByteRate) / n
-		r.writeRate += f.Write.ByteRate / n
-		r.p99 += time.Duration(max(f.Read.Latency.Percentile["99.000000"], f.Write.Latency.Percentile["99.000000"]) / n)
 	}
 	r.cpu = time.Duration(float64(after.cpu-before.cpu-begins) / total)
 	r.work = after.work.perOperation(before.work, total)
@@ -113,6 +110,18 @@ func runFio(ctx context.Context, t target, options []string) (r result, err erro
 		r.drive = (after.written - before.written) / written
 	}
 	return r, nil
+}
+
+// average returns the mean rates and latency of some files, without the costs.
+func average(files []report) (r result) {
+	n := float64(len(files))
+	for _, f := range files {
+		r.rate += (f.Read.Rate + f.Write.Rate) / n
+		r.byteRate += (f.Read.ByteRate + f.Write.ByteRate) / n
+		r.writeRate += f.Write.ByteRate / n
+		r.p99 += time.Duration(max(f.Read.Latency.Percentile["99.000000"], f.Write.Latency.Percentile["99.000000"]) / n)
+	}
+	return r
 }
 
 // report is fio's report on one file.
@@ -129,7 +138,7 @@ type report struct {
 	}
 }
 
-// fio runs one job, and returns a report for each of its files.
+// fio runs a job, and another for each --name among the options. It returns a report for each file.
 func fio(ctx context.Context, options []string) ([]report, error) {
 	args := append([]string{"--output-format=json", "--thread", "--randrepeat=0", "--norandommap", "--name=bench"}, options...)
 	cmd := exec.CommandContext(ctx, "fio", args...)

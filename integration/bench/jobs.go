@@ -19,6 +19,8 @@ type job struct {
 	rotate  bool   // snapshots are created and deleted meanwhile
 	fresh   bool   // each run writes to a new, empty volume
 	rebuild bool   // it replaces a drive, instead of running fio
+
+	neighbor neighbor // none if zero
 	// volume returns the volume for one run, if that is not plainVolume.
 	volume func(*localsnap, context.Context) (string, error)
 }
@@ -30,34 +32,38 @@ func (j job) writes() bool {
 // journals reports whether the job's data may pass through the journal.
 func (j job) journals() bool { return j.writes() && !strings.Contains(j.options, "--bs=1m") }
 
+func (j job) hasNeighbor() bool { return j.neighbor != neighbor{} }
+
 // Options of several jobs.
 const (
 	write1  = "--rw=randwrite --bs=4k"
 	write32 = "--rw=randwrite --bs=4k --iodepth=32"
+	read1   = "--rw=randread --bs=4k"
 	read32  = "--rw=randread --bs=4k --iodepth=32"
 	// A log moves to the next chunk after 32 writes, so that a short run does not depend on where one primary is.
-	log = "--rw=write --fsync=1 --zonemode=strided --zonerange=16m"
+	log     = "--rw=write --fsync=1 --zonemode=strided --zonerange=16m"
+	commits = log + " --bs=8k --zonesize=256k"
 )
 
-// modelJobs returns the jobs for model drives. The rebuild precedes the new volumes, so that it copies the
-// same amount in each system.
+// modelJobs returns the jobs for model drives. The rebuild precedes the new volumes and the neighbor's, so that
+// it copies the same amount in each system.
 func modelJobs() []job {
-	return []job{
-		{name: "4k read d1", options: "--rw=randread --bs=4k"},
+	return append([]job{
+		{name: "4k read d1", options: read1},
 		{name: "4k read d32", options: read32},
 		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
 		{name: "1m write d1", options: "--rw=write --bs=1m"},
 		{name: "1m write d8", options: "--rw=write --bs=1m --iodepth=8"},
 		{name: "128k write d8", options: "--rw=write --bs=128k --iodepth=8"},
 		{name: "128k write d64", options: "--rw=write --bs=128k --iodepth=64"},
-		{name: "log 8k fsync", options: log + " --bs=8k --zonesize=256k"},
+		{name: "log 8k fsync", options: commits},
 		{name: "4k write d1", options: write1},
 		{name: "small writes beside reads", options: write1 + " --ramp_time=1", beside: read32 + " --norandommap"},
 		{name: "4k write d32", options: write32},
 		{name: "rebuild", rebuild: true},
 		{name: "new volume, 1m write d8", options: "--rw=write --bs=1m --iodepth=8", fresh: true},
 		{name: "new volume, 1m write d32", options: "--rw=write --bs=1m --iodepth=32", fresh: true},
-	}
+	}, neighborJobs()...)
 }
 
 // jobs returns the jobs for volumes of size MiB. The order matters: reads follow the random writes that
@@ -68,11 +74,11 @@ func jobs(size int) []job {
 		{name: "4k write d1", options: write1},
 		{name: "4k write d32", options: write32},
 		{name: "16k write d8", options: "--rw=randwrite --bs=16k --iodepth=8"},
-		{name: "log 8k fsync", options: log + " --bs=8k --zonesize=256k"},
+		{name: "log 8k fsync", options: commits},
 		{name: "log 512 fsync", options: log + " --bs=512 --zonesize=16k", partial: true},
 		{name: "4k unaligned write d8", options: "--rw=randwrite --bs=4k --blockalign=512 --iodepth=8", partial: true},
 		{name: "8k mixed hot d16", options: "--rw=randrw --rwmixread=70 --bs=8k --iodepth=16 --random_distribution=zipf:1.1"},
-		{name: "4k read d1", options: "--rw=randread --bs=4k"},
+		{name: "4k read d1", options: read1},
 		{name: "4k read d32", options: read32},
 		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
 		{name: "128k write d8", options: "--rw=write --bs=128k --iodepth=8"},

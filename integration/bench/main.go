@@ -149,18 +149,9 @@ func (b *bench) runSetup(ctx context.Context, s setup) error {
 	us := systems[0].target.(*localsnap)
 	printHeader(s)
 	for _, j := range b.jobs {
-		able := slices.DeleteFunc(slices.Clone(systems), func(s system) bool {
-			_, ours := s.target.(*localsnap)
-			return !s.supports(j) || !ours && (j.fresh || j.rebuild)
-		})
-		if j.volume != nil {
-			able = append(able, system{"plain volume", plain{us}})
-		}
-		runs, err := b.alternate(ctx, j, able)
-		if err != nil {
+		if err := b.runJob(ctx, s, j, systems); err != nil {
 			return fmt.Errorf("%s: %w", j.name, err)
 		}
-		printJob(s, j, able, runs)
 	}
 	for _, c := range b.commands {
 		took, err := c.run(ctx, us)
@@ -170,6 +161,29 @@ func (b *bench) runSetup(ctx context.Context, s setup) error {
 		printCommand(c, took)
 	}
 	return nil
+}
+
+// runJob prints the rows of a job, for the systems that can run it.
+func (b *bench) runJob(ctx context.Context, s setup, j job, systems []system) error {
+	able := slices.DeleteFunc(slices.Clone(systems), func(s system) bool {
+		_, ours := s.target.(*localsnap)
+		return !s.supports(j) || !ours && (j.fresh || j.rebuild || j.hasNeighbor())
+	})
+	if j.hasNeighbor() {
+		runs, err := alternate(b.rounds, able, func(t target) (sharing, error) { return b.measureSharing(ctx, j, t.(*localsnap)) })
+		if err == nil {
+			printSharing(j, able, runs)
+		}
+		return err
+	}
+	if j.volume != nil {
+		able = append(able, system{"plain volume", plain{systems[0].target.(*localsnap)}})
+	}
+	runs, err := alternate(b.rounds, able, func(t target) (result, error) { return b.measure(ctx, j, t) })
+	if err == nil {
+		printJob(s, j, able, runs)
+	}
+	return err
 }
 
 // start starts and fills all systems at once. The first is the cluster of b.binary. The caller must stop
@@ -205,17 +219,17 @@ func (b *bench) start(ctx context.Context, s setup) ([]system, error) {
 	return slices.DeleteFunc(systems, func(s system) bool { return s.target == nil }), err
 }
 
-// alternate runs a job b.rounds times on each system, and returns the results by system and round. Every
+// alternate measures each system once per round, and returns the results by system and round. Every
 // other round runs in reverse order, so that no system always follows the same one.
-func (b *bench) alternate(ctx context.Context, j job, systems []system) ([][]result, error) {
-	runs := make([][]result, len(systems))
-	for round := range b.rounds {
+func alternate[R any](rounds int, systems []system, measure func(target) (R, error)) ([][]R, error) {
+	runs := make([][]R, len(systems))
+	for round := range rounds {
 		order := slices.All(systems)
 		if round%2 == 1 {
 			order = slices.Backward(systems)
 		}
 		for i, s := range order {
-			r, err := b.measure(ctx, j, s.target)
+			r, err := measure(s.target)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", s.name, err)
 			}
@@ -231,19 +245,40 @@ func (b *bench) measure(ctx context.Context, j job, t target) (r result, err err
 	if err != nil {
 		return r, err
 	}
-	where = slices.Concat(where, []string{fmt.Sprintf("--size=%dm", b.size)})
+	err = b.withTimedDrives(ctx, t, func() (err error) {
+		r, err = b.execute(ctx, j, t, slices.Concat(where, b.extent()))
+		return err
+	})
+	return r, err
+}
+
+// extent returns the fio arguments that select the filled part of a volume.
+func (b *bench) extent() []string { return []string{fmt.Sprintf("--size=%dm", b.size)} }
+
+// runtime returns the fio arguments that limit the duration of a run.
+func (b *bench) runtime() []string {
+	return []string{fmt.Sprintf("--runtime=%dms", b.span.Milliseconds())}
+}
+
+// withTimedDrives calls run with a cold page cache, while the target's model drives take time.
+func (b *bench) withTimedDrives(ctx context.Context, t target, run func() error) (err error) {
 	if err := dropCache(b.dir); err != nil {
-		return r, err
+		return err
 	}
 	if err := t.modelDrives().begin(ctx); err != nil {
-		return r, err
+		return err
 	}
 	defer func() { err = errors.Join(err, t.modelDrives().end()) }()
 	if l, ok := t.(*localsnap); ok {
 		if err := l.calibrate(ctx); err != nil {
-			return r, err
+			return err
 		}
 	}
+	return run()
+}
+
+// execute runs a job on the volume that the fio arguments in where select.
+func (b *bench) execute(ctx context.Context, j job, t target, where []string) (r result, err error) {
 	if l, ok := t.(*localsnap); ok && j.rebuild {
 		return l.rebuild(ctx)
 	}
@@ -255,7 +290,7 @@ func (b *bench) measure(ctx context.Context, j job, t target) (r result, err err
 		stop := l.rotateSnapshots(ctx)
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	timed := []string{fmt.Sprintf("--runtime=%dms", b.span.Milliseconds())}
+	timed := b.runtime()
 	if !j.fresh { // a second pass would overwrite
 		timed = append(timed, "--time_based")
 	}

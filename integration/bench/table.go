@@ -9,7 +9,7 @@ import (
 )
 
 // row is the layout of a line. The widths are fixed, so that each job is printed as soon as it ends.
-const row = "%-40s %-18s %7s %7s %-19s %7s %7s %5s %7s %6s %s"
+const row = "%-44s %-18s %7s %7s %-19s %7s %7s %5s %7s %6s %s"
 
 // workCells is the layout of the last cell, which only model drives have.
 const workCells = "%7s %6s %7s"
@@ -29,20 +29,11 @@ func printHeader(s setup) {
 func printJob(s setup, j job, systems []system, runs [][]result) {
 	name := j.name
 	for i, system := range systems {
-		middle := func(of func(result) float64) float64 {
-			var values []float64
-			for _, r := range runs[i] {
-				values = append(values, of(r))
-			}
-			return percentile(values, 0.5)
-		}
+		middle := func(of func(result) float64) float64 { return median(runs[i], of) }
 		cell := func(format string, of func(result) float64) string { return fmt.Sprintf(format, middle(of)) }
-		var ratio, p99, cpu, link, network, drive, work string
+		var ratio, cpu, link, network, drive, work string
 		if i > 0 {
 			ratio = compare(runs[0], runs[i])
-		}
-		if !j.rebuild {
-			p99 = cell("%.2f", func(r result) float64 { return r.p99.Seconds() * 1e3 })
 		}
 		if j.beside == "" && len(system.modelDrives().mounted) > 0 {
 			work = fmt.Sprintf(workCells,
@@ -62,12 +53,31 @@ func printJob(s setup, j job, systems []system, runs [][]result) {
 		if s.gigabit && j.writes() {
 			link = cell("%.2f", func(r result) float64 { return r.writeRate / gigabitPayload })
 		}
-		printRow(name, system.name,
-			cell("%.0f", func(r result) float64 { return r.rate }),
-			cell("%.1f", func(r result) float64 { return r.byteRate / (1 << 20) }),
-			ratio, p99, cpu, link, network, drive, work)
+		printRow(name, system.name, rateCell(runs[i]), byteRateCell(runs[i]), ratio, latencyCell(runs[i]), cpu, link, network, drive, work)
 		name = ""
 	}
+}
+
+// rateCell formats the median rate. A low one gets a decimal place.
+func rateCell(rounds []result) string {
+	rate := median(rounds, func(r result) float64 { return r.rate })
+	if rate < 100 {
+		return fmt.Sprintf("%.1f", rate)
+	}
+	return fmt.Sprintf("%.0f", rate)
+}
+
+func byteRateCell(rounds []result) string {
+	return fmt.Sprintf("%.1f", median(rounds, func(r result) float64 { return r.byteRate / (1 << 20) }))
+}
+
+// latencyCell formats the median p99. fio may report none for a job with a limited rate.
+func latencyCell(rounds []result) string {
+	p99 := median(rounds, func(r result) float64 { return r.p99.Seconds() * 1e3 })
+	if p99 == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.2f", p99)
 }
 
 // compare formats the median and the range of the ratios of two systems' rates in each round.
@@ -81,11 +91,24 @@ func compare(ours, theirs []result) string {
 
 func printCommand(c command, took []time.Duration) {
 	const precision = 100 * time.Microsecond
-	median, verdict := percentile(took, 0.5), "met"
-	if median > c.goal {
+	middle, verdict := percentile(took, 0.5), "met"
+	if middle > c.goal {
 		verdict = "missed"
 	}
-	fmt.Printf("%-40s median %v, p99 %v; goal of %v %s\n", c.name, median.Round(precision), percentile(took, 0.99).Round(precision), c.goal, verdict)
+	fmt.Printf("%-44s median %v, p99 %v; goal of %v %s\n", c.name, middle.Round(precision), percentile(took, 0.99).Round(precision), c.goal, verdict)
+}
+
+// collect returns one value of each round.
+func collect[R, V any](rounds []R, of func(R) V) (values []V) {
+	for _, r := range rounds {
+		values = append(values, of(r))
+	}
+	return values
+}
+
+// median returns the median of one value of each round.
+func median[R any](rounds []R, of func(R) float64) float64 {
+	return percentile(collect(rounds, of), 0.5)
 }
 
 // percentile returns the smallest value that is at least as large as the given fraction of

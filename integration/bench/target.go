@@ -37,11 +37,13 @@ type localsnap struct {
 
 	snapshots, hugeVolumes, freshVolumes int      // number created so far
 	rotating                             []string // the snapshots that rotateSnapshots retains
+	hasNeighbor                          bool     // neighborVolume exists
 }
 
 const (
-	plainVolume = "/vol"  // never has snapshots
-	baseVolume  = "/base" // is snapshotted and cloned
+	plainVolume    = "/vol"  // never has snapshots
+	baseVolume     = "/base" // is snapshotted and cloned
+	neighborVolume = "/neighbor"
 )
 
 // journalCycle is the amount of small writes, in MiB, after which a store reuses its journal segments.
@@ -96,8 +98,11 @@ func (l *localsnap) create(ctx context.Context, volume string) error {
 }
 
 // options returns the fio arguments that select a volume.
-func (l *localsnap) options(volume string) []string {
-	return append(l.models.options(), "--ioengine=nbd", "--uri="+l.uri(volume))
+func (l *localsnap) options(volume string) []string { return l.optionsOn(0, volume) }
+
+// optionsOn is like options, for the gateway of machine i.
+func (l *localsnap) optionsOn(i int, volume string) []string {
+	return append(l.models.options(), "--ioengine=nbd", "--uri="+l.uri(i, volume))
 }
 
 func (*localsnap) supports(job) bool { return true }
