@@ -47,6 +47,9 @@ func listPools(*params) operation {
 		var answer client.PoolsReply
 		err = m.Read(ctx, func(s *fsm.State) error {
 			answer = Pools(s, presences, taken)
+			if mayAdminister(ctx) {
+				answer.Usage = scarceUsage(m, s, answer.Pools, presences)
+			}
 			return nil
 		})
 		if !mayAdminister(ctx) {
@@ -118,8 +121,8 @@ func renderRange(r chunk.CopysetRange) client.CopysetRange {
 	return client.CopysetRange{First: uint64(r.First), Count: r.Count}
 }
 
-// countCopyset adds a copyset to the counters of its pool, and reports whether a full disk makes it
-// reject writes.
+// countCopyset adds a copyset to the counters of its pool, and reports whether a disk that its writes need
+// is out of space.
 func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) (full bool) {
 	up, placed, misplaced := 0, 0, false
 	for _, m := range set.Members {
@@ -130,7 +133,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 		}
 		if d.serves(set, m) {
 			up++
-			full = full || d.Full
+			full = full || d.OutOfSpace()
 		}
 	}
 	switch {
@@ -177,7 +180,7 @@ func colocated(set chunk.Copyset, wanted int, disks map[chunk.ChunkserverID]pool
 }
 
 // writable estimates how many bytes fit into a range before the first of its connected
-// chunkservers is full. Hashing fills all copysets of a range at the same rate.
+// chunkservers reaches its margin. Hashing fills all copysets of a range at the same rate.
 func writable(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) uint64 {
 	replicas := make(map[chunk.ChunkserverID]uint64)
 	for _, set := range copysets {
@@ -192,7 +195,8 @@ func writable(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) 
 	}
 	each := uint64(math.MaxUint64)
 	for id, n := range replicas {
-		each = min(each, disks[id].Free/n)
+		d := disks[id]
+		each = min(each, (d.Free-min(d.Free, d.Margin))/n)
 	}
 	return each * uint64(len(copysets))
 }

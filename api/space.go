@@ -26,6 +26,9 @@ func getSpace(p *params) operation {
 			last := line[len(line)-1]
 			v, sharers = last.Volume, s.Sharers(last.Volume)
 			answer.Parent = renderParent(s, last)
+			if v.Trash != nil {
+				answer.Retention = s.Settings().Retention / second
+			}
 			return nil
 		})
 		lives, _, known := m.Space(v.ID)

@@ -68,6 +68,17 @@ type Presence struct {
 	Unlocated bool
 }
 
+// OutOfSpace reports whether its drive is full for the operator: it is in its margin, or accepts no new data.
+func (p Presence) OutOfSpace() bool { return p.Full || p.Free < p.Margin }
+
+// Footprint is the space that a volume uses, in bytes, counting one replica.
+type Footprint struct {
+	Volume   chunk.VolumeID
+	Bytes    uint64 // shared blocks are divided among their volumes
+	Replaced uint64 // the part of Bytes that is not in its current content
+	Growth   uint64 // recent increase of Bytes
+}
+
 // Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.
 type Veto struct {
 	Copyset chunk.CopysetID

@@ -131,6 +131,8 @@ var commands = [...]struct {
 	107: {1, CancelMove{}},
 	108: {1, RecordTombstones{}},
 	109: {1, AdoptMove{}},
+	110: {1, RecordGrowth{}},
+	111: {1, PlanCopy{}},
 }
 
 // types is the inverse of commands.

@@ -52,7 +52,8 @@ const (
 	//	   a successor ends the maintenance of the drives (nodejob.go);
 	//	   accepted older blocks, and waivers of last copies (unreadable.go);
 	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
-	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go)
+	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go);
+	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go)
 	Format uint64 = 9
 )
 
@@ -136,6 +137,8 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[CancelMove]():        8,
 	reflect.TypeFor[RecordTombstones]():  8,
 	reflect.TypeFor[AdoptMove]():         8,
+	reflect.TypeFor[RecordGrowth]():      9,
+	reflect.TypeFor[PlanCopy]():          9,
 }
 
 var keyFormat = []byte("format")

@@ -289,6 +289,9 @@ func (s *State) checkUnreserved(v Volume, readOnly bool) error {
 	return nil
 }
 
+// WritingDisk returns the reservation that may write to a volume, if there is one.
+func (s *State) WritingDisk(id chunk.VolumeID) (Reservation, bool) { return s.reserved(id, writer) }
+
 // reserved returns the first reservation of a volume in one mode: writer, reader or frozen.
 func (s *State) reserved(id chunk.VolumeID, as string) (r Reservation, ok bool) {
 	s.scan(byReservation, heads(id, as), "", func(_, value []byte) bool {

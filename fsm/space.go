@@ -26,3 +26,14 @@ func (v Volume) Sharing(sharers []Sharer) []chunk.Lineage {
 	}
 	return views
 }
+
+// HasSnapshots reports whether a volume has a snapshot of any kind. It decodes no record.
+func (s *State) HasSnapshots(id chunk.VolumeID) (found bool) {
+	for _, group := range []string{visible(id), made(id), hidden(id)} {
+		s.scan(bySeq, group, "", func(_, _ []byte) bool {
+			found = true
+			return false
+		})
+	}
+	return found
+}

@@ -59,6 +59,15 @@ func (s *State) OldestTrash() (time uint64, ok bool) {
 	return time, ok
 }
 
+// Trashed returns the volumes in /RecycleBin, in the order of their deletion.
+func (s *State) Trashed() (ids []chunk.VolumeID) {
+	s.scan(byTrash, "", "", func(key, _ []byte) bool {
+		ids = append(ids, chunk.VolumeID(fromNumber(key[8:])))
+		return true
+	})
+	return ids
+}
+
 func (c Delete) apply(s *State) (any, error) {
 	if err := cmp.Or(checkUser(c.User), checkPath(c.Path)); err != nil {
 		return nil, err

@@ -275,3 +275,6 @@ const (
 	CopiesBusy      Copies = 3 // continuous writes prevented the comparison
 	CopiesMissing   Copies = 4 // a chunkserver did not reply
 )
+
+// OutOfSpace reports whether the drive is full for the operator: it is in its margin, or accepts no new data.
+func (c Chunkserver) OutOfSpace() bool { return c.Full || c.Free < c.Margin }

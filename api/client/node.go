@@ -178,12 +178,16 @@ type DriveState string
 // The states of a drive.
 const (
 	DriveOK       DriveState = "ok"
+	DriveFull     DriveState = "full" // it works, but is in its margin or accepts no new data
 	DriveStarting DriveState = "starting"
 	DriveMissing  DriveState = "missing"  // its store is absent, for example because it is not mounted
 	DriveFailed   DriveState = "failed"   // its chunkserver has stopped with an error
 	DriveDown     DriveState = "down"     // its chunkserver does not respond, and no node reports why
 	DriveRemoving DriveState = "removing" // takes precedence over the others
 )
+
+// Works reports whether a drive in this state serves its replicas, and is not being removed.
+func (s DriveState) Works() bool { return s == DriveOK || s == DriveFull }
 
 // Restart is the progress of a rolling restart. It is complete when Pending is empty.
 type Restart struct {

@@ -74,6 +74,10 @@ type PoolsReply struct {
 
 	// Moves lists the unfinished moves of volumes, for administrators.
 	Moves []VolumeMove `json:",omitempty"`
+
+	// Usage describes the classes of drives that are short of space, for administrators. It is empty until
+	// the leader has measured the volumes.
+	Usage []ClassUsage `json:",omitempty"`
 }
 
 // Pool stores volumes with a given number of replicas on the chunkservers of one class.
@@ -84,7 +88,7 @@ type Pool struct {
 	Health   PoolHealth
 
 	// Free estimates the bytes that can still be written to new volumes before the first
-	// chunkserver is full. Pools of one class compete for the same space.
+	// chunkserver reaches its margin. Pools of one class compete for the same space.
 	Free uint64
 
 	// The remaining fields are set only for administrators.
@@ -121,7 +125,7 @@ type PoolHealth string
 const (
 	PoolHealthy     PoolHealth = "healthy"
 	PoolDegraded    PoolHealth = "degraded"    // replicas are missing or share a machine, but I/O continues
-	PoolFull        PoolHealth = "full"        // some writes fail for lack of space
+	PoolFull        PoolHealth = "full"        // a drive is in its margin, so writes that need space may wait or fail
 	PoolUnavailable PoolHealth = "unavailable" // some I/O waits for chunkservers
 )
 

@@ -42,6 +42,9 @@ type VolumeSpace struct {
 
 	Now       *Space          `json:",omitempty"` // the current content, which shares data with the snapshots
 	Snapshots []SnapshotSpace // oldest first, including those that the system created
+
+	// Retention is set for a volume in the recycle bin: the seconds from its deletion until its space is freed.
+	Retention uint64 `json:",omitempty"`
 }
 
 // SnapshotSpace is one snapshot's part of a volume's space.

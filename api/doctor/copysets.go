@@ -139,7 +139,7 @@ func (e *examination) whyLacking(g group) string {
 	cause := cmp.Or(e.outage(g.has), e.networkCause(g))
 	for _, c := range e.filter(func(c client.Chunkserver) bool { return g.members[c.ID] == client.MemberOut }) {
 		cause = cmp.Or(cause, e.shown(keyOf("slow", c)))
-		if c.Full || c.Crowded > 0 {
+		if c.OutOfSpace() || c.Crowded > 0 {
 			cause = cmp.Or(cause, e.shown(keyOf("space", c)))
 		}
 	}
@@ -156,7 +156,7 @@ func (e *examination) complete(g group) (do []Action) {
 		switch {
 		case !c.Connected:
 		case g.members[c.ID] == client.MemberOut:
-			full = full || c.Full || c.Crowded > 0
+			full = full || c.OutOfSpace() || c.Crowded > 0
 			investigate = append(investigate, e.at(c).logs("check its drive and network, and why its replica is out"))
 		case g.members[c.ID] == client.MemberSyncing:
 			syncing = true

@@ -24,7 +24,7 @@ func checkDrives(e *examination) {
 	for _, n := range e.Nodes.Nodes {
 		for _, d := range n.Drives {
 			checkDrive(e, n, d)
-			if d.System && n.Up && d.State == client.DriveOK {
+			if d.System && n.Up && d.State.Works() {
 				e.add(Finding{
 					Key: key("system-drive", d.Name), Severity: Note, What: driveName(d) + " is on the system's own file system",
 					Why: "That suits a trial, but other programs compete for its space and its I/O.", Actions: steps(replaceDrive(n, d)),

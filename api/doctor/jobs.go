@@ -43,7 +43,7 @@ func (e *examination) checkStall(job stall) {
 			quiet = "its cause has been reported"
 		}
 	} else if short := e.filter(tight); reason == "" && len(short) > 0 {
-		reason, f.Actions = "there is little space on "+e.names(short), append(e.makeSpace(), job.steps...)
+		reason, f.Actions = "there is little space on "+e.names(short), append(e.makeSpace(short[0].Class, false), job.steps...)
 	}
 	if len(f.Actions) == 0 {
 		f.Actions = steps(listDrives, e.anywhere("chunkserver").search("find why on the machines that receive replicas", "resync"))

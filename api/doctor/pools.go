@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -15,8 +16,8 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// HealthOf returns the health of a pool, from its counts of copysets. full is set if a full drive makes
-// one of them reject writes.
+// HealthOf returns the health of a pool, from its counts of copysets. full is set if a drive that one of
+// them needs is out of space.
 func HealthOf(p client.Pool, full bool) client.PoolHealth {
 	switch {
 	case p.Copysets == 0 || p.Waiting+p.Unavailable > 0:
@@ -56,17 +57,37 @@ func checkPools(e *examination) {
 				Why:  "I/O on its volumes waits until enough replicas are back.", Actions: append(e.complete(e.blockedIn(p)), listDrives),
 			})
 		case p.Health == client.PoolFull:
-			what := k + " is full"
-			if !p.Unmeasured {
-				what += fmt.Sprintf(", with %s used", bytesize.About(p.Used))
-			}
-			if full := e.filter(func(c client.Chunkserver) bool { return c.Full && c.Class == p.Class }); len(full) > 0 {
-				what += ": there is no space on " + e.names(full)
-			}
-			e.add(Finding{Key: k, Severity: Problem, Title: k + " is full", What: what, Why: e.reassure(noLoss, "writes to its volumes can fail."), Actions: e.makeSpace()})
+			reportFull(e, p)
 		default:
 			e.sound(k, k+" accepts writes again")
 		}
+	}
+}
+
+// measuringTime is how long the message about a full pool waits for a new leader to measure the volumes.
+const measuringTime = time.Minute
+
+// reportFull reports a full pool. The volumes come before the drives, because a message may be cut off.
+func reportFull(e *examination, p client.Pool) {
+	k := poolKey(p)
+	what := k + " is full"
+	if !p.Unmeasured {
+		what += fmt.Sprintf(", with %s used", bytesize.About(p.Used))
+	}
+	what += e.consumers(p.Class)
+	var full []string
+	for _, c := range e.filter(func(c client.Chunkserver) bool { return c.OutOfSpace() && c.Class == p.Class }) {
+		full = append(full, e.brief(c))
+	}
+	if len(full) > 0 {
+		what += ". There is no space on " + firstFew(full)
+	}
+	added := e.add(Finding{
+		Key: k, Severity: Problem, Title: k + " is full", What: what,
+		Why: e.reassure(noLoss, "writes that need space wait or fail."), Actions: e.makeSpace(p.Class, true),
+	})
+	if p.Unmeasured {
+		added.quietFor(measuringTime)
 	}
 }
 

@@ -38,7 +38,7 @@ func (e *Evidence) maxReplicas() (n int) {
 // needed reports whether the other chunkservers of c's class are too few to hold all replicas.
 func (e *examination) needed(c client.Chunkserver) bool {
 	takers := e.filter(func(o client.Chunkserver) bool {
-		return o.ID != c.ID && o.Class == c.Class && e.up(o.ID) && !o.Draining && !o.Full
+		return o.ID != c.ID && o.Class == c.Class && e.up(o.ID) && !o.Draining && !o.OutOfSpace()
 	})
 	return len(takers) < e.replicas(c)
 }

@@ -25,24 +25,23 @@ const (
 	littleData = 1 << 30
 )
 
-// makeSpace returns the steps for a lack of space.
-func (e *examination) makeSpace() []Action {
-	return steps(free(), e.addDrive("for replicas to move to").or())
+func percentUsed(p client.Pool) float64 {
+	return 100 * float64(p.Used) / float64(max(1, p.Used+p.Free))
 }
 
 // checkPoolSpace reports the pools that are filling up.
 func checkPoolSpace(e *examination) {
 	for _, p := range e.Pools.Pools {
 		k := poolSpaceKey(p)
-		percent := 100 * float64(p.Used) / float64(max(1, p.Used+p.Free))
+		percent := percentUsed(p)
 		switch {
 		case p.Unmeasured, p.Health == client.PoolUnavailable:
 			e.unknown(k)
 		case percent >= fullPercent, percent >= spaciousPercent && e.isOpen(k):
 			e.add(Finding{
 				Key: k, Severity: Warning, Title: fmt.Sprintf("%s is over %d%% full", poolKey(p), fullPercent),
-				What: fmt.Sprintf("%s is %.0f%% full, with %s used and %s free", poolKey(p), percent, bytesize.About(p.Used), bytesize.About(p.Free)),
-				Why:  "No data is at risk, but writes fail once it is full.", Actions: e.makeSpace(),
+				What: fmt.Sprintf("%s is %.0f%% full, with %s used and %s free", poolKey(p), percent, bytesize.About(p.Used), bytesize.About(p.Free)) + e.consumers(p.Class),
+				Why:  "No data is at risk, but writes wait or fail once it is full.", Actions: e.makeSpace(p.Class, false),
 			}).absorbedBy(e.shown(poolKey(p)))
 		default:
 			e.sound(k, fmt.Sprintf("%s is below %d%% again", poolKey(p), spaciousPercent))
@@ -55,7 +54,10 @@ func checkSpace(e *examination) {
 	e.judgeConnected("space", func(k string, c client.Chunkserver) {
 		f := Finding{
 			Key: k, Severity: Problem, Title: e.label(c) + " is full", What: e.name(c) + " is full",
-			Why: "Writes skip the replicas on a full drive, and fail once too few replicas have space.", Actions: e.makeSpace(),
+			Why: "Writes skip the replicas on a full drive, and wait or fail once too few replicas have space.",
+		}
+		if tight(c) || float64(c.FreeFiles) < lowSpace*float64(c.Files) {
+			f.Actions = e.makeSpace(c.Class, false)
 		}
 		inodes := e.at(c).run("find what uses the inodes of its file system", "df -i").or()
 		cause := ""
@@ -65,13 +67,14 @@ func checkSpace(e *examination) {
 		case c.Full && c.Used < littleData:
 			f.What += ", although it stores only " + bytesize.About(c.Used)
 			f.Actions = steps(e.at(c).run("check what else fills its drive, and that the drive holds at least 1.2 GiB", "df -h"))
-		case c.Full:
+		case c.OutOfSpace():
+			f.What += e.consumers(c.Class)
 			cause = e.poolFinding(c, func(p client.Pool) bool { return p.Health == client.PoolFull }, poolKey)
 		case c.Crowded > 0:
 			f.Title, f.What = e.label(c)+" has too little space to resync", fmt.Sprintf("%s has too little space to resync %s", e.name(c), english.Plural(c.Crowded, "replica", ""))
 			f.Why = "Their volumes stay degraded until the missing data fits."
 		case float64(c.Free) < lowSpace*float64(c.Used+c.Free):
-			f.Severity, f.Title, f.What = Warning, e.label(c)+" is nearly full", fmt.Sprintf("%s has only %s free", e.name(c), bytesize.About(c.Free))
+			f.Severity, f.Title, f.What = Warning, e.label(c)+" is nearly full", fmt.Sprintf("%s has only %s free", e.name(c), bytesize.About(c.Free))+e.consumers(c.Class)
 			cause = e.poolFinding(c, func(client.Pool) bool { return true }, poolSpaceKey)
 		case float64(c.FreeFiles) < lowSpace*float64(c.Files):
 			f.Severity, f.Title, f.What = Warning, e.label(c)+" has few free inodes", fmt.Sprintf("%s has only %s", e.name(c), english.Plural(int(c.FreeFiles), "free inode", ""))
@@ -99,7 +102,7 @@ func (e *examination) poolFinding(c client.Chunkserver, which func(client.Pool) 
 
 // tight reports whether a chunkserver is short of space.
 func tight(c client.Chunkserver) bool {
-	return c.Connected && (c.Full || c.Crowded > 0 || float64(c.Free) < tightSpace*float64(c.Used+c.Free))
+	return c.Connected && (c.OutOfSpace() || c.Crowded > 0 || float64(c.Free) < tightSpace*float64(c.Used+c.Free))
 }
 
 func checkTrash(e *examination) {

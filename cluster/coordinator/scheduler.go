@@ -19,12 +19,20 @@ type scheduler struct {
 // attached may use up to twice its size meanwhile, and each sweep costs one operation per chunk.
 const sweepPeriod = time.Hour
 
+// urgentSweepPeriod replaces sweepPeriod while a drive is full. If an owner deletes a volume's snapshots and
+// then trims it, only a sweep frees the trimmed blocks.
+const urgentSweepPeriod = 30 * time.Second
+
 // sweep schedules purges of volumes whose writers create garbage without any metadata command.
 func (s *scheduler) sweep(ctx context.Context) error {
 	wall, clock, due := now(), s.chunkservers.clock(), false
+	period := sweepPeriod
+	if s.anyDriveFull() {
+		period = urgentSweepPeriod
+	}
 	err := s.node.ReadLocal(func(state *fsm.State) error {
 		last, eroding := state.Swept()
-		due = eroding && (last == 0 || last+uint64(sweepPeriod.Microseconds()) <= state.Time(wall, clock))
+		due = eroding && (last == 0 || last+uint64(period.Microseconds()) <= state.Time(wall, clock))
 		return nil
 	})
 	if err != nil || !due {
@@ -37,6 +45,17 @@ func (s *scheduler) sweep(ctx context.Context) error {
 	s.log.Info("swept", "volumes", volumes)
 	s.wake()
 	return nil
+}
+
+func (s *scheduler) anyDriveFull() bool {
+	s.chunkservers.mu.Lock()
+	defer s.chunkservers.mu.Unlock()
+	for _, session := range s.chunkservers.fleet.Sessions() {
+		if outOfSpace(session) {
+			return true
+		}
+	}
+	return false
 }
 
 // expireTrash purges volumes whose retention in the recycle bin has expired.

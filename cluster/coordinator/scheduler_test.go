@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -85,5 +86,23 @@ func TestErodingVolumesAreSwept(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.await("the next sweep", func() bool { return swept() > first })
+
+		second := swept()
+		if _, err := r.node.Apply(t.Context(), fsm.Tick{Clock: second + uint64(urgentSweepPeriod.Microseconds())}); err != nil {
+			t.Fatal(err)
+		}
+		r.await("an early sweep for a drive in its margin", func() bool {
+			if l, err := c.current(); err == nil {
+				l.chunkservers.mu.Lock()
+				for _, session := range l.chunkservers.fleet.Sessions() {
+					session.Sign.Margin = session.Sign.Free + 1
+				}
+				l.chunkservers.mu.Unlock()
+			}
+			return swept() > second
+		})
+		if waited := time.Duration(swept()-second) * time.Microsecond; waited >= sweepPeriod {
+			t.Errorf("the sweep came only after %v", waited)
+		}
 	})
 }

@@ -55,7 +55,11 @@ type spaces struct {
 	// pending holds the ranges with volumes that could not be measured in this term yet.
 	pending map[chunk.CopysetRange]bool
 
+	began  time.Time          // of the term
+	growth map[string]*growth // by class; see growth.go
+
 	// Owned by the goroutine that runs measure.
+	recorded []fsm.Growth                // as in the metadata
 	online   map[chunk.CopysetRange]bool // ranges that the sources cover
 	sources  map[chunk.ChunkserverID]*source
 	families map[chunk.VolumeID]bool // roots that have clones, which may share files with them
@@ -69,7 +73,12 @@ type taken struct {
 	measureLive space.Lives
 	shared      uint64 // blocks
 	part        uint64 // blocks; see space.Lives.Blocks
+	replaced    uint64 // the blocks of part that its current content does not include
+	class       string // of its pool
+	created     time.Time
 }
+
+func (t taken) bytes() uint64 { return t.part * chunk.BlockSize }
 
 // source is a chunkserver that is queried for some copysets.
 type source struct {
@@ -83,6 +92,7 @@ func newSpaces(t *term, cs *chunkservers) *spaces {
 		term: t, chunkservers: cs,
 		found: make(map[chunk.VolumeID]taken), altered: make(map[chunk.VolumeID]time.Time), stale: make(map[chunk.VolumeID]time.Time),
 		families: make(map[chunk.VolumeID]bool), deferred: make(map[chunk.VolumeID]time.Time), pending: make(map[chunk.CopysetRange]bool),
+		began: time.Now(), growth: make(map[string]*growth),
 	}
 }
 
@@ -96,13 +106,20 @@ func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Dura
 	s := l.spaces
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	right := s.correctAt(id)
+	return s.found[id].measureLive, time.Since(right), !right.IsZero()
+}
+
+// correctAt returns the time at which a volume's cached usage was last correct, or zero if it has not been
+// measured in this term. mu must be held.
+func (s *spaces) correctAt(id chunk.VolumeID) time.Time {
 	right := s.lastPoll
 	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale, s.deferred} {
 		if at, ok := of[id]; ok && at.Before(right) {
 			right = at
 		}
 	}
-	return s.found[id].measureLive, time.Since(right), !right.IsZero()
+	return right
 }
 
 // Taken returns the bytes used by each user's volumes, counting one replica. Blocks in shared files
@@ -124,7 +141,7 @@ func (s *spaces) byUser() (by map[string]uint64, known bool) {
 	}
 	by = make(map[string]uint64)
 	for _, v := range s.found {
-		by[v.user] += v.part * chunk.BlockSize
+		by[v.user] += v.bytes()
 	}
 	return by, true
 }
@@ -154,7 +171,7 @@ func (s *spaces) byRange() (by map[chunk.CopysetRange]uint64, known bool) {
 		by[r] = 0
 	}
 	for _, v := range s.found {
-		by[v.copysets] += v.part * chunk.BlockSize
+		by[v.copysets] += v.bytes()
 	}
 	maps.DeleteFunc(by, func(r chunk.CopysetRange, _ uint64) bool { return s.pending[r] })
 	return by, true
@@ -170,10 +187,16 @@ func (s *spaces) weighRanges() {
 
 // measure keeps the cache current until the term ends.
 func (s *spaces) measure() {
-	var noted time.Time
+	if err := s.loadGrowth(); err != nil {
+		s.log.Debug("cannot read the growth of volumes", "err", err)
+	}
+	var noted, tracked time.Time
 	for rest := time.Duration(0); sleep.For(s.ctx, rest) == nil; {
 		began := time.Now()
 		more, err := s.measureSome(s.ctx)
+		if err == nil && time.Since(tracked) >= spacePeriod {
+			err, tracked = s.recordGrowth(s.ctx), began
+		}
 		if err == nil && time.Since(noted) > recordPeriod {
 			s.weighRanges()
 			err, noted = s.recordUsage(s.ctx), began
@@ -242,16 +265,35 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	classes, err := s.poolClasses()
+	if err != nil {
+		return false, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, v := range volumes {
-		_, shared, part := all[i].Blocks()
+		blocks, shared, part := all[i].Blocks()
+		current := all[i].Shares([]chunk.Lineage{v.Lineage})[0].Shown
 		if v.IsTarget() || v.Superseded() {
 			v.User = "" // a second copy counts toward no quota
 		}
-		s.storeUsage(v.ID, taken{user: v.User, root: v.Root, copysets: v.Range.OrFirst(pool), measureLive: all[i], shared: shared, part: part})
+		s.storeUsage(v.ID, taken{
+			user: v.User, root: v.Root, copysets: v.Range.OrFirst(pool), measureLive: all[i], shared: shared, part: part,
+			replaced: min(part, blocks-current), class: classes[v.Pool], created: time.UnixMicro(int64(v.Time)),
+		})
 	}
 	return len(s.altered)+len(s.stale) > 0, nil
+}
+
+// poolClasses returns the class of each pool.
+func (s *spaces) poolClasses() (map[string]string, error) {
+	classes := make(map[string]string)
+	return classes, s.node.ReadLocal(func(state *fsm.State) error {
+		for _, p := range state.AllPools() {
+			classes[p.Name] = p.Class
+		}
+		return nil
+	})
 }
 
 // primaries returns the primaries of all ranges in which every primary is connected, those
@@ -444,13 +486,9 @@ func (s *spaces) nextMeasured(pool int) (volumes []fsm.Volume, questions []wire.
 // deferVolume postpones the measurement of a volume in range r until the sources change. mu must be
 // held.
 func (s *spaces) deferVolume(id chunk.VolumeID, r chunk.CopysetRange) {
-	right := s.lastPoll
-	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale, s.deferred} {
-		if at, ok := of[id]; ok && at.Before(right) {
-			right = at
-		}
-		delete(of, id)
-	}
+	right := s.correctAt(id)
+	delete(s.altered, id)
+	delete(s.stale, id)
 	s.deferred[id] = right
 	s.pending[r] = s.pending[r] || right.IsZero()
 }
@@ -465,6 +503,7 @@ func (s *spaces) storeUsage(id chunk.VolumeID, now taken) {
 			}
 		}
 	}
+	s.trackGrowth(id, now)
 	delete(s.altered, id)
 	delete(s.stale, id)
 	if len(now.measureLive) == 0 {

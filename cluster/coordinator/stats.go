@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -11,7 +12,7 @@ import (
 type Stats struct {
 	Present, Absent int // chunkservers with and without recent heartbeats
 	Draining        int // chunkservers being drained
-	Full            int // chunkservers that accept no more writes
+	Full            int // chunkservers that are in their margin, or accept no new data
 	Gateways        int // connected gateways
 
 	Copysets int
@@ -60,7 +61,7 @@ func (c *Coordinator) Stats() (Stats, error) {
 		if seen.Draining {
 			s.Draining++
 		}
-		if seen.Full {
+		if seen.Present && outOfSpace(seen.Session) {
 			s.Full++
 		}
 	}
@@ -87,6 +88,11 @@ func (c *Coordinator) Stats() (Stats, error) {
 		return nil
 	})
 	return s, err
+}
+
+// outOfSpace is [cluster.Presence.OutOfSpace].
+func outOfSpace(s *fleet.Session) bool {
+	return s.Sign.Full || s.Sign.Free < s.Sign.Margin
 }
 
 func (w *workload) jobs() Jobs { return Jobs{Left: w.left.Load(), Done: w.done.Load()} }

@@ -81,6 +81,20 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.run(append(o.cover("localsnap volume move"), "/v", flag)...)
 	}
 
+	// The advice for a full pool. TestFullPool in package integration runs the commands that need root.
+	o.follow("localsnap volume space %s", "/v")
+	o.run("snapshot", "create", "/v@s")
+	o.follow("localsnap snapshot delete %s", "/v@s")
+	o.follow("localsnap volume move %s --cancel", "/v")
+	for _, command := range []string{"localsnap volume delete %s", "localsnap volume delete --now %s"} {
+		o.run("volume", "create", "/unneeded", "1G")
+		o.follow(command, "/unneeded")
+	}
+	o.cover("localsnap reservation delete %s") // it runs after the restore below
+	for _, command := range []string{"localsnap attach %s", "localsnap detach --force %s"} {
+		o.run(append(o.cover(command), "--help")...)
+	}
+
 	// The advice for nodes is only parsed here. TestAdviceForNodes in package integration follows it.
 	o.follow("localsnap drive list")
 	for _, command := range []string{

@@ -168,7 +168,7 @@ func chunkserverState(s client.Chunkserver) string {
 	case s.Copysets > 0 && s.ReplacedIn > 0:
 		state += fmt.Sprintf(", replaced in %v", lasting(s.ReplacedIn, time.Second))
 	}
-	if s.Full {
+	if s.OutOfSpace() {
 		state += ", full"
 	}
 	if s.Latency > 0 {

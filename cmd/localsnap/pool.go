@@ -94,7 +94,7 @@ func poolSettings(p client.Pool) string {
 type poolList struct{}
 
 func (*poolList) Help() string {
-	return `USED and FREE count one replica. FREE is what new volumes can store before the first drive is full, and
+	return `USED and FREE count one replica. FREE is what new volumes can store before the first drive reaches its margin, and
 pools of one class compete for it. Only administrators see all columns. For example:
 
   localsnap pool list`

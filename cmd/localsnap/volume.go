@@ -242,10 +242,23 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 		File  string
 		Trash string `json:",omitempty"` // path in the recycle bin
 	}
-	if kept == "" {
+	switch {
+	case info.Type != client.Volume:
 		return a.say(deleted{File: c.Path}, "deleted %s", c.Path)
+	case kept == "":
+		return a.say(deleted{File: c.Path}, "deleted %s\nits space is being freed in the background", c.Path)
 	}
-	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s", c.Path, argument(kept))
+	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s\nits space returns %s; to free it now: localsnap volume delete %[2]s",
+		c.Path, argument(kept), a.purgeTime(ctx, kept))
+}
+
+// purgeTime says when a volume that has just entered the recycle bin will be purged.
+func (a *access) purgeTime(ctx context.Context, kept string) string {
+	reply, err := get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: kept})
+	if err != nil || reply.Retention == 0 { // the deletion has succeeded regardless
+		return "when its retention period ends"
+	}
+	return fmt.Sprint("in ", interval(reply.Retention))
 }
 
 // trashed returns the recycle bin path of a deleted volume, or "" if it is not there. That

@@ -23,7 +23,7 @@ func poolFigures(f figures, c *coordinator.Coordinator) {
 	for _, p := range pools {
 		f.by("pool", p.Name, "localsnap_pool_replicas", "Configured number of replicas of a pool.", float64(p.Replicas))
 		f.by("pool", p.Name, "localsnap_pool_provisioned_bytes", "Total size of a pool's volumes.", float64(p.Promised))
-		f.by("pool", p.Name, "localsnap_pool_free_bytes", "Bytes that can be written to new volumes of a pool before its first chunkserver is full.", float64(p.Free))
+		f.by("pool", p.Name, "localsnap_pool_free_bytes", "Bytes that can be written to new volumes of a pool before its first chunkserver reaches its margin.", float64(p.Free))
 		if !p.Unmeasured {
 			f.by("pool", p.Name, "localsnap_pool_used_bytes", "Space used by a pool's volumes and snapshots, counting one replica.", float64(p.Used))
 		}

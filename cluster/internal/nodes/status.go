@@ -82,6 +82,9 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 	if cs := d.cs; cs != nil {
 		s.Address, s.Class, s.Medium = cs.Address, cs.Class, cs.medium
 		s.Chunkserver, s.Used, s.Free, s.Replicas = uint64(cs.ID), cs.used, cs.free, cs.replicas
+		if s.State == "ok" && cs.full {
+			s.State = "full"
+		}
 	}
 	if d.removal() != fsm.NoRemoval {
 		s.State, s.Waiting = "removing", cmp.Or(reason(obstacle), v.removalWaits(d))

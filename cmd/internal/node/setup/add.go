@@ -178,7 +178,7 @@ func (n *localNode) announce(ctx context.Context, p *drivesetup.Plan, dir string
 		}
 		reply, err := n.Leader.Nodes(limited)
 		listed = FindDrive(reply, func(_ string, d client.Drive) bool {
-			return d.Name == status.Name(drive.Number) && d.Chunkserver != 0 && (d.State == client.DriveOK || d.State == client.DriveRemoving)
+			return d.Name == status.Name(drive.Number) && d.Chunkserver != 0 && (d.State.Works() || d.State == client.DriveRemoving)
 		})
 		return listed != nil, err
 	})

@@ -1,0 +1,46 @@
+package client
+
+// ClassUsage says what uses the space on one class of drives. It covers all pools of that class, because
+// they compete for the same space. Its figures count one replica.
+type ClassUsage struct {
+	Class  string `json:",omitempty"` // empty for the chunkservers without a class
+	Period uint64 // the seconds that Grown covers
+
+	Grown     UsagePart // the growth of the volumes that have grown
+	Largest   UsagePart // all volumes, with their snapshots
+	Snapshots UsagePart // data that only snapshots hold, including those that the system has created
+	Trash     UsagePart // volumes in the recycle bin
+	Copies    UsagePart // data that unfinished moves, restores, imports and updates have written
+}
+
+// UsagePart is the sum of one figure over some volumes.
+type UsagePart struct {
+	Bytes   uint64
+	Count   int           // of the volumes that contribute to Bytes
+	Volumes []VolumeUsage `json:",omitempty"` // the few that contribute most, in descending order
+}
+
+// VolumeUsage is a volume's share of a [UsagePart].
+type VolumeUsage struct {
+	File  string // for the copy of a move, the path of the volume that moves; empty if it is being purged
+	User  string // owner
+	Bytes uint64
+	Copy  CopyKind `json:",omitempty"` // set if it is an unfinished copy
+
+	HasSnapshots bool   `json:",omitempty"`
+	InSnapshots  uint64 `json:",omitempty"` // bytes that only they hold
+
+	Open    bool   `json:",omitempty"` // it is attached or reserved for writing
+	Machine string `json:",omitempty"` // of that reservation
+	Purpose string `json:",omitempty"` // of that reservation
+}
+
+// CopyKind is the operation that writes an unfinished copy.
+type CopyKind string
+
+// The kinds of copies.
+const (
+	CopyMove    CopyKind = "move"
+	CopyRestore CopyKind = "restore" // also an import
+	CopyUpdate  CopyKind = "update"  // of a standby volume
+)

@@ -1,0 +1,127 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+const mebibyte = 1 << 20
+
+// partOf returns the part that consists of some volumes.
+func partOf(volumes ...client.VolumeUsage) client.UsagePart {
+	part := client.UsagePart{Count: len(volumes), Volumes: volumes}
+	for _, v := range volumes {
+		part.Bytes += v.Bytes
+	}
+	return part
+}
+
+// fullOf returns the evidence of three nodes whose drives are in their margins.
+func fullOf(usage client.ClassUsage) *Evidence {
+	e := onNodes(systemd)
+	for i := range e.Fleet.Chunkservers {
+		c := &e.Fleet.Chunkservers[i]
+		c.Used, c.Free, c.Margin = 900*mebibyte, 60*mebibyte, 64*mebibyte
+	}
+	e.Pools.Pools = []client.Pool{{Name: "default", Replicas: 3, Copysets: 64, Health: client.PoolFull, Used: 900 * mebibyte}}
+	e.Pools.Usage = []client.ClassUsage{usage}
+	return e
+}
+
+func TestFullPoolLeadsToTheSpace(t *testing.T) {
+	t.Parallel()
+	const (
+		trim  = "delete files in /log, and trim it; trimming frees nothing that a snapshot holds: "
+		drive = "or add a drive for replicas to move to: localsnap drive add DEVICE"
+	)
+	log := client.VolumeUsage{File: "/log", User: "root", Bytes: 200 * mebibyte}
+	db := client.VolumeUsage{File: "/db", User: "ann", Bytes: 10 * mebibyte, Open: true, HasSnapshots: true}
+	with := func(v client.VolumeUsage, change func(*client.VolumeUsage)) client.VolumeUsage {
+		change(&v)
+		return v
+	}
+	mounted := with(log, func(v *client.VolumeUsage) { v.Open, v.Machine, v.Purpose = true, "m2", "/srv/a log" })
+	move := with(log, func(v *client.VolumeUsage) { v.Copy = client.CopyMove })
+	restore := with(log, func(v *client.VolumeUsage) { v.Copy, v.Open = client.CopyRestore, true })
+	deleted := with(log, func(v *client.VolumeUsage) { v.File = "/RecycleBin/log-7" })
+	for name, tt := range map[string]struct {
+		usage client.ClassUsage
+		want  []string
+	}{
+		"a mounted log": {client.ClassUsage{Grown: partOf(mounted, db), Snapshots: partOf(db)}, []string{
+			"on m2: stop the programs that write to /log, and drop its unwritten data: localsnap detach --force /log",
+			"on m2: attach it with its usual options: localsnap attach /log --mount '/srv/a log'",
+			"on m2: " + trim + "sync -f '/srv/a log' && fstrim '/srv/a log'",
+			"or list the snapshots that hold most, also those of schedules and backups: localsnap volume space /db --user ann",
+			"delete them: localsnap snapshot delete /db@NAME --user ann",
+		}},
+		"a guest with snapshots": {client.ClassUsage{Grown: partOf(with(log, func(v *client.VolumeUsage) { v.Open, v.HasSnapshots = true, true }))}, []string{
+			"detach /log by force and attach it again, or stop and start its virtual machine or pod",
+			trim + "sync -f DIR && fstrim DIR",
+			"list the snapshots that still hold those files: localsnap volume space /log",
+			"delete them: localsnap snapshot delete /log@NAME",
+		}},
+		"no growth": {client.ClassUsage{Largest: partOf(log)}, []string{
+			"to delete files in /log, mount it: localsnap attach /log --mount DIR", trim + "sync -f DIR && fstrim DIR",
+		}},
+		"a move": {client.ClassUsage{Grown: partOf(move, db), Copies: partOf(move)}, []string{
+			"free the 200.0 MiB of an unfinished move: localsnap volume move /log --cancel",
+		}},
+		"a restore": {client.ClassUsage{Grown: partOf(restore, db), Copies: partOf(restore)}, []string{
+			"find the disk that restores or imports /log: localsnap reservation list",
+			"cancel it: localsnap reservation delete disk:UUID",
+			"free the 200.0 MiB of an unfinished restore or import: localsnap volume delete --now /log",
+		}},
+		"a deleted log": {client.ClassUsage{Grown: partOf(deleted, db), Trash: partOf(deleted)}, []string{
+			"free the 200.0 MiB of a deleted volume: localsnap volume delete /RecycleBin/log-7",
+		}},
+		"a log that is being purged": {client.ClassUsage{Grown: partOf(client.VolumeUsage{Bytes: log.Bytes}, db)}, []string{
+			"wait until the space of a deleted volume is free: localsnap pool list",
+		}},
+	} {
+		found := slices.DeleteFunc(Judge(fullOf(tt.usage)), func(f Finding) bool { return f.Severity == Note })
+		if len(found) != 1 {
+			t.Fatalf("%s: the findings are %+v", name, found)
+		}
+		if diff := cmp.Diff(append(tt.want, drive), found[0].Steps()); diff != "" {
+			t.Errorf("%s: %s", name, diff)
+		}
+	}
+
+	e := fullOf(client.ClassUsage{Period: 300, Grown: partOf(mounted, db), Largest: partOf(move, db), Snapshots: partOf(db), Copies: partOf(move)})
+	const consumers = ". Grown most in the last 5 min: /log (+200.0 MiB), /db (+10.0 MiB). Largest: the copy of /log (200.0 MiB), /db (10.0 MiB). " +
+		"Snapshots hold 10.0 MiB, /RecycleBin 0 B, and unfinished copies 200.0 MiB"
+	if got := Judge(e)[0].What; got != "pool default is full, with 900.0 MiB used"+consumers+". There is no space on drive m1:2, drive m2:2, drive m3:2" {
+		t.Errorf("the finding is %q", got)
+	}
+
+	// Before the pool is full, a disk can delete files as it is.
+	for i := range e.Fleet.Chunkservers {
+		e.Fleet.Chunkservers[i].Free = 200 * mebibyte
+	}
+	e.Pools.Pools[0].Health, e.Pools.Pools[0].Free = client.PoolHealthy, 136*mebibyte
+	if f := Judge(e)[0]; !strings.HasSuffix(f.What, consumers) || !strings.Contains(f.Do, "fstrim") || strings.Contains(f.Do, "detach") {
+		t.Errorf("the warning is %q, with the steps %q", f.What, f.Do)
+	}
+	if got := ScarceClasses(e.Pools.Pools, e.Fleet.Chunkservers); len(got) != 1 {
+		t.Errorf("the leader would report the usage of the classes %q", got)
+	}
+}
+
+// An event keeps its first text, so a new leader first measures the volumes.
+func TestFullPoolAwaitsTheMeasurement(t *testing.T) {
+	t.Parallel()
+	e := fullOf(client.ClassUsage{})
+	e.Pools.Pools[0].Unmeasured, e.Watch = true, new(client.WatchReply)
+	status := func(v Verdict) Status {
+		return v.Subjects[slices.IndexFunc(v.Subjects, func(s Subject) bool { return s.Key == "pool default" })].Status
+	}
+	if first, later := status(Assess(e)), status(leadersVerdict(e)); first != Quiet || later != Reported {
+		t.Errorf("the status is first %v, and later %v", first, later)
+	}
+}
