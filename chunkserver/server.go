@@ -185,6 +185,7 @@ func New(cfg Config) (*Server, error) {
 	s.compared.Store(new(verdict))
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
+	cfg.Store.Medium = cfg.Medium
 	if err := checkNotDuplicate(cfg.Dir); err != nil {
 		return nil, err
 	}

@@ -338,7 +338,7 @@ func (s *Store) runCheckpoints() {
 			if s.opts.CheckpointBytes < 0 || !s.canFreeSpace(ticks) && !s.muchToReplay(idle) {
 				continue
 			}
-			s.patient.Store(!idle && s.drive().seeks() && !s.data.Tight())
+			s.patient.Store(!idle && s.drive().seeks && !s.data.Tight())
 		case <-s.due:
 			tick.Reset(s.opts.FreeEvery) // or a periodic checkpoint could follow at once
 		}

@@ -28,8 +28,8 @@
 // A checkpoint syncs the data, saves the index, and advances the start of the journal. Open replays
 // the journal from there. A checkpoint is due when that would take about ten seconds.
 //
-// The latency of the journal's writes decides the size of the batches, the steps of write-back and
-// the estimate of a replay (drive.go).
+// The costs of a flush and of a seek (gauge.go) decide the size of the batches, the steps of write-back
+// and the estimate of a replay (drive.go).
 //
 // A flatten copies only locations, so any block can be shared. Compaction gathers the scattered
 // blocks of a part (compact.go), in the holes of its own slot if it can (relocate.go). Replicas agree

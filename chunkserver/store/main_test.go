@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 func TestMain(m *testing.M) {
@@ -27,6 +28,7 @@ var small = Options{
 	CacheBytes:      4 << 20,
 	ReserveBytes:    1 << 20,
 	ScrubBytes:      -1,
+	Medium:          inventory.SSD,
 	latency:         fixedLatency(fastSSD),
 }
 
@@ -40,6 +42,16 @@ const (
 // fixedLatency returns a value for Options.latency.
 func fixedLatency(latency time.Duration) func(*journal.Journal) time.Duration {
 	return func(*journal.Journal) time.Duration { return latency }
+}
+
+// withLatency puts a store on the usual kind of drive for a latency.
+func withLatency(latency time.Duration) func(*Options) {
+	return func(o *Options) {
+		o.Medium, o.latency = inventory.SSD, fixedLatency(latency)
+		if latency >= hardDisk {
+			o.Medium = inventory.HardDisk
+		}
+	}
 }
 
 // weight returns long, or short if the tests run with -short.

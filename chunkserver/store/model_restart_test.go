@@ -17,7 +17,7 @@ import (
 func (r *run) options() Options {
 	o := small
 	o.FS = pausingFS{r.disk, &r.pause}
-	o.latency = fixedLatency([]time.Duration{fastSSD, fastSSD, consumerSSD, hardDisk}[r.rng.IntN(4)])
+	withLatency([]time.Duration{fastSSD, fastSSD, consumerSSD, hardDisk}[r.rng.IntN(4)])(&o)
 	o.SegmentBytes = 32 << 10 << r.rng.IntN(3)
 	if r.maxParts > 0 {
 		o.SegmentBytes = int64(r.maxParts)*chunk.PartSize + 32<<10

@@ -181,6 +181,8 @@ func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *S
 			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
 		},
 		batch:         int(min(maxBatchBytes, opts.CacheBytes/16) / chunk.BlockSize),
+		gauge:         gauge{medium: opts.Medium},
+		appended:      make(chan struct{}),
 		histories:     newHistories(),
 		prefetches:    make(chan prefetch, maxPrefetches),
 		conversion:    conversion{requests: make(chan chan error), complete: make(chan struct{})},
@@ -203,6 +205,7 @@ func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *S
 		QueueBytes:   opts.QueueBytes,
 		Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments),      // the segments that one checkpoint frees, and the next
 		Ahead:        &vfs.Patient{FS: reserve.FS, Patience: s.fs.Patience}, // preallocation must not use up the reserve
+		Drive:        journalDrive{s},
 	})
 	return s, nil
 }
@@ -244,6 +247,9 @@ func (s *Store) start() error {
 	}
 	if s.opts.CheckpointBytes >= 0 {
 		s.helpers.Go(s.runCompaction)
+	}
+	if s.gauge.measures() {
+		s.helpers.Go(s.runProbes)
 	}
 	if s.scrubber.rate > 0 {
 		s.helpers.Go(s.runScrub)

@@ -12,7 +12,7 @@ import (
 func TestReplayIsBounded(t *testing.T) {
 	t.Parallel()
 	for _, latency := range []time.Duration{consumerSSD, hardDisk} {
-		r := newRig(t, func(o *Options) { o.latency = fixedLatency(latency) })
+		r := newRig(t, withLatency(latency))
 		write := func(from, to int) {
 			for i := from; i < to; i++ {
 				r.apply(writeOp(ref10, 1, i, stamped(1, 1)))

@@ -13,7 +13,8 @@ import (
 )
 
 func onHardDisk(o *Options) {
-	o.latency, o.QueueBytes = fixedLatency(hardDisk), 64<<20
+	withLatency(hardDisk)(o)
+	o.QueueBytes = 64 << 20
 }
 
 // together calls accept, and lets no slot write begin before it returns, as if the drive were busy.
@@ -73,7 +74,7 @@ func TestLargeWritesShareSyncs(t *testing.T) {
 	t.Parallel()
 	content := distinct(1, 8*mib)
 	for latency, batches := range map[time.Duration]int{fastSSD: 8, consumerSSD: 2, hardDisk: 1} {
-		r := newRig(t, onHardDisk, func(o *Options) { o.latency = fixedLatency(latency) })
+		r := newRig(t, onHardDisk, withLatency(latency))
 		work := r.workOf(func() { r.writeTogether(content, chunk.PartSize) })
 		if work.dataSyncs != batches || work.dataBytes != len(content) || work.journalBytes > len(content)/50 {
 			t.Errorf("with a latency of %v: %+v, want %d batches", latency, work, batches)
@@ -109,7 +110,7 @@ func TestShortBatchGoesToJournal(t *testing.T) {
 func TestRequestSpansBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, onHardDisk, func(o *Options) { o.latency = fixedLatency(time.Millisecond) })
+		r := newRig(t, onHardDisk, withLatency(time.Millisecond))
 		var entries []chunk.Entry
 		for i := range 3 {
 			entries = append(entries, chunk.Entry{Epoch: 1, LSN: chunk.LSN(i + 1), Op: writeOp(ref10, 1, i*mib, distinct(1, mib))})

@@ -309,8 +309,8 @@ func TestReplacedSlotsRequestCheckpoint(t *testing.T) {
 		{"many small writes", fastSSD, little, fewSmallWrites + 1, 1, false},
 		{"many parts in the journal", hardDisk, little, fewSmallWrites + 1, part, true},
 	} {
-		r := newRig(t, onHardDisk, func(o *Options) {
-			o.CheckpointBytes, o.FreeEvery, o.latency = 1<<30, time.Hour, fixedLatency(test.latency)
+		r := newRig(t, onHardDisk, withLatency(test.latency), func(o *Options) {
+			o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour
 		})
 		r.disk.Leave(test.free)
 		r.save()

@@ -34,6 +34,10 @@ type Options struct {
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 	KeepFreeBytes   int64 // further free space that new data leaves to the file system's other users
 
+	// Medium is "hdd" or "ssd", if the caller is sure of that. Otherwise the store measures whether its
+	// drive seeks.
+	Medium string
+
 	FreeEvery time.Duration // interval of automatic checkpoints while there is space to free or much to replay; default 5 s
 
 	ScrubBytes  int64         // scrub rate in bytes per second; default 16 MiB, or more to finish within ScrubPeriod; negative disables the scrub
@@ -85,7 +89,7 @@ func (o Options) withDefaults(dir string) Options {
 // Store is a chunkserver's directory of layers and its journal. It is safe for concurrent use.
 //
 // Its long-lived goroutines write the journal and apply durable records, preallocate segments, take
-// checkpoints, scrub, move layer files, compact, and prefetch and salvage index records.
+// checkpoints, scrub, move layer files, compact, probe the drive, and prefetch and salvage index records.
 type Store struct {
 	opts    Options
 	fs      *vfs.Patient // the directory, wrapped in vfs.Reserve
@@ -99,6 +103,8 @@ type Store struct {
 	batch      int // blocks that are written back together
 	prefetches chan prefetch
 	slotQueue  slotQueue
+	gauge      gauge
+	appended   chan struct{} // see announceAppend
 
 	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
 
@@ -222,6 +228,7 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 		s.releaseSlots(slotWrites)
 		return err
 	}
+	s.announceAppend()
 	for i := range entries {
 		s.prefetch(&entries[i].Op)
 	}

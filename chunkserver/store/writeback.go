@@ -45,7 +45,9 @@ func (s *Store) writeBack() error {
 		return err
 	}
 	s.gathering = false
-	s.buffer.Start(s.drive().writeBackPace())
+	pace := s.drive().writeBackPace()
+	pace.Stepped = s.gauge.addStep
+	s.buffer.Start(pace)
 	return nil
 }
 

@@ -62,7 +62,7 @@ var imports = map[string][]string{
 	"chunkserver/resync": {"chunkserver/chunk"},
 	"chunkserver/sleep":  {},
 	"chunkserver/space":  {"chunkserver/chunk"},
-	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/bitflip", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn", "internal/backoff"},
+	"chunkserver/store":  {"chunkserver/bolt", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/store/files", "chunkserver/store/internal/bitflip", "chunkserver/store/internal/blockspace", "chunkserver/store/internal/index", "chunkserver/store/internal/kv", "chunkserver/store/internal/writeback", "chunkserver/store/journal", "chunkserver/store/layer", "chunkserver/store/slots", "chunkserver/store/vfs", "chunkserver/turn", "internal/backoff", "internal/inventory"},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/store/slots", "chunkserver/store/vfs"},
 	// Stores records; callbacks apply them.

@@ -68,6 +68,7 @@ const (
 type Journal struct {
 	fs     vfs.FS
 	ahead  vfs.FS // fs without the reserve, for preallocation
+	drive  Drive  // may be nil
 	store  uuid.UUID
 	length int64 // of a segment
 	spared int   // maximum number of spare segments
@@ -119,6 +120,13 @@ type Options struct {
 	QueueBytes   int64  // bytes accepted but not yet applied before appends block
 	Spared       int    // maximum number of spare segments
 	Ahead        vfs.FS // file system on which segments are preallocated
+	Drive        Drive  // if it is nil, seeks count as cheap
+}
+
+// Drive describes the drive that a journal is on.
+type Drive interface {
+	// Seeks reports whether each change of position is costly.
+	Seeks() bool
 }
 
 // SegmentLength rounds n up to whole blocks, and returns an error if that is not a valid segment
@@ -156,7 +164,7 @@ func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 // New returns the journal of a store in fs. The caller must call Replay next.
 func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
-		fs: fs, ahead: opts.Ahead, store: store, length: opts.SegmentBytes, spared: opts.Spared,
+		fs: fs, ahead: opts.Ahead, drive: opts.Drive, store: store, length: opts.SegmentBytes, spared: opts.Spared,
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
 		spares: make(chan spare), hurry: make(chan struct{}), stop: make(chan struct{}),
 	}
@@ -487,7 +495,7 @@ var errStopped = errors.New("the journal is closed")
 // written since began. It returns an error if the journal is closed.
 func (j *Journal) rest(made int64, began uint64) error {
 	writes := int64(1) // between two pauses
-	if j.Latency() >= SeekLatency {
+	if j.drive != nil && j.drive.Seeks() {
 		writes = 32 // each pause costs two seeks
 	}
 	pause := time.Duration(0)

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// SeekLatency is the [Journal.Latency] from which a drive is treated as a hard disk. One revolution
-// takes 6 ms at 10,000 rpm.
+// SeekLatency is a little less than the [Journal.Latency] of most hard disks.
+//
+// Deprecated: The latency of a flush does not tell whether a drive seeks. See [Drive].
 const SeekLatency = 5 * time.Millisecond
 
-// timePerByte is the transfer time of a SATA SSD. Large batches must not make one look like a hard disk.
+// timePerByte is the transfer time of a SATA SSD. Large batches must not make its flushes look slow.
 const timePerByte = 2 * time.Nanosecond
 
 // latencies holds the durations of the latest batches, without their transfer.

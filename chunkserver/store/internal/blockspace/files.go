@@ -123,6 +123,20 @@ func (f *Files) end() (end uint64, err error) {
 	return end, nil
 }
 
+// Length returns the number of blocks in the first file, including holes, or 0 if that is unknown. They begin
+// at First(1).
+func (f *Files) Length() int64 {
+	open := f.open[0].Load()
+	if open == nil {
+		return 0
+	}
+	size, err := open.cached.Size()
+	if err != nil {
+		return 0
+	}
+	return size / chunk.BlockSize
+}
+
 // ErrBadSector marks a read error that is specific to the blocks that were read.
 var ErrBadSector = errors.New("bad sector")
 

@@ -19,10 +19,12 @@ type Pace struct {
 	// Requests limits a step, unless it is 0. A sync follows each step that reaches the limit. The
 	// drive's cache would otherwise take many steps, and the journal's next flush would wait for all.
 	Requests int
+	// Stepped receives the size and the duration of each step, including its sync. It may be nil.
+	Stepped func(requests int, took time.Duration)
 }
 
-// quickStep is the duration of a limited step below which the limit doubles. The drive then has slow
-// flushes but no seeks.
+// quickStep is the duration of a limited step below which the limit doubles. The requests then
+// need few seeks, so the sync would take most of the time.
 const quickStep = 30 * time.Millisecond
 
 // run returns how many of the first addresses one request writes.
@@ -46,16 +48,17 @@ func (p Pace) period(order []blockspace.Addr) time.Duration {
 	return p.Period * time.Duration(len(order)/runs)
 }
 
-// step returns how many of the ascending addresses to write next, and whether they reach the limit.
-// That is want, or more if adjacent blocks can share the last request.
-func (p Pace) step(order []blockspace.Addr, want int) (n int, limited bool) {
-	for requests := 1; n < min(want, len(order)); requests++ {
+// step returns how many of the ascending addresses to write next, and in how many requests. That is want,
+// or more if adjacent blocks can share the last request, or fewer if the requests reach the limit.
+func (p Pace) step(order []blockspace.Addr, want int) (n, requests int) {
+	for n < min(want, len(order)) {
 		n += run(order[n:])
+		requests++
 		if requests == p.Requests {
-			return n, true
+			break
 		}
 	}
-	return n, false
+	return n, requests
 }
 
 // writePaced writes the closed batch a quarter faster than the open one fills, and at least one block
@@ -87,7 +90,8 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 		if !hurried {
 			want = max(1, b.opened()*5/4-written)
 		}
-		n, limited := pace.step(order[written:], want)
+		n, requests := pace.step(order[written:], want)
+		limited := requests == pace.Requests
 		paused = limited
 		began := time.Now()
 		step.Reset(period)
@@ -101,6 +105,9 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 			if time.Since(began) < quickStep {
 				pace.Requests *= 2
 			}
+		}
+		if pace.Stepped != nil {
+			pace.Stepped(requests, time.Since(began))
 		}
 		written += n
 		b.left.Add(int64(-n))

@@ -1,0 +1,266 @@
+package store
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// millis converts milliseconds.
+func millis(values ...float64) (durations []time.Duration) {
+	for _, v := range values {
+		durations = append(durations, time.Duration(v*float64(time.Millisecond)))
+	}
+	return durations
+}
+
+// Results of probes.
+var (
+	flashReads    = millis(0.1, 0.1, 0.1, 0.1, 0.2, 0.2, 0.3, 9) // one has waited for a flush
+	platterReads  = millis(0.2, 4, 6, 7, 9, 10, 12, 15)          // one has hit a cache
+	queuedReads   = millis(1, 2, 3, 3, 4, 4, 5, 5)               // of an SSD that flushes all the time
+	networkReads  = millis(1, 1, 1.1, 1.2, 1.2, 1.3, 1.5, 3)
+	inMemoryReads = millis(0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1, 0.1)
+)
+
+func TestKindsOfDrives(t *testing.T) {
+	t.Parallel()
+	const unknown = ""
+	for _, test := range []struct {
+		name, medium   string
+		flush, write   float64 // ms; write is that of each request in a large step of a write-back, if there is one
+		reads          []time.Duration
+		seeks, journal bool // journal: large writes go through it
+	}{
+		{name: "SSD", medium: inventory.SSD, flush: 2},
+		{name: "SSD with slow flushes", medium: inventory.SSD, flush: 6},
+		{name: "worn SSD", medium: inventory.SSD, flush: 25, write: 2},
+		{name: "hard disk", medium: inventory.HardDisk, flush: 8, seeks: true, journal: true},
+		{name: "hard disk with 15,000 rpm", medium: inventory.HardDisk, flush: 4, seeks: true, journal: true},
+		{name: "hard disk whose cache needs no flush", medium: inventory.HardDisk, flush: 0.1, write: 0.01, seeks: true},
+
+		{name: "fast virtual disk", medium: unknown, flush: 0.3, reads: flashReads, write: 0.02},
+		{name: "cloud volume", medium: unknown, flush: 1, reads: networkReads, write: 0.3},
+		{name: "busy SSD on USB", medium: unknown, flush: 2, reads: queuedReads, write: 0.05},
+		{name: "SSD with slow flushes on USB", medium: unknown, flush: 6, reads: flashReads, write: 0.1},
+		{name: "hard disk on USB", medium: unknown, flush: 8, reads: platterReads, seeks: true, journal: true},
+		{name: "hard disk on USB that is still empty", medium: unknown, flush: 8, seeks: true, journal: true},
+		{name: "RAID with a battery", medium: unknown, flush: 0.1, reads: platterReads, write: 0.01, seeks: true},
+		{name: "RAID whose cache is full of writes", medium: unknown, flush: 0.5, reads: inMemoryReads, write: 3, seeks: true},
+		{name: "RAID of fast disks without a cache", medium: unknown, flush: 4, reads: platterReads, write: 1.5, seeks: true, journal: true},
+		{name: "hard disk in a hypervisor's page cache", medium: unknown, flush: 8, reads: inMemoryReads, write: 3, seeks: true, journal: true},
+	} {
+		g, flush := gauge{medium: test.medium}, millis(test.flush)[0]
+		g.update(flush)
+		for range confirmations {
+			g.addProbe(time.Now(), test.reads)
+			if test.write > 0 {
+				g.addStep(stepRequests, flush+stepRequests*millis(test.write)[0])
+			}
+			g.addStep(1, flush+time.Second) // proves nothing
+		}
+		d := g.update(flush)
+		if d.seeks != test.seeks || d.prefersJournal(chunk.MaxOp) != test.journal {
+			t.Errorf("%s: %+v prefers the journal: %t", test.name, d, d.prefersJournal(chunk.MaxOp))
+		}
+		if due := d.replayTime(5000) > maxReplayTime; due != test.seeks {
+			t.Errorf("%s: 5,000 records call for a checkpoint: %t", test.name, due)
+		}
+		if drains := d.writeBackPace().Requests > 0; drains != (test.seeks || test.medium == unknown && flush > diskAccess) {
+			t.Errorf("%s: write-back drains the cache: %t", test.name, drains)
+		}
+	}
+}
+
+// A latency that varies around a threshold changes the mode once.
+func TestLatencyHasHysteresis(t *testing.T) {
+	t.Parallel()
+	for threshold, mode := range map[time.Duration]func(drive) bool{
+		slowFlush:  func(d drive) bool { return d.slow },
+		diskAccess: func(d drive) bool { return d.seeks },
+	} {
+		var g gauge
+		var got []bool
+		for _, percent := range []time.Duration{90, 110, 90, 110, 80, 70, 90} {
+			got = append(got, mode(g.update(threshold*percent/100)))
+		}
+		if want := []bool{false, true, true, true, true, false, false}; !slices.Equal(got, want) {
+			t.Errorf("around %v, the modes are %v, want %v", threshold, got, want)
+		}
+	}
+}
+
+// Only a series of probes reverses a verdict, and a change of the flush discards it.
+func TestVerdictHasHysteresis(t *testing.T) {
+	t.Parallel()
+	var g gauge
+	now := time.Unix(1e9, 0)
+	probe := func(latency time.Duration, reads []time.Duration, seeks, again bool) {
+		t.Helper()
+		g.update(latency)
+		g.addProbe(now, reads)
+		if d := g.update(latency); d.seeks != seeks || g.wantsProbe(now) != again {
+			t.Fatalf("the drive seeks: %t, want %t; another probe is due: %t, want %t", d.seeks, seeks, g.wantsProbe(now), again)
+		}
+	}
+	probe(hardDisk, flashReads, true, true)
+	probe(hardDisk, flashReads, true, true)
+	probe(hardDisk, platterReads, true, false)
+	probe(hardDisk, flashReads, true, true)
+	probe(hardDisk, networkReads, true, false)
+	probe(hardDisk, flashReads, true, true)
+	probe(hardDisk, flashReads, false, false)
+	probe(hardDisk, platterReads, false, true)
+	probe(hardDisk, flashReads, false, false)
+	if !g.wantsProbe(now.Add(probePeriod)) {
+		t.Error("no probe is due after a period")
+	}
+	g.update(fastSSD)
+	if d := g.update(hardDisk); !d.seeks || !g.wantsProbe(now) {
+		t.Errorf("the verdict has outlasted a change of the drive: %+v", d)
+	}
+}
+
+// A drive whose probes prove nothing is soon probed no more often than any other.
+func TestUnclearProbesBackOff(t *testing.T) {
+	t.Parallel()
+	var g gauge
+	start, early, late := time.Unix(1e9, 0), 0, 0
+	for now := start; now.Sub(start) < 12*probePeriod; now = now.Add(probePause) {
+		if !g.wantsProbe(now) {
+			continue
+		}
+		g.addProbe(now, networkReads)
+		if now.Sub(start) < 2*probePeriod {
+			early++
+		} else {
+			late++
+		}
+	}
+	if early < 5 || early > 12 || late != 10 {
+		t.Errorf("%d probes in two periods, and %d in the next ten", early, late)
+	}
+}
+
+// seekingFS delays each read of the data file.
+type seekingFS struct {
+	vfs.FS
+	seek time.Duration
+}
+
+type seekingFile struct {
+	vfs.File
+	seek time.Duration
+}
+
+func (fs seekingFS) Open(name string) (vfs.File, error) {
+	file, err := fs.FS.Open(name)
+	if err == nil && name == files.SlotFile {
+		file = seekingFile{file, fs.seek}
+	}
+	return file, err
+}
+
+func (f seekingFile) ReadAt(p []byte, off int64) error {
+	time.Sleep(f.seek)
+	return f.File.ReadAt(p, off)
+}
+
+// newProbedRig returns a store whose data file is long enough for a probe. Each of its bytes is content.
+func newProbedRig(t *testing.T, medium string, flush, seek time.Duration, content byte) *rig {
+	r := newRig(t, func(o *Options) { o.Medium, o.latency, o.FS = medium, fixedLatency(flush), seekingFS{o.FS, seek} })
+	data := filled(mib, content)
+	for i := range minProbeBlocks/mib + 1 {
+		r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i)}, 1, 0, data))
+	}
+	r.save()
+	r.reads.Store(0)
+	return r
+}
+
+// trickle writes a block ten times per second of virtual time.
+func (r *rig) trickle(d time.Duration) {
+	for range d / probePause {
+		time.Sleep(probePause)
+		synctest.Wait()
+		r.apply(writeOp(chunk.Ref{Volume: 2}, 1, 0, filled(1, 1)))
+	}
+}
+
+// A store that only writes finds out within a second whether its drive seeks.
+func TestProbes(t *testing.T) {
+	t.Parallel()
+	const flash = 100 * time.Microsecond
+	for _, test := range []struct {
+		name, medium string
+		flush, seek  time.Duration
+		content      byte
+		seeks        bool
+		probes       int64
+	}{
+		{"SSD with slow flushes", "", hardDisk, flash, 1, false, confirmations},
+		{"hard disk behind a battery", "", fastSSD, hardDisk, 1, true, confirmations},
+		{"hard disk", "", hardDisk, hardDisk, 1, true, 1},
+		{"thin hard disk with zeros", "", hardDisk, flash, 0, true, 3 * maxProbeAttempts / probeReads}, // the retries back off
+		{"known hard disk", inventory.HardDisk, hardDisk, hardDisk, 1, true, 0},
+		{"known SSD", inventory.SSD, hardDisk, flash, 1, false, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newProbedRig(t, test.medium, test.flush, test.seek, test.content)
+			r.trickle(time.Second)
+			time.Sleep(3 * probePeriod) // an idle drive is not probed
+			if d := r.drive(); d.seeks != test.seeks || r.reads.Load() != test.probes*probeReads {
+				t.Errorf("%s: %+v after %d reads", test.name, d, r.reads.Load())
+			}
+		})
+	}
+}
+
+// The steps of a write-back reveal a hard disk whose reads all hit a cache.
+func TestWriteBackRevealsSeeks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newProbedRig(t, "", hardDisk, 0, 1)
+		r.trickle(time.Second)
+		if r.drive().seeks {
+			t.Fatal("the drive seeks before any scattered write")
+		}
+		r.disk.Interrupt(func(op, name string) {
+			if op == "sync" && name == files.SlotFile {
+				time.Sleep(stepRequests * diskAccess)
+			}
+		})
+		for i := range 2 * confirmations * stepRequests { // the last step of a batch may be too short
+			const perChunk = mib / 2
+			r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i / perChunk)}, 1, i%perChunk*2, filled(1, 2)))
+		}
+		r.save()
+		if !r.drive().seeks {
+			t.Errorf("after slow scattered writes, the verdict is %+v", r.gauge.writes)
+		}
+	})
+}
+
+func TestPowerLossDuringProbe(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newProbedRig(t, "", fastSSD, hardDisk, 1)
+		r.trickle(probePause)
+		time.Sleep(probeReads / 2 * hardDisk)
+		if n := r.reads.Load(); n == 0 || n >= probeReads {
+			t.Fatalf("the probe has made %d reads", n)
+		}
+		r.losePower(1)
+		r.trickle(time.Second)
+		if !r.drive().seeks {
+			t.Error("the store has not measured its drive again")
+		}
+		r.expect(head(2), 0, 0, filled(1, 1))
+	})
+}
