@@ -44,6 +44,9 @@ type Presence struct {
 	// the other disks of its class. Both are 0 for other disks.
 	Latency, UsualLatency time.Duration
 
+	// ReadLatency is the time per read of a disk whose reads are slow, and 0 for other disks.
+	ReadLatency time.Duration
+
 	// Hung is how long its disk has stalled one write or each of several, from about 15 s on.
 	Hung time.Duration
 

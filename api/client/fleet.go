@@ -160,6 +160,9 @@ type Chunkserver struct {
 	Latency      uint64 `json:",omitempty"`
 	UsualLatency uint64 `json:",omitempty"`
 
+	// ReadLatency is the time per read of a disk whose reads are slow, in microseconds. It is 0 for other disks.
+	ReadLatency uint64 `json:",omitempty"`
+
 	// Hung is for how many microseconds its disk has stalled one write or each of several, from about 15 s on.
 	Hung uint64 `json:",omitempty"`
 

@@ -33,6 +33,7 @@ var checks = []check{
 	{"stalled-drives", checkStalledDrives},
 	{"mixed-classes", checkMixedClasses},
 	{"slow-drives", checkSlowDrives},
+	{"slow-reads", checkSlowReads},
 	{"network", checkNetwork},
 	{"pools", checkPools},
 	{"pool-space", checkPoolSpace},

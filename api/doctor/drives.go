@@ -228,6 +228,27 @@ func checkSlowDrives(e *examination) {
 	})
 }
 
+// checkSlowReads reports the drives whose reads are slow, unless their writes are reported as slow too.
+func checkSlowReads(e *examination) {
+	e.judgeConnected("slow-reads", func(k string, c client.Chunkserver) {
+		if c.ReadLatency == 0 {
+			e.sound(k, e.label(c)+" has no more slow reads")
+			return
+		}
+		var cause string
+		if c.Latency > 0 {
+			cause = cmp.Or(e.shown(keyOf("slow", c)), e.shown(keyOf("mixed", c)))
+		}
+		at := e.at(c)
+		e.add(Finding{
+			Key: k, Severity: Warning, Title: e.label(c) + " reads slowly",
+			What:    fmt.Sprintf("%s takes %.0f ms per read", e.name(c), float64(c.ReadLatency)/1e3),
+			Why:     "Clients wait for these reads, because the drive stays in service. Unless another program keeps it busy, it probably retries them, and may fail soon.",
+			Actions: e.suspect(c, at.run("watch its load", "iostat -x 1"), at.run("look for I/O errors", "dmesg")),
+		}).quiet(excuse(e.drives[c.ID].node)).absorbedBy(cause)
+	})
+}
+
 // risk describes what the absence of some chunkservers means for the data.
 func (e *examination) risk(down ...client.Chunkserver) string {
 	var blocked, alone, degraded group

@@ -46,6 +46,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
 	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },
+	"slow reads":             func(e *Evidence) { e.Fleet.Chunkservers[0].ReadLatency = 300_000 },
 
 	"a blocked pool":   func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolUnavailable },
 	"a full pool":      func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolFull },

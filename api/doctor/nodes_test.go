@@ -57,6 +57,7 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[2].Drives[0].Medium = "ssd", "hdd"
 	}
 	demoted := func(e *Evidence) { e.Fleet.Chunkservers[2].Latency, e.Fleet.Chunkservers[2].UsualLatency = 9000, 200 }
+	weak := func(e *Evidence) { e.Fleet.Chunkservers[2].ReadLatency = 308_000 }
 	const reclassify = "add a drive of the faster kind, if the class cannot spare this one: localsnap drive add DEVICE; " +
 		"localsnap drive remove m3:2; on m3: give it a class of its own: localsnap drive add DEVICE --wipe --class NAME"
 	type plants = []func(*Evidence)
@@ -67,6 +68,9 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 	}{
 		{systemd, nil, ""},
 		{systemd, plants{mixed, demoted}, "warning: drive m3:2 (/dev/sdb) is a hard disk, but its class default has SSDs -> " + reclassify},
+		{systemd, plants{mixed, demoted, weak}, "warning: drive m3:2 (/dev/sdb) is a hard disk, but its class default has SSDs -> " + reclassify},
+		{systemd, plants{weak}, "warning: drive m3:2 (/dev/sdb) takes 308 ms per read -> on m3: watch its load: iostat -x 1; on m3: look for I/O errors: dmesg; " +
+			"on m3: check the drive: smartctl -a /dev/sdb   (to replace it: on m3: localsnap drive replace m3:2 DEVICE)"},
 		{systemd, plants{demoted}, "warning: drive m3:2 (/dev/sdb) takes 9.0 ms per sync, like a hard disk or a consumer SSD, but the others of class default take 0.2 ms -> " +
 			"on m3: check the drive: smartctl -a /dev/sdb; " + reclassify},
 		{systemd, plants{drive(client.DriveFailed, "I/O error")}, "problem: drive m3:2 (/dev/sdb) has failed: I/O error -> on m3: the node retries by itself; find why the drive fails: " +

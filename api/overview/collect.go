@@ -77,7 +77,7 @@ func summarize(e *doctor.Evidence) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, e.Fleet.Rebuild != nil)
 	for _, c := range e.Fleet.Chunkservers {
-		fmt.Fprintln(&b, c.ID, c.Connected, c.Unheard, c.Copysets > 0, c.Slow, c.Latency > 0, len(c.Behind), len(c.Unreachable))
+		fmt.Fprintln(&b, c.ID, c.Connected, c.Unheard, c.Copysets > 0, c.Slow, c.Latency > 0, c.ReadLatency > 0, len(c.Behind), len(c.Unreachable))
 	}
 	for _, p := range e.Pools.Pools {
 		fmt.Fprintln(&b, p.Name, p.Copysets, p.Waiting, p.Unavailable, p.Degraded > 0, p.Moving > 0, p.Colocated > 0)

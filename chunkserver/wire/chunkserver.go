@@ -133,7 +133,7 @@ type DiskLoad struct {
 	Reads     uint64 `json:",omitempty"`
 	ReadBytes uint64 `json:",omitempty"`
 
-	// QuietReads counts the client reads that the disk served outside the rounds, once for each 32 KiB
+	// QuietReads counts the client reads that the disk served outside the rounds, once for each 16 KiB
 	// begun. QuietBusy is the disk's time for them. Chunkservers before version 0.6.0 omit both.
 	QuietReads uint64        `json:",omitempty"`
 	QuietBusy  time.Duration `json:",omitempty"`

@@ -48,7 +48,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,
 			Rebuild: cluster.Rebuild(sign.Rebuild), Links: sign.Links,
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
-			Latency: seen.Latency, UsualLatency: seen.UsualLatency, Hung: seen.Hung, Behind: seen.Behind,
+			Latency: seen.Latency, UsualLatency: seen.UsualLatency, ReadLatency: seen.ReadLatency, Hung: seen.Hung, Behind: seen.Behind,
 			Corrupt: corrupt, Unlocated: unlocated,
 		}
 	}

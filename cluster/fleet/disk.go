@@ -75,6 +75,8 @@ type diskWatch struct {
 	latency    time.Duration // of that sample, per sync; 0 if there is none
 	perRequest time.Duration // the same, per sync or read
 	strikes    int           // consecutive slow samples
+
+	reads readWatch
 }
 
 // stall returns how long the disk keeps writes waiting.
@@ -126,6 +128,7 @@ func (f *Fleet) watchDisk(s *Session, before wire.DiskLoad) {
 		d.base, d.sampled = load, now
 		f.judgeDisk(now, s)
 	}
+	f.watchReads(now, s)
 }
 
 // judgeDisk demotes or evicts a disk if its new sample continues a series of slow ones.
@@ -154,11 +157,10 @@ func (f *Fleet) judgeDisk(now time.Time, s *Session) {
 }
 
 // outlier reports whether a disk's last sample is slow, and returns the median of the other disks of
-// its class. A disk that takes part in a resync or is being converted is not judged, because its
-// counters omit that work.
+// its class.
 func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bool) {
 	id := s.Chunkserver.ID
-	if f.cfg.KeepSlowDisks || s.Sign.Converting || s.disk.perRequest < minSlowLatency {
+	if f.cfg.KeepSlowDisks || s.disk.perRequest < minSlowLatency {
 		return 0, false
 	}
 	var others, othersPerRequest []time.Duration
@@ -177,7 +179,14 @@ func (f *Fleet) outlier(now time.Time, s *Session) (usual time.Duration, slow bo
 	}
 	usual = median(others)
 	slow = s.disk.latency >= factor*usual && s.disk.perRequest >= factor*median(othersPerRequest)
-	return usual, slow && !slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+	return usual, slow && !f.hasUncountedWork(s)
+}
+
+// hasUncountedWork reports whether a disk takes part in a resync or is being converted. Its counters omit
+// that work, so it cannot be judged.
+func (f *Fleet) hasUncountedWork(s *Session) bool {
+	id := s.Chunkserver.ID
+	return s.Sign.Converting || slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
 		return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 			return m.State == chunk.Syncing && (m.Chunkserver == id || config.Primary == id)
 		})

@@ -272,6 +272,9 @@ type Presence struct {
 	// of the other disks of its class. Both are 0 for other disks.
 	Latency, UsualLatency time.Duration
 
+	// ReadLatency is the time per read of a disk whose reads are slow, and 0 for other disks.
+	ReadLatency time.Duration
+
 	// Hung is how long its disk has stalled one write or each of several, from about 15 s on.
 	Hung time.Duration
 
@@ -300,7 +303,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 			p.Latency, p.UsualLatency = f.slowDisks[id].latency, f.slowDisks[id].usual
 		}
 		if p.Present {
-			p.Hung = p.lastingStall()
+			p.Hung, p.ReadLatency = p.lastingStall(), p.disk.reads.slowLatency(now)
 		}
 		if p.Session == nil {
 			p.Unheard = f.lastContact[id].IsZero() && f.metadata(id).Away == 0 && seen.standing < failed

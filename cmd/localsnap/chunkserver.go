@@ -173,6 +173,8 @@ func chunkserverState(s client.Chunkserver) string {
 	}
 	if s.Latency > 0 {
 		state += ", slow"
+	} else if s.ReadLatency > 0 {
+		state += ", slow reads"
 	}
 	if s.Draining {
 		state += ", draining"

@@ -58,7 +58,7 @@ func (t *Tracker) EndWrite() {
 
 // readUnit is the amount of data that counts as one quiet read. A fragmented read can take a seek for
 // each block, and a healthy drive must not look slow because of that.
-const readUnit = 32 << 10
+const readUnit = 16 << 10
 
 // countReadLocked adds a read of n bytes to the counters. The caller omits the reads that a cache has served.
 func (t *Tracker) countReadLocked(began, now time.Time, n int) {
