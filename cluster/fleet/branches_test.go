@@ -34,6 +34,9 @@ var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable
 // vetoing are the files of the guard. No test may see a veto, except with a mutant of the planner.
 var vetoing = []string{"cluster/fleet/guard.go", "cluster/fleet/veto.go"}
 
+// slowReads is the file that judges the time of reads, which the simulator lacks. It changes no placement.
+const slowReads = "cluster/fleet/slowreads.go"
+
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
@@ -118,7 +121,7 @@ func TestBranches(t *testing.T) {
 		t.Fatal(err)
 	}
 	maps.DeleteFunc(counts, func(name string, _ stretches) bool {
-		return slices.Contains(corruption, name) || slices.Contains(vetoing, name)
+		return slices.Contains(corruption, name) || slices.Contains(vetoing, name) || name == slowReads
 	})
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
