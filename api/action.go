@@ -86,6 +86,8 @@ var actions = map[string]action{
 	"CommitUpdate":    commitUpdate,
 	"CommitStaged":    commitStaged,
 	"ActivateStandby": activateStandby,
+	"PlanCopy":        planCopy,
+	"GrantCopy":       grantCopy,
 
 	"GetCaller": getCaller,
 	"GetQuota":  getQuota,

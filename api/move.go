@@ -13,7 +13,6 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/size"
 )
 
 // writerControl is implemented by a Metadata that has gateways. See coordinator.Coordinator.
@@ -29,43 +28,53 @@ func (p *params) moveRun() fsm.MoveRun {
 
 func beginMove(p *params) operation {
 	c := fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: p.requiredUUID("Mover")}
-	return func(ctx context.Context, m Metadata) (reply, error) {
-		presences, err := m.Presences()
-		if err != nil {
-			return nil, err
-		}
-		answer := new(client.BeginMoveReply)
-		err = m.Read(ctx, func(s *fsm.State) error {
-			v, creates, err := c.Check(s)
-			if err != nil || !creates && v.Move == nil {
+	fill := p.flag("Fill")
+	return func(ctx context.Context, m Metadata) (answer reply, err error) {
+		err = admitCopy(ctx, m, func() error {
+			var begun client.BeginMoveReply
+			err := m.Read(ctx, func(s *fsm.State) (err error) {
+				begun, err = checkMove(m, s, c, fill)
+				return err
+			})
+			if err != nil {
 				return err
 			}
-			if answer.Bytes, answer.Inherited, err = sizeOfCopy(m, s, v); err != nil {
-				return err
-			}
-			if !creates {
-				answer.Copied = min(answer.Bytes, cmp.Or(spaceOf(m, v.Move.Target), new(client.Space)).Used)
-			}
-			pool, _ := s.Pool(c.Pool) // Check has found it
-			old, _ := s.Pool(v.Pool)
-			answer.Replicas, answer.OldReplicas = pool.Replicas, old.Replicas
-			free := writable(pool.Newest().Of(s.AllCopysets()), poolDisks(s, presences))
-			if needed := answer.Bytes - answer.Copied; needed > free {
-				return refuse(client.InvalidStatus, "%s needs %s in pool %s, which has %s free: add or start drives, or delete snapshots",
-					v.Path, size.About(needed), c.Pool, size.About(free))
-			}
-			return nil
+			answer, err = change(c, func(v fsm.Volume) reply {
+				if v.Move != nil {
+					begun.Target = uint64(v.Move.Target)
+				}
+				return &begun
+			})(ctx, m)
+			return err
 		})
-		if err != nil {
-			return nil, err
-		}
-		return change(c, func(v fsm.Volume) reply {
-			if v.Move != nil {
-				answer.Target = uint64(v.Move.Target)
-			}
-			return answer
-		})(ctx, m)
+		return answer, err
 	}
+}
+
+// checkMove returns an error if a move cannot begin or does not fit, and otherwise its sizes.
+func checkMove(m Metadata, s *fsm.State, c fsm.BeginMove, fill bool) (answer client.BeginMoveReply, err error) {
+	v, creates, err := c.Check(s)
+	if err != nil || !creates && v.Move == nil {
+		return answer, err
+	}
+	if answer.Bytes, answer.Inherited, err = sizeOfCopy(m, s, v); err != nil {
+		return answer, err
+	}
+	var target fsm.Volume
+	if v.Move != nil {
+		target, _ = s.VolumeByID(v.Move.Target)
+	}
+	var copysets chunk.CopysetRange
+	if !creates {
+		answer.Copied, copysets = min(answer.Bytes, bytesCopied(m, target)), s.RangeOf(target)
+	}
+	to, err := destinationOf(m, s, c.Pool, copysets)
+	if err != nil {
+		return answer, err
+	}
+	old, _ := s.Pool(v.Pool)
+	answer.Replicas, answer.OldReplicas = to.pool.Replicas, old.Replicas
+	return answer, to.check(m, s, copyNeed{name: v.Path, volume: target.ID, bytes: answer.Bytes - answer.Copied, fill: fill})
 }
 
 // sizeOfCopy estimates the bytes that v needs after a move, and how many of them it reads from its ancestors now.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"math"
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -10,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 func createPool(p *params) operation {
@@ -180,23 +180,7 @@ func colocated(set chunk.Copyset, wanted int, disks map[chunk.ChunkserverID]pool
 }
 
 // writable estimates how many bytes fit into a range before the first of its connected
-// chunkservers reaches its margin. Hashing fills all copysets of a range at the same rate.
+// chunkservers reaches its margin.
 func writable(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) uint64 {
-	replicas := make(map[chunk.ChunkserverID]uint64)
-	for _, set := range copysets {
-		for _, m := range set.Members {
-			if m.State != chunk.Out && disks[m.Chunkserver].Connected {
-				replicas[m.Chunkserver]++
-			}
-		}
-	}
-	if len(replicas) == 0 {
-		return 0
-	}
-	each := uint64(math.MaxUint64)
-	for id, n := range replicas {
-		d := disks[id]
-		each = min(each, (d.Free-min(d.Free, d.Margin))/n)
-	}
-	return each * uint64(len(copysets))
+	return copyspace.Capacity(drivesOf(copysets, disks), len(copysets), copyspace.Margin)
 }

@@ -38,6 +38,7 @@ var aboutThings = []string{
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",
 	"CreateReservation&File={disk}&Machine=m&Device=d", "GetReservations&File={disk}", "GetReservations&UUID={reservation}",
 	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",
+	"PlanCopy&UUID={reservation}", "GrantCopy&UUID={reservation}",
 	"TakeOver&UUID={reservation}", "PairReservation&UUID={reservation}", "MarkFile&UUID={reservation}", "DeleteReservation&UUID={reservation}",
 	"RecordBackup&UUID={snapshot}", "ExpectBackup&File={volume}&MaxAge=0", "ActivateStandby&File={volume}",
 	"CreateStandby&File={dir}/standby&Size=1&Cluster=c&Source=s&Machine=m&Device=d",

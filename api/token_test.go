@@ -23,7 +23,7 @@ var (
 		CreateDir DeleteFile Rename RestoreFile CreateFile Extend LabelFile SetEncrypted LowerLimit CreateSnapshot CreateSnapshots DeleteSnapshot
 		CancelSnapshot HoldSnapshot ReleaseSnapshot SetSchedule RemoveSchedule GroupFile SnapshotGroup RecoverGroup Clone Flatten Recover
 		CheckRecover CleanCloneTask CreateReservation DeleteReservation PairReservation TakeOver MarkFile RecordBackup ExpectBackup CreateStandby
-		BeginUpdate CommitUpdate CommitStaged ActivateStandby RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild
+		BeginUpdate CommitUpdate CommitStaged ActivateStandby PlanCopy GrantCopy RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild
 		BeginMove SnapshotMove AdvanceMove GetMoveRanges RenewMove PauseMove SwapMove CancelMove AdoptMove
 		AcceptLoss DiscardLastCopies CreatePool SetPool DeletePool DiscardCopysets CreateToken RevokeToken CreateLogin SetWebhook RemoveWebhook
 		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase CheckAdopt RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota

@@ -55,6 +55,7 @@ type BeginMoveRequest struct {
 	File  string
 	Pool  string
 	Mover string // a new UUID for each run
+	Fill  bool   // see PlanCopyRequest
 }
 
 // BeginMoveReply is the reply of [Client.BeginMove]. Its sizes are estimates in bytes, counting one replica.

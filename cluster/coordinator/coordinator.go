@@ -44,6 +44,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 // Config configures a Coordinator.
@@ -86,6 +87,8 @@ type Coordinator struct {
 	node *cluster.Node
 	log  *slog.Logger
 
+	copyLedger *copyspace.Ledger
+
 	mu     sync.Mutex
 	leader *leader // nil unless this server is the leader
 }
@@ -94,7 +97,7 @@ type Coordinator struct {
 func New(cfg Config) *Coordinator {
 	cfg.Patience = cmp.Or(cfg.Patience, DefaultPatience)
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, DefaultReplaceAfter)
-	return &Coordinator{Membership: cfg.Node, cfg: cfg, node: cfg.Node, log: cfg.Log}
+	return &Coordinator{Membership: cfg.Node, cfg: cfg, node: cfg.Node, log: cfg.Log, copyLedger: copyspace.NewLedger()}
 }
 
 // Run serves chunkservers and gateways on control, and runs a term whenever this server is the

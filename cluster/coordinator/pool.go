@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 const (
@@ -117,3 +118,6 @@ func (gs *gateways) outdated() bool {
 	}
 	return false
 }
+
+// CopyLedger returns the record of the space that this server has granted to copies.
+func (c *Coordinator) CopyLedger() *copyspace.Ledger { return c.copyLedger }

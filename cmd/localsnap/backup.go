@@ -351,6 +351,7 @@ type backupRestore struct {
 	access     `embed:""`
 	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
 	repository `embed:""`
+	filling    `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 	Backup string `arg:"" optional:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
@@ -401,6 +402,8 @@ func (c *backupRestore) Validate() error {
 		return errors.New("give either the path of the new volume or --to-file")
 	case c.ToFile != "" && len(pools) > 0:
 		return errors.New("--pool does not apply to --to-file")
+	case c.ToFile != "" && c.Fill:
+		return errors.New("--fill does not apply to --to-file")
 	}
 	return nil
 }
@@ -417,6 +420,7 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	if err != nil {
 		return err
 	}
+	cluster.Fill = c.Fill
 	from, err := c.open(ctx, c.Place, false, cluster.Log)
 	if err != nil {
 		return err

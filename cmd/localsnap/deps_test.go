@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/poll", "internal/webhook", "internal/size"},
+	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/poll", "internal/webhook", "internal/size", "internal/copyspace"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.
@@ -37,7 +37,7 @@ var imports = map[string][]string{
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
-	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/paths"},
+	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/paths", "internal/copyspace"},
 	"chunkserver/bolt":            {"chunkserver/chunk", "internal/flock"},
 	"chunkserver/buffer":          {},
 	// The vocabulary: every package may import it.
@@ -86,7 +86,7 @@ var imports = map[string][]string{
 	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
-	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/hosts", "internal/inventory", "internal/poll"},
+	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/hosts", "internal/inventory", "internal/poll", "internal/copyspace"},
 	"cluster/durable":     {},
 	// Pure, like lease.
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm", "internal/inventory"},
@@ -116,7 +116,7 @@ var imports = map[string][]string{
 	"cmd/internal/platform/lvm":      {},
 	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
 	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/poll"},
-	"cmd/internal/backup/mover":      {"api/bytesize", "api/client", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff"},
+	"cmd/internal/backup/mover":      {"api/bytesize", "api/client", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/copyspace"},
 	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	"cmd/internal/node/login":        {"cluster/address", "cluster/durable"},
@@ -151,6 +151,7 @@ var imports = map[string][]string{
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
 	"internal/backoff":           {},
+	"internal/copyspace":         {},
 	"internal/envfile":           {},
 	"internal/flock":             {},
 	"internal/hosts":             {},

@@ -253,6 +253,7 @@ func (c *groupRollback) Run(ctx context.Context, a *access) error {
 type groupRestore struct {
 	Gateway    gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
 	repository `embed:""`
+	filling    `embed:""`
 
 	Place     string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 	Backup    string `arg:"" help:"A backup of any member, as for backup restore. Of several matches, the latest with a complete set is used."`
@@ -282,6 +283,7 @@ func (c *groupRestore) Run(ctx context.Context, k *kong.Context, a *access) erro
 	if err != nil {
 		return err
 	}
+	cluster.Fill = c.Fill
 	from, err := c.open(ctx, c.Place, false, cluster.Log)
 	if err != nil {
 		return err

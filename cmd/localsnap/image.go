@@ -24,6 +24,11 @@ type imageTransfer struct {
 	Patience time.Duration  `default:"10m" help:"How long to retry an unreachable gateway or metadata server during the copy. The gateway's first response may take 10s. Default: ${default}."`
 }
 
+// filling holds the flag of the commands that copy data into a pool.
+type filling struct {
+	Fill bool `help:"Continue until the pool is full. Otherwise the copy stops at 90% of the fullest drive while other volumes are open for writing."`
+}
+
 // cluster returns the connection for the copy. It first looks up path within --timeout, so that a wrong
 // address does not take all of --patience to fail.
 func (f imageTransfer) cluster(ctx context.Context, a *access, path string) (*transfer.Cluster, error) {
@@ -35,6 +40,7 @@ func (f imageTransfer) cluster(ctx context.Context, a *access, path string) (*tr
 
 type volumeImport struct {
 	imageTransfer `embed:""`
+	filling       `embed:""`
 
 	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
@@ -60,6 +66,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	cluster.Fill = c.Fill
 	limit := int64(image.MaxSize)
 	if c.Size != 0 {
 		limit = min(limit, int64(c.Size.Volume(true)))
@@ -76,7 +83,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	}
 	defer in.Close()
 	var p image.Progress
-	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Exact: c.Exact, Pool: c.Pool, Source: streamName(c.File, "standard input")}
+	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Exact: c.Exact, Pool: c.Pool, Source: streamName(c.File, "standard input"), Data: in}
 	if c.Size != 0 {
 		options.Size, options.Exact = int64(c.Size), true
 		if in.Size > int64(c.Size.Volume(true)) {

@@ -14,6 +14,7 @@ import (
 
 type volumeMove struct {
 	imageTransfer `embed:""`
+	filling       `embed:""`
 
 	Path   string `arg:"" help:"Volume path."`
 	Pool   string `placeholder:"NAME" help:"Destination pool. The volume's own pool spreads it over drives that were added after its creation."`
@@ -32,6 +33,8 @@ func (c *volumeMove) Validate() error {
 	switch {
 	case c.Cancel && (c.Adopt || c.Pool != ""):
 		return errors.New("--cancel takes neither --pool nor --adopt")
+	case c.Fill && (c.Cancel || c.Adopt):
+		return errors.New("--fill does not apply to --cancel or --adopt")
 	case !c.Cancel && !c.Adopt && c.Pool == "":
 		return errors.New("name the destination with --pool")
 	}
@@ -57,7 +60,7 @@ func (c *volumeMove) Run(ctx context.Context, a *access) error {
 		fmt.Fprintf(a.err, "note: %s\n", plain(text))
 	}
 	m := &mover.Mover{
-		API: a.api, Patience: c.Patience, Note: note,
+		API: a.api, Patience: c.Patience, Note: note, Fill: c.Fill,
 		Open: func(ctx context.Context, export string) (nbd.Device, error) { return cluster.Gateway.Open(ctx, export) },
 	}
 	var result mover.Result

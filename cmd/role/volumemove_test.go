@@ -634,19 +634,50 @@ func (d fillableDisk) Space() (vfs.Space, error) {
 	return space, err
 }
 
+// addFillableDisk adds a drive of a class, and returns the switch that takes its free space.
+func (m *moving) addFillableDisk(class string) *atomic.Bool {
+	i, full := m.addDisk(class), new(atomic.Bool)
+	m.stop(&m.chunkservers[i])
+	c := &Chunkserver{Dir: m.chunkserverDir(i), Listen: m.first.Plus(i), Servers: m.addresses, Class: class, network: networkOf(m.t)}
+	c.Store = storeOf(m.t, c.Dir)
+	c.Store.FS = fillableDisk{c.Store.FS, full}
+	m.must(c.open(), "open the chunkserver")
+	m.chunkservers[i] = start(nil, c.serve)
+	return full
+}
+
+// The pool fills up after the first check. The leader then stops the move, which resumes once there is space.
+func TestMoveStopsForLackOfSpace(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		m := startMoving(t, 1, scattered(1)...)
+		m.store(m.places[:6]...)
+		full := m.addFillableDisk("ssd")
+		m.createPool("fast", "ssd", 1)
+		m.awaitPool("fast", "to report its space", func(p client.Pool) bool { return p.Free > 0 })
+		m.at = func(point string) {
+			if point == "SnapshotMove" {
+				full.Store(true)
+				m.awaitPool("fast", "to fill up", func(p client.Pool) bool { return p.Health == client.PoolFull })
+			}
+		}
+		if err := m.run(m.ctx, "fast"); !errors.Is(err, mover.ErrUnfinished) || !strings.Contains(err.Error(), "the copy has stopped") {
+			t.Fatalf("the move returned %v", err)
+		}
+		full.Store(false)
+		m.awaitPool("fast", "to recover", inPlace)
+		m.at = func(string) {}
+		m.move("fast")
+		m.verify()
+	})
+}
+
 func TestMoveToAFaultyPool(t *testing.T) {
 	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		m := startMoving(t, 1, scattered(1)...)
 		m.store(m.places[:3]...)
-		first, second := m.addDisk("ssd"), m.addDisk("ssd")
-		m.stop(&m.chunkservers[first])
-		var full atomic.Bool
-		c := &Chunkserver{Dir: m.chunkserverDir(first), Listen: m.first.Plus(first), Servers: m.addresses, Class: "ssd", network: networkOf(t)}
-		c.Store = storeOf(t, c.Dir)
-		c.Store.FS = fillableDisk{c.Store.FS, &full}
-		m.must(c.open(), "open the chunkserver")
-		m.chunkservers[first] = start(nil, c.serve)
+		full, second := m.addFillableDisk("ssd"), m.addDisk("ssd")
 		m.createPool("fast", "ssd", 2)
 		m.awaitPool("fast", "to start", inPlace)
 

@@ -18,13 +18,15 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
 type device struct {
 	cluster  *Cluster
 	export   string
-	fallback string // if set, the name of the same data on a gateway that does not know export
+	fallback string           // if set, the name of the same data on a gateway that does not know export
+	space    *copyspace.Meter // admits the writes; see openCopy
 
 	mu     sync.Mutex
 	open   *nbd.Remote // nil until connected; guarded by mu
@@ -137,6 +139,16 @@ func (d *device) close(done bool) {
 	}
 }
 
+// write stores p at off, once the leader has granted the space.
+func (d *device) write(ctx context.Context, p []byte, off int64) error {
+	if d.space != nil {
+		if err := d.space.Take(ctx, len(p)); err != nil {
+			return err
+		}
+	}
+	return d.do(ctx, func(r *nbd.Remote) error { return r.WriteAt(ctx, p, off) })
+}
+
 // extents returns the allocated ranges in [off, off+n).
 func (d *device) extents(ctx context.Context, off, n int64) (ranges []backup.Range, err error) {
 	for end := off + n; off < end; {
@@ -170,9 +182,7 @@ func join(to []backup.Range, off, n int64) []backup.Range {
 // target implements backup.Target.
 type target struct{ *device }
 
-func (t *target) WriteAt(ctx context.Context, p []byte, off int64) error {
-	return t.do(ctx, func(r *nbd.Remote) error { return r.WriteAt(ctx, p, off) })
-}
+func (t *target) WriteAt(ctx context.Context, p []byte, off int64) error { return t.write(ctx, p, off) }
 
 func (t *target) Written(ctx context.Context, off, n int64) ([]backup.Range, error) {
 	return t.extents(ctx, off, n)

@@ -42,7 +42,7 @@ func (d *Disk) Allocated(ctx context.Context, off, n int64) ([]backup.Range, err
 
 // WriteAt stores p, which holds at most 32 MiB, at off.
 func (d *Disk) WriteAt(ctx context.Context, p []byte, off int64) error {
-	return d.device.do(ctx, func(r *nbd.Remote) error { return r.WriteAt(ctx, p, off) })
+	return d.device.write(ctx, p, off)
 }
 
 func (d *Disk) flush(ctx context.Context) error {

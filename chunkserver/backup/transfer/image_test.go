@@ -50,7 +50,7 @@ func TestImages(t *testing.T) {
 	}
 	list := func(t *testing.T, dir string) []client.FileInfo {
 		t.Helper()
-		found, err := api.ListFile(ctx, client.ListFileRequest{User: "ann", Dir: dir})
+		found, err := api.ListFile(ctx, client.ListFileRequest{User: "ann", Dir: dir, Page: client.Page{Limit: 100}})
 		must(t, err)
 		return found.FileInfos
 	}

@@ -27,6 +27,15 @@ type ImportOptions struct {
 	Exact  bool   // round up to a multiple of 4 KiB instead, and to at least 64 KiB
 	Pool   string // empty selects the default
 	Source string // name of the image, shown with the reservation
+
+	// Data, if it is not nil, lets the import check the pool's space before it starts.
+	Data DataSizer
+}
+
+// DataSizer tells how many bytes an import will write.
+type DataSizer interface {
+	// DataSize returns that number, or 0 if it is unknown. Unless exact is set, it may return a larger one.
+	DataSize(ctx context.Context, exact bool) (uint64, error)
 }
 
 // importDevice is the format of the Device of an import's reservation: the process ID and a random ID.
@@ -49,6 +58,9 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 		if err := job.vacate(ctx, volume); err != nil {
 			return err
 		}
+	}
+	if err := job.measure(ctx, o); err != nil {
+		return err
 	}
 	request := client.CreateFileRequest{User: c.User, File: job.temp, Bytes: volumeSize(o.Size, o.Exact), PoolSet: o.Pool}
 	if err := send(ctx, c, c.API.CreateFile, request); err != nil {
@@ -73,6 +85,24 @@ type importJob struct {
 	machine     string
 	temp        string // path of the volume until it is marked
 	reservation client.Reservation
+	bytes       uint64 // that it will write at most; 0 if unknown
+}
+
+// measure sets job.bytes, and checks that they fit. An exact count reads the whole image, so it is made only if
+// the estimate does not fit.
+func (job *importJob) measure(ctx context.Context, o ImportOptions) (err error) {
+	if o.Data == nil {
+		return nil
+	}
+	for _, exact := range []bool{false, true} {
+		if job.bytes, err = o.Data.DataSize(ctx, exact); err != nil {
+			return err
+		}
+		if err = job.checkSpace(ctx, o.Pool, job.bytes); !client.Refused(err, client.InvalidStatus) {
+			break
+		}
+	}
+	return err
 }
 
 // fill reserves and marks the new volume, moves it to its path, and writes it.
@@ -91,12 +121,18 @@ func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Dis
 	if err := send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: job.temp, Destination: o.Volume}); err != nil {
 		return err
 	}
-	d := &Disk{cluster: c, device: c.open(job.reservation.Export()), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact}
+	if err := c.claimSpace(ctx, job.reservation, job.bytes); err != nil {
+		return err
+	}
+	d := &Disk{cluster: c, device: c.openCopy(job.reservation), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact}
 	defer d.device.close(true)
 	if err := c.checkGateway(ctx, d.device, job.reservation); err != nil {
 		return err
 	}
 	if err := write(d); err != nil {
+		if stopped := d.device.space.Err(); stopped != nil { // qemu-img reports only that a write has failed
+			return fmt.Errorf("%w; a repeated import starts over", stopped)
+		}
 		return err
 	}
 	return d.flush(ctx)

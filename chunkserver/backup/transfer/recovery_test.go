@@ -222,7 +222,7 @@ func TestRecovery(t *testing.T) {
 		{"healing", testHealing}, {"meddled", testMeddling}, {"member", testDeletedMember}, {"sparse", testSparseAndLimited}, {"encrypted", testEncrypted},
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
-		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet},
+		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet}, {"space", testLackOfSpace},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

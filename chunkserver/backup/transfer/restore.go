@@ -119,6 +119,11 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	if err := c.reachGateway(ctx); err != nil {
 		return nil, err
 	}
+	if state == absent {
+		if err := c.checkSpace(ctx, o.Pool, b.Data()); err != nil {
+			return nil, err
+		}
+	}
 	// The gateway's address distinguishes restores to the same path in different clusters.
 	pin, err := from.Pin(ctx, b, machine+"\n"+c.Gateway.Address+"\n"+volume)
 	if err != nil {
@@ -132,8 +137,10 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		}
 		return nil, err
 	}
-	to := &target{c.open(r.Export())}
-	err = c.fill(ctx, b, from, to, w)
+	to := &target{c.openCopy(r)}
+	if err = c.claimSpace(ctx, r, b.Data()); err == nil {
+		err = c.fill(ctx, b, from, to, w)
+	}
 	damage, damaged := errors.AsType[*backup.DamageError](err)
 	if err != nil && !(damaged && o.Partial) {
 		to.close(false)

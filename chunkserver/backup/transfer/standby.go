@@ -341,8 +341,16 @@ func (r *volumeRestore) needsSaving(ctx context.Context) (bool, error) {
 
 // apply performs one step.
 func (r *volumeRestore) apply(ctx context.Context, s step) error {
+	bytes, err := r.leastGrowth(ctx, s)
+	if err != nil {
+		return err
+	}
+	if r.file.Mark == "" { // otherwise an earlier run may have written a part
+		if err := r.checkSpace(ctx, r.poolOfVolume(), bytes); err != nil {
+			return err
+		}
+	}
 	var held client.Reservation
-	var err error
 	if r.file.ID == "" {
 		held, err = r.create(ctx, s)
 	} else {
@@ -351,8 +359,11 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
-	to := &standbyTarget{target: target{r.open(held.Export())}, cluster: r.Cluster, volume: held.File}
+	to := &standbyTarget{target: target{r.openCopy(held)}, cluster: r.Cluster, volume: held.File}
 	if err = r.begin(ctx, s, held, to); err == nil {
+		err = r.claimSpace(ctx, held, bytes)
+	}
+	if err == nil {
 		err = r.write(ctx, s, held, to)
 	}
 	to.close(true)
@@ -373,6 +384,36 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	}
 	r.file, err = r.volume(ctx, held.File)
 	return err
+}
+
+func (r *volumeRestore) poolOfVolume() string {
+	if r.file.ID == "" {
+		return r.pool(r.entry.Pool)
+	}
+	return poolOf(r.file)
+}
+
+// leastGrowth returns a lower bound of the bytes that a step writes. Only the update itself finds out which
+// blocks differ, and a guess that is too high would block an update that fits.
+func (r *volumeRestore) leastGrowth(ctx context.Context, s step) (uint64, error) {
+	had, data := r.file.Restored, s.backup.Data()
+	switch {
+	case r.file.ID == "" && r.localPath(r.entry.Parent) == "":
+		return data, nil
+	case r.file.ID == "": // it may become a clone
+		return 0, nil
+	case had != nil && had.Time != 0:
+		last, err := r.optional(r.from.At(ctx, had.Source, micros(had.Time)))
+		if last == nil || err != nil || had.State != client.Standby {
+			return 0, err
+		}
+		return data - min(data, last.Data()), nil
+	}
+	found, err := r.reservations(ctx, r.file.File)
+	if slices.ContainsFunc(found, func(held client.Reservation) bool { return held.Device == s.device(fillDevice) }) {
+		return data, err
+	}
+	return 0, err
 }
 
 // create creates and reserves the volume, as a clone if its source is one.

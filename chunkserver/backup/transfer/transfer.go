@@ -39,6 +39,10 @@ type Cluster struct {
 	// Job is the name of the backup job that the backups belong to, if any.
 	Job string
 
+	// Fill lets a restore or an import fill its pool up to the margin. Otherwise it stops at 90% of the fullest
+	// drive while other volumes are open for writing.
+	Fill bool
+
 	// FirstPatience, if it is not 0, replaces Patience for the gateway until that has responded once.
 	// A wrong address then fails quickly.
 	FirstPatience time.Duration

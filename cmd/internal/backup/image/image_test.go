@@ -253,3 +253,29 @@ func TestOutputReplacesNothing(t *testing.T) {
 		t.Errorf("Commit returned %v, and the file holds %q", err, content)
 	}
 }
+
+// A file of zeros looks large until it is read. Counting leaves the image ready for the copy.
+func TestDataSize(t *testing.T) {
+	needQemu(t)
+	ctx, raw := t.Context(), filepath.Join(t.TempDir(), "disk.raw")
+	content := make([]byte, 4<<20)
+	content[5000] = 1
+	check(t, os.WriteFile(raw, content, 0o600))
+	qcow2 := raw + ".qcow2"
+	check(t, exec.Command("qemu-img", "convert", "-O", "qcow2", raw, qcow2).Run())
+	for _, name := range []string{raw, qcow2} {
+		in, err := Open(ctx, name, "", false, MaxSize)
+		check(t, err)
+		defer in.Close()
+		estimate, err := in.DataSize(ctx, false)
+		check(t, err)
+		exact, err := in.DataSize(ctx, true)
+		check(t, err)
+		to := newVolume(t, in.Size)
+		check(t, in.CopyTo(ctx, to, new(Progress)))
+		to.wantContent(t, content)
+		if written := uint64(to.written.Load()); exact != written || estimate < written {
+			t.Errorf("%s: the estimate is %d bytes and the count %d, but the copy wrote %d", name, estimate, exact, written)
+		}
+	}
+}

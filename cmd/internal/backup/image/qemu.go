@@ -66,14 +66,19 @@ func (q *qemuImage) eachMapping(ctx context.Context, visit func(mapping) error) 
 	return cmp.Or(<-done, err)
 }
 
-func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) error {
-	var total int64
-	err := q.eachMapping(ctx, func(m mapping) error {
+// allocated returns the size of the ranges that may hold data.
+func (q *qemuImage) allocated(ctx context.Context) (total int64, err error) {
+	err = q.eachMapping(ctx, func(m mapping) error {
 		if m.Data && !m.Zero {
 			total += m.Length
 		}
 		return nil
 	})
+	return total, err
+}
+
+func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) error {
+	total, err := q.allocated(ctx)
 	if err != nil {
 		return err
 	}

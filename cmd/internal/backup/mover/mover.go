@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 const (
@@ -55,10 +56,14 @@ type Mover struct {
 	Open     func(ctx context.Context, export string) (nbd.Device, error)
 	Patience time.Duration // how long to retry while a gateway or the leader is unreachable
 	Note     func(string)  // receives messages for the operator
+	Fill     bool          // see client.PlanCopyRequest
 
 	run     client.MoveRun
 	reached bool // the gateway has opened an export of this cluster
 	repairs int  // see maxRepairs
+
+	space       *copyspace.Meter // admits the writes of all steps
+	reservation string           // of the current step
 
 	total, done atomic.Uint64 // see Progress
 	busy        atomic.Bool   // other clients use the cluster
@@ -100,7 +105,7 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 	if err := m.reachGateway(ctx); err != nil {
 		return Result{}, err
 	}
-	request := client.BeginMoveRequest{File: volume, Pool: pool, Mover: uuid.NewString()}
+	request := client.BeginMoveRequest{File: volume, Pool: pool, Mover: uuid.NewString(), Fill: m.Fill}
 	begun, err := call(ctx, m, m.API.BeginMove, request)
 	if err != nil || begun.Target == 0 {
 		return Result{}, err
@@ -112,6 +117,7 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 		m.Note(fmt.Sprintf("pool %s has fewer replicas: %s will have %d instead of %d", pool, volume, begun.Replicas, begun.OldReplicas))
 	}
 	m.run = client.MoveRun{Target: begun.Target, Mover: request.Mover}
+	m.space = copyspace.NewMeter(m.askForSpace)
 	m.total.Store(2*begun.Bytes - begun.Copied)
 
 	ctx, stop := context.WithCancel(ctx)
@@ -125,6 +131,16 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 		err = fmt.Errorf("%w; %w", err, ErrUnfinished)
 	}
 	return Result{Moved: err == nil, Pause: pause}, err
+}
+
+// askForSpace implements copyspace.Ask.
+func (m *Mover) askForSpace(ctx context.Context, least, most uint64) (uint64, error) {
+	granted, err := m.API.GrantCopy(ctx, client.GrantCopyRequest{User: "root", UUID: m.reservation, Least: least, Most: most, Fill: m.Fill})
+	// An older leader has no grants. If the step has lost its reservation, the gateway rejects the write.
+	if client.Refused(err, client.BadRequest) || client.Refused(err, client.NotExist) {
+		return most, nil
+	}
+	return granted.Bytes, err
 }
 
 // finish copies the volume and swaps it. It returns the duration of the last pause.

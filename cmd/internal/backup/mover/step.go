@@ -118,6 +118,7 @@ type step struct {
 
 func (s *step) execute(ctx context.Context) error {
 	defer s.close()
+	s.reservation = s.Reservation
 	at := client.MovePosition{MoveRun: s.run, Reservation: s.Reservation, Offset: s.Offset}
 	for {
 		page, err := call(ctx, s.Mover, s.API.GetMoveRanges, at)
@@ -240,6 +241,9 @@ func (s *step) processPiece(ctx context.Context, off, n int64) error {
 		if err := s.compare(ctx, data, off); s.Compare || !errors.Is(err, ErrDiffers) && !errors.Is(err, errUnreadableCopy) {
 			return err
 		}
+	}
+	if err := s.space.Take(ctx, len(data)); err != nil {
+		return err
 	}
 	if err := s.write(ctx, data, off); err != nil {
 		return fmt.Errorf("write the copy: %w", err)

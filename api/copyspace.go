@@ -1,0 +1,295 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/size"
+)
+
+// This file applies the rule of package copyspace to the leader's knowledge of drives and volumes.
+
+const (
+	// maxSpaceWait is how long a request waits for newer figures, if those may make room for its copy.
+	maxSpaceWait = 5 * time.Second
+	spacePoll    = 250 * time.Millisecond
+)
+
+// ledgerKeeper is implemented by a Metadata that has chunkservers. See coordinator.Coordinator.
+type ledgerKeeper interface {
+	CopyLedger() *copyspace.Ledger
+}
+
+func ledgerOf(m Metadata) *copyspace.Ledger {
+	if keeper, ok := m.(ledgerKeeper); ok {
+		return keeper.CopyLedger()
+	}
+	return copyspace.NewLedger()
+}
+
+// destination is the part of a pool that a copy writes to.
+type destination struct {
+	pool     fsm.Pool
+	copysets int
+	drives   []copyspace.Drive // those that have reported their space
+}
+
+// destinationOf returns the destination of a copy to a pool. r is zero for a volume that does not exist yet.
+func destinationOf(m Metadata, s *fsm.State, pool string, r chunk.CopysetRange) (to destination, err error) {
+	presences, err := m.Presences()
+	if err != nil {
+		return to, err
+	}
+	if to.pool, err = s.Pool(pool); err != nil {
+		return to, err
+	}
+	copysets := cmp.Or(r, to.pool.Newest()).Of(s.AllCopysets())
+	to.copysets, to.drives = len(copysets), drivesOf(copysets, poolDisks(s, presences))
+	return to, nil
+}
+
+// drivesOf returns the drives that store some copysets, and have reported their space.
+func drivesOf(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) (drives []copyspace.Drive) {
+	replicas := make(map[chunk.ChunkserverID]int)
+	for _, set := range copysets {
+		for _, m := range set.Members {
+			if m.State != chunk.Out {
+				replicas[m.Chunkserver]++
+			}
+		}
+	}
+	for id, n := range replicas {
+		if d := disks[id]; d.Connected && (d.Full || d.Used+d.Free > 0) {
+			drives = append(drives, copyspace.Drive{Used: d.Used, Free: d.Free, Margin: d.Margin, Replicas: n})
+		}
+	}
+	return drives
+}
+
+// sharesDrives returns a function that reports whether a volume is on the destination's class of drives, and
+// if so with how many replicas.
+func (to destination) sharesDrives(s *fsm.State) func(fsm.Volume) (replicas int, shares bool) {
+	pools := make(map[string]int)
+	for _, p := range s.AllPools() {
+		if p.Class == to.pool.Class {
+			pools[p.Name] = p.Replicas
+		}
+	}
+	return func(v fsm.Volume) (int, bool) {
+		replicas, shares := pools[v.Pool]
+		return replicas, shares
+	}
+}
+
+// limit returns the limit of a copy. It may examine all attachments, so callers first try without it.
+func (to destination) limit(s *fsm.State, fill bool) copyspace.Limit {
+	if fill {
+		return copyspace.Margin
+	}
+	shared := to.sharesDrives(s)
+	for a := range s.AttachmentsFrom(0) {
+		if a.ReadOnly || a.Snapshot != uuid.Nil {
+			continue
+		}
+		v, _ := s.VolumeByID(a.Volume)
+		if _, shares := shared(v); shares && !v.IsCopy() {
+			return copyspace.Tenants
+		}
+	}
+	return copyspace.Margin
+}
+
+// pending returns the number of unfinished copies on the destination's drives, and how much of its capacity
+// they have yet to take. A copy that resumes, whose volume is own, counts only older volumes. Two stopped
+// copies would otherwise block each other.
+func (to destination) pending(m Metadata, s *fsm.State, own chunk.VolumeID) (count int, bytes uint64) {
+	copies, shared := s.Copies(), to.sharesDrives(s)
+	if i := slices.IndexFunc(copies, func(c fsm.Copy) bool { return c.Volume.ID == own }); i >= 0 {
+		copies = copies[:i]
+	}
+	for _, c := range copies {
+		replicas, shares := shared(c.Volume)
+		if !shares {
+			continue
+		}
+		total := c.Planned
+		if c.Volume.IsTarget() && c.Source.Trash == nil {
+			total, _, _ = sizeOfCopy(m, s, c.Source) // if that is unknown, the grants still protect the pool
+		}
+		if left := total - min(total, bytesCopied(m, c.Volume)); left > 0 {
+			count++
+			bytes += left * uint64(replicas) / uint64(to.pool.Replicas)
+		}
+	}
+	return count, bytes
+}
+
+// A copyNeed is the space that a copy asks for.
+type copyNeed struct {
+	name   string         // for messages
+	volume chunk.VolumeID // that it writes; 0 if there is none yet
+	bytes  uint64         // that it has yet to write
+	fill   bool
+}
+
+// shortage is the refusal of a copy that does not fit.
+type shortage struct {
+	error
+	doubtful bool // it rests on figures that may be a few seconds behind
+}
+
+func (s shortage) Unwrap() error { return s.error }
+
+// check returns a shortage if a copy does not fit.
+func (to destination) check(m Metadata, s *fsm.State, need copyNeed) error {
+	if need.bytes == 0 {
+		return nil
+	}
+	others, claimed := to.pending(m, s, need.volume)
+	free := func(limit copyspace.Limit) uint64 {
+		capacity := copyspace.Capacity(to.drives, to.copysets, limit)
+		return capacity - min(capacity, claimed)
+	}
+	if need.bytes <= free(copyspace.Tenants) {
+		return nil
+	}
+	limit := to.limit(s, need.fill)
+	if need.bytes <= free(limit) {
+		return nil
+	}
+	text := fmt.Sprintf("%s needs %s in pool %s, which has %s free", need.name, size.About(need.bytes), to.pool.Name, size.About(free(limit)))
+	if others > 0 {
+		text += fmt.Sprintf(" beside the %s that %s yet to write", size.About(claimed), english.Plural(others, "unfinished copy has", "unfinished copies have"))
+	}
+	if limit == copyspace.Tenants {
+		text += ", " + tenantsReason
+	}
+	text += ": add or start drives, or delete snapshots"
+	if need.bytes <= free(copyspace.Margin) {
+		text += fillAdvice
+	}
+	purging := len(s.Purges(0, 1)) > 0
+	return shortage{refuse(client.InvalidStatus, "%s", text), others > 0 || need.volume != 0 || purging}
+}
+
+var tenantsReason = fmt.Sprintf("because a copy may fill a drive only to %d%% while other volumes on it are open for writing", copyspace.Percent)
+
+const fillAdvice = ", or lift that limit with --fill"
+
+// whileShort calls attempt until that reports a final result, or until it is time to reply.
+func whileShort(ctx context.Context, attempt func() (final bool, err error)) error {
+	wait := maxSpaceWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2)
+	}
+	for began := time.Now(); ; {
+		final, err := attempt()
+		if final || time.Since(began) >= wait || sleep.For(ctx, spacePoll) != nil {
+			return err
+		}
+	}
+}
+
+// admitCopy calls admit, which checks a copy and records it, while no other copy is being admitted.
+func admitCopy(ctx context.Context, m Metadata, admit func() error) error {
+	return whileShort(ctx, func() (bool, error) {
+		err := ledgerOf(m).Admit(ctx, admit)
+		if short, ok := err.(shortage); ok {
+			return !short.doubtful, short.error
+		}
+		return true, err
+	})
+}
+
+// reservedDestination returns the volume of a reservation, and its destination.
+func reservedDestination(m Metadata, s *fsm.State, user string, id uuid.UUID) (fsm.Volume, destination, error) {
+	r, err := s.Reservation(user, id)
+	if err != nil {
+		return fsm.Volume{}, destination{}, err
+	}
+	v, _ := s.VolumeByID(r.Volume) // the reservation keeps it
+	to, err := destinationOf(m, s, v.Pool, s.RangeOf(v))
+	return v, to, err
+}
+
+func planCopy(p *params) operation {
+	c := fsm.PlanCopy{User: p.required("User"), Reservation: p.uuid("UUID"), Bytes: p.number("Bytes", math.MaxInt64, 0)}
+	pool, fill := cmp.Or(p.optional("Poolset"), fsm.DefaultPool), p.flag("Fill")
+	check := func(m Metadata, s *fsm.State) (err error) {
+		need := copyNeed{name: "the copy", bytes: c.Bytes, fill: fill}
+		var to destination
+		if c.Reservation == uuid.Nil {
+			to, err = destinationOf(m, s, pool, chunk.CopysetRange{})
+		} else {
+			var v fsm.Volume
+			v, to, err = reservedDestination(m, s, c.User, c.Reservation)
+			need.volume, need.bytes = v.ID, c.Bytes-min(c.Bytes, bytesCopied(m, v))
+			if !v.IsCopy() || spaceOf(m, v.ID) == nil { // it is complete, or a new leader cannot tell how much is left
+				need.bytes = 0
+			}
+		}
+		if err != nil || len(to.drives) == 0 { // the writes will wait for the drives
+			return err
+		}
+		return to.check(m, s, need)
+	}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		return new(client.Reply), admitCopy(ctx, m, func() error {
+			records := false
+			err := m.Read(ctx, func(s *fsm.State) error {
+				records = c.Reservation != uuid.Nil && s.Format() >= 9
+				return check(m, s)
+			})
+			if err == nil && records {
+				_, err = m.Do(ctx, c)
+			}
+			return err
+		})
+	}
+}
+
+func grantCopy(p *params) operation {
+	user, id, fill := p.required("User"), p.requiredUUID("UUID"), p.flag("Fill")
+	least := max(1, p.number("Least", copyspace.MaxGrant, 0))
+	most := max(least, p.number("Most", copyspace.MaxGrant, 0))
+	grant := func(m Metadata, s *fsm.State) (uint64, error) {
+		_, to, err := reservedDestination(m, s, user, id)
+		if err != nil {
+			return 0, err
+		}
+		ledger, limit := ledgerOf(m), copyspace.Tenants
+		if copyspace.Room(to.drives, limit) < ledger.Outstanding(to.pool.Class)+most {
+			limit = to.limit(s, fill)
+		}
+		bytes, final := ledger.Grant(to.pool.Class, copyspace.Room(to.drives, limit), least, most)
+		switch {
+		case !final:
+			return bytes, nil
+		case copyspace.Room(to.drives, copyspace.Margin) < least:
+			return 0, refuse(client.InvalidStatus, "the copy has stopped, because pool %s is full: add drives, or free space", to.pool.Name)
+		}
+		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, fillAdvice)
+	}
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		answer := new(client.GrantCopyReply)
+		return answer, whileShort(ctx, func() (bool, error) {
+			err := m.ReadLocal(func(s *fsm.State) (err error) {
+				answer.Bytes, err = grant(m, s)
+				return err
+			})
+			return err != nil || answer.Bytes > 0, err
+		})
+	}
+}

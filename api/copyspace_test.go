@@ -1,0 +1,136 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/copyspace"
+)
+
+// copyWorld has one drive of 1000 MiB, with a margin of 20 MiB, for the pools default and fast.
+type copyWorld struct {
+	*world
+	t      *testing.T
+	ledger *copyspace.Ledger
+	mib    map[chunk.VolumeID]uint64 // used by each volume
+}
+
+func newCopyWorld(t *testing.T) *copyWorld {
+	w := &copyWorld{newWorld(t, func(*fsm.Settings) {}), t, copyspace.NewLedger(), make(map[chunk.VolumeID]uint64)}
+	cs := w.must(t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test", Pools: true}).(fsm.Chunkserver)
+	copysets := []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: cs.ID, State: chunk.InSync}}}}
+	w.must(t, fsm.CreatePool{Name: fsm.DefaultPool, Copysets: copysets})
+	w.fsm.View(func(s *fsm.State) error {
+		copysets[0].ID, _, _ = s.NextRange()
+		return nil
+	})
+	w.must(t, fsm.AddPool{Name: "fast", Replicas: 1, Copysets: copysets})
+	return w
+}
+
+func (w *copyWorld) CopyLedger() *copyspace.Ledger { return w.ledger }
+
+func (w *copyWorld) Presences() (map[chunk.ChunkserverID]cluster.Presence, error) {
+	var used uint64
+	for _, mib := range w.mib {
+		used += mib << 20
+	}
+	return map[chunk.ChunkserverID]cluster.Presence{1: {Connected: true, Used: used, Free: 1000<<20 - used, Margin: 20 << 20}}, nil
+}
+
+func (w *copyWorld) Space(id chunk.VolumeID) (space.Lives, time.Duration, bool) {
+	return space.Lives{{From: 1}: w.mib[id] << 20 / chunk.BlockSize}, 0, true
+}
+
+func (w *copyWorld) create(path, pool string, mib uint64) {
+	w.mib[w.must(w.t, fsm.CreateVolume{User: "ann", Path: path, Pool: pool, Size: 1 << 30}).(fsm.Volume).ID] = mib
+}
+
+// beginRestore creates a volume in the pool fast, marks it, and returns its reservation.
+func (w *copyWorld) beginRestore(path string) uuid.UUID {
+	w.create(path, "fast", 0)
+	id := uuid.New()
+	w.must(w.t, fsm.Reserve{User: "ann", Path: path, Machine: "m", Device: path, Mark: fsm.Restoring, UUID: id})
+	w.must(w.t, fsm.MarkVolume{User: "ann", Reservation: id, Mark: fsm.Restoring})
+	return id
+}
+
+// expect sends a request. Its error must contain want, or be nil if want is empty.
+func (w *copyWorld) expect(want, format string, args ...any) {
+	w.t.Helper()
+	query := fmt.Sprintf(format, args...)
+	r, err := decode("Version=1.5&User=ann&Action="+query, epoch)
+	if err == nil {
+		_, err = r.do(w.t.Context(), w)
+	}
+	if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		w.t.Errorf("%s returned %v, want %q", query, err, want)
+	}
+}
+
+func TestCopiesCountEachOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCopyWorld(t)
+		w.create("/a", "", 200)
+		w.create("/b", "", 200)
+		first := w.beginRestore("/first")
+		w.expect("", "PlanCopy&UUID=%s&Bytes=%d", first, 300<<20)
+		w.expect("", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
+		w.expect("/b needs 200.0 MiB in pool fast, which has 80.0 MiB free beside the 500.0 MiB that 2 unfinished copies have yet to write",
+			"BeginMove&File=/b&Pool=fast&Mover=%s", uuid.New())
+		w.expect("which has 80.0 MiB free", "PlanCopy&Poolset=fast&Bytes=%d&Fill=true", 81<<20)
+
+		// Written bytes count only once.
+		w.mib[w.volume(t, "/first").ID] = 250
+		w.expect("", "PlanCopy&Poolset=fast&Bytes=%d", 80<<20)
+
+		// Another volume takes so much that only one copy can finish. The older one resumes.
+		w.create("/c", "", 120)
+		w.expect("", "PlanCopy&UUID=%s&Bytes=%d", first, 300<<20)
+		w.expect("1 unfinished copy has", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
+
+		// A copy without its reservation cannot continue.
+		w.must(t, fsm.Unreserve{User: "ann", UUID: first})
+		w.expect("", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
+	})
+}
+
+func TestCopiesSpareTenants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCopyWorld(t)
+		w.create("/tenant", "", 600)
+		w.create("/read", "fast", 0)
+		w.must(t, fsm.Attach{Path: "/read", ReadOnly: true, Gateway: "g"})
+		restore := w.beginRestore("/restored")
+		w.must(t, fsm.Claim{Reservation: restore, Gateway: "g"})
+		plan := fmt.Sprintf("PlanCopy&UUID=%s&Bytes=%d", restore, 350<<20)
+		grant := fmt.Sprintf("GrantCopy&UUID=%s&Least=%d", restore, 1<<20)
+		written := func(mib uint64) { w.mib[w.volume(t, "/restored").ID] = mib }
+
+		// Neither a reader nor a copy is a tenant.
+		w.expect("", "%s", plan)
+		written(340)
+		w.expect("", "%s", grant)
+
+		// A writer in another pool on the same drives is one.
+		w.must(t, fsm.Attach{Path: "/tenant", Gateway: "g"})
+		w.expect("only to 90% while other volumes on it are open for writing: add drives, or free space, or lift that limit with --fill", "%s", grant)
+		w.expect("--fill", "%s", plan)
+		written(299)
+		w.expect("", "%s", grant)
+
+		written(379)
+		w.expect("", "%s&Fill=true", grant)
+		written(380)
+		w.expect("pool fast is full", "%s&Fill=true", grant)
+	})
+}

@@ -1,0 +1,76 @@
+package copyspace
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// grantLife is how long a copy may use a grant.
+	grantLife = time.Second
+	// reportDelay is the time after that until the drives have received the writes and reported their space.
+	reportDelay = 2 * time.Second
+)
+
+// A Ledger is the leader's record of the grants that the drives may not have reported yet. A new leader can
+// start with an empty one, because an election takes about as long as a grant counts.
+type Ledger struct {
+	admitting chan struct{} // holds a token while a copy is being admitted
+
+	mu     sync.Mutex
+	grants []grant // oldest first
+}
+
+type grant struct {
+	class string
+	bytes uint64
+	time  time.Time
+}
+
+// NewLedger returns an empty ledger.
+func NewLedger() *Ledger { return &Ledger{admitting: make(chan struct{}, 1)} }
+
+// Admit calls admit, which checks and records a copy. Calls do not overlap, so each sees all earlier copies.
+func (l *Ledger) Admit(ctx context.Context, admit func() error) error {
+	select {
+	case l.admitting <- struct{}{}:
+		defer func() { <-l.admitting }()
+		return admit()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// Outstanding returns the bytes of the recent grants on a class of drives.
+func (l *Ledger) Outstanding(class string) uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.outstanding(class)
+}
+
+// outstanding also drops the old grants. mu must be held.
+func (l *Ledger) outstanding(class string) (bytes uint64) {
+	l.grants = slices.DeleteFunc(l.grants, func(g grant) bool { return time.Since(g.time) > grantLife+reportDelay })
+	for _, g := range l.grants {
+		if g.class == class {
+			bytes += g.bytes
+		}
+	}
+	return bytes
+}
+
+// Grant allows a copy to write between least and most bytes, given the [Room] that the drives have reported.
+// It returns 0 if they do not fit. final then means that no recent grant is the reason, so the copy must stop.
+func (l *Ledger) Grant(class string, room, least, most uint64) (bytes uint64, final bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	outstanding := l.outstanding(class)
+	bytes = min(most, room-min(room, outstanding))
+	if bytes < least {
+		return 0, outstanding == 0
+	}
+	l.grants = append(l.grants, grant{class, bytes, time.Now()})
+	return bytes, false
+}
