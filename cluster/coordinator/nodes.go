@@ -194,8 +194,9 @@ func (m *machines) execute(ctx context.Context, step nodes.Step) error {
 }
 
 func (m *machines) start(ctx context.Context, job inventory.Job) error {
-	if job.Dead || job.Kind == inventory.Replace {
-		m.awaitSilence(ctx, job.Name)
+	m.awaitView(ctx, (*nodes.View).Complete)
+	if job.Dead || job.Kind == inventory.Replace { // a node that has just died, or died before this term, still counts as up
+		m.awaitView(ctx, func(v *nodes.View) bool { return !v.Up(job.Name) })
 	}
 	err := m.decide(ctx, job.Kind == inventory.Retire, func(v *nodes.View) ([]nodes.Step, error) {
 		steps, err := v.Start(job)
@@ -211,13 +212,13 @@ func (m *machines) start(ctx context.Context, job inventory.Job) error {
 	return err
 }
 
-// awaitSilence waits until a node that has just died, or that died before this term, counts as down.
-func (m *machines) awaitSilence(ctx context.Context, name string) {
+// awaitView waits until the view satisfies a condition, but no longer than it takes to notice a dead node.
+func (m *machines) awaitView(ctx context.Context, condition func(*nodes.View) bool) {
 	ctx, cancel := context.WithTimeout(ctx, nodes.Silence+busyPeriod)
 	defer cancel()
-	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // the job is refused if the node stays up
+	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, the checks of the job decide
 		v, err := m.view(false)
-		return err == nil && !v.Up(name), err
+		return err == nil && condition(v), err
 	})
 }
 

@@ -126,6 +126,19 @@ func TestRemovalNeedsSpace(t *testing.T) {
 	r.want(job, "")
 }
 
+// Between its registration and its first heartbeat, a drive seems to have no space.
+func TestViewAwaitsFirstHeartbeats(t *testing.T) {
+	r := newRig(t)
+	if !r.view().Complete() {
+		t.Error("the view is incomplete after all heartbeats")
+	}
+	known := r.state.State().Chunkservers()[0]
+	r.fleet.Register(r.now, fleet.NewSession(), known, wire.Register{})
+	if r.view().Complete() {
+		t.Error("the view is complete before a drive's first heartbeat")
+	}
+}
+
 func TestStatusAgreesWithTheCheckOfARemoval(t *testing.T) {
 	r := newRig(t)
 	report := reportOf("m3", r.stores[2])

@@ -57,6 +57,7 @@ type chunkserver struct {
 
 	connected, present bool
 	failed             bool // it is known to be down, which a new leader cannot know at once
+	measured           bool // it has sent a heartbeat in this session
 	incarnation        chunk.Incarnation
 	version, medium    string
 	used, free         uint64
@@ -96,6 +97,17 @@ func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways
 	return v
 }
 
+// Complete reports whether each drive has reported its space, or is known to be down. A new leader needs a moment
+// for that, and would meanwhile refuse jobs for lack of space or of replicas.
+func (v *View) Complete() bool {
+	for _, cs := range v.chunkservers {
+		if !cs.measured && !cs.failed {
+			return false
+		}
+	}
+	return true
+}
+
 // gone reports whether only the record of a drive is left.
 func (d *drive) gone() bool {
 	return d.cs == nil && (d.Former || d.Removal != fsm.NoRemoval && d.node.report == nil)
@@ -120,6 +132,7 @@ func (v *View) addChunkservers(records []fsm.Chunkserver, f *fleet.Fleet, machin
 			cs.connected, cs.incarnation, cs.version = true, p.Chunkserver.Incarnation, p.Said.Build
 			cs.used, cs.free, cs.medium = p.Sign.Used, p.Sign.Free, p.Said.Medium
 			cs.full = p.Sign.Full || p.Sign.Free < p.Sign.Margin
+			cs.measured = p.Sign.Full || cs.free > 0
 		}
 		d := v.claimant(cs)
 		if d == nil {
