@@ -248,7 +248,7 @@ func (s *Store) considerCheckpoint() {
 // overdue reports whether the backlog or the unsaved state calls for a checkpoint.
 func (s *Store) overdue() bool {
 	due, _ := s.pressure()
-	return s.opts.CheckpointBytes >= 0 && (due || s.journal.Backlog() > s.opts.CheckpointBytes)
+	return s.opts.CheckpointBytes >= 0 && (due || s.journal.Backlog() > s.checkpointBytes.Load())
 }
 
 const (
@@ -319,7 +319,7 @@ func (s *Store) demandCheckpoint() {
 }
 
 // maxBacklog is the backlog, in bytes, at which appends wait for a checkpoint.
-func (s *Store) maxBacklog() int64 { return 2 * s.opts.CheckpointBytes }
+func (s *Store) maxBacklog() int64 { return 2 * s.checkpointBytes.Load() }
 
 // runCheckpoints takes checkpoints on request, and periodically while there is space to free or
 // much to replay. It also refills the reserve.

@@ -200,10 +200,11 @@ func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *S
 	}
 	s.index.Corrupt = func(ref chunk.Ref) { s.record(corruptPage(ref)) }
 	s.buffer = writeback.New(s.data.Files)
+	s.checkpointBytes.Store(opts.CheckpointBytes)
 	s.journal = journal.New(s.fs, f.store, journal.Options{
 		SegmentBytes: f.segments,
 		QueueBytes:   opts.QueueBytes,
-		Spared:       2 + int(max(0, opts.CheckpointBytes)/f.segments),      // the segments that one checkpoint frees, and the next
+		Spared:       sparedSegments(opts.CheckpointBytes, f.segments),
 		Ahead:        &vfs.Patient{FS: reserve.FS, Patience: s.fs.Patience}, // preallocation must not use up the reserve
 		Drive:        journalDrive{s},
 	})

@@ -2,8 +2,11 @@ package store
 
 import (
 	"errors"
+	"fmt"
+	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -12,6 +15,9 @@ type Usage struct {
 	Used  uint64     // bytes of layer data, capped at the file system's used space
 	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
 	Files uint64     // total inodes of the file system; 0 if it does not report them
+
+	Reserve     uint64 // see Options.ReserveBytes
+	ReserveLeft uint64 // the part of Reserve that is free on the file system
 }
 
 const (
@@ -29,13 +35,36 @@ func (s *Store) Usage() (Usage, error) {
 	if err != nil {
 		return Usage{}, err
 	}
+	reserve := chunk.Room{Bytes: uint64(s.opts.ReserveBytes), Files: min(maxReservedFiles, space.Files/vfs.SharesOfFiles)}
 	taken := s.load()
-	taken.Bytes += uint64(s.opts.ReserveBytes + s.opts.KeepFreeBytes)
-	taken.Files += min(maxReservedFiles, space.Files/vfs.SharesOfFiles)
+	taken.Bytes += uint64(s.opts.KeepFreeBytes)
 	free := space.Free.With(s.reserve.Room())
+	usage := Usage{Files: space.Files, Reserve: reserve.Bytes}
+	if left := free.Without(taken); left.Files >= reserve.Files/2 {
+		usage.ReserveLeft = min(left.Bytes, reserve.Bytes)
+	}
 	free.Bytes = s.capacity(free.Bytes)
-	used := uint64(max(0, s.index.Stats().Blocks-s.data.Usage().Shared)) * chunk.BlockSize
-	return Usage{Used: min(used, space.Taken), Room: free.Without(taken), Files: space.Files}, nil
+	usage.Room = free.Without(taken).Without(reserve)
+	usage.Used = min(uint64(max(0, s.index.Stats().Blocks-s.data.Usage().Shared))*chunk.BlockSize, space.Taken)
+	return usage, nil
+}
+
+// Growth returns the bytes of a write that need new space. The others replace blocks that the write's layer holds
+// alone, so they need space only until the next checkpoint. Growth does not wait for the disk: it starts to read
+// the index records that are not cached, and returns [ErrNotReady].
+func (s *Store) Growth(op *chunk.Op) (bytes uint64, err error) {
+	for i, blocks := range index.PartsOf(op.Off, op.Len) {
+		n, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks)
+		if errors.Is(err, index.ErrWouldBlock) {
+			s.queuePrefetch(prefetch{ref: op.Ref, parts: partsOf(op)})
+			return 0, fmt.Errorf("%w: the index records of chunk %v are being read", ErrNotReady, op.Ref)
+		}
+		if err != nil { // a write replaces a lost record
+			n = bits.OnesCount64(blocks)
+		}
+		bytes += uint64(n) * chunk.BlockSize
+	}
+	return bytes, nil
 }
 
 // storedBytes returns the size of all layers, counting shared blocks in each.
@@ -43,14 +72,35 @@ func (s *Store) storedBytes() uint64 { return uint64(s.index.Stats().Blocks) * c
 
 // capacity returns the space for data, given the bytes that the file system and the reserve files
 // have. Holes count as long as half of the reserve is left for the index and the journal.
+//
+// A few additional segments of the journal count too, because the reserve is meant for them. Otherwise
+// overwrites alone could use up the last space for data.
 func (s *Store) capacity(free uint64) uint64 {
-	tight := free < uint64(s.opts.ReserveBytes)+s.load().Bytes+chunk.MaxOp
+	reserve := uint64(s.opts.ReserveBytes)
+	tight := free < reserve+s.load().Bytes+chunk.MaxOp
 	s.data.SetTight(tight)
 	s.pages.SetTight(tight)
-	if free >= uint64(s.opts.ReserveBytes/2) {
-		free += uint64(s.data.Usage().Holes) * chunk.BlockSize
+	if free >= reserve/2 {
+		free += uint64(s.data.Usage().Holes)*chunk.BlockSize + min(s.journal.ExtraBytes(), reserve/4)
 	}
+	s.limitBacklog(free - min(free, reserve))
 	return free
+}
+
+// minCheckpointBytes is the backlog of the journal at which a full store takes a checkpoint.
+const minCheckpointBytes = 16 << 20
+
+// limitBacklog makes checkpoints more frequent as the space for data runs out. Overwrites need space until the
+// next checkpoint, both in the journal and for the blocks that they replace.
+func (s *Store) limitBacklog(room uint64) {
+	limit := min(s.opts.CheckpointBytes, max(minCheckpointBytes, int64(room/8)))
+	s.checkpointBytes.Store(limit)
+	s.journal.SetSpared(sparedSegments(limit, s.format.segments))
+}
+
+// sparedSegments returns the number of segments that one checkpoint frees, and the next.
+func sparedSegments(checkpointBytes, segmentBytes int64) int {
+	return 2 + int(max(0, checkpointBytes)/segmentBytes)
 }
 
 // measure returns the file system's usage, and tells the allocators whether it is short of space.
@@ -85,8 +135,8 @@ func (s *Store) fillReserve() {
 	}
 }
 
-// Admit returns [ErrNoSpace] if n more bytes of data would cut into the reserve. The primary calls
-// it before it orders a write; Append accepts an ordered write regardless.
+// Admit returns [ErrNoSpace] if n more bytes of data would cut into the reserve. Append
+// accepts an ordered write regardless.
 func (s *Store) Admit(n int) error {
 	usage, err := s.Usage()
 	if err != nil {

@@ -71,8 +71,10 @@ type Journal struct {
 	drive  Drive  // may be nil
 	store  uuid.UUID
 	length int64 // of a segment
-	spared int   // maximum number of spare segments
 	queue  *queue
+
+	spared    atomic.Int64 // maximum number of spare segments
+	allocated atomic.Int64 // bytes of all segments, including the spare ones
 
 	spares chan spare     // the next segments, preallocated by makeSegments
 	hurry  chan struct{}  // ends a pause of the preallocation
@@ -164,13 +166,20 @@ func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 // New returns the journal of a store in fs. The caller must call Replay next.
 func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
-		fs: fs, ahead: opts.Ahead, drive: opts.Drive, store: store, length: opts.SegmentBytes, spared: opts.Spared,
+		fs: fs, ahead: opts.Ahead, drive: opts.Drive, store: store, length: opts.SegmentBytes,
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
 		spares: make(chan spare), hurry: make(chan struct{}), stop: make(chan struct{}),
 	}
 	j.beginning.Do = j.beginNext
+	j.SetSpared(opts.Spared)
 	return j
 }
+
+// SetSpared changes Options.Spared. The next Release deletes the surplus.
+func (j *Journal) SetSpared(n int) { j.spared.Store(int64(n)) }
+
+// ExtraBytes returns the space that the journal takes beyond the segment that it writes and the next.
+func (j *Journal) ExtraBytes() uint64 { return uint64(max(0, j.allocated.Load()-2*j.length)) }
 
 // Load returns an upper bound on the space needed to apply the queued records.
 func (j *Journal) Load() chunk.Room { return j.queue.load() }
@@ -464,8 +473,7 @@ func (j *Journal) makeSegments(number uint64) {
 		if recycle == "" {
 			recycle = j.reusable()
 		}
-		began := j.written.Load()
-		segment, err := makeSegment(fs, j.store, number, j.length, recycle, func(made int64) error { return j.rest(made, began) })
+		segment, err := j.prepare(fs, number, recycle)
 		select {
 		case j.spares <- spare{segment, err}:
 			if err == nil {
@@ -480,6 +488,27 @@ func (j *Journal) makeSegments(number uint64) {
 			return
 		}
 	}
+}
+
+// prepare is makeSegment at the pace of the journal's writes. It counts the space of a new file as that grows.
+func (j *Journal) prepare(fs vfs.FS, number uint64, recycle string) (*segment, error) {
+	began, counted := j.written.Load(), int64(0)
+	count := func(made int64) {
+		if recycle == "" {
+			j.allocated.Add(made - counted)
+			counted = made
+		}
+	}
+	segment, err := makeSegment(fs, j.store, number, j.length, recycle, func(made int64) error {
+		count(made)
+		return j.rest(made, began)
+	})
+	if err != nil {
+		count(0)
+		return nil, err
+	}
+	count(j.length)
+	return segment, nil
 }
 
 // restPeriod is the pause between the writes that preallocate a segment. One large write would
@@ -535,6 +564,21 @@ func (j *Journal) Release(number uint64) error {
 		}
 		j.live = j.live[1:]
 	}
+	for len(j.free) > int(j.spared.Load()) {
+		if err := j.remove(j.free[0]); err != nil {
+			return err
+		}
+		j.free = j.free[1:]
+	}
+	return nil
+}
+
+// remove deletes a segment or a spare.
+func (j *Journal) remove(name string) error {
+	if err := j.fs.Remove(name); err != nil {
+		return fmt.Errorf("free journal segment: %w", err)
+	}
+	j.allocated.Add(-j.length)
 	return nil
 }
 
@@ -542,11 +586,8 @@ func (j *Journal) Release(number uint64) error {
 func (j *Journal) discard(number uint64) error {
 	name := SegmentName(number)
 	free := strings.TrimSuffix(name, segmentSuffix) + freeSuffix
-	if len(j.free) >= j.spared || slices.Contains(j.free, free) {
-		if err := j.fs.Remove(name); err != nil {
-			return fmt.Errorf("free journal segment: %w", err)
-		}
-		return nil
+	if len(j.free) >= int(j.spared.Load()) || slices.Contains(j.free, free) {
+		return j.remove(name)
 	}
 	if err := j.fs.Rename(name, free); err != nil {
 		return fmt.Errorf("free journal segment: %w", err)

@@ -115,7 +115,8 @@ func TestSegmentIsRetriedAfterRename(t *testing.T) {
 func TestSpareSegmentsHaveUniqueNames(t *testing.T) {
 	d := vfstest.NewDisk()
 	must(t, d.Mkdir(Dir))
-	j := &Journal{fs: d, store: uuid.New(), length: minSegment, spared: 9}
+	j := &Journal{fs: d, store: uuid.New(), length: minSegment}
+	j.SetSpared(9)
 	discard := func(number uint64, recycle string) {
 		t.Helper()
 		s, err := makeSegment(d, j.store, number, j.length, recycle, atOnce)

@@ -61,8 +61,9 @@ func (j *Journal) adopt(name string) error {
 		return fmt.Errorf("open unused journal segment: %w", err)
 	}
 	whole := size == j.length && start == 0 && end == size
-	if whole && len(j.free) < j.spared {
+	if whole && len(j.free) < int(j.spared.Load()) {
 		j.free = append(j.free, name)
+		j.allocated.Add(j.length)
 		return nil
 	}
 	if err := j.fs.Remove(name); err != nil {
@@ -291,6 +292,7 @@ func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 	if w.segment, err = openForWriting(j.fs, j.store, r.end.Segment); err != nil {
 		return err
 	}
+	j.allocated.Add(int64(len(r.numbers)) * j.length)
 	for i, number := range r.numbers {
 		if number > r.end.Segment {
 			if err := j.discardFrom(r.numbers[i:]); err != nil {

@@ -1,0 +1,72 @@
+package store
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
+)
+
+// A write needs no space only for the blocks that its own layer holds, and shares with no other.
+func TestGrowth(t *testing.T) {
+	t.Parallel()
+	r, clone := newRig(t), chunk.Ref{Volume: 2}
+	expect := func(what string, op chunk.Op, blocks uint64) {
+		t.Helper()
+		var got uint64
+		var err error
+		polltest.Await(t, "the index records", func() bool {
+			got, err = r.Growth(&op)
+			return !errors.Is(err, ErrNotReady)
+		})
+		if err != nil || got != blocks*chunk.BlockSize {
+			t.Errorf("%s grows by %d bytes, %v; want %d blocks", what, got, err, blocks)
+		}
+	}
+	r.apply(writeOp(ref10, 1, 62, stamped(1, 4)))
+	expect("an overwrite of buffered blocks", writeOp(ref10, 1, 62, stamped(2, 4)), 0)
+	r.reopen()
+	expect("an overwrite of saved blocks", writeOp(ref10, 1, 62, stamped(2, 4)), 0)
+	expect("a longer write", writeOp(ref10, 1, 61, stamped(2, 7)), 3)
+	expect("an overwrite after a snapshot", writeOp(ref10, 2, 62, stamped(2, 4)), 4)
+	r.apply(zeroOp(ref10, 1, 62, 1))
+	expect("an overwrite after a trim", writeOp(ref10, 1, 62, stamped(2, 4)), 1)
+
+	// The flatten puts the blocks of the parent's smaller layer into layer 1, which the clone also writes to.
+	r.apply(writeOp(ref10, 2, 0, stamped(3, 1)))
+	r.flatten(clone.Volume, frozen(1, 2, nil))
+	expect("an overwrite of a block that a flatten has just shared", writeOp(clone, 1, 0, stamped(4, 1)), 1)
+	r.save()
+	expect("an overwrite of a shared block", writeOp(clone, 1, 0, stamped(4, 1)), 1)
+	r.apply(deletion(ref10))
+	r.save()
+	expect("an overwrite of a block that is no longer shared", writeOp(clone, 1, 0, stamped(4, 1)), 0)
+}
+
+// The journal of a nearly full store stays small, and its segments come from the reserve.
+func TestOverwritesKeepTheSpaceForData(t *testing.T) {
+	t.Parallel()
+	const segment, reserve, room = 4 << 20, 256 << 20, 96 << 20
+	disk := vfstest.NewDisk()
+	disk.Leave(reserve + room)
+	c := &client{Store: mustOpen(t, "", Options{FS: disk, SegmentBytes: segment, ReserveBytes: reserve, ScrubBytes: -1})}
+	op := writeOp(ref10, 1, 1, stamped(1, 60))
+	free := func() uint64 {
+		usage, err := c.Usage()
+		must(t, err)
+		return usage.Room.Bytes
+	}
+	for range 8 * minCheckpointBytes / len(op.Data) {
+		c.must(t, op)
+		c.Committed(0, c.lsn)
+		if left := free(); left < room/2 {
+			t.Fatalf("after %d overwrites, %d bytes are free", c.lsn, left)
+		}
+	}
+	must(t, c.Checkpoint(t.Context()))
+	if left := free(); left < room-3*segment || left > room-2*segment {
+		t.Errorf("%d bytes are free, want %d less two segments and a little data", left, room)
+	}
+}
