@@ -71,7 +71,7 @@ TWICE    = ./chunkserver/nbd ./chunkserver/turn ./chunkserver/volume ./chunkserv
 # SHORT packages run with -short. test-long runs them in full.
 SHORT    = $(shell $(GO) list ./chunkserver/backup ./chunkserver/backup/transfer ./cmd/internal/backup/image)
 # PURE packages start no goroutines, so the race detector has nothing to find there.
-PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
+PURE     = $(shell $(GO) list ./api/bytesize ./api/doctor ./chunkserver/chunk ./chunkserver/internal/margin ./chunkserver/replica ./chunkserver/resync ./chunkserver/space \
              ./cluster/address ./cluster/awake ./cluster/fleet ./cluster/lease ./cluster/retention)
 
 # The other packages use tmpfs if it has 4 GiB free, so that their fsyncs do not wait for the data of other tests.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -99,7 +100,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build, Medium: s.cfg.Medium,
 		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
-		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true,
+		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true, Margins: true,
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
@@ -141,11 +142,12 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	ctx, cancel := context.WithTimeout(s.ctx, replyTimeout)
 	defer cancel()
 	sign := wire.Heartbeat{
-		Used: usage.Used, Free: usage.Room.Bytes, Full: usage.Room.Admit(minFreeSpace) != nil, FreeFiles: usage.Room.Files, Files: usage.Files,
+		Used: usage.Used, Free: usage.Room.Bytes, Full: margin.Full(usage.Room), FreeFiles: usage.Room.Files, Files: usage.Files,
 		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.disk.Load(), Positions: positions,
 		System: s.cfg.System, Links: s.linkReports(),
 	}
 	sign.Crowded, sign.Cramped = s.room.Crowded()
+	sign.Margin, sign.NeedMargin = marginOf(usage), s.room.NeedMargin()
 	conversion := s.store.Conversion()
 	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
 	sign.Rebuild = s.progress.report(s.room.Claimed())
@@ -159,6 +161,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 		return err
 	}
 	s.servers.Learn(ack)
+	s.margins.Store(ack.Margins)
 	s.pace.setLimits(ack.Limits)
 	s.unreadable.heard(report, ack.Verify)
 	return nil

@@ -66,11 +66,9 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if c == nil {
 		return
 	}
-	if n := growth(&req.Op); n > 0 {
-		if full := cmp.Or(s.admit(n), c.admit()); full != nil {
-			r.Refuse(cmp.Or(c.check(req.Epoch), full)) // redirect the client if this is not the primary
-			return
-		}
+	if err := c.admit(req.Epoch, &req.Op); err != nil {
+		r.Refuse(cmp.Or(c.check(req.Epoch), err)) // redirect the client if this is not the primary
+		return
 	}
 	if r.Kind == wire.KindDeposited {
 		id, _ := r.PayloadID()

@@ -129,10 +129,8 @@ func growths(ops []chunk.Op) (n int) {
 
 // order submits ops consecutively and waits until they are committed.
 func (c *copyset) order(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) error {
-	if n := growths(ops); n > 0 {
-		if err := cmp.Or(c.server.store.Admit(n), c.admit()); err != nil {
-			return err
-		}
+	if err := c.admitFlatten(growths(ops)); err != nil {
+		return err
 	}
 	answers := make(chan error, len(ops))
 	c.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -42,16 +43,18 @@ type peer struct {
 	pinging atomic.Bool   // a ping is in flight
 	missed  atomic.Int32  // ping periods since the last reply
 
+	space    margin.Member
 	answered atomic.Pointer[time.Time] // when the last answered ping was sent
 
 	// Guarded by Server.mu.
 	address string
 	conn    *wire.Conn // the latest; nil before the first
-	full    bool       // as of the last ping
+	watched bool       // it lacked ample space at the last ping
 }
 
 func newPeer(s *Server, id chunk.ChunkserverID, address string) *peer {
 	p := &peer{server: s, id: id, address: address, moved: make(chan struct{}, 1)}
+	p.space.Drive = p
 	p.ctx, p.leave = context.WithCancel(s.ctx)
 	return p
 }
@@ -103,13 +106,13 @@ func (p *peer) sendPing(conn *wire.Conn) {
 	if conn == nil || !p.pinging.CompareAndSwap(false, true) {
 		return
 	}
-	sent := time.Now()
+	sent, admitted := time.Now(), p.space.Admitted()
 	conn.Start(wire.KindPing, nil, nil, func(sign []byte, err error) {
-		p.pinging.Store(false)
+		defer p.pinging.Store(false)
 		if err == nil {
 			p.missed.Store(0)
 			p.answered.Store(&sent)
-			p.server.recordPeerSpace(p, sign)
+			p.server.recordPeerSpace(p, sign, admitted)
 		}
 	})
 }
@@ -217,6 +220,8 @@ func (p *peerCalls) Handle(r *wire.Request) {
 	switch r.Kind {
 	case wire.KindPing:
 		r.Reply(p.s.alive(), nil)
+	case wire.KindGrow:
+		wire.Answer(r, p.s.grow)
 	case wire.KindReplica, wire.KindRelay:
 		p.receive(r)
 	case wire.KindDetached:

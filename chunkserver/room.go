@@ -1,24 +1,20 @@
 package chunkserver
 
 import (
-	"encoding/json"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-const (
-	// minFreeSpace is the free space, in bytes, below which a store counts as full.
-	minFreeSpace = 16 << 20
-	// shedPeriod is the minimum interval between attempts to free space. Attempts that remain
-	// expensive use at most a tenth of the time.
-	shedPeriod = 2 * time.Second
-)
+// shedPeriod is the minimum interval between attempts to free space. Attempts that remain
+// expensive use at most a tenth of the time.
+const shedPeriod = 2 * time.Second
 
 // measure polls the free space and the client load until the server stops, so that requests need
 // not compute them.
@@ -31,74 +27,29 @@ func (s *Server) measure() {
 
 // usage measures the store's usage and records it.
 func (s *Server) usage() (store.Usage, error) {
+	admitted := s.ownSpace.Admitted()
 	usage, err := s.store.Usage()
-	if err == nil {
-		s.room.Measured(usage.Used, usage.Room)
-	}
-	return usage, err
-}
-
-// ampleSpace is more space than writes can consume between two measurements.
-var ampleSpace = chunk.Room{Bytes: 4 << 30, Files: 1 << 16}
-
-// admit returns chunk.ErrNoSpace if n more bytes would cut into the reserve. It skips the statfs,
-// which takes longer than ordering a write, if the last measurement showed ample space.
-func (s *Server) admit(n int) error {
-	if left := s.room.Left(); left.Bytes >= ampleSpace.Bytes && left.Files >= ampleSpace.Files {
-		return nil
-	}
-	return s.store.Admit(n)
-}
-
-// alive encodes the reply to a peer's ping.
-func (s *Server) alive() []byte {
-	b, err := json.Marshal(wire.Alive{Room: s.room.Left()})
 	if err != nil {
-		panic(fmt.Sprintf("chunkserver: encode ping reply: %v", err)) // cannot fail for plain values
+		return usage, err
 	}
-	return b
+	drive := wire.Alive{Room: usage.Room, Reserve: &wire.Reserve{Size: usage.Reserve, Left: usage.ReserveLeft}}
+	if s.margins.Load() {
+		drive.Margin = marginOf(usage)
+	}
+	if before := s.measured.Swap(&drive); inMargin(&drive) && !inMargin(before) {
+		s.ledger.Enter(s.summarize().Attachment)
+		s.triggerHeartbeat()
+	}
+	s.ownSpace.Report(drive, admitted)
+	s.room.SetMargin(drive.Margin)
+	s.room.Measured(usage.Used, usage.Room)
+	return usage, nil
 }
 
-// recordPeerSpace records whether a peer is full, from its ping reply. Older versions omit this.
-func (s *Server) recordPeerSpace(p *peer, sign []byte) {
-	var alive wire.Alive
-	full := json.Unmarshal(sign, &alive) == nil && alive.Room.Admit(minFreeSpace) != nil
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p.full != full {
-		p.full = full
-		s.listFull()
-	}
-}
+// marginOf returns the free space at which a store's margin begins.
+func marginOf(usage store.Usage) uint64 { return margin.Start(usage.Used + usage.Room.Bytes) }
 
-// listFull rebuilds the list of full peers. mu must be held.
-func (s *Server) listFull() {
-	var full []chunk.ChunkserverID
-	for id, p := range s.peers {
-		if p.full {
-			full = append(full, id)
-		}
-	}
-	s.full.Store(&full)
-}
-
-// admit returns chunk.ErrNoSpace if a member that commits require is full. Writes ordered before
-// the primary learns this use that member's reserve.
-func (c *copyset) admit() error {
-	full := c.server.full.Load()
-	if full == nil {
-		return nil
-	}
-	for _, id := range *full {
-		c.mu.Lock()
-		awaited := c.core.Awaits(id)
-		c.mu.Unlock()
-		if awaited {
-			return fmt.Errorf("%w: the replica on chunkserver %d is out of space", chunk.ErrNoSpace, id)
-		}
-	}
-	return nil
-}
+func inMargin(drive *wire.Alive) bool { return drive != nil && drive.Room.Bytes < drive.Margin }
 
 // reserveSpace reserves space for a resync, and notifies the leader when the outcome changes.
 func (c *copyset) reserveSpace(claim resync.Claim) error {
@@ -116,6 +67,8 @@ func (c *copyset) reserveSpace(claim resync.Claim) error {
 		} else {
 			s.log.Info("enough space again to resync a replica", "copyset", c.id)
 		}
+	}
+	if turned || slices.Contains(s.room.NeedMargin(), c.id) {
 		s.triggerHeartbeat()
 	}
 	return err

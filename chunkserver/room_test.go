@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
@@ -142,7 +143,7 @@ func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
 				if err := full.store.Checkpoint(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				disk.size.Store(2*minFreeSpace + size/2) // a resync fits only if most of the data is freed first
+				disk.size.Store(2*margin.MinFree + size/2) // a resync fits only if most of the data is freed first
 				crowded := func() bool { return slices.Contains(cell.signs[3].Crowded, 0) }
 				cell.configure(cell.without(0, 2, 1, 3, chunk.Syncing))
 				cell.await("the replica to report that it has no space", crowded)
@@ -175,8 +176,8 @@ func TestFullReplicaRejoinsAfterDataShrinks(t *testing.T) {
 	}
 }
 
-// A write is refused as long as it would have to wait for a member that is full; one that
-// takes no room is not.
+// A write is refused as long as it would have to wait for a member that is full. Overwrites and zeros
+// need no space, and are accepted.
 func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		cell := newCell(t, 3)
@@ -184,14 +185,22 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		cell.configure(cell.config(0, 1, 1))
 		client := cell.client(1)
 		client.mustWrite(0, 1, 0, 1)
-		disk.size.Store(minFreeSpace / 2)
+		disk.size.Store(margin.MinFree / 2)
+		off := uint32(0)
 		polltest.Await(t, "the write to be refused", func() bool {
-			err := client.submit(0, 1, write(0, 2))
+			off += chunk.BlockSize
+			err := client.submit(0, 1, write(off, 2))
 			if err != nil && !errors.Is(err, chunk.ErrNoSpace) {
 				t.Fatal(err)
 			}
 			return err != nil
 		})
+		client.mustWrite(0, 1, 0, 2)
+		afterSnapshot := write(0, 2)
+		afterSnapshot.Token.Seq++
+		if err := client.submit(0, 1, afterSnapshot); !errors.Is(err, chunk.ErrNoSpace) {
+			t.Errorf("an overwrite in a new layer returns %v", err)
+		}
 		zero := chunk.Op{Kind: chunk.OpZero, Ref: write(0, 0).Ref, Token: write(0, 0).Token, Len: chunk.BlockSize}
 		if err := client.submit(0, 1, zero); err != nil {
 			t.Errorf("zeros are refused: %v", err)

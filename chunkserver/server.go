@@ -17,8 +17,8 @@
 //     resync directs (resync.go, pull.go). The primary supplies them (supply.go). Under client
 //     load, a resync yields according to its urgency (pace.go).
 //   - The primary selects the chunks that a purge must visit (purge.go).
-//   - A replica whose resync does not fit frees its stale blocks and waits for space. Writes are
-//     rejected while a required member is full (room.go).
+//   - A replica whose resync does not fit frees its stale blocks and waits for space (room.go).
+//   - The primary rejects a write for which a required member has no space (admit.go).
 //   - Corrupt blocks are repaired from a peer (repair.go). Lost index records are restored from a
 //     member, when a request needs them (restore.go) or in the background (incomplete.go).
 //   - A stale replica supplies the blocks that are provably current before it frees anything (older.go,
@@ -68,6 +68,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/diskload"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/internal/netprobe"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/meter"
@@ -127,9 +128,15 @@ type Server struct {
 	disk         diskload.Tracker
 	room         *resync.Room
 	flattenings  flattenings
-	full         atomic.Pointer[[]chunk.ChunkserverID] // peers without free space; checked by every write
-	incomplete   atomic.Pointer[[]chunk.CopysetID]     // see wire.Heartbeat
-	heartbeatDue chan struct{}                         // signals that a heartbeat is due immediately
+	incomplete   atomic.Pointer[[]chunk.CopysetID] // see wire.Heartbeat
+	heartbeatDue chan struct{}                     // signals that a heartbeat is due immediately
+
+	// For the admission of writes; see admit.go.
+	margins  atomic.Bool                                   // see wire.Heard
+	measured atomic.Pointer[wire.Alive]                    // the last measurement of the store
+	watched  atomic.Pointer[map[chunk.ChunkserverID]*peer] // the peers without ample space; nil if there is none
+	ownSpace margin.Member
+	ledger   margin.Ledger
 
 	ctx     context.Context // of Run
 	stop    context.CancelCauseFunc
@@ -171,7 +178,7 @@ func New(cfg Config) (*Server, error) {
 		log:          cfg.Log,
 		reading:      semaphore.NewWeighted(maxReading),
 		pulling:      [...]*semaphore.Weighted{semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling)},
-		room:         resync.NewRoom(minFreeSpace),
+		room:         resync.NewRoom(margin.MinFree),
 		flattenings:  flattenings{of: make(map[chunk.VolumeID]int)},
 		unreadable:   newDamageReports(),
 		recordsLost:  make(chan struct{}, 1),
@@ -182,6 +189,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.router = relay.NewRouter(s.incarnation)
+	s.ownSpace.Drive = ownDrive{s}
 	s.compared.Store(new(verdict))
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
@@ -387,7 +395,7 @@ func (s *Server) updatePeers(addresses map[chunk.ChunkserverID]string, nth uint6
 			delete(s.peers, id)
 		}
 	}
-	s.listFull()
+	s.listWatched()
 	for id, address := range addresses {
 		if id == s.id || id == 0 {
 			continue

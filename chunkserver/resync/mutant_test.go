@@ -66,8 +66,8 @@ func TestMutants(t *testing.T) {
 		{Name: "claim what others have claimed", File: "room.go",
 			Old: "left = left.Without(claim)", New: "_ = claim", By: "TestClaims"},
 		{Name: "fill a disk that has run full at once", File: "room.go",
-			Old: "r.ranFull || c.Need.Bytes", New: "c.Need.Bytes", By: "TestMargin"},
+			Old: "ranOut || c.Need.Bytes", New: "c.Need.Bytes", By: "TestMargin"},
 		{Name: "make room only for copies that were refused", File: "room.go",
-			Old: "rejected || r.left.Admit(r.minFree) != nil", New: "rejected", By: "TestPressed"},
+			Old: " || r.left.Admit(r.minFree) != nil", New: "", By: "TestPressed"},
 	})
 }

@@ -2,6 +2,7 @@ package resync
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
@@ -23,12 +24,26 @@ type Room struct {
 	ranFull  bool // the store was full and has not regained its headroom
 	claims   map[chunk.CopysetID]chunk.Room
 	rejected map[chunk.CopysetID]Claim // rejected claims
+
+	margin     uint64                   // see SetMargin
+	ranLow     bool                     // the store was in its margin, and has not regained its headroom above that
+	needMargin map[chunk.CopysetID]bool // the last claim fitted only with the margin
 }
 
 // NewRoom returns a Room for a store that counts as full when fewer than minFree bytes fit. It has no
 // free space until Measured is called.
 func NewRoom(minFree int) *Room {
-	return &Room{minFree: minFree, claims: make(map[chunk.CopysetID]chunk.Room), rejected: make(map[chunk.CopysetID]Claim)}
+	return &Room{
+		minFree: minFree, claims: make(map[chunk.CopysetID]chunk.Room), rejected: make(map[chunk.CopysetID]Claim),
+		needMargin: make(map[chunk.CopysetID]bool),
+	}
+}
+
+// SetMargin sets the free space, in bytes, at which the store's margin begins, or 0 if it has none.
+func (r *Room) SetMargin(margin uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.margin = margin
 }
 
 // Measured records the store's used bytes and the space left for new data.
@@ -42,6 +57,7 @@ func (r *Room) Measured(used uint64, left chunk.Room) {
 	case left.Admit(r.share()) == nil:
 		r.ranFull = false
 	}
+	r.ranLow = left.Bytes < r.margin || r.ranLow && left.Bytes < r.margin+uint64(r.share())
 }
 
 // Left returns the space left for new data at the last measurement.
@@ -69,10 +85,14 @@ func (r *Room) Claim(id chunk.CopysetID, c Claim, awaited bool) (turned bool, er
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.claims, id)
+	delete(r.needMargin, id)
 	_, rejected := r.rejected[id]
 	if err := r.holds(c, awaited); err != nil {
 		r.rejected[id] = c
 		return !rejected, fmt.Errorf("resync of copyset %d needs %d bytes and %d new files: %w", id, c.Need.Bytes, c.Need.Files, err)
+	}
+	if !r.staysOutsideMargin(c) {
+		r.needMargin[id] = true
 	}
 	r.claims[id] = c.Need
 	delete(r.rejected, id)
@@ -81,17 +101,40 @@ func (r *Room) Claim(id chunk.CopysetID, c Claim, awaited bool) (turned bool, er
 
 // holds returns [chunk.ErrNoSpace] if a claim does not fit alongside the others. mu must be held.
 func (r *Room) holds(c Claim, awaited bool) error {
-	left, margin := r.left, r.headroom()
-	if share := r.share(); r.ranFull || c.Need.Bytes > uint64(share) {
-		margin = share
-	}
+	left, headroom := r.left, r.headroomAfter(c, r.ranFull)
 	if awaited {
-		left, margin = left.With(chunk.Room{Bytes: c.Surplus}), r.minFree
+		left, headroom = left.With(chunk.Room{Bytes: c.Surplus}), r.minFree
 	}
+	return r.unclaimed(left).Without(c.Need).Admit(headroom)
+}
+
+// staysOutsideMargin reports whether a claim leaves its headroom above the margin. mu must be held.
+func (r *Room) staysOutsideMargin(c Claim) bool {
+	return r.margin == 0 || r.unclaimed(r.left).Without(c.Need).Bytes >= r.margin+uint64(r.headroomAfter(c, r.ranLow))
+}
+
+// headroomAfter returns the bytes that must remain after a claim. ranOut means that the store has lately lacked
+// space. mu must be held.
+func (r *Room) headroomAfter(c Claim, ranOut bool) int {
+	if share := r.share(); ranOut || c.Need.Bytes > uint64(share) {
+		return share
+	}
+	return r.headroom()
+}
+
+// unclaimed returns left without the reservations. mu must be held.
+func (r *Room) unclaimed(left chunk.Room) chunk.Room {
 	for _, claim := range r.claims {
 		left = left.Without(claim)
 	}
-	return left.Without(c.Need).Admit(margin)
+	return left
+}
+
+// NeedMargin returns the copysets whose resync fits only if it uses the margin. The leader decides whether they may.
+func (r *Room) NeedMargin() []chunk.CopysetID {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.needMargin))
 }
 
 // Came deducts n received bytes from a copyset's reservation.
@@ -118,6 +161,7 @@ func (r *Room) Release(id chunk.CopysetID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.claims, id)
+	delete(r.needMargin, id)
 }
 
 // Crowded returns the copysets whose resync does not fit, and the subset that would fit without
@@ -147,8 +191,9 @@ func (r *Room) Pressed(id chunk.CopysetID, state chunk.MemberState) bool {
 	case chunk.Out:
 		delete(r.claims, id) // it may be out for long, so let others use the space
 		_, rejected := r.rejected[id]
-		return rejected || r.left.Admit(r.minFree) != nil
+		return rejected || r.needMargin[id] || r.left.Bytes < r.margin || r.left.Admit(r.minFree) != nil
 	}
+	delete(r.needMargin, id)
 	delete(r.claims, id)
 	delete(r.rejected, id)
 	return false

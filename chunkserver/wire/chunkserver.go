@@ -32,6 +32,9 @@ type Register struct {
 	// Moves means that the chunkserver enforces and reports tombstones. Older chunkservers omit it.
 	Moves bool `json:",omitempty"`
 
+	// Margins means that the chunkserver can enforce a margin. Older chunkservers omit it.
+	Margins bool `json:",omitempty"`
+
 	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 
@@ -111,9 +114,12 @@ type Heartbeat struct {
 
 	Unreadable *Unreadable `json:",omitempty"` // nil before version 0.5.0
 
-	// Margin is the value of Free below which volumes grow only by small portions. It is 0 until
-	// the leader has sent Heard.Margins.
+	// Margin is the value of Free below which volumes grow only by small portions. The leader
+	// ignores it until it sends Heard.Margins.
 	Margin uint64 `json:",omitempty"`
+	// NeedMargin lists the copysets whose local replica is out or syncing, and whose resync fits
+	// only if it uses the margin.
+	NeedMargin []chunk.CopysetID `json:",omitempty"`
 
 	// Links has the results of its network probes. No decision of the leader depends on them.
 	Links []meter.Link `json:",omitempty"`
@@ -142,6 +148,28 @@ type DiskLoad struct {
 // Alive is the reply to a ping between chunkservers.
 type Alive struct {
 	Room chunk.Room // for new data
+
+	// Chunkservers before version 0.6.0 omit the following fields.
+	Margin  uint64   `json:",omitempty"` // as in Heartbeat; 0 until the leader has sent Heard.Margins
+	Reserve *Reserve `json:",omitempty"`
+}
+
+// Reserve describes the space that a store keeps for its journal and its checkpoints, in bytes.
+type Reserve struct {
+	Size, Left uint64
+}
+
+// Grow asks a member that is in its margin to let a volume add some bytes.
+type Grow struct {
+	Volume     chunk.VolumeID
+	Attachment uint64
+	Bytes      uint64
+}
+
+// Grant is the reply to Grow.
+type Grant struct {
+	Bytes uint64 // at least those requested, or 0 for a refusal
+	Floor uint64 // the free space of the member that those bytes must leave
 }
 
 // Heard is the reply to a heartbeat.

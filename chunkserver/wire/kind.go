@@ -41,6 +41,7 @@ const (
 	KindPeekParts  Kind = 66 // PeekParts; the reply is a PeekedParts; unknown to older chunkservers
 	KindPeekOlder  Kind = 67 // PeekOlder; the reply is a PeekedParts; unknown to older chunkservers
 	KindRescue     Kind = 68 // Rescue -> Continued; unknown to older chunkservers
+	KindGrow       Kind = 75 // Grow -> Grant; only to chunkservers that report a margin
 	KindPing       Kind = 10 // ignored payload -> Alive; empty from older versions
 
 	// From chunkservers to the metadata leader.

@@ -31,7 +31,7 @@ var imports = map[string][]string{
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess", "internal/percent"},
-	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/margin", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
@@ -50,6 +50,8 @@ var imports = map[string][]string{
 	"chunkserver/internal/relay": {"chunkserver/chunk", "chunkserver/replica", "chunkserver/wire", "internal/backoff"},
 	// Network probes know nothing of copysets, so they cannot affect a failover.
 	"chunkserver/internal/netprobe": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/wire", "internal/hosts"},
+	// Pure: it sees measurements, and no store or connection.
+	"chunkserver/internal/margin": {"chunkserver/chunk", "chunkserver/wire"},
 	// Sees only when requests begin and end.
 	"chunkserver/internal/diskload": {"chunkserver/wire"},
 	// Plain values: Prometheus stays out of the data path.
