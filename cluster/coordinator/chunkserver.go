@@ -58,12 +58,13 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	cs.mu.Lock()
 	news := cs.fleet.Heartbeat(s.Session, sign)
 	format, limits, verify := cs.fleet.Format(), cs.limits, cs.fleet.Verify(s.Session)
+	margins := cs.fleet.Margins()
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Format, ack.Limits, ack.Verify = format, limits, verify
+	ack.Format, ack.Limits, ack.Verify, ack.Margins = format, limits, verify, margins
 	return ack, nil
 }
 

@@ -40,6 +40,8 @@ const (
 	isAway
 
 	isFull
+	isInMargin
+	needsMargin
 	isCramped
 	hasNoRoom
 
@@ -72,6 +74,8 @@ var descriptions = map[condition]string{
 	isDown:          "has been down for 15 seconds",
 	isAway:          "has been down for so long that it is due to be replaced",
 	isFull:          "is full",
+	isInMargin:      "is in its margin",
+	needsMargin:     "has the space for a resync only if it uses its margin",
 	isCramped:       "has the space for a resync only if it keeps no headroom",
 	hasNoRoom:       "has no space for a resync",
 	isStalled:       "has kept a write waiting for 3 seconds",
@@ -94,10 +98,12 @@ var descriptions = map[condition]string{
 const (
 	// stopped are the conditions of a process that does not run.
 	stopped = isSilent | justFailed | isDown | isAway
+	// ofSpace are the conditions of a drive that is short of space.
+	ofSpace = isFull | isInMargin | needsMargin | isCramped | hasNoRoom
 	// ofPairs are the conditions of two drives.
 	ofPairs = isCut | isSevered | sharesMachine
 	// ofRunning are the conditions that have no effect while the process is stopped.
-	ofRunning = isFull | isCramped | hasNoRoom | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIncomplete | isOldVersion | isCut | isSevered
+	ofRunning = ofSpace | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIncomplete | isOldVersion | isCut | isSevered
 	// awaited are the conditions during which the leader may wait. A timer turns each into another condition,
 	// which has its own cases. The leader also waits for longer beside an older version.
 	awaited = isSilent | justFailed | isStalled | isOldVersion
@@ -106,7 +112,7 @@ const (
 // exclusive are the sets of conditions of which a drive, or a pair, has at most one.
 var exclusive = []condition{
 	isRestarted | isOldCopy | stopped,
-	isFull | isCramped | hasNoRoom,
+	ofSpace,
 	isStalled | isHung | isSlow | isInBackoff,
 	isOldCopy | isSuspect | isDiverged | isSynced,
 	isCut | isSevered,

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -41,7 +42,8 @@ func (v veto) Error() string { return "the guard vetoes a step, because " + stri
 //   - no step gives up the last replica that has every acknowledged write, or the last such replica that works;
 //   - no step removes or overwrites any replica unless such a one works, and none removes the last copy of a block;
 //   - the copyset never serves from a replica that lacks an acknowledged write;
-//   - writes resume if a complete replica works, and reaches a second drive with room.
+//   - writes resume if a complete replica works, and reaches a second drive with room;
+//   - a member in its margin ends up out only where two others are outside theirs.
 //
 // It covers states, but neither timers nor several copysets. TestCluster samples those.
 func TestSmallCases(t *testing.T) {
@@ -146,7 +148,7 @@ func (k *checker) play(c smallCase) (steps []chunk.Copyset, err error) {
 			return steps, veto(vetoes[0].Rule)
 		}
 		if !ok {
-			err = r.checkResumed(c)
+			err = cmp.Or(r.checkResumed(c), r.checkMargins(c))
 			break
 		}
 		steps = append(steps, next)
@@ -247,7 +249,7 @@ func (r *rig) checkResumed(c smallCase) error {
 		return nil
 	}
 	writable := r.serves() && countInSync(r.config) >= r.config.WriteMinimum()
-	full := slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull) })
+	full := slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull|isInMargin) })
 	// A full member stays while a member that is down is expected back, or while it has the last copy of a block.
 	if c.has(isDown|isUnreadable) || c.has(isAway) && c.has(isInMaintenance) {
 		full = false
@@ -265,9 +267,27 @@ func (r *rig) checkResumed(c smallCase) error {
 			case second == holder, !r.works(second), !r.reach(holder, second):
 			case !writable && r.mayBeSecond(second):
 				return fmt.Errorf("I/O waits, although drive %d has every write and reaches drive %d", holder, second)
-			case full && !r.has(holder, isFull) && r.mayRelieve(holder, second):
+			case full && !r.has(holder, isFull|isInMargin) && r.mayRelieve(holder, second):
 				return fmt.Errorf("writes fail for lack of space, although drives %d and %d have room", holder, second)
 			}
+		}
+	}
+	return nil
+}
+
+// checkMargins returns an error if the copyset does without a replica only because that is in its margin, although its
+// writes depend on a margin anyway.
+func (r *rig) checkMargins(c smallCase) error {
+	inSync := InSync(r.config)
+	outside := slices.DeleteFunc(slices.Clone(inSync), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull|isInMargin) })
+	if c.has(awaited) || !r.serves() || len(inSync) >= c.pool || len(outside) >= redundant {
+		return nil
+	}
+	for _, m := range r.config.Members {
+		id := m.Chunkserver
+		usable := r.drives[id].conditions&^isRestarted == isInMargin && r.reach(r.config.Primary, id)
+		if m.State != chunk.InSync && usable {
+			return fmt.Errorf("drive %d is out because of its margin, although fewer than two members are outside theirs", id)
 		}
 	}
 	return nil
@@ -285,6 +305,6 @@ func (r *rig) mayBeSecond(id chunk.ChunkserverID) bool {
 // mayRelieve reports whether a drive could take the place of a full member beside holder. A copyset that serves
 // reads waits for a drive in good order that its primary reaches, and keeps its second machine.
 func (r *rig) mayRelieve(holder, id chunk.ChunkserverID) bool {
-	const unfit = isFull | isCramped | hasNoRoom | isSlow | isInBackoff | isDraining | isInMaintenance
+	const unfit = ofSpace | isSlow | isInBackoff | isDraining | isInMaintenance
 	return !r.has(id, unfit) && r.reach(r.config.Primary, id) && r.drives[id].machine != r.drives[holder].machine
 }

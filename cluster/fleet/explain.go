@@ -151,6 +151,8 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return "lost acknowledged writes"
 	case m.space == full:
 		return "is full"
+	case m.space == marginal:
+		return "is full but for its margin"
 	case m.room >= cramped:
 		return "has no space for a resync"
 	case m.disk == hung:

@@ -48,7 +48,7 @@ func (o *outlook) faultFree(config chunk.Copyset) bool {
 	for _, m := range config.Members {
 		seen := o.chunkservers[m.Chunkserver]
 		unchanged := m.State == chunk.InSync && seen.standing == present && seen.incarnation == m.Incarnation && !o.behind[copyID{config.ID, m.Chunkserver}]
-		if !unchanged || len(seen.links) > 0 || seen.disk >= stalled || seen.speed != normal || seen.space == full || seen.maintenance {
+		if !unchanged || len(seen.links) > 0 || seen.disk >= stalled || seen.speed != normal || seen.space >= marginal || seen.maintenance {
 			return false
 		}
 	}
@@ -104,7 +104,7 @@ type hindrance uint8
 const (
 	harmless    hindrance = iota
 	slowsWrites           // its disk is much slower than the others
-	failsWrites           // it is full, but serves reads and deletions
+	failsWrites           // it is full or in its margin, but serves reads and deletions
 	delaysAll             // it has made no progress for seconds
 	blocksAll             // it has failed, hangs, is outdated, or the primary cannot reach it
 )
@@ -119,13 +119,15 @@ func (r *roster) hindrance(m, primary *member) hindrance {
 		return blocksAll
 	case m.disk == stalled && r.has(faster):
 		return delaysAll
-	case m.space == full, m.data == synced && m.room >= cramped:
+	case m.space == full, m.space == marginal && !r.has(isEntering), m.data == synced && m.room >= cramped:
 		return failsWrites
 	case m.speed == evicted:
 		return slowsWrites
 	}
 	return harmless
 }
+
+func isEntering(m *member) bool { return m.State == chunk.InSync && m.entering }
 
 // A choice is one way in which a copyset can continue.
 type choice struct {
@@ -207,12 +209,16 @@ func (r *roster) choose(primary *member, costs []hindrance, worst hindrance) (c 
 //     stays for the second machine, so writes fail before a lack of space costs that machine.
 //   - A member that blocks the copyset leaves at once, unless writes would then wait for a resync. In that case it
 //     gets some time to return.
+//   - A member that was resynced into its margin is needed, and so is not passed over for its lack of space.
 func (r *roster) permits(next chunk.Copyset, primary *member, costs []hindrance) bool {
 	var optional, awaited, someAbsent bool
 	working := make([]chunk.Member, 0, 4)
 	for i := range r.members {
 		m, stays := &r.members[i], next.Members[i].State == chunk.InSync
 		leaves := m.State == chunk.InSync && !stays
+		if m.data == synced && !stays && m.space == marginal && m.room == fits && costs[i] == failsWrites {
+			return false
+		}
 		optional = optional || leaves && costs[i] < blocksAll
 		awaited = awaited || leaves && !r.givenUp(m, primary)
 		someAbsent = someAbsent || stays && m.standing == absent

@@ -145,6 +145,7 @@ type Fleet struct {
 	changes      int    // how often copysets has changed
 	format6      bool   // the metadata can store classes
 	format8      bool   // and the marks of current members
+	format9      bool   // all metadata servers know the margin
 	known        []fsm.Chunkserver
 	chunkservers map[chunk.ChunkserverID]*fsm.Chunkserver // elements of known
 	addresses    map[chunk.ChunkserverID]string
@@ -153,10 +154,11 @@ type Fleet struct {
 	clock        clock
 	activity     activity
 
-	sessions    map[chunk.ChunkserverID]*Session  // of connected chunkservers
-	lastContact map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
-	gone        map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
-	format      int                               // see Format
+	sessions       map[chunk.ChunkserverID]*Session  // of connected chunkservers
+	lastContact    map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
+	gone           map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
+	format         int                               // see Format
+	ignoresMargins bool                              // a connected chunkserver is too old to enforce a margin
 
 	strangers map[string]call // rejected chunkservers, by address
 
@@ -221,7 +223,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	known := state.Chunkservers()
 	f.learnClock(now, state)
 	changed, f.format6, f.positions.supported = f.learnPools(state), state.Format() >= 6, state.Format() >= 7
-	f.format8 = state.Format() >= 8
+	f.format8, f.format9 = state.Format() >= 8, state.Format() >= 9
 	if !slices.Equal(f.known, known) {
 		f.known = known
 		changed = f.index() || changed

@@ -53,7 +53,7 @@ func (f *Fleet) watchSpace(s *Session) {
 	d := before
 	d.capacity = settle(d.capacity, float64(s.Sign.Used+s.Sign.Free), capacityTolerance)
 	d.system = s.Sign.System
-	if s.Sign.Full || len(s.Sign.Crowded) > 0 {
+	if spaceOf(&s.Sign) >= marginal || len(s.Sign.Crowded)+len(s.Sign.NeedMargin) > 0 {
 		d.ranOut = s.lastContact
 	}
 	if d != before {

@@ -155,7 +155,7 @@ func (f *Fleet) emptyMember(state *fsm.State, config chunk.Copyset, seen map[chu
 		return chunk.Member{}, badStatus("pool %s has no running chunkserver on which to recreate its copysets: start one of class %s", pool.Name, cmp.Or(pool.Class, fsm.DefaultClass))
 	}
 	id := slices.MinFunc(candidates, func(a, b chunk.ChunkserverID) int {
-		return cmp.Or(count(seen[a].space == full)-count(seen[b].space == full), replicas[a]-replicas[b])
+		return cmp.Or(count(seen[a].space >= marginal)-count(seen[b].space >= marginal), replicas[a]-replicas[b])
 	})
 	return chunk.Member{Chunkserver: id, Incarnation: seen[id].incarnation}, nil
 }

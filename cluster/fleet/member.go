@@ -42,7 +42,7 @@ const (
 func (o *outlook) judge(config chunk.Copyset, listed chunk.Member) member {
 	id := listed.Chunkserver
 	m := member{Member: listed, serverStatus: o.chunkservers[id]}
-	m.room = o.room(config.ID, id, &m.serverStatus)
+	m.room = o.room(config, id, &m.serverStatus)
 	// A report says nothing about a process that its configuration does not name.
 	report := o.reports[config.ID]
 	reported := report.Epoch == config.Epoch && (m.standing != present || m.incarnation == m.Incarnation)
@@ -71,16 +71,42 @@ func (o *outlook) judge(config chunk.Copyset, listed chunk.Member) member {
 }
 
 // room returns whether the resync of a copyset fits on a chunkserver with the given status.
-func (o *outlook) room(copyset chunk.CopysetID, id chunk.ChunkserverID, seen *serverStatus) room {
-	switch crowded := slices.Contains(seen.noResyncSpace, copyset); {
-	case crowded && !slices.Contains(seen.fitsWithoutHeadroom, copyset):
+func (o *outlook) room(config chunk.Copyset, id chunk.ChunkserverID, seen *serverStatus) room {
+	crowded, usesMargin := slices.Contains(seen.noResyncSpace, config.ID), seen.usesMargin(config.ID)
+	switch {
+	case crowded && !slices.Contains(seen.fitsWithoutHeadroom, config.ID):
 		return noRoom
-	case crowded, seen.space == full:
+	case crowded, seen.space == full, usesMargin && !o.needs(config, id):
 		return cramped
-	case o.refuses(id, copyset):
+	case !usesMargin && o.refuses(id, config.ID):
 		return refusedLately
 	}
 	return fits
+}
+
+// usesMargin reports whether the replica of a copyset is in the chunkserver's margin, or will be after its resync.
+func (s *serverStatus) usesMargin(copyset chunk.CopysetID) bool {
+	return s.space == marginal || slices.Contains(s.needMargin, copyset)
+}
+
+// needs reports whether a copyset keeps a member in sync although that is in its margin. It does unless it has its
+// replicas without that member, or two members outside their margins on as many machines as it needs.
+func (o *outlook) needs(config chunk.Copyset, id chunk.ChunkserverID) bool {
+	others, outside := 0, make([]chunk.Member, 0, 4)
+	for _, m := range config.Members {
+		seen := o.chunkservers[m.Chunkserver]
+		if m.Chunkserver == id || m.State != chunk.InSync || seen.standing >= failed {
+			continue
+		}
+		others += count(!seen.draining)
+		if seen.space < marginal {
+			outside = append(outside, m)
+		}
+	}
+	if others >= o.wanted(config) {
+		return false
+	}
+	return len(outside) < redundant || o.losesSecondMachine(append(slices.Clip(outside), chunk.Member{Chunkserver: id}), outside)
 }
 
 // sound reports whether a copyset can continue from a member: it has every acknowledged write, and it works.

@@ -57,12 +57,14 @@ type serverStatus struct {
 	catchesUp           bool              // see wire.Register
 	noResyncSpace       []chunk.CopysetID // copysets whose resync does not fit
 	fitsWithoutHeadroom []chunk.CopysetID // those of noResyncSpace that fit without headroom
+	needMargin          []chunk.CopysetID // copysets whose resync fits only if it uses the margin
 	incomplete          []chunk.CopysetID // copysets whose replica has lost index records
 
 	draining    bool        // an operator is removing its replicas
 	removal     fsm.Removal // with draining, how far that may lower redundancy
 	maintenance bool        // its machine may stop at any moment, and is expected back
 
+	entering   bool    // it has just entered its margin; see marginDelay
 	releasing  bool    // it has just been told to drop a replica that does not fit
 	withheld   int     // of its maxJoining resyncs, those that must not be used for balance
 	capacity   float64 // bytes; 0 if no disk of its class has reported any
@@ -73,9 +75,10 @@ type serverStatus struct {
 func (s *serverStatus) equal(o *serverStatus) bool {
 	return s.standing == o.standing && maps.Equal(s.links, o.links) && s.disk == o.disk && s.speed == o.speed && s.trust == o.trust && s.space == o.space &&
 		s.incarnation == o.incarnation && s.catchesUp == o.catchesUp &&
-		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) && slices.Equal(s.incomplete, o.incomplete) &&
+		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
+		slices.Equal(s.needMargin, o.needMargin) && slices.Equal(s.incomplete, o.incomplete) &&
 		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance &&
-		s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
+		s.entering == o.entering && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
 }
 
 // standing says for how long a chunkserver has been silent.
@@ -134,7 +137,8 @@ type space int8
 const (
 	ample space = iota - 1 // it has space for optional moves
 	tight
-	full // it accepts no more writes
+	marginal // it is in its margin, where volumes grow only by small portions
+	full     // it accepts no more growth
 )
 
 // partition returns the state of the link between two chunkservers. Either of them may have reported it.

@@ -54,7 +54,7 @@ func (o *outlook) isIdle(config chunk.Copyset) bool {
 
 // mayReceive reports whether a chunkserver may receive replicas.
 func (s serverStatus) mayReceive() bool {
-	return s.mayUnblock() && s.trust < inBackoff && s.speed < evicted
+	return s.mayUnblock() && s.space < marginal && s.trust < inBackoff && s.speed < evicted
 }
 
 // mayUnblock reports whether a chunkserver may receive a replica for which writes wait.
@@ -218,7 +218,7 @@ func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m 
 	accepted := misplaced && p.narrowingAccepted(config, p.machines(staying, d.id))
 	keepsTwo := p.machines(staying, d.id) >= min(redundant, p.machines(staying))
 	return [...]float64{
-		penalty(m.State == chunk.InSync), penalty(keepsTwo && p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.space == full), penalty(accepted),
+		penalty(m.State == chunk.InSync), penalty(keepsTwo && p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.space >= marginal), penalty(accepted),
 		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(p.common(d, staying)), penalty(misplaced), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
@@ -273,7 +273,7 @@ func (p *placement) restore(config chunk.Copyset) (next chunk.Copyset, ok bool) 
 // end that. It waits for a member that is down, until that returns or is due to be replaced.
 func (o *outlook) outOfSpace(config chunk.Copyset) bool {
 	isFull := func(m chunk.Member) bool {
-		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].space == full
+		return m.State == chunk.InSync && o.chunkservers[m.Chunkserver].space >= marginal
 	}
 	expected := func(m chunk.Member) bool {
 		seen := o.chunkservers[m.Chunkserver]

@@ -52,14 +52,14 @@ func (p *placement) needsReplacement(config chunk.Copyset, id chunk.ChunkserverI
 // lacksSpace reports whether a member's chunkserver has no space for its replica.
 func (o *outlook) lacksSpace(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	seen := o.chunkservers[id]
-	return o.room(config.ID, id, &seen) >= cramped
+	return seen.space == marginal || o.room(config, id, &seen) >= cramped
 }
 
 // hasSpaceFor reports whether another chunkserver should take a replica that does not fit on member id.
 // Unless that member is full, the other must have ample space, or the replica might be passed on again.
 func (p *placement) hasSpaceFor(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	to, ok := p.bestCandidate(config, id)
-	if !ok || p.refuses(to, config.ID) || p.chunkservers[to].space != ample && p.chunkservers[id].space != full {
+	if !ok || p.refuses(to, config.ID) || p.chunkservers[to].space != ample && p.chunkservers[id].space < marginal {
 		return false
 	}
 	return !p.mustRation(config, id, to)
@@ -81,7 +81,7 @@ func (p *placement) awaitsMachine(config chunk.Copyset, newcomer chunk.Chunkserv
 		return false
 	}
 	return slices.ContainsFunc(p.all, func(d disk) bool {
-		returns := !d.mayReceive() && d.standing < away && !d.draining && d.space < full && !p.refuses(d.id, config.ID)
+		returns := !d.mayReceive() && d.standing < away && !d.draining && d.space < marginal && !p.refuses(d.id, config.ID)
 		return returns && d.class == p.span(config.ID).class && config.Member(d.id) == nil && !p.sharesHost(d.id, live)
 	})
 }

@@ -62,7 +62,7 @@ func (o *outlook) canJoin(config chunk.Copyset, id chunk.ChunkserverID) bool {
 // it is the one that leaves.
 func (o *outlook) splits(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	return config.WriteMinimum() == 1 && slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		return m.State == chunk.InSync && o.partitioned(m.Chunkserver, id) && o.chunkservers[m.Chunkserver].space < full
+		return m.State == chunk.InSync && o.partitioned(m.Chunkserver, id) && o.chunkservers[m.Chunkserver].space < marginal
 	})
 }
 

@@ -96,7 +96,7 @@ type refusal struct {
 
 // lowSpaceCopysets returns the copysets for which a heartbeat reports insufficient space.
 func (f *Fleet) lowSpaceCopysets(s *Session, sign *wire.Heartbeat) []chunk.CopysetID {
-	cramps := sign.Crowded
+	cramps := append(slices.Clip(sign.Crowded), sign.NeedMargin...)
 	if sign.Full {
 		for _, config := range f.copysets {
 			if config.Member(s.Chunkserver.ID) != nil {

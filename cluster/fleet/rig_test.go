@@ -115,7 +115,7 @@ func (r *rig) elect(pool int) {
 	f := New(Config{Copies: pool, Patience: 2 * time.Second, ReplaceAfter: rigReplaceAfter})
 	f.Stir(rigTime)
 	f.Since = rigTime.Add(-time.Hour)
-	f.format6, f.format8, f.clock.shown = true, true, 1
+	f.format6, f.format8, f.format9, f.clock.shown = true, true, true, 1
 	f.spans = []span{{CopysetRange: chunk.CopysetRange{Count: 1}, replicas: pool}}
 	f.copysets = []chunk.Copyset{r.config}
 	for _, id := range allDrives {
@@ -140,7 +140,7 @@ func (r *rig) elect(pool int) {
 // connect registers a drive, and gives the leader the measurements that its conditions imply.
 func (r *rig) connect(cs fsm.Chunkserver) {
 	f, s, id := r.fleet, NewSession(), cs.ID
-	f.Register(rigTime, s, cs, wire.Register{CatchesUp: !r.has(id, isOldVersion)})
+	f.Register(rigTime, s, cs, wire.Register{CatchesUp: !r.has(id, isOldVersion), Margins: true})
 	s.since = f.Since
 	switch {
 	case r.has(id, isStalled):
@@ -207,6 +207,7 @@ func (r *rig) sendHeartbeats(ids ...chunk.ChunkserverID) {
 	for _, id := range ids {
 		s := r.fleet.sessions[id]
 		r.fleet.Heartbeat(s, r.heartbeat(id, s.Sign))
+		s.inMargin = r.fleet.Since
 	}
 }
 
@@ -220,8 +221,12 @@ var (
 // heartbeat returns the heartbeat of a drive that follows last.
 func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartbeat {
 	beat := wire.Heartbeat{Used: 10 << 30, Free: 90 << 30, Full: r.has(id, isFull), Silent: last.Silent, Disk: last.Disk, Unreadable: intact}
-	if r.has(id, isFull|isCramped|hasNoRoom) {
+	beat.Margin = 512 << 20
+	if r.has(id, ofSpace) {
 		beat.Used, beat.Free = 99<<30, 1<<30
+	}
+	if r.has(id, isInMargin) {
+		beat.Free = beat.Margin - 1
 	}
 	if id == r.config.Primary && !r.report.Empty() {
 		beat.Reports = []wire.Report{r.report}
@@ -235,6 +240,9 @@ func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartb
 	}
 	if r.has(id, isIncomplete) {
 		beat.Incomplete = theCopyset
+	}
+	if !isComplete(*m) && r.has(id, isInMargin|needsMargin) {
+		beat.NeedMargin = theCopyset
 	}
 	if !isComplete(*m) && r.has(id, isFull|isCramped|hasNoRoom) {
 		beat.Crowded = theCopyset
@@ -295,6 +303,9 @@ func (r *rig) resync(id chunk.ChunkserverID) {
 	d, source := &r.drives[id], r.drives[r.config.Primary]
 	d.complete, d.hasBlock = source.complete, d.hasBlock || source.hasBlock
 	d.conditions &^= isSuspect | isDiverged | isIncomplete
+	if r.has(id, needsMargin) {
+		d.conditions = d.conditions&^needsMargin | isInMargin
+	}
 	r.report.Synced = append(r.report.Synced, id)
 }
 

@@ -86,7 +86,7 @@ func (p *placement) replacing(config chunk.Copyset, from, to *disk) move {
 	machines := p.machines(append(append(buffer[:0], config.Members...), chunk.Member{Chunkserver: to.id}), from.id)
 	overlap := p.common(to, config.Members) - to.overlapWith(&from.serverStatus) // after the move
 	m := move{
-		from: from.id, to: to.id, must: from.draining || from.space == full,
+		from: from.id, to: to.id, must: from.draining || from.space >= marginal,
 		spread: p.common(from, config.Members) - overlap, relief: from.fillWith(0) / to.fillWith(p.span(config.ID).weight),
 	}
 	if machines < p.machines(config.Members) {
@@ -263,7 +263,7 @@ func (p *placement) wellPlaced(config chunk.Copyset) bool {
 	lowest := p.lowestFill(p.span(config.ID))
 	return !slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
 		d := p.disk(m.Chunkserver)
-		return d.draining || d.space == full || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d, config.Members) > 0
+		return d.draining || d.space >= marginal || p.misplaced(config, d.id) || d.fillWith(0)/lowest > 1+moveMargin || p.common(d, config.Members) > 0
 	})
 }
 

@@ -14,6 +14,10 @@ import (
 // It sends a heartbeat every 500 ms.
 const silenceTimeout = 1500 * time.Millisecond
 
+// marginDelay is how long a copyset keeps its members after one has entered its margin. Drives of the same size
+// enter theirs together, but their heartbeats arrive one after another.
+const marginDelay = silenceTimeout
+
 // Session is the state of a chunkserver's connection. Only a Fleet modifies it.
 type Session struct {
 	Chunkserver fsm.Chunkserver // zero until registered
@@ -22,6 +26,7 @@ type Session struct {
 
 	unreachable map[chunk.ChunkserverID]time.Time  // peers that it cannot reach, and since when
 	since       time.Time                          // when it registered
+	inMargin    time.Time                          // when it last entered its margin
 	lastContact time.Time                          // when its last message arrived
 	rival       chunk.Incarnation                  // the last process rejected as its duplicate
 	confirmed   map[chunk.CopysetID]chunk.Epoch    // configurations that it has confirmed
@@ -69,9 +74,16 @@ func (f *Fleet) Sessions() map[chunk.ChunkserverID]*Session { return f.sessions 
 // count, because its replacement may need that format to receive a replica with a lost block.
 func (f *Fleet) Format() int { return f.format }
 
-// agree recomputes the common store format.
+// Margins reports whether the margins of the drives apply. An older leader would not move replicas off a drive in
+// its margin, and an older primary would let volumes fill it.
+func (f *Fleet) Margins() bool { return f.format9 && !f.ignoresMargins }
+
+// agree recomputes what all chunkservers support.
 func (f *Fleet) agree() {
-	f.format = 0
+	f.format, f.ignoresMargins = 0, false
+	for _, s := range f.sessions {
+		f.ignoresMargins = f.ignoresMargins || !s.Said.Margins
+	}
 	for id := range f.addresses {
 		since := f.metadata(id).Away
 		replaced := since != 0 && time.Duration(f.kept-since)*time.Microsecond > f.cfg.ReplaceAfter
@@ -97,10 +109,17 @@ func (f *Fleet) Hear(now time.Time, s *Session) {
 
 // Heartbeat records a heartbeat, and reports whether it may change a decision.
 func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
-	news = sign.Full != s.Sign.Full || !slices.Equal(sign.Silent, s.Sign.Silent) || !slices.Equal(sign.Crowded, s.Sign.Crowded) || !slices.Equal(sign.Cramped, s.Sign.Cramped) ||
+	if !f.Margins() {
+		sign.Margin, sign.NeedMargin = 0, nil
+	}
+	news = spaceOf(&sign) != spaceOf(&s.Sign) || !slices.Equal(sign.NeedMargin, s.Sign.NeedMargin) ||
+		!slices.Equal(sign.Silent, s.Sign.Silent) || !slices.Equal(sign.Crowded, s.Sign.Crowded) || !slices.Equal(sign.Cramped, s.Sign.Cramped) ||
 		!slices.EqualFunc(sign.Reports, s.Sign.Reports, wire.Report.Equal)
 	before := s.Sign
 	s.Sign = sign
+	if spaceOf(&sign) == marginal && spaceOf(&before) < marginal {
+		s.inMargin = s.lastContact
+	}
 	if !slices.Equal(sign.Silent, before.Silent) {
 		s.miss(f.lastContact[s.Chunkserver.ID])
 	}
@@ -220,13 +239,22 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.links, seen.disk, seen.speed = f.links(now, s), s.disk.stall(now), f.speed(now, id)
 	seen.incarnation, seen.catchesUp, seen.releasing = s.Chunkserver.Incarnation, s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
 	seen.noResyncSpace, seen.fitsWithoutHeadroom, seen.incomplete = s.Sign.Crowded, s.Sign.Cramped, s.Sign.Incomplete
-	switch {
-	case s.Sign.Full:
-		seen.space = full
-	case s.Sign.Free > (s.Sign.Used+s.Sign.Free)/headroomShare:
-		seen.space = ample
-	}
+	seen.space, seen.needMargin = spaceOf(&s.Sign), s.Sign.NeedMargin
+	seen.entering = seen.space == marginal && now.Sub(s.inMargin) < marginDelay
 	return seen
+}
+
+// spaceOf returns how full a disk is according to a heartbeat.
+func spaceOf(sign *wire.Heartbeat) space {
+	switch {
+	case sign.Full:
+		return full
+	case sign.Free < sign.Margin:
+		return marginal
+	case sign.Free > (sign.Used+sign.Free)/headroomShare:
+		return ample
+	}
+	return tight
 }
 
 // standing returns for how long a chunkserver has been silent.
