@@ -150,7 +150,7 @@ type Wish struct {
 	Volume   string        // PATH or PATH@SNAPSHOT
 	Name     string        // the disk's name; empty means NameOf(Volume)
 	ReadOnly bool          // implied for a snapshot unless Copy is set
-	Patience time.Duration // how long I/O waits during an outage before it fails; zero means DefaultPatience
+	Patience time.Duration // how long I/O waits during an outage, or for space, before it fails; zero means DefaultPatience
 	Purpose  string        // optional description, shown with the reservation
 
 	// FileSystem is ext4, xfs or btrfs. It is created if the volume has no allocated blocks.

@@ -204,7 +204,7 @@ type exports struct{ data int64 } // offset of the only allocated block; negativ
 func (exports) List(context.Context) ([]string, error) { return nil, nil }
 
 func (e exports) Stat(_ context.Context, name string) (nbd.Info, error) {
-	if strings.HasPrefix(name, "gone") {
+	if strings.HasPrefix(name, "gone") || strings.HasPrefix(name, "disk:old//") {
 		return nbd.Info{}, nbd.ErrUnknownExport
 	}
 	return nbd.Info{Size: 5 << 30}, nil
@@ -432,4 +432,20 @@ func TestFuseEndsItsPrograms(t *testing.T) {
 	}
 	waits.Wait()
 	awaitEnd(t, d)
+}
+
+// A disk names its timeout, unless the gateway is too old for that.
+func TestDialNamesTheTimeout(t *testing.T) {
+	t.Parallel()
+	for reservation, want := range map[string]string{"new": "disk:new//io-timeout=90", "old": "disk:old"} {
+		d := Disk{Gateway: serve(t, exports{-1}), Reservation: reservation, Patience: 90 * time.Second}
+		l, export, err := d.dial(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.close()
+		if export != want {
+			t.Errorf("opened %q, want %q", export, want)
+		}
+	}
 }

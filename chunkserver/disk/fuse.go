@@ -77,7 +77,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 		return devices[0], nil // qemu-nbd reconnects by itself
 	}
 	dir := fuseDir(d)
-	l, err := dial(ctx, d.Gateway, d.export()) // for a typed error; qemu-nbd would only log it
+	l, export, err := d.dial(ctx) // for a typed error; qemu-nbd would only log it
 	if err != nil {
 		return "", err
 	}
@@ -103,7 +103,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 		return "", err
 	}
 	defer alive.Close()
-	args = append([]string{"--fork", "nbdfuse"}, append(args, "--image-opts", f.image(d), "]")...)
+	args = append([]string{"--fork", "nbdfuse"}, append(args, "--image-opts", f.image(d, export), "]")...)
 	server, err := command(ctx, "setsid", args...) // they outlive this process
 	if err == nil {
 		server.Stdout, server.Stderr, server.ExtraFiles = log, log, []*os.File{theirs}
@@ -128,15 +128,15 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	return device, nil
 }
 
-// image returns the --image-opts of qemu-nbd for the disk's export. Commas in values are doubled.
-func (fuse) image(d Disk) string {
+// image returns the --image-opts of qemu-nbd for an export of the disk. Commas in values are doubled.
+func (fuse) image(d Disk, export string) string {
 	quote := func(s string) string { return strings.ReplaceAll(s, ",", ",,") }
 	server := "file.server.type=unix,file.server.path=" + quote(d.Gateway)
 	if !strings.Contains(d.Gateway, "/") {
 		at := strings.LastIndex(d.Gateway, ":")
 		server = fmt.Sprintf("file.server.type=inet,file.server.host=%s,file.server.port=%s", strings.Trim(d.Gateway[:at], "[]"), d.Gateway[at+1:])
 	}
-	return fmt.Sprintf("driver=raw,file.driver=nbd,file.export=%s,file.reconnect-delay=%d,%s", quote(d.export()), d.Patience/time.Second, server)
+	return fmt.Sprintf("driver=raw,file.driver=nbd,file.export=%s,file.reconnect-delay=%d,%s", quote(export), d.Patience/time.Second, server)
 }
 
 // await waits until nbdfuse presents the volume. It fails when alive reports that the helpers have exited.

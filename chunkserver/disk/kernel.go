@@ -90,7 +90,7 @@ func (kernel) connect(ctx context.Context, d Disk) (string, error) {
 		return "", err
 	}
 	defer c.close()
-	l, err := dial(ctx, d.Gateway, d.export())
+	l, _, err := d.dial(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -241,7 +241,7 @@ func (c *control) connect(l *link, d Disk) (int, error) {
 
 // replace offers a new connection to a disk's device, which accepts it only if its own is dead.
 func (c *control) replace(ctx context.Context, d Disk) (taken bool, err error) {
-	l, err := dial(ctx, d.Gateway, d.export())
+	l, _, err := d.dial(ctx)
 	if err != nil {
 		return false, err
 	}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,6 +19,18 @@ type link struct {
 	file  *os.File
 	size  uint64
 	flags uint16
+}
+
+// dial connects a disk to its gateway, and returns the export that it has opened. The first name that it tries tells
+// the gateway how long writes should wait for space. A gateway before version 0.6.0 does not know that name.
+func (d Disk) dial(ctx context.Context) (l *link, export string, err error) {
+	export = fmt.Sprintf("%s//io-timeout=%d", d.export(), min(d.Patience/time.Second, math.MaxUint32))
+	l, err = dial(ctx, d.Gateway, export)
+	if err != nil && !errors.Is(err, nbd.ErrShutdown) {
+		export = d.export()
+		l, err = dial(ctx, d.Gateway, export)
+	}
+	return l, export, err
 }
 
 // dial connects to an export. The gateway is a socket path or HOST:PORT.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -38,6 +39,20 @@ const (
 	keyPrefix  = "vm:"   // precedes a key, which stands for this machine's reservation that has it
 )
 
+// timeoutInfix separates a disk's name from the seconds that its writes wait for space. No path has two slashes in
+// a row, so an older gateway finds no volume of that name.
+const timeoutInfix = "//io-timeout="
+
+// cutTimeout splits an export name into the name of a disk and its timeout, which is 0 if it has none.
+func cutTimeout(called string) (disk string, timeout time.Duration) {
+	disk, text, _ := strings.Cut(called, timeoutInfix)
+	seconds, err := strconv.ParseUint(text, 10, 32)
+	if err != nil {
+		return called, 0
+	}
+	return disk, time.Duration(seconds) * time.Second
+}
+
 // diskPause is the polling interval of a connection that waits to be served.
 const diskPause = 100 * time.Millisecond
 
@@ -48,6 +63,7 @@ type Disk struct {
 	reservation string
 	client      Client
 	found       wire.Volume
+	timeout     time.Duration     // see volume.Volume.SetSpaceTimeout; 0 for the default
 	gone        func() bool       // see OpenDisk
 	ifLost      func(error) error // the method lost, bound once to avoid allocations
 
@@ -77,6 +93,7 @@ func uuidAfter(prefix, called string) (id string, ok bool) {
 
 // isDisk reports whether an export name is that of a disk.
 func isDisk(called string) bool {
+	called, _ = cutTimeout(called)
 	_, byID := reservationOf(called)
 	_, byKey := uuidAfter(keyPrefix, called)
 	return byID || byKey
@@ -84,6 +101,7 @@ func isDisk(called string) bool {
 
 // resolve returns the reservation that a disk's name stands for now.
 func (g *Gateway) resolve(ctx context.Context, c Client, called string) (reservation string, err error) {
+	called, _ = cutTimeout(called)
 	if id, ok := reservationOf(called); ok {
 		return id, nil
 	}
@@ -102,13 +120,17 @@ func (g *Gateway) resolve(ctx context.Context, c Client, called string) (reserva
 // OpenDisk opens a disk. It is served once all earlier connections have ended. gone reports
 // whether the client has closed its end of the connection, even if unread data remains.
 func (g *Gateway) OpenDisk(ctx context.Context, c Client, reservation string, gone func() bool) (*Disk, error) {
+	return g.openDisk(ctx, c, reservation, 0, gone)
+}
+
+func (g *Gateway) openDisk(ctx context.Context, c Client, reservation string, timeout time.Duration, gone func() bool) (*Disk, error) {
 	ctx = trace.With(ctx, uuid.NewString())
 	found, err := g.statDisk(ctx, c, reservation)
 	if err != nil {
 		return nil, err
 	}
 	d := &Disk{
-		gateway: g, reservation: reservation, client: c, found: found, gone: gone,
+		gateway: g, reservation: reservation, client: c, found: found, timeout: timeout, gone: gone,
 		paired: make(chan struct{}), stopped: make(chan struct{}), over: make(chan struct{}),
 	}
 	d.tenure.Store(newTenure())
@@ -186,6 +208,12 @@ func (d *Disk) WriteAt(ctx context.Context, p []byte, off uint64) error {
 	return d.serve(ctx, func(v attached) error { return v.WriteAt(ctx, p, off) })
 }
 
+// ShortOfSpace is that of the volume, if this connection is being served.
+func (d *Disk) ShortOfSpace() bool {
+	v := d.serving()
+	return v != nil && v.ShortOfSpace()
+}
+
 // StartRead starts a Read if this connection is being served.
 func (d *Disk) StartRead(ctx context.Context, off, n uint64, done func([]byte, error)) bool {
 	v := d.serving()
@@ -195,7 +223,12 @@ func (d *Disk) StartRead(ctx context.Context, off, n uint64, done func([]byte, e
 // StartWrite starts a WriteAt if this connection is being served.
 func (d *Disk) StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool {
 	v := d.serving()
-	return v != nil && startWrite(ctx, v, p, off, d.ifLost, done)
+	if v == nil {
+		return false
+	}
+	r := newRelay(d.ifLost)
+	r.write, r.repeat = done, diskWrite{d, ctx, p, off}
+	return v.StartWrite(ctx, p, off, r.onWrite) || r.free()
 }
 
 // Sync waits until this connection is served. A paired disk does not claim the volume for it,

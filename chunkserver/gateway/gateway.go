@@ -57,6 +57,7 @@ type extents interface {
 type attached interface {
 	use
 	Line() uint64
+	SetSpaceTimeout(time.Duration)
 	Close(ctx context.Context) error
 	Finish(ctx context.Context) error
 	Wanted() context.Context

@@ -172,6 +172,9 @@ func (v *fakeVolume) StartWrite(ctx context.Context, p []byte, off uint64, done 
 	return true
 }
 
+func (v *fakeVolume) SetSpaceTimeout(d time.Duration) { v.world.note("timeout %v", d) }
+func (*fakeVolume) ShortOfSpace() bool                { return false }
+
 func (v *fakeVolume) Sync(context.Context) error { return v.err }
 
 func (v *fakeVolume) Pace(context.Context, uint64) error { return v.err }

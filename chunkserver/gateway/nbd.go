@@ -113,7 +113,8 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 		if err != nil {
 			return nil, nbdError(err)
 		}
-		d, err := e.gateway.OpenDisk(ctx, e.client, reservation, func() bool { return hungUp(e.conn) })
+		_, timeout := cutTimeout(name)
+		d, err := e.gateway.openDisk(ctx, e.client, reservation, timeout, func() bool { return hungUp(e.conn) })
 		if err != nil {
 			return nil, nbdError(err)
 		}
@@ -141,6 +142,7 @@ type use interface {
 	Zero(ctx context.Context, off, n uint64) error
 	Extents(ctx context.Context, off, n uint64) ([]volume.Extent, error)
 	Pace(ctx context.Context, bytes uint64) error
+	ShortOfSpace() bool
 }
 
 // device adapts a Device or Disk to nbd.Device.

@@ -2,7 +2,11 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"sync"
+
+	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 )
 
 // A starter starts requests without blocking, as a volume.Volume does.
@@ -30,9 +34,24 @@ type relay struct {
 	through func(error) error
 	read    func([]byte, error)
 	write   func(error)
+	repeat  diskWrite // zero unless a Disk has started the write
 
 	onRead  func([]byte, error) // allocated once, like onWrite
 	onWrite func(error)
+}
+
+// A diskWrite is a write that a Disk must repeat if the volume moves while the write waits for space.
+type diskWrite struct {
+	disk *Disk
+	ctx  context.Context
+	p    []byte
+	off  uint64
+}
+
+// run reports the result to done, for which the connection waits before it closes the Disk.
+func (w diskWrite) run(done func(error)) {
+	defer turn.End()
+	done(w.disk.WriteAt(w.ctx, w.p, w.off))
 }
 
 var relays sync.Pool
@@ -47,8 +66,12 @@ func newRelay(through func(error) error) *relay {
 			done(data, err)
 		}
 		r.onWrite = func(err error) {
-			done, err := r.write, r.through(err)
+			done, repeat, err := r.write, r.repeat, r.through(err)
 			r.free()
+			if repeat.disk != nil && errors.Is(err, volume.ErrYielding) {
+				go repeat.run(done) // the yield waits for this call to return
+				return
+			}
 			done(err)
 		}
 	}
@@ -58,7 +81,7 @@ func newRelay(through func(error) error) *relay {
 
 // free returns r to the pool. It always returns false.
 func (r *relay) free() bool {
-	r.through, r.read, r.write = nil, nil, nil
+	r.through, r.read, r.write, r.repeat = nil, nil, nil, diskWrite{}
 	relays.Put(r)
 	return false
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -23,7 +24,7 @@ import (
 //
 //   - Every request but a flush needs the attachment. Without it a read could return stale data.
 //   - A disk releases the attachment only when all its requests have a known outcome. A yield
-//     therefore has no timeout.
+//     therefore has no timeout. Writes that wait for space have one, and stop waiting.
 //   - Each attachment has a new volume, so no token, view, cached hole or read permit survives a
 //     handover.
 //   - A disk serves the requests that waited for an attachment before it yields that attachment.
@@ -41,10 +42,12 @@ type tenure struct {
 
 	ready  chan struct{} // closed when volume is set
 	volume attached
+
+	yielding chan struct{} // closed when new requests wait for the next tenure
 }
 
 func newTenure() *tenure {
-	t := &tenure{needed: make(chan struct{}), ready: make(chan struct{})}
+	t := &tenure{needed: make(chan struct{}), ready: make(chan struct{}), yielding: make(chan struct{})}
 	t.need = sync.OnceFunc(func() { close(t.needed) })
 	return t
 }
@@ -70,6 +73,9 @@ func (d *Disk) run() error {
 		v, err := d.claim(t, again)
 		if err != nil {
 			return err
+		}
+		if d.timeout > 0 {
+			v.SetSpaceTimeout(d.timeout)
 		}
 		t.volume = v
 		close(t.ready)
@@ -129,6 +135,7 @@ func (d *Disk) yield(t *tenure) error {
 	d.admitting.Lock()
 	d.tenure.Store(newTenure())
 	d.admitting.Unlock()
+	close(t.yielding)
 	t.requests.Wait()
 	// If the Disk ends meanwhile, the release gets as much time as in Close. The cluster would
 	// otherwise have to fence the attachment.
@@ -154,17 +161,35 @@ func (d *Disk) admit() *tenure {
 
 // serve waits for the volume and calls do. If the volume was lost, serve ends the Disk before it
 // returns the error, so that the caller finds the cause in Life.
+//
+// A write that stops waiting for space because of a move is repeated in the new pool.
 func (d *Disk) serve(ctx context.Context, do func(attached) error) error {
-	t := d.admit()
-	defer t.requests.Done()
+	for {
+		t := d.admit()
+		err := d.await(ctx, t.ready)
+		if err == nil {
+			err = d.lost(do(t.volume))
+		}
+		t.requests.Done()
+		if !errors.Is(err, volume.ErrYielding) {
+			return err
+		}
+		if err := d.await(ctx, t.yielding); err != nil {
+			return err
+		}
+	}
+}
+
+// await waits until a channel is closed. It returns an error if ctx or the Disk ends first.
+func (d *Disk) await(ctx context.Context, closed <-chan struct{}) error {
 	select {
-	case <-t.ready:
+	case <-closed:
+		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.life.Done():
 		return context.Cause(d.life)
 	}
-	return d.lost(do(t.volume))
 }
 
 // serving returns the volume if the disk is serving, and otherwise nil. It does not delay a yield:

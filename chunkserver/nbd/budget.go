@@ -31,6 +31,7 @@ const (
 
 	// scarceLoan bounds what a connection may borrow while the machine is low on memory. Each
 	// byte in flight is also buffered by every replica, which may run on the same machine.
+	// It also applies while the device is short of space, because its writes may then wait for long.
 	scarceLoan = 2 << 20
 )
 
@@ -64,9 +65,6 @@ func (m *Memory) join(maxRequests int) (*budget, error) {
 
 // lend lends n more bytes to a connection, if that stays within its fair share.
 func (m *Memory) lend(borrowed, n int64) bool {
-	if borrowed+n > scarceLoan && buffer.Scarce() {
-		return false
-	}
 	for {
 		lent := m.lent.Load()
 		if borrowed+n > (m.shared-lent+borrowed)/8 {
@@ -83,6 +81,7 @@ func (m *Memory) lend(borrowed, n int64) bool {
 type budget struct {
 	memory      *Memory
 	maxRequests int
+	device      thinDevice // nil for any other
 
 	mu       sync.Mutex
 	released sync.Cond
@@ -124,11 +123,21 @@ func (b *budget) extend(n int64) bool {
 
 // take adds n in-flight bytes if they fit. mu must be held.
 func (b *budget) take(n int64) bool {
-	if more := borrowed(b.bytes+n) - borrowed(b.bytes); more > 0 && !b.memory.lend(borrowed(b.bytes), more) {
+	has, needs := borrowed(b.bytes), borrowed(b.bytes+n)
+	if needs > has && (needs > scarceLoan && b.scarce() || !b.memory.lend(has, needs-has)) {
 		return false
 	}
 	b.bytes += n
 	return true
+}
+
+// scarce reports whether scarceLoan applies.
+func (b *budget) scarce() bool { return buffer.Scarce() || b.device != nil && b.device.ShortOfSpace() }
+
+// A thinDevice is a Device whose writes may wait for space.
+type thinDevice interface {
+	// ShortOfSpace reports, without blocking, that writes are likely to wait.
+	ShortOfSpace() bool
 }
 
 // release undoes one acquire.

@@ -137,6 +137,23 @@ func TestHoardersDoNotStarveOthers(t *testing.T) {
 	polltest.Await(t, "all memory is given back", func() bool { return common.lent.Load() == 0 && common.taken.Load() == 0 })
 }
 
+type fullDevice struct{}
+
+func (fullDevice) ShortOfSpace() bool { return true }
+
+// Writes that are likely to wait for space borrow little of the memory that other connections need.
+func TestDeviceShortOfSpaceBorrowsLittle(t *testing.T) {
+	t.Parallel()
+	b, err := NewMemory(defaultMemory).join(defaultMaxInFlight)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.device = fullDevice{}
+	if got := b.acquire(16 << 20); got != scarceLoan {
+		t.Errorf("a request got %d bytes, want %d", got, scarceLoan)
+	}
+}
+
 // Not parallel, because scarcity is global to the process.
 func TestScarceMemoryLimitsRequests(t *testing.T) {
 	b, err := NewMemory(defaultMemory).join(defaultMaxInFlight)

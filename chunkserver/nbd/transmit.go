@@ -47,6 +47,7 @@ func newTransmission(chosen session, limits *Server, log *slog.Logger) *transmis
 		joinTimeout: limits.joinTimeout,
 	}
 	t.prompt, _ = chosen.device.(Prompt)
+	t.budget.device, _ = chosen.device.(thinDevice)
 	t.replies.init(chosen.conn, t.release, t.workers.Go)
 	return t
 }

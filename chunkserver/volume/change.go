@@ -2,6 +2,7 @@ package volume
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -11,42 +12,102 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
+// A change is a write, zero or discard in progress.
+type change struct {
+	volume   *Volume
+	off, end uint64
+	src      []byte // nil for zeros
+
+	mu      sync.Mutex
+	unknown []chunkRequest // those that have failed, but may still be applied
+	refused []piece        // those that are undone for lack of space
+	refusal error          // nil unless there are any
+}
+
 // change writes src, or zeros if src is nil, to the bytes from off to end, in the pieces that
 // split yields. It ends the request that begin registered.
 func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk.Layout, off, end uint64) iter.Seq[piece], src []byte) error {
+	defer v.requests.end()
 	if v.readOnly {
-		v.requests.end()
 		return wire.ErrReadOnly
 	}
 	if off == end {
-		v.requests.end()
 		return nil
 	}
-	claim, err := v.locks.lock(ctx, off/chunk.BlockSize, (end-1)/chunk.BlockSize)
+	c := &change{volume: v, off: off, end: end, src: src}
+	var pieces iter.Seq[piece]
+	if _, ok := single(v.volume.Layout, off, end); !ok || straddles(off, end) {
+		pieces = split(v.volume.Layout, off, end)
+	}
+	if err := c.attempt(ctx, pieces); err != nil || c.refusal == nil {
+		return err
+	}
+	return v.retryRefused(ctx, c)
+}
+
+// attempt locks the blocks of the change and applies some pieces. If pieces is nil, the change is a single piece.
+// A lack of space is no error, but sets c.refusal.
+func (c *change) attempt(ctx context.Context, pieces iter.Seq[piece]) error {
+	v := c.volume
+	claim, err := v.locks.lock(ctx, c.off/chunk.BlockSize, (c.end-1)/chunk.BlockSize)
 	if err != nil {
-		v.requests.end()
 		return err
 	}
-	began := v.enter(off, end)
-	var left leftovers
-	if only, ok := single(v.volume.Layout, off, end); ok && !straddles(off, end) {
-		err = v.changePiece(ctx, only, src, &left)
+	began := v.enter(c.off, c.end)
+	if pieces == nil {
+		only, _ := single(v.volume.Layout, c.off, c.end)
+		err = c.apply(ctx, only)
 	} else {
-		err = each(split(v.volume.Layout, off, end), func(p piece) error { return v.changePiece(ctx, p, src, &left) })
+		err = each(pieces, func(p piece) error { return c.apply(ctx, p) })
 	}
-	if len(left.ops) == 0 {
+	if len(c.unknown) == 0 {
 		v.leave(claim, began).wait(ctx)
-		v.requests.end()
 		return err
 	}
+	v.requests.extend()
 	v.session.run.Go(func() {
-		for _, op := range left.ops {
-			v.resolve(op)
+		for i := range c.unknown {
+			v.resolve(&c.unknown[i])
 		}
 		v.leave(claim, began)
 		v.requests.end()
 	})
 	return err
+}
+
+// apply applies one piece. Once a piece is refused for lack of space, it only adds the others to c.refused.
+func (c *change) apply(ctx context.Context, p piece) error {
+	if c.postpone(p, nil) {
+		return nil
+	}
+	op, err := c.volume.operation(ctx, p, c.src)
+	if err != nil {
+		return err
+	}
+	e := c.volume.newRequest(wire.KindSubmit, op.Ref.Index, 0, 0, op)
+	_, err = e.run(ctx)
+	switch {
+	case e.unknown:
+		op.Data = bytes.Clone(op.Data)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.unknown = append(c.unknown, e)
+	case errors.Is(err, chunk.ErrNoSpace):
+		c.postpone(p, err)
+		return nil
+	}
+	return err
+}
+
+// postpone adds a piece to c.refused, and reports true, if it or an earlier one has met a refusal.
+func (c *change) postpone(p piece, refusal error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refusal = cmp.Or(c.refusal, refusal)
+	if c.refusal != nil {
+		c.refused = append(c.refused, p)
+	}
+	return c.refusal != nil
 }
 
 // enter registers a change whose blocks are locked. The caller must call leave.
@@ -64,44 +125,12 @@ func (v *Volume) leave(claim *claim, began chunk.Seq) *hush {
 	return v.attachment.complete(began)
 }
 
-// resolve retries an operation until its outcome is known.
-func (v *Volume) resolve(op *chunk.Op) {
-	for {
-		_, err := v.submit(v.ctx, op)
-		switch {
-		case err != nil && v.ctx.Err() != nil:
-			v.attachment.end(errClosed) // before a cut counts the change as complete
-			return
-		case !errors.Is(err, chunk.ErrNoSpace): // ErrNoSpace leaves earlier attempts unresolved
-			return
-		}
+// resolve continues a request that has failed with an unknown outcome, until the outcome is known.
+func (v *Volume) resolve(e *chunkRequest) {
+	e.abandoned = true
+	if _, err := e.run(v.ctx); err != nil && v.ctx.Err() != nil {
+		v.attachment.end(errClosed) // before a cut counts the change as complete
 	}
-}
-
-// leftovers are canceled operations whose outcome is unknown.
-type leftovers struct {
-	mu  sync.Mutex
-	ops []*chunk.Op
-}
-
-func (l *leftovers) add(op *chunk.Op) {
-	op.Data = bytes.Clone(op.Data)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.ops = append(l.ops, op)
-}
-
-// changePiece applies one piece of a change.
-func (v *Volume) changePiece(ctx context.Context, p piece, src []byte, left *leftovers) error {
-	op, err := v.operation(ctx, p, src)
-	if err != nil {
-		return err
-	}
-	unknown, err := v.submit(ctx, op)
-	if unknown {
-		left.add(op)
-	}
-	return err
 }
 
 // operation returns the operation that writes a piece's part of src. For a partial block it
@@ -131,12 +160,4 @@ func (v *Volume) operation(ctx context.Context, p piece, src []byte) (*chunk.Op,
 		op.Sums = chunk.Checksums(make([]uint32, 0, n/chunk.BlockSize), op.Data)
 	}
 	return op, nil
-}
-
-// submit sends an operation to its copyset. unknown reports that it failed but may still be
-// applied, now or later.
-func (v *Volume) submit(ctx context.Context, op *chunk.Op) (unknown bool, err error) {
-	e := v.newRequest(wire.KindSubmit, op.Ref.Index, 0, 0, op)
-	_, err = e.run(ctx)
-	return e.unknown, err
 }

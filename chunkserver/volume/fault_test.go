@@ -437,11 +437,12 @@ func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout, s.full = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}, 20*time.Millisecond
+	s.timeout = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
 	}
+	v.SetSpaceTimeout(20 * time.Millisecond)
 	arrived := 0
 	c.setFault(func(*chunk.Op) (fault, error) {
 		arrived++

@@ -24,6 +24,13 @@ func (t *tally) begin() bool {
 	return true
 }
 
+// extend registers an operation that continues one in flight, even after close.
+func (t *tally) extend() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.n++
+}
+
 func (t *tally) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -25,13 +25,16 @@ type chunkRequest struct {
 	// unknown is set if the request failed while still attached, and the outcome of an attempt
 	// is not known.
 	unknown bool
+	// doubted is the epoch of the last such attempt.
+	doubted chunk.Epoch
+	// abandoned is set once the caller has stopped waiting for a request whose outcome is unknown.
+	abandoned bool
 	// remote is set once a local attempt has failed; see local.go.
 	remote bool
 	// retried is set once an attempt has failed.
 	retried bool
 
 	pause, timeout backoff.Delays
-	full           time.Time // when the primary first reported that it is full
 
 	// State of the latest attempt.
 	sent     bool // to a chunkserver that may apply it
@@ -185,7 +188,13 @@ func (e *chunkRequest) address() (to endpoint, err error) {
 func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
 	e.retried = true
-	e.unknown = e.unknown || e.sent && errors.Is(err, wire.ErrUnavailable)
+	if e.sent && errors.Is(err, wire.ErrUnavailable) {
+		e.unknown, e.doubted = true, e.epoch
+	}
+	// Only a primary that serves refuses for lack of space, and it has committed all that remains of earlier epochs.
+	if errors.Is(err, chunk.ErrNoSpace) && e.epoch > e.doubted {
+		e.unknown = false
+	}
 	switch {
 	case (e.local || e.diverted) && ctx.Err() != nil:
 		return fmt.Errorf("chunk %d/%d: %w: %w", v.volume.ID, e.index, ctx.Err(), err)
@@ -199,9 +208,10 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 		v.session.balancer.avoid(e.source)
 		v.session.missed(err)
 		return nil
-	case errors.Is(err, chunk.ErrNoSpace) && e.full.IsZero():
-		e.full = time.Now()
-	case errors.Is(err, chunk.ErrNoSpace) && time.Since(e.full) < v.session.full:
+	case errors.Is(err, chunk.ErrNoSpace) && e.unknown: // it must keep its blocks locked; see space.go
+		if _, deadline := v.refused(); !e.abandoned && !time.Now().Before(deadline) {
+			return err
+		}
 	case !transient(err):
 		return err
 	}

@@ -57,7 +57,6 @@ type Session struct {
 	mapCache mapCache
 	links    links
 	timeout  backoff.Delays // timeout for a chunkserver's reply before a retry, possibly elsewhere
-	full     time.Duration  // how long to retry a full chunkserver, whose copyset may drop it
 	lease    time.Duration  // how long readers continue without a reply from the leader
 
 	deposit func(chunk.CopysetID, chunk.Epoch, []byte) (wire.PayloadID, bool) // see Config
@@ -84,6 +83,8 @@ type Session struct {
 	claims  map[string]int // Open requests in flight, by reservation
 	kept    map[string]int // see Keep
 
+	refusals map[chunk.CopysetRange]*atomic.Pointer[time.Time] // see lastRefusalIn
+
 	answered []*Diff // those with a cached answer, oldest first
 
 	// unreleased is set when an attachment has ended locally but the leader may still hold it.
@@ -97,9 +98,6 @@ type Session struct {
 	reads, writes meter.Durations // sampled once per meter.Sampled requests
 	retries       atomic.Uint64
 }
-
-// fullTimeout is long enough for the metadata leader to drop a full member from a copyset.
-const fullTimeout = 5 * time.Second
 
 // readersLease expires before the leader's lease does, even if the leader's clock runs faster.
 const readersLease = wire.ReaderLease * 4 / 5
@@ -126,7 +124,7 @@ func Connect(cfg Config) (*Session, error) {
 		s.dial = wire.DialTCP
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.timeout, s.full = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}, fullTimeout
+	s.timeout = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}
 	s.lease = readersLease
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.divertTimeout = divertTimeout

@@ -3,6 +3,7 @@ package volume
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -177,7 +178,7 @@ func (s *started) finishWrite(err error) {
 			s.write.Data = bytes.Clone(s.write.Data)
 			s.report(nil, err)
 			turn.End()
-			v.resolve(&s.write)
+			v.resolve(&s.chunkRequest)
 			v.leave(s.claim, s.seq)
 			s.free()
 			return
@@ -185,6 +186,11 @@ func (s *started) finishWrite(err error) {
 		s.hushed = v.leave(s.claim, s.seq)
 	}
 	s.hushed.wait(s.ctx)
+	if errors.Is(err, chunk.ErrNoSpace) {
+		end := s.off + uint64(s.piece.n)
+		turn.End()
+		err = v.retryRefused(s.ctx, &change{volume: v, off: s.off, end: end, src: s.write.Data, refused: []piece{s.piece}, refusal: err})
+	}
 	s.answer(nil, err)
 }
 

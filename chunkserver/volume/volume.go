@@ -9,7 +9,8 @@
 // Retrying a write is idempotent because:
 //
 //   - Changes to the same blocks run serially, in arrival order, so no acknowledged write can
-//     fall between a write and its retry.
+//     fall between a write and its retry. Only a write that has taken no effect gives up its
+//     place, to wait for space (space.go).
 //   - A change with an unknown outcome outlives a caller that cancels it. It keeps its blocks
 //     locked and is retried from a copy of its data until the outcome is known. A delayed
 //     duplicate is then either ordered before the retry or dropped.
@@ -81,11 +82,14 @@ type Volume struct {
 	pace       atomic.Pointer[pace] // nil: there is no limit
 	throttle   atomic.Pointer[pace] // of a move; nil if there is none
 
+	shortage    *shortage
+	lastRefusal *atomic.Pointer[time.Time] // see Session.lastRefusalIn
+
 	ctx    context.Context // for changes that their callers have canceled
 	cancel context.CancelFunc
 
 	wanted context.Context // see Wanted
-	want   context.CancelFunc
+	want   context.CancelCauseFunc
 }
 
 func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
@@ -95,10 +99,13 @@ func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
 		readOnly:   readOnly || opened.Volume.ReadOnly,
 		attachment: newAttachment(opened),
 		locks:      newRangeLock(),
+
+		shortage:    newShortage(),
+		lastRefusal: s.lastRefusalIn(opened.Volume.Range),
 	}
 	v.data = newDiff(v, nil)
 	v.ctx, v.cancel = context.WithCancel(s.ctx)
-	v.wanted, v.want = context.WithCancel(context.Background())
+	v.wanted, v.want = context.WithCancelCause(context.Background())
 	return v
 }
 

@@ -174,7 +174,7 @@ func TestRefusalsArePassedUp(t *testing.T) {
 	for _, refusal := range []error{chunk.ErrNoSpace, chunk.ErrDamaged, chunk.ErrInvalid} {
 		c := newCluster(t, 8*mib, chunk.Layout{})
 		v := c.attach()
-		v.session.full = 20 * time.Millisecond
+		v.SetSpaceTimeout(20 * time.Millisecond)
 		c.mu.Lock()
 		c.fault = func(*chunk.Op) (fault, error) { return carryOut, refusal }
 		c.onRead = func(*wire.Read) error { return refusal }

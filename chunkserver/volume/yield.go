@@ -37,7 +37,7 @@ func (l leaderCalls) yield(r *wire.Request) {
 	}
 	for _, v := range l.s.tracked() {
 		if v.attachment.id == req.Attachment {
-			v.want()
+			v.want(yieldCause(req))
 			r.Reply(nil, nil)
 			return
 		}
@@ -47,6 +47,14 @@ func (l leaderCalls) yield(r *wire.Request) {
 		kind = wire.ErrUnavailable
 	}
 	r.Refuse(fmt.Errorf("%w: attachment %d does not belong to this session", kind, req.Attachment))
+}
+
+// yieldCause returns the error of the writes that wait for space when the leader asks for a yield.
+func yieldCause(req wire.Yield) error {
+	if req.Move {
+		return ErrYielding
+	}
+	return errHandedOver
 }
 
 // countClaims adds n to the number of Opens in flight for a reservation, and returns the sum.

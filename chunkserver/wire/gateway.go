@@ -211,4 +211,5 @@ type Revoke struct {
 type Yield struct {
 	Attachment  uint64
 	Reservation string // that the attachment serves
+	Move        bool   `json:",omitempty"` // the volume is moving; older leaders omit it
 }

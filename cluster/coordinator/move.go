@@ -188,7 +188,7 @@ func (l *leader) drain(ctx context.Context, run fsm.MoveRun) error {
 			return err
 		}
 		if writer.Reservation != uuid.Nil {
-			l.gateways.askToYield(ctx, new(lease.Claim), writer)
+			l.gateways.askToYield(ctx, new(lease.Claim), writer, true)
 		}
 	}
 }

@@ -126,7 +126,7 @@ func (g *gateway) claimPaired(ctx context.Context, req wire.Open, r fsm.Reservat
 		case verdict == lease.Refuse:
 			return nil, fmt.Errorf("%w: another gateway serves disk %s", wire.ErrOccupied, r.UUID)
 		case verdict == lease.Ask:
-			g.of.askToYield(ctx, claim, holder)
+			g.of.askToYield(ctx, claim, holder, false)
 		case verdict == lease.Grant:
 			value, err := g.claim(ctx, req)
 			if !refused(err, fsm.Occupied) {
@@ -178,14 +178,14 @@ func (gs *gateways) decide(claim *lease.Claim, id uuid.UUID) (verdict lease.Verd
 }
 
 // askToYield asks the holder's gateway to yield. Without an answer, the next verdict is to ask again.
-func (gs *gateways) askToYield(ctx context.Context, claim *lease.Claim, holder fsm.Attachment) {
+func (gs *gateways) askToYield(ctx context.Context, claim *lease.Claim, holder fsm.Attachment, move bool) {
 	conn := gs.holder(holder)
 	if conn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	err := wire.Ask(ctx, conn, wire.KindYield, wire.Yield{Attachment: holder.ID, Reservation: holder.Reservation.String()}, nil)
+	err := wire.Ask(ctx, conn, wire.KindYield, wire.Yield{Attachment: holder.ID, Reservation: holder.Reservation.String(), Move: move}, nil)
 	switch {
 	case err == nil:
 		claim.Agreed(holder)

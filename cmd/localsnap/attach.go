@@ -110,7 +110,7 @@ type attachCmd struct {
 	FS         string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
 	KeyFile    string        `placeholder:"FILE" help:"Key of an encrypted volume. An empty volume becomes encrypted. Default for an encrypted volume: its file in /etc/localsnap/keys."`
 	ReadOnly   bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`
-	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster before it fails. Alias: --io-timeout. Default: ${default}."`
+	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`
 	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
 	TakeOver   bool          `help:"Take the volume over from the machine that has it attached. That machine's unwritten data is lost."`
 	PairWith   string        `placeholder:"MACHINE" help:"Share the volume with the disk on MACHINE while a virtual machine migrates from there. Never mount a paired disk."`
