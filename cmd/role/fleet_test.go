@@ -38,8 +38,9 @@ type fleet struct {
 	first        address.HostPort // of the chunkservers
 	servers      []*running
 	chunkservers []*running
-	hosts        map[int]string // of chunkservers that are not on the first machine
-	classes      map[int]string // of chunkservers that have one
+	hosts        map[int]string        // of chunkservers that are not on the first machine
+	classes      map[int]string        // of chunkservers that have one
+	stores       map[int]store.Options // of chunkservers whose store is not in their directory
 	session      *volume.Session
 	users        *client.Client
 	restored     bool // volumes may have been lost whose data is still there
@@ -159,11 +160,20 @@ func (f *fleet) startServer(i int) {
 func (f *fleet) startChunkserver(i int) {
 	f.t.Helper()
 	c := &Chunkserver{Dir: f.chunkserverDir(i), Listen: f.first.Plus(i), Servers: f.addresses, Host: f.hosts[i], Class: f.classes[i]}
-	c.Store, c.network = storeOf(f.t, c.Dir), networkOf(f.t)
+	c.Store, c.network = f.storeOf(i), networkOf(f.t)
 	if err := c.open(); err != nil {
 		f.t.Fatal(err)
 	}
 	f.chunkservers[i] = start(nil, c.serve)
+}
+
+// storeOf returns the options for the store of a chunkserver.
+func (f *fleet) storeOf(i int) store.Options {
+	usual := storeOf(f.t, f.chunkserverDir(i))
+	if options, ok := f.stores[i]; ok {
+		return options
+	}
+	return usual
 }
 
 // awaitRegistered waits until a new chunkserver has registered. IDs are assigned in
@@ -271,7 +281,7 @@ func (f *fleet) check() {
 		}
 	}
 	for i := range f.chunkservers {
-		chunks, err := store.Open(f.chunkserverDir(i), storeOf(f.t, f.chunkserverDir(i)))
+		chunks, err := store.Open(f.chunkserverDir(i), f.storeOf(i))
 		if err != nil {
 			f.t.Error(err)
 			continue

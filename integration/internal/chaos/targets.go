@@ -89,6 +89,9 @@ func targets(releases []string) []target {
 		repeated("moves", 3, 150*time.Second, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestMoveModel TestFlipsInCluster", "-move-seed %[1]d -move-seeds 16 -flip-seed %[1]d -flip-seeds 3", seed)}
 		}),
+		repeated("full-drives", 3, 90*time.Second, func(seed uint64) []step {
+			return []step{goTest("cmd/role", "TestFullDrives", "-fill-seed %d -fill-seeds 8", seed)}
+		}),
 		// The tests of the next four targets choose their own seeds or need none.
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
 			return []step{goTest("cluster", "TestChurn", "-churns 10")}

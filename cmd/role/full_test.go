@@ -1,0 +1,428 @@
+package role
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/chunkserver/volume"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+var (
+	fillSeed  = flag.Uint64("fill-seed", 1, "first seed of TestFullDrives")
+	fillSeeds = flag.Uint64("fill-seeds", 1, "number of seeds of TestFullDrives")
+)
+
+// smallReserve is the reserve of a small drive. It has the same ratio to the journal's backlog as by default.
+const smallReserve = 32 * mib
+
+// A smallDrive is a drive in memory that records the least free space that it has had.
+type smallDrive struct {
+	*vfstest.Disk
+	least atomic.Uint64
+}
+
+// startSmall starts a fleet whose drives have space for so many MiB each, above the part that makes them full.
+func startSmall(t *testing.T, sizes ...int64) (*views, []*smallDrive) {
+	f := startServers(t, Server{}, nil)
+	f.chunkservers, f.stores, f.hosts = make([]*running, len(sizes)), make(map[int]store.Options), make(map[int]string)
+	var drives []*smallDrive
+	for i, size := range sizes {
+		d := &smallDrive{Disk: vfstest.NewDisk()}
+		d.Leave(smallReserve + (size+16)*mib)
+		d.least.Store(smallReserve)
+		drives = append(drives, d)
+		f.hosts[i] = fmt.Sprint("m", i)
+		f.stores[i] = store.Options{FS: d, SegmentBytes: 2 * mib, CheckpointBytes: 2 * mib, QueueBytes: 2 * mib, ReserveBytes: smallReserve, ScrubBytes: -1}
+		f.startChunkserver(i)
+		f.awaitRegistered(chunk.ChunkserverID(i + 1))
+		d.Interrupt(func(string, string) {
+			if space, _ := d.Space(); space.Free.Bytes < d.least.Load() {
+				d.least.Store(space.Free.Bytes)
+			}
+		})
+	}
+	f.session = connectGateway(t, address.Controls(f.addresses), "gateway", nil)
+	v := f.views(t.Context())
+	v.awaitPool("default", "to start", inPlace)
+	return v, drives
+}
+
+// stamped returns n blocks that have the same stamp.
+func stamped(stamp uint64, n int) []byte { return bytes.Repeat(block(stamp), n) }
+
+// grow appends to a volume in steps of 256 KiB until a write fails, and returns the end of its data.
+func (v *views) grow(path string, from uint64) (end uint64) {
+	v.t.Helper()
+	for end = from; ; end += chunk.PartSize {
+		err := v.attach(path).writer.WriteAt(v.ctx, stamped(1, chunk.PartBlocks), end)
+		if errors.Is(err, chunk.ErrNoSpace) {
+			return end
+		}
+		v.must(err, "write %s at %d", path, end)
+	}
+}
+
+// A log fills the pool and stops. A database keeps writing, and the log's owner gets out with a new attachment.
+func TestFullPoolStopsOneVolume(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		v, _ := startSmall(t, 48, 48, 48)
+		v.places = []uint64{0, 4096, 100 * mib}
+		v.create("/log", 1)
+		v.create("/db", 1)
+		v.write("/db", 0, 4096)
+		end := v.grow("/log", 200*mib)
+		v.awaitPool("default", "to keep its replicas", func(p client.Pool) bool { return p.Degraded == 0 })
+
+		v.write("/db", v.places...)
+		for range 256 { // twice the reserve
+			v.must(v.attach("/log").writer.WriteAt(v.ctx, stamped(2, chunk.PartBlocks), 200*mib), "overwrite the log")
+		}
+		v.snapshot("/log", "s")
+		if grown := v.grow("/log", 200*mib) - 200*mib; grown > mib/2 {
+			t.Errorf("after a snapshot, the log has overwritten %d bytes", grown)
+		}
+		v.deleteSnapshot("/log", "s")
+
+		v.detach("/log")
+		if grown := v.grow("/log", end) - end; grown < mib {
+			t.Errorf("a new attachment has added only %d bytes", grown)
+		}
+		v.discard("/log", 200*mib, 100*mib)
+		v.gone("/log", "s")
+		v.awaitPool("default", "to have space", inPlace)
+		v.await("the trim to free space", func() bool { return v.used(0) < mib })
+		if again := v.grow("/log", 200*mib); again < end-4*mib {
+			t.Errorf("the log now ends at %d MiB, and ended at %d MiB before", again/mib, end/mib)
+		}
+		v.compare()
+	})
+}
+
+// The replicas on a small drive leave while the others have space, and rejoin within its margin once those are in theirs.
+func TestDriveInItsMargin(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		v, drives := startSmall(t, 48, 112, 112)
+		v.create("/log", 1)
+		if end := v.grow("/log", 0); end < 72*mib {
+			t.Errorf("the log ends at %d MiB, although two drives have more space", end/mib)
+		}
+		if used := v.used(0); used > 40*mib {
+			t.Errorf("the small drive has %d MiB, which is far into its margin", used/mib)
+		}
+		v.discard("/log", 0, 200*mib)
+		drives[0].Leave(smallReserve + 100*mib)
+		v.awaitPool("default", "to recover", inPlace)
+	})
+}
+
+// In a pool that is full everywhere, a member that has restarted is resynced into its margin.
+func TestRestartInFullPool(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		v, _ := startSmall(t, 144, 144, 144)
+		v.places = []uint64{0}
+		v.create("/log", 1)
+		v.create("/db", 1)
+		v.grow("/log", mib)
+		v.stop(&v.chunkservers[0])
+		v.write("/db", 0)
+		v.startChunkserver(0)
+		v.awaitPool("default", "to have all replicas", func(p client.Pool) bool { return p.Degraded == 0 && p.Unavailable == 0 })
+		v.compare()
+	})
+}
+
+// A disk's write that waits for space ends in the pool to which its volume moves.
+func TestMoveEndsTheWaitForSpace(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		v, _ := startSmall(t, 32, 32, 32)
+		v.places = []uint64{0}
+		m := &moving{views: v, at: func(string) {}}
+		m.diskGateway.name, m.moverGateway.name = "disk", "mover"
+		m.diskGateway.restart(v.fleet)
+		m.moverGateway.restart(v.fleet)
+		m.addDisk("large")
+		m.createPool("large", "large", 1)
+		m.create("/v", 1)
+		m.store(0)
+		m.disk.Close(false)
+		disk, err := m.diskGateway.open(m.ctx, m.reservation.Export()+"//io-timeout=3600")
+		m.must(err, "open the disk")
+		m.disk = disk
+		t.Cleanup(m.closeDisk)
+
+		written := make(chan error)
+		go func() {
+			defer close(written)
+			for off := int64(mib); off < 40*mib; off += chunk.PartSize {
+				written <- disk.WriteAt(m.ctx, stamped(1, chunk.PartBlocks), off)
+			}
+		}()
+		for waits := false; !waits; {
+			select {
+			case err := <-written:
+				m.must(err, "fill the pool")
+			case <-time.After(time.Minute):
+				waits = true
+			}
+		}
+		started := make(chan error, 1)
+		if !disk.(nbd.Prompt).StartWrite(m.ctx, stamped(1, chunk.PartBlocks), 100*mib, func(err error) { started <- err }) {
+			t.Fatal("the write does not start")
+		}
+		m.move("large")
+		m.must(<-started, "the write that was started")
+		for err := range written {
+			m.must(err, "write after the move")
+		}
+		m.verify()
+		m.await("the purge of the old replicas", m.idle)
+	})
+}
+
+// fillSpan is the part of each volume that TestFullDrives writes to.
+const fillSpan = 48 * mib
+
+// An image lists the stamps that each block of a view may have. A block has several after a write that has failed.
+type image [fillSpan / chunk.BlockSize][]uint64
+
+// A fillStory is one seed of TestFullDrives.
+type fillStory struct {
+	*views
+	rng    *rand.Rand
+	drives []*smallDrive
+	images map[string]*image // by PATH or PATH@NAME
+	names  int
+
+	refused, overwritten int // writes that have failed, and those that have succeeded since the first failure
+}
+
+// TestFullDrives fills drives of unequal size with writes, snapshots and clones, among trims, resyncs and power
+// failures. No store may run out of its reserve, fail to start, or lose an acknowledged write.
+func TestFullDrives(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	for seed := *fillSeed; seed < *fillSeed+*fillSeeds; seed++ {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				s := &fillStory{rng: rand.New(rand.NewPCG(seed, 0)), images: make(map[string]*image)}
+				sizes := make([]int64, 3+s.rng.IntN(2))
+				for i := range sizes {
+					sizes[i] = 32 + s.rng.Int64N(32)
+				}
+				s.views, s.drives = startSmall(t, sizes...)
+				s.tell()
+			})
+		})
+	}
+}
+
+func (s *fillStory) tell() {
+	for _, path := range []string{"/a", "/b"} {
+		s.create(path, 1)
+		s.images[path] = new(image)
+	}
+	steps := []func(){s.writeSome, s.writeSome, s.writeSome, s.overwrite, s.overwrite, s.snapshotOne, s.cloneOne, s.trim, s.reattach, s.failPower}
+	for step := 0; step < 60 || s.refused == 0 || s.overwritten == 0; step++ {
+		if step == 300 {
+			s.t.Fatalf("%d writes have failed, and %d have succeeded since", s.refused, s.overwritten)
+		}
+		pick(s.rng, steps)()
+	}
+	for i, d := range s.drives {
+		if least := d.least.Load(); least < smallReserve/4 {
+			s.t.Errorf("drive %d had only %d bytes of its reserve left", i, least)
+		}
+	}
+	s.failPowerOf(s.rng.Perm(len(s.drives)))
+	for name, want := range s.images {
+		s.verify(name, want)
+	}
+}
+
+func (s *fillStory) someVolume() string { return pick(s.rng, slices.Sorted(maps.Keys(s.volumes))) }
+
+// writeSome writes about 4 MiB at random places, and overwrite the blocks that a volume already has.
+func (s *fillStory) writeSome() { s.writeWhere(func([]uint64) bool { return true }) }
+func (s *fillStory) overwrite() { s.writeWhere(func(stamps []uint64) bool { return len(stamps) == 1 }) }
+
+// writeWhere issues concurrent writes to different parts of a volume, whose first blocks satisfy a condition.
+func (s *fillStory) writeWhere(selects func(stamps []uint64) bool) {
+	path := s.someVolume()
+	writer, img := s.attach(path).writer, s.images[path]
+	var writes sync.WaitGroup
+	var mu sync.Mutex
+	left := 24
+	for _, part := range s.rng.Perm(fillSpan / chunk.PartSize) {
+		blocks := img[part*chunk.PartBlocks:][:min(1+s.rng.IntN(2*chunk.PartBlocks), chunk.PartBlocks)]
+		if left == 0 || !selects(blocks[0]) {
+			continue
+		}
+		left--
+		s.stamp++
+		stamp := s.stamp
+		writes.Go(func() {
+			err := writer.WriteAt(s.ctx, stamped(stamp, len(blocks)), uint64(part)*chunk.PartSize)
+			mu.Lock()
+			defer mu.Unlock()
+			s.record(blocks, stamp, err)
+		})
+	}
+	writes.Wait()
+}
+
+// record applies the result of a write to some blocks of an image.
+func (s *fillStory) record(blocks [][]uint64, stamp uint64, err error) {
+	switch {
+	case errors.Is(err, chunk.ErrNoSpace):
+		s.refused++
+	case err != nil:
+		s.t.Errorf("write: %v", err)
+	case s.refused > 0:
+		s.overwritten++
+	}
+	for i, stamps := range blocks {
+		if err == nil {
+			blocks[i] = []uint64{stamp}
+			continue
+		}
+		if stamps == nil {
+			stamps = []uint64{0}
+		}
+		blocks[i] = append(slices.Clip(stamps), stamp)
+	}
+}
+
+// snapshotOne takes a snapshot, or deletes one if there are several that no clone may need.
+func (s *fillStory) snapshotOne() {
+	path := s.someVolume()
+	if names := slices.Sorted(maps.Keys(s.volumes[path].snapshots)); len(names) > 1 {
+		s.deleteSnapshot(path, names[len(names)-1])
+		delete(s.images, path+"@"+names[len(names)-1])
+		return
+	}
+	s.names++
+	name := fmt.Sprintf("s%03d", s.names)
+	s.snapshot(path, name)
+	s.images[path+"@"+name] = new(*s.images[path])
+}
+
+// cloneOne clones the oldest snapshot of a volume, and flattens the clone unless the drives are full.
+func (s *fillStory) cloneOne() {
+	path := s.someVolume()
+	names := slices.Sorted(maps.Keys(s.volumes[path].snapshots))
+	if len(names) == 0 || len(s.volumes) == 4 {
+		return
+	}
+	s.names++
+	clone := fmt.Sprint("/c", s.names)
+	s.clone(path, names[0], clone)
+	s.images[clone] = new(*s.images[path+"@"+names[0]])
+	if s.refused == 0 {
+		s.flatten(clone)
+		s.flattened(clone)
+	}
+}
+
+func (s *fillStory) trim() {
+	const blocks = 2 * mib / chunk.BlockSize
+	path := s.someVolume()
+	first := s.rng.IntN(len(image{}) - blocks)
+	s.discard(path, uint64(first)*chunk.BlockSize, blocks*chunk.BlockSize)
+	clear(s.images[path][first:][:blocks])
+}
+
+func (s *fillStory) reattach() { s.detach(s.someVolume()) }
+
+// failPower cuts the power of one drive during some writes. It misses further writes, and so needs a resync.
+func (s *fillStory) failPower() {
+	i := s.rng.IntN(len(s.drives))
+	s.drives[i].CutAfter(1 + s.rng.IntN(20))
+	written := make(chan struct{})
+	rng := rand.New(rand.NewPCG(s.rng.Uint64(), 0))
+	go func() {
+		defer close(written)
+		s.overwrite()
+		s.writeSome()
+	}()
+	select {
+	case <-written:
+	case <-time.After(10 * time.Second): // the writes need this drive
+	}
+	s.cut(i)
+	s.drives[i].Lose(rng)
+	s.startChunkserver(i)
+	<-written
+}
+
+// failPowerOf cuts the power of several drives at once, and starts them again.
+func (s *fillStory) failPowerOf(drives []int) {
+	for _, i := range drives {
+		s.drives[i].CutAfter(1)
+	}
+	for _, i := range drives {
+		s.cut(i)
+		s.drives[i].Lose(s.rng)
+		s.startChunkserver(i)
+	}
+}
+
+// cut ends a chunkserver as a power failure does. It must not have failed for another reason.
+func (s *fillStory) cut(i int) {
+	if !s.drives[i].Lost() {
+		s.drives[i].CutAfter(1)
+	}
+	if err := s.chunkservers[i].Stop(); err != nil && !s.drives[i].Lost() {
+		s.t.Errorf("chunkserver %d has failed: %v", i, err)
+	}
+}
+
+// verify reads a volume or a snapshot in full.
+func (s *fillStory) verify(name string, want *image) {
+	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Minute)
+	defer cancel()
+	var view *volume.Volume
+	if path, snapshot := fsm.SplitSnapshot(name); snapshot == "" {
+		view = s.attach(path).writer
+	} else {
+		var err error
+		view, err = s.session.Attach(ctx, wire.Open{Path: path, Snapshot: snapshot})
+		s.must(err, "attach %s", name)
+		defer view.Close(ctx)
+	}
+	for off := 0; off < fillSpan; off += chunk.MaxOp {
+		data, err := view.Read(ctx, uint64(off), chunk.MaxOp)
+		s.must(err, "read %s at %d", name, off)
+		for at := 0; at < len(data); at += chunk.BlockSize {
+			got, stamps := data[at:][:chunk.BlockSize], want[(off+at)/chunk.BlockSize]
+			stamp := binary.LittleEndian.Uint64(got) >> 16
+			if known := slices.Contains(stamps, stamp) || stamps == nil && stamp == 0; !known || !bytes.Equal(got, block(stamp)) {
+				s.t.Fatalf("%s at %d has the stamp %d, want one of %v", name, off+at, stamp, stamps)
+			}
+		}
+		buffer.Give(data)
+	}
+}
