@@ -44,7 +44,7 @@ var imports = map[string][]string{
 	"chunkserver/chunk": {},
 	// Privileged, so it uses the cluster only through the API.
 	"chunkserver/disk":          {"api/client", "chunkserver/nbd", "chunkserver/sleep", "cluster/durable", "internal/program"},
-	"chunkserver/gateway":       {"chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/trace", "chunkserver/volume", "chunkserver/wire", "cluster/identity", "cluster/local", "fsm"},
+	"chunkserver/gateway":       {"chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "chunkserver/trace", "chunkserver/turn", "chunkserver/volume", "chunkserver/wire", "cluster/identity", "cluster/local", "fsm"},
 	"chunkserver/internal/race": {},
 	// Knows no store and no copyset: it only orders messages.
 	"chunkserver/internal/relay": {"chunkserver/chunk", "chunkserver/replica", "chunkserver/wire", "internal/backoff"},
