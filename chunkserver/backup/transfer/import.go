@@ -67,7 +67,11 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 		return err
 	}
 	if err := job.fill(ctx, o, write); err != nil {
-		return job.abort(ctx, err)
+		err = job.abort(ctx, err)
+		if job.stopped {
+			c.awaitFreedSpace(ctx, o.Pool) // or a repeated import would find the pool as full
+		}
+		return err
 	}
 	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: job.reservation.UUID})
 	if err == nil {
@@ -86,6 +90,7 @@ type importJob struct {
 	temp        string // path of the volume until it is marked
 	reservation client.Reservation
 	bytes       uint64 // that it will write at most; 0 if unknown
+	stopped     bool   // the leader has stopped it for lack of space
 }
 
 // measure sets job.bytes, and checks that they fit. An exact count reads the whole image, so it is made only if
@@ -130,8 +135,9 @@ func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Dis
 		return err
 	}
 	if err := write(d); err != nil {
-		if stopped := d.device.space.Err(); stopped != nil { // qemu-img reports only that a write has failed
-			return fmt.Errorf("%w; a repeated import starts over", stopped)
+		if cause := d.device.space.Err(); client.Refused(cause, client.InvalidStatus) { // qemu-img reports only that a write has failed
+			job.stopped = true
+			return fmt.Errorf("%w; a repeated import starts over", cause)
 		}
 		return err
 	}
