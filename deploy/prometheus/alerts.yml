@@ -172,7 +172,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} drives are full'
-          description: Writes continue on the other replicas and eventually fail. Delete unused volumes and snapshots, or add a drive.
+          description: Writes continue on the other replicas, and eventually wait or fail. Run localsnap doctor, which names the volumes that use the space.
 
   - name: localsnap-service
     rules:
