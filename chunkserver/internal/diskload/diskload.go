@@ -21,6 +21,8 @@ type Tracker struct {
 	left   int       // completions until the current round ends
 	began  time.Time // start of the current round, or end of the last one
 
+	pause time.Duration // moving average of the time between two rounds
+
 	counted time.Time // when the last read of countReadLocked ended
 
 	reads    int             // in flight
@@ -37,7 +39,11 @@ func (t *Tracker) StartWrite(n int) {
 	t.load.Bytes += uint64(n)
 	t.writes++
 	if t.writes == 1 {
-		t.began, t.left = time.Now(), 1
+		now := time.Now()
+		if t.load.Rounds > 0 {
+			t.pause += (min(now.Sub(t.began), memory) - t.pause) / pauseSmoothing
+		}
+		t.began, t.left = now, 1
 	}
 }
 
@@ -53,6 +59,9 @@ func (t *Tracker) EndWrite() {
 	now := time.Now()
 	t.load.Rounds++
 	t.load.Busy += now.Sub(t.began)
+	if t.writes > 0 { // the next round follows without a pause
+		t.pause -= t.pause / pauseSmoothing
+	}
 	t.began, t.left = now, t.writes
 }
 

@@ -75,6 +75,26 @@ func TestReaderDoesNotStarveWriter(t *testing.T) {
 	})
 }
 
+// Beside five writes a second, a hard disk keeps a queue that it can sort.
+func TestRareWritesHardlyLimitReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const seek = 8 * time.Millisecond
+		var d drive
+		for range 50 {
+			began := d.StartRead()
+			time.Sleep(seek)
+			d.EndRead(began, 4096)
+			d.StartWrite(4096)
+			time.Sleep(4 * seek)
+			d.EndWrite()
+			time.Sleep(200*time.Millisecond - 5*seek)
+		}
+		if n := d.admits(128); n < 16 || n > 32 {
+			t.Errorf("%d reads are admitted, want as many as fit between two writes", n)
+		}
+	})
+}
+
 func TestReadsOfSSDAreNotLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if delayed := new(drive).run(20*time.Microsecond, 3*time.Millisecond); delayed > 0 {

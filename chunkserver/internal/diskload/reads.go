@@ -8,8 +8,10 @@ const (
 	slowRead = 2 * time.Millisecond
 
 	// While clients write, the reads in flight may hold readBudget of work for the drive. That is two
-	// or three reads on a hard disk, and hundreds of small ones on an SSD.
-	readBudget = 16 * time.Millisecond
+	// or three reads on a hard disk, and hundreds of small ones on an SSD. A writer that pauses does not use
+	// its share of the drive, so the budget is at least its usual pause, averaged over pauseSmoothing rounds.
+	pauseSmoothing = 4
+	readBudget     = 16 * time.Millisecond
 	// minReads is the lowest limit. With a second read in its queue, the drive never waits for the CPU.
 	minReads = 2
 
@@ -76,7 +78,7 @@ func (t *Tracker) EndRead(began time.Time, n int) {
 
 // admitLocked counts another read as in flight, and reports true, if the limit allows that.
 func (t *Tracker) admitLocked(now time.Time) bool {
-	full := t.reads >= minReads && time.Duration(t.reads+1)*t.readCost > readBudget
+	full := t.reads >= minReads && time.Duration(t.reads+1)*t.readCost > max(readBudget, t.pause)
 	if full && now.Sub(t.lastSlow) < memory && (t.writes > 0 || now.Sub(t.began) < memory) {
 		return false
 	}
