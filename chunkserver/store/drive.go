@@ -39,7 +39,7 @@ func (d drive) writeBackPace() writeback.Pace {
 	pace := writeback.Pace{Period: 2 * time.Millisecond}
 	switch {
 	case d.seeks && d.latency > 0:
-		pace = writeback.Pace{Period: 4 * time.Millisecond, Stretch: true, Requests: stepRequests}
+		pace = writeback.Pace{Period: 4 * time.Millisecond, Stretch: true, MinBlocks: stepRequests / 2, Requests: stepRequests}
 	case d.mayHideSeeks:
 		pace.Requests = stepRequests // only a step that drains the cache shows the gauge its cost
 	}

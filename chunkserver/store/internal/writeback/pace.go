@@ -16,12 +16,18 @@ type Pace struct {
 	// Stretch multiplies the period by the mean length of the batch's runs of adjacent blocks. A step of
 	// sequential data then is long enough to be worth its seeks.
 	Stretch bool
+	// MinBlocks is the size of the smallest step. While the open batch fills too slowly for that, up to maxSkips
+	// steps in a row are left out. On a hard disk, even a step of one block delays the journal by a revolution.
+	MinBlocks int
 	// Requests limits a step, unless it is 0. A sync follows each step that reaches the limit. The
 	// drive's cache would otherwise take many steps, and the journal's next flush would wait for all.
 	Requests int
 	// Stepped receives the size and the duration of each step, including its sync. It may be nil.
 	Stepped func(requests int, took time.Duration)
 }
+
+// maxSkips bounds the steps in a row that Pace.MinBlocks leaves out, so that an idle store ends its batch.
+const maxSkips = 250
 
 // quickStep is the duration of a limited step below which the limit doubles. The requests then
 // need few seeks, so the sync would take most of the time.
@@ -61,15 +67,36 @@ func (p Pace) step(order []blockspace.Addr, want int) (n, requests int) {
 	return n, requests
 }
 
-// writePaced writes the closed batch a quarter faster than the open one fills, and at least one block
-// per step, until hurry has a token.
+// progress is the state of a batch's write-back, in blocks.
+type progress struct {
+	size, written int
+	opened        int // the size of the open batch at the last step
+	skipped       int // steps since then
+}
+
+// next returns the blocks of the next step, or 0 to skip it. The closed batch is written a quarter faster than the
+// open one fills. lagging means that Throttle waits for the step.
+func (p *progress) next(pace Pace, opened int, lagging bool) int {
+	want := opened*5/4 - p.written
+	if pace.MinBlocks > 0 && !lagging {
+		want = min(want, throttleRatio*(opened-p.opened)) // the backlog of a burst can wait until Throttle asks for it
+		if want < min(pace.MinBlocks, p.size-p.written) && p.skipped < maxSkips {
+			p.skipped++
+			return 0
+		}
+	}
+	p.opened, p.skipped = opened, 0
+	return max(want, pace.MinBlocks, 1)
+}
+
+// writePaced writes the closed batch in steps, until hurry has a token.
 func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 	order := slices.Sorted(maps.Keys(b.writing)) // needs no lock, because nothing is placed meanwhile
 	content := make([][]byte, len(order))
 	for i, a := range order {
 		content[i] = b.writing[a]
 	}
-	var paused, hurried bool
+	var paused, lagging, hurried bool
 	period := pace.period(order)
 	step := time.NewTimer(period)
 	defer step.Stop()
@@ -78,18 +105,26 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 			select {
 			case <-step.C:
 			case <-b.lagging:
+				lagging = true
 			case <-hurry:
 				hurried = true
 			}
 		}
 		paused = true
 	}
-	for written := 0; written < len(order); {
+	for p := (progress{size: len(order)}); p.written < p.size; {
 		pause()
-		want := len(order)
+		want := p.size
 		if !hurried {
-			want = max(1, b.opened()*5/4-written)
+			want = p.next(pace, b.opened(), lagging)
 		}
+		if want == 0 {
+			paused = false
+			step.Reset(period)
+			continue
+		}
+		lagging = false
+		written := p.written
 		n, requests := pace.step(order[written:], want)
 		limited := requests == pace.Requests
 		paused = limited
@@ -109,18 +144,21 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 		if pace.Stepped != nil {
 			pace.Stepped(requests, time.Since(began))
 		}
-		written += n
+		p.written += n
 		b.left.Add(int64(-n))
 		signal(b.stepped)
 	}
 	return nil
 }
 
-// Throttle waits while the closed batch has more than twice as many blocks left as the open one
+// throttleRatio is how much faster than the open batch fills the closed one must be written, at the most.
+const throttleRatio = 2
+
+// Throttle waits while the closed batch has more than throttleRatio times as many blocks left as the open one
 // needs to reach size blocks. If the disk cannot keep up, the caller thus waits often for one step,
 // and never for most of a batch.
 func (b *Buffer) Throttle(size int) {
-	for int(b.left.Load())/2 > max(0, size-len(b.open)) {
+	for int(b.left.Load())/throttleRatio > max(0, size-len(b.open)) {
 		signal(b.lagging)
 		select {
 		case <-b.stepped:

@@ -101,3 +101,25 @@ func TestThrottle(t *testing.T) {
 		}
 	})
 }
+
+// On a hard disk, few writes are written back in rare steps, and the backlog of a burst waits for Throttle.
+func TestSmallStepsAreGathered(t *testing.T) {
+	pace, p := Pace{MinBlocks: 64}, progress{size: 2048}
+	for i, step := range []struct {
+		opened  int
+		lagging bool
+		want    int
+	}{{10, false, 0}, {52, false, 65}, {1000, true, 1185}, {1010, false, 0}, {1040, false, 80}} {
+		got := p.next(pace, step.opened, step.lagging)
+		if got != step.want {
+			t.Errorf("step %d has %d blocks, want %d", i, got, step.want)
+		}
+		p.written += min(got, 128)
+	}
+	for range maxSkips {
+		p.next(pace, 1040, false)
+	}
+	if got := p.next(pace, 1040, false); got != pace.MinBlocks {
+		t.Errorf("an idle store writes %d blocks, want %d", got, pace.MinBlocks)
+	}
+}
