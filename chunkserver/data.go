@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -36,6 +37,10 @@ func (h clientCalls) Handle(r *wire.Request) {
 		}
 	case wire.KindDiff:
 		h.s.diff(r)
+	case wire.KindDemand:
+		wire.Answer(r, func(_ context.Context, d wire.Demand) (wire.Rival, error) {
+			return h.s.board.Exchange(time.Now(), d), nil
+		})
 	default:
 		wire.RejectAll{}.Handle(r)
 	}

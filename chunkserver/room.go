@@ -16,11 +16,12 @@ import (
 // expensive use at most a tenth of the time.
 const shedPeriod = 2 * time.Second
 
-// measure polls the free space and the client load until the server stops, so that requests need
+// measure polls the free space, the speed of the drive and the client load until the server stops, so that requests need
 // not compute them.
 func (s *Server) measure() {
 	for sleep.For(s.ctx, pingPeriod) == nil {
 		s.usage()
+		s.board.Measured(s.store.Speed())
 		s.pace.sample(s.writes.Seen().Total, s.clients.Seen().Reads)
 	}
 }

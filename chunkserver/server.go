@@ -68,6 +68,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/diskload"
+	"github.com/localsnap/localsnap/chunkserver/internal/fairshare"
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/internal/netprobe"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
@@ -126,6 +127,7 @@ type Server struct {
 	clients      meter.Traffic
 	writes       meter.Durations
 	disk         diskload.Tracker
+	board        fairshare.Board
 	room         *resync.Room
 	flattenings  flattenings
 	incomplete   atomic.Pointer[[]chunk.CopysetID] // see wire.Heartbeat

@@ -25,6 +25,13 @@ type drive struct {
 
 func (s *Store) drive() drive { return s.gauge.update(s.opts.latency(s.journal)) }
 
+// Speed returns the time that the drive now needs for a small durable write, or 0 if that is not yet known. It also
+// reports whether that is costly, and whether each change of position is.
+func (s *Store) Speed() (sync time.Duration, slow, seeks bool) {
+	d := s.drive()
+	return d.latency, d.slow, d.seeks
+}
+
 // journalDrive implements [journal.Drive].
 type journalDrive struct{ store *Store }
 

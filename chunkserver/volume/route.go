@@ -88,6 +88,11 @@ func (e *chunkRequest) retry(ctx context.Context, reply []byte, err error) ([]by
 
 func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	s := e.volume.session
+	if err := e.volume.window.Begin(ctx, e.bytes()); err != nil {
+		e.sent = false
+		return nil, fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
+	}
+	defer e.leaveWindow()
 	to, err := e.address()
 	if err != nil {
 		return nil, err
@@ -109,18 +114,22 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 }
 
 // ready prepares the first attempt and returns the connection for start. It returns nil if
-// that would block.
+// that would block. Otherwise the attempt is in the window, and the caller must call start.
 func (e *chunkRequest) ready() *wire.Conn {
 	to, err := e.address()
 	if err != nil || e.volume.attachment.err() != nil {
 		return nil
 	}
-	return e.volume.session.links.living(to.address)
+	conn := e.volume.session.links.living(to.address)
+	if conn == nil || !e.volume.window.TryBegin(e.bytes()) {
+		return nil
+	}
+	return conn
 }
 
 // start sends the first attempt at the end of the caller's turn (see package turn). done
 // receives the result and then owns the request. It must not block, so after an error it must
-// call retry in another goroutine. It must first call endAttempt.
+// call retry in another goroutine. It must first call endAttempt and leaveWindow.
 func (e *chunkRequest) start(ctx context.Context, conn *wire.Conn, done func(reply []byte, err error)) {
 	e.sent = true
 	kind := e.deposit(conn)

@@ -28,8 +28,11 @@ func (v *Volume) StartRead(ctx context.Context, off, n uint64, done func([]byte,
 		return false
 	}
 	s.chunkRequest = s.to(wire.KindRead, nil)
-	conn := s.ready()
-	if conn == nil || v.data.lacks(s.piece.index) {
+	var conn *wire.Conn
+	if !v.data.lacks(s.piece.index) {
+		conn = s.ready()
+	}
+	if conn == nil {
 		s.free()
 		return false
 	}
@@ -137,6 +140,7 @@ func (s *started) free() {
 func (s *started) take(reply []byte, err error) {
 	v := s.volume
 	s.endAttempt()
+	s.leaveWindow()
 	switch {
 	case err != nil:
 	case s.read == nil:

@@ -53,6 +53,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/fairshare"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
@@ -82,6 +83,7 @@ type Volume struct {
 	pace       atomic.Pointer[pace] // nil: there is no limit
 	throttle   atomic.Pointer[pace] // of a move; nil if there is none
 
+	window      *fairshare.Window
 	shortage    *shortage
 	lastRefusal *atomic.Pointer[time.Time] // see Session.lastRefusalIn
 
@@ -100,6 +102,7 @@ func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
 		attachment: newAttachment(opened),
 		locks:      newRangeLock(),
 
+		window:      fairshare.NewWindow(),
 		shortage:    newShortage(),
 		lastRefusal: s.lastRefusalIn(opened.Volume.Range),
 	}

@@ -12,6 +12,9 @@ const (
 	KindRead    Kind = 3 // Read; the reply is the data
 	KindExtents Kind = 4 // Read; the reply is as in AppendExtents
 
+	// From gateways to some primaries.
+	KindDemand Kind = 76 // Demand -> Rival; older chunkservers don't know it
+
 	// From a gateway to a primary that knows it; see Conn.Detaches.
 	KindDeposited Kind = 70 // PayloadID, Submit; a secondary already has the data
 

@@ -31,7 +31,7 @@ var imports = map[string][]string{
 	"api/overview": {"api/client", "api/doctor"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess", "internal/percent"},
-	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/margin", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
+	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/fairshare", "chunkserver/internal/margin", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},
 	// Sees volumes as byte ranges, so tests keep them in memory.
 	"chunkserver/backup":                 {"chunkserver/backup/place", "chunkserver/buffer", "chunkserver/sleep"},
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
@@ -50,6 +50,8 @@ var imports = map[string][]string{
 	"chunkserver/internal/relay": {"chunkserver/chunk", "chunkserver/replica", "chunkserver/wire", "internal/backoff"},
 	// Network probes know nothing of copysets, so they cannot affect a failover.
 	"chunkserver/internal/netprobe": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/wire", "internal/hosts"},
+	// Sees only when requests begin and end, and the reports of other volumes.
+	"chunkserver/internal/fairshare": {"chunkserver/wire"},
 	// Pure: it sees measurements, and no store or connection.
 	"chunkserver/internal/margin": {"chunkserver/chunk", "chunkserver/wire"},
 	// Sees only when requests begin and end.
@@ -83,7 +85,7 @@ var imports = map[string][]string{
 	"chunkserver/trace":                     {},
 	"chunkserver/turn":                      {},
 	// Never the store: data is reached through a primary.
-	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff", "internal/hosts"},
+	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/fairshare", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff", "internal/hosts"},
 	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity", "internal/hosts"},
 	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
