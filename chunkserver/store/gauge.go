@@ -50,8 +50,11 @@ func (g *gauge) update(latency time.Duration) drive {
 	defer g.mu.Unlock()
 	g.latency, g.slow = latency, hasReached(latency, slowFlush, g.slow)
 	if likeDisk := hasReached(latency, diskAccess, g.likeDisk); likeDisk != g.likeDisk {
-		// The drive has changed, so the verdicts are outdated. Until it is probed again, the flush is the best guess.
-		g.likeDisk, g.reads, g.writes, g.probeAfter = likeDisk, verdict{costly: likeDisk}, verdict{}, 0
+		// The drive may have changed, or only its load. Until it has been probed, the flush is the best guess.
+		g.likeDisk, g.probeAfter = likeDisk, 0
+		if !g.reads.measured {
+			g.reads = verdict{costly: likeDisk}
+		}
 	}
 	d := drive{latency: latency, slow: g.slow, seeks: g.medium == inventory.HardDisk}
 	if g.measures() {
@@ -84,7 +87,7 @@ func (g *gauge) addProbe(now time.Time, reads []time.Duration) {
 	g.reads.add(found)
 	g.probed = now
 	switch {
-	case found == unclear: // some drives are always unclear, so the retries back off
+	case found <= perhapsCheap: // some drives are always unclear, so the retries back off
 		g.probeAfter = min(2*g.probeAfter+probePause, probePeriod)
 	case g.reads.against > 0:
 		g.probeAfter = 0
@@ -107,6 +110,8 @@ func (g *gauge) judgeLocked(reads []time.Duration) evidence {
 		return cheap
 	case reads[1] >= seek: // the fastest may have hit a cache
 		return costly
+	case reads[1] < shortSeek/2: // the others may have waited for flushes
+		return perhapsCheap
 	}
 	return unclear
 }
@@ -131,25 +136,27 @@ func (g *gauge) addStep(requests int, took time.Duration) {
 type evidence int
 
 const (
-	unclear evidence = iota
+	unclear      evidence = iota
+	perhapsCheap          // supports a verdict, but reverses none
 	cheap
 	costly
 )
 
 // A verdict is the conclusion from a series of measurements.
 type verdict struct {
-	costly  bool
-	against int // contradicting measurements since the last supporting one. Invariant: below confirmations
+	costly   bool
+	measured bool // costly is more than a guess
+	against  int  // contradicting measurements since the last supporting one. Invariant: below confirmations
 }
 
 func (v *verdict) add(e evidence) {
 	switch {
-	case e == unclear:
+	case e == unclear, e == perhapsCheap && v.costly:
 	case v.costly == (e == costly):
-		v.against = 0
+		v.against, v.measured = 0, v.measured || e != perhapsCheap
 	case v.against+1 < confirmations:
 		v.against++
 	default:
-		*v = verdict{costly: !v.costly}
+		*v = verdict{costly: !v.costly, measured: true}
 	}
 }

@@ -96,7 +96,7 @@ func TestLatencyHasHysteresis(t *testing.T) {
 	}
 }
 
-// Only a series of probes reverses a verdict, and a change of the flush discards it.
+// Only a series of probes reverses a verdict. A change of the flush, which load can cause, only calls for one.
 func TestVerdictHasHysteresis(t *testing.T) {
 	t.Parallel()
 	var g gauge
@@ -122,8 +122,12 @@ func TestVerdictHasHysteresis(t *testing.T) {
 		t.Error("no probe is due after a period")
 	}
 	g.update(fastSSD)
-	if d := g.update(hardDisk); !d.seeks || !g.wantsProbe(now) {
-		t.Errorf("the verdict has outlasted a change of the drive: %+v", d)
+	if d := g.update(hardDisk); d.seeks || !g.wantsProbe(now) {
+		t.Errorf("after the flush has become slow: %+v; a probe is due: %t", d, g.wantsProbe(now))
+	}
+	for range confirmations { // an SSD under load
+		probe(hardDisk, queuedReads, false, true)
+		probe(hardDisk, millis(0.1, 0.2, 2, 3, 3, 4, 4, 5), false, false)
 	}
 }
 
@@ -236,7 +240,7 @@ func TestWriteBackRevealsSeeks(t *testing.T) {
 				time.Sleep(stepRequests * diskAccess)
 			}
 		})
-		for i := range 2 * confirmations * stepRequests { // the last step of a batch may be too short
+		for i := range 4 * confirmations * stepRequests { // the first and the last step of a batch may be too short
 			const perChunk = mib / 2
 			r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i / perChunk)}, 1, i%perChunk*2, filled(1, 2)))
 		}
