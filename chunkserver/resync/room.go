@@ -110,7 +110,8 @@ func (r *Room) holds(c Claim, awaited bool) error {
 
 // staysOutsideMargin reports whether a claim leaves its headroom above the margin. mu must be held.
 func (r *Room) staysOutsideMargin(c Claim) bool {
-	return r.margin == 0 || r.unclaimed(r.left).Without(c.Need).Bytes >= r.margin+uint64(r.headroomAfter(c, r.ranLow))
+	headroom := min(uint64(r.headroomAfter(c, r.ranLow)), r.margin/2) // or a very small drive would never have it
+	return r.margin == 0 || r.unclaimed(r.left).Without(c.Need).Bytes >= r.margin+headroom
 }
 
 // headroomAfter returns the bytes that must remain after a claim. ranOut means that the store has lately lacked

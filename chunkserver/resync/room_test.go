@@ -153,3 +153,22 @@ func TestPressed(t *testing.T) {
 		}
 	}
 }
+
+// A resync is listed while it would use the margin, or the headroom above it.
+func TestNeedMargin(t *testing.T) {
+	const margin = 100
+	r := NewRoom(10)
+	r.SetMargin(margin)
+	for _, step := range []struct {
+		left   uint64
+		listed bool
+	}{{margin + 30, false}, {margin + 29, true}, {margin - 1, true}, {2 * margin, false}} {
+		r.Measured(0, chunk.Room{Bytes: step.left, Files: chunk.Boundless})
+		if _, err := r.Claim(1, Claim{Need: chunk.Room{Bytes: 10}}, false); err != nil {
+			t.Fatal(err)
+		}
+		if listed := len(r.NeedMargin()) > 0; listed != step.listed || r.Pressed(1, chunk.Out) != step.listed {
+			t.Errorf("with %d bytes left, the resync is listed: %v", step.left, listed)
+		}
+	}
+}

@@ -119,7 +119,7 @@ func (r *roster) hindrance(m, primary *member) hindrance {
 		return blocksAll
 	case m.disk == stalled && r.has(faster):
 		return delaysAll
-	case m.space == full, m.space == marginal && !r.has(isEntering), m.data == synced && m.room >= cramped:
+	case m.space == full, m.space == marginal && !r.has(isCrossing), m.data == synced && m.room >= cramped:
 		return failsWrites
 	case m.speed == evicted:
 		return slowsWrites
@@ -127,7 +127,7 @@ func (r *roster) hindrance(m, primary *member) hindrance {
 	return harmless
 }
 
-func isEntering(m *member) bool { return m.State == chunk.InSync && m.entering }
+func isCrossing(m *member) bool { return m.State == chunk.InSync && m.crossing }
 
 // A choice is one way in which a copyset can continue.
 type choice struct {

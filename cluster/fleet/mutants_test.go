@@ -120,7 +120,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "keep a full member in sync", File: "failover.go",
 		Old: "case m.space == full, m.space == marginal", New: "case m.space == marginal"},
 	{Name: "keep a member in sync that alone is in its margin", File: "failover.go", By: "TestSmallCases",
-		Old: "m.space == marginal && !r.has(isEntering), ", New: ""},
+		Old: "m.space == marginal && !r.has(isCrossing), ", New: ""},
 	{Name: "never resync into a margin", File: "member.go", By: "TestSmallCases",
 		Old: "usesMargin && !o.needs(config, id)", New: "usesMargin"},
 	{Name: "always resync into a margin", File: "member.go", By: "TestSmallCases",

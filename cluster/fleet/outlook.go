@@ -64,7 +64,7 @@ type serverStatus struct {
 	removal     fsm.Removal // with draining, how far that may lower redundancy
 	maintenance bool        // its machine may stop at any moment, and is expected back
 
-	entering   bool    // it has just entered its margin; see marginDelay
+	crossing   bool    // it has just entered or left its margin; see enteringTime
 	releasing  bool    // it has just been told to drop a replica that does not fit
 	withheld   int     // of its maxJoining resyncs, those that must not be used for balance
 	capacity   float64 // bytes; 0 if no disk of its class has reported any
@@ -78,7 +78,7 @@ func (s *serverStatus) equal(o *serverStatus) bool {
 		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		slices.Equal(s.needMargin, o.needMargin) && slices.Equal(s.incomplete, o.incomplete) &&
 		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance &&
-		s.entering == o.entering && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
+		s.crossing == o.crossing && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
 }
 
 // standing says for how long a chunkserver has been silent.

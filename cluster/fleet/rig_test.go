@@ -207,7 +207,7 @@ func (r *rig) sendHeartbeats(ids ...chunk.ChunkserverID) {
 	for _, id := range ids {
 		s := r.fleet.sessions[id]
 		r.fleet.Heartbeat(s, r.heartbeat(id, s.Sign))
-		s.inMargin = r.fleet.Since
+		s.crossing = time.Time{}
 	}
 }
 

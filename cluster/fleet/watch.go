@@ -14,9 +14,12 @@ import (
 // It sends a heartbeat every 500 ms.
 const silenceTimeout = 1500 * time.Millisecond
 
-// marginDelay is how long a copyset keeps its members after one has entered its margin. Drives of the same size
-// enter theirs together, but their heartbeats arrive one after another.
-const marginDelay = silenceTimeout
+// A copyset keeps its members for a while after one has entered or left its margin, because drives of the same size
+// do so together. They enter within a few heartbeats, and leave with their next checkpoints.
+const (
+	enteringTime = silenceTimeout
+	leavingTime  = 15 * time.Second
+)
 
 // Session is the state of a chunkserver's connection. Only a Fleet modifies it.
 type Session struct {
@@ -26,7 +29,7 @@ type Session struct {
 
 	unreachable map[chunk.ChunkserverID]time.Time  // peers that it cannot reach, and since when
 	since       time.Time                          // when it registered
-	inMargin    time.Time                          // when it last entered its margin
+	crossing    time.Time                          // until when it counts as entering or leaving its margin
 	lastContact time.Time                          // when its last message arrived
 	rival       chunk.Incarnation                  // the last process rejected as its duplicate
 	confirmed   map[chunk.CopysetID]chunk.Epoch    // configurations that it has confirmed
@@ -117,8 +120,11 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 		!slices.EqualFunc(sign.Reports, s.Sign.Reports, wire.Report.Equal)
 	before := s.Sign
 	s.Sign = sign
-	if spaceOf(&sign) == marginal && spaceOf(&before) < marginal {
-		s.inMargin = s.lastContact
+	switch was, is := spaceOf(&before), spaceOf(&sign); {
+	case was < marginal && is == marginal:
+		s.crossing = s.lastContact.Add(enteringTime)
+	case was >= marginal && is < marginal:
+		s.crossing = s.lastContact.Add(leavingTime)
 	}
 	if !slices.Equal(sign.Silent, before.Silent) {
 		s.miss(f.lastContact[s.Chunkserver.ID])
@@ -240,7 +246,7 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.incarnation, seen.catchesUp, seen.releasing = s.Chunkserver.Incarnation, s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
 	seen.noResyncSpace, seen.fitsWithoutHeadroom, seen.incomplete = s.Sign.Crowded, s.Sign.Cramped, s.Sign.Incomplete
 	seen.space, seen.needMargin = spaceOf(&s.Sign), s.Sign.NeedMargin
-	seen.entering = seen.space == marginal && now.Sub(s.inMargin) < marginDelay
+	seen.crossing = now.Before(s.crossing)
 	return seen
 }
 

@@ -110,7 +110,12 @@ func TestFullPoolStopsOneVolume(t *testing.T) {
 		}
 		v.discard("/log", 200*mib, 100*mib)
 		v.gone("/log", "s")
-		v.awaitPool("default", "to have space", inPlace)
+		v.awaitPool("default", "to have space", func(p client.Pool) bool {
+			if p.Degraded > 0 {
+				t.Fatal("the last drive to leave its margin has lost replicas")
+			}
+			return inPlace(p)
+		})
 		v.await("the trim to free space", func() bool { return v.used(0) < mib })
 		if again := v.grow("/log", 200*mib); again < end-4*mib {
 			t.Errorf("the log now ends at %d MiB, and ended at %d MiB before", again/mib, end/mib)
