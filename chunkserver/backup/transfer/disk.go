@@ -18,6 +18,9 @@ type Disk struct {
 	volume  string
 	size    int64
 	exact   bool // see ImportOptions
+
+	leftovers *leftovers // nil unless an import resumes
+	earlier   int64      // the size that the volume had then
 }
 
 // Size returns the size in bytes.
@@ -42,6 +45,11 @@ func (d *Disk) Allocated(ctx context.Context, off, n int64) ([]backup.Range, err
 
 // WriteAt stores p, which holds at most 32 MiB, at off.
 func (d *Disk) WriteAt(ctx context.Context, p []byte, off int64) error {
+	if d.leftovers != nil {
+		if present, err := d.leftovers.supply(ctx, p, off); err != nil || present {
+			return err
+		}
+	}
 	return d.device.write(ctx, p, off)
 }
 
@@ -60,6 +68,10 @@ func volumeSize(size int64, exact bool) uint64 {
 
 // Grow extends the volume to size bytes, rounded up like [ImportOptions.Size].
 func (d *Disk) Grow(ctx context.Context, size int64) error {
+	if wanted := int64(volumeSize(size, d.exact)); wanted <= d.earlier {
+		d.size = wanted
+		return nil
+	}
 	// The flush also proves that the reservation still holds, so the path is still this volume's.
 	if err := d.flush(ctx); err != nil {
 		return err

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -17,8 +18,8 @@ import (
 // volume is created under a temporary name and gets its path once it is marked. Clearing the mark is the
 // commit point.
 //
-// Unlike a restore, an import never resumes, because the input may have changed. Each run has a
-// reservation of its own, and deleting that of an earlier run fences it.
+// Each run has a reservation of its own, and deleting that of an earlier run fences it. A run that continues in the
+// volume of an earlier one reads its whole input again, because that may have changed (leftovers.go).
 
 // ImportOptions describes the volume that [Cluster.Import] creates.
 type ImportOptions struct {
@@ -42,8 +43,8 @@ type DataSizer interface {
 const importDevice = "import %d %s"
 
 // Import creates a volume and calls write to fill it. No other client can open the volume until write
-// has succeeded and the data is durable. After a failure Import deletes the volume. After a kill, the
-// next Import to that path on the same machine does.
+// has succeeded and the data is durable. After a failure Import deletes the volume. If it is killed, or stopped for
+// lack of space, the next Import to that path on the same machine continues in the volume or replaces it.
 func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk) error) error {
 	machine, err := os.Hostname()
 	if err != nil {
@@ -54,24 +55,20 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 	}
 	sum := sha256.Sum256([]byte(machine + "\n" + o.Volume))
 	job := importJob{Cluster: c, machine: machine, temp: beside(o.Volume, fmt.Sprintf("import-%x", sum[:16]))}
-	for _, volume := range []string{o.Volume, job.temp} {
-		if err := job.vacate(ctx, volume); err != nil {
-			return err
-		}
-	}
-	if err := job.measure(ctx, o); err != nil {
+	if err := job.vacate(ctx, o.Volume, o.fits); err != nil {
 		return err
 	}
-	request := client.CreateFileRequest{User: c.User, File: job.temp, Bytes: volumeSize(o.Size, o.Exact), PoolSet: o.Pool}
-	if err := send(ctx, c, c.API.CreateFile, request); err != nil {
+	if err := job.vacate(ctx, job.temp, never); err != nil {
 		return err
 	}
-	if err := job.fill(ctx, o, write); err != nil {
-		err = job.abort(ctx, err)
-		if job.stopped {
-			c.awaitFreedSpace(ctx, o.Pool) // or a repeated import would find the pool as full
-		}
+	if err := job.create(ctx, o); err != nil {
 		return err
+	}
+	switch err := job.fill(ctx, o, write); {
+	case job.stopped:
+		return fmt.Errorf("%w; %s keeps the data so far, and the repeated command continues there", err, o.Volume)
+	case err != nil:
+		return job.abort(ctx, err)
 	}
 	err = send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: job.reservation.UUID})
 	if err == nil {
@@ -91,6 +88,26 @@ type importJob struct {
 	reservation client.Reservation
 	bytes       uint64 // that it will write at most; 0 if unknown
 	stopped     bool   // the leader has stopped it for lack of space
+	earlier     int64  // the size of an earlier run's volume, in which this one continues; 0 if there is none
+}
+
+func never(client.FileInfo) bool { return false }
+
+// fits reports whether an import can continue in a volume. That of a stream grows with its input.
+func (o ImportOptions) fits(v client.FileInfo) bool {
+	return poolOf(v) == cmp.Or(o.Pool, defaultPool) && (o.Size == 0 && !o.Exact || v.FileLength == volumeSize(o.Size, o.Exact))
+}
+
+// create checks the space, and creates the volume under its temporary name, unless the import continues in one.
+func (job *importJob) create(ctx context.Context, o ImportOptions) error {
+	if job.earlier > 0 {
+		return nil
+	}
+	if err := job.measure(ctx, o); err != nil {
+		return err
+	}
+	request := client.CreateFileRequest{User: job.User, File: job.temp, Bytes: volumeSize(o.Size, o.Exact), PoolSet: o.Pool}
+	return send(ctx, job.Cluster, job.API.CreateFile, request)
 }
 
 // measure sets job.bytes, and checks that they fit. An exact count reads the whole image, so it is made only if
@@ -110,36 +127,64 @@ func (job *importJob) measure(ctx context.Context, o ImportOptions) (err error) 
 	return err
 }
 
-// fill reserves and marks the new volume, moves it to its path, and writes it.
-func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Disk) error) (err error) {
-	c := job.Cluster
+// reserve reserves and marks the volume, and moves a new one to its path.
+func (job *importJob) reserve(ctx context.Context, o ImportOptions) (err error) {
+	c, path := job.Cluster, job.temp
+	if job.earlier > 0 {
+		path = o.Volume
+	}
 	job.reservation, err = get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
-		User: c.User, File: job.temp, Machine: job.machine, Device: fmt.Sprintf(importDevice, os.Getpid(), uuid.NewString()),
+		User: c.User, File: path, Machine: job.machine, Device: fmt.Sprintf(importDevice, os.Getpid(), uuid.NewString()),
 		Purpose: fitName(fmt.Sprintf("the import of %+q", o.Source)), Mark: client.Restoring,
 	})
-	if err != nil {
+	if err != nil || job.earlier > 0 {
 		return err
 	}
 	if err := send(ctx, c, c.API.MarkFile, client.MarkFileRequest{User: c.User, UUID: job.reservation.UUID, Mark: client.Restoring}); err != nil {
 		return err
 	}
-	if err := send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: job.temp, Destination: o.Volume}); err != nil {
+	return send(ctx, c, c.API.Rename, client.RenameRequest{User: c.User, File: job.temp, Destination: o.Volume})
+}
+
+// fill reserves the volume and writes it.
+func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Disk) error) (err error) {
+	c := job.Cluster
+	if err := job.reserve(ctx, o); err != nil {
 		return err
+	}
+	if job.earlier > 0 && o.Data != nil {
+		if job.bytes, err = o.Data.DataSize(ctx, true); err != nil {
+			return err
+		}
 	}
 	if err := c.claimSpace(ctx, job.reservation, job.bytes); err != nil {
+		job.stopped = job.earlier > 0 && client.Refused(err, client.InvalidStatus)
 		return err
 	}
-	d := &Disk{cluster: c, device: c.openCopy(job.reservation), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact}
+	d := &Disk{cluster: c, device: c.openCopy(job.reservation), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact, earlier: job.earlier}
 	defer d.device.close(true)
 	if err := c.checkGateway(ctx, d.device, job.reservation); err != nil {
 		return err
 	}
+	if job.earlier > 0 {
+		if d.leftovers, err = findLeftovers(ctx, d, job.earlier); err != nil {
+			return err
+		}
+	}
 	if err := write(d); err != nil {
 		if cause := d.device.space.Err(); client.Refused(cause, client.InvalidStatus) { // qemu-img reports only that a write has failed
 			job.stopped = true
-			return fmt.Errorf("%w; a repeated import starts over", cause)
+			return cause
 		}
 		return err
+	}
+	if d.size < job.earlier {
+		return fmt.Errorf("the input is shorter than that of the interrupted import to %s: repeat the command", o.Volume)
+	}
+	if d.leftovers != nil {
+		if err := d.leftovers.clear(ctx); err != nil {
+			return err
+		}
 	}
 	return d.flush(ctx)
 }
@@ -161,7 +206,7 @@ func (job *importJob) abort(ctx context.Context, cause error) error {
 		}
 	}
 	if err == nil {
-		err = job.vacate(ctx, volume)
+		err = job.vacate(ctx, volume, never)
 	}
 	if err != nil {
 		return fmt.Errorf("%w; an incomplete volume remains, which repeating the command replaces: %v", cause, err)
@@ -176,9 +221,9 @@ func (job *importJob) release(ctx context.Context, r client.Reservation) error {
 	return send(ctx, job.Cluster, job.API.DeleteReservation, client.DeleteReservationRequest{User: job.User, UUID: r.UUID})
 }
 
-// vacate deletes the incomplete volume of an interrupted import. It returns an error if anything else
+// vacate deletes the incomplete volume of an interrupted import, unless that is reusable. It returns an error if anything else
 // is at the path.
-func (job *importJob) vacate(ctx context.Context, volume string) error {
+func (job *importJob) vacate(ctx context.Context, volume string, reusable func(client.FileInfo) bool) error {
 	c := job.Cluster
 	lookUp := func() (client.FileInfo, error) {
 		found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, File: volume})
@@ -200,9 +245,11 @@ func (job *importJob) vacate(ctx context.Context, volume string) error {
 		return err
 	}
 	exists := fmt.Errorf("%s already exists: import to another path", volume)
+	ours := false
 	for _, r := range reserved.Reservations {
 		switch {
 		case job.wasKilled(r):
+			ours = true
 			if err := job.release(ctx, r); err != nil {
 				return err
 			}
@@ -217,6 +264,10 @@ func (job *importJob) vacate(ctx context.Context, volume string) error {
 	}
 	if v.Mark != client.Restoring && volume != job.temp {
 		return exists
+	}
+	if ours && reusable(v) {
+		job.earlier = int64(v.FileLength)
+		return nil
 	}
 	return job.destroy(ctx, v)
 }

@@ -1,13 +1,9 @@
 package transfer
 
 import (
-	"cmp"
 	"context"
-	"slices"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
@@ -47,30 +43,4 @@ func (c *Cluster) openCopy(r client.Reservation) *device {
 		return granted.Bytes, err
 	})
 	return d
-}
-
-const (
-	// freeingStep is longer than the interval at which drives return the space of deleted data.
-	freeingStep    = 4 * time.Second
-	maxFreeingTime = time.Minute
-)
-
-// awaitFreedSpace waits while the free space of a pool grows.
-func (c *Cluster) awaitFreedSpace(ctx context.Context, pool string) {
-	ctx, cancel := context.WithTimeout(ctx, maxFreeingTime)
-	defer cancel()
-	free := func() uint64 {
-		found, _ := c.API.ListPools(ctx, client.ListPoolsRequest{}) // a failure ends the wait
-		if i := slices.IndexFunc(found.Pools, func(p client.Pool) bool { return p.Name == cmp.Or(pool, defaultPool) }); i >= 0 {
-			return found.Pools[i].Free
-		}
-		return 0
-	}
-	for before := free(); sleep.For(ctx, freeingStep) == nil; {
-		now := free()
-		if now <= before {
-			return
-		}
-		before = now
-	}
 }

@@ -1,9 +1,11 @@
 package transfer
 
 import (
+	"bytes"
 	"context"
 	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -20,13 +22,13 @@ func (s *site) limitSpace(planned, granted int64) {
 	left.Store(granted)
 	intercept := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
 		query := r.URL.Query()
-		bytes, _ := strconv.ParseInt(query.Get("Bytes"), 10, 64)
+		asked, _ := strconv.ParseInt(query.Get("Bytes"), 10, 64)
 		least, _ := strconv.ParseInt(query.Get("Least"), 10, 64)
 		reply := `{"Code": "-9", "Message": "File status invalid.", "Detail": "no room"}`
 		switch action := query.Get("Action"); {
 		case query.Get("Fill") == "true":
 			return next.RoundTrip(r)
-		case action == "PlanCopy" && bytes > planned:
+		case action == "PlanCopy" && asked > planned:
 		case action != "GrantCopy":
 			return next.RoundTrip(r)
 		case left.Add(-least) >= 0:
@@ -97,6 +99,8 @@ func testLackOfSpace(t *testing.T, a, b *site) {
 		}
 	}
 
+	testImportResumes(t, b)
+
 	a.write(db, 100, 4, 2)
 	a.backUp("/space")
 	b.limitSpace(4096, plenty)
@@ -110,5 +114,36 @@ func testLackOfSpace(t *testing.T, a, b *site) {
 	b.must(follow(b.Cluster))
 	if got, want := b.read(db), a.read(db); !maps.Equal(got, want) {
 		t.Errorf("after the resumed update, the volume has %v, want %v", got, want)
+	}
+}
+
+// A stopped import keeps its data. The next run writes only what differs, and leaves nothing of another input.
+func testImportResumes(t *testing.T, s *site) {
+	const volume, size = "/space/resumed", 4096
+	ctx := t.Context()
+	run := func(input blocks, halves ...int64) error {
+		return s.Import(ctx, ImportOptions{Volume: volume}, func(d *Disk) error {
+			for _, block := range slices.Sorted(maps.Keys(input)) {
+				if err := d.WriteAt(ctx, bytes.Repeat([]byte{input[block]}, size), block*size); err != nil {
+					return err
+				}
+			}
+			for _, block := range halves {
+				if err := d.WriteAt(ctx, make([]byte, size/2), block*size); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	s.limitSpace(0, 5*size)
+	if err := run(blocks{0: 1, 1: 1, 2: 1, 3: 1, 40000: 1, 40001: 1}); err == nil || !strings.Contains(err.Error(), "continues there") {
+		t.Fatalf("the first run returned %v", err)
+	}
+	s.limitSpace(0, 2*size+size/2)
+	changed := blocks{0: 1, 1: 2, 3: 1, 7: 2}
+	s.must(run(changed, 2))
+	if got := s.read(volume); !maps.Equal(got, changed) {
+		t.Errorf("the volume has %v, want %v", got, changed)
 	}
 }
