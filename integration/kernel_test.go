@@ -56,6 +56,7 @@ func testKernel(t *testing.T, suite string) {
 		options []string
 	}{
 		{"mounts", []string{"-m", "1536"}},
+		{"full", []string{"-m", "2560"}},
 		{"encryption", []string{"-m", "1536"}},
 		{"move", []string{"-m", "1024"}},
 		{"lvm", []string{"-m", "1024"}},
@@ -77,7 +78,7 @@ func testKernel(t *testing.T, suite string) {
 
 // buildGuest builds a virtual machine with the kernel of a Debian suite, and returns its directory.
 func buildGuest(t *testing.T, suite string) string {
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk", "pg_ctlcluster")
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
 	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary, "SUITE="+suite)
