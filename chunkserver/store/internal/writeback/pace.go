@@ -98,6 +98,9 @@ func (b *Buffer) writePaced(pace Pace, hurry chan struct{}) error {
 	}
 	var paused, lagging, hurried bool
 	period := pace.period(order)
+	if period > pace.Period { // Stretch has already made the steps long and rare
+		pace.MinBlocks = 0
+	}
 	step := time.NewTimer(period)
 	defer step.Stop()
 	pause := func() { // until the end of the step
