@@ -51,9 +51,14 @@ func (g *gauge) update(latency time.Duration) drive {
 	g.latency, g.slow = latency, hasReached(latency, slowFlush, g.slow)
 	if likeDisk := hasReached(latency, diskAccess, g.likeDisk); likeDisk != g.likeDisk {
 		// The drive may have changed, or only its load. Until it has been probed, the flush is the best guess.
-		g.likeDisk, g.probeAfter = likeDisk, 0
+		g.likeDisk = likeDisk
 		if !g.reads.measured {
 			g.reads = verdict{costly: likeDisk}
+		}
+		// A hard disk's flush crosses the threshold all the time, depending on the position of the platter.
+		// A probe for each crossing would cost a quarter of the commits, so the periodic ones must suffice.
+		if !g.reads.measured || !g.reads.costly {
+			g.probeAfter = 0
 		}
 	}
 	d := drive{latency: latency, slow: g.slow, seeks: g.medium == inventory.HardDisk}

@@ -131,6 +131,19 @@ func TestVerdictHasHysteresis(t *testing.T) {
 	}
 }
 
+func TestFlushOfHardDiskStartsNoProbes(t *testing.T) {
+	t.Parallel()
+	var g gauge
+	now := time.Now()
+	g.update(8 * time.Millisecond)
+	g.addProbe(now, platterReads)
+	for _, flush := range millis(2, 7, 3, 8) {
+		if d := g.update(flush); !d.seeks || g.wantsProbe(now.Add(probePeriod/2)) {
+			t.Fatalf("after a flush of %v: %+v, or a probe is due", flush, d)
+		}
+	}
+}
+
 // A drive whose probes prove nothing is soon probed no more often than any other.
 func TestUnclearProbesBackOff(t *testing.T) {
 	t.Parallel()
