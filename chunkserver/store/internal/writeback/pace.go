@@ -26,7 +26,7 @@ type Pace struct {
 	Stepped func(requests int, took time.Duration)
 }
 
-// maxSkips bounds the steps in a row that Pace.MinBlocks leaves out, so that an idle store ends its batch.
+// maxSkips bounds the steps in a row that Pace.MinBlocks leaves out, so that a batch ends however slowly the next one fills.
 const maxSkips = 250
 
 // quickStep is the duration of a limited step below which the limit doubles. The requests then
@@ -72,20 +72,26 @@ type progress struct {
 	size, written int
 	opened        int // the size of the open batch at the last step
 	skipped       int // steps since then
+	seen, quiet   int // the size of the open batch in the last period, and the periods for which it has not grown
 }
 
 // next returns the blocks of the next step, or 0 to skip it. The closed batch is written a quarter faster than the
 // open one fills. lagging means that Throttle waits for the step.
 func (p *progress) next(pace Pace, opened int, lagging bool) int {
 	want := opened*5/4 - p.written
+	p.quiet++
+	if opened > p.seen {
+		p.seen, p.quiet = opened, 0
+	}
 	if pace.MinBlocks > 0 && !lagging {
 		want = min(want, throttleRatio*(opened-p.opened)) // the backlog of a burst can wait until Throttle asks for it
-		if want < min(pace.MinBlocks, p.size-p.written) && p.skipped < maxSkips {
+		idle := p.quiet >= pace.MinBlocks                 // an idle store still writes one block per period, on average
+		if want < min(pace.MinBlocks, p.size-p.written) && p.skipped < maxSkips && !idle {
 			p.skipped++
 			return 0
 		}
 	}
-	p.opened, p.skipped = opened, 0
+	p.opened, p.skipped, p.quiet = opened, 0, 0
 	return max(want, pace.MinBlocks, 1)
 }
 

@@ -116,10 +116,15 @@ func TestSmallStepsAreGathered(t *testing.T) {
 		}
 		p.written += min(got, 128)
 	}
-	for range maxSkips {
+	for range pace.MinBlocks - 1 {
 		p.next(pace, 1040, false)
 	}
 	if got := p.next(pace, 1040, false); got != pace.MinBlocks {
 		t.Errorf("an idle store writes %d blocks, want %d", got, pace.MinBlocks)
+	}
+	for i := range maxSkips + 1 {
+		if got := p.next(pace, 1040+i/10, false); got > 0 != (i == maxSkips) {
+			t.Fatalf("beside a trickle of writes, step %d has %d blocks", i, got)
+		}
 	}
 }
