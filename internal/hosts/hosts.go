@@ -20,6 +20,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -254,7 +255,15 @@ func Expect(addresses ...string) {
 }
 
 // Listen listens on a TCP address. Like net.Listen, it prefers a name's IPv4 address.
-func Listen(address string) (net.Listener, error) {
+func Listen(address string) (net.Listener, error) { return listen(new(net.ListenConfig), address) }
+
+// ListenAbsent is like Listen, but the machine need not have the address yet. Network managers assign an
+// address only while its link is up.
+func ListenAbsent(address string) (net.Listener, error) {
+	return listen(&net.ListenConfig{Control: setOption(syscall.IPPROTO_IP, syscall.IP_FREEBIND, 1)}, address)
+}
+
+func listen(config *net.ListenConfig, address string) (net.Listener, error) {
 	if t, host, port := split(address); t != nil {
 		found, err := t.lookup(context.Background(), host)
 		if err != nil {
@@ -262,11 +271,14 @@ func Listen(address string) (net.Listener, error) {
 		}
 		address = net.JoinHostPort(found[max(0, slices.IndexFunc(found, netip.Addr.Is4))].String(), port)
 	}
-	return net.Listen("tcp", address)
+	return config.Listen(context.Background(), "tcp", address)
 }
 
 // Dial connects to a TCP address with d.
 func Dial(ctx context.Context, d *net.Dialer, address string) (net.Conn, error) {
+	if route, _ := ctx.Value(routeKey{}).(Route); route != nil {
+		return route(WithRoute(ctx, nil), d, address)
+	}
 	d = limitSegments(ctx, d)
 	t, host, port := split(address)
 	if t == nil {

@@ -23,12 +23,15 @@ func limitSegments(ctx context.Context, d *net.Dialer) *net.Dialer {
 		return d
 	}
 	limited := *d
-	limited.Control = func(_, _ string, raw syscall.RawConn) error {
+	limited.Control = setOption(syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, size)
+	return &limited
+}
+
+// setOption returns a Control function that sets a socket option.
+func setOption(level, name, value int) func(network, address string, raw syscall.RawConn) error {
+	return func(_, _ string, raw syscall.RawConn) error {
 		var failure error
-		err := raw.Control(func(fd uintptr) {
-			failure = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, size)
-		})
+		err := raw.Control(func(fd uintptr) { failure = syscall.SetsockoptInt(int(fd), level, name, value) })
 		return cmp.Or(err, failure)
 	}
-	return &limited
 }
