@@ -121,6 +121,9 @@ type Heartbeat struct {
 	// only if it uses the margin.
 	NeedMargin []chunk.CopysetID `json:",omitempty"`
 
+	// Isolated means that its machine is unreachable at its main address, and uses a storage network.
+	Isolated bool `json:",omitempty"`
+
 	// Links has the results of its network probes. No decision of the leader depends on them.
 	Links []meter.Link `json:",omitempty"`
 }

@@ -58,6 +58,7 @@ const (
 
 	isDraining
 	isInMaintenance
+	isIsolated
 	isOldVersion
 
 	isCut
@@ -89,6 +90,7 @@ var descriptions = map[condition]string{
 	isIncomplete:    "has lost index records",
 	isDraining:      "is draining",
 	isInMaintenance: "is in maintenance",
+	isIsolated:      "is unreachable at its main address",
 	isOldVersion:    "runs a version that knows no current members",
 	isCut:           "have not reached each other for 15 seconds",
 	isSevered:       "have not reached each other for so long that one is due to be replaced",
@@ -103,7 +105,7 @@ const (
 	// ofPairs are the conditions of two drives.
 	ofPairs = isCut | isSevered | sharesMachine
 	// ofRunning are the conditions that have no effect while the process is stopped.
-	ofRunning = ofSpace | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIncomplete | isOldVersion | isCut | isSevered
+	ofRunning = ofSpace | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIncomplete | isIsolated | isOldVersion | isCut | isSevered
 	// awaited are the conditions during which the leader may wait. A timer turns each into another condition,
 	// which has its own cases. The leader also waits for longer beside an older version.
 	awaited = isSilent | justFailed | isStalled | isOldVersion

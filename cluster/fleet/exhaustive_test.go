@@ -148,7 +148,7 @@ func (k *checker) play(c smallCase) (steps []chunk.Copyset, err error) {
 			return steps, veto(vetoes[0].Rule)
 		}
 		if !ok {
-			err = cmp.Or(r.checkResumed(c), r.checkMargins(c))
+			err = cmp.Or(r.checkResumed(c), r.checkMargins(c), r.checkPrimary(c))
 			break
 		}
 		steps = append(steps, next)
@@ -289,6 +289,16 @@ func (r *rig) checkMargins(c smallCase) error {
 		if m.State != chunk.InSync && usable {
 			return fmt.Errorf("drive %d is out because of its margin, although fewer than two members are outside theirs", id)
 		}
+	}
+	return nil
+}
+
+// checkPrimary returns an error if machines that have only the main network cannot reach the primary, although
+// they could reach another in-sync member. Any other fault may be a better reason to keep it.
+func (r *rig) checkPrimary(c smallCase) error {
+	reachable := func(m chunk.Member) bool { return !r.has(m.Chunkserver, isIsolated) }
+	if !c.has(^isIsolated) && r.has(r.config.Primary, isIsolated) && slices.ContainsFunc(InSync(r.config), reachable) {
+		return fmt.Errorf("drive %d stays primary, although it is unreachable at its main address", r.config.Primary)
 	}
 	return nil
 }

@@ -123,6 +123,8 @@ func (o *outlook) change(before, next chunk.Copyset, id chunk.ChunkserverID) str
 		return "is no longer primary, as it has a slow disk"
 	case next.Primary != id && before.Primary == id && o.chunkservers[id].maintenance:
 		return "is no longer primary, as it is in maintenance"
+	case next.Primary != id && before.Primary == id && o.chunkservers[id].isolated:
+		return "is no longer primary, as it is unreachable at its main address"
 	case next.Primary == id && next.Replicas != before.Replicas:
 		return fmt.Sprintf("leads a copyset whose replica count becomes %d", next.ReplicaCount())
 	}

@@ -48,7 +48,7 @@ func (o *outlook) faultFree(config chunk.Copyset) bool {
 	for _, m := range config.Members {
 		seen := o.chunkservers[m.Chunkserver]
 		unchanged := m.State == chunk.InSync && seen.standing == present && seen.incarnation == m.Incarnation && !o.behind[copyID{config.ID, m.Chunkserver}]
-		if !unchanged || len(seen.links) > 0 || seen.disk >= stalled || seen.speed != normal || seen.space >= marginal || seen.maintenance {
+		if !unchanged || len(seen.links) > 0 || seen.disk >= stalled || seen.speed != normal || seen.space >= marginal || seen.reluctance() > 0 {
 			return false
 		}
 	}
@@ -273,7 +273,7 @@ func (r *roster) rank(c choice) choiceRank {
 // rankPrimary ranks a member as the primary of config, whose primary so far was incumbent. Any in-sync member
 // qualifies, because it fetches missing entries from the others. Those need not reach each other.
 func (o *outlook) rankPrimary(incumbent chunk.ChunkserverID, config chunk.Copyset, m *member) [5]int {
-	return [...]int{o.missing(config, m.Chunkserver), count(m.maintenance), count(m.speed >= demoted), count(m.Chunkserver != incumbent), inheritance(config, m.Chunkserver)}
+	return [...]int{o.missing(config, m.Chunkserver), m.reluctance(), count(m.speed >= demoted), count(m.Chunkserver != incumbent), inheritance(config, m.Chunkserver)}
 }
 
 // missing returns a weighted count of the members from which a chunkserver is partitioned. One

@@ -63,6 +63,7 @@ type serverStatus struct {
 	draining    bool        // an operator is removing its replicas
 	removal     fsm.Removal // with draining, how far that may lower redundancy
 	maintenance bool        // its machine may stop at any moment, and is expected back
+	isolated    bool        // machines that have only the main network cannot reach it
 
 	crossing   bool    // it has just entered or left its margin; see enteringTime
 	releasing  bool    // it has just been told to drop a replica that does not fit
@@ -72,12 +73,15 @@ type serverStatus struct {
 	host, zone string // failure domains (see fsm.Chunkserver); empty if unknown
 }
 
+// reluctance is above 0 if a chunkserver should not be a primary, although its replicas are as good as any.
+func (s *serverStatus) reluctance() int { return 2*count(s.maintenance) + count(s.isolated) }
+
 func (s *serverStatus) equal(o *serverStatus) bool {
 	return s.standing == o.standing && maps.Equal(s.links, o.links) && s.disk == o.disk && s.speed == o.speed && s.trust == o.trust && s.space == o.space &&
 		s.incarnation == o.incarnation && s.catchesUp == o.catchesUp &&
 		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		slices.Equal(s.needMargin, o.needMargin) && slices.Equal(s.incomplete, o.incomplete) &&
-		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance &&
+		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance && s.isolated == o.isolated &&
 		s.crossing == o.crossing && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
 }
 

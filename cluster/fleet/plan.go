@@ -418,7 +418,7 @@ func (o *outlook) balancePrimaries(configs []chunk.Copyset) []chunk.Copyset {
 					if _, known := reached[m.Chunkserver]; known || m.State != chunk.InSync {
 						continue
 					}
-					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.maintenance || seen.trust >= laggedOften || seen.speed >= demoted || o.missing(config, m.Chunkserver) > 0 {
+					if seen := o.chunkservers[m.Chunkserver]; !seen.mayReceive() || seen.reluctance() > 0 || seen.trust >= laggedOften || seen.speed >= demoted || o.missing(config, m.Chunkserver) > 0 {
 						continue
 					}
 					reached[m.Chunkserver] = config

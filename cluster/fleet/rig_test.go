@@ -221,7 +221,7 @@ var (
 // heartbeat returns the heartbeat of a drive that follows last.
 func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartbeat {
 	beat := wire.Heartbeat{Used: 10 << 30, Free: 90 << 30, Full: r.has(id, isFull), Silent: last.Silent, Disk: last.Disk, Unreadable: intact}
-	beat.Margin = 512 << 20
+	beat.Margin, beat.Isolated = 512<<20, r.has(id, isIsolated)
 	if r.has(id, ofSpace) {
 		beat.Used, beat.Free = 99<<30, 1<<30
 	}

@@ -115,7 +115,7 @@ func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
 	if !f.Margins() {
 		sign.Margin, sign.NeedMargin = 0, nil
 	}
-	news = spaceOf(&sign) != spaceOf(&s.Sign) || !slices.Equal(sign.NeedMargin, s.Sign.NeedMargin) ||
+	news = spaceOf(&sign) != spaceOf(&s.Sign) || !slices.Equal(sign.NeedMargin, s.Sign.NeedMargin) || sign.Isolated != s.Sign.Isolated ||
 		!slices.Equal(sign.Silent, s.Sign.Silent) || !slices.Equal(sign.Crowded, s.Sign.Crowded) || !slices.Equal(sign.Cramped, s.Sign.Cramped) ||
 		!slices.EqualFunc(sign.Reports, s.Sign.Reports, wire.Report.Equal)
 	before := s.Sign
@@ -246,7 +246,7 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.incarnation, seen.catchesUp, seen.releasing = s.Chunkserver.Incarnation, s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
 	seen.noResyncSpace, seen.fitsWithoutHeadroom, seen.incomplete = s.Sign.Crowded, s.Sign.Cramped, s.Sign.Incomplete
 	seen.space, seen.needMargin = spaceOf(&s.Sign), s.Sign.NeedMargin
-	seen.crossing = now.Before(s.crossing)
+	seen.crossing, seen.isolated = now.Before(s.crossing), s.Sign.Isolated
 	return seen
 }
 
