@@ -21,19 +21,39 @@ const (
 
 // urgencyOf returns the urgency of a resync in a copyset.
 func urgencyOf(config *chunk.Copyset) urgency {
-	inSync := 0
-	for _, m := range config.Members {
-		if m.State == chunk.InSync {
-			inSync++
-		}
-	}
-	switch {
+	switch inSync := countInSync(config); {
 	case inSync >= config.ReplicaCount():
 		return rebalancing
 	case inSync > 1:
 		return degraded
 	}
 	return critical
+}
+
+func countInSync(config *chunk.Copyset) (n int) {
+	for _, m := range config.Members {
+		if m.State == chunk.InSync {
+			n++
+		}
+	}
+	return n
+}
+
+// networkPause returns how long a resync with a peer must pause after a transfer, because it has fallen back
+// to the main network. A resync that writes are waiting for never pauses.
+func (c *copyset) networkPause(with chunk.ChunkserverID, sent, received int) time.Duration {
+	s := c.server
+	if s.cfg.Paths == nil {
+		return 0
+	}
+	c.mu.Lock()
+	config := c.core.Config()
+	blocked := countInSync(&config) < config.WriteMinimum()
+	c.mu.Unlock()
+	if blocked {
+		return 0
+	}
+	return s.cfg.Paths.ResyncPause(s.addressOf(with), sent, received)
 }
 
 const (

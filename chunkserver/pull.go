@@ -8,9 +8,11 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/resync"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -26,6 +28,7 @@ func (p *pull) parts(ctx context.Context, t resync.Pull) error {
 	s := p.copyset.server
 	done := s.pace.pulling()
 	cost, sent, load := 0, 0, 0.0
+	var resume time.Time // when both machines' networks allow the next pull
 	req, err := p.outline(t)
 	for i := range req.Parts {
 		cost += compareCost * bits.OnesCount64(req.Parts[i].Has.Data)
@@ -34,13 +37,17 @@ func (p *pull) parts(ctx context.Context, t resync.Pull) error {
 		var reply wire.PulledAll
 		if reply, err = p.pullSome(ctx, &req); err == nil {
 			req.Parts, sent, load = req.Parts[reply.Parts:], sent+reply.Bytes, reply.Load
+			resume = time.Now().Add(max(reply.Pause, p.copyset.networkPause(p.primary, 0, reply.Bytes), time.Until(resume)))
 		}
 	}
 	done(cost + sent)
 	if err != nil || t.Again && sent == 0 {
 		return err
 	}
-	return s.pace.pulled(ctx, p.urgency, cost+sent, load)
+	if err := s.pace.pulled(ctx, p.urgency, cost+sent, load); err != nil {
+		return err
+	}
+	return sleep.For(ctx, time.Until(resume))
 }
 
 // outline returns the request for a task, which describes the local versions of its parts. Writes

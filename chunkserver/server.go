@@ -63,6 +63,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -91,9 +92,19 @@ type Config struct {
 	Medium    string         // see wire.Register
 	System    bool           // Dir is on the system's own file system
 	Dial      wire.Dialer    // default wire.DialTCP
+	Paths     Paths          // nil if the machine has only one network
 	Store     store.Options  // its Log defaults to this one
 	Log       *slog.Logger   // nil discards logs
 	Build     string         // program version, reported to the leader
+}
+
+// Paths describes a machine that has a storage network beside its main one. Config.Dial chooses between them.
+type Paths interface {
+	// Isolated reports whether the machine is unreachable at its main address.
+	Isolated() bool
+	// ResyncPause records the bytes of a resync with the chunkserver at an address, and returns how long
+	// the resync must pause to spare the main network.
+	ResyncPause(address string, sent, received int) time.Duration
 }
 
 // Server is one incarnation of a chunkserver.
@@ -350,6 +361,16 @@ func (s *Server) link(id chunk.ChunkserverID) *wire.Conn {
 		return p.conn
 	}
 	return nil
+}
+
+// addressOf returns the address of a peer, or "" if it is unknown.
+func (s *Server) addressOf(id chunk.ChunkserverID) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.peers[id]; p != nil {
+		return p.address
+	}
+	return ""
 }
 
 // connected returns the connections to all peers.

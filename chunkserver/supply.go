@@ -210,7 +210,7 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 		return wire.PulledAll{}, err
 	}
 	s.supplied.Add(uint64(reply.Bytes))
-	reply.Parts, reply.Load = len(copies), s.pace.clientLoad()
+	reply.Parts, reply.Load, reply.Pause = len(copies), s.pace.clientLoad(), c.networkPause(to, reply.Bytes, 0)
 	return reply, nil
 }
 

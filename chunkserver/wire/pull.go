@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/bits"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -38,6 +39,9 @@ type PulledAll struct {
 	Parts int     // number of leading parts that were sent on the stream; at least one
 	Bytes int     // of content in them
 	Load  float64 `json:",omitempty"` // how busy clients keep the primary, from 0 to 1
+
+	// Pause is how long the member must wait before its next pull, to spare the primary's network.
+	Pause time.Duration `json:",omitempty"`
 }
 
 const (
