@@ -121,6 +121,11 @@ func (m *machines) receive(ctx context.Context, from inventory.Sender, r invento
 	m.mu.Lock()
 	m.tracker.Receive(time.Now(), r)
 	m.mu.Unlock()
+	if r.Network != nil {
+		if orders.Peers, err = m.receiveNetwork(ctx, r); err != nil {
+			return orders, err
+		}
+	}
 	if !ordered {
 		return orders, nil
 	}
@@ -132,7 +137,34 @@ func (m *machines) receive(ctx context.Context, from inventory.Sender, r invento
 	if err != nil {
 		return orders, err
 	}
-	return v.Orders(r.Name), nil
+	jobs := v.Orders(r.Name)
+	orders.Forget, orders.Restart = jobs.Forget, jobs.Restart
+	return orders, nil
+}
+
+// receiveNetwork returns the peers for a node with storage addresses, and hands the leadership to its server if
+// that reaches more nodes. The handover cannot wait for run, which polls the unreachable server first: it must
+// happen before this leader takes the drives that it cannot reach for failed.
+func (m *machines) receiveNetwork(ctx context.Context, r inventory.Report) (peers []inventory.Peer, err error) {
+	better := false
+	err = m.node.ReadLocal(func(state *fsm.State) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		peers, better = m.tracker.Peers(time.Now(), state), m.tracker.ReachesMore(time.Now(), m.fleet, m.node.Self().ID, r)
+		return nil
+	})
+	if err != nil || !better {
+		return peers, err
+	}
+	v, err := m.view(false)
+	if err != nil || !v.MayLead(r.Name) {
+		return peers, err
+	}
+	m.log.Info("handing the leadership to a server that reaches more nodes", "to", r.Server)
+	if err := m.node.Transfer(ctx, r.Server); err != nil {
+		m.log.Debug("cannot hand over the leadership; retrying after the next report", "err", err)
+	}
+	return peers, nil
 }
 
 // pollServers updates the health of the metadata servers.

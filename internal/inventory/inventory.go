@@ -22,6 +22,8 @@ type Report struct {
 
 	// Outdated has the machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
+
+	Network *Network `json:",omitempty"` // nil unless it has storage addresses
 }
 
 // Drive is one drive of a node, whether its chunkserver runs or not.
@@ -83,6 +85,7 @@ const (
 type Orders struct {
 	Forget  []int  `json:",omitempty"` // numbers of the drives that the node must stop and record as removed
 	Restart string `json:",omitempty"` // the Process that must exit, so that its Manager restarts it
+	Peers   []Peer `json:",omitempty"` // all nodes, in each reply to a report with a Network
 }
 
 // Path is the route, on the API port of the leader, to which a node posts its Report. Another server

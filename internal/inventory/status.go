@@ -20,6 +20,7 @@ type NodeStatus struct {
 	Waiting                           string
 	Drives                            []DriveStatus
 	Unused                            []UnusedDevice
+	Network                           *Network
 }
 
 // DriveStatus is the state of a drive.

@@ -43,6 +43,8 @@ type Tracker struct {
 	Servers []Server // the metadata servers, as last polled
 
 	reports map[string]received // by node; bounded by the records in the metadata
+	peers   []inventory.Peer
+	listed  time.Time // when peers was built
 }
 
 // Server is the state of a metadata server.
@@ -72,6 +74,9 @@ func (t *Tracker) Check(now time.Time, state *fsm.State, f *fleet.Fleet, from in
 	known, _ := state.NodeRecord(r.Name)
 	if known.Reports && known.Address != r.Address && f.Silent(now, t.reports[r.Name].at) <= Silence {
 		return nil, refuse("the name %s belongs to the node at %s: give each node its own --id or --host", r.Name, known.Address)
+	}
+	if r.Network != nil && len(r.Network.Storage) > inventory.MaxStorageAddresses {
+		return nil, refuse("node %.64q reports %d storage addresses; the limit is %d", r.Name, len(r.Network.Storage), inventory.MaxStorageAddresses)
 	}
 	c := fsm.RecordNode{NodeInfo: fsm.NodeInfo{
 		Name: r.Name, Holder: from.Name, Host: r.Host, Address: r.Address, Version: r.Version,

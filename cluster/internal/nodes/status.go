@@ -26,7 +26,7 @@ func (v *View) Status() inventory.Status {
 		}
 		s.Retirable = s.State == "down" && v.accepts(inventory.Job{Kind: inventory.Retire, Name: n.Name, Dead: true})
 		if n.report != nil {
-			s.Outdated = n.report.Outdated
+			s.Outdated, s.Network = n.report.Outdated, n.report.Network
 		}
 		if n.report != nil && n.up {
 			s.Unused = n.report.Unused

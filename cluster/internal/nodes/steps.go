@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -62,12 +63,14 @@ func (v *View) staleMaintenance(n *node) bool {
 	return slices.ContainsFunc(n.drives, func(d *drive) bool { return d.cs != nil && d.cs.Maintenance != 0 })
 }
 
-// nextLeader returns a server other than the leader that no job is about to stop, or "".
+// nextLeader returns a server other than the leader that no job is about to stop, or "". It prefers one that
+// has the main network, because an isolated one would hand the leadership on.
 func (v *View) nextLeader() string {
-	n := v.find(func(n *node) bool {
+	eligible := func(n *node) bool {
 		s := n.server
 		return s != nil && s.Voter && s.Healthy && !s.Leader && v.dependable(n) && !n.retiring()
-	})
+	}
+	n := cmp.Or(v.find(func(n *node) bool { return eligible(n) && !n.isolated() }), v.find(eligible))
 	if n == nil {
 		return ""
 	}
