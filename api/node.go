@@ -81,6 +81,17 @@ func renderNode(n inventory.NodeStatus) client.Node {
 			Replayed: d.Replayed,
 		})
 	}
+	if network := n.Network; network != nil {
+		rendered.Isolated = network.Isolated
+		for _, a := range network.Storage {
+			rendered.StorageAddresses = append(rendered.StorageAddresses, a.String())
+		}
+		for _, p := range network.Paths {
+			rendered.Paths = append(rendered.Paths, client.Path{
+				Node: p.Node, Address: p.Address, State: client.PathState(p.State), Storage: p.Storage, Data: p.Data, Control: p.Control,
+			})
+		}
+	}
 	for _, d := range n.Unused {
 		rendered.Unused = append(rendered.Unused, client.UnusedDevice{Device: d.Device, Model: d.Model, Serial: d.Serial, Medium: d.Medium, Size: d.Size})
 	}

@@ -35,6 +35,7 @@ import (
 	"net"
 	"net/http"
 	"path"
+	"sync"
 	"time"
 
 	"github.com/julienschmidt/httprouter"
@@ -92,6 +93,10 @@ type Server struct {
 
 	// Dial connects to the leader's API, to forward requests. Nil uses Identity's dialer.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+
+	// Peers, if not nil, is a second listener for Run, which closes it. With TLS, it admits only callers that
+	// have the certificate of a role.
+	Peers net.Listener
 
 	// Metrics is the registry served at /metrics; nil creates an empty one. The server registers
 	// its request metrics in it, so each call of Run, Handler or Administration needs its own.
@@ -168,11 +173,24 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	if s.Identity != nil {
 		l = tls.NewListener(l, s.Identity.Meet())
 	}
+	var peers sync.WaitGroup
+	defer peers.Wait()
+	if s.Peers != nil {
+		peers.Go(func() { _ = server.Serve(s.peerListener()) }) // ends with the shutdown
+	}
 	err := server.Serve(l)
 	if stop() { // it failed before ctx ended
 		return fmt.Errorf("serve API: %w", errors.Join(err, service.drain(server)))
 	}
 	return <-drained
+}
+
+func (s *Server) peerListener() net.Listener {
+	l := limitConns(s.Peers, cmp.Or(s.MaxConns, defaultMaxConns))
+	if s.Identity == nil {
+		return l
+	}
+	return tls.NewListener(l, s.Identity.Accept(identity.Server, identity.Chunkserver, identity.Gateway))
 }
 
 // drain shuts server down after its requests in flight have finished.

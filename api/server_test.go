@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/memnet"
 	"go.uber.org/goleak"
@@ -58,6 +59,31 @@ func runOn(t *testing.T, s *Server, l net.Listener) *running {
 func (r *running) wait() {
 	err := <-r.done
 	r.done <- err
+}
+
+func TestPeersListenerAdmitsOnlyRoles(t *testing.T) {
+	t.Parallel()
+	ca := newAuthority(t)
+	peers, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	run(t, &Server{Metadata: &member{}, Identity: ca.server(t), Peers: peers})
+	for role, admitted := range map[identity.Role]bool{identity.Server: true, identity.Gateway: true, identity.Admin: false} {
+		id, err := identity.Open(ca.issue(t, role, "caller"), slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := newPeers(id, nil)
+		response, err := c.Get("http://" + peers.Addr().String() + "/healthz")
+		if err == nil {
+			response.Body.Close()
+		}
+		c.CloseIdleConnections()
+		if err == nil != admitted {
+			t.Errorf("a certificate with the role %s: %v", role, err)
+		}
+	}
 }
 
 func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {

@@ -120,7 +120,32 @@ type Node struct {
 
 	// Outdated has its machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
+
+	// The remaining fields are empty unless it is up and has storage addresses.
+	StorageAddresses []string `json:",omitempty"`
+	Isolated         bool     `json:",omitempty"` // it is unreachable at its main address, or was so recently
+	Paths            []Path   `json:",omitempty"` // to the other nodes with storage addresses that answer on any path
 }
+
+// Path is the way from a node to one address of another. A storage address that the node has never reached has none.
+type Path struct {
+	Node    string // the other one
+	Address string // its host on this path
+	State   PathState
+	Storage bool `json:",omitempty"` // that is a storage address, and not its main one
+	Data    bool `json:",omitempty"` // the connections to its drives use this path
+	Control bool `json:",omitempty"` // the connections to its metadata server use this path
+}
+
+// PathState is the state of a path.
+type PathState string
+
+// The states of a path.
+const (
+	PathUp         PathState = "up"
+	PathFailed     PathState = "failed"
+	PathRecovering PathState = "recovering" // it works again, but has not been stable for long enough
+)
 
 // UnusedDevice is a block device that could become a drive. Its node has not read it, so it may hold data.
 type UnusedDevice struct {

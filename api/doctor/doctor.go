@@ -22,6 +22,7 @@ type check struct {
 var checks = []check{
 	{"leader", checkLeader},
 	{"certificates", checkCertificates},
+	{"paths", checkPaths},
 	{"links", checkLinks},
 	{"nodes", checkNodes},
 	{"drives", checkDrives},

@@ -132,7 +132,7 @@ func (s survey) lossy() []link {
 // slow returns the links of the nodes whose connection to the network is slow.
 func (s survey) slow() (links []link) {
 	for _, n := range s.Nodes.Nodes {
-		if n.Up && s.isSlow(n.Name) {
+		if n.Up && s.isSlow(n.Name) && !onFallback(n) { // checkPaths has named the cause
 			links = append(links, s.byNode[n.Name]...)
 		}
 	}

@@ -43,6 +43,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a hung drive":      func(e *Evidence) { e.Fleet.Chunkservers[0].Hung = 9e6 },
 	"an empty restore":  func(e *Evidence) { e.Pool.Copysets = []client.Copyset{{}} },
 	"a wrong MTU":       func(e *Evidence) { e.Fleet.Chunkservers[0].Links = []client.Link{{To: 2, Stalls: minStalls}} },
+	"a pulled cable":    func(e *Evidence) { e.Nodes.Nodes[0].Paths = []client.Path{{Node: "m2", State: client.PathFailed}} },
 
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
 	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },

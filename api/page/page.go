@@ -177,6 +177,7 @@ func parse() map[string]*template.Template {
 		"period":    period,
 		"every":     func(seconds uint64) string { return strings.TrimPrefix(period(seconds), "1 ") },
 		"pool":      poolOf,
+		"paths":     overview.Paths,
 		"share":     percent.Of,
 		"device":    describeDevice,
 		"temporary": temporary,
