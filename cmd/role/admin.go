@@ -95,11 +95,11 @@ func (a *admin) serveMetrics(r *prometheus.Registry) {
 }
 
 // expose also serves metrics at a TCP address, unless the address is zero.
-func (a *admin) expose(at address.HostPort, id *identity.Identity) error {
+func (a *admin) expose(on network, at address.HostPort, id *identity.Identity) error {
 	if at == (address.HostPort{}) {
 		return nil
 	}
-	l, err := listen(at)
+	l, err := on.listen(at)
 	if err == nil {
 		a.metrics = id.Listen(l, identity.User, identity.Admin)
 	}

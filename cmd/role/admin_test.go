@@ -123,7 +123,7 @@ func TestMetricsPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := a.expose(address.Loopback(0), nil); err != nil {
+	if err := a.expose(sockets{}, address.Loopback(0), nil); err != nil {
 		t.Fatal(err)
 	}
 	a.serveMetrics(roleRegistry("gateway", "", func(figures) {}))

@@ -38,7 +38,7 @@ func (n *Node) checkInPeriodically(ctx context.Context) {
 			continue
 		}
 		n.renewExpired()
-		reply, err := enroll.CheckIn(ctx, n.Identity, address.Texts(n.servers()))
+		reply, err := enroll.CheckIn(n.network().onPaths(ctx), n.Identity, address.Texts(n.servers()))
 		switch {
 		case err == nil:
 			logged = time.Time{}

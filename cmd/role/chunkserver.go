@@ -104,18 +104,21 @@ func (c *Chunkserver) open() (err error) {
 		return err
 	}
 	at := locationOf(c.Dir)
-	c.server, err = chunkserver.New(chunkserver.Config{
+	config := chunkserver.Config{
 		Dir: c.Dir, Servers: address.Controls(c.Servers), Listeners: listeners, Address: c.Listen.String(), Host: c.Host, Zone: c.Zone, Class: c.Class,
 		Dial: c.network.dialer(c.Identity, identity.Server, identity.Chunkserver), Store: c.Store, Log: log, Build: c.Version, System: at.System, Medium: at.Medium(),
-	})
-	if err != nil {
+	}
+	if paths := c.node.network().paths; paths != nil {
+		config.Paths = paths
+	}
+	if c.server, err = chunkserver.New(config); err != nil {
 		hangUp(listeners...)
 		return err
 	}
 	if c.admin, err = c.network.openAdmin(c.Dir, log); err != nil {
 		return err
 	}
-	return c.admin.expose(c.Metrics, c.Identity)
+	return c.admin.expose(c.network, c.Metrics, c.Identity)
 }
 
 // serve is like serveOnce, but opens the store again if that rebuilds its corrupt database.

@@ -91,7 +91,7 @@ func (g *Gateway) open() (err error) {
 	if g.admin, err = openAdmin(g.Dir, g.log); err != nil {
 		return err
 	}
-	if err := g.admin.expose(g.Metrics, g.Identity); err != nil {
+	if err := g.admin.expose(g.node.network(), g.Metrics, g.Identity); err != nil {
 		return err
 	}
 	name, err := gatewayID(g.Dir)
@@ -101,7 +101,7 @@ func (g *Gateway) open() (err error) {
 	if g.node != nil {
 		g.node.gatewayID.Store(&name)
 	}
-	if g.tcp, err = listen(g.NBD); err != nil {
+	if g.tcp, err = g.node.network().listen(g.NBD); err != nil {
 		return err
 	}
 	if g.unix, err = local.ListenAt(cmp.Or(g.Socket, filepath.Join(g.Dir, "nbd.sock"))); err != nil {
@@ -114,7 +114,7 @@ func (g *Gateway) open() (err error) {
 	}
 	config := volume.Config{
 		Servers: address.Controls(g.Servers), Gateway: name, Run: uuid.NewString(), Build: g.Version, Log: g.log,
-		Dial: g.Identity.Dialer(identity.Server, identity.Chunkserver), Near: g.near,
+		Dial: g.node.network().dialer(g.Identity, identity.Server, identity.Chunkserver), Near: g.near,
 	}
 	if g.node != nil {
 		config.Local, config.Secondary, config.Deposit = g.node.localServer, g.node.localSecondary, g.node.deposit

@@ -33,11 +33,11 @@ func listen(at address.HostPort) (net.Listener, error) {
 }
 
 // checkHost returns an error if this machine cannot listen on the host that a node's flag names.
-func checkHost(flag, host string) error {
+func (s sockets) checkHost(flag, host string) error {
 	if host == "" {
 		return nil
 	}
-	l, err := listen(address.HostPort{Host: host})
+	l, err := s.listen(address.HostPort{Host: host})
 	if err != nil {
 		return fmt.Errorf("this machine cannot listen on %s: correct %s in the node's flags, which /etc/localsnap/node.conf stores: %w", host, flag, err)
 	}
@@ -62,12 +62,12 @@ func bindAddress(at address.HostPort, allAddresses bool) address.HostPort {
 // listenForPeers listens for gateways and other chunkservers. Local peers use a Unix socket,
 // which is opened and closed before the TCP port. So a chunkserver that starts while its
 // predecessor stops never finds the port free but the socket taken.
-func listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
+func (s sockets) listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
 	near, failed := local.Listen(at.String())
 	if failed == nil {
 		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway))
 	}
-	far, err := listen(bindAddress(at, allAddresses))
+	far, err := s.listenOnPaths(bindAddress(at, allAddresses))
 	if err != nil {
 		if failed == nil {
 			near.Close()

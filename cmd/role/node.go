@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"sync"
@@ -21,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
@@ -61,6 +63,10 @@ type Node struct {
 	Host    string           // see Chunkserver
 	Version string
 
+	// StorageAddresses are the machine's addresses on a second network, which replication prefers. They need
+	// Address. localsnap node set overrides them until they change.
+	StorageAddresses []netip.Addr
+
 	// Manager names what starts the process again when it exits, such as "systemd". If it is set, Run
 	// returns nil when a rolling restart reaches the node.
 	Manager string
@@ -87,6 +93,7 @@ type Node struct {
 
 	log     *slog.Logger
 	local   sync.Map // *chunkserver.Server of each running chunkserver, by address
+	paths   *netpath.Table
 	drives  driveSet
 	metrics nodeMetrics
 
@@ -108,6 +115,8 @@ func (n *Node) Validate() error {
 		return errors.New("a node needs at least one role")
 	case n.Server == nil && n.Bootstrap:
 		return errors.New("only a node with a metadata server can create a cluster")
+	case len(n.StorageAddresses) > 0 && !n.Address.Reachable():
+		return errors.New("a node with storage addresses needs a main address")
 	case n.Server == nil && len(n.Servers) == 0:
 		return errors.New("a node without a metadata server needs the addresses of the servers")
 	}
@@ -129,7 +138,7 @@ func (n *Node) CheckHosts() error {
 	if n.Gateway == nil {
 		return nil
 	}
-	return cmp.Or(checkHost("--nbd-host", n.Gateway.NBD.Host), checkHost("--metrics", n.Gateway.Metrics.Host))
+	return cmp.Or(n.network().checkHost("--nbd-host", n.Gateway.NBD.Host), n.network().checkHost("--metrics", n.Gateway.Metrics.Host))
 }
 
 // Init creates a new cluster in the server's directory without serving, so that Run needs no
@@ -151,10 +160,11 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	if err := n.Validate(); err != nil {
 		return err
 	}
+	n.log = logger(n.Log, "node", n.Dir)
+	n.paths = netpath.Open(netpath.Config{Dir: n.Dir, Address: n.Address, Flag: n.StorageAddresses, Identity: n.Identity, Log: n.log})
 	if err := n.CheckHosts(); err != nil { // before any role makes the node seem to be up
 		return err
 	}
-	n.log = logger(n.Log, "node", n.Dir)
 	_, err = os.Stat(filepath.Join(n.Dir, LockFile))
 	ranBefore := !errors.Is(err, fs.ErrNotExist)
 	dir, err := Claim(n.Dir)
@@ -162,6 +172,8 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Release()) }()
+	n.paths.Start() // before the roles dial
+	defer n.paths.Close()
 	planned, err := n.drives.open(ctx, n, ranBefore)
 	if err != nil {
 		return err
@@ -173,6 +185,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	server := n.serverSupervisor()
 	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server) }))
 	n.serveDrives(admin.mux)
+	admin.mux.Handle(netpath.Route, n.paths)
 	n.loadServers()
 	n.renewExpired()
 	admin.mux.Handle(pathAPI, n.relay())
@@ -233,7 +246,7 @@ func (n *Node) serverSupervisor() *supervisor {
 func (n *Node) runServer(ctx context.Context, a attempt) error {
 	s := *n.Server
 	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, a.ready, a.joined
-	s.machine = n
+	s.machine, s.network = n, n.network()
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
 		if err := n.awaitCluster(ctx, &s); err != nil {
@@ -266,7 +279,7 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, a attempt) err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.Identity, c.Log, c.Servers = n.Identity, n.Log, n.servers()
-	c.node = n
+	c.node, c.network = n, n.network()
 	c.Ready = func() {
 		n.local.Store(c.Listen.String(), c.server)
 		a.ready()

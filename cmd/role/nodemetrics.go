@@ -74,7 +74,7 @@ func (n *Node) serveMetrics(ctx context.Context) {
 	mux.HandleFunc("/metrics", n.writeMetrics)
 	delays := backoff.Delays{Min: time.Second, Max: time.Minute}
 	for logged := ""; ; {
-		l, err := listen(bindAddress(n.Metrics, n.AllAddresses))
+		l, err := n.network().listen(bindAddress(n.Metrics, n.AllAddresses))
 		if err == nil {
 			n.metrics.listening.Store(true)
 			err = (&admin{log: n.log}).serve(ctx, n.Identity.Listen(l, identity.User, identity.Admin), mux)

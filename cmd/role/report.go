@@ -19,7 +19,6 @@ import (
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/internal/inventory"
@@ -32,7 +31,7 @@ const (
 	// reportTimeout bounds one report, so that a dead server cannot make the node seem dead.
 	reportTimeout = 1500 * time.Millisecond
 	// maxOrders is the size limit of the reply to a report, in bytes.
-	maxOrders = 64 << 10
+	maxOrders = 1 << 20
 	// pathAPI is the route of the API's actions.
 	pathAPI = "/SnapshotCloneService"
 )
@@ -57,6 +56,7 @@ func (n *Node) describe(process string) inventory.Report {
 	if n.Server != nil {
 		r.Server = n.Server.ID
 	}
+	r.Network = n.paths.Report()
 	if id := n.gatewayID.Load(); id != nil {
 		r.Gateway = *id
 	}
@@ -86,9 +86,10 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 	}
 	r, process := reporter{Node: n, transport: api.Speak(n.name(), n.Identity)}, uuid.NewString()
 	defer (&http.Client{Transport: r.transport}).CloseIdleConnections()
-	for pause := time.Duration(0); sleep.For(ctx, pause) == nil; {
+	for pause := time.Duration(0); n.awaitReport(ctx, pause); {
 		report := n.describe(process)
-		orders, err := r.send(ctx, report)
+		orders, err := r.send(n.network().onPaths(ctx), report)
+		n.paths.Learn(orders.Peers)
 		pause = reportPeriod
 		switch {
 		case errors.Is(err, errNoLeader):
@@ -109,6 +110,16 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 		}
 	}
 	return false
+}
+
+// awaitReport waits for a pause, or until a path has changed. It returns false if ctx has ended.
+func (n *Node) awaitReport(ctx context.Context, pause time.Duration) bool {
+	select {
+	case <-time.After(pause):
+	case <-n.paths.Changed():
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
 }
 
 // errNoLeader means that a report has not reached the leader, and that another server may do better.
@@ -170,15 +181,18 @@ func (r *reporter) logRefusal(body []byte) {
 // server, it may call only ListNodes, RemoveDrive, CheckErase and CheckAdopt.
 func (n *Node) leader() *client.Client {
 	c := client.New(address.Texts(n.servers())...)
-	c.HTTP.Transport = closing{api.Speak(n.name(), n.Identity)}
+	c.HTTP.Transport = closing{api.Speak(n.name(), n.Identity), n.network()}
 	return c
 }
 
 // closing is a transport that retains no connection, so that its user needs no cleanup.
-type closing struct{ http.RoundTripper }
+type closing struct {
+	http.RoundTripper
+	on sockets
+}
 
 func (t closing) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context())
+	r = r.Clone(t.on.onPaths(r.Context()))
 	r.Close = true
 	return t.RoundTripper.RoundTrip(r)
 }
@@ -188,7 +202,7 @@ func (t closing) RoundTrip(r *http.Request) (*http.Response, error) {
 func (n *Node) relay() http.Handler {
 	var current atomic.Uint32
 	return &httputil.ReverseProxy{
-		Transport: closing{api.Speak(n.name(), n.Identity)},
+		Transport: closing{api.Speak(n.name(), n.Identity), n.network()},
 		Rewrite: func(r *httputil.ProxyRequest) {
 			servers := n.servers()
 			r.SetURL(&url.URL{Scheme: "http", Host: servers[int(current.Load())%len(servers)].String()})

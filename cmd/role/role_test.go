@@ -57,7 +57,7 @@ func TestListenForPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, way := range []string{"tcp", "unix"} {
-		listeners, err := listenForPeers(at, false, nil, slog.New(slog.DiscardHandler))
+		listeners, err := sockets{}.listenForPeers(at, false, nil, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -117,10 +117,10 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	warnOfLoopback(s.log, self.At.HostPort, s.api)
-	if s.control, err = s.network.listen(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
+	if s.control, err = s.network.listenOnPaths(bindAddress(self.At.Control(), s.AllAddresses)); err != nil {
 		return err
 	}
-	raft, err := s.network.listen(bindAddress(self.At.Raft(), s.AllAddresses))
+	raft, err := s.network.listenOnPaths(bindAddress(self.At.Raft(), s.AllAddresses))
 	if err != nil {
 		return err
 	}
@@ -197,6 +197,9 @@ func (s *Server) serve(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
+		if paths := s.machine.network().paths; paths != nil {
+			users.Peers = paths.Redirected(s.machine.Address.Port)
+		}
 		users.Targets = serveTargets(clientOfHandler(administration))
 		defer s.machine.publish(roleMetrics{visible: users.MetricsFor, process: true})()
 		return users.Run(ctx, s.api)

@@ -94,6 +94,8 @@ type memory struct{}
 
 func (memory) listen(at address.HostPort) (net.Listener, error) { return memnet.ListenAt(at.String()) }
 
+func (m memory) listenOnPaths(at address.HostPort) (net.Listener, error) { return m.listen(at) }
+
 func (m memory) listenForPeers(at address.HostPort, _ bool, _ *identity.Identity, _ *slog.Logger) ([]net.Listener, error) {
 	l, err := m.listen(at)
 	return []net.Listener{l}, err
