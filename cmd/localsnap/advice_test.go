@@ -97,6 +97,8 @@ func TestDoctorAdviceWorks(t *testing.T) {
 
 	// The advice for nodes is only parsed here. TestAdviceForNodes in package integration follows it.
 	o.follow("localsnap drive list")
+	o.follow("localsnap node list")
+	o.run(append(o.cover("localsnap node set --storage-address ADDRESS")[:2], "--help")...) // package nemesis runs it
 	for _, command := range []string{
 		"localsnap drive remove %s", "localsnap drive remove %s --cancel", "localsnap node maintenance %s --end", "localsnap node retire %s --dead",
 		"localsnap node retire %s --cancel", "localsnap node token %s --replace --address ADDRESS", "localsnap node join",

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -85,6 +87,9 @@ func (c *nodeJoin) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	if n.Storage == nil {
+		n.Storage = token.Storage
+	}
 	return n.Join(ctx, token, c.Replace)
 }
 
@@ -93,6 +98,7 @@ const maxTokenLife = 7 * 24 * time.Hour
 
 type nodeToken struct {
 	machineProfile `embed:""`
+	storageNetwork `embed:""`
 	Replace        bool          `help:"The new machine replaces the dead node of this name, which its join retires."`
 	Expires        time.Duration `default:"1h" placeholder:"DURATION" help:"Lifetime of the token, at most 7 days. Default: ${default}."`
 	access         `embed:""`
@@ -113,7 +119,11 @@ func (c *nodeToken) Validate() error {
 }
 
 func (c *nodeToken) Run(ctx context.Context, a *access) error {
-	if err := c.profile().Check(); err != nil {
+	storage, err := c.addresses()
+	if err := cmp.Or(err, c.profile().Check()); err != nil {
+		return usage("localsnap node token", err.Error())
+	}
+	if err := netpath.Check(address.HostPort{Host: c.Address[0]}, storage, true); err != nil {
 		return usage("localsnap node token", err.Error())
 	}
 	servers := address.Texts(a.Servers)
@@ -121,7 +131,7 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 		servers = []string{"localhost"}
 	}
 	invite := func(ctx context.Context, r client.CreateJoinTokenRequest) (string, error) {
-		return enroll.Invite(ctx, a.api, servers, r)
+		return enroll.Invite(ctx, a.api, servers, r, storage...)
 	}
 	token, err := get(ctx, a, invite, client.CreateJoinTokenRequest{
 		Name: c.Name, Roles: strings.Join(c.Role, ","), Address: c.Address, Seconds: uint64(c.Expires / time.Second), Replace: c.Replace,

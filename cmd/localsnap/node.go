@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -24,6 +25,7 @@ type nodeCmd struct {
 	Init        nodeInit        `cmd:"" help:"Create a cluster with this machine as its first node."`
 	Token       nodeToken       `cmd:"" help:"Create and print a join token for another machine." example:"m2 --address 10.0.0.2"`
 	Join        nodeJoin        `cmd:"" help:"Add this machine to a cluster with a join token."`
+	Set         nodeSet         `cmd:"" help:"Give this machine's node addresses on a storage network, or drop them."`
 	List        nodeList        `cmd:"" help:"List the nodes with their state, and unused join tokens." example:""`
 	Maintenance nodeMaintenance `cmd:"" help:"Prepare a node for a shutdown, and postpone the rebuild of its replicas."`
 	Retire      nodeRetire      `cmd:"" help:"Remove a node with its drives, server and certificate."`
@@ -72,6 +74,7 @@ type nodeServe struct {
 	network     `embed:""`
 	LogLevel    slog.Level `default:"info" help:"Minimum log level: debug, info, warn or error."`
 
+	storageNetwork      `embed:""`
 	serverSettings      `embed:""`
 	chunkserverSettings `embed:""`
 	gatewaySettings     `embed:""`
@@ -122,6 +125,7 @@ func (c *nodeServe) role() *role.Node {
 	n := &role.Node{Dir: filepath.Join(c.Data, "node"), Servers: c.Servers, Bootstrap: c.Bootstrap}
 	n.Address, n.Host, n.Version, n.Manager = c.api(), c.Host, version, os.Getenv("LOCALSNAP_MANAGER")
 	n.Metrics = c.allMetrics()
+	n.StorageAddresses, _ = c.addresses() // see Validate
 	if c.has(identity.Server) {
 		s := c.server()
 		s.ID, s.Dir = c.ID, filepath.Join(c.Data, "server")
@@ -162,6 +166,10 @@ func (c *nodeServe) Validate() error {
 		return fmt.Errorf("other machines cannot reach %s: --address must name this machine, and --port be from 1 to %d", c.api(), 65535-chunkserverOffset-len(c.Disk))
 	case c.Metrics.Port+1+len(c.Disk) > 65535:
 		return fmt.Errorf("--metrics needs %d consecutive ports", 2+len(c.Disk))
+	}
+	storage, err := c.addresses()
+	if err := cmp.Or(err, netpath.Check(c.api(), storage, c.TLS != "")); err != nil {
+		return err
 	}
 	n := c.role()
 	dirs := make(map[string]bool)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 )
@@ -22,7 +23,7 @@ type nodeList struct {
 func (*nodeList) Help() string {
 	return `STATE is that of the machine's certificate: "invited" while its join token is unused, and "-" if it has not joined with
 a token. UNTIL is when that token or certificate expires. STATUS is up, down, maintenance, restarting, retiring or retired.
-Separate roles are grouped by their host.`
+Separate roles are grouped by their host. With a storage network, PATHS says which network the node's connections use.`
 }
 
 // A listedNode is a line of localsnap node list.
@@ -41,8 +42,13 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	list := listNodes(machines.Machines, nodes)
+	header := "NAME\tSTATE\tROLES\tADDRESSES\tUNTIL\tVERSION\tSTATUS"
+	twoNetworks := slices.ContainsFunc(nodes.Nodes, func(n client.Node) bool { return len(n.StorageAddresses) > 0 })
+	if twoNetworks {
+		header += "\tSTORAGE\tPATHS"
+	}
 	return a.show(list, func(w io.Writer) error {
-		return table(w, "NAME\tSTATE\tROLES\tADDRESSES\tUNTIL\tVERSION\tSTATUS", len(list), func(i int) row {
+		return table(w, header, len(list), func(i int) row {
 			m, until, version, status := list[i], "-", "-", "-"
 			if m.Expires != 0 {
 				until = timeText(m.Expires)
@@ -50,7 +56,12 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 			if m.Node != nil {
 				version, status = cmp.Or(m.Node.Version, "-"), nodeStatus(m.Node)
 			}
-			return row{m.Name, cmp.Or(m.State, "-"), cmp.Or(strings.Join(m.Roles, ","), "-"), strings.Join(m.Addresses, ","), until, version, status}
+			line := row{m.Name, cmp.Or(m.State, "-"), cmp.Or(strings.Join(m.Roles, ","), "-"), strings.Join(m.Addresses, ","), until, version, status}
+			if !twoNetworks {
+				return line
+			}
+			n := cmp.Or(m.Node, new(client.Node))
+			return append(line, cmp.Or(strings.Join(n.StorageAddresses, ","), "-"), cmp.Or(overview.Paths(*n), "-"))
 		})
 	})
 }

@@ -15,16 +15,21 @@ import (
 
 // nodeSetup holds the flags that node init and node join share.
 type nodeSetup struct {
-	ConfigDir string   `env:"LOCALSNAP_CONFIG_DIR" default:"/etc/localsnap" placeholder:"DIR" help:"Directory for node.conf and the certificate directory tls. Default: ${default} (env ${env})."`
-	DataDir   string   `env:"LOCALSNAP_DATA_DIR" default:"/var/lib/localsnap" placeholder:"DIR" help:"The node's --data directory. Default: ${default} (env ${env})."`
-	Drive     []string `sep:"none" placeholder:"DEVICE|DIR" help:"Blank device or empty directory for the node's data; see localsnap drive add. Repeat for each. Default: the directory chunkserver in --data-dir."`
-	wiping    `embed:""`
-	NoStart   bool     `help:"Do not enable and start localsnap-node.service."`
-	Flags     []string `arg:"" optional:"" name:"node-flags" help:"After --, flags of localsnap node serve to store in node.conf."`
+	ConfigDir      string   `env:"LOCALSNAP_CONFIG_DIR" default:"/etc/localsnap" placeholder:"DIR" help:"Directory for node.conf and the certificate directory tls. Default: ${default} (env ${env})."`
+	DataDir        string   `env:"LOCALSNAP_DATA_DIR" default:"/var/lib/localsnap" placeholder:"DIR" help:"The node's --data directory. Default: ${default} (env ${env})."`
+	Drive          []string `sep:"none" placeholder:"DEVICE|DIR" help:"Blank device or empty directory for the node's data; see localsnap drive add. Repeat for each. Default: the directory chunkserver in --data-dir."`
+	wiping         `embed:""`
+	storageNetwork `embed:""`
+	NoStart        bool     `help:"Do not enable and start localsnap-node.service."`
+	Flags          []string `arg:"" optional:"" name:"node-flags" help:"After --, flags of localsnap node serve to store in node.conf."`
 }
 
 // node returns the setup that the flags describe.
 func (s *nodeSetup) node(k *kong.Context, timeout time.Duration) (*setup.Node, error) {
+	storage, err := s.addresses()
+	if err != nil {
+		return nil, usage("localsnap "+k.Selected().Path(), err.Error())
+	}
 	m, _, err := nodeDirs{s.ConfigDir, s.DataDir}.machine(k, s.wiping, "drive add", timeout)
 	parse := func(flags []string) (*role.Node, error) {
 		serve, err := parseServe(s.DataDir, flags)
@@ -33,7 +38,7 @@ func (s *nodeSetup) node(k *kong.Context, timeout time.Duration) (*setup.Node, e
 		}
 		return serve.role(), nil
 	}
-	return &setup.Node{Machine: m, Drives: s.Drive, Flags: s.Flags, NoStart: s.NoStart, Parse: parse}, err
+	return &setup.Node{Machine: m, Drives: s.Drive, Storage: storage, Flags: s.Flags, NoStart: s.NoStart, Parse: parse}, err
 }
 
 // machine returns this machine, and the access to the leader through its node, which has the certificate.

@@ -33,6 +33,7 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
+	"net/netip"
 	"strings"
 
 	"github.com/localsnap/localsnap/cluster/address"
@@ -74,6 +75,8 @@ type Token struct {
 	Profile *fsm.Profile `json:",omitempty"`
 	// Replace tells the machine that it succeeds a dead node. The cluster ignores this too.
 	Replace bool `json:",omitempty"`
+	// Storage has the machine's storage addresses, unless its join names others.
+	Storage []netip.Addr `json:",omitempty"`
 }
 
 // tokenPrefix marks version 1 of the text form. The rest is JSON in unpadded URL-safe base64.

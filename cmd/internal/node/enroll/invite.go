@@ -2,6 +2,7 @@ package enroll
 
 import (
 	"context"
+	"net/netip"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -9,12 +10,12 @@ import (
 )
 
 // Invite registers a join token with a new secret, and returns its text. servers are the addresses of c.
-func Invite(ctx context.Context, c *client.Client, servers []string, r client.CreateJoinTokenRequest) (string, error) {
+func Invite(ctx context.Context, c *client.Client, servers []string, r client.CreateJoinTokenRequest, storage ...netip.Addr) (string, error) {
 	members, err := c.ListServers(ctx, client.ListServersRequest{})
 	if err != nil {
 		return "", err
 	}
-	token := Token{Profile: &fsm.Profile{Name: r.Name, Roles: strings.Split(r.Roles, ","), Addresses: r.Address}, Replace: r.Replace}
+	token := Token{Profile: &fsm.Profile{Name: r.Name, Roles: strings.Split(r.Roles, ","), Addresses: r.Address}, Replace: r.Replace, Storage: storage}
 	for _, s := range members.Servers {
 		token.Servers = append(token.Servers, s.Address)
 	}

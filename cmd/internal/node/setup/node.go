@@ -2,17 +2,21 @@ package setup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
+	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/program"
@@ -21,9 +25,10 @@ import (
 // Node is a machine that is becoming a node.
 type Node struct {
 	Machine
-	Drives  []string // devices or directories
-	Flags   []string // of node serve, to store in node.conf
-	NoStart bool     // leave the unit stopped
+	Drives  []string     // devices or directories
+	Storage []netip.Addr // its storage addresses; nil retains those that it has
+	Flags   []string     // of node serve, to store in node.conf
+	NoStart bool         // leave the unit stopped
 
 	// Parse returns the node that flags of node serve describe.
 	Parse func(flags []string) (*role.Node, error)
@@ -54,6 +59,9 @@ func (s *Node) check(stderr io.Writer, profile fsm.Profile, servers []string) (e
 	if err != nil {
 		return false, err
 	}
+	if err := s.checkStorage(stderr, serve); err != nil {
+		return false, err
+	}
 	l, err := net.Listen("tcp", net.JoinHostPort(serve.Address.Host, "0"))
 	if err != nil {
 		err = fmt.Errorf("this machine cannot listen on %s: check --address, and that this is the right machine: %w", serve.Address.Host, err)
@@ -79,6 +87,34 @@ func (s *Node) check(stderr io.Writer, profile fsm.Profile, servers []string) (e
 		return false, nil
 	}
 	return false, checkPortsFree(serve)
+}
+
+// checkStorage returns an error if the machine cannot have its storage addresses. With --no-start, it may get them later.
+func (s *Node) checkStorage(stderr io.Writer, serve *role.Node) error {
+	if err := netpath.Check(serve.Address, s.Storage, true); err != nil {
+		return err
+	}
+	err := netpath.CheckPresent(slices.Concat(s.Storage, serve.StorageAddresses))
+	if err != nil && s.NoStart {
+		fmt.Fprintln(stderr, "warning:", err)
+		return nil
+	}
+	return err
+}
+
+// saveStorage records the storage addresses in the node's directory, where localsnap node set changes them.
+func (s *Node) saveStorage(reply enroll.Reply) error {
+	if s.Storage == nil {
+		return nil
+	}
+	serve, err := s.parse(reply.Profile, reply.Servers)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(durable.MkdirAll(s.DataDir, 0o755), durable.MkdirAll(serve.Dir, 0o700)); err != nil {
+		return err
+	}
+	return netpath.Prepare(serve.Dir, s.Storage, serve.StorageAddresses)
 }
 
 // checkPortsFree returns an error if a process listens on one of a node's ports.
@@ -107,6 +143,9 @@ func checkPortsFree(n *role.Node) error {
 // the certificate is the commit point: until then, the command can be repeated.
 func (s *Node) finish(ctx context.Context, e *identity.Enrollment, reply enroll.Reply, first *firstDrives) error {
 	if err := first.prepare(ctx, s.Out); err != nil {
+		return err
+	}
+	if err := s.saveStorage(reply); err != nil {
 		return err
 	}
 	own, err := s.ownFlags(reply.Profile, reply.Servers)
