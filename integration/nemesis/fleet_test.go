@@ -35,6 +35,7 @@ type fleet struct {
 	dir, program                    string
 	servers, chunkservers, gateways []*process
 	api                             *client.Client
+	access                          string // the flag with which commands reach the API, unless that is --servers
 }
 
 // A layout describes a fleet. It always has three servers.
@@ -274,7 +275,7 @@ func (f *fleet) verify() {
 		ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 		defer cancel()
 		var err error
-		out, err = run(ctx, "", os.Getenv(binaryVariable), "copyset", "verify", "--user="+user, "--servers="+f.addresses())
+		out, err = run(ctx, "", os.Getenv(binaryVariable), "copyset", "verify", "--user="+user, cmp.Or(f.access, "--servers="+f.addresses()))
 		if err != nil && strings.Contains(out, "DIFFER") {
 			f.t.Fatal(err)
 		}

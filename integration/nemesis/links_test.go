@@ -38,6 +38,19 @@ func startWatchedFleet(t *testing.T) watchedFleet {
 			n.name, n.dir, n.address, f.addresses(), i == 0))
 		n.start()
 	}
+	access := fmt.Sprintf("--tls %s --timeout 1m --servers %s", admin, f.addresses())
+	f.command("copyset list --wait %s", access)
+	f.watch(access)
+	polltest.AwaitWithin(t, patient, "the probes of all six links", func() bool {
+		time.Sleep(time.Second) // each query starts a process
+		return strings.Count(f.command("chunkserver list --json %s", access), "Settled") == 6
+	})
+	return f
+}
+
+// watch makes the test the cluster's webhook.
+func (f watchedFleet) watch(access string) {
+	t := f.t
 	l, err := net.Listen("tcp", f.address(254)+":0")
 	must(t, err)
 	hook := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -48,15 +61,8 @@ func startWatchedFleet(t *testing.T) watchedFleet {
 	})}
 	go hook.Serve(l)
 	t.Cleanup(func() { hook.Close() })
-	access := fmt.Sprintf("--tls %s --timeout 1m --servers %s", admin, f.addresses())
-	f.command("copyset list --wait %s", access)
 	f.command("notify set http://%s %s", l.Addr(), access)
 	f.expect("test")
-	polltest.AwaitWithin(t, patient, "the probes of all six links", func() bool {
-		time.Sleep(time.Second) // each query starts a process
-		return strings.Count(f.command("chunkserver list --json %s", access), "Settled") == 6
-	})
-	return f
 }
 
 func (f watchedFleet) command(format string, args ...any) string {
@@ -87,11 +93,16 @@ func (f watchedFleet) expect(title string) {
 
 // shape limits both directions of the host's link.
 func (h *host) shape(rate string) error {
-	limit := "root tbf rate " + rate + " burst 32k latency 20ms"
-	if err := tool("", "tc", strings.Fields("qdisc replace dev "+h.port+" "+limit)...); err != nil {
+	return card{host: h, device: "eth0", port: h.port}.shape(rate, "32k")
+}
+
+// shape limits both directions of the card's link.
+func (c card) shape(rate, burst string) error {
+	limit := "root tbf rate " + rate + " burst " + burst + " latency 20ms"
+	if err := tool("", "tc", strings.Fields("qdisc replace dev "+c.port+" "+limit)...); err != nil {
 		return err
 	}
-	return tool("", "tc", strings.Fields("-n "+h.name+" qdisc replace dev eth0 "+limit)...)
+	return tool("", "tc", strings.Fields("-n "+c.name+" qdisc replace dev "+c.device+" "+limit)...)
 }
 
 // Each fault of the network sends one message that names it, and one when it ends.

@@ -31,6 +31,8 @@ const (
 	killTargetGateway
 	killLeader
 	migrationFaults
+
+	cutPath // needs a storage network
 )
 
 // A guest that writes and verifies without a pause survives 50 migrations between two QEMUs, each
@@ -66,6 +68,7 @@ type migrations struct {
 	fault, moment int // of the current migration
 	kills         int
 	down          *process // a victim that stays down until the target has done I/O
+	cut           func()   // the fault cutPath
 }
 
 // A side is one QEMU with its disk.
@@ -188,6 +191,10 @@ func (m *migrations) migrate(n int) (moved bool) {
 func (m *migrations) strike(moment int, source, target *side) (cancel bool) {
 	if moment != m.moment || m.fault == noFault || m.fault == cancelMigration {
 		return moment == m.moment && m.fault == cancelMigration
+	}
+	if m.fault == cutPath {
+		m.cut()
+		return false
 	}
 	victim := m.leader()
 	switch m.fault {

@@ -22,6 +22,8 @@ const seedsPerRound = 1_000_000
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
+	const pathTests = "TestPathFaults TestPathFlaps TestPathFaultsDuringWork TestPathFindings TestResyncOnFallback TestPowerFailureWithOneNetwork " +
+		"TestMesh TestWitnessAndCable TestMigrationOnFallback"
 	all := []target{
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
 		fixed("small-cases", 12, goTest("cluster/fleet", "TestSmallCases", "-faults 3")),
@@ -50,12 +52,13 @@ func targets(releases []string) []target {
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
+		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 17, goTest(store, "TestMutants", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("move-limits", 5, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
-		fixed("nemesis", 16, goTest(nemesis, "", "-long -skip ^Test(Soak|LinkFaults|GuestSurvivesMigrations)$")),
+		fixed("nemesis", 16, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
