@@ -102,9 +102,9 @@ func (e *examination) makeSpace(class string, blocked bool) (do []Action) {
 	return append(do, e.addDrive("for replicas to move to").or())
 }
 
-// freeing returns a step that frees space with a command on a volume. format has one %s for the operand.
+// freeing returns a step that frees space with a command on a volume. format has one %s for the quoted operand.
 func freeing(hint, format, operand, owner string) Action {
-	command := fmt.Sprintf(format, quote.Argument(operand))
+	command := fmt.Sprintf(format, operand)
 	if owner != "root" {
 		command += " --user " + quote.Argument(owner)
 	}
@@ -138,7 +138,7 @@ func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
 		dir = quote.Argument(v.Purpose)
 	}
 	attach := func(hint string) Action {
-		a := freeing(hint, "localsnap attach %s", v.File, v.User)
+		a := freeing(hint, "localsnap attach %s", quote.Argument(v.File), v.User)
 		a.Command += " --mount " + dir
 		return a
 	}
@@ -148,7 +148,7 @@ func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
 	case !blocked:
 	case mounted:
 		do = steps(
-			freeing("stop the programs that write to "+name+", and drop its unwritten data", "localsnap detach --force %s", v.File, v.User),
+			freeing("stop the programs that write to "+name+", and drop its unwritten data", "localsnap detach --force %s", quote.Argument(v.File), v.User),
 			attach("attach it with its usual options"))
 	default:
 		do = steps(hand("detach " + name + " by force and attach it again, or stop and start its virtual machine or pod"))
@@ -171,7 +171,7 @@ func deleteSnapshots(part client.UsagePart) remedy {
 
 // snapshotSteps returns the steps that list a volume's snapshots with their sizes, and delete one.
 func snapshotSteps(hint string, v client.VolumeUsage) []Action {
-	return steps(freeing(hint, "localsnap volume space %s", v.File, v.User), freeing("delete them", "localsnap snapshot delete %s", v.File+"@NAME", v.User))
+	return steps(freeing(hint, "localsnap volume space %s", quote.Argument(v.File), v.User), freeing("delete them", "localsnap snapshot delete %s", quote.Argument(v.File+"@NAME"), v.User))
 }
 
 func emptyTrash(part client.UsagePart) remedy {
@@ -179,7 +179,7 @@ func emptyTrash(part client.UsagePart) remedy {
 		return remedy{}
 	}
 	v := part.Volumes[0]
-	do := steps(freeing("free the "+bytesize.About(v.Bytes)+" of a deleted volume", "localsnap volume delete %s", v.File, v.User))
+	do := steps(freeing("free the "+bytesize.About(v.Bytes)+" of a deleted volume", "localsnap volume delete %s", quote.Argument(v.File), v.User))
 	if part.Count > 1 {
 		do = append(do, Action{Do: Free, Hint: "list the others", Command: "localsnap volume list /RecycleBin"})
 	}
@@ -192,14 +192,14 @@ func cancelCopies(part client.UsagePart) remedy {
 		size := bytesize.About(v.Bytes)
 		switch v.Copy {
 		case client.CopyMove:
-			do = append(do, freeing("free the "+size+" of an unfinished move", "localsnap volume move %s --cancel", v.File, "root"))
+			do = append(do, freeing("free the "+size+" of an unfinished move", "localsnap volume move %s --cancel", quote.Argument(v.File), "root"))
 		case client.CopyRestore:
 			if v.Open {
 				do = append(do,
 					Action{Do: Free, Hint: "find the disk that restores or imports " + quote.Word(abridge(v.File)), Command: "localsnap reservation list"},
-					freeing("cancel it", "localsnap reservation delete %s", "disk:UUID", v.User))
+					freeing("cancel it", "localsnap reservation delete %s", quote.Argument("disk:UUID"), v.User))
 			}
-			do = append(do, freeing("free the "+size+" of an unfinished restore or import", "localsnap volume delete --now %s", v.File, v.User))
+			do = append(do, freeing("free the "+size+" of an unfinished restore or import", "localsnap volume delete --now %s", quote.Argument(v.File), v.User))
 		case client.CopyUpdate:
 			hint := fmt.Sprintf("the update of %s holds %s until it completes, so check its job", quote.Word(abridge(v.File)), size)
 			do = append(do, Action{Do: Free, Hint: hint, Command: "localsnap backup job list"})
