@@ -280,7 +280,8 @@ func (r *rig) checkResumed(c smallCase) error {
 func (r *rig) checkMargins(c smallCase) error {
 	inSync := InSync(r.config)
 	outside := slices.DeleteFunc(slices.Clone(inSync), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull|isInMargin) })
-	if c.has(awaited) || !r.serves() || len(inSync) >= c.pool || len(outside) >= redundant {
+	hasSource := r.serves() && r.drives[r.config.Primary].complete
+	if c.has(awaited) || !hasSource || len(inSync) >= c.pool || len(outside) >= redundant {
 		return nil
 	}
 	for _, m := range r.config.Members {
