@@ -16,6 +16,9 @@ import (
 // maxFreeze limits how long a file system stays frozen, even if this process hangs or is stopped.
 const maxFreeze = time.Minute
 
+// slowFlush is how long Frozen flushes a disk before it tells the user why it waits.
+const slowFlush = 10 * time.Second
+
 // Frozen calls do, which should be quick, while the volume is flushed and its file systems are
 // frozen. If the volume is not attached here, or the caller is not root, it only calls do.
 //
@@ -45,6 +48,10 @@ func (m *Machine) Frozen(ctx context.Context, volume string, do func() error) er
 	if err != nil {
 		return err
 	}
+	slow := time.AfterFunc(slowFlush, func() {
+		m.log().Warn("still flushing the disk; if its writes wait for space or for the cluster, localsnap doctor says so", "volume", volume)
+	})
+	defer slow.Stop()
 	// Flush writes that bypass a file system, upper devices first.
 	for _, device := range slices.Backward(devices) {
 		if err := syncDevice(device.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -69,7 +76,10 @@ func (m *Machine) Frozen(ctx context.Context, volume string, do func() error) er
 				"volume", volume, "device", device.path())
 		}
 	}
-	return m.whileFrozen(ctx, r, roots, do)
+	return m.whileFrozen(ctx, r, roots, func() error {
+		slow.Stop()
+		return do()
+	})
 }
 
 // openVolume locks the record of the disk that holds a volume.
