@@ -74,6 +74,19 @@ func TestSmallCases(t *testing.T) {
 	t.Logf("%d cases with up to %d faults: %d fail, and %d endanger data; vetoes: %v", sum.cases.Load(), n, sum.failures.Load(), sum.endangered.Load(), sum.vetoes)
 }
 
+// TestMarginAmongPairs plays the cases of three faults in which drive 1 is in its margin, and two faults each
+// concern a pair of drives. A copyset then weighs the margin against both a partition and a shared machine.
+func TestMarginAmongPairs(t *testing.T) {
+	t.Parallel()
+	var sum outcomes
+	k := newChecker()
+	for faults := range faultSets(2) {
+		if len(faults) == 2 && faults[0].other != 0 && faults[1].other != 0 {
+			k.playAll(append(faults, fault{isInMargin, 1, 0}), func(err error) { sum.record(t, err) })
+		}
+	}
+}
+
 // outcomes counts the results of cases. It is safe for concurrent use.
 type outcomes struct {
 	cases, failures, endangered atomic.Int64

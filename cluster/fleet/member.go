@@ -106,7 +106,14 @@ func (o *outlook) needs(config chunk.Copyset, id chunk.ChunkserverID) bool {
 	if others >= o.wanted(config) {
 		return false
 	}
-	return len(outside) < redundant || o.losesSecondMachine(append(slices.Clip(outside), chunk.Member{Chunkserver: id}), outside)
+	if len(outside) < redundant {
+		return true
+	}
+	// A member that cannot reach it would take it out again, by becoming the primary.
+	if slices.ContainsFunc(outside, func(m chunk.Member) bool { return o.partitioned(m.Chunkserver, id) }) {
+		return false
+	}
+	return o.losesSecondMachine(append(slices.Clip(outside), chunk.Member{Chunkserver: id}), outside)
 }
 
 // sound reports whether a copyset can continue from a member: it has every acknowledged write, and it works.
