@@ -9,7 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/cmd/internal/backup/mover"
+	"github.com/localsnap/localsnap/cmd/internal/node/mover"
 )
 
 type volumeMove struct {

@@ -1,4 +1,4 @@
-package mover
+package mover_test
 
 import (
 	"bytes"
@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/cmd/internal/node/mover"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
@@ -82,8 +83,8 @@ func (s *site) create(mib int64) *nbd.Remote {
 	return disk
 }
 
-func (s *site) mover() *Mover {
-	return &Mover{
+func (s *site) mover() *mover.Mover {
+	return &mover.Mover{
 		API: s.API, Patience: s.Patience, Note: func(text string) { s.t.Log(text) },
 		Open: func(ctx context.Context, export string) (nbd.Device, error) { return s.Gateway.Open(ctx, export) },
 	}
@@ -91,7 +92,7 @@ func (s *site) mover() *Mover {
 
 // moveUnderWriter moves /v while random blocks of its first bytes are overwritten, and checks them afterward.
 // It returns the longest write.
-func (s *site) moveUnderWriter(disk *nbd.Remote, first int64, pool string) (result Result, longest time.Duration) {
+func (s *site) moveUnderWriter(disk *nbd.Remote, first int64, pool string) (result mover.Result, longest time.Duration) {
 	var stop atomic.Bool
 	var writing sync.WaitGroup
 	var failure error

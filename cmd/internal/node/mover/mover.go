@@ -25,10 +25,6 @@ import (
 )
 
 const (
-	// shortRound is the duration of a round after which the writer is paused. A pause cannot hold a
-	// round above longRound.
-	shortRound = time.Second
-	longRound  = 4 * time.Second
 	// maxAttempts is the number of pauses after which a run gives up.
 	maxAttempts = 3
 
@@ -173,25 +169,24 @@ func (m *Mover) catchUp(ctx context.Context) (obstacle string, err error) {
 		if err := m.round(ctx); err != nil {
 			return "", err
 		}
-		took, bytes := time.Since(began), m.done.Load()-before
+		last := roundCost{time.Since(began), m.done.Load() - before}
 		waited, err := m.awaitOthers(ctx)
-		switch {
-		case err != nil:
+		if err != nil {
 			return "", err
-		case waited:
-			took = 0 // the next round is not comparable
-		case took <= shortRound:
-			return "", nil
-		case previous == 0 || took < previous*3/4:
-		case took <= 2*shortRound || bytes <= pieceSize: // a slower writer would gain little
-			return "", nil
-		case m.throttle(ctx, uint64(float64(bytes)/took.Seconds()/4)):
-		case took <= longRound:
-			return "", nil
-		default:
-			return "the volume is written faster than it can be copied (localsnap volume limit can slow it)", nil
 		}
-		previous = took
+		if waited {
+			previous = 0 // the next round is not comparable
+			continue
+		}
+		switch decide(last, previous, m.mayThrottle()) {
+		case pauseWriter:
+			return "", nil
+		case giveUp:
+			return "the volume is written faster than it can be copied (localsnap volume limit can slow it)", nil
+		case slowWriter:
+			m.throttle(ctx, last.rate()/4)
+		}
+		previous = last.took
 	}
 }
 
@@ -243,8 +238,15 @@ func (m *Mover) swap(ctx context.Context) (obstacle string, err error) {
 	return swapped.Obstacle, err
 }
 
-// throttle limits the writer to a number of bytes per second. It returns false if the time for that is used up.
-func (m *Mover) throttle(ctx context.Context, bandwidth uint64) bool {
+// mayThrottle reports whether the run has time left in which it may slow the writer.
+func (m *Mover) mayThrottle() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.throttleEnd.IsZero() || time.Now().Before(m.throttleEnd)
+}
+
+// throttle limits the writer to a number of bytes per second.
+func (m *Mover) throttle(ctx context.Context, bandwidth uint64) {
 	bandwidth = max(bandwidth, minBandwidth)
 	m.mu.Lock()
 	first := m.throttleEnd.IsZero()
@@ -252,13 +254,11 @@ func (m *Mover) throttle(ctx context.Context, bandwidth uint64) bool {
 		m.throttleEnd = time.Now().Add(maxThrottle - 3*renewPeriod) // the leader and the gateway apply it for that much longer
 	}
 	m.bandwidth = bandwidth
-	allowed := time.Now().Before(m.throttleEnd)
 	m.mu.Unlock()
 	if first {
 		m.Note(fmt.Sprintf("slowing the volume to %s/s for at most a minute, so that the copy can catch up", bytesize.About(bandwidth)))
 	}
 	m.renew(ctx)
-	return allowed
 }
 
 // keepRenewing reports to the leader until ctx ends, and finds out whether the cluster is busy.
