@@ -119,6 +119,10 @@ var administration = map[string]action{
 	"DeletePool":      deletePool,
 	"DiscardCopysets": discardCopysets,
 
+	"QueueMove":     queueMove,
+	"GetMove":       getMove,
+	"StopMove":      stopMove,
+	"ClaimMove":     claimMove,
 	"BeginMove":     beginMove,
 	"SnapshotMove":  snapshotMove,
 	"AdvanceMove":   advanceMove,

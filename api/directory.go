@@ -64,6 +64,7 @@ func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total i
 		infos[i] = renderFile(m, f)
 		if f.Volume != nil {
 			infos[i].Backup, infos[i].Health = renderBackup(s, *f.Volume, now), health(*f.Volume)
+			infos[i].Move = renderOwnMove(s, *f.Volume, now)
 		}
 	}
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}

@@ -22,23 +22,31 @@ type writerControl interface {
 }
 
 func (p *params) moveRun() fsm.MoveRun {
+	return fsm.MoveRun{Target: p.moveTarget(), Mover: p.requiredUUID("Mover")}
+}
+
+func (p *params) moveTarget() chunk.VolumeID {
 	p.required("Target")
-	return fsm.MoveRun{Target: chunk.VolumeID(p.number("Target", math.MaxUint64, 0)), Mover: p.requiredUUID("Mover")}
+	return chunk.VolumeID(p.number("Target", math.MaxUint64, 0))
 }
 
 func beginMove(p *params) operation {
-	c := fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: p.requiredUUID("Mover")}
-	fill := p.flag("Fill")
+	return startMove(fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: p.requiredUUID("Mover"), Fill: p.flag("Fill"), Time: p.now})
+}
+
+// startMove returns an operation that applies c if the copy fits.
+func startMove(c fsm.BeginMove) operation {
 	return func(ctx context.Context, m Metadata) (answer reply, err error) {
 		err = admitCopy(ctx, m, func() error {
 			var begun client.BeginMoveReply
 			err := m.Read(ctx, func(s *fsm.State) (err error) {
-				begun, err = checkMove(m, s, c, fill)
+				begun, err = checkMove(m, s, c)
 				return err
 			})
 			if err != nil {
 				return err
 			}
+			c.Total = 2*begun.Bytes - begun.Copied // the mover copies the data, and then compares it
 			answer, err = change(c, func(v fsm.Volume) reply {
 				if v.Move != nil {
 					begun.Target = uint64(v.Move.Target)
@@ -52,7 +60,7 @@ func beginMove(p *params) operation {
 }
 
 // checkMove returns an error if a move cannot begin or does not fit, and otherwise its sizes.
-func checkMove(m Metadata, s *fsm.State, c fsm.BeginMove, fill bool) (answer client.BeginMoveReply, err error) {
+func checkMove(m Metadata, s *fsm.State, c fsm.BeginMove) (answer client.BeginMoveReply, err error) {
 	v, creates, err := c.Check(s)
 	if err != nil || !creates && v.Move == nil {
 		return answer, err
@@ -74,7 +82,7 @@ func checkMove(m Metadata, s *fsm.State, c fsm.BeginMove, fill bool) (answer cli
 	}
 	old, _ := s.Pool(v.Pool)
 	answer.Replicas, answer.OldReplicas = to.pool.Replicas, old.Replicas
-	return answer, to.check(m, s, copyNeed{name: v.Path, volume: target.ID, bytes: answer.Bytes - answer.Copied, fill: fill})
+	return answer, to.check(m, s, copyNeed{name: v.Path, volume: target.ID, bytes: answer.Bytes - answer.Copied, fill: c.Fill})
 }
 
 // sizeOfCopy estimates the bytes that v needs after a move, and how many of them it reads from its ancestors now.
@@ -196,6 +204,8 @@ func union(a, b client.ChangedRangesReply, length uint64) *client.ChangedRangesR
 
 func renewMove(p *params) operation {
 	c := fsm.RenewMove{MoveRun: p.moveRun(), Reservation: p.uuid("Reservation"), Offset: p.number("Offset", math.MaxInt64, 0)}
+	c.Time = p.now
+	c.Progress = fsm.MoveProgress{Total: p.number("Total", math.MaxInt64, 0), Done: p.number("Done", math.MaxInt64, 0), Note: p.optional("Note")}
 	bandwidth := p.number("Bandwidth", math.MaxInt64, 0)
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		if _, err := m.Do(ctx, c); err != nil {
@@ -236,7 +246,7 @@ func pauseMove(p *params) operation {
 }
 
 func swapMove(p *params) operation {
-	c := fsm.SwapMove{MoveRun: p.moveRun()}
+	c := fsm.SwapMove{MoveRun: p.moveRun(), Time: p.now}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		if err := checkDestination(m, c.MoveRun); err != nil {
 			return attempted(err)
@@ -300,20 +310,6 @@ func cancelMove(p *params) operation { return just(fsm.CancelMove{Path: p.requir
 
 func adoptMove(p *params) operation {
 	return just(fsm.AdoptMove{Path: p.required("File"), Pool: p.optional("Pool")})
-}
-
-func renderMoves(s *fsm.State) (moves []client.VolumeMove) {
-	for _, v := range s.Moving() {
-		move := client.VolumeMove{File: v.Path, Superseded: v.Superseded()}
-		if !v.Superseded() {
-			target, _ := s.VolumeByID(v.Move.Target)
-			move.Pool, move.Idle = target.Pool, (s.Clock()-v.Move.Renewed)/second
-		} else if pool, err := s.PoolOf(v.Tombstone.Range.First); err == nil {
-			move.Pool = pool.Name
-		}
-		moves = append(moves, move)
-	}
-	return moves
 }
 
 // nameOf returns the path of a volume, or describes the target of a move, which has none.

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -34,7 +35,8 @@ type poolMeter interface {
 }
 
 // listPools reports the settings, capacity and health of all pools.
-func listPools(*params) operation {
+func listPools(p *params) operation {
+	now := p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		presences, err := m.Presences()
 		if err != nil {
@@ -46,7 +48,7 @@ func listPools(*params) operation {
 		}
 		var answer client.PoolsReply
 		err = m.Read(ctx, func(s *fsm.State) error {
-			answer = Pools(s, presences, taken)
+			answer = poolsAt(s, presences, taken, now)
 			if mayAdminister(ctx) {
 				answer.Usage = scarceUsage(m, s, answer.Pools, presences)
 			}
@@ -65,11 +67,16 @@ func listPools(*params) operation {
 // Pools builds the administrators' reply of ListPools from the metadata, the leader's view of each
 // chunkserver, and the bytes used in each range. taken may be nil.
 func Pools(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, taken map[chunk.CopysetRange]uint64) client.PoolsReply {
+	return poolsAt(s, presences, taken, uint64(time.Now().UnixMicro()))
+}
+
+// poolsAt is Pools at a time of the wall clock.
+func poolsAt(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, taken map[chunk.CopysetRange]uint64, now uint64) client.PoolsReply {
 	disks, classSizes := poolDisks(s, presences), make(map[string]int)
 	for _, d := range disks {
 		classSizes[d.class]++
 	}
-	answer := client.PoolsReply{Moves: renderMoves(s)}
+	answer := client.PoolsReply{Moves: renderMoves(s, now)}
 	copysets := s.AllCopysets()
 	for _, p := range s.AllPools() {
 		rendered := client.Pool{

@@ -24,7 +24,7 @@ var (
 		CancelSnapshot HoldSnapshot ReleaseSnapshot SetSchedule RemoveSchedule GroupFile SnapshotGroup RecoverGroup Clone Flatten Recover
 		CheckRecover CleanCloneTask CreateReservation DeleteReservation PairReservation TakeOver MarkFile RecordBackup ExpectBackup CreateStandby
 		BeginUpdate CommitUpdate CommitStaged ActivateStandby PlanCopy GrantCopy RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild
-		BeginMove SnapshotMove AdvanceMove GetMoveRanges RenewMove PauseMove SwapMove CancelMove AdoptMove
+		QueueMove StopMove ClaimMove BeginMove SnapshotMove AdvanceMove GetMoveRanges RenewMove PauseMove SwapMove CancelMove AdoptMove
 		AcceptLoss DiscardLastCopies CreatePool SetPool DeletePool DiscardCopysets CreateToken RevokeToken CreateLogin SetWebhook RemoveWebhook
 		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase CheckAdopt RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota
 		ChangeOwner SetBackupJob PauseBackupJob ResumeBackupJob RemoveBackupJob RunBackupJob FindBackups RestoreBackup ReportRunner ClaimBackupRun

@@ -133,6 +133,8 @@ var commands = [...]struct {
 	109: {1, AdoptMove{}},
 	110: {1, RecordGrowth{}},
 	111: {1, PlanCopy{}},
+	112: {1, ClaimMove{}},
+	113: {1, StopMove{}},
 }
 
 // types is the inverse of commands.

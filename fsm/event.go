@@ -66,9 +66,14 @@ type RecordEvents struct {
 }
 
 func (c RecordEvents) apply(s *State) (any, error) {
-	for _, e := range c.Events {
+	s.recordEvents(c.Actor, c.Events...)
+	return nil, nil
+}
+
+func (s *State) recordEvents(actor string, events ...Event) {
+	for _, e := range events {
 		e.Key, e.What, e.Why, e.Do = clip(e.Key), clip(e.What), clip(e.Why), s.clipSteps(e.Do)
-		e.First, e.Count, e.Actor = e.Time, 1, c.Actor
+		e.First, e.Count, e.Actor = e.Time, 1, actor
 		if old, recurs := s.recentEvent(e); recurs {
 			if old.Time == e.Time { // a retry
 				continue
@@ -79,12 +84,11 @@ func (c RecordEvents) apply(s *State) (any, error) {
 		e.Number = s.next(counterEvent)
 		put(s, e)
 	}
-	if c.Actor == "" {
+	if actor == "" {
 		s.dropOldEvents()
 	} else {
-		s.dropOldActivity(c.Actor)
+		s.dropOldActivity(actor)
 	}
-	return nil, nil
 }
 
 // recentEvent returns the event that e replaces. It decodes only the records that contain e's What.

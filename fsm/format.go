@@ -53,7 +53,8 @@ const (
 	//	   accepted older blocks, and waivers of last copies (unreadable.go);
 	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
 	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go);
-	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go)
+	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go);
+	//	   moves that nodes run (movejob.go)
 	Format uint64 = 9
 )
 
@@ -139,6 +140,8 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[AdoptMove]():         8,
 	reflect.TypeFor[RecordGrowth]():      9,
 	reflect.TypeFor[PlanCopy]():          9,
+	reflect.TypeFor[ClaimMove]():         9,
+	reflect.TypeFor[StopMove]():          9,
 }
 
 var keyFormat = []byte("format")

@@ -10,7 +10,8 @@ import (
 )
 
 // A volume never leaves its range of copysets. A move therefore copies the volume, the source, to a
-// hidden volume in another range, the target, and then swaps the two. A client, the mover, copies the data:
+// hidden volume in another range, the target, and then swaps the two. A client, the mover, copies the data.
+// It runs on a node or in a command (movejob.go):
 //
 //	BeginMove      creates the target, or replaces the mover of an unfinished move
 //	SnapshotMove   starts a round, which ends with the snapshot that it takes
@@ -45,6 +46,8 @@ type Move struct {
 	Compared []chunk.Seq `json:",omitempty"` // the snapshots that were compared with their twins
 	Step     MoveStep    `json:",omitzero"`
 	Repair   *MoveRepair `json:",omitempty"`
+
+	Job MoveJob `json:",omitzero"`
 }
 
 // MoveRun identifies one run of a mover.
@@ -60,6 +63,12 @@ type BeginMove struct {
 	Path  string
 	Pool  string
 	Mover uuid.UUID
+
+	// See MoveJob. With ByNodes, the command leaves a move alone that the nodes run already.
+	ByNodes bool   `json:",omitempty" since:"9"`
+	Fill    bool   `json:",omitempty" since:"9"`
+	Total   uint64 `json:",omitempty" since:"9"`
+	Time    uint64 `json:",omitempty" since:"9"` // microseconds since the epoch
 }
 
 // CancelMove ends the move of a volume, if it has one, and deletes the target.
@@ -114,7 +123,7 @@ func (s *State) Moving() (volumes []Volume) {
 // Check returns the volume of c, and whether c would create a target. It returns the error that c
 // would return.
 func (c BeginMove) Check(s *State) (v Volume, creates bool, err error) {
-	if s.Format() < 8 {
+	if s.Format() < 8 || s.Format() < 9 && c.ByNodes {
 		return v, false, errNotUpgraded
 	}
 	v, err = s.liveVolume(Root, c.Path)
@@ -150,17 +159,23 @@ func (c BeginMove) apply(s *State) (any, error) {
 		})
 		v.Move = &Move{Target: id, Loss: v.Loss, Revived: s.Revived()}
 	}
-	if v.Move == nil || v.Move.Mover == c.Mover {
+	if v.Move == nil || v.Move.Mover == c.Mover || c.joins(s, v.Move) {
 		return v, nil
 	}
-	s.endStep(v.Move)
-	v.Move.Mover, v.Move.Renewed = c.Mover, s.Clock()
-	put(s, v)
+	v.Move.Job = c.job()
+	s.replaceMover(v, c.Mover)
 	writer, _ := s.Writer(v.ID)
 	if r, ok := load[Reservation](s, writer.Reservation[:]); ok {
 		s.recordClaim(r, Claim{Gateway: writer.Gateway, Session: writer.Session})
 	}
 	return v, nil
+}
+
+// replaceMover stores v with another mover, or with none, and ends the step of the previous one.
+func (s *State) replaceMover(v Volume, mover uuid.UUID) {
+	s.endStep(v.Move)
+	v.Move.Mover, v.Move.Renewed = mover, s.Clock()
+	put(s, v)
 }
 
 // checkMovable returns an error if v can neither start nor finish a move.
@@ -224,6 +239,8 @@ func (s *State) MoveSource(run MoveRun) (Volume, error) {
 	switch {
 	case !ok:
 		return Volume{}, refuse(NotExist, "another command has canceled or finished the move")
+	case v.Move.Job.Stopped:
+		return Volume{}, refuse(NotExist, "the move of %s was stopped", v.Path)
 	case v.Move.Mover != run.Mover:
 		return Volume{}, refuse(NotExist, "another command has taken over the move of %s", v.Path)
 	case v.Trash != nil:

@@ -112,7 +112,7 @@ func TestSwapGuards(t *testing.T) {
 			m := newMover(t)
 			m.round()
 			c.change(m)
-			refused(t, m.f, SwapMove{m.MoveRun}, c.want)
+			refused(t, m.f, SwapMove{MoveRun: m.MoveRun}, c.want)
 		})
 	}
 }
@@ -145,7 +145,7 @@ func TestSwapKeepsTheIdentity(t *testing.T) {
 	for _, pool := range []string{"fast", DefaultPool} {
 		m.begin(pool)
 		m.round()
-		m.do(SwapMove{m.MoveRun}, SwapMove{m.MoveRun})
+		m.do(SwapMove{MoveRun: m.MoveRun}, SwapMove{MoveRun: m.MoveRun})
 		refused(t, m.f, Claim{Reservation: movedDisk}, Reserved) // until there is a tombstone
 		m.do(FinishMove{m.Target})
 		if diff := cmp.Diff(before, ask(t, m.f, describe)); diff != "" || volume(t, m.f, "/v").Pool != pool {

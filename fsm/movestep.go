@@ -51,6 +51,9 @@ type RenewMove struct {
 	MoveRun
 	Reservation uuid.UUID // of the step
 	Offset      uint64
+
+	Time     uint64       `json:",omitempty" since:"9"` // microseconds since the epoch
+	Progress MoveProgress `json:",omitzero" since:"9"`
 }
 
 func (c SnapshotMove) apply(s *State) (any, error) {
@@ -227,6 +230,7 @@ func (c RenewMove) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v.Move.Renewed = s.Clock()
+	v.Move.Job.renew(c.Time, c.Progress)
 	if step := &v.Move.Step; c.Reservation != uuid.Nil && c.Reservation == step.Reservation {
 		step.Offset = max(step.Offset, c.Offset)
 	}

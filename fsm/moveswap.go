@@ -13,6 +13,8 @@ import (
 // Stale if the mover must copy another round, and Occupied if [State.CheckPause] fails.
 type SwapMove struct {
 	MoveRun
+	Time  uint64 `json:",omitempty" since:"9"` // of the event, in microseconds since the epoch; 0 for no event
+	Pause uint64 `json:",omitempty" since:"9"` // see Volume.Pause
 }
 
 // CheckPause returns an Occupied error if something other than its writer would prevent the swap of v.
@@ -80,6 +82,10 @@ func (c SwapMove) apply(s *State) (any, error) {
 	if _, _, pending := s.nextStep(v); pending || v.Move.Step != (MoveStep{}) {
 		return nil, refuse(Stale, "the copy of %s has not been compared yet", v.Path)
 	}
+	if c.Time != 0 {
+		s.announceMove(v, target.Pool, c.Time)
+	}
+	v.Pause = c.Pause
 	s.replace(v, target)
 	return nil, nil
 }

@@ -80,6 +80,7 @@ type Volume struct {
 	TargetOf  chunk.VolumeID  `json:",omitempty"` // the source, if this is the target of a move
 	First     chunk.VolumeID  `json:",omitempty"` // its ID before its first move
 	Replaces  chunk.VolumeID  `json:",omitempty"` // its previous ID, from SwapMove until FinishMove
+	Pause     uint64          `json:",omitempty"` // microseconds for which its last move has paused the writer
 	Tombstone chunk.Tombstone `json:",omitzero"`  // set if its data has moved to another volume
 }
 

@@ -105,6 +105,9 @@ type MovePosition struct {
 type RenewMoveRequest struct {
 	MovePosition        // the step is complete below it
 	Bandwidth    uint64 // limits the volume's writer for five seconds, in bytes per second; 0 for no limit
+
+	Total, Done uint64 `query:"omitzero"` // as in MoveReply
+	Note        string // as in VolumeMove
 }
 
 // RenewMoveReply is the reply of [Client.RenewMove].
@@ -135,15 +138,4 @@ type CancelMoveRequest struct {
 type AdoptMoveRequest struct {
 	File string
 	Pool string // needed only if the metadata does not know the copysets to which the volume has moved
-}
-
-// VolumeMove describes an unfinished move.
-type VolumeMove struct {
-	File string
-	Pool string `json:",omitempty"` // the destination; empty if the metadata does not know it
-	Idle uint64 `json:",omitempty"` // seconds since its mover last reported, to within a minute
-
-	// Superseded means that the move has finished, but the metadata was restored from before that. The
-	// volume cannot be used until [Client.AdoptMove] is called.
-	Superseded bool `json:",omitempty"`
 }

@@ -63,6 +63,7 @@ type FileInfo struct {
 	ID           string `json:",omitempty"` // identifies the volume across renames; unique across clusters
 
 	Backup   *BackupState `json:",omitempty"` // only from ListFile and ListOverdueBackups; nil while no volume has a backup
+	Move     *VolumeMove  `json:",omitempty"` // its unfinished move, without Node, Note and Failure; only from ListFile
 	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog
 }
 

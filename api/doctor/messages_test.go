@@ -102,7 +102,13 @@ var faultsOfNodes = map[string]func(*Evidence){
 	},
 
 	"an abandoned move": func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", Idle: 3600}} },
-	"a forgotten move":  func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
+	"a failed move": func(e *Evidence) {
+		e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", State: client.MoveFailed, Failure: "pool fast is full"}}
+	},
+	"a move without a node": func(e *Evidence) {
+		e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", State: client.MoveQueued, Idle: 3600}}
+	},
+	"a forgotten move": func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
 
 	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },
 	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },

@@ -24,6 +24,7 @@ type Cluster struct {
 	Chunkservers []Chunkserver
 	Attachments  []Attachment // the busiest first
 	Jobs         []Job
+	Moves        []client.VolumeMove `json:",omitempty"`
 }
 
 // Chunkserver is a chunkserver and its client I/O rate.
@@ -56,7 +57,7 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	if e.Refusal != nil {
 		return nil, e, e.Refusal
 	}
-	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools, Rebuild: e.Fleet.Rebuild}
+	now := &Cluster{Time: e.Now, Servers: e.Servers.Servers, Copysets: len(e.Pool.Copysets), Degraded: degraded(e), Pools: e.Pools.Pools, Rebuild: e.Fleet.Rebuild, Moves: e.Pools.Moves}
 	drives := make(map[uint64]string) // by chunkserver
 	nodes := make(map[string]string)  // by gateway
 	for _, n := range e.Nodes.Nodes {

@@ -169,6 +169,8 @@ var actions = map[string]action{
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},
 	},
+	"move":            moveAction,
+	"cancel-move":     cancelMoveAction,
 	"schedule":        scheduleAction,
 	"remove-schedule": removeScheduleAction,
 	"expect-backup":   expectBackupAction,

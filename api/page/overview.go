@@ -50,6 +50,7 @@ type overviewView struct {
 	Taken      uint64 // bytes used by volumes and snapshots before replication; 0 if unknown
 	Graphs     []graph
 	MoreTasks  int // background tasks that are not shown
+	MoreMoves  int // moves that are not shown
 	MoreOpen   int // attachments that are not shown
 }
 
@@ -83,6 +84,7 @@ func newOverview(now *overview.Cluster, e *doctor.Evidence) overviewView {
 		view.Free += c.Free
 	}
 	view.MoreTasks, now.Jobs = cut(now.Jobs)
+	view.MoreMoves, now.Moves = cut(now.Moves)
 	view.MoreOpen, now.Attachments = cut(now.Attachments)
 	return view
 }

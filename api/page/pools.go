@@ -52,11 +52,15 @@ func offerPools(ctx context.Context, v *visitor, form *actionView) error {
 		form.drop("Pool")
 		return err
 	}
-	f := form.field("Pool")
-	for _, p := range pools {
-		f.Options = append(f.Options, option{p.Name, fmt.Sprintf("%s (%s, %s free)", p.Name, english.Plural(p.Replicas, "replica", ""), bytesize.About(p.Free))})
-	}
+	form.field("Pool").Options = poolOptions(pools)
 	return nil
+}
+
+func poolOptions(pools []client.Pool) (options []option) {
+	for _, p := range pools {
+		options = append(options, option{p.Name, fmt.Sprintf("%s (%s, %s free)", p.Name, english.Plural(p.Replicas, "replica", ""), bytesize.About(p.Free))})
+	}
+	return options
 }
 
 // offerClasses lets the visitor choose among the classes of the drives, and selects current.

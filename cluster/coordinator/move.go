@@ -142,6 +142,7 @@ func (l *leader) awaitReaders(ctx context.Context, run fsm.MoveRun) (fsm.Volume,
 // swapMove swaps the volumes. If that fails, the writer resumes on the source.
 func (l *leader) swapMove(ctx context.Context, c fsm.SwapMove) error {
 	v, _ := l.awaitReaders(ctx, c.MoveRun) // the command repeats the checks
+	c.Pause = uint64(l.gateways.pausedFor(v.FirstID()).Microseconds())
 	if _, err := l.node.Apply(ctx, c); err != nil {
 		l.gateways.unpause(v.FirstID())
 		return err
@@ -202,6 +203,17 @@ func (gs *gateways) pause(first chunk.VolumeID) time.Time {
 		gs.paused[first] = time.Now().Add(maxPause)
 	}
 	return gs.paused[first]
+}
+
+// pausedFor returns the time since a volume was paused, or 0 if it is not.
+func (gs *gateways) pausedFor(first chunk.VolumeID) time.Duration {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	until, paused := gs.paused[first]
+	if !paused {
+		return 0
+	}
+	return maxPause - time.Until(until)
 }
 
 func (gs *gateways) unpause(first chunk.VolumeID) {

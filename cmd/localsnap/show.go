@@ -92,6 +92,9 @@ func (d *volumeDetails) print(w io.Writer) error {
 	}
 	var f form
 	f.add("pool", word(poolOf(d.FileInfo)))
+	if d.Move != nil {
+		f.add("move", fmt.Sprintf("to pool %s: %s", word(d.Move.Pool), d.Move.Status()))
+	}
 	f.add("parent", d.parentText())
 	f.add("snapshots", d.snapshotLines()...)
 	f.add("schedule", scheduleWords(d.Schedule))

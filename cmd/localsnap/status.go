@@ -49,6 +49,7 @@ type status struct {
 	overview.Rate
 	Attachments int
 	Jobs        []overview.Job
+	Moves       []client.VolumeMove `json:",omitempty"`
 }
 
 func (c *statusCmd) Run(ctx context.Context, a *access) error {
@@ -82,7 +83,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{
 		Findings: doctor.Judge(e), Servers: len(now.Servers), Chunkservers: len(now.Chunkservers), Gateways: len(e.Open.Gateways),
 		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
-		Pools: now.Pools, Rebuild: now.Rebuild,
+		Pools: now.Pools, Rebuild: now.Rebuild, Moves: now.Moves,
 	}
 	s.Healthy = doctor.Healthy(s.Findings)
 	for _, server := range now.Servers {
@@ -102,7 +103,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	return s
 }
 
-// statusMost is the number of findings, and of pools, that status prints.
+// statusMost is the number of findings, of moves and of pools that status prints.
 const statusMost = 3
 
 func (s *status) print(w io.Writer) error {
@@ -124,6 +125,7 @@ func (s *status) print(w io.Writer) error {
 	f.add("activity", english.Plural(s.Attachments, "volume", "")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
 		s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond)), s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
 	f.add("tasks", s.tasksText())
+	f.add("moves", s.moveLines()...)
 	if err := f.print(w); err != nil || len(s.Pools) == 0 {
 		return err
 	}
@@ -152,6 +154,19 @@ func (s *status) healthLines() []string {
 			return append(lines, fmt.Sprintf("and %d more", len(findings)-i))
 		}
 		lines = append(lines, fmt.Sprintf("%s: %s", f.Severity, f.What))
+	}
+	return lines
+}
+
+func (s *status) moveLines() (lines []string) {
+	for i, m := range s.Moves {
+		if i == statusMost {
+			return append(lines, fmt.Sprintf("and %d more; --json lists all", len(s.Moves)-i))
+		}
+		lines = append(lines, fmt.Sprintf("%s to pool %s: %s", word(m.File), word(m.Pool), plain(m.Status())))
+		if m.Note != "" {
+			lines = append(lines, "  "+plain(m.Note))
+		}
 	}
 	return lines
 }

@@ -120,10 +120,11 @@ func (d *Dev) open(ctx context.Context) (err error) {
 	if err := checkConversions(ctx, chunkservers); err != nil {
 		return err
 	}
+	d.Socket = cmp.Or(d.Socket, filepath.Join(d.Dir, "nbd.sock"))
 	for i, m := range members {
 		s := &Server{
 			ID: m.ID, Members: members, Dir: filepath.Join(d.Dir, fmt.Sprint("server", i+1)),
-			Identity: d.Identity, Version: d.Version, Log: d.Log, locate: d.locate,
+			Identity: d.Identity, Version: d.Version, Log: d.Log, locate: d.locate, gatewaySocket: d.Socket,
 		}
 		err := s.open(ctx)
 		if errors.Is(err, cluster.ErrExpelled) { // removed in an earlier run
@@ -142,7 +143,6 @@ func (d *Dev) open(ctx context.Context) (err error) {
 		d.chunkservers = append(d.chunkservers, c)
 		near[c.Listen.String()] = c.server.Wire()
 	}
-	d.Socket = cmp.Or(d.Socket, filepath.Join(d.Dir, "nbd.sock"))
 	g := &Gateway{
 		Dir: filepath.Join(d.Dir, "gateway"), Servers: addresses, NBD: address.Loopback(d.NBDPort), Socket: d.Socket,
 		Identity: d.Identity, Version: d.Version, Log: d.Log, near: near,

@@ -65,6 +65,8 @@ func (g *Gateway) Validate() error {
 	return nil
 }
 
+func (g *Gateway) socket() string { return cmp.Or(g.Socket, filepath.Join(g.Dir, "nbd.sock")) }
+
 // Run serves until ctx ends, then releases all volumes.
 func (g *Gateway) Run(ctx context.Context) error {
 	if err := g.open(); err != nil {
@@ -104,7 +106,7 @@ func (g *Gateway) open() (err error) {
 	if g.tcp, err = g.node.network().listen(g.NBD); err != nil {
 		return err
 	}
-	if g.unix, err = local.ListenAt(cmp.Or(g.Socket, filepath.Join(g.Dir, "nbd.sock"))); err != nil {
+	if g.unix, err = local.ListenAt(g.socket()); err != nil {
 		return fmt.Errorf("NBD: %w", err)
 	}
 	if g.SocketGroup != "" {

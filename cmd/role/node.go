@@ -247,6 +247,9 @@ func (n *Node) runServer(ctx context.Context, a attempt) error {
 	s := *n.Server
 	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, a.ready, a.joined
 	s.machine, s.network = n, n.network()
+	if n.Gateway != nil {
+		s.gatewaySocket = n.Gateway.socket()
+	}
 	if !n.Bootstrap {
 		s.Join, s.joinOnly = n.servers()[1:], true
 		if err := n.awaitCluster(ctx, &s); err != nil {

@@ -23,9 +23,10 @@ const startupHold = 5 * time.Second
 type metadata struct {
 	*coordinator.Coordinator
 	api.Credentials
-	watcher *events.Watcher
-	ready   chan struct{}         // closed when startup has finished
-	delayed atomic.Pointer[error] // why startup is delayed; nil if it is not
+	runsMoves bool
+	watcher   *events.Watcher
+	ready     chan struct{}         // closed when startup has finished
+	delayed   atomic.Pointer[error] // why startup is delayed; nil if it is not
 }
 
 // Watch returns what this server has observed as the leader.

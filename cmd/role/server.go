@@ -55,6 +55,8 @@ type Server struct {
 	joinOnly bool                                 // never create a cluster, even without Join
 	joined   func()                               // optional; called when the server is a member
 
+	gatewaySocket string // where the process's gateway serves NBD; empty if it has none
+
 	log          *slog.Logger
 	dir          *Directory
 	admin        *admin
@@ -133,7 +135,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 		KeepSlowDisks: s.KeepSlowDisks,
 	})
-	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{})}
+	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}), runsMoves: s.gatewaySocket != ""}
 	s.metadata.watcher = &events.Watcher{Server: s.ID, Metadata: s.metadata, Log: s.log}
 	if s.Identity != nil {
 		s.metadata.watcher.Expiries = scrape.CertificateEnds
@@ -174,7 +176,14 @@ func (s *Server) serve(ctx context.Context) error {
 	metrics.MustRegister(findingFigures(s.metadata.watcher))
 	s.admin.serveMetrics(metrics)
 	leaving := ctx.Done()
-	ctx, cancel := withGracePeriod(ctx, s.node.Yield, s.Linger) // close waits for Yield
+	moving, stopMoves := context.WithCancel(ctx)
+	defer stopMoves()
+	movesEnded := make(chan struct{})
+	handOver := func() {
+		<-movesEnded // the worker needs the API to give up its lease
+		s.node.Yield()
+	}
+	ctx, cancel := withGracePeriod(ctx, handOver, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Jobs: s.coordinator.StartJob, Identity: s.Identity, Log: s.log}
@@ -190,6 +199,12 @@ func (s *Server) serve(ctx context.Context) error {
 	s.admin.mux.Handle(pathOwner, serveJSON(s.node.Owner))
 	g.Go(func() error { ui.Record(ctx, administration); return nil })
 	g.Go(func() error { s.metadata.watcher.Run(ctx, clientOfHandler(administration)); return nil })
+	g.Go(func() error {
+		defer close(movesEnded)
+		defer context.AfterFunc(ctx, stopMoves)()
+		s.runMoves(moving, clientOfHandler(administration))
+		return nil
+	})
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
 	g.Go(func() error {

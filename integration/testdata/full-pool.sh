@@ -1,23 +1,7 @@
-# The story of TestFullPool, which defines PORT and WEBHOOK, and appends the webhook's messages to ./messages.
+# The story of TestFullPool. It follows nodes.sh.
 PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin | tail -1)
-here=$PWD
-awk '$1 ~ "^/dev/loop" && $2 ~ "^/tmp/" { print $2 }' /proc/mounts | xargs -r umount -l || true # disks of other tests
-mount -t tmpfs tmpfs /srv
-cd /srv
-export LOCALSNAP_USER=root LOCALSNAP_SERVERS=127.0.0.1:$PORT LOCALSNAP_GATEWAY=/srv/m1.sock LOCALSNAP_DISKS=$here/disks LOCALSNAP_CONFIG_DIR=/srv/etc
 export PGHOST=/srv/db/pg
 pg() { runuser -u postgres -- "$@"; }
-
-fail() { echo "$*" >&2; cat "$here/messages" >&2; localsnap doctor >&2; exit 1; }
-# await COMMAND... repeats a command until it succeeds.
-await() {
-  local end=$((SECONDS + 90))
-  until "$@" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || fail "timed out: $*"
-    sleep 0.2
-  done
-}
-drives() { [ "$(localsnap drive list | grep -cw "$1")" = 3 ]; }
 
 # Each drive has about 300 MiB beyond its reserve of 1 GiB. Its margin of 64 MiB gives each volume 4 MiB per hour.
 for i in 1 2 3; do
@@ -25,8 +9,7 @@ for i in 1 2 3; do
   mount -t tmpfs -o size=$((1024 + 430))M tmpfs m$i/chunkserver
   how="--servers 127.0.0.1:$PORT --role chunkserver"
   [ $i != 1 ] || how=--bootstrap
-  localsnap node --data /srv/m$i --id m$i --host m$i --address 127.0.0.$i --port "$PORT" --cache-size 32M --patience 10s \
-    --nbd-host 127.0.0.$i --nbd-port $((PORT + 9)) --nbd-socket /srv/m$i.sock $how >"$here/m$i.log" 2>&1 &
+  start $i $how
 done
 await drives ok
 await localsnap notify set "$WEBHOOK"

@@ -4,6 +4,7 @@
 // A round takes a snapshot and copies all snapshots up to that one. The first round also compares the copy with
 // the volume. Further rounds catch up with the writer until one is short, and the last runs while the writer is
 // paused. The mover has no durable state, so it can be killed at any point and resumed on any machine.
+// A [Worker] runs the moves that the operator has left to the nodes.
 package mover
 
 import (
@@ -41,6 +42,10 @@ const (
 	renewPeriod = 2 * time.Second
 	// idleRequests is the number of other clients' requests per renewPeriod up to which a cluster is idle.
 	idleRequests = 4
+
+	// reportTimeout bounds the report that a run has ended, and exitTimeout the same in a process that is stopping.
+	reportTimeout = 30 * time.Second
+	exitTimeout   = 2 * time.Second
 )
 
 // ErrUnfinished wraps an error after which the move must be resumed or canceled.
@@ -66,6 +71,7 @@ type Mover struct {
 
 	mu          sync.Mutex // guards the fields below
 	position    client.MovePosition
+	note        string    // the latest message for the operator
 	bandwidth   uint64    // of the throttle; 0 for none
 	throttleEnd time.Time // zero until the first throttle
 }
@@ -106,15 +112,28 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 	if err != nil || begun.Target == 0 {
 		return Result{}, err
 	}
+	for _, text := range Caveats(volume, pool, begun) {
+		m.Note(text)
+	}
+	m.total.Store(2*begun.Bytes - begun.Copied)
+	return m.resume(ctx, client.MoveRun{Target: begun.Target, Mover: request.Mover})
+}
+
+// Caveats returns what the operator should know about a move that has begun.
+func Caveats(volume, pool string, begun client.BeginMoveReply) (notes []string) {
 	if begun.Inherited > 0 {
-		m.Note(fmt.Sprintf("%s is a clone and becomes independent, which takes up to %s more space per replica", volume, bytesize.About(begun.Inherited)))
+		notes = append(notes, fmt.Sprintf("%s is a clone and becomes independent, which takes up to %s more space per replica", volume, bytesize.About(begun.Inherited)))
 	}
 	if begun.Replicas < begun.OldReplicas {
-		m.Note(fmt.Sprintf("pool %s has fewer replicas: %s will have %d instead of %d", pool, volume, begun.Replicas, begun.OldReplicas))
+		notes = append(notes, fmt.Sprintf("pool %s has fewer replicas: %s will have %d instead of %d", pool, volume, begun.Replicas, begun.OldReplicas))
 	}
-	m.run = client.MoveRun{Target: begun.Target, Mover: request.Mover}
+	return notes
+}
+
+// resume continues a move for which the metadata names this run as the mover.
+func (m *Mover) resume(ctx context.Context, run client.MoveRun) (Result, error) {
+	m.run = run
 	m.space = copyspace.NewMeter(m.askForSpace)
-	m.total.Store(2*begun.Bytes - begun.Copied)
 
 	ctx, stop := context.WithCancel(ctx)
 	var renewing sync.WaitGroup
@@ -124,9 +143,63 @@ func (m *Mover) Run(ctx context.Context, volume, pool string) (Result, error) {
 
 	pause, err := m.finish(ctx)
 	if err != nil && !client.Refused(err, client.NotExist) { // otherwise another command is in charge
-		err = fmt.Errorf("%w; %w", err, ErrUnfinished)
+		err = unfinishedError{err}
 	}
 	return Result{Moved: err == nil, Pause: pause}, err
+}
+
+// unfinishedError is the cause of an ErrUnfinished.
+type unfinishedError struct{ cause error }
+
+func (e unfinishedError) Error() string   { return e.cause.Error() + "; " + ErrUnfinished.Error() }
+func (e unfinishedError) Unwrap() []error { return []error{e.cause, ErrUnfinished} }
+
+// Stop records that a run has ended with err, so that the cluster shows the move as stopped or as failed. ctx
+// is that of the run. If the report is lost, the lease lapses.
+func (m *Mover) Stop(ctx context.Context, err error) {
+	unfinished, ok := errors.AsType[unfinishedError](err)
+	if !ok {
+		return
+	}
+	var request client.StopMoveRequest
+	if ctx.Err() == nil {
+		request.Failure, request.Differs = describe(unfinished.cause), errors.Is(err, ErrDiffers)
+	}
+	m.sendStop(ctx, request)
+}
+
+func (m *Mover) sendStop(ctx context.Context, request client.StopMoveRequest) {
+	timeout := reportTimeout
+	if ctx.Err() != nil {
+		timeout = exitTimeout
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+	defer cancel()
+	request.MoveRun = m.run
+	_ = m.API.StopMove(ctx, request) // see Stop; an older leader has no such action
+}
+
+// describe returns the text of a failure, without the API's action and code.
+func describe(err error) string {
+	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Detail != "" {
+		return shorten(refused.Detail)
+	}
+	return shorten(err.Error())
+}
+
+// shorten cuts a text, so that it fits into a request.
+func shorten(text string) string { return fmt.Sprintf("%.500s", text) }
+
+// announce passes a message to the operator, also through the leader.
+func (m *Mover) announce(text string) {
+	m.setNote(text)
+	m.Note(text)
+}
+
+func (m *Mover) setNote(text string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.note = shorten(text)
 }
 
 // askForSpace implements copyspace.Ask.
@@ -153,7 +226,7 @@ func (m *Mover) finish(ctx context.Context) (time.Duration, error) {
 		if attempt == maxAttempts {
 			return 0, fmt.Errorf("%s to switch to the new pool have failed, the last because %s", english.Plural(maxAttempts, "attempt", ""), obstacle)
 		}
-		m.Note("cannot switch to the new pool yet, because " + obstacle)
+		m.announce("cannot switch to the new pool yet, because " + obstacle)
 		if err := sleep.For(ctx, shortRound); err != nil { // the writer completes the requests that have waited
 			return 0, err
 		}
@@ -195,6 +268,9 @@ func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
 	for noted := ""; ; {
 		found, err := call(ctx, m, m.API.PauseMove, client.PauseMoveRequest{MoveRun: m.run, DryRun: true})
 		if err != nil || found.Obstacle == "" {
+			if noted != "" {
+				m.setNote("")
+			}
 			return noted != "", err
 		}
 		m.mu.Lock()
@@ -205,7 +281,7 @@ func (m *Mover) awaitOthers(ctx context.Context) (waited bool, err error) {
 		}
 		if found.Obstacle != noted {
 			noted = found.Obstacle
-			m.Note("waiting, because " + noted)
+			m.announce("waiting, because " + noted)
 		}
 		if err := sleep.For(ctx, renewPeriod); err != nil {
 			return true, err
@@ -220,7 +296,7 @@ func (m *Mover) prepareRepair(ctx context.Context, cause error) error {
 		return fmt.Errorf("copying again has not helped, because %w (see localsnap doctor)", cause)
 	}
 	if m.repairs == 1 {
-		m.Note(fmt.Sprintf("copying a range again, because %v", cause))
+		m.announce(fmt.Sprintf("copying a range again, because %v", cause))
 	}
 	return sleep.For(ctx, renewPeriod)
 }
@@ -256,7 +332,7 @@ func (m *Mover) throttle(ctx context.Context, bandwidth uint64) {
 	m.bandwidth = bandwidth
 	m.mu.Unlock()
 	if first {
-		m.Note(fmt.Sprintf("slowing the volume to %s/s for at most a minute, so that the copy can catch up", bytesize.About(bandwidth)))
+		m.announce(fmt.Sprintf("slowing the volume to %s/s for at most a minute, so that the copy can catch up", bytesize.About(bandwidth)))
 	}
 	m.renew(ctx)
 }
@@ -270,16 +346,17 @@ func (m *Mover) keepRenewing(ctx context.Context) {
 	}
 }
 
-// renew saves the position, extends the throttle, and returns client.RenewMoveReply.Requests. A failure is
+// renew saves the position, extends the lease and the throttle, and returns client.RenewMoveReply.Requests. A failure is
 // harmless, and the next step reports one that lasts.
 func (m *Mover) renew(ctx context.Context) (requests uint64) {
 	m.mu.Lock()
-	request := client.RenewMoveRequest{MovePosition: m.position}
+	request := client.RenewMoveRequest{MovePosition: m.position, Note: m.note}
 	if time.Now().Before(m.throttleEnd) {
 		request.Bandwidth = m.bandwidth
 	}
 	m.mu.Unlock()
 	request.MoveRun = m.run
+	request.Total, request.Done = m.Progress()
 	ctx, cancel := context.WithTimeout(ctx, renewPeriod)
 	defer cancel()
 	reply, _ := m.API.RenewMove(ctx, request)

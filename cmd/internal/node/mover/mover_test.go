@@ -158,7 +158,7 @@ func BenchmarkMove(b *testing.B) {
 	_, err := s.API.CreateSnapshot(s.ctx, client.CreateSnapshotRequest{User: "ann", File: "/v", Name: "s"})
 	s.must(err)
 	s.must(s.API.CreateFile(s.ctx, client.CreateFileRequest{User: "ann", File: "/plain", Size: 16, PoolSet: "fast"}))
-	time.Sleep(2 * renewPeriod) // the cluster becomes idle
+	time.Sleep(4 * time.Second) // the cluster becomes idle
 	rate := func(began time.Time) float64 { return float64(*benchMiB) / time.Since(began).Seconds() }
 
 	began, uri := time.Now(), fmt.Sprintf("nbd://%s/", s.Gateway.Address)

@@ -14,12 +14,20 @@ import (
 // On three nodes, a log fills the pool while PostgreSQL commits on another disk. The operator follows only
 // the advice in the webhook's message, and afterward both file systems are clean.
 func TestFullPool(t *testing.T) {
+	runOnNodes(t, "full-pool.sh", "pg_ctlcluster", "nbdfuse", "mkfs.ext4")
+}
+
+// A move on three nodes outlives its terminal and its node. It does not outlive Ctrl-C or a failure.
+func TestMoveJobs(t *testing.T) { runOnNodes(t, "move-jobs.sh", "qemu-io", "jq", "curl") }
+
+// runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
+func runOnNodes(t *testing.T, story string, tools ...string) {
 	if testing.Short() {
 		t.Skip("long")
 	}
-	need(t, "pg_ctlcluster", "nbdfuse", "mkfs.ext4")
+	need(t, tools...)
 	if os.Getuid() != 0 {
-		t.Skip("attaching disks needs root")
+		t.Skip("namespaces need root")
 	}
 	t.Parallel()
 	dir := t.TempDir()
@@ -33,15 +41,15 @@ func TestFullPool(t *testing.T) {
 	}
 	defer messages.Close()
 	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var body struct{ Message string }
+		var body struct{ Text string }
 		if err := json.NewDecoder(r.Body).Decode(&body); err != nil {
 			t.Error(err)
 		}
-		fmt.Fprintln(messages, body.Message)
+		fmt.Fprintln(messages, body.Text)
 	}))
 	defer webhook.Close()
 
-	script := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin PORT=%d WEBHOOK=%s\n. %q", filepath.Dir(binary), port, webhook.URL, absolute(t, "testdata/full-pool.sh"))
+	script := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin PORT=%d WEBHOOK=%s\n. %q\n. %q", filepath.Dir(binary), port, webhook.URL, absolute(t, "testdata/nodes.sh"), absolute(t, "testdata/"+story))
 	// The namespaces take the nodes, disks and mounts with them, however the script ends.
 	out, err := run(testContext(t, 5*time.Minute), dir, "unshare", "--mount", "--pid", "--ipc", "--kill-child", "--mount-proc", "bash", "-euo", "pipefail", "-c", script)
 	if err != nil {

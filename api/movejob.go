@@ -1,0 +1,118 @@
+package api
+
+import (
+	"context"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// This file has the actions with which nodes run moves, and reports the state of all moves.
+
+// moveHost is implemented by a Metadata whose process may run moves.
+type moveHost interface{ RunsMoves() bool }
+
+func queueMove(p *params) operation {
+	start := startMove(fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: uuid.New(), ByNodes: true, Fill: p.flag("Fill"), Time: p.now})
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		if err := checkMoveHosts(m); err != nil {
+			return nil, err
+		}
+		return start(ctx, m)
+	}
+}
+
+// checkMoveHosts returns an error unless a node can run a move. A node needs its server for the rights of an
+// administrator, and its gateway for the data.
+func checkMoveHosts(m Metadata) error {
+	if host, ok := m.(moveHost); ok && host.RunsMoves() {
+		return nil
+	}
+	keeper, err := keeperOf(m)
+	if err != nil {
+		return err
+	}
+	status, err := keeper.Nodes()
+	canRun := func(n inventory.NodeStatus) bool { return n.Up && n.Reports && n.Server != "" && n.Gateway != "" }
+	if err != nil || slices.ContainsFunc(status.Nodes, canRun) {
+		return err
+	}
+	return refuse(client.NotSupported, "no running node has both a metadata server and a gateway, so only the command localsnap volume move can copy the data")
+}
+
+func claimMove(p *params) operation {
+	return change(fsm.ClaimMove{Node: p.required("Node"), Mover: p.requiredUUID("Mover"), Time: p.now}, func(v fsm.Volume) reply {
+		if v.Move == nil {
+			return new(client.ClaimMoveReply)
+		}
+		j := v.Move.Job
+		return &client.ClaimMoveReply{Target: uint64(v.Move.Target), File: v.Path, Fill: j.Fill, Total: j.Total, Done: j.Done}
+	})
+}
+
+func stopMove(p *params) operation {
+	c := fsm.StopMove{Target: p.moveTarget(), Mover: p.uuid("Mover")}
+	failure, differs := p.optional("Failure"), p.flag("Differs")
+	if !p.flag("Release") {
+		c.MoveEnd = fsm.MoveEnd{Stopped: true, Failure: failure, Differs: differs}
+	}
+	return just(c)
+}
+
+func getMove(p *params) operation {
+	id, now := p.moveTarget(), p.now
+	return query(func(s *fsm.State) (reply, error) {
+		target, _ := s.VolumeByID(id)
+		if target.First != 0 { // the target has become the volume
+			return &client.MoveReply{Move: client.VolumeMove{File: target.Path, Pool: target.Pool, State: client.MoveDone, Percent: 100}, Pause: target.Pause}, nil
+		}
+		v, _ := s.VolumeByID(target.TargetOf)
+		if v.Move == nil || v.Move.Target != id {
+			return nil, refuse(client.NotExist, "another command has canceled the move")
+		}
+		j := v.Move.Job
+		return &client.MoveReply{Move: renderMove(s, v, now), Total: j.Total, Done: j.Done}, nil
+	})
+}
+
+func renderMoves(s *fsm.State, now uint64) (moves []client.VolumeMove) {
+	for _, v := range s.Moving() {
+		moves = append(moves, renderMove(s, v, now))
+	}
+	return moves
+}
+
+// renderMove describes the move of a volume that has one, or that is superseded.
+func renderMove(s *fsm.State, v fsm.Volume, now uint64) client.VolumeMove {
+	if v.Superseded() {
+		pool, _ := s.PoolOf(v.Tombstone.Range.First) // restored metadata may not know it
+		return client.VolumeMove{File: v.Path, Pool: pool.Name, Superseded: true}
+	}
+	target, _ := s.VolumeByID(v.Move.Target)
+	j := v.Move.Job
+	move := client.VolumeMove{
+		File: v.Path, Pool: target.Pool, Idle: (s.Clock() - v.Move.Renewed) / second,
+		State: client.MoveState(s.MoveState(v.Move, now)), Failure: j.Failure, Differs: j.Differs,
+	}
+	if j.Total > 0 {
+		move.Percent = min(99, int(100*float64(j.Done)/float64(j.Total)))
+	}
+	if move.State == client.MoveRunning {
+		move.Node, move.Note = j.Node, j.Note
+	}
+	return move
+}
+
+// renderOwnMove is renderMove for the volume's owner, who must not read texts about the clients of other users.
+// It returns nil if the volume has no unfinished move.
+func renderOwnMove(s *fsm.State, v fsm.Volume, now uint64) *client.VolumeMove {
+	if v.Move == nil || v.Superseded() {
+		return nil
+	}
+	m := renderMove(s, v, now)
+	return &client.VolumeMove{File: m.File, Pool: m.Pool, State: m.State, Percent: m.Percent}
+}

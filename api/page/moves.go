@@ -1,0 +1,38 @@
+package page
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+var moveAction = action{
+	Title: "Move to another pool", done: "The move has begun.",
+	Says: "A node copies the volume and its snapshots while it stays in use. Its writer pauses for less than 5 seconds at the end. A clone becomes independent.",
+	Fields: []field{
+		{Name: "Pool", Label: "Pool"},
+		{Name: "Fill", Label: "Continue until the pool is full, even if other volumes there are open for writing", Check: true},
+	},
+	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
+		pools, err := v.pools(ctx)
+		form.field("Pool").Options = poolOptions(pools)
+		return err
+	},
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		request := client.QueueMoveRequest{File: form.Get("File"), Pool: form.Get("Pool"), Fill: form.Get("Fill") != ""}
+		begun, err := v.api.QueueMove(ctx, request)
+		if err == nil && begun.Target == 0 {
+			err = fmt.Errorf("the volume is already in pool %s", request.Pool)
+		}
+		return volumePage(request.File), err
+	},
+}
+
+var cancelMoveAction = action{
+	Title: "Cancel the move", Says: "The unfinished copy is deleted. The volume stays in its pool, with all its data.", done: "Move canceled.",
+	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
+		return volumePage(form.Get("File")), v.api.CancelMove(ctx, client.CancelMoveRequest{File: form.Get("File")})
+	},
+}

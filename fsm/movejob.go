@@ -1,0 +1,167 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// MoveJob records who runs a move, and how far it has come. It is zero before format 9.
+//
+// A node claims a move under a lease, which each RenewMove extends. Once the lease has lapsed, any node can
+// claim the move. The lease only avoids duplicate work, because each claim fences the previous mover. It can
+// therefore rely on the wall clock.
+type MoveJob struct {
+	ByNodes bool `json:",omitempty"` // nodes may claim the move; otherwise a command runs it
+	Fill    bool `json:",omitempty"` // the copy may fill the pool
+
+	Node    string `json:",omitempty"` // of the last claim
+	Updated uint64 `json:",omitempty"` // wall clock of the mover's last report; 0 if there is no mover
+	Lapses  int    `json:",omitempty"` // leases that have lapsed since the copy last advanced
+
+	MoveProgress
+	MoveEnd
+}
+
+// MoveProgress is what a mover reports about its work.
+type MoveProgress struct {
+	Total, Done uint64 `json:",omitempty"` // bytes to copy and compare
+	Note        string `json:",omitempty"` // the latest message for the operator
+}
+
+// MoveEnd says why a move has ended before its swap. Only BeginMove resumes such a move.
+type MoveEnd struct {
+	Stopped bool   `json:",omitempty"`
+	Failure string `json:",omitempty"` // empty if the operator has stopped it
+	Differs bool   `json:",omitempty"` // the failure is a wrong copy
+}
+
+// MoveState is the state of an unfinished move.
+type MoveState string
+
+// The states of an unfinished move.
+const (
+	MoveQueued  MoveState = "queued"
+	MoveRunning MoveState = "running"
+	MoveStopped MoveState = "stopped"
+	MoveFailed  MoveState = "failed"
+)
+
+// MoveState returns the state of a move at a time of the wall clock. It is empty before format 9.
+func (s *State) MoveState(m *Move, now uint64) MoveState {
+	switch j := m.Job; {
+	case s.Format() < 9:
+		return ""
+	case j.Failure != "":
+		return MoveFailed
+	case j.Stopped, m.Revived != s.Revived():
+		return MoveStopped
+	case j.Updated != 0 && distance(j.Updated, now) < RunLease:
+		return MoveRunning
+	case j.ByNodes:
+		return MoveQueued
+	}
+	return MoveStopped
+}
+
+// NextMove returns the first volume whose move waits for a node.
+func (s *State) NextMove(now uint64) (Volume, bool) {
+	for _, v := range s.Moving() {
+		if !v.Superseded() && s.MoveState(v.Move, now) == MoveQueued {
+			return v, true
+		}
+	}
+	return Volume{}, false
+}
+
+// joins reports whether c asks the nodes for a move that they have been asked for already.
+func (c BeginMove) joins(s *State, m *Move) bool {
+	state := s.MoveState(m, c.Time)
+	sameLimit := m.Job.Fill || !c.Fill
+	return c.ByNodes && m.Job.ByNodes && sameLimit && (state == MoveQueued || state == MoveRunning)
+}
+
+// job returns the job that c starts.
+func (c BeginMove) job() MoveJob {
+	j := MoveJob{ByNodes: c.ByNodes, Fill: c.Fill, MoveProgress: MoveProgress{Total: c.Total}}
+	if !c.ByNodes {
+		j.Updated = c.Time
+	}
+	return j
+}
+
+// ClaimMove gives a node the lease of the first move that waits for one, and fences the previous mover. Its
+// value is the Volume, which is zero if no move waits.
+type ClaimMove struct {
+	Node  string
+	Mover uuid.UUID
+	Time  uint64 // microseconds since the epoch
+}
+
+func (c ClaimMove) apply(s *State) (any, error) {
+	if err := cmp.Or(checkName(c.Node), checkUUID(c.Mover)); err != nil {
+		return nil, err
+	}
+	for _, v := range s.Moving() {
+		if v.Move != nil && v.Move.Mover == c.Mover { // a repeated command
+			return v, nil
+		}
+	}
+	v, waits := s.NextMove(c.Time)
+	if !waits {
+		return Volume{}, nil
+	}
+	j := &v.Move.Job
+	if j.Updated != 0 {
+		j.Lapses++
+	}
+	if j.Lapses >= maxAttempts { // the move may be what makes the nodes crash
+		j.MoveEnd = MoveEnd{Stopped: true, Failure: fmt.Sprintf("its node has stopped responding %d times, last %s", j.Lapses, j.Node)}
+		s.replaceMover(v, uuid.Nil)
+		return Volume{}, nil
+	}
+	j.Node, j.Updated = c.Node, c.Time
+	s.replaceMover(v, c.Mover)
+	return v, nil
+}
+
+// StopMove fences the mover, and keeps the copy. Without MoveEnd.Stopped it only ends the lease, so that another
+// node continues at once. It has no effect if the move has ended, or has another mover than a given one.
+type StopMove struct {
+	Target chunk.VolumeID
+	Mover  uuid.UUID // uuid.Nil for any
+	MoveEnd
+}
+
+func (c StopMove) apply(s *State) (any, error) {
+	target, _ := s.VolumeByID(c.Target)
+	v, unfinished := s.sourceOf(target)
+	if !unfinished || v.Move.Job.Stopped || c.Mover != uuid.Nil && c.Mover != v.Move.Mover {
+		return nil, nil
+	}
+	c.Failure = clip(c.Failure)
+	j := &v.Move.Job
+	j.MoveEnd, j.Updated, j.Note = c.MoveEnd, 0, ""
+	s.replaceMover(v, uuid.Nil)
+	return nil, nil
+}
+
+// renew extends the lease, and records the mover's report.
+func (j *MoveJob) renew(now uint64, p MoveProgress) {
+	if p.Done > j.Done {
+		j.Lapses = 0
+	}
+	p.Note = clip(p.Note)
+	j.Updated, j.MoveProgress = now, p
+}
+
+// announceMove records the event that v has moved to a pool.
+func (s *State) announceMove(v Volume, pool string, now uint64) {
+	s.recordEvents("", Event{
+		Key: "move", Severity: Warning, What: fmt.Sprintf("%.400s has moved to pool %s", v.Path, pool), Time: now,
+		Why: "Earlier metadata backups do not know of this move.", Do: "make a new one: localsnap cluster backup FILE",
+	})
+}
