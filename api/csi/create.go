@@ -1,6 +1,7 @@
 package csi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -137,9 +138,13 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, want 
 			return 0, err
 		}
 	}
+	// A clone shares the blocks of its source. That may have been moved or restored to another pool than the class names.
+	if pool := cmp.Or(content.Poolset, "default"); want.class.pool != "" && want.class.pool != pool {
+		d.Log.Info("the clone is in the pool of its source, and not in that of its class", "volume", file, "pool", pool, "class", want.class.pool)
+	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, PoolSet: want.class.pool})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size})
 		return err
 	})
 	switch {

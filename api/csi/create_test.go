@@ -310,3 +310,16 @@ func TestParameters(t *testing.T) {
 	p.want(codes.InvalidArgument, lower(0, minBandwidth-1))
 	p.want(codes.OK, lower(minIOPS, minBandwidth))
 }
+
+// The class of a moved claim names its old pool, which may be gone.
+func TestCloneIsInThePoolOfItsSource(t *testing.T) {
+	t.Parallel()
+	api, _ := apitest.Cluster(t)
+	p := newProvisioner(t, api, "k8s")
+	p.want(codes.OK, p.create("db", 1<<30, ""))
+	source := &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: p.id("db")}}}
+	_, err := p.CreateVolume(t.Context(), &csi.CreateVolumeRequest{
+		Name: "copy", Parameters: map[string]string{"pool": "old"}, VolumeContentSource: source, VolumeCapabilities: []*csi.VolumeCapability{ext4},
+	})
+	p.want(codes.OK, err)
+}

@@ -41,6 +41,9 @@ type Backup struct {
 	Source     string    `json:",omitempty"`
 	SourceTime time.Time `json:",omitzero"`
 
+	// Pool is the pool of the volume at that time. Versions before 0.6.0 did not record it.
+	Pool string `json:",omitempty"`
+
 	// Job is the name of the backup job that made the backup, if one did.
 	Job string `json:",omitempty"`
 

@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 )
 
 type backupCmd struct {
@@ -454,7 +455,7 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	if err != nil {
 		return a.transferError(err)
 	}
-	return a.sayVolume(ctx, c.Volume, "restored %v to %s", b, c.Volume)
+	return a.sayVolume(ctx, c.Volume, "%s", runner.Restored(b, c.Volume, c.pools()[""]))
 }
 
 // showMissing prints the byte ranges that were not restored.

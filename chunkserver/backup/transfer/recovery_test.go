@@ -514,6 +514,18 @@ func testPools(t *testing.T, a, b *site) {
 			t.Errorf("%s is in pool %s, want %s", volume, got, want)
 		}
 	}
+	if made.Pool != "mapped" {
+		t.Errorf("the backup records pool %q", made.Pool)
+	}
+
+	// A mapping for a pool that the source has deleted does not stop a site that follows.
+	a.must(a.API.CreateDir(ctx, client.CreateDirRequest{User: "ann", File: "/followed"}), a.API.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/followed/v", Size: 1}))
+	for _, pools := range []map[string]string{nil, {"deleted": "default"}} {
+		a.write("/followed/v", 0, 1, byte(1+len(pools)))
+		a.backUp("/followed")
+		_, err := b.RestoreAll(ctx, b.repo, RestoreAllOptions{Directory: "/followed", Pools: pools, Follow: true, Overwrite: true}, new(backup.Work))
+		b.must(err)
+	}
 }
 
 func testSingleRestore(t *testing.T, a, b *site) {

@@ -50,7 +50,8 @@ type clusterRestore struct {
 	machine string
 	catalog *catalog
 	groups  map[groupKey]*groupRestore
-	serving map[string]bool // owners with a volume that is in service here, and so does not follow
+	lacking map[string]error // why a pool of the catalog could not be created, by its name
+	serving map[string]bool  // owners with a volume that is in service here, and so does not follow
 
 	mu    sync.Mutex
 	paths map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
@@ -174,6 +175,8 @@ func (job *clusterRestore) pool(name string) string {
 }
 
 // restorePools creates the pools that are missing and not mapped. It fails if a new volume would have no pool.
+// A standby site that follows already is not stopped by that, nor by a mapping that a move has outdated: only the
+// new volumes without a pool fail.
 func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]client.FileInfo) error {
 	found, err := get(ctx, job.Cluster, job.API.ListPools, client.ListPoolsRequest{})
 	if err != nil {
@@ -182,25 +185,38 @@ func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]
 	exists := func(name string) bool {
 		return slices.ContainsFunc(found.Pools, func(p client.Pool) bool { return p.Name == name })
 	}
+	following := job.Follow && len(matches) > 0
 	for source, target := range job.Pools {
+		var fault error
 		if source != "" && !slices.ContainsFunc(job.catalog.Pools, func(p poolEntry) bool { return p.Name == source }) {
-			return fmt.Errorf("the catalog has no pool %s to map", source)
+			fault = fmt.Errorf("the catalog has no pool %s to map", source)
+		} else if !exists(target) {
+			fault = fmt.Errorf("this cluster has no pool %s: create it first, or map to another one", target)
 		}
-		if !exists(target) {
-			return fmt.Errorf("this cluster has no pool %s: create it first, or map to another one", target)
+		if fault != nil && !following {
+			return fault
+		}
+		if fault != nil {
+			job.Log.Warn("a value of --pool is out of date", "error", fault)
 		}
 	}
+	job.lacking = make(map[string]error)
 	for _, p := range job.catalog.Pools {
 		needed := slices.ContainsFunc(job.catalog.Volumes, func(v volumeEntry) bool { return v.Pool == p.Name && matches[v.ID].File == "" })
-		if exists(job.pool(p.Name)) || !needed && (job.Directory != "/" || !job.admin) {
+		mapped := job.pool(p.Name) != p.Name
+		if mapped || exists(p.Name) || !needed && (job.Directory != "/" || !job.admin) {
 			continue
 		}
 		err := send(ctx, job.Cluster, job.API.CreatePool, client.CreatePoolRequest{Name: p.Name, Class: p.Class, Replicas: uint64(p.Replicas)})
-		if err != nil && needed {
-			return fmt.Errorf("cannot create pool %s: %w; to use another pool instead, add --pool %[1]s=default", p.Name, err)
+		if err == nil {
+			continue
 		}
-		if err != nil {
+		job.lacking[p.Name] = fmt.Errorf("cannot create pool %s: %w; to use another pool instead, add --pool %[1]s=default", p.Name, err)
+		switch {
+		case !needed:
 			job.Log.Warn("cannot create a pool that no volume needs", "pool", p.Name, "error", err)
+		case !following:
+			return job.lacking[p.Name]
 		}
 	}
 	return nil

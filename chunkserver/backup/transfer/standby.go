@@ -428,6 +428,9 @@ func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation,
 	if err != nil {
 		return client.Reservation{}, err
 	}
+	if err := r.lacking[v.Pool]; err != nil && parent.snapshot == "" { // a clone is in the pool of its parent
+		return client.Reservation{}, err
+	}
 	if v.implied {
 		r.notes = append(r.notes, "not in the catalog, so it has default settings")
 	}

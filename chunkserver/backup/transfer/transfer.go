@@ -142,7 +142,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	b := backup.Backup{
 		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
 		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job,
-		Group: v.Group, Members: set,
+		Group: v.Group, Members: set, Pool: poolOf(v),
 	}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)

@@ -252,6 +252,16 @@ func (t *task) restore(ctx context.Context) error {
 	if _, err := t.cluster.RestoreWith(ctx, b, t.repository, t.run.File, options, t.work); err != nil {
 		return err
 	}
-	t.done = append(t.done, fmt.Sprintf("restored %v to %s", b, t.run.File))
+	t.done = append(t.done, Restored(b, t.run.File, t.run.Poolset))
 	return nil
+}
+
+// Restored describes the restore of a backup to a volume in a pool, which is empty for the default.
+func Restored(b backup.Backup, volume, pool string) string {
+	pool = cmp.Or(pool, fsm.DefaultPool)
+	text := fmt.Sprintf("restored %v to %s in pool %s", b, volume, pool)
+	if b.Pool != "" && b.Pool != pool {
+		text += "; the original was in pool " + b.Pool
+	}
+	return text
 }
