@@ -88,8 +88,8 @@ func ParseIssuer(text []byte) (*Issuer, error) {
 // PEM returns the issuer's private key, its certificate, and the root CA certificates.
 func (s *Issuer) PEM() []byte { return s.text }
 
-// Sign returns a certificate for key followed by the issuer's own, in PEM. The certificate expires
-// at until, which must not be after the issuer does.
+// Sign returns a certificate for key followed by the issuer's own, in PEM. The certificate is valid
+// from the start of the issuer to until, which must not be after the issuer does.
 func (s *Issuer) Sign(holder Holder, hosts []string, key crypto.PublicKey, until time.Time) ([]byte, error) {
 	if until.After(s.Certificate.NotAfter) {
 		return nil, fmt.Errorf("the issuer expires on %s, before the new certificate would", s.Certificate.NotAfter.Format(time.DateOnly))
@@ -98,7 +98,9 @@ func (s *Issuer) Sign(holder Holder, hosts []string, key crypto.PublicKey, until
 	if err != nil {
 		return nil, err
 	}
-	template.NotAfter = until
+	// The signer's clock may be ahead. A certificate that began now would then lock its machine out
+	// once the clocks are right again.
+	template.NotBefore, template.NotAfter = s.Certificate.NotBefore, until
 	cert, err := sign(template, s.Certificate, key, s.key)
 	if err != nil {
 		return nil, err
