@@ -178,6 +178,8 @@ var administration = map[string]action{
 	"ClaimBackupRun":  claimBackupRun,
 	"UpdateBackupRun": updateBackupRun,
 
+	"SetCluster":         setCluster,
+	"GetCluster":         getCluster,
 	"ListServers":        listServers,
 	"JoinServer":         joinServer,
 	"RemoveServer":       removeServer,

@@ -22,6 +22,7 @@ var removals = map[string]struct{ format, parameter string }{
 	"DiscardCopysets":   {"unknown copysets were discarded", ""},
 	"RemoveBackupJob":   {"backup job %s was removed", "Name"},
 	"SetBackupJob":      {"backup job %s was created or changed", "Name"},
+	"SetCluster":        {"the cluster's settings were changed", ""},
 	"RemoveWebhook":     {"the webhook was removed", ""},
 	"RemoveHeartbeat":   {"the heartbeat was removed", ""},
 }

@@ -65,6 +65,9 @@ func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total i
 		if f.Volume != nil {
 			infos[i].Backup, infos[i].Health = renderBackup(s, *f.Volume, now), health(*f.Volume)
 			infos[i].Move = renderOwnMove(s, *f.Volume, now)
+			if trash := f.Volume.Trash; trash != nil {
+				infos[i].PurgedBy = now + s.TimeLeft(*trash, now)
+			}
 		}
 	}
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}

@@ -62,7 +62,7 @@ func listQuotas(*params) operation {
 		used := usedBy(m)
 		answer := &client.QuotasReply{Quotas: []client.Quota{}}
 		for _, a := range s.Accounts() {
-			answer.Quotas = append(answer.Quotas, renderQuota(a, used))
+			answer.Quotas = append(answer.Quotas, renderQuota(s, a, used))
 		}
 		return answer, nil
 	})
@@ -73,10 +73,10 @@ func getQuota(p *params) operation {
 	user := p.required("User")
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
 		a, err := s.Account(user)
-		return &client.QuotaReply{Quota: renderQuota(a, usedBy(m))}, err
+		return &client.QuotaReply{Quota: renderQuota(s, a, usedBy(m))}, err
 	})
 }
 
-func renderQuota(a fsm.Account, used func(user string) *uint64) client.Quota {
-	return client.Quota{User: a.User, Size: a.Size, Used: used(a.User), MaxSize: a.Quota, MaxUsed: a.SpaceQuota}
+func renderQuota(s *fsm.State, a fsm.Account, used func(user string) *uint64) client.Quota {
+	return client.Quota{User: a.User, Size: a.Size + s.Lingering(a.User), Used: used(a.User), MaxSize: a.Quota, MaxUsed: a.SpaceQuota}
 }

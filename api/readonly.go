@@ -17,7 +17,7 @@ var forReaders = []string{
 	"ListFile", "GetSpace", "GetQuota", "GetGroups", "GetSchedules", "GetDeletions", "GetAttachments", "GetReservations",
 	"GetFileSnapshotInfo", "GetFileSnapshotList", "GetChangedRanges",
 	"Children", "GetFamily", "GetCloneRefStatus", "GetCloneTasks", "GetCloneTaskList",
-	"ListServers", "ListNodes", "ListMachines", "ListChunkservers", "ListCopysets", "ListPools", "GetMove", "ListAttachments",
+	"GetCluster", "ListServers", "ListNodes", "ListMachines", "ListChunkservers", "ListCopysets", "ListPools", "GetMove", "ListAttachments",
 	"ListQuotas", "ListTokens", "ListEvents", "GetWatch", "ListBackupJobs", "ListBackupRuns", "ListOverdueBackups",
 }
 

@@ -27,7 +27,7 @@ func getSpace(p *params) operation {
 			v, sharers = last.Volume, s.Sharers(last.Volume)
 			answer.Parent = renderParent(s, last)
 			if v.Trash != nil {
-				answer.Retention = s.Settings().Retention / second
+				answer.Retention = (s.Settings().Retention + v.Trash.Extra) / second
 			}
 			return nil
 		})

@@ -28,7 +28,7 @@ var (
 		AcceptLoss DiscardLastCopies CreatePool SetPool DeletePool DiscardCopysets CreateToken RevokeToken CreateLogin SetWebhook RemoveWebhook
 		SetHeartbeat RemoveHeartbeat RemoveDrive CheckErase CheckAdopt RetireNode MaintainNode RestartCluster CreateJoinToken RevokeMachine LimitFile SetQuota
 		ChangeOwner SetBackupJob PauseBackupJob ResumeBackupJob RemoveBackupJob RunBackupJob FindBackups RestoreBackup ReportRunner ClaimBackupRun
-		UpdateBackupRun JoinServer RemoveServer TransferLeadership`)
+		UpdateBackupRun SetCluster JoinServer RemoveServer TransferLeadership`)
 )
 
 // tokenWorld is a cluster with the administrator's token "boss", and a clock that the test sets.

@@ -135,6 +135,7 @@ var commands = [...]struct {
 	111: {1, PlanCopy{}},
 	112: {1, ClaimMove{}},
 	113: {1, StopMove{}},
+	114: {1, SetCluster{}},
 }
 
 // types is the inverse of commands.

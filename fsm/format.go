@@ -54,7 +54,7 @@ const (
 	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
 	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go);
 	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go);
-	//	   moves that nodes run (movejob.go)
+	//	   moves that nodes run (movejob.go); the cluster's name and recycle time (settings.go)
 	Format uint64 = 9
 )
 
@@ -141,6 +141,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[RecordGrowth]():      9,
 	reflect.TypeFor[PlanCopy]():          9,
 	reflect.TypeFor[ClaimMove]():         9,
+	reflect.TypeFor[SetCluster]():        9,
 	reflect.TypeFor[StopMove]():          9,
 }
 

@@ -1,6 +1,10 @@
 package fsm
 
-import "github.com/google/uuid"
+import (
+	"cmp"
+
+	"github.com/google/uuid"
+)
 
 // Settings is the cluster-wide configuration.
 type Settings struct {
@@ -9,6 +13,10 @@ type Settings struct {
 	SnapshotLimit int       // maximum number of snapshots per volume, including hidden ones
 	MinSize       uint64    // minimum volume size in bytes; format 7 lowers it to minExactSize
 	MaxSize       uint64    // maximum volume size in bytes
+
+	// See SetCluster.
+	Name        string `json:",omitempty"`
+	RecycleTime uint64 `json:",omitempty"`
 }
 
 // DefaultSettings are the settings that a cluster starts with.
@@ -50,3 +58,34 @@ func (c InitCluster) apply(s *State) (any, error) {
 	s.makeDirectories(c.Time)
 	return c.Settings, nil
 }
+
+// The limits of SetCluster: microseconds for RecycleTime, and bytes for Name.
+const (
+	minRecycleTime = 3600 * 1_000_000
+	maxRecycleTime = 90 * 24 * minRecycleTime
+	maxClusterName = 64
+)
+
+// SetCluster changes the settings that an operator chooses. A zero field changes nothing.
+type SetCluster struct {
+	Name        string // that messages give the cluster
+	RecycleTime uint64 // microseconds for which later deletions stay in /RecycleBin
+}
+
+func (c SetCluster) apply(s *State) (any, error) {
+	settings := s.Settings()
+	switch {
+	case settings.Cluster == uuid.Nil:
+		return nil, refuse(BadStatus, "the cluster is not initialized yet: retry in a few seconds")
+	case len(c.Name) > maxClusterName:
+		return nil, refuse(InvalidArgument, "the cluster's name has %d bytes; the limit is %d", len(c.Name), maxClusterName)
+	case c.RecycleTime != 0 && (c.RecycleTime < minRecycleTime || c.RecycleTime > maxRecycleTime):
+		return nil, refuse(InvalidArgument, "the recycle time must be from an hour to 90 days")
+	}
+	settings.Name, settings.RecycleTime = cmp.Or(c.Name, settings.Name), cmp.Or(c.RecycleTime, settings.RecycleTime)
+	must(s.bucket(bucketMeta).Put(keySettings, marshal(settings)))
+	return nil, nil
+}
+
+// TimeInTrash returns the microseconds for which a volume that is deleted now stays in /RecycleBin.
+func (s Settings) TimeInTrash() uint64 { return max(s.Retention, s.RecycleTime) }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -16,9 +17,48 @@ type Trash struct {
 	Time uint64 // deletion time; see State.Time
 	Path string // path before the deletion
 	Task *Task  // the clone task, if it was unfinished
+
+	// Extra is the microseconds that it stays beyond Settings.Retention, by the recycle time at its deletion.
+	Extra uint64 `json:",omitempty"`
 }
 
-// Delete moves a volume to /RecycleBin, or removes an empty directory. If Settings.Retention is 0
+// expiryStart returns the time from which the volume stays for Settings.Retention.
+func (t Trash) expiryStart() uint64 { return t.Time + t.Extra }
+
+// TimeLeft returns the microseconds of the cluster clock until a deleted volume is purged.
+func (s *State) TimeLeft(t Trash, wall uint64) uint64 {
+	end := t.expiryStart() + s.Settings().Retention
+	return end - min(end, s.Time(wall, s.Clock()))
+}
+
+// lingering returns a user's volumes that have been in /RecycleBin for more than Settings.Retention, because of a
+// longer recycle time. They count toward the user's quota on size.
+func (s *State) lingering(user string) (volumes []Volume) {
+	settings := s.Settings()
+	if settings.RecycleTime == 0 {
+		return nil
+	}
+	s.scan(byPossession, ownerGroup(user, RecycleBin), "", func(_, value []byte) bool {
+		v := s.file(value).Volume
+		if v.Trash.Extra > 0 && v.Trash.Time+settings.Retention <= s.Clock() {
+			volumes = append(volumes, *v)
+		}
+		return true
+	})
+	return volumes
+}
+
+// Lingering returns the size of a user's deleted volumes that count toward the quota, in bytes.
+func (s *State) Lingering(user string) uint64 { return totalSize(s.lingering(user)) }
+
+func totalSize(volumes []Volume) (size uint64) {
+	for _, v := range volumes {
+		size += v.Size
+	}
+	return size
+}
+
+// Delete moves a volume to /RecycleBin, or removes an empty directory. If Settings.TimeInTrash is 0
 // or the volume is already in /RecycleBin, Delete starts purging it. Deleting a missing path
 // succeeds.
 type Delete struct {
@@ -39,8 +79,8 @@ type RestoreFile struct {
 	Path string // in /RecycleBin
 }
 
-// ExpireTrash starts purging up to 1,000 volumes that were deleted at or before a given time,
-// oldest first. Its value is their number, an int.
+// ExpireTrash starts purging up to 1,000 volumes whose deletion time plus Trash.Extra is at or before
+// a given time, oldest first. Its value is their number, an int.
 type ExpireTrash struct {
 	Before uint64 // microseconds since the epoch
 	Clock  uint64 `json:",omitempty" since:"3"` // the same cutoff on the cluster clock
@@ -49,8 +89,8 @@ type ExpireTrash struct {
 // maxExpired is the maximum number of volumes that one ExpireTrash purges.
 const maxExpired = 1000
 
-// OldestTrash returns the earliest deletion time in /RecycleBin (see [State.Time]), or false if the
-// recycle bin is empty.
+// OldestTrash returns the earliest deletion time plus Trash.Extra in /RecycleBin (see [State.Time]), or
+// false if the recycle bin is empty.
 func (s *State) OldestTrash() (time uint64, ok bool) {
 	s.scan(byTrash, "", "", func(key, _ []byte) bool {
 		time, ok = fromNumber(key), true
@@ -59,7 +99,7 @@ func (s *State) OldestTrash() (time uint64, ok bool) {
 	return time, ok
 }
 
-// Trashed returns the volumes in /RecycleBin, in the order of their deletion.
+// Trashed returns the volumes in /RecycleBin, in the order of their expiry.
 func (s *State) Trashed() (ids []chunk.VolumeID) {
 	s.scan(byTrash, "", "", func(key, _ []byte) bool {
 		ids = append(ids, chunk.VolumeID(fromNumber(key[8:])))
@@ -115,8 +155,9 @@ func (s *State) discard(v Volume, time uint64) error {
 	}
 	v = s.volume(v.ID) // reload: removing hidden snapshots changed its Garbage
 	v.Deleting = false
-	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v)}
-	if s.Settings().Retention == 0 {
+	settings := s.Settings()
+	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v), Extra: settings.TimeInTrash() - settings.Retention}
+	if settings.TimeInTrash() == 0 {
 		s.startPurge(v)
 		return nil
 	}
@@ -229,7 +270,8 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	if s.Format() < 6 {
 		check = s.checkQuota
 	}
-	if err := check(v.User, v.Size); err != nil {
+	counted := slices.ContainsFunc(s.lingering(v.User), func(deleted Volume) bool { return deleted.ID == v.ID })
+	if err := check(v.User, v.Size); err != nil && !counted {
 		return nil, err
 	}
 	trash := *v.Trash

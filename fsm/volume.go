@@ -105,7 +105,7 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byFlattening, "", number(v.ID), ""})
 	}
 	if v.Trash != nil {
-		entries = append(entries, indexEntry{byTrash, "", number(v.Trash.Time) + number(v.ID), ""})
+		entries = append(entries, indexEntry{byTrash, "", number(v.Trash.expiryStart()) + number(v.ID), ""})
 	}
 	if v.Deleting {
 		entries = append(entries, indexEntry{byDeferred, "", number(v.ID), ""})

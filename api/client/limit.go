@@ -84,7 +84,7 @@ type QuotaReply struct {
 // Quota is a user's usage and limits.
 type Quota struct {
 	User string
-	Size uint64 // provisioned bytes: the sum of the user's volume sizes
+	Size uint64 // provisioned bytes: the sum of the user's volume sizes, with deleted ones after their first hour
 
 	// Used is the space that the user's volumes and snapshots occupy, in bytes, counted as in
 	// [Space]. A file shared by several volumes is split among them. It is nil while unknown.

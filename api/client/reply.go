@@ -53,6 +53,10 @@ type FileInfo struct {
 	Group    string            `json:",omitempty"` // see Client.GroupFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
 
+	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
+	// Time in which the cluster is off postpones it. It is set only by ListFile.
+	PurgedBy uint64 `json:",omitempty"`
+
 	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none

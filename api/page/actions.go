@@ -157,7 +157,7 @@ var actions = map[string]action{
 	},
 	"delete": {
 		Title: "Delete", Danger: true, done: "Volume deleted.", purges: true, do: deleteVolume,
-		Says: "The volume moves to /RecycleBin. You can restore it during the cluster's retention period, one hour by default. If the retention is set to 0, the deletion is permanent.",
+		Says: "The volume moves to /RecycleBin. You can restore it during the cluster's recycle time, which is one hour by default.",
 	},
 	"purge": {
 		Title: "Delete permanently", Danger: true, done: "Volume permanently deleted.", do: deleteVolume,

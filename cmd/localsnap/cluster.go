@@ -17,6 +17,7 @@ type clusterCmd struct {
 	access `embed:""`
 
 	Status     clusterStatus     `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
+	Set        clusterSet        `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
 	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join." advanced:""`
 	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server." advanced:""`
 	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`

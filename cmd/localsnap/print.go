@@ -93,6 +93,14 @@ var optionalColumns = []struct {
 	{"LABEL", func(f client.FileInfo) bool { return f.Label != "" }, func(f client.FileInfo) string { return cmp.Or(f.Label, "-") }},
 	{"ENCRYPTED", func(f client.FileInfo) bool { return f.Encrypted }, encryptedText},
 	{"HEALTH", func(f client.FileInfo) bool { return f.Health != "" }, func(f client.FileInfo) string { return cmp.Or(string(f.Health), "-") }},
+	{"PURGED BY", func(f client.FileInfo) bool { return f.PurgedBy != 0 }, purgeText},
+}
+
+func purgeText(f client.FileInfo) string {
+	if f.PurgedBy == 0 {
+		return "-"
+	}
+	return timeText(f.PurgedBy)
 }
 
 func printVolumes(w io.Writer, files []client.FileInfo) error {
