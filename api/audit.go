@@ -80,6 +80,9 @@ func describerOf(action string, p *params) describer {
 		return always(fmt.Sprintf("%.400s was rolled back to snapshot %s", cmp.Or(parameter("Destination"), file), cmp.Or(parameter("Source"), name)))
 	case "RecoverGroup":
 		return always(fmt.Sprintf("the group of %.400s was rolled back to snapshot %s", file, name))
+	case "DeleteReservation":
+		parks := p.flag("Park")
+		return func(s *fsm.State) string { return describeDeletedReservation(s, id, parks) }
 	case "TakeOver":
 		return func(s *fsm.State) string {
 			r, _ := s.Reservation(fsm.Root, id) // if there is none, the request fails
@@ -105,4 +108,13 @@ func describeDeletedSnapshot(s *fsm.State, id uuid.UUID, file, name string) stri
 		file, name = n.Path, n.Name
 	}
 	return fmt.Sprintf("snapshot %.400s@%s was deleted", file, name)
+}
+
+func describeDeletedReservation(s *fsm.State, id uuid.UUID, parks bool) string {
+	r, err := s.Reservation(fsm.Root, id)
+	v, _ := s.VolumeByID(r.Volume)
+	if err != nil || parks || v.Restored.State == fsm.Standby { // each update of a standby volume deletes one
+		return ""
+	}
+	return fmt.Sprintf("the reservation of %.400s for %s was deleted", r.Path, r.Machine)
 }

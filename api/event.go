@@ -33,8 +33,16 @@ func setWebhook(p *params) operation {
 	if err := webhook.Check(address); err != nil {
 		p.fail("parameter URL: %v", err)
 	}
-	test := webhook.Message{Title: "localsnap: test message", Text: "The cluster reports new problems and their resolutions here.", Urgency: webhook.Urgent}
 	return func(ctx context.Context, m Metadata) (reply, error) {
+		page := pageOfLeader(ctx, m, "")
+		test := webhook.Message{Text: "The cluster reports new problems and their resolutions here.\n" + page, Urgency: webhook.Urgent}
+		err := m.ReadLocal(func(s *fsm.State) error {
+			test.Title = s.Settings().Sender() + ": test message"
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
 		if err := webhook.Send(ctx, address, test); err != nil {
 			return nil, refuse(client.InvalidArgument, "the test message failed: %v; check the URL, and that the metadata servers can reach it", err)
 		}

@@ -35,15 +35,20 @@ func inheritExpiry(ctx context.Context, wanted uint64) uint64 {
 func createLogin(p *params) operation {
 	t := p.token()
 	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
-		page := url.URL{Scheme: "http", Path: "/login"}
-		if who, _ := ctx.Value(callerKey{}).(caller); who.tls {
-			page.Scheme = "https"
-		}
-		page.Host, _, _ = m.Leader()
 		t.Expires = inheritExpiry(ctx, t.Expires)
 		_, err := m.Do(ctx, fsm.CreateLogin{Token: t})
-		return &client.LoginReply{URL: page.String()}, err
+		return &client.LoginReply{URL: pageOfLeader(ctx, m, "/login")}, err
 	})
+}
+
+// pageOfLeader returns the URL of a page of the leader's web UI.
+func pageOfLeader(ctx context.Context, m Metadata, path string) string {
+	page := url.URL{Scheme: "http", Path: path}
+	if who, _ := ctx.Value(callerKey{}).(caller); who.tls {
+		page.Scheme = "https"
+	}
+	page.Host, _, _ = m.Leader()
+	return page.String()
 }
 
 // redeemLogin exchanges the secret of a login link, which the caller presents as its token, for a token.

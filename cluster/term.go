@@ -135,3 +135,6 @@ func (n *Node) watch() {
 		}
 	}
 }
+
+// HasFollowed reports whether this member has heard from a leader or a candidate since it was opened.
+func (n *Node) HasFollowed() bool { return !n.raft.LastContact().IsZero() }

@@ -1,8 +1,10 @@
 package fsm
 
 import (
+	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -20,6 +22,32 @@ import (
 type Tick struct {
 	Clock uint64 // microseconds
 	Away  []chunk.ChunkserverID
+
+	Time  uint64 `json:",omitempty" since:"9"` // the leader's wall clock, in microseconds since the epoch
+	First bool   `json:",omitempty" since:"9"` // it is the first Tick of a term
+	Fresh bool   `json:",omitempty" since:"9"` // the leader has heard from no other since its process started
+}
+
+// longOutage is the time without a leader, in microseconds, from which the webhook hears of it. It exceeds
+// the interval between ticks.
+const longOutage = 2 * 60 * 1_000_000
+
+// recordOutage records an event if the wall clock has run ahead of the cluster clock between two terms.
+func (c Tick) recordOutage(s *State) {
+	last := s.meta(metaTicked)
+	ticked := c.Clock - min(c.Clock, s.Clock())
+	if !c.First || last == 0 || c.Time <= last+ticked {
+		return
+	}
+	e := Event{Key: "outage", Severity: Note, What: "the whole cluster was off, or had no leader", Time: c.Time}
+	if c.Time-last-ticked >= longOutage {
+		e.Severity = Warning
+	} else if !c.Fresh {
+		return
+	}
+	format := func(micros uint64) string { return time.UnixMicro(int64(micros)).UTC().Format("Jan 2 15:04 UTC") }
+	e.Why = fmt.Sprintf("That lasted from about %s to %s.", format(last), format(c.Time-ticked))
+	s.recordEvents("", e)
 }
 
 // Clock returns the cluster clock as of the last Tick, in microseconds, or 0 before format 3.
@@ -61,6 +89,10 @@ func (s *State) startClock() {
 }
 
 func (c Tick) apply(s *State) (any, error) {
+	if c.Time != 0 {
+		c.recordOutage(s)
+		s.setMeta(metaTicked, c.Time)
+	}
 	s.compare = c.Clock/comparePeriod > s.Clock()/comparePeriod
 	s.setMeta(metaClock, max(s.Clock(), c.Clock))
 	var changed []Chunkserver

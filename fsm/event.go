@@ -106,7 +106,7 @@ func (s *State) recentEvent(e Event) (Event, bool) {
 	return Event{}, false
 }
 
-// dropOldEvents removes the oldest events beyond MaxEvents.
+// dropOldEvents removes the oldest events beyond MaxEvents. Since format 9, open faults stay.
 func (s *State) dropOldEvents() {
 	var numbers []uint64
 	activity := s.activity(allUsers)
@@ -116,7 +116,29 @@ func (s *State) dropOldEvents() {
 			numbers = append(numbers, fromNumber(key))
 		}
 	}
-	s.keepNewestEvents(numbers, MaxEvents)
+	limit := MaxEvents
+	mayBeOpen := func(n uint64) bool {
+		e, _ := load[Event](s, Event{Number: n}.key())
+		return e.Open
+	}
+	if s.Format() >= 9 && slices.ContainsFunc(numbers[:max(0, len(numbers)-limit)], mayBeOpen) {
+		open := s.openFaults()
+		numbers = slices.DeleteFunc(numbers, func(n uint64) bool { return open[n] })
+		limit -= len(open)
+	}
+	s.keepNewestEvents(numbers, limit)
+}
+
+// openFaults returns the numbers of the newest problems and warnings that still hold, up to half of MaxEvents.
+func (s *State) openFaults() map[uint64]bool {
+	open, superseded := make(map[uint64]bool), make(map[string]bool)
+	for _, e := range slices.Backward(s.Events()) {
+		if e.Open && e.Severity != Note && !superseded[e.Key] && len(open) < MaxEvents/2 {
+			open[e.Number] = true
+		}
+		superseded[e.Key] = true
+	}
+	return open
 }
 
 // keepNewestEvents removes all but the last limit of some events.

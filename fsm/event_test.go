@@ -71,3 +71,44 @@ func TestActivityDisplacesNoFailure(t *testing.T) {
 		t.Errorf("%d events remain, beginning with %+v", len(events), events[:2])
 	}
 }
+
+func TestOutageEvent(t *testing.T) {
+	t.Parallel()
+	const second = 1_000_000
+	for name, c := range map[string]struct {
+		tick Tick // follows one at clock 10 s and time 1,000 s
+		want Severity
+	}{
+		"an election":       {Tick{Clock: 20 * second, Time: 1012 * second, First: true}, ""},
+		"a jump of a clock": {Tick{Clock: 20 * second, Time: 9000 * second, Fresh: true}, ""},
+		"a short restart":   {Tick{Clock: 20 * second, Time: 1030 * second, First: true, Fresh: true}, Note},
+		"a power failure":   {Tick{Clock: 20 * second, Time: 9000 * second, First: true}, Warning},
+	} {
+		m := &mover{T: t, f: twoPools(t)}
+		m.do(Tick{Clock: 10 * second, Time: 1000 * second, First: true, Fresh: true}, c.tick)
+		m.view(func(s *State) {
+			var got Severity
+			for _, e := range s.Events() {
+				got += e.Severity
+			}
+			if got != c.want {
+				t.Errorf("%s: event %q, want %q", name, got, c.want)
+			}
+		})
+	}
+}
+
+func TestNotesDisplaceNoOpenFault(t *testing.T) {
+	t.Parallel()
+	m := &mover{T: t, f: twoPools(t)}
+	events := []Event{{Key: "open", Open: true, Severity: Problem}, {Key: "ended", Open: true, Severity: Problem, What: "down"}, {Key: "ended", Severity: Resolved}}
+	for i := range MaxEvents {
+		events = append(events, Event{Key: "note", Severity: Note, What: fmt.Sprint(i)})
+	}
+	m.do(RecordEvents{Events: events})
+	m.view(func(s *State) {
+		if all := s.Events(); len(all) != MaxEvents || all[0].Key != "open" || all[1].Key != "note" {
+			t.Errorf("%d events, beginning with %+v", len(all), all[:2])
+		}
+	})
+}

@@ -54,7 +54,8 @@ const (
 	//	   moves of volumes (move.go), and their tombstones (tombstone.go)
 	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go);
 	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go);
-	//	   moves that nodes run (movejob.go); the cluster's name and recycle time (settings.go)
+	//	   moves that nodes run (movejob.go); the cluster's name and recycle time (settings.go);
+	//	   events of outages (clock.go), and open events that are never dropped (event.go)
 	Format uint64 = 9
 )
 

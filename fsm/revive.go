@@ -92,6 +92,7 @@ func (c Revive) apply(s *State) (any, error) {
 	}
 	s.setMeta(metaRevived, c.Time)
 	s.forgetTerms()
+	must(s.bucket(bucketMeta).Delete([]byte(metaTicked))) // the time since a backup is no outage
 	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	s.dropNodeJobs()

@@ -89,3 +89,11 @@ func (c SetCluster) apply(s *State) (any, error) {
 
 // TimeInTrash returns the microseconds for which a volume that is deleted now stays in /RecycleBin.
 func (s Settings) TimeInTrash() uint64 { return max(s.Retention, s.RecycleTime) }
+
+// Sender returns the words with which messages name the cluster. Without a Name, it uses the beginning of the ID.
+func (s Settings) Sender() string {
+	if s.Cluster == uuid.Nil {
+		return "localsnap"
+	}
+	return "localsnap " + cmp.Or(s.Name, s.Cluster.String()[:8])
+}

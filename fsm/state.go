@@ -30,6 +30,7 @@ const (
 	metaSwept   = "swept"   // see Sweep
 	metaRevived = "revived" // see Revive
 	metaClock   = "clock"   // see Tick
+	metaTicked  = "ticked"  // Tick.Time of the last Tick
 	metaTerm    = "term"    // term of the last applied entry; see history.go
 
 	metaPromised = "promised" // see Promised

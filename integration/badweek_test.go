@@ -38,7 +38,7 @@ func TestBadWeek(t *testing.T) {
 
 	w.handle("destroy 3 sdb")
 	w.write("/disk", "write -P 7 0 32M")
-	w.expect("problem: drive m3:1 has failed")
+	w.expect("problem: drive m3:1 .*has failed")
 	w.changeLeader()
 	w.handle("insert 3 sdc")
 	w.on(w.ctx, "10.0.0.3", "localsnap drive replace m3:1 /dev/sdc")
@@ -46,7 +46,7 @@ func TestBadWeek(t *testing.T) {
 
 	w.awaitAdmin("localsnap cluster transfer --to m2")
 	w.handle("scrap 2; assemble 2; boot 2; insert 2 sdb")
-	w.expect("problem: node m2 is down")
+	w.expect("problem: node m2 .*is down")
 	w.admin(`scp bin/localsnap_*.deb root@10.0.0.2:; ssh root@10.0.0.2 'apt install ./localsnap_*.deb'
 		localsnap node token m2 --replace --address 10.0.0.2 | ssh root@10.0.0.2 localsnap node join --drive /dev/sdb`)
 	w.awaitHealth()
@@ -56,13 +56,13 @@ func TestBadWeek(t *testing.T) {
 	w.expect("warning: corruption on drive m1:1 was repaired", "resolved: drive m1:1 has passed a scrub")
 
 	w.fillPool()
-	w.expect("warning: pool default is over 80% full")
+	w.expect("warning: pool default is (8.|9.)% full")
 	w.changeLeader()
 	w.write("/filler", "discard 0 1G")
 	w.expect("resolved: pool default is below 75% again")
 
 	w.hangRepository()
-	w.expect("problem: backup job often makes no progress")
+	w.expect("problem: backup job often has made no progress")
 	w.changeLeader()
 	w.handle(`fsfreeze -u "$LAB/share"`)
 	w.expect("resolved: backup job often is no longer stalled")
@@ -102,16 +102,20 @@ func (w *week) received() (events []string) {
 		w.t.Fatal(err)
 	}
 	for line := range strings.Lines(string(bodies)) {
-		var body struct{ Message string }
+		var body struct{ Title, Message string }
 		if err := json.Unmarshal([]byte(line), &body); err != nil {
 			w.t.Fatalf("the webhook has received %q: %v", line, err)
 		}
-		events = append(events, eventStart.Split(body.Message, -1)...)
+		_, fault, _ := strings.Cut(body.Title, ": ")
+		texts := eventStart.Split(body.Message, -1)[1:]
+		severity := strings.Fields(texts[0])[0] // the fault of the first event is only in the title
+		texts[0] = strings.Replace(texts[0], severity, strings.TrimSuffix(severity, ",")+": "+fault, 1)
+		events = append(events, texts...)
 	}
-	return slices.DeleteFunc(events, func(text string) bool { return text == "" })
+	return events
 }
 
-// expect waits for the next events, and checks that the webhook has received no others. A fault must
+// expect waits for the next events, which begin with regular expressions, and checks that the webhook has received no others. A fault must
 // come with its effect and a step.
 func (w *week) expect(headlines ...string) {
 	w.t.Helper()
@@ -123,7 +127,8 @@ func (w *week) expect(headlines ...string) {
 	w.expected = append(w.expected, headlines...)
 	err := wait(testContext(w.t, 4*time.Minute), fmt.Sprint(headlines), func() (bool, error) { return len(w.received()) >= len(w.expected), nil })
 	events := w.received()
-	if err != nil || !slices.EqualFunc(events, w.expected, strings.HasPrefix) {
+	begins := func(event, pattern string) bool { return regexp.MustCompile("^" + pattern).MatchString(event) }
+	if err != nil || !slices.EqualFunc(events, w.expected, begins) {
 		w.t.Fatalf("the webhook has received %q, want %q (%v)", events[first:], headlines, err)
 	}
 	for _, text := range events[first:] {

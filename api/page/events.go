@@ -13,18 +13,36 @@ var eventColumns = columns[client.Event]{
 	text: func(e client.Event) []string { return []string{e.Severity, e.What, e.Why} },
 }
 
-// events lists the events, newest first, and shows whether there is a webhook.
+// events returns the open problems and warnings, and then the other events. Both are newest first.
+func (v *visitor) events(ctx context.Context) ([]client.Event, error) {
+	var open, others []client.Event
+	for e, err := range client.All(func(page client.Page) ([]client.Event, error) {
+		reply, err := v.api.ListEvents(ctx, client.ListEventsRequest{Page: page})
+		return reply.Events, err
+	}) {
+		switch {
+		case err != nil:
+			return nil, err
+		case e.Open && e.Severity != "note":
+			open = append(open, e)
+		default:
+			others = append(others, e)
+		}
+	}
+	return append(open, others...), nil
+}
+
+// events lists the events, and shows whether there is a webhook.
 func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 	var rows struct {
 		Events  []client.Event
 		Webhook client.WebhookReply
 	}
 	l := newListing(r)
-	var err error
-	rows.Events, err = eventColumns.arrange(l, client.All(func(page client.Page) ([]client.Event, error) {
-		reply, err := v.api.ListEvents(r.Context(), client.ListEventsRequest{Page: page})
-		return reply.Events, err
-	}))
+	events, err := v.events(r.Context())
+	if err == nil {
+		rows.Events, err = eventColumns.arrange(l, each(events))
+	}
 	if err == nil && !v.ReadOnly {
 		rows.Webhook, err = v.api.GetWebhook(r.Context(), client.WebhookRequest{})
 	}

@@ -32,6 +32,7 @@ type reconciler struct {
 
 	placing sync.Mutex // held from the draft of a range to its commit, and while a pool changes
 	grown   time.Time  // when grow last ran; owned by its loop
+	ticked  bool       // the term has applied a Tick; owned by the loop that calls tick
 
 	// Owned by the loop that calls reconcile.
 	waiting  int    // copysets blocked for lack of replicas
@@ -255,9 +256,11 @@ func (r *reconciler) tick(ctx context.Context) error {
 	if !due {
 		return nil
 	}
+	next.Time, next.First, next.Fresh = now(), !r.ticked, !r.node.HasFollowed()
 	if _, err := r.node.Apply(ctx, next); err != nil {
 		return fmt.Errorf("advance the metadata clock: %w", err)
 	}
+	r.ticked = true
 	return r.reload()
 }
 

@@ -21,16 +21,20 @@ type eventsCmd struct {
 
 func (*eventsCmd) Help() string {
 	return `Prints the newest last. The cluster keeps 1,000 events, and merges those that repeat within an hour. OPEN marks the
-conditions that still hold.`
+conditions that still hold. Open problems and warnings are printed even if they are beyond --limit.`
 }
 
 func (c *eventsCmd) Run(ctx context.Context, a *access) error {
-	events, err := collect(window{Limit: c.Limit}, func(p client.Page) ([]client.Event, error) {
+	events, err := collect(window{}, func(p client.Page) ([]client.Event, error) {
 		reply, err := get(ctx, a, a.api.ListEvents, client.ListEventsRequest{Page: p})
 		return reply.Events, err
 	})
 	if err != nil {
 		return err
+	}
+	if c.Limit > 0 && c.Limit < uint64(len(events)) {
+		older := slices.DeleteFunc(events[c.Limit:], func(e client.Event) bool { return !e.Open || e.Severity == "note" })
+		events = events[:c.Limit+uint64(len(older))]
 	}
 	slices.Reverse(events)
 	return a.show(events, func(w io.Writer) error {

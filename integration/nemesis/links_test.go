@@ -79,10 +79,7 @@ func (f watchedFleet) expect(title string) {
 	select {
 	case text := <-f.messages:
 		f.t.Logf("after %v: %s", time.Since(began).Round(time.Second), text)
-		events := 0
-		for _, severity := range []string{"problem", "warning", "resolved"} {
-			events += strings.Count(strings.ToLower(text), severity+":")
-		}
+		events := strings.Count(text, " UTC ")
 		if !strings.Contains(text, title) || events > 1 {
 			f.t.Fatalf("want only %q", title)
 		}

@@ -40,8 +40,8 @@ commits
   for i in $(seq 200); do dd if=/dev/urandom of=/srv/log/app.$i bs=4M count=1 conv=fsync status=none; done
 ) 2>/dev/null &
 logger=$!
-await grep -q 'problem: pool default is full' "$here/messages"
-message=$(awk '/ UTC [a-z]+: / { wanted = /problem: pool default is full/ } wanted' "$here/messages")
+await grep -q ': pool default is full' "$here/messages"
+message=$(awk '/^http/ { wanted = 0 } /: pool default is full/ { wanted = 1 } wanted' "$here/messages")
 echo "$message"
 grep -q 'Grown most in the last [^:]*: /log ' <<<"$message" || fail "the message does not blame /log"
 drives full || fail "drive list does not call the drives full"
@@ -59,7 +59,7 @@ advised 'stop the programs'
 advised 'attach it' --fuse
 rm /srv/log/app.*
 advised 'delete files'
-await grep -q 'resolved: pool default accepts writes again' "$here/messages"
+await grep -q ': pool default accepts writes again' "$here/messages"
 dd if=/dev/urandom of=/srv/log/app.new bs=4M count=8 conv=fsync status=none
 commits
 

@@ -5,10 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
@@ -22,8 +19,6 @@ const (
 	// An event that has occurred more than maxPrompt times waits until repeatPause after the last message.
 	maxPrompt   = 2
 	repeatPause = 5 * time.Minute
-	// maxMessage bounds a message, in bytes, so that the body fits the 4 KiB of ntfy.
-	maxMessage = 1200
 	// maxLeaderless is how long a server may know no leader before it reports that itself.
 	maxLeaderless = time.Minute
 )
@@ -88,61 +83,16 @@ func (w *Watcher) sendEvents(ctx context.Context, url string, events []fsm.Event
 	return nil
 }
 
-var urgencies = map[fsm.Severity]webhook.Urgency{fsm.Problem: webhook.Urgent, fsm.Warning: webhook.Normal, fsm.Resolved: webhook.Calm}
-
-// compose returns a message of the first n events. Its title is that of the most urgent one.
-func compose(events []fsm.Event) (m webhook.Message, n int) {
-	for _, e := range events {
-		text := describe(e)
-		if n > 0 {
-			text = "\n" + text
-		}
-		if n > 0 && len(m.Text)+len(text) > maxMessage {
-			break
-		}
-		m.Text += text
-		n++
-		if urgencies[e.Severity] > m.Urgency {
-			m.Title, m.Urgency = oneLine(e.What, 200), urgencies[e.Severity]
-		}
-	}
-	if n > 1 {
-		m.Title += fmt.Sprintf(", and %d more", n-1)
-	}
-	return m, n
-}
-
-// describe returns an event's lines of a message: the fault, its effect, and as many steps as fit.
-func describe(e fsm.Event) string {
-	text := fmt.Sprintf("%s %s: %s", time.UnixMicro(int64(e.Time)).UTC().Format("Jan 2 15:04:05 UTC"), e.Severity, oneLine(e.What, 200))
-	if e.Severity == fsm.Resolved {
-		text += " (" + oneLine(e.Why, 200) + ")"
-	}
-	if e.Count > 1 {
-		text += ", " + english.Plural(e.Count, "time", "")
-	}
-	if e.Severity != fsm.Resolved {
-		text += "\n" + oneLine(e.Why, 600)
-	}
-	const more = "\n- for the other steps: localsnap doctor"
-	for _, step := range strings.FieldsFunc(e.Do, func(r rune) bool { return r == '\n' }) {
-		line := "\n- " + oneLine(step, maxMessage)
-		if len(text)+len(line)+len(more) > maxMessage {
-			return text + more
-		}
-		text += line
-	}
-	return text
-}
-
-// oneLine returns text without line breaks, cut to a number of bytes.
-func oneLine(text string, limit int) string {
-	text = strings.ReplaceAll(text, "\n", " ")
-	return strings.ToValidUTF8(text[:min(len(text), limit)], "")
-}
-
 func (w *Watcher) post(ctx context.Context, url string, m webhook.Message) error {
-	m.Title = "localsnap: " + m.Title
+	var settings fsm.Settings
+	_ = w.Metadata.ReadLocal(func(s *fsm.State) error { // the server exits if its state stays unreadable
+		settings = s.Settings()
+		return nil
+	})
+	m.Title = settings.Sender() + ": " + m.Title
+	if w.Page != "" {
+		m.Text += "\n" + w.Page
+	}
 	err := w.send(ctx, url, m)
 	if err != nil && ctx.Err() == nil {
 		w.Log.Warn("cannot deliver a message; retrying", "err", err)

@@ -28,6 +28,7 @@ type Metadata interface {
 // Watcher records and delivers events while its server is the leader.
 type Watcher struct {
 	Server   string // ID
+	Page     string // URL of its web UI, which ends each message
 	Metadata Metadata
 	Log      *slog.Logger
 

@@ -14,6 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
@@ -78,7 +80,7 @@ func runAt(t *testing.T, format uint64, test func(*rig)) {
 
 // start runs a new Watcher, as a new leader would.
 func (r *rig) start() {
-	w := &Watcher{Server: "s1", Metadata: r, Log: slog.New(slog.DiscardHandler), send: r.send, ping: r.ping}
+	w := &Watcher{Server: "s1", Page: "https://s1", Metadata: r, Log: slog.New(slog.DiscardHandler), send: r.send, ping: r.ping}
 	r.watcher = w
 	api := client.New("localhost")
 	api.HTTP.Transport = inprocess.Transport{Handler: r}
@@ -199,7 +201,7 @@ func TestBackupJobEvents(t *testing.T) {
 		j := &r.jobs.Jobs[0]
 		r.expect(func() { j.Fault, j.Trouble = client.JobMissed, "no runner" }, "problem: backup job n has missed a run: backup job n has missed a run: no runner")
 		r.expect(func() { j.Fault, j.Trouble = client.JobFailed, "full" }, "problem: backup job n has failed: backup job n failed on a: full")
-		r.received("backup job n has missed a run", "backup job n has failed")
+		r.received("backup job n has missed a run: no runner", "backup job n failed on a: full")
 		r.expect(func() { j.Fault, j.Trouble, j.Paused = "", "", client.PausedByRestore }, "warning: backup job n is paused: backup job n is paused, because the cluster was restored")
 		r.expect(func() { j.Paused = "" }, "resolved: backup job n was resumed", "resolved: backup job n works again")
 	})
@@ -270,7 +272,7 @@ func TestDeliverySurvivesTheLeader(t *testing.T) {
 		r.stop()
 		r.start()
 		r.expect(func() { r.refusal = nil }, "note: deliveries to the webhook no longer fail")
-		r.received("node m1 is down")
+		r.received("node m1 () is down, with drive m1:1 and a metadata server")
 		r.stop()
 		r.start()
 		r.expect(r.up, "resolved: node m1 is back")
@@ -301,5 +303,20 @@ func TestServerReportsThatThereIsNoLeader(t *testing.T) {
 		r.received("the cluster has no leader")
 		r.after(period, func() { r.leaderless = false })
 		r.received("the cluster has a leader again")
+	})
+}
+
+func TestMessageSaysEachThingOnce(t *testing.T) {
+	run(t, func(r *rig) {
+		r.Do(t.Context(), fsm.InitCluster{Settings: fsm.DefaultSettings(uuid.New())})
+		r.Do(t.Context(), fsm.SetCluster{Name: "office"})
+		d := &r.nodes.Nodes[0].Drives[0]
+		r.expect(func() { d.State, d.LastError = client.DriveFailed, "I/O error" }, "problem: drive m1:1 has failed")
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		m := strings.Join(r.messages, "")
+		if !strings.HasPrefix(m, "localsnap office: drive m1:1 (/dev/sdb) has failed: I/O error\n") || strings.Count(m, "has failed") != 1 || !strings.HasSuffix(m, "\nhttps://s1") {
+			t.Errorf("the message is %q", m)
+		}
 	})
 }

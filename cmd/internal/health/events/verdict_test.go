@@ -196,7 +196,7 @@ func TestDeliveryHonorsRetryAfter(t *testing.T) {
 		r.after(9*time.Minute, func() { r.refusal = nil })
 		r.received()
 		r.after(time.Minute, func() {})
-		r.received("node m1 is down")
+		r.received("node m1 () is down, with drive m1:1 and a metadata server")
 		if r.attempts != 2 {
 			t.Errorf("%d attempts, want 2", r.attempts)
 		}

@@ -1,0 +1,95 @@
+package events
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/webhook"
+)
+
+const (
+	// maxMessage bounds the events of a message, in bytes, so that the body fits the 4 KiB of ntfy.
+	maxMessage = 1200
+	// maxHeadline bounds the sentence that states a fault, in bytes.
+	maxHeadline = 200
+)
+
+var urgencies = map[fsm.Severity]webhook.Urgency{fsm.Problem: webhook.Urgent, fsm.Warning: webhook.Normal, fsm.Resolved: webhook.Calm}
+
+// compose returns a message of the first n events. It begins with the most urgent one, whose headline is only
+// in the title.
+func compose(events []fsm.Event) (m webhook.Message, n int) {
+	for size := 0; n < len(events); n++ {
+		size += len(describe(events[n], true)) + 1
+		if n > 0 && size > maxMessage {
+			break
+		}
+	}
+	lead := slices.MaxFunc(events[:n], func(a, b fsm.Event) int { return cmp.Compare(urgencies[a.Severity], urgencies[b.Severity]) })
+	m.Title, _ = headline(lead)
+	m.Text, m.Urgency = describe(lead, false), urgencies[lead.Severity]
+	for _, e := range events[:n] {
+		if e.Number != lead.Number {
+			m.Text += "\n" + describe(e, true)
+		}
+	}
+	if n > 1 {
+		m.Title += fmt.Sprintf(", and %d more", n-1)
+	}
+	return m, n
+}
+
+// headline returns the sentence that states the fault of an event, and the rest of its Why. If Why begins with
+// the same subject as What, its first sentence restates the fault with figures, and replaces What.
+func headline(e fsm.Event) (fault, rest string) {
+	first, rest, _ := strings.Cut(e.Why, ". ")
+	if subjectOf(first) != subjectOf(e.What) || len(first) > maxHeadline {
+		return oneLine(e.What, maxHeadline), e.Why
+	}
+	return oneLine(first, maxHeadline), rest
+}
+
+// subjectOf returns the first two words of a sentence, such as "drive m1:1".
+func subjectOf(sentence string) string {
+	words := strings.Fields(sentence)
+	return strings.Join(words[:min(len(words), 2)], " ")
+}
+
+// describe returns an event's lines of a message: its time, the fault if wanted, the effect, and as many steps as fit.
+func describe(e fsm.Event, withFault bool) string {
+	text := fmt.Sprintf("%s %s", time.UnixMicro(int64(e.Time)).UTC().Format("Jan 2 15:04:05 UTC"), e.Severity)
+	fault, effect := headline(e)
+	if withFault {
+		text += ": " + fault
+	}
+	if e.Severity == fsm.Resolved {
+		text += " (" + oneLine(effect, maxHeadline) + ")"
+	}
+	if e.Count > 1 {
+		text += ", " + english.Plural(e.Count, "time", "")
+	}
+	if e.Severity != fsm.Resolved {
+		text += "\n" + oneLine(effect, 600)
+	}
+	const more = "\n- for the other steps: localsnap doctor"
+	for _, step := range strings.FieldsFunc(e.Do, func(r rune) bool { return r == '\n' }) {
+		line := "\n- " + oneLine(step, maxMessage)
+		if len(text)+len(line)+len(more) > maxMessage {
+			return text + more
+		}
+		text += line
+	}
+	return text
+}
+
+// oneLine returns text without line breaks, cut to a number of bytes.
+func oneLine(text string, limit int) string {
+	text = strings.ReplaceAll(text, "\n", " ")
+	return strings.ToValidUTF8(text[:min(len(text), limit)], "")
+}
