@@ -81,7 +81,8 @@ type watcher interface {
 	FailingJobs() ([]inventory.FailingJob, error)
 }
 
-func getWatch(*params) operation {
+func getWatch(p *params) operation {
+	now := p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		w, ok := m.(watcher)
 		if !ok {
@@ -92,10 +93,16 @@ func getWatch(*params) operation {
 			return nil, err
 		}
 		answer, err := w.Watch()
+		if err != nil {
+			return nil, err
+		}
 		for _, j := range failing {
 			answer.FailingJobs = append(answer.FailingJobs, client.FailingJob{Job: j.Kind, File: j.Volume, Error: j.Err.Error(), Age: uint64(time.Since(j.Since).Microseconds())})
 		}
-		return &answer, err
+		return &answer, m.ReadLocal(func(s *fsm.State) error {
+			answer.Tokens = expiringTokens(s, now)
+			return nil
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -134,6 +135,19 @@ func listTokens(p *params) operation {
 		}
 		return answer, nil
 	})
+}
+
+// expiringTokens returns the value of client.WatchReply.Tokens. Tokens of browsers, and those that live for less
+// than a week, are meant to expire.
+func expiringTokens(s *fsm.State, now uint64) (tokens []client.Token) {
+	const week, month, most = 7 * secondsPerDay * second, 30 * secondsPerDay * second, 100
+	for _, t := range s.Tokens() {
+		if !t.Session && t.Expires >= t.Time+week && t.Expires < now+month && now < t.Expires+week {
+			tokens = append(tokens, renderToken(t))
+		}
+	}
+	slices.SortFunc(tokens, func(a, b client.Token) int { return cmp.Compare(a.Expires, b.Expires) })
+	return tokens[:min(len(tokens), most)]
 }
 
 func renderToken(t fsm.Token) client.Token {

@@ -68,9 +68,13 @@ type Client struct {
 	HTTP *http.Client
 	// Token is the secret that authenticates the caller, if the cluster requires one. See [NewToken].
 	Token string
+	// ReloadToken, if set, is called when a request is refused with [InvalidUser]. If it returns another
+	// token, the client repeats the request, and uses that token from then on.
+	ReloadToken func() (string, error)
 
-	servers []string      // base URLs
-	current atomic.Uint64 // index of the server to try first, modulo len(servers)
+	reloaded atomic.Pointer[string] // replaces Token
+	servers  []string               // base URLs
+	current  atomic.Uint64          // index of the server to try first, modulo len(servers)
 }
 
 // New returns a client for the given metadata servers, each written as host:port or as a URL. The
@@ -232,8 +236,30 @@ func get[R any, P interface {
 	return reply, err
 }
 
-// do sends a request and retries it as the package comment describes.
+// do sends a request, and repeats it if the token was replaced.
 func (c *Client) do(ctx context.Context, action string, request any, reply headed) error {
+	used := c.token()
+	err := c.send(ctx, action, request, reply)
+	if c.ReloadToken == nil || !Refused(err, InvalidUser) {
+		return err
+	}
+	token, unreadable := c.ReloadToken()
+	if unreadable != nil || token == "" || token == used {
+		return err
+	}
+	c.reloaded.Store(&token)
+	return c.send(ctx, action, request, reply)
+}
+
+func (c *Client) token() string {
+	if token := c.reloaded.Load(); token != nil {
+		return *token
+	}
+	return c.Token
+}
+
+// send sends a request and retries it as the package comment describes.
+func (c *Client) send(ctx context.Context, action string, request any, reply headed) error {
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
@@ -298,8 +324,8 @@ func (c *Client) try(ctx context.Context, server, query string, header http.Head
 		return err
 	}
 	r.Header = header.Clone()
-	if c.Token != "" {
-		r.Header.Set("Authorization", "Bearer "+c.Token)
+	if token := c.token(); token != "" {
+		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := c.HTTP.Do(r)
 	if errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, new(tls.RecordHeaderError)) {

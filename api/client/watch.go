@@ -19,6 +19,9 @@ type WatchReply struct {
 	Open         []OpenEvent   `json:",omitempty"`
 	FailingJobs  []FailingJob  `json:",omitempty"` // at most 20 of each kind, oldest first
 
+	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
+	Tokens []Token `json:",omitempty"`
+
 	// Certificates has the expiry of the certificate at each address that has responded, in microseconds
 	// since the Unix epoch.
 	Certificates map[string]uint64 `json:",omitempty"`

@@ -65,6 +65,7 @@ var checks = []check{
 	{"local-ca", checkCA},
 	{"local-settings", checkSettings},
 	{"secrets", checkSecrets},
+	{"tokens", checkTokens},
 	{"schedules", checkSchedules},
 	{"backup-jobs", checkBackupJobs},
 	{"backup-runs", checkBackupRuns},

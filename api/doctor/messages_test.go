@@ -108,6 +108,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a move without a node": func(e *Evidence) {
 		e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", State: client.MoveQueued, Idle: 3600}}
 	},
+	"an expired token": func(e *Evidence) {
+		e.Watch.Tokens = []client.Token{{Hash: "3f9a", User: "k8s", Time: 1, Expires: 1e12}}
+	},
 	"a forgotten move": func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
 
 	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },

@@ -37,11 +37,10 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 		}
 	}
 	if c.TokenFile != "" {
-		token, err := identity.ReadSecret(c.TokenFile)
-		if err != nil {
+		api.ReloadToken = c.readToken
+		if api.Token, err = c.readToken(); err != nil {
 			return nil, "", fmt.Errorf("--token-file: %w", err)
 		}
-		api.Token = strings.TrimSpace(string(token))
 	}
 	switch {
 	case c.Socket != "":
@@ -68,6 +67,11 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 		}
 	}
 	return api, name, nil
+}
+
+func (c credentials) readToken() (string, error) {
+	token, err := identity.ReadSecret(c.TokenFile)
+	return strings.TrimSpace(string(token)), err
 }
 
 const (

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -191,6 +192,12 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 	reply, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
 	if err != nil {
 		return err
+	}
+	watch, _ := get(ctx, a, a.api.GetWatch, client.WatchRequest{}) // on failure, only valid tokens are found
+	for _, t := range watch.Tokens {
+		if !slices.Contains(reply.Tokens, t) { // it has expired, and doctor reports it until it is revoked
+			reply.Tokens = append(reply.Tokens, t)
+		}
 	}
 	var found []client.Token
 	var ofUser []string // the commands for a user whose name was given instead of a hash
