@@ -104,6 +104,7 @@ func poolsAt(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, t
 		rendered.Narrowed = rendered.Moving > 0 && !p.Restored && s.Narrowed(p)
 		answer.Pools = append(answer.Pools, rendered)
 	}
+	forecast(s, answer.Pools, now)
 	for _, u := range s.Unused() {
 		if u.Epoch == 0 {
 			answer.Unknown = append(answer.Unknown, renderRange(u.Range))

@@ -136,6 +136,7 @@ var commands = [...]struct {
 	112: {1, ClaimMove{}},
 	113: {1, StopMove{}},
 	114: {1, SetCluster{}},
+	115: {1, RecordUse{}},
 }
 
 // types is the inverse of commands.

@@ -55,7 +55,8 @@ const (
 	//	9  accepted older blocks mark the clones too (unreadable.go); repairs of a move's copy (moverepair.go);
 	//	   the growth of volumes (growth.go), and the sizes of unfinished copies (copy.go);
 	//	   moves that nodes run (movejob.go); the cluster's name and recycle time (settings.go);
-	//	   events of outages (clock.go), and open events that are never dropped (event.go)
+	//	   events of outages (clock.go), and open events that are never dropped (event.go);
+	//	   the history of the pools' use (use.go)
 	Format uint64 = 9
 )
 
@@ -143,6 +144,7 @@ var newer = map[reflect.Type]uint64{
 	reflect.TypeFor[PlanCopy]():          9,
 	reflect.TypeFor[ClaimMove]():         9,
 	reflect.TypeFor[SetCluster]():        9,
+	reflect.TypeFor[RecordUse]():         9,
 	reflect.TypeFor[StopMove]():          9,
 }
 

@@ -352,6 +352,7 @@ func (c DeletePool) apply(s *State) (any, error) {
 	}
 	s.setUnused(unused)
 	must(s.bucket(bucketMeta).Delete([]byte(metaPromisedIn(c.Name))))
+	must(s.bucket(bucketMeta).Delete(keyUse(c.Name)))
 	remove(s, p)
 	return nil, nil
 }

@@ -100,6 +100,9 @@ type Pool struct {
 	Ranges       []CopysetRange `json:",omitempty"` // oldest first; new volumes use the last
 	Copysets     int            `json:",omitempty"` // in all ranges
 
+	// FullInDays estimates when the pool is full, if it grows steadily and that is within 90 days.
+	FullInDays int `json:",omitempty"`
+
 	// Each copyset counts toward at most one of these, the first that applies.
 	Waiting     int `json:",omitempty"` // copysets without members after a metadata restore
 	Unavailable int `json:",omitempty"` // copysets that accept no writes, because replicas are down

@@ -38,6 +38,7 @@ var checks = []check{
 	{"network", checkNetwork},
 	{"pools", checkPools},
 	{"pool-space", checkPoolSpace},
+	{"pool-forecast", checkForecasts},
 	{"drive-space", checkSpace},
 	{"stranded", checkStranded},
 	{"rolled-back", checkRolledBack},

@@ -111,7 +111,8 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"an expired token": func(e *Evidence) {
 		e.Watch.Tokens = []client.Token{{Hash: "3f9a", User: "k8s", Time: 1, Expires: 1e12}}
 	},
-	"a forgotten move": func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
+	"a pool that fills up": func(e *Evidence) { e.Pools.Pools[0].FullInDays = 12 },
+	"a forgotten move":     func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
 
 	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },
 	"a failing webhook":     func(e *Evidence) { e.Watch.DeliveryFailure = "refused" },

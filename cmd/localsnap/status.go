@@ -122,6 +122,7 @@ func (s *status) print(w io.Writer) error {
 		volumes += ", " + bytesize.About(s.Taken) + " used with snapshots, before replication"
 	}
 	f.add("volumes", volumes)
+	f.add("forecast", s.forecastLines()...)
 	f.add("activity", english.Plural(s.Attachments, "volume", "")+" open", fmt.Sprintf("%.0f reads/s (%s/s), %.0f writes/s (%s/s)",
 		s.ReadsPerSecond, bytesize.About(uint64(s.ReadBytesPerSecond)), s.WritesPerSecond, bytesize.About(uint64(s.WrittenBytesPerSecond))))
 	f.add("tasks", s.tasksText())
@@ -149,11 +150,21 @@ func (s *status) healthLines() []string {
 	if p := doctor.ProgressOf(s.Rebuild); p != nil { // it has its own lines
 		findings = slices.DeleteFunc(slices.Clone(findings), func(f doctor.Finding) bool { return f.What == p.String() })
 	}
+	findings = slices.DeleteFunc(slices.Clone(findings), func(f doctor.Finding) bool { return f.Check == "pool-forecast" && f.Severity == doctor.Note }) // so have these
 	for i, f := range findings {
 		if i == statusMost {
 			return append(lines, fmt.Sprintf("and %d more", len(findings)-i))
 		}
 		lines = append(lines, fmt.Sprintf("%s: %s", f.Severity, f.What))
+	}
+	return lines
+}
+
+func (s *status) forecastLines() (lines []string) {
+	for _, p := range s.Pools {
+		if p.FullInDays > 0 && len(lines) < statusMost {
+			lines = append(lines, fmt.Sprintf("pool %s is full in about %s", word(p.Name), english.Plural(p.FullInDays, "day", "")))
+		}
 	}
 	return lines
 }

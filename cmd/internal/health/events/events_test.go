@@ -320,3 +320,16 @@ func TestMessageSaysEachThingOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestUseIsSampledDaily(t *testing.T) {
+	run(t, func(r *rig) {
+		r.after(time.Minute, func() { r.pools.Pools[0].Name, r.pools.Pools[0].Used = fsm.DefaultPool, 5 })
+		r.after(time.Minute, func() { r.pools.Pools[0].Used = 6 })
+		r.ReadLocal(func(s *fsm.State) error {
+			if got := s.UseHistory(fsm.DefaultPool); len(got) != 1 || got[0].Bytes != 5 {
+				t.Errorf("the samples are %+v", got)
+			}
+			return nil
+		})
+	})
+}

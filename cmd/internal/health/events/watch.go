@@ -96,7 +96,7 @@ func (w *Watcher) look(ctx context.Context, t *term) error {
 	}
 	t.looked, t.findings = time.Now(), verdict.Findings()
 	w.publish(t.outlook)
-	return nil
+	return w.sampleUse(ctx, evidence.Pools.Pools)
 }
 
 // probe reads the certificates that the roles present. The metadata knows only those of enrolled machines.
