@@ -121,7 +121,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
 test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot with a disk; takes half an hour for each Debian suite in KERNELS='bookworm trixie-backports'
-	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk libvirtd:libvirt-daemon-system virsh:libvirt-clients'
+	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk smartctl:smartmontools libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kernel $(if $(KERNELS),-kernels '$(KERNELS)')
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
@@ -132,7 +132,7 @@ $(VERSITYGW):
 	GOBIN=$(dir $@) $(GO) install -ldflags '-s -w' github.com/versity/versitygw/cmd/versitygw@v1.8.0
 
 test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a real Kubernetes; needs Docker, and takes half an hour
-	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs debootstrap:debootstrap xz:xz-utils busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 nft:nftables /usr/lib/cni/ptp:containernetworking-plugins'
+	$(MAKE) deps PACKAGES='qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.btrfs:btrfs-progs cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk smartctl:smartmontools nbdfuse:libnbd-bin qemu-nbd:qemu-utils mkfs.xfs:xfsprogs debootstrap:debootstrap xz:xz-utils busybox:busybox-static etcd:etcd-server dnsmasq:dnsmasq-base curl:curl pgrep:procps openssl:openssl ip:iproute2 nft:nftables /usr/lib/cni/ptp:containernetworking-plugins'
 	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
 
 test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI driver; needs Docker; FOCUS=REGEXP selects cases

@@ -78,7 +78,7 @@ func renderNode(n inventory.NodeStatus) client.Node {
 			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address, Removable: d.Removable,
 			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System,
 			Medium: d.Medium, Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
-			Replayed: d.Replayed,
+			Replayed: d.Replayed, Health: (*client.DriveHealth)(d.Health),
 		})
 	}
 	if network := n.Network; network != nil {

@@ -12,12 +12,15 @@ description: |
   take milliseconds at any size.
 license: Apache-2.0
 depends: [adduser, e2fsprogs, procps]
+recommends: [smartmontools]
 suggests: [haproxy, cryptsetup-bin, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
   - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}
   - {src: deploy/systemd/localsnap-runner.service, dst: /lib/systemd/system/localsnap-runner.service}
   - {src: deploy/systemd/localsnap-drives.service, dst: /lib/systemd/system/localsnap-drives.service}
+  - {src: deploy/systemd/localsnap-smart.service, dst: /lib/systemd/system/localsnap-smart.service}
+  - {src: deploy/systemd/localsnap-smart.timer, dst: /lib/systemd/system/localsnap-smart.timer}
   - {src: deploy/systemd/localsnap-server.service, dst: /lib/systemd/system/localsnap-server.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver.service}
   - {src: deploy/systemd/localsnap-chunkserver.service, dst: /lib/systemd/system/localsnap-chunkserver@.service}

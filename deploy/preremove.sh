@@ -2,5 +2,5 @@
 set -e
 [ "$1" != upgrade ] && [ -d /run/systemd/system ] || exit 0
 systemctl disable --now localsnap-runner localsnap-node localsnap-gateway localsnap-chunkserver localsnap-server localsnap-backup.timer localsnap-backup-all.timer localsnap-follow.timer
-systemctl stop 'localsnap-chunkserver@*' localsnap-drives
+systemctl stop 'localsnap-chunkserver@*' localsnap-drives localsnap-smart.timer
 systemctl disable localsnap-chunkserver@.service

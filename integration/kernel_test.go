@@ -3,6 +3,7 @@ package integration
 import (
 	"bufio"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -59,6 +60,11 @@ func testKernel(t *testing.T, suite string) {
 		{"full", []string{"-m", "2560"}},
 		{"encryption", []string{"-m", "1536"}},
 		{"move", []string{"-m", "1024"}},
+		{"smart", []string{
+			"-m", "1024",
+			"-blockdev", "driver=file,node-name=good,filename=" + sparseFile(t), "-device", "nvme,drive=good,serial=GOOD",
+			"-blockdev", "driver=file,node-name=worn,filename=" + sparseFile(t), "-device", "nvme,drive=worn,serial=WORN,smart_critical_warning=4",
+		}},
 		{"lvm", []string{"-m", "1024"}},
 		{"proxmox", []string{"-m", "1024"}},
 		// With -icount the guest's clock counts instructions. Emulation is slower, but measured
@@ -76,9 +82,18 @@ func testKernel(t *testing.T, suite string) {
 	}
 }
 
+// sparseFile returns the path of an empty image of 4 GiB.
+func sparseFile(t *testing.T) string {
+	path := filepath.Join(t.TempDir(), "drive")
+	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 4<<30)); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 // buildGuest builds a virtual machine with the kernel of a Debian suite, and returns its directory.
 func buildGuest(t *testing.T, suite string) string {
-	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk", "pg_ctlcluster")
+	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk", "smartctl", "pg_ctlcluster")
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "kernel/build")
 	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary, "SUITE="+suite)

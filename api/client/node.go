@@ -195,6 +195,17 @@ type Drive struct {
 	Waiting    string `json:",omitempty"` // what its removal waits for
 	Removable  bool   `json:",omitempty"` // it is missing or has failed, and the leader would remove it
 	Replayed   int    `json:",omitempty"` // percentage of its journal, during a replay
+
+	Health *DriveHealth `json:",omitempty"` // nil if it is unknown
+}
+
+// DriveHealth is what a drive reports about itself through SMART.
+type DriveHealth struct {
+	Failed          bool   `json:",omitempty"` // it has failed its self-assessment
+	CriticalWarning uint8  `json:",omitempty"` // the bits of an NVMe drive's field of that name
+	BadSectors      uint64 `json:",omitempty"` // reallocated and pending sectors, grown defects, or media errors
+	NewBadSectors   uint64 `json:",omitempty"` // those that have appeared recently
+	Wear            *int   `json:",omitempty"` // percentage of its rated endurance that it has used; nil if unknown
 }
 
 // DriveState is the state of a drive.

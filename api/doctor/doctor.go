@@ -32,6 +32,7 @@ var checks = []check{
 	{"empty-restore", checkDataLoss},
 	{"chunkservers", checkChunkservers},
 	{"stalled-drives", checkStalledDrives},
+	{"drive-health", checkDriveHealth},
 	{"mixed-classes", checkMixedClasses},
 	{"slow-drives", checkSlowDrives},
 	{"slow-reads", checkSlowReads},

@@ -112,6 +112,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.Watch.Tokens = []client.Token{{Hash: "3f9a", User: "k8s", Time: 1, Expires: 1e12}}
 	},
 	"a pool that fills up": func(e *Evidence) { e.Pools.Pools[0].FullInDays = 12 },
+	"a worn drive":         func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Health = &client.DriveHealth{Wear: new(90)} },
+	"a failing drive":      func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Health = &client.DriveHealth{Failed: true} },
+	"a hot drive":          func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Health = &client.DriveHealth{CriticalWarning: 2} },
 	"a forgotten move":     func(e *Evidence) { e.Pools.Moves = []client.VolumeMove{{File: "/v", Superseded: true}} },
 
 	"an exposed secret":     func(e *Evidence) { e.BackupJobs.Runners = []client.Runner{{Name: "m1", Exposed: []string{"/f"}}} },

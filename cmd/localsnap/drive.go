@@ -5,9 +5,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
+	"path/filepath"
 
+	"github.com/alecthomas/kong"
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -18,7 +22,19 @@ type driveCmd struct {
 	Replace driveReplace `cmd:"" help:"Move the replicas of a drive of this machine to a new one, and remove it."`
 	Remove  driveRemove  `cmd:"" help:"Move the replicas off a drive, and forget it."`
 	Mount   driveMount   `cmd:"" hidden:"" help:"Mount this machine's drives, and wait for those that are absent."`
+	Smart   driveSmart   `cmd:"" hidden:"" help:"Read the health of this machine's drives with smartctl, for its node."`
 }
+
+type driveSmart struct {
+	nodeDirs `embed:""`
+}
+
+func (c *driveSmart) Run(ctx context.Context, k *kong.Context) error {
+	return smart.Collect(ctx, healthFile(c.DataDir), newLog(k.Stderr, slog.LevelInfo))
+}
+
+// healthFile returns where the node with a data directory finds the health of its drives.
+func healthFile(data string) string { return filepath.Join(data, "smart", "drives.json") }
 
 type driveList struct {
 	access `embed:""`
@@ -43,7 +59,7 @@ func (*driveList) Run(ctx context.Context, a *access) error {
 		}
 	}
 	return a.show(drives, func(w io.Writer) error {
-		return table(w, "DRIVE\tNODE\tDEVICE\tMODEL\tSERIAL\tCLASS\tUSED\tFREE\tSTATE\tLAST ERROR", len(drives), func(i int) row {
+		return table(w, "DRIVE\tNODE\tDEVICE\tMODEL\tSERIAL\tCLASS\tUSED\tFREE\tSTATE\tLAST ERROR\tWEAR", len(drives), func(i int) row {
 			d := drives[i]
 			used, free := "-", "-"
 			if d.Used+d.Free > 0 {
@@ -51,7 +67,7 @@ func (*driveList) Run(ctx context.Context, a *access) error {
 			}
 			return row{
 				d.Name, nodes[i], driveDevice(d), cmp.Or(d.Model, "-"), cmp.Or(d.Serial, "-"), cmp.Or(d.Class, fsm.DefaultClass),
-				used, free, driveState(d), cmp.Or(d.LastError, "-"),
+				used, free, driveState(d), cmp.Or(d.LastError, "-"), driveWear(d),
 			}
 		})
 	})
@@ -63,6 +79,13 @@ func driveDevice(d client.Drive) string {
 		return device + " (system)"
 	}
 	return device
+}
+
+func driveWear(d client.Drive) string {
+	if d.Health == nil || d.Health.Wear == nil {
+		return "-"
+	}
+	return fmt.Sprint(*d.Health.Wear, "%")
 }
 
 func driveState(d client.Drive) string {

@@ -124,7 +124,7 @@ func (c *nodeServe) allMetrics() address.HostPort {
 func (c *nodeServe) role() *role.Node {
 	n := &role.Node{Dir: filepath.Join(c.Data, "node"), Servers: c.Servers, Bootstrap: c.Bootstrap}
 	n.Address, n.Host, n.Version, n.Manager = c.api(), c.Host, version, os.Getenv("LOCALSNAP_MANAGER")
-	n.Metrics = c.allMetrics()
+	n.Metrics, n.HealthFile = c.allMetrics(), healthFile(c.Data)
 	n.StorageAddresses, _ = c.addresses() // see Validate
 	if c.has(identity.Server) {
 		s := c.server()

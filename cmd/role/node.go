@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
@@ -72,6 +73,8 @@ type Node struct {
 	Manager string
 	// KubeletFile is any file on the kubelet's file system. A drive there leaves a fifth of it free.
 	KubeletFile string
+	// HealthFile is where localsnap drive smart leaves the health of the machine's drives. It is optional.
+	HealthFile string
 
 	Dir     string           // the node's own directory, for its drives and the addresses that it has learned
 	Servers []address.Server // metadata servers; may include this node's
@@ -99,6 +102,7 @@ type Node struct {
 
 	gatewayID atomic.Pointer[string]   // nil until the gateway has one
 	outdated  atomic.Pointer[[]string] // see inventory.Report
+	health    atomic.Pointer[smart.Readings]
 	unused    atomic.Pointer[[]inventory.UnusedDevice]
 
 	mu      sync.Mutex
@@ -224,6 +228,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		return nil
 	})
 	g.Go(func() error { n.watchUnused(ctx); return nil })
+	g.Go(func() error { n.watchHealth(ctx); return nil })
 	g.Go(func() error { n.watchOutdated(ctx); return nil })
 	g.Go(func() error { n.checkInPeriodically(ctx); return nil })
 	g.Go(func() error { n.forwardReloads(ctx, server); return nil })

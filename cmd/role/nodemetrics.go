@@ -119,6 +119,9 @@ func (n *Node) writeMetrics(w http.ResponseWriter, r *http.Request) {
 	if !process {
 		all = append(all, processRegistry(n.Identity))
 	}
+	drives := prometheus.NewRegistry()
+	drives.MustRegister(collector(n.driveFigures))
+	all = append(all, drives)
 	promhttp.HandlerFor(all, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}).ServeHTTP(w, r)
 }
 

@@ -51,7 +51,7 @@ func (n *Node) name() string {
 func (n *Node) describe(process string) inventory.Report {
 	r := inventory.Report{
 		Name: n.name(), Host: cmp.Or(n.Host, n.Address.Host), Address: n.Address.String(), Version: n.Version,
-		Process: process, Manager: n.Manager, Metrics: n.metricsAddress(), Drives: n.driveReports(),
+		Process: process, Manager: n.Manager, Metrics: n.metricsAddress(), Drives: n.drivesWithHealth(),
 	}
 	if n.Server != nil {
 		r.Server = n.Server.ID

@@ -39,6 +39,17 @@ type Drive struct {
 	State    State
 	Error    string `json:",omitempty"` // the last one; it remains after the drive has recovered
 	Replayed int    `json:",omitempty"` // percentage of its journal, during a replay
+
+	Health *Health `json:",omitempty"` // nil if it is unknown
+}
+
+// Health is what a drive reports about itself through SMART. client.DriveHealth documents the fields.
+type Health struct {
+	Failed          bool   `json:",omitempty"`
+	CriticalWarning uint8  `json:",omitempty"`
+	BadSectors      uint64 `json:",omitempty"`
+	NewBadSectors   uint64 `json:",omitempty"`
+	Wear            *int   `json:",omitempty"`
 }
 
 // Hardware describes a block device for display. Each field may be empty.

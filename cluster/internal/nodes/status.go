@@ -76,6 +76,9 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 	if s.State == inventory.Starting {
 		s.Replayed = d.reported().Replayed
 	}
+	if reported := d.reported(); reported != nil {
+		s.Health = reported.Health
+	}
 	if d.store() != uuid.Nil {
 		s.Store = d.store().String()
 	}

@@ -333,3 +333,24 @@ func TestUseIsSampledDaily(t *testing.T) {
 		})
 	})
 }
+
+func TestWarningsInAdvance(t *testing.T) {
+	run(t, func(r *rig) {
+		d, p := &r.nodes.Nodes[0].Drives[0], &r.pools.Pools[0]
+		r.expect(func() { d.Serial, d.Health = "S1", &client.DriveHealth{BadSectors: 6, Wear: new(89)} })
+		r.expect(func() { d.Health = &client.DriveHealth{BadSectors: 8, NewBadSectors: 2} }, "warning: drive m1:1 has new bad sectors")
+		r.expect(func() { d.Health = nil })
+		r.expect(func() { d.Health = &client.DriveHealth{BadSectors: 8} }, "resolved: drive m1:1 has no new bad sectors")
+		r.expect(func() { d.Health = &client.DriveHealth{Wear: new(91)} }, "warning: drive m1:1 is wearing out")
+		r.expect(func() { d.Health = &client.DriveHealth{Failed: true} }, "warning: drive m1:1 has failed its self-assessment")
+		r.expect(func() { d.Health = &client.DriveHealth{Failed: true, CriticalWarning: 4} }, "warning: drive m1:1 reports a critical warning")
+
+		r.expect(func() { p.FullInDays = 15 })
+		r.expect(func() { p.FullInDays = 12 }, "warning: pool p is filling up: pool p will be full in about 12 days")
+		r.expect(func() { p.FullInDays = 16 })
+		r.expect(func() { p.FullInDays = 0 }, "resolved: pool p is no longer filling up")
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		t.Log(strings.Join(r.messages, "\n\n"))
+	})
+}

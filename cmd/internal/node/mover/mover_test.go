@@ -164,7 +164,7 @@ func BenchmarkMove(b *testing.B) {
 	began, uri := time.Now(), fmt.Sprintf("nbd://%s/", s.Gateway.Address)
 	s.must(exec.CommandContext(s.ctx, "nbdcopy", "--destination-is-zero", uri+"/v@s", uri+"/plain").Run())
 	plain := rate(began)
-	time.Sleep(2 * renewPeriod)
+	time.Sleep(4 * time.Second)
 
 	m, moved := s.mover(), make(chan error, 1)
 	began = time.Now()

@@ -1,0 +1,141 @@
+package smart
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/program"
+)
+
+const (
+	// runTimeout bounds one run of smartctl, because a failing drive can hang it.
+	runTimeout = time.Minute
+	// maxRuns is the number of drives that are read at once.
+	maxRuns = 8
+)
+
+// A device is an entry of smartctl --scan.
+type device struct{ Name, Type string }
+
+// Collect reads the health of all drives that are awake, and updates file. It needs root.
+func Collect(ctx context.Context, file string, log *slog.Logger) error {
+	out, err := smartctl(ctx, "--scan")
+	if err != nil {
+		return err
+	}
+	var scan struct{ Devices []device }
+	if err := json.Unmarshal(out, &scan); err != nil {
+		return fmt.Errorf("smartctl --scan has printed no JSON: install smartmontools 7.0 or later: %w", err)
+	}
+	var mu sync.Mutex
+	readings := make(map[string][]inventory.Health) // by serial number
+	var runs errgroup.Group
+	runs.SetLimit(maxRuns)
+	for _, d := range scan.Devices {
+		runs.Go(func() error {
+			out, err := smartctl(ctx, d.arguments()...)
+			serial, health, known := parse(out)
+			if !known {
+				log.Info("no health data: the drive sleeps, or does not support SMART", "device", d.Name, "err", err)
+				return nil
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			readings[serial] = append(readings[serial], health)
+			return nil
+		})
+	}
+	if err := errors.Join(runs.Wait(), ctx.Err()); err != nil {
+		return err
+	}
+	now := time.Now()
+	records, err := load(file, now)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // only the history of the counts is lost
+		log.Warn("cannot read the previous readings, so the counts of bad sectors start over", "err", err)
+	}
+	return save(file, update(records, readings, now))
+}
+
+// update returns the records after a run. A serial number that two devices report identifies neither.
+func update(records map[string]record, readings map[string][]inventory.Health, now time.Time) map[string]record {
+	updated := make(map[string]record)
+	maps.Copy(updated, records)
+	for serial, all := range readings {
+		if len(all) == 1 {
+			updated[serial] = records[serial].follow(all[0], now)
+		} else {
+			delete(updated, serial)
+		}
+	}
+	return updated
+}
+
+// arguments returns those with which smartctl reads the device, unless it sleeps.
+func (d device) arguments() []string {
+	kind := d.Type
+	if kind == "scsi" { // the scan opens no device, and so takes SATA and USB drives for SCSI
+		kind = "auto"
+		vendor, _ := os.ReadFile(filepath.Join("/sys/block", filepath.Base(d.Name), "device/vendor"))
+		if strings.TrimSpace(string(vendor)) == "ATA" {
+			kind = "sat" // the detection can wake some disks
+		}
+	}
+	return []string{"--all", "--nocheck=standby", "--device=" + kind, d.Name}
+}
+
+// smartctl returns the JSON output of a run. Its exit status is a mask of findings, so a nonzero one is no error.
+func smartctl(ctx context.Context, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, runTimeout)
+	defer cancel()
+	cmd, err := program.Command(ctx, "smartctl", append([]string{"--json"}, args...)...)
+	if err != nil {
+		return nil, err
+	}
+	type result struct {
+		out string
+		err error
+	}
+	done := make(chan result, 1)
+	go func() { // no signal ends a process that hangs in the kernel; this one ends with ours
+		out, _, err := program.Capture(cmd, maxFile)
+		done <- result{out, err}
+	}()
+	select {
+	case r := <-done:
+		if r.out == "" {
+			return nil, r.err
+		}
+		return []byte(r.out), nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("smartctl: %w", ctx.Err())
+	}
+}
+
+// save replaces file with one that all users can read.
+func save(file string, records map[string]record) error {
+	text, err := json.Marshal(records)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+		return err
+	}
+	draft := file + ".tmp"
+	if err := os.WriteFile(draft, text, 0o644); err != nil {
+		return err
+	}
+	return os.Rename(draft, file) // after a crash, the next run replaces a torn file
+}

@@ -1,0 +1,94 @@
+// Package smart passes the health of a machine's drives from smartctl to its node.
+//
+// smartctl needs root, and the node has no access to devices. So a timer runs [Collect] as root, which leaves a
+// file that only root can write. The node reads that file with [Read], and matches its drives by serial number.
+package smart
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"time"
+
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+const (
+	// maxAge is how long a reading counts. A disk that sleeps at each run keeps its last one.
+	maxAge = 30 * 24 * time.Hour
+	// growthTime is how long new bad sectors count as recent.
+	growthTime = 7 * 24 * time.Hour
+	// maxFile bounds the file and each output of smartctl, in bytes.
+	maxFile = 4 << 20
+)
+
+// A record is the last reading of a drive.
+type record struct {
+	inventory.Health
+	Read time.Time
+	Grew time.Time `json:",omitzero"` // when its bad sectors last increased
+}
+
+// follow returns the record of a reading, given the previous record of that drive.
+func (previous record) follow(h inventory.Health, now time.Time) record {
+	next := record{Health: h, Read: now}
+	if previous.Read.IsZero() { // the first count may be years old
+		return next
+	}
+	if now.Sub(previous.Grew).Abs() < growthTime {
+		next.Grew, next.NewBadSectors = previous.Grew, previous.NewBadSectors
+	}
+	if h.BadSectors > previous.BadSectors {
+		next.Grew = now
+		next.NewBadSectors += h.BadSectors - previous.BadSectors
+	}
+	next.NewBadSectors = min(next.NewBadSectors, h.BadSectors) // a pending sector may have been rewritten
+	return next
+}
+
+// load returns the records that are not too old, by serial number.
+func load(file string, now time.Time) (map[string]record, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	var records map[string]record
+	if err := json.NewDecoder(io.LimitReader(f, maxFile)).Decode(&records); err != nil {
+		return nil, fmt.Errorf("read %s: %w", file, err)
+	}
+	maps.DeleteFunc(records, func(_ string, r record) bool { return now.Sub(r.Read) > maxAge })
+	return records, nil
+}
+
+// Readings holds the health of drives, by serial number.
+type Readings map[string]inventory.Health
+
+// Read returns the readings in the file that Collect has written.
+func Read(file string) (Readings, error) {
+	records, err := load(file, time.Now())
+	readings := make(Readings)
+	for serial, r := range records {
+		if time.Since(r.Grew) > growthTime {
+			r.NewBadSectors = 0
+		}
+		readings[serial] = r.Health
+	}
+	return readings, err
+}
+
+// Assign sets the health of each drive that has a reading, and whose serial number no other drive has. Some USB
+// enclosures all report the same one.
+func (r Readings) Assign(drives []inventory.Drive) {
+	counts := make(map[string]int)
+	for _, d := range drives {
+		counts[d.Serial]++
+	}
+	for i, d := range drives {
+		if h, known := r[d.Serial]; known && counts[d.Serial] == 1 {
+			drives[i].Health = &h
+		}
+	}
+}
