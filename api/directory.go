@@ -63,7 +63,8 @@ func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total i
 	for i, f := range files {
 		infos[i] = renderFile(m, f)
 		if f.Volume != nil {
-			infos[i].Backup, infos[i].Health = renderBackup(s, *f.Volume, now), health(*f.Volume)
+			c := health(*f.Volume)
+			infos[i].Backup, infos[i].Health, infos[i].Risk = renderBackup(s, *f.Volume, now), c.health, c.risk
 			infos[i].Move = renderOwnMove(s, *f.Volume, now)
 			if trash := f.Volume.Trash; trash != nil {
 				infos[i].PurgedBy = now + s.TimeLeft(*trash, now)

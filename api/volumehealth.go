@@ -1,6 +1,8 @@
 package api
 
 import (
+	"slices"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -14,10 +16,16 @@ type copysetCache interface {
 	Copysets() ([]chunk.Copyset, error)
 }
 
-// volumeHealth returns a function that tells the health of a volume, or "" if that is unknown. It
+// A condition is the health of a volume, and the reason if it is at risk. It is zero if that is unknown.
+type condition struct {
+	health client.VolumeHealth
+	risk   string
+}
+
+// volumeHealth returns a function that tells the condition of a volume. It
 // examines each range of copysets once, however many volumes it stores.
-func volumeHealth(m Metadata, s *fsm.State) func(fsm.Volume) client.VolumeHealth {
-	unknown := func(fsm.Volume) client.VolumeHealth { return "" }
+func volumeHealth(m Metadata, s *fsm.State) func(fsm.Volume) condition {
+	unknown := func(fsm.Volume) condition { return condition{} }
 	cache, ok := m.(copysetCache)
 	if !ok {
 		return unknown
@@ -30,11 +38,15 @@ func volumeHealth(m Metadata, s *fsm.State) func(fsm.Volume) client.VolumeHealth
 	if err != nil {
 		return unknown
 	}
-	disks, known := poolDisks(s, presences), make(map[chunk.CopysetRange]client.VolumeHealth)
-	return func(v fsm.Volume) client.VolumeHealth {
+	disks, known := poolDisks(s, presences), make(map[chunk.CopysetRange]condition)
+	return func(v fsm.Volume) condition {
 		r := s.RangeOf(v)
 		if _, done := known[r]; !done {
-			known[r] = rangeHealth(r.Of(copysets), disks)
+			c := condition{health: rangeHealth(r.Of(copysets), disks)}
+			if c.health == client.VolumeAtRisk {
+				c.risk = riskOf(r.Of(copysets), disks)
+			}
+			known[r] = c
 		}
 		return known[r]
 	}
@@ -57,6 +69,27 @@ func rangeHealth(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDis
 		survives = survives && survivesMachine(set, disks)
 	}
 	return doctor.VolumeHealthOf(counts, full, survives)
+}
+
+// riskOf returns why the first endangered one of some copysets would not survive the loss of a machine.
+func riskOf(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) string {
+	i := slices.IndexFunc(copysets, func(set chunk.Copyset) bool { return !survivesMachine(set, disks) })
+	set, serving, hosts := copysets[i], 0, make(map[string]bool)
+	for _, m := range set.Members {
+		if d := disks[m.Chunkserver]; d.serves(set, m) {
+			serving++
+			hosts[d.host] = true
+		}
+	}
+	switch {
+	case set.ReplicaCount() == 1:
+		return "its pool has one replica"
+	case serving < set.ReplicaCount():
+		return "replicas are down or out of sync"
+	case len(hosts) == 1:
+		return "all replicas are on one machine"
+	}
+	return "two replicas share a machine"
 }
 
 // survivesMachine reports whether a copyset would accept writes after the loss of any one machine.

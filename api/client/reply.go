@@ -47,6 +47,7 @@ type FileInfo struct {
 
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
 	Health   VolumeHealth      `json:",omitempty"` // only in the reply of ListFile
+	Risk     string            `json:",omitempty"` // why Health is VolumeAtRisk
 	DataLost bool              `json:",omitempty"` // part of the volume was lost with a disk, and returns I/O errors
 	Schedule *SnapshotSchedule `json:",omitempty"`
 	Label    string            `json:",omitempty"` // see Client.LabelFile

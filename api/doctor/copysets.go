@@ -27,7 +27,7 @@ var (
 // A group counts copysets in the same condition and records the state of their members.
 type group struct {
 	copysets int
-	pools    map[string]bool
+	pools    map[string]int                // its number of copysets in each
 	members  map[uint64]client.MemberState // worst state, by chunkserver
 	current  map[uint64]bool               // the members that are in sync in any of the copysets
 	since    uint64                        // the earliest StaleSince
@@ -37,9 +37,9 @@ func (g *group) add(set client.Copyset) {
 	g.copysets++
 	g.since = earliest(g.since, set.StaleSince)
 	if g.members == nil {
-		g.pools, g.members, g.current = make(map[string]bool), make(map[uint64]client.MemberState), make(map[uint64]bool)
+		g.pools, g.members, g.current = make(map[string]int), make(map[uint64]client.MemberState), make(map[uint64]bool)
 	}
-	g.pools[set.Pool] = true
+	g.pools[set.Pool]++
 	for _, m := range set.Members {
 		g.members[m.Chunkserver] = max(g.members[m.Chunkserver], m.State)
 		g.current[m.Chunkserver] = g.current[m.Chunkserver] || m.State == client.MemberInSync
@@ -56,14 +56,18 @@ func (e *examination) inPools(g group) string {
 	return fmt.Sprintf(" in %s %s", english.PluralWord(len(g.pools), "pool", ""), firstFew(slices.Sorted(maps.Keys(g.pools))))
 }
 
-// share describes g as a part of the data in its pools. It is an estimate, which assumes that their
-// copysets hold equal amounts.
+// share describes g as a part of the data in its pools. It is an estimate, which assumes that the
+// copysets of a pool hold equal amounts.
 func (e *examination) share(g group) string {
-	all := 0
-	for pool := range g.pools {
-		all += e.poolSizes[pool]
+	var share percent.Weighted
+	for name, affected := range g.pools {
+		p := client.Pool{Unmeasured: true}
+		if i := slices.IndexFunc(e.Pools.Pools, func(p client.Pool) bool { return p.Name == name }); i >= 0 {
+			p = e.Pools.Pools[i]
+		}
+		share.Add(affected, e.poolSizes[name], p.Used, !p.Unmeasured)
 	}
-	return percent.Of(g.copysets, all) + " of the data" + e.inPools(g)
+	return share.String() + " of the data" + e.inPools(g)
 }
 
 // checkCopysets reports the copysets that lack replicas, unless a finding about their cause does.

@@ -30,7 +30,13 @@ func checkPlacement(e *examination) {
 		return
 	}
 	named := slices.ContainsFunc(fleet, func(c client.Chunkserver) bool { return !strings.Contains(c.Address, c.Host) })
-	if len(split(fleet, hostOf)) == 1 && named { // not worth a note if the addresses show a single machine
+	switch oneHost := len(split(fleet, hostOf)) == 1; {
+	case oneHost && !named && fleet[0].Host != "":
+		e.add(Finding{
+			Key: key("hosts", ""), Severity: Note, What: "all replicas are on one machine, so volumes are listed as at-risk",
+			Why: "That suits a trial, but no volume survives the loss of this machine.", Actions: steps(hand("for real use, add machines: docs/install/machines.md")),
+		})
+	case oneHost && named:
 		e.add(Finding{
 			Key: key("hosts", ""), Severity: Note, What: "all drives have the same --host", Why: "Replicas are not spread across machines.",
 			Actions: steps(run("if they run on different machines, give each machine its own --host", "localsnap chunkserver list")),

@@ -104,7 +104,7 @@ func (e *examination) blockedIn(p client.Pool) (g group) {
 // unavailablePool returns the key of the finding that a pool of g is unavailable, or "".
 func (e *examination) unavailablePool(g group) string {
 	for _, p := range e.Pools.Pools {
-		if g.pools[p.Name] && p.Health == client.PoolUnavailable {
+		if g.pools[p.Name] > 0 && p.Health == client.PoolUnavailable {
 			return e.shown(poolKey(p))
 		}
 	}
@@ -126,6 +126,12 @@ func checkRedundancy(e *examination) {
 					poolKey(p), percent.Of(p.Degraded, p.Copysets), english.Plural(p.Replicas, "replica", "")),
 				Why: "Its volumes tolerate fewer failures until all replicas are in sync.", Actions: steps(watchResync),
 			}).absorbedBy(cause).quietFor(stallLimit)
+		}
+		if p.Replicas == 1 && p.Promised > 0 {
+			e.add(Finding{
+				Key: key("one-replica", p.Name), Severity: Note, What: poolKey(p) + " has one replica, so its volumes are listed as at-risk",
+				Why: "If a drive fails, they are unavailable or lost.", Actions: steps(run("if they matter", fmt.Sprintf("localsnap pool set %s --replicas 3", quote.Argument(p.Name)))),
+			})
 		}
 		checkColocated(e, p, outage)
 	}

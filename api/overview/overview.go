@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // Cluster is the status of a cluster at one point in time.
@@ -95,6 +96,19 @@ func degraded(e *doctor.Evidence) (n int) {
 		}
 	}
 	return n
+}
+
+// DegradedShare returns the part of the data that has too few replicas in sync, as in "40%". It assumes that
+// the copysets of a pool hold equal amounts.
+func (c *Cluster) DegradedShare() string {
+	var share percent.Weighted
+	for _, p := range c.Pools {
+		share.Add(p.Waiting+p.Unavailable+p.Degraded, p.Copysets, p.Used, !p.Unmeasured)
+	}
+	if len(c.Pools) == 0 {
+		return percent.Of(c.Degraded, c.Copysets)
+	}
+	return share.String()
 }
 
 // Lacking reports whether one of a copyset's replicas is not in sync.

@@ -151,14 +151,14 @@ func offerDevices(ctx context.Context, v *visitor, form *actionView, command str
 			continue
 		}
 		for _, d := range n.Unused {
-			form.Copy = append(form.Copy, instruction{describeDevice(d) + ":", command + " " + quote.Argument(d.Device)})
+			form.Copy = append(form.Copy, instruction{Text: describeDevice(d) + ":", Command: command + " " + quote.Argument(d.Device)})
 		}
 	}
 	text := "For another device, a partition or a directory:"
 	if len(form.Copy) == 0 {
 		text = "The node reports no unused device. Replace DEVICE with a blank device or partition, or with a directory:"
 	}
-	form.Copy = append(form.Copy, instruction{text, command + " DEVICE"})
+	form.Copy = append(form.Copy, instruction{Text: text, Command: command + " DEVICE"})
 	return err
 }
 

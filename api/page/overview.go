@@ -2,6 +2,7 @@ package page
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -26,6 +27,9 @@ func (p *page) overview(w http.ResponseWriter, r *http.Request, v *visitor) {
 		return
 	}
 	body := newOverview(now, evidence)
+	if r.FormValue("explain") == "risk" {
+		body.explainRisk()
+	}
 	body.Graphs = clusterGraphs(now.Time, p.history.recent(now.Time))
 	p.show(w, r, http.StatusOK, "overview", view{Title: "Overview", At: "/nodes", Visitor: v, Body: body})
 }
@@ -36,6 +40,7 @@ type overviewView struct {
 	Well         bool      // there are no warnings or problems
 	Findings     []finding // the most urgent problems and warnings
 	MoreFindings []finding // the others, and all notes
+	Unfolded     bool      // MoreFindings are visible without a click
 	Progress     *doctor.Progress
 	RebuildLimit uint64          // bytes per second, if one applies to the running rebuild
 	Restart      *client.Restart // nil unless a rolling restart is running
@@ -102,6 +107,16 @@ func (v *overviewView) setFindings(all []doctor.Finding) {
 	}
 }
 
+// explainRisk unfolds the findings about the redundancy of pools.
+func (v *overviewView) explainRisk() {
+	for _, findings := range [][]finding{v.Findings, v.MoreFindings} {
+		for i, f := range findings {
+			findings[i].Open = f.ConcernsPools()
+		}
+	}
+	v.Unfolded = slices.ContainsFunc(v.MoreFindings, func(f finding) bool { return f.Open })
+}
+
 // finding is the card of one finding.
 type finding struct {
 	doctor.Finding
@@ -109,13 +124,37 @@ type finding struct {
 }
 
 // instruction is a text and the command that it introduces. Either may be empty.
-type instruction struct{ Text, Command string }
+type instruction struct {
+	Text, Command string
+	Alternative   bool // it does not follow the previous one: it replaces that, or applies to another case
+}
+
+// A procedure is the instructions of a finding.
+type procedure []instruction
+
+// Numbered reports whether the procedure is a sequence. Numbers would suggest that alternatives are one too.
+func (p procedure) Numbered() bool {
+	return len(p) > 1 && !slices.ContainsFunc(p, func(i instruction) bool { return i.Alternative })
+}
+
+// procedureOf returns the steps of an event.
+func procedureOf(steps string) (p procedure) {
+	for _, line := range strings.FieldsFunc(steps, func(r rune) bool { return r == '\n' }) {
+		p = append(p, instruction{Text: line, Alternative: isAlternative(line)})
+	}
+	return p
+}
+
+// isAlternative recognizes the words with which doctor.Finding.Steps begins an alternative or a case.
+func isAlternative(step string) bool {
+	return slices.ContainsFunc([]string{"or ", "if ", "to replace it: "}, func(words string) bool { return strings.HasPrefix(step, words) })
+}
 
 // Instructions returns the finding's steps, each with its command separated so that it can be copied.
-func (f finding) Instructions() (list []instruction) {
+func (f finding) Instructions() (list procedure) {
 	for i, step := range f.Steps() {
 		command := f.Actions[i].Command
-		list = append(list, instruction{strings.TrimSpace(strings.TrimSuffix(step, command)), command})
+		list = append(list, instruction{strings.TrimSpace(strings.TrimSuffix(step, command)), command, isAlternative(step)})
 	}
 	return list
 }

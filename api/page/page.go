@@ -187,16 +187,16 @@ func parse() map[string]*template.Template {
 		"took": func(began, ended uint64) time.Duration {
 			return (time.Duration(ended-began) * time.Microsecond).Round(time.Second)
 		},
-		"shown":   shown,
-		"link":    link,
-		"sum":     func(a, b uint64) uint64 { return a + b },
-		"quoted":  quoted,
-		"silent":  doctor.Silent,
-		"lines":   func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' }) },
-		"percent": func(used, free uint64) string { return fmt.Sprintf("%.0f", 100*float64(used)/float64(used+free)) },
-		"minutes": func(micros uint64) uint64 { return micros/60e6 + 1 },
-		"rooted":  func(n client.Node) bool { return n.Reports && n.Manager != "kubernetes" }, // it has the drive commands
-		"last":    func(path string) string { return path[strings.LastIndexByte(path, '/')+1:] },
+		"shown":     shown,
+		"link":      link,
+		"sum":       func(a, b uint64) uint64 { return a + b },
+		"quoted":    quoted,
+		"silent":    doctor.Silent,
+		"procedure": procedureOf,
+		"percent":   func(used, free uint64) string { return fmt.Sprintf("%.0f", 100*float64(used)/float64(used+free)) },
+		"minutes":   func(micros uint64) uint64 { return micros/60e6 + 1 },
+		"rooted":    func(n client.Node) bool { return n.Reports && n.Manager != "kubernetes" }, // it has the drive commands
+		"last":      func(path string) string { return path[strings.LastIndexByte(path, '/')+1:] },
 	}
 	layout := template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html", "templates/parts/*.html"))
 	names, err := fs.Glob(files, "templates/*.html")
@@ -224,6 +224,15 @@ type view struct {
 
 // CanChange reports whether the page may offer forms to its visitor.
 func (v view) CanChange() bool { return !v.Visitor.ReadOnly }
+
+// A risk is the reason why a volume is at risk. An administrator can follow it to the findings.
+type risk struct {
+	Risk  string
+	Admin bool
+}
+
+// Risk returns the data of the template "risk".
+func (v view) Risk(reason string) risk { return risk{reason, v.Visitor.Admin} }
 
 // show renders the named template.
 func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name string, v view) {

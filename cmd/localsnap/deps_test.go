@@ -28,7 +28,7 @@ var imports = map[string][]string{
 	"api/docker": {"api/bytesize", "api/client", "chunkserver/disk", "chunkserver/sleep", "cluster/durable", "cluster/keyed"},
 	// Evaluates data that its caller collected.
 	"api/doctor":   {"api/bytesize", "api/client", "internal/inventory", "internal/paths", "internal/percent"},
-	"api/overview": {"api/client", "api/doctor"},
+	"api/overview": {"api/client", "api/doctor", "internal/percent"},
 	// A client of the API; uses fsm only to validate names.
 	"api/page":    {"api/bytesize", "api/client", "api/doctor", "api/overview", "cluster/retention", "fsm", "internal/inprocess", "internal/percent"},
 	"chunkserver": {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/diskload", "chunkserver/internal/fairshare", "chunkserver/internal/margin", "chunkserver/internal/netprobe", "chunkserver/internal/relay", "chunkserver/meter", "chunkserver/replica", "chunkserver/resync", "chunkserver/sleep", "chunkserver/store", "chunkserver/turn", "chunkserver/wire", "cluster/durable", "internal/backoff", "internal/hosts", "internal/poll"},

@@ -95,6 +95,9 @@ func (d *volumeDetails) print(w io.Writer) error {
 	if d.Move != nil {
 		f.add("move", fmt.Sprintf("to pool %s: %s", word(d.Move.Pool), d.Move.Status()))
 	}
+	if d.Risk != "" {
+		f.add("at risk", plain(d.Risk))
+	}
 	f.add("parent", d.parentText())
 	f.add("snapshots", d.snapshotLines()...)
 	f.add("schedule", scheduleWords(d.Schedule))

@@ -112,7 +112,7 @@ func (s *status) print(w io.Writer) error {
 	f.add("servers", fmt.Sprintf("%d of %d healthy, leader %s", s.HealthyServers, s.Servers, word(s.Leader)))
 	f.add("drives", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
 	f.add("gateways", fmt.Sprint(s.Gateways, " connected"))
-	f.add("replicas", replicaHealth(s.Degraded, s.Copysets))
+	f.add("replicas", replicaHealth(&overview.Cluster{Degraded: s.Degraded, Copysets: s.Copysets, Pools: s.Pools}))
 	if p := doctor.ProgressOf(s.Rebuild); p != nil {
 		f.add("", fmt.Sprintf("%s: %d%%", p.What, p.Percent), p.Detail)
 	}

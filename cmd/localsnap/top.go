@@ -19,7 +19,6 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // topPeriod is the refresh interval. It matches the gateways' reporting interval.
@@ -118,7 +117,7 @@ func printOverview(w io.Writer, o *overview.Cluster) error {
 	for _, c := range o.Chunkservers {
 		all = all.Plus(c.Rate)
 	}
-	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), replicaHealth(o.Degraded, o.Copysets), all.ReadsPerSecond, all.WritesPerSecond)
+	fmt.Fprintf(w, "localsnap %s   %s   %.0f reads/s, %.0f writes/s\n\n", o.Time.Format(time.TimeOnly), replicaHealth(o), all.ReadsPerSecond, all.WritesPerSecond)
 
 	if p := doctor.ProgressOf(o.Rebuild); p != nil {
 		fmt.Fprintf(w, "%s  %s %d%%\n%s\n\n", p.What, bar(p.Percent, 20), p.Percent, p.Detail)
@@ -177,10 +176,10 @@ func rateColumns(r overview.Rate) row {
 	}
 }
 
-// replicaHealth summarizes the state of some copysets.
-func replicaHealth(degraded, copysets int) string {
-	if degraded == 0 {
+// replicaHealth summarizes the state of all copysets.
+func replicaHealth(c *overview.Cluster) string {
+	if c.Degraded == 0 {
 		return "all replicas in sync"
 	}
-	return percent.Of(degraded, copysets) + " of the data degraded"
+	return c.DegradedShare() + " of the data degraded"
 }

@@ -126,7 +126,21 @@ func (c *volumeList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.show(files, func(w io.Writer) error { return printVolumes(w, files) })
+	return a.show(files, func(w io.Writer) error {
+		defer a.explainRisks(files...)
+		return printVolumes(w, files)
+	})
+}
+
+// explainRisks prints each reason for which one of files is at risk. It keeps them out of the table, which programs read.
+func (a *access) explainRisks(files ...client.FileInfo) {
+	explained := map[string]bool{"": true}
+	for _, f := range files {
+		if !explained[f.Risk] {
+			explained[f.Risk] = true
+			fmt.Fprintf(a.err, "at-risk: %s, so the loss of one machine can block the volume\n", plain(f.Risk))
+		}
+	}
 }
 
 func (a *access) directory(ctx context.Context, path string, w window) ([]client.FileInfo, error) {

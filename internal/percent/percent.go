@@ -1,10 +1,40 @@
 // Package percent formats the extent of a fault, so that findings, commands and pages agree on it.
 package percent
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+)
 
 // Of formats part as a percentage of all. It rounds up, so that a small fault does not read as 0%.
 func Of(part, all int) string {
 	all = max(all, part, 1)
 	return fmt.Sprintf("%d%%", (100*part+all-1)/all)
+}
+
+// Weighted is the affected part of several pools' data. It counts bytes, so that an empty pool has no weight.
+// If a pool's bytes are unknown, or all pools are empty, it counts copysets.
+type Weighted struct {
+	copysets, allCopysets int
+	bytes, allBytes       float64
+	unmeasured            bool
+}
+
+// Add adds a pool with some affected copysets, which is assumed to spread its bytes evenly.
+func (w *Weighted) Add(affected, copysets int, bytes uint64, measured bool) {
+	if copysets == 0 {
+		return
+	}
+	w.copysets += affected
+	w.allCopysets += copysets
+	w.bytes += float64(bytes) * (float64(affected) / float64(copysets))
+	w.allBytes += float64(bytes)
+	w.unmeasured = w.unmeasured || !measured
+}
+
+func (w Weighted) String() string {
+	if w.unmeasured || w.allBytes == 0 {
+		return Of(w.copysets, w.allCopysets)
+	}
+	return Of(int(math.Ceil(w.bytes)), int(w.allBytes))
 }
