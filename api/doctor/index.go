@@ -120,9 +120,9 @@ func (x index) leftOut(c client.Chunkserver) bool {
 // degraded reports whether a copyset on the chunkservers of c's class lacks an in-sync replica.
 func (x index) degraded(c client.Chunkserver) bool { return x.classes[c.Class].degraded }
 
-// driveOf returns the drive of a chunkserver and its node, if that node reports to the leader.
+// driveOf returns the drive of a chunkserver and its node, unless it runs as a separate role.
 func (x index) driveOf(id uint64) (client.Node, client.Drive, bool) {
-	if placed := x.drives[id]; placed.node.Reports {
+	if placed := x.drives[id]; placed.node.Reports || joining(placed.node) {
 		return placed.node, placed.drive, true
 	}
 	return client.Node{}, client.Drive{}, false

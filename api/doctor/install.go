@@ -50,7 +50,7 @@ func (e *examination) at(c client.Chunkserver) install {
 // atServer returns the install of a metadata server.
 func (e *examination) atServer(s client.Server) install {
 	at := install{manager: separate, name: machine(s.Address)}
-	if n, ok := e.findNode(func(n client.Node) bool { return n.Reports && n.Server == s.ID }); ok {
+	if n, ok := e.findNode(func(n client.Node) bool { return (n.Reports || joining(n)) && n.Server == s.ID }); ok {
 		at = installOf(n)
 	}
 	at.role, at.ids = "server", []string{s.ID}

@@ -44,6 +44,11 @@ func checkNode(e *examination, n client.Node) {
 			Key: k, Severity: Problem, Title: k + " is down", What: name + " is down, and being retired",
 			Why: e.impact(n), Actions: steps(watchDrives, cancelRetirement(n).or()),
 		})
+	case joining(n):
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: k + " is down", What: name + " has joined, but has not started",
+			Why: e.impact(n), Actions: installOf(n).start(),
+		}).waitFor(stallLimit, name+" has joined, and is starting", "It takes over from the machine of that name.")
 	default:
 		severity := Problem
 		if n.Server == "" && len(n.Drives) == 0 { // it only uses volumes
@@ -55,6 +60,9 @@ func checkNode(e *examination, n client.Node) {
 		}).absorbedBy(e.expiredOn(n))
 	}
 }
+
+// joining reports whether a new machine has taken the name of a node, and has not reported yet.
+func joining(n client.Node) bool { return !n.Reports && n.Manager != "" }
 
 var watchDrives = wait("wait", "localsnap drive list")
 

@@ -145,3 +145,26 @@ func TestBurstDoesNotMakeADriveUnsuitable(t *testing.T) {
 		t.Errorf("later: %+v", late)
 	}
 }
+
+// Between the join of a reinstalled machine and its first report, nothing is an alarm.
+func TestReinstalledNode(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	e.Watch = new(client.WatchReply)
+	n := &e.Nodes.Nodes[2]
+	n.State, n.Up, n.Reports, n.Server = client.NodeDown, false, false, ""
+	for i := range e.Fleet.Chunkservers {
+		if c := &e.Fleet.Chunkservers[i]; slices.ContainsFunc(n.Drives, func(d client.Drive) bool { return d.Chunkserver == c.ID }) {
+			c.Connected = false
+		}
+	}
+	for _, s := range Assess(e).Subjects {
+		if s.Status == Reported && s.Severity != Note {
+			t.Errorf("%q sends a message", s.What)
+		}
+	}
+	e.Watch = nil // it has lasted for long
+	if found := Judge(e); len(found) == 0 || !strings.Contains(found[0].Do, "systemctl start localsnap-node") || strings.Contains(fmt.Sprint(found), "localsnap-chunkserver") {
+		t.Errorf("got %+v", found)
+	}
+}

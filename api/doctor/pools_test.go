@@ -8,6 +8,7 @@ import (
 )
 
 func TestPoolFindings(t *testing.T) {
+	const oneReplica = "note: pool scratch has one replica, so its volumes are listed as at-risk"
 	t.Parallel()
 	const tib = 1 << 40
 	for name, tt := range map[string]struct {
@@ -16,11 +17,11 @@ func TestPoolFindings(t *testing.T) {
 	}{
 		"all fit": {func(standard, scratch, ssd *client.Pool) {
 			standard.Promised, scratch.Promised, ssd.Promised = tib, 3*tib, tib
-		}, nil},
+		}, []string{oneReplica}},
 		"one class is overprovisioned": {func(standard, _, ssd *client.Pool) { standard.Promised, ssd.Promised = 2*tib, 2*tib },
 			[]string{"note: 2.0 TiB is provisioned in pool ssd, but the drives hold only 1.0 TiB with 2 replicas"}},
 		"pools fit alone but not together": {func(standard, scratch, _ *client.Pool) { standard.Promised, scratch.Promised = tib, 4*tib },
-			[]string{"note: 7.0 TiB is provisioned in the pools default, scratch, counting all replicas, but their shared drives hold only 6.0 TiB"}},
+			[]string{oneReplica, "note: 7.0 TiB is provisioned in the pools default, scratch, counting all replicas, but their shared drives hold only 6.0 TiB"}},
 		"unconfirmed": {func(_, scratch, _ *client.Pool) { scratch.Unconfirmed = true },
 			[]string{"warning: pool scratch has replicas that its restored settings would remove"}},
 		"class too small": {func(_, _, ssd *client.Pool) { ssd.Replicas = 3 },

@@ -276,6 +276,9 @@ func (p *page) fail(w http.ResponseWriter, r *http.Request, v *visitor, err erro
 	p.show(w, r, status, "failure", view{Title: "Request failed", Visitor: v, Body: reason(err)})
 }
 
+// flagsAsFields replaces the flags that a refusal advises with what a form has instead.
+var flagsAsFields = strings.NewReplacer("with --allow-degraded", "with the checkbox", "with --allow-pause", "with the checkbox", "with --fill", "with the checkbox")
+
 // reason returns the text of err to show to a visitor.
 func reason(err error) string {
 	var refused *client.Error
@@ -285,5 +288,5 @@ func reason(err error) string {
 	if refused.Detail == "" {
 		return refused.Message
 	}
-	return refused.Detail
+	return flagsAsFields.Replace(refused.Detail)
 }

@@ -131,6 +131,11 @@ func (e commandError) Error() string {
 
 func (e commandError) Unwrap() error { return e.error }
 
+// credentialsError marks the error of a request that had a token or a certificate.
+type credentialsError struct{ error }
+
+func (e credentialsError) Unwrap() error { return e.error }
+
 // ask runs one API request, limited by --timeout.
 func (a *access) ask(ctx context.Context, request func(context.Context) error) error {
 	if a.noServer != nil {
@@ -143,6 +148,9 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 		return nil
 	}
 	err = commandError{a.command, err}
+	if a.TokenFile != "" || a.TLS != "" {
+		err = credentialsError{err}
+	}
 	if limited.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", errUnreachable, err)
 	}
@@ -265,7 +273,10 @@ func advise(err error, object string) error {
 		client.TaskRunning:        "wait for it: localsnap task wait " + argument(object),
 		client.SnapshotUnfinished: "wait for it: localsnap snapshot show " + argument(object),
 	}[refused.Code]
+	_, hadCredentials := errors.AsType[credentialsError](err)
 	switch {
+	case refused.Code == client.InvalidUser && hadCredentials:
+		advice = "" // the caller has used those flags, and only an administrator can use --user
 	case strings.HasPrefix(refused.Detail, "authentication required"):
 		advice = "the flags are --token-file, --tls and --socket"
 	case strings.HasPrefix(refused.Detail, "the token "), strings.HasPrefix(refused.Detail, "your token "):

@@ -12,6 +12,7 @@ var guesses = map[string][]string{
 	"restore": {"backup restore REPOSITORY VOLUME NEW-VOLUME", "snapshot rollback VOLUME@SNAPSHOT", "volume restore /RecycleBin/NAME"},
 	"mount":   {"attach --fs ext4 --mount DIR VOLUME", "backup mount REPOSITORY VOLUME DIR"},
 	"umount":  {"detach VOLUME"},
+	"upgrade": {"cluster restart"},
 	"health":  {"status", "doctor"},
 	"user":    {"token create USER --invite", "token list"},
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -48,6 +50,7 @@ func (c *loginCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	replaced := describeLogin(path)
 	var who client.CallerReply
 	err = invitation.Save(path, func(saved login.Saved) (err error) {
 		a := &access{Timeout: loginTimeout, err: c.err, command: "login"}
@@ -61,13 +64,45 @@ func (c *loginCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if replaced != "" {
+		fmt.Fprintf(c.err, "note: this replaces your login to %s, whose token stays valid until it is revoked\n", plain(replaced))
+	}
 	c.warnIfOverridden()
 	return c.say(who, "logged in to %s as %s%s", strings.Join(invitation.Servers, ", "), who.User, restrictions(who))
 }
 
+// describeLogin names the cluster and the token of the saved login, or returns "" if there is none.
+func describeLogin(path string) string {
+	saved, err := login.Load(path)
+	if err != nil {
+		return ""
+	}
+	text := strings.Join(address.Texts(saved.Servers), ", ")
+	if token, err := (credentials{TokenFile: saved.TokenFile}).readToken(); err == nil {
+		text += fmt.Sprintf(" with token %.8x", sha256.Sum256([]byte(token)))
+	}
+	return text
+}
+
+// encodedText matches a line of an invitation, or a part of one.
+var encodedText = regexp.MustCompile(`[\w-]{40,}`)
+
+// invitationParts returns the words of a command line that may belong to an invitation. A mail program may have
+// wrapped or cut it, so that its parts no longer have the shape that package redact knows.
+func invitationParts(args []string) []string {
+	words := strings.Fields(strings.Join(args, " "))
+	first := slices.IndexFunc(words, func(word string) bool {
+		return strings.Contains(word, login.Prefix) || words[0] == "login" && encodedText.MatchString(word) && !strings.Contains(word, "/")
+	})
+	if first < 0 {
+		return nil
+	}
+	return slices.DeleteFunc(words[first:], func(word string) bool { return strings.HasPrefix(word, "--") && !encodedText.MatchString(word) })
+}
+
 // read returns the text of the invitation.
 func (c *loginCmd) read(ctx context.Context) (string, error) {
-	if strings.HasPrefix(c.Invitation, login.Prefix) {
+	if strings.Contains(c.Invitation, login.Prefix) {
 		return c.Invitation, nil
 	}
 	if c.Invitation == "" || c.Invitation == "-" {

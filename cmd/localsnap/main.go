@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/signal"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -36,7 +37,7 @@ func main() {
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	err := run(ctx, args, stdout, stderr)
 	if err != nil && err != errNoCommand {
-		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(err)))) // that of a service goes to the journal
+		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(err), invitationParts(args)...))) // that of a service goes to the journal
 	}
 	return exitCode(err)
 }
@@ -116,6 +117,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) == 0 {
 		fmt.Fprint(stdout, overviewHelp)
 		return errNoCommand
+	}
+	if slices.Equal(args, []string{"node"}) { // its default subcommand cannot run without flags
+		args = []string{"node", "--help"}
 	}
 	exited := false
 	args = expandShortcut(args)

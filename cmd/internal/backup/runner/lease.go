@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -81,10 +82,17 @@ func (l *lease) renew(ctx context.Context, results chan result) (result, error) 
 	}
 }
 
+// withoutFlags rewrites the advice to use a flag that only the command has, and a job does not.
+var withoutFlags = strings.NewReplacer(
+	", or lift that limit with --fill", "",
+	", or name another one with --gateway", "",
+	"add --overwrite", "run localsnap backup restore --all --follow --overwrite once",
+)
+
 func (l *lease) update(ctx context.Context, r result) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: l.allowed.Report(r.summary, maxSummary), Backups: r.backups, Lag: l.allowed.Report(r.lag, maxSummary)}
+	request := client.UpdateBackupRunRequest{Name: l.run.Job, Lease: l.id, State: r.state, Summary: l.allowed.Report(withoutFlags.Replace(r.summary), maxSummary), Backups: r.backups, Lag: l.allowed.Report(r.lag, maxSummary)}
 	request.Total, request.Done, request.Sent = l.work.Progress()
 	return l.cluster.API.UpdateBackupRun(ctx, request)
 }

@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -184,7 +185,7 @@ func describe(err error) string {
 	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Detail != "" {
 		return shorten(refused.Detail)
 	}
-	return shorten(err.Error())
+	return shorten(strings.TrimSuffix(err.Error(), gatewayFlagAdvice)) // the operator cannot give a node that flag
 }
 
 // shorten cuts a text, so that it fits into a request.

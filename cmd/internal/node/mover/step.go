@@ -62,8 +62,10 @@ func (m *Mover) reachGateway(ctx context.Context) error {
 	}
 }
 
+const gatewayFlagAdvice = ", or name one with --gateway"
+
 func gatewayError(err error) error {
-	return fmt.Errorf("%w: start a gateway of this cluster, or name one with --gateway", err)
+	return fmt.Errorf("%w: start a gateway of this cluster%s", err, gatewayFlagAdvice)
 }
 
 // round takes a snapshot, and executes all steps up to it. It repeats a step that loses its gateway or
