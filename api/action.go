@@ -35,11 +35,12 @@ var actions = map[string]action{
 	"Rename":      rename,
 	"RestoreFile": restoreFile,
 
-	"CreateFile":   createFile,
-	"Extend":       extend,
-	"LabelFile":    labelFile,
-	"SetEncrypted": setEncrypted,
-	"LowerLimit":   lowerLimit,
+	"CreateFile":          createFile,
+	"Extend":              extend,
+	"LabelFile":           labelFile,
+	"SetPersistentVolume": setPersistentVolume,
+	"SetEncrypted":        setEncrypted,
+	"LowerLimit":          lowerLimit,
 
 	"CreateSnapshot":      createSnapshot,
 	"CreateSnapshots":     createSnapshots,

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"encoding/json"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
@@ -46,6 +47,14 @@ func deleteFile(p *params) operation {
 
 func labelFile(p *params) operation {
 	return just(fsm.LabelVolume{User: p.required("User"), Path: p.required("File"), Label: p.optional("Label")})
+}
+
+func setPersistentVolume(p *params) operation {
+	c := fsm.SetPersistentVolume{User: p.required("User"), Path: p.required("File")}
+	if err := json.Unmarshal([]byte(p.required("Record")), &c.Record); err != nil {
+		p.fail("parameter Record: %v", err)
+	}
+	return just(c)
 }
 
 func rename(p *params) operation {

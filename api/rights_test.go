@@ -32,7 +32,7 @@ var aboutThings = []string{
 	"CreateFile&File={dir}/new&Size=1", "CreateDir&File={dir}/newer",
 	"CreateSnapshot&File={volume}&Name=t",
 	"Clone&File={volume}&Name=s&Destination=/another", "Clone&Source={snapshot}&Destination=/another&Lazy=1", "Clone&Source={volume}&Destination=/another&Lazy=1",
-	"Extend&File={volume}&Size=2", "LabelFile&File={volume}&Label=l", "SetEncrypted&File={volume}", "LowerLimit&File={volume}&IOPS=10",
+	"Extend&File={volume}&Size=2", "LabelFile&File={volume}&Label=l", "SetPersistentVolume&File={volume}&Record=%7B%7D", "SetEncrypted&File={volume}", "LowerLimit&File={volume}&IOPS=10",
 	"Rename&File={volume}&Destination=/renamed",
 	"CheckRecover&File={volume}&Name=s", "Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",

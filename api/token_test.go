@@ -20,7 +20,7 @@ import (
 var (
 	returnSecrets = []string{"GetBackup", "GetWebhook"}
 	changeThings  = strings.Fields(`
-		CreateDir DeleteFile Rename RestoreFile CreateFile Extend LabelFile SetEncrypted LowerLimit CreateSnapshot CreateSnapshots DeleteSnapshot
+		CreateDir DeleteFile Rename RestoreFile CreateFile Extend LabelFile SetPersistentVolume SetEncrypted LowerLimit CreateSnapshot CreateSnapshots DeleteSnapshot
 		CancelSnapshot HoldSnapshot ReleaseSnapshot SetSchedule RemoveSchedule GroupFile SnapshotGroup RecoverGroup Clone Flatten Recover
 		CheckRecover CleanCloneTask CreateReservation DeleteReservation PairReservation TakeOver MarkFile RecordBackup ExpectBackup CreateStandby
 		BeginUpdate CommitUpdate CommitStaged ActivateStandby PlanCopy GrantCopy RedeemLogin RecordBackupFailure DrainChunkserver RemoveChunkserver LimitRebuild

@@ -71,6 +71,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		ID:          fileID(v),
 		Restored:    renderRestored(v.Restored),
 	}
+	info.PersistentVolume = (*client.PersistentVolume)(v.PersistentVolume)
 	if info.Limit != nil {
 		info.BindingLimit = new(client.Limit(v.BindingLimit()))
 	}

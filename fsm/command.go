@@ -137,6 +137,7 @@ var commands = [...]struct {
 	113: {1, StopMove{}},
 	114: {1, SetCluster{}},
 	115: {1, RecordUse{}},
+	116: {1, SetPersistentVolume{}},
 }
 
 // types is the inverse of commands.

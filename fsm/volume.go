@@ -49,6 +49,8 @@ type Volume struct {
 	Label string      `json:",omitempty"` // see LabelVolume
 	Group string      `json:",omitempty"` // see membership.go
 
+	PersistentVolume *PersistentVolume `json:",omitempty"`
+
 	Deleting bool `json:",omitempty"` // deletion is deferred; see deferred.go
 
 	Trash   *Trash // set while the volume is in /RecycleBin

@@ -383,6 +383,7 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	l.must(api.ExpectBackup(ctx, client.ExpectBackupRequest{User: user, File: volume, MaxAge: 3600}))
 	l.must(api.SetEncrypted(ctx, client.SetEncryptedRequest{User: user, File: volume}))
 	l.must(api.LabelFile(ctx, client.LabelFileRequest{User: user, File: volume, Label: l.name}))
+	l.must(api.SetPersistentVolume(ctx, client.SetPersistentVolumeRequest{User: user, File: volume}))
 	l.must(api.LowerLimit(ctx, client.LowerLimitRequest{User: user, File: volume, IOPS: 100}))
 	l.must(api.GroupFile(ctx, client.GroupFileRequest{User: user, File: volume, Group: l.name}))
 	_, err = api.GetGroups(ctx, client.GroupsRequest{User: user, File: volume})

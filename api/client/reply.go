@@ -58,6 +58,8 @@ type FileInfo struct {
 	// Time in which the cluster is off postpones it. It is set only by ListFile.
 	PurgedBy uint64 `json:",omitempty"`
 
+	PersistentVolume *PersistentVolume `json:",omitempty"` // see Client.SetPersistentVolume
+
 	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none

@@ -88,6 +88,9 @@ func (c controller) createVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	if err == nil {
 		err = c.configure(ctx, file, class)
 	}
+	if err == nil {
+		err = c.record(ctx, file, class, r)
+	}
 	if err != nil {
 		return nil, err
 	}

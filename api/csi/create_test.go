@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -300,6 +301,10 @@ func TestParameters(t *testing.T) {
 	got, err := p.volume(t.Context(), p.id("db"))
 	if want := (client.Limit{IOPS: 500, Bandwidth: 4 << 20}); err != nil || got.Label != "shop/orders" || got.Limit == nil || *got.Limit != want {
 		t.Errorf("got the label %q and the limit %+v, %v; want shop/orders and %+v", got.Label, got.Limit, err, want)
+	}
+
+	if pv := got.PersistentVolume; pv == nil || pv.Claim != "orders" || pv.FSType != "ext4" || !slices.Equal(pv.AccessModes, []string{"ReadWriteOnce"}) {
+		t.Errorf("got the PersistentVolume %+v", pv)
 	}
 
 	// The driver's minimums are those of the cluster.

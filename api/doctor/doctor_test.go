@@ -224,7 +224,7 @@ func faults() []fault {
 		{"a chunkserver has lagged", func(e *Evidence) { e.Fleet.Chunkservers[1].Slow = true },
 			[]string{"note: chunkserver 2 (c2) is keeping up again after repeatedly falling behind"}},
 		{"two machines", func(e *Evidence) { e.Fleet.Chunkservers[2].Host = "c2" }, []string{"note: two of three replicas share a machine, because there are only two"}},
-		{"one machine", func(e *Evidence) { e.locate("127.0.0.1", "127.0.0.1", "127.0.0.1") }, []string{"note: all replicas are on one machine"}},
+		{"one machine", func(e *Evidence) { e.locate("127.0.0.1", "127.0.0.1", "127.0.0.1") }, []string{"note: all replicas are on one machine, so volumes are listed as at-risk"}},
 		{"machines with one name", func(e *Evidence) {
 			e.locate("m", "m", "m")
 			e.Fleet.Chunkservers[0].Address = "c1:5585"

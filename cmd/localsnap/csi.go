@@ -35,7 +35,7 @@ type csiCmd struct {
 	Directory string `default:"/kubernetes" help:"Cluster directory for new volumes. Default: ${default}."`
 	Fuse      bool   `env:"LOCALSNAP_FUSE" help:"Use nbdfuse and loop devices instead of the nbd kernel module; see localsnap attach --help (env ${env})."`
 	Evict     bool   `xor:"place" help:"Fence dead Kubernetes nodes and delete their pods, so that the pods start elsewhere. Uses the service account of its pod; see docs/operate/kubernetes-failover.md."`
-	Relabel   bool   `xor:"place" help:"Keep the label of each volume equal to the claim of its PersistentVolume. Uses the service account of its pod."`
+	Relabel   bool   `xor:"place" help:"Record each volume's claim and PersistentVolume, for localsnap volume manifests. Uses the service account of its pod."`
 }
 
 func (*csiCmd) Help() string {
@@ -104,7 +104,14 @@ func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, lo
 		if err != nil {
 			return fmt.Errorf("--relabel: %w", err)
 		}
-		labeler := claims.Labeler{Kube: kubernetes, API: a.api, User: a.User, Log: log}
+		created := make(chan struct{}, 1)
+		driver.Created = func() {
+			select {
+			case created <- struct{}{}:
+			default: // a pass is due already
+			}
+		}
+		labeler := claims.Labeler{Kube: kubernetes, API: a.api, User: a.User, Created: created, Log: log}
 		group.Go(func() error { labeler.Run(ctx); return nil })
 	}
 	group.Go(func() error { return driver.Serve(ctx, c.Listen, registry) })

@@ -112,7 +112,7 @@ var imports = map[string][]string{
 	"cmd/internal/node/drivesetup":   {"api/bytesize", "chunkserver/store", "chunkserver/store/vfs", "cluster/durable", "cmd/internal/node/blockdev", "cmd/internal/node/drives", "internal/flock", "internal/paths", "internal/poll", "internal/quote"},
 	"cmd/internal/node/enroll":       {"api/client", "chunkserver/sleep", "cluster", "cluster/address", "cluster/identity", "fsm", "internal/inventory"},
 	"cmd/internal/health/events":     {"api/bytesize", "api/client", "api/doctor", "api/overview", "chunkserver/sleep", "fsm", "internal/backoff", "internal/webhook"},
-	"cmd/internal/platform/claims":   {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},
+	"cmd/internal/platform/claims":   {"api/bytesize", "api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube", "internal/paths"},
 	"cmd/internal/platform/udev":     {"chunkserver/disk", "cluster/durable"},
 	"cmd/internal/platform/evict":    {"api/client", "api/csi", "chunkserver/sleep", "cmd/internal/platform/kube"},
 	"cmd/internal/platform/handover": {"chunkserver/sleep"},

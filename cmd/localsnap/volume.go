@@ -19,20 +19,21 @@ import (
 type volumeCmd struct {
 	access `embed:""`
 
-	Create  volumeCreate  `cmd:"" help:"Create a thin-provisioned volume that reads as zeros."`
-	List    volumeList    `cmd:"" help:"List the volumes and subdirectories in a directory."`
-	Show    volumeShow    `cmd:"" help:"Show a volume or directory."`
-	Space   volumeSpace   `cmd:"" help:"Show the space used by a volume and each of its snapshots."`
-	Extend  volumeExtend  `cmd:"" help:"Increase the size of a volume."`
-	Limit   volumeLimit   `cmd:"" help:"Limit the IOPS and bandwidth of a volume."`
-	Rename  volumeRename  `cmd:"" help:"Change the path of a volume."`
-	Move    volumeMove    `cmd:"" help:"Move a volume to another pool while it is in use."`
-	Chown   volumeChown   `cmd:"" help:"Give a volume or directory to another user."`
-	Delete  volumeDelete  `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
-	Restore volumeRestore `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
-	Import  volumeImport  `cmd:"" help:"Create a volume from a raw, qcow2, vmdk, vhd, vhdx or OVA image."`
-	Export  volumeExport  `cmd:"" help:"Write a volume or snapshot to an image file."`
-	Mkdir   volumeMkdir   `cmd:"" help:"Create a directory."`
+	Create    volumeCreate    `cmd:"" help:"Create a thin-provisioned volume that reads as zeros."`
+	List      volumeList      `cmd:"" help:"List the volumes and subdirectories in a directory."`
+	Show      volumeShow      `cmd:"" help:"Show a volume or directory."`
+	Space     volumeSpace     `cmd:"" help:"Show the space used by a volume and each of its snapshots."`
+	Extend    volumeExtend    `cmd:"" help:"Increase the size of a volume."`
+	Limit     volumeLimit     `cmd:"" help:"Limit the IOPS and bandwidth of a volume."`
+	Rename    volumeRename    `cmd:"" help:"Change the path of a volume."`
+	Move      volumeMove      `cmd:"" help:"Move a volume to another pool while it is in use."`
+	Chown     volumeChown     `cmd:"" help:"Give a volume or directory to another user."`
+	Delete    volumeDelete    `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
+	Restore   volumeRestore   `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
+	Manifests volumeManifests `cmd:"" help:"Print the PersistentVolumes with which Kubernetes claims get their volumes back."`
+	Import    volumeImport    `cmd:"" help:"Create a volume from a raw, qcow2, vmdk, vhd, vhdx or OVA image."`
+	Export    volumeExport    `cmd:"" help:"Write a volume or snapshot to an image file."`
+	Mkdir     volumeMkdir     `cmd:"" help:"Create a directory."`
 }
 
 type volumeCreate struct {

@@ -151,6 +151,7 @@ func describeVolume(f client.FileInfo) volumeEntry {
 	v := volumeEntry{
 		Path: f.File, ID: f.ID, Owner: f.User, Pool: poolOf(f),
 		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label, Group: f.Group,
+		PersistentVolume: f.PersistentVolume,
 	}
 	if s := f.Schedule; s != nil {
 		v.Every, v.Keep = s.Every, s.Keep

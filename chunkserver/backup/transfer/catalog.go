@@ -15,6 +15,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/internal/paths"
 )
@@ -102,6 +103,8 @@ type volumeEntry struct {
 	Bandwidth   uint64  `json:",omitempty"`
 	Burst       uint64  `json:",omitempty"`
 	BackupAge   *uint64 `json:",omitempty"` // see client.ExpectBackupRequest
+
+	PersistentVolume *client.PersistentVolume `json:",omitempty"`
 
 	// Source is the ID of the volume from whose backups this one was restored.
 	Source string `json:",omitempty"`

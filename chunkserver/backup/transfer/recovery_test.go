@@ -273,6 +273,7 @@ func testRestoreAll(t *testing.T, a, b *site) {
 		api.ChangeOwner(ctx, client.ChangeOwnerRequest{File: "/all/vm", Owner: "eve"}),
 		api.Extend(ctx, client.ExtendRequest{User: "eve", File: "/all/vm", Size: 2}),
 		api.SetSchedule(ctx, client.SetScheduleRequest{User: "eve", File: "/all/vm", Every: 3600, Keep: "24h"}),
+		api.SetPersistentVolume(ctx, client.SetPersistentVolumeRequest{User: "eve", File: "/all/vm", PersistentVolume: client.PersistentVolume{Claim: "web", AccessModes: []string{"ReadWriteOnce"}}}),
 		api.LabelFile(ctx, client.LabelFileRequest{User: "eve", File: "/all/vm", Label: "web"}),
 		api.ExpectBackup(ctx, client.ExpectBackupRequest{User: "eve", File: "/all/vm", MaxAge: 600}),
 		api.LimitFile(ctx, client.LimitFileRequest{User: root, File: "/gold", Limit: client.Limit{IOPS: 90000}}),

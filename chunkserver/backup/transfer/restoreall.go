@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -425,6 +426,7 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	if have.Label != v.Label {
 		errs = append(errs, send(ctx, job.Cluster, job.API.LabelFile, client.LabelFileRequest{User: user, File: f.File, Label: v.Label}))
 	}
+	errs = append(errs, job.restorePersistentVolume(ctx, v, f))
 	switch {
 	case have.Every == v.Every && have.Keep == v.Keep && !regroups:
 	case v.Every == 0:
@@ -443,4 +445,16 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 		errs = append(errs, send(ctx, job.Cluster, job.API.ExpectBackup, client.ExpectBackupRequest{User: user, File: f.File, MaxAge: *v.BackupAge}))
 	}
 	return errors.Join(errs...)
+}
+
+func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	if v.PersistentVolume == nil || reflect.DeepEqual(v.PersistentVolume, f.PersistentVolume) {
+		return nil
+	}
+	err := send(ctx, job.Cluster, job.API.SetPersistentVolume, client.SetPersistentVolumeRequest{User: job.User, File: f.File, PersistentVolume: *v.PersistentVolume})
+	if client.Refused(err, client.NotSupported) || client.Refused(err, client.BadRequest) {
+		job.Log.Warn("this cluster cannot store a PersistentVolume until it is upgraded", "volume", f.File)
+		return nil
+	}
+	return err
 }

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/platform/claims"
+)
+
+// driverUser owns the volumes of the CSI driver, both with the chart and by the manual.
+const driverUser = "kubernetes"
+
+type volumeManifests struct {
+	Paths     []string `arg:"" optional:"" help:"Volumes or directories. Default: all."`
+	Namespace string   `placeholder:"NAME" help:"Select the volumes whose claims were in this namespace."`
+}
+
+func (*volumeManifests) Help() string {
+	return `Each PersistentVolume is reserved for its former claim, and has the policy Retain. Only the volumes of the user kubernetes
+count, unless --user names another. The standard error says what a volume needs first. For example:
+
+  localsnap volume manifests --namespace shop | kubectl apply -f -`
+}
+
+func (c *volumeManifests) Run(ctx context.Context, k *kong.Context, a *access) error {
+	if !slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "user" && !p.Resolved }) {
+		a.User = driverUser
+	}
+	selection := claims.Selection{Owner: a.User, Namespace: c.Namespace}
+	files, err := a.tree(ctx, "/", window{})
+	if err != nil {
+		return err
+	}
+	deleted, err := a.directory(ctx, client.RecycleBin, window{})
+	if err != nil {
+		return err
+	}
+	files = append(files, deleted...)
+	for _, given := range c.Paths {
+		file := path.Clean("/" + given)
+		if file != "/" && !slices.ContainsFunc(files, func(f client.FileInfo) bool { return f.File == file }) {
+			return fmt.Errorf("%s does not exist: see localsnap volume list --recursive", file)
+		}
+		selection.Paths = append(selection.Paths, file)
+	}
+	list := selection.Manifests(files)
+	for _, note := range list.Notes {
+		fmt.Fprintln(a.err, plain(note))
+	}
+	if len(list.Items) == 0 {
+		return fmt.Errorf("no selected volume of user %s has a claim and is ready for it", word(a.User))
+	}
+	if err := show(a.out, true, list, nil); err != nil || !list.Ambiguous {
+		return err
+	}
+	return errors.New("the claims with several volumes were left out")
+}
