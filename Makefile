@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo test test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -51,6 +51,20 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
 	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-backups
+
+# The commit with which test-changed compares the files.
+BASE ?= HEAD
+
+test-changed: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-changed: lint-text ## lint and test only the packages that differ from BASE=HEAD, and their importers
+	@set -e; packages=$$(GO='$(GO)' .ci/changed '$(BASE)'); \
+	if [ -z "$$packages" ]; then echo "no package differs from $(BASE)"; exit; fi; \
+	unformatted=$$(gofmt -l $$($(GO) list -f '{{.Dir}}/*.go' $$packages)); \
+	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi; \
+	$(GO) vet $$packages; \
+	$(GO) tool staticcheck $$packages; \
+	$(MAKE) --no-print-directory test-binary; \
+	$(TEST) -p 2 -parallel 4 -short $$packages
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS). A larger GOGC costs more in page faults than it saves in collections.
