@@ -20,6 +20,14 @@ func TestFullPool(t *testing.T) {
 // A move on three nodes outlives its terminal and its node. It does not outlive Ctrl-C or a failure.
 func TestMoveJobs(t *testing.T) { runOnNodes(t, "move-jobs.sh", "qemu-io", "jq", "curl") }
 
+// After an upgrade, the previous version runs again on its metadata backup, and has all writes.
+func TestWayBack(t *testing.T) {
+	if *previous == "" {
+		t.Skip("runs with make chaos")
+	}
+	runOnNodes(t, "way-back.sh", "qemu-io")
+}
+
 // runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
 func runOnNodes(t *testing.T, story string, tools ...string) {
 	if testing.Short() {
@@ -31,6 +39,11 @@ func runOnNodes(t *testing.T, story string, tools ...string) {
 	}
 	t.Parallel()
 	dir := t.TempDir()
+	if *previous != "" {
+		if err := BuildCommit(*previous, filepath.Join(dir, "previous", "localsnap")); err != nil {
+			t.Fatal(err)
+		}
+	}
 	port, err := FreePorts()
 	if err != nil {
 		t.Fatal(err)

@@ -24,7 +24,8 @@ type backupSite interface {
 	boot()
 }
 
-// siteManual runs the blocks of docs/protect/lost-cluster.md and standby-site.md in their order, on the site that each names.
+// siteManual runs the first block of docs/protect/backup.md. It then runs those of lost-cluster.md and
+// standby-site.md in their order, on the site that each names.
 type siteManual struct {
 	t      *testing.T
 	blocks []string // that have not run yet
@@ -46,6 +47,11 @@ const (
 func newSiteManual(t *testing.T) *siteManual {
 	need(t, "curl")
 	m := &siteManual{t: t, sites: make(map[string]backupSite), key: filepath.Join(t.TempDir(), "key")}
+	recipe, err := os.ReadFile("../docs/protect/backup.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.blocks = []string{"# on " + siteA + "\n" + block.FindStringSubmatch(string(recipe))[1]}
 	for _, page := range []string{"../docs/protect/lost-cluster.md", "../docs/protect/standby-site.md"} {
 		text, err := os.ReadFile(page)
 		if err != nil {

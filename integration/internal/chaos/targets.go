@@ -38,6 +38,9 @@ func targets(releases []string) []target {
 		if release == "27a315d" { // the last one whose directories need a conversion
 			tests += " TestUpgradeOnFullDrive"
 		}
+		if release == "272ac260" { // the last one, to which the manual describes the way back
+			tests += " TestWayBack"
+		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
 		if release != "e9f4634" && release != "27a315d" { // which had no nodes
