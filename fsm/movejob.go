@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -119,7 +120,7 @@ func (c ClaimMove) apply(s *State) (any, error) {
 		j.Lapses++
 	}
 	if j.Lapses >= maxAttempts { // the move may be what makes the nodes crash
-		j.MoveEnd = MoveEnd{Stopped: true, Failure: fmt.Sprintf("its node has stopped responding %d times, last %s", j.Lapses, j.Node)}
+		j.MoveEnd = MoveEnd{Stopped: true, Failure: fmt.Sprintf("its node has stopped responding %s, last %s", english.Plural(j.Lapses, "time", ""), j.Node)}
 		s.replaceMover(v, uuid.Nil)
 		return Volume{}, nil
 	}

@@ -47,7 +47,7 @@ type Driver struct {
 	Dir     string // cluster directory for new volumes
 	Version string
 	Log     *slog.Logger
-	Created func() // optional; called when a claim has got a volume, and must not block
+	Created chan<- struct{} // optional; if it has room, it receives a value when a claim has got a volume
 
 	// The remaining fields configure the Node service.
 	Node   string // node ID; must be the machine name that Disks puts into reservations

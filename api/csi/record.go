@@ -44,8 +44,9 @@ func (c controller) record(ctx context.Context, file string, p parameters, r *cs
 	} else if err != nil {
 		return refuse(codes.Unavailable, fmt.Sprintf("record the PersistentVolume of %s: %v", file, err))
 	}
-	if d.Created != nil {
-		d.Created()
+	select {
+	case d.Created <- struct{}{}:
+	default:
 	}
 	return nil
 }

@@ -21,22 +21,26 @@ func checkTokens(e *examination) {
 		if end.Sub(e.Now) > min(tokenNotice, micros(t.Expires-t.Time)/2) {
 			continue
 		}
-		title := fmt.Sprintf("token %.16s of user %s expires soon", t.Hash, abridge(t.User))
+		hash := fmt.Sprintf("%.16s", t.Hash)
+		name := fmt.Sprintf("token %s of user %s", hash, abridge(t.User))
+		title := name + " expires soon"
 		why := "The cluster will then reject the programs that use it."
 		if !end.After(e.Now) {
-			title = fmt.Sprintf("token %.16s of user %s has expired", t.Hash, abridge(t.User))
+			title = name + " has expired"
 			why = "The cluster rejects the programs that use it."
 		}
 		e.add(Finding{
 			Key: key("token", t.Hash), Severity: Warning, Title: title, What: title + ", on " + end.UTC().Format(time.DateOnly), Why: why,
-			Actions: steps(run("if it is in use, replace the content of its file with a new one", createLike(t)), run("", fmt.Sprintf("localsnap token revoke %.16s", quote.Argument(t.Hash)))),
+			Actions: steps(run("if it is in use, replace the content of its file with a new one", createLike(t)), run("", fmt.Sprintf("localsnap token revoke %s", quote.Argument(hash)))),
 		})
 	}
 }
 
 // createLike returns the command that creates a token with the rights and the lifetime of t.
 func createLike(t client.Token) string {
-	command := fmt.Sprintf("localsnap token create %s --expires %dd", quote.Argument(t.User), micros(t.Expires-t.Time).Round(24*time.Hour)/(24*time.Hour))
+	const day = 24 * time.Hour
+	lifetime := fmt.Sprintf("%dd", micros(t.Expires-t.Time).Round(day)/day)
+	command := fmt.Sprintf("localsnap token create %s --expires %s", quote.Argument(t.User), lifetime)
 	if t.Admin {
 		command += " --admin"
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"go/ast"
@@ -176,6 +177,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	launch.Run(t, func(ctx context.Context) error { return run(ctx, args, io.Discard, io.Discard) })
 	o.flags = []string{"--servers=" + address.Loopback(port).String()}
 	o.run("copyset", "list", "--wait")
+
+	o.follow("localsnap pool set %s --replicas 3", "default")
+
+	// The advice for a token comes last, because the cluster then needs authentication.
+	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}
+	secret := strings.TrimSpace(o.run(o.cover("localsnap token create %s --expires %s", "k8s", "90d")...))
+	o.follow("localsnap token revoke %s", fmt.Sprintf("%.8x", sha256.Sum256([]byte(secret))))
 
 	for command := range o.untried {
 		t.Errorf("doctor can advise %q, which this test does not run", command)

@@ -105,12 +105,7 @@ func (c *csiCmd) serve(ctx context.Context, a *access, machine *disk.Machine, lo
 			return fmt.Errorf("--relabel: %w", err)
 		}
 		created := make(chan struct{}, 1)
-		driver.Created = func() {
-			select {
-			case created <- struct{}{}:
-			default: // a pass is due already
-			}
-		}
+		driver.Created = created
 		labeler := claims.Labeler{Kube: kubernetes, API: a.api, User: a.User, Created: created, Log: log}
 		group.Go(func() error { labeler.Run(ctx); return nil })
 	}

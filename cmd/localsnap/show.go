@@ -95,9 +95,6 @@ func (d *volumeDetails) print(w io.Writer) error {
 	if d.Move != nil {
 		f.add("move", fmt.Sprintf("to pool %s: %s", word(d.Move.Pool), d.Move.Status()))
 	}
-	if d.Risk != "" {
-		f.add("at risk", plain(d.Risk))
-	}
 	f.add("parent", d.parentText())
 	f.add("snapshots", d.snapshotLines()...)
 	f.add("schedule", scheduleWords(d.Schedule))
@@ -108,6 +105,9 @@ func (d *volumeDetails) print(w io.Writer) error {
 	f.add("limit", limit)
 	f.add("last backup", backupText(d.FileInfo))
 	f.add("attached", d.attachmentLines()...)
+	if d.Risk != "" {
+		f.add("at risk", plain(d.Risk))
+	}
 	fmt.Fprintln(w)
 	return f.print(w)
 }

@@ -22,7 +22,7 @@ func TestTopView(t *testing.T) {
 			{ID: "s1", Address: "10.0.0.1:5555", Role: client.ServerLeader, Connected: true, Healthy: true, Applied: 1000, Version: "1.0"},
 			{ID: "s2", Address: "10.0.0.2:5555", Role: client.ServerVoter},
 		},
-		Pools: []client.Pool{{Name: "default", Health: client.PoolDegraded, Replicas: 3, Promised: 20 << 30, Used: 4 << 30, Free: 1 << 20}},
+		Pools: []client.Pool{{Name: "default", Health: client.PoolDegraded, Copysets: 64, Degraded: 2, Replicas: 3, Promised: 20 << 30, Used: 4 << 30, Free: 1 << 20}},
 		Chunkservers: []overview.Chunkserver{
 			{Chunkserver: client.Chunkserver{ID: 1, Address: "10.0.0.1:5585", Connected: true, Full: true, Used: 5 << 30, Free: 1 << 20}, Rate: busy, Drive: "m1:1"},
 			{Chunkserver: client.Chunkserver{ID: 2, Address: "10.0.0.2:5585", Draining: true}},

@@ -172,7 +172,7 @@ func BenchmarkMove(b *testing.B) {
 		_, err := m.Run(s.ctx, "/v", "fast")
 		moved <- err
 	}()
-	for m.done.Load() < uint64(*benchMiB)<<20 && len(moved) == 0 {
+	for done(m) < uint64(*benchMiB)<<20 && len(moved) == 0 {
 		time.Sleep(5 * time.Millisecond)
 	}
 	copied := rate(began)
@@ -185,4 +185,10 @@ func BenchmarkMove(b *testing.B) {
 	result, longest := s.moveUnderWriter(disk, *benchMiB<<20, "default")
 	b.ReportMetric(float64(result.Pause.Milliseconds()), "pause-ms")
 	b.ReportMetric(float64(longest.Milliseconds()), "longest-write-ms")
+}
+
+// done returns the bytes that m has copied and compared.
+func done(m *mover.Mover) uint64 {
+	_, bytes := m.Progress()
+	return bytes
 }
