@@ -178,15 +178,13 @@ func (to destination) check(m Metadata, s *fsm.State, need copyNeed) error {
 	}
 	text += ": add or start drives, or delete snapshots"
 	if need.bytes <= free(copyspace.Margin) {
-		text += fillAdvice
+		text += copyspace.FillAdvice
 	}
 	purging := len(s.Purges(0, 1)) > 0
 	return shortage{refuse(client.InvalidStatus, "%s", text), others > 0 || need.volume != 0 || purging}
 }
 
 var tenantsReason = fmt.Sprintf("because a copy may fill a drive only to %d%% while other volumes on it are open for writing", copyspace.Percent)
-
-const fillAdvice = ", or lift that limit with --fill"
 
 // whileShort calls attempt until that reports a final result, or until it is time to reply.
 func whileShort(ctx context.Context, attempt func() (final bool, err error)) error {
@@ -280,7 +278,7 @@ func grantCopy(p *params) operation {
 		case copyspace.Room(to.drives, copyspace.Margin) < least:
 			return 0, refuse(client.InvalidStatus, "the copy has stopped, because pool %s is full: add drives, or free space", to.pool.Name)
 		}
-		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, fillAdvice)
+		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, copyspace.FillAdvice)
 	}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		answer := new(client.GrantCopyReply)

@@ -46,3 +46,16 @@ func TestOverviewHasOneLineForAFailedDrive(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlySequencesAreNumbered(t *testing.T) {
+	for steps, want := range map[string]bool{
+		"stop it\nstart it":                   true,
+		"start it":                            false,
+		"delete the copy\nor resume the move": false,
+		"start it\nif it is permanently lost: remove it": false,
+	} {
+		if got := procedureOf(steps).Numbered(); got != want {
+			t.Errorf("%q: numbered is %t", steps, got)
+		}
+	}
+}

@@ -120,9 +120,9 @@ var imports = map[string][]string{
 	"cmd/internal/platform/libvirt":  {"api/client", "chunkserver/nbd", "cluster/durable", "internal/program"},
 	"cmd/internal/platform/lvm":      {},
 	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
-	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/poll"},
+	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/copyspace", "internal/poll"},
 	"cmd/internal/node/mover":        {"api/bytesize", "api/client", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/copyspace"},
-	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm"},
+	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm", "internal/copyspace"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// Knows addresses and sockets, and none of the protocols on them.
 	"cmd/internal/node/netpath": {"chunkserver/sleep", "cluster/address", "cluster/durable", "cluster/identity", "internal/hosts", "internal/inventory"},

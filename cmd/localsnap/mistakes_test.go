@@ -2,6 +2,9 @@ package main
 
 import (
 	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -51,5 +54,21 @@ func TestNoAdviceOfUsedFlags(t *testing.T) {
 	var err error = credentialsError{&client.Error{Code: client.InvalidUser, Detail: "/v belongs to another user"}}
 	if advised := advise(err, "/v"); !errors.Is(err, advised) {
 		t.Errorf("got %v", advised)
+	}
+}
+
+func TestSecondLogin(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"Code": "0", "Message": "-", "User": "ann"}`)
+	}))
+	defer server.Close()
+	at := server.Listener.Addr().String()
+	for i, token := range []string{"first", "second"} {
+		var out strings.Builder
+		code := execute(t.Context(), []string{"login", login.Invitation{Servers: []string{at}, Token: token}.Text()}, &out, &out)
+		if replaces := strings.Contains(out.String(), "replaces your login to "+at); code != 0 || replaces != (i == 1) {
+			t.Errorf("login %d: %s", i+1, &out)
+		}
 	}
 }

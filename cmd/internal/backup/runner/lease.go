@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 const (
@@ -84,7 +85,7 @@ func (l *lease) renew(ctx context.Context, results chan result) (result, error) 
 
 // withoutFlags rewrites the advice to use a flag that only the command has, and a job does not.
 var withoutFlags = strings.NewReplacer(
-	", or lift that limit with --fill", "",
+	copyspace.FillAdvice, "",
 	", or name another one with --gateway", "",
 	"add --overwrite", "run localsnap backup restore --all --follow --overwrite once",
 )

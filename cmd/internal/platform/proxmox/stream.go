@@ -3,12 +3,15 @@ package proxmox
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
+	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 // Offline and remote migrations use Proxmox's stream format raw+size: the length in 8 bytes, little-endian,
@@ -46,13 +49,17 @@ func (s *Storage) receive(ctx context.Context, r Request) (Reply, error) {
 		return Reply{}, err
 	}
 	options := transfer.ImportOptions{Volume: v.path, Size: int64(size), Exact: true, Pool: s.Pool, Source: "a Proxmox VE disk"}
-	return Reply{Name: v.name}, s.Transfer.Import(ctx, options, func(to *transfer.Disk) error {
+	err = s.Transfer.Import(ctx, options, func(to *transfer.Disk) error {
 		got, err := image.CopyStream(ctx, io.LimitReader(s.In, options.Size), to, new(image.Progress))
 		if err == nil && got < options.Size {
 			err = fmt.Errorf("the stream of %s ended after %d of %d bytes: repeat the migration", v.name, got, size)
 		}
 		return err
 	})
+	if refused, ok := errors.AsType[*client.Error](err); ok && strings.Contains(err.Error(), copyspace.FillAdvice) { // Proxmox VE has no such flag
+		err = errors.New(strings.TrimSuffix(refused.Detail, copyspace.FillAdvice))
+	}
+	return Reply{Name: v.name}, err
 }
 
 // importTarget returns the volume that an import creates.
