@@ -54,11 +54,11 @@ func runOnNodes(t *testing.T, story string, tools ...string) {
 	}
 	defer messages.Close()
 	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var body struct{ Text string }
+		var body struct{ Title, Message string }
 		if err := json.NewDecoder(r.Body).Decode(&body); err != nil {
 			t.Error(err)
 		}
-		fmt.Fprintln(messages, body.Text)
+		fmt.Fprintf(messages, "%s\n%s\n", body.Title, body.Message)
 	}))
 	defer webhook.Close()
 
