@@ -39,8 +39,8 @@ func checkTokens(e *examination) {
 // createLike returns the command that creates a token with the rights and the lifetime of t.
 func createLike(t client.Token) string {
 	const day = 24 * time.Hour
-	lifetime := fmt.Sprintf("%dd", micros(t.Expires-t.Time).Round(day)/day)
-	command := fmt.Sprintf("localsnap token create %s --expires %s", quote.Argument(t.User), lifetime)
+	days := int(micros(t.Expires-t.Time).Round(day) / day)
+	command := fmt.Sprintf("localsnap token create %s --expires %dd", quote.Argument(t.User), days)
 	if t.Admin {
 		command += " --admin"
 	}
