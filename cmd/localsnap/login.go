@@ -65,7 +65,7 @@ func (c *loginCmd) Run(ctx context.Context) error {
 		return err
 	}
 	if replaced != "" {
-		fmt.Fprintf(c.err, "note: this replaces your login to %s, whose token stays valid until it is revoked\n", plain(replaced))
+		fmt.Fprintf(c.err, "note: this replaces your login to %s; the old token stays valid until it is revoked\n", plain(replaced))
 	}
 	c.warnIfOverridden()
 	return c.say(who, "logged in to %s as %s%s", strings.Join(invitation.Servers, ", "), who.User, restrictions(who))

@@ -2,9 +2,9 @@
 //
 // Every metadata server runs a [Watcher]. On the leader, it periodically has doctor judge the cluster
 // (watch.go), and records the findings that differ from the event log (changes.go). It also samples
-// the pools' use (use.go). A second goroutine sends the log's undelivered events to the webhook (deliver.go), and a third calls the heartbeat URL
-// (heartbeat.go). The log and the position of the delivery are in the metadata, so the next leader
-// continues. A message can therefore arrive twice.
+// the pools' use (use.go). A second goroutine sends the log's undelivered events to the webhook
+// (deliver.go), and a third calls the heartbeat URL (heartbeat.go). The log and the position of the
+// delivery are in the metadata, so the next leader continues. A message can therefore arrive twice.
 package events
 
 import (
