@@ -3,11 +3,8 @@ package role
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"time"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/health/smart"
@@ -38,19 +35,4 @@ func (n *Node) drivesWithHealth() []inventory.Drive {
 		readings.Assign(drives)
 	}
 	return drives
-}
-
-// driveFigures emits the hardware and the health of the node's drives.
-func (n *Node) driveFigures(f figures) {
-	for _, d := range n.drivesWithHealth() {
-		name := fmt.Sprintf("%s:%d", n.name(), d.Number)
-		f.emit(prometheus.GaugeValue, "localsnap_drive_info", "Model and serial number of a drive.", 1, prometheus.Labels{"drive": name, "model": d.Model, "serial": d.Serial})
-		if d.Health == nil {
-			continue
-		}
-		f.by("drive", name, "localsnap_drive_bad_sectors", "Bad sectors or media errors that a drive reports.", float64(d.Health.BadSectors))
-		if wear := d.Health.Wear; wear != nil {
-			f.by("drive", name, "localsnap_drive_wear_ratio", "Part of its rated endurance that a drive has used.", float64(*wear)/100)
-		}
-	}
 }

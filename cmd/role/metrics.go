@@ -1,6 +1,8 @@
 package role
 
 import (
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // figures receives the metrics of one scrape. The roles count in plain Stats values, which only
@@ -228,4 +231,21 @@ func (f figures) trafficOf(role string, a meter.Amounts) {
 	f.counter(role+"_read_bytes_total", "Bytes read by clients.", a.ReadBytes)
 	f.counter(role+"_writes_total", "Client writes and discards.", a.Writes)
 	f.counter(role+"_written_bytes_total", "Bytes written by clients.", a.WrittenBytes)
+}
+
+// driveFigures emits the hardware and the health of a node's drives.
+func driveFigures(f figures, node string, drives []inventory.Drive) {
+	for _, d := range drives {
+		name := fmt.Sprintf("%s:%d", node, d.Number)
+		// Prometheus accepts only UTF-8, and firmware may report any bytes.
+		labels := prometheus.Labels{"drive": name, "model": strings.ToValidUTF8(d.Model, "?"), "serial": strings.ToValidUTF8(d.Serial, "?")}
+		f.emit(prometheus.GaugeValue, "localsnap_drive_info", "Model and serial number of a drive.", 1, labels)
+		if d.Health == nil {
+			continue
+		}
+		f.by("drive", name, "localsnap_drive_bad_sectors", "Bad sectors or media errors that a drive reports.", float64(d.Health.BadSectors))
+		if wear := d.Health.Wear; wear != nil {
+			f.by("drive", name, "localsnap_drive_wear_ratio", "Part of its rated endurance that a drive has used.", float64(*wear)/100)
+		}
+	}
 }

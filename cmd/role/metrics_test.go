@@ -3,6 +3,7 @@ package role
 import (
 	"context"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,10 +12,13 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
@@ -139,7 +143,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	slices.Sort(documented)
 	all := []string{"localsnap_certificate_expiry_timestamp_seconds", "localsnap_certificate_troubles"} // see TestSecuredCluster
 	all = append(all, "localsnap_store_conversion_ratio")                                               // exported only during a conversion
-	for _, role := range []scrape.Metrics{leader, chunkserver, gateway} {
+	for _, role := range []scrape.Metrics{leader, chunkserver, gateway, scrapeDrives(t)} {
 		for name := range role {
 			if ownMetric.MatchString(name) {
 				all = append(all, name)
@@ -154,3 +158,34 @@ func metricsAreRight(t *testing.T) (steady bool) {
 }
 
 var ownMetric = regexp.MustCompile(`\blocalsnap_[a-z_]+`)
+
+// scrapeDrives returns the metrics of a worn drive, and of one with an odd serial number and no health.
+func scrapeDrives(t *testing.T) scrape.Metrics {
+	t.Helper()
+	drives := []inventory.Drive{{Number: 1, Health: &inventory.Health{BadSectors: 8, Wear: new(91)}}, {Number: 2}}
+	drives[0].Serial, drives[1].Serial = "S1", "S\xff"
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collector(func(f figures) { driveFigures(f, "m1", drives) }))
+	server := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	defer server.Close()
+	m, err := scrape.Role(t.Context(), server.Client(), server.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+func TestDriveMetrics(t *testing.T) {
+	t.Parallel()
+	m := scrapeDrives(t)
+	got := []float64{
+		m.Sum("localsnap_drive_info", "drive", "m1:1", "serial", "S1"), m.Sum("localsnap_drive_info", "drive", "m1:2", "serial", "S?"),
+		m.Sum("localsnap_drive_bad_sectors", "drive", "m1:1"), m.Sum("localsnap_drive_wear_ratio", "drive", "m1:1"),
+	}
+	if want := []float64{1, 1, 8, 0.91}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	if measured := m["localsnap_drive_wear_ratio"].GetMetric(); len(measured) != 1 {
+		t.Errorf("%v have a wear, but only m1:1 reports one", measured)
+	}
+}

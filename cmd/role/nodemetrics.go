@@ -120,7 +120,7 @@ func (n *Node) writeMetrics(w http.ResponseWriter, r *http.Request) {
 		all = append(all, processRegistry(n.Identity))
 	}
 	drives := prometheus.NewRegistry()
-	drives.MustRegister(collector(n.driveFigures))
+	drives.MustRegister(collector(func(f figures) { driveFigures(f, n.name(), n.drivesWithHealth()) }))
 	all = append(all, drives)
 	promhttp.HandlerFor(all, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}).ServeHTTP(w, r)
 }

@@ -52,6 +52,9 @@ func TestNodeServesMetrics(t *testing.T) {
 	if m.Sum("localsnap_store_format", "drive", n.name()+":2") == 0 {
 		t.Errorf("no series has the name of the second drive: %v", m["localsnap_store_format"])
 	}
+	if m.Sum("localsnap_drive_info") == 0 {
+		t.Error("the metrics list no drive")
+	}
 	if _, err := scrape.Role(t.Context(), userWith(t, n.Identity, api).HTTP, "http://"+n.Metrics.String()); err == nil {
 		t.Error("the certificate of a machine is accepted")
 	}
