@@ -321,7 +321,7 @@ func TestCloneIsInThePoolOfItsSource(t *testing.T) {
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "k8s")
-	p.want(codes.OK, p.create("db", 1<<30, ""))
+	p.want(codes.OK, p.create("db", 1, ""))
 	source := &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: p.id("db")}}}
 	_, err := p.CreateVolume(t.Context(), &csi.CreateVolumeRequest{
 		Name: "copy", Parameters: map[string]string{"pool": "old"}, VolumeContentSource: source, VolumeCapabilities: []*csi.VolumeCapability{ext4},
