@@ -182,7 +182,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 
 	// The advice for a token comes last, because the cluster then needs authentication.
 	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}
-	secret := strings.TrimSpace(o.run(o.cover("localsnap token create %s --expires %s", "k8s", "90d")...))
+	secret := strings.TrimSpace(o.run(append(o.cover("localsnap token create %s --expires %dd", "k8s")[:4], "90d")...))
 	o.follow("localsnap token revoke %s", fmt.Sprintf("%.8x", sha256.Sum256([]byte(secret))))
 
 	for command := range o.untried {
