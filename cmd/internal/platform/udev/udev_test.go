@@ -10,10 +10,13 @@ import (
 
 // probeMapping has udevadm apply the rules in $RULES to a made-up mapping named $1, whose disk has the
 // backend $2. With a third argument, the machine has no shell. It runs in a new mount namespace.
+//
+// On Debian 13, udevadm test runs no program except a few of its own. The shell therefore gets the name of one.
 const probeMapping = `
 for dir in /sys /run /etc/udev /lib/udev; do mount -t tmpfs test $dir; done
 mkdir -p /run/udev/rules.d /sys/class/block /sys/devices/virtual/block/dm-0/dm /sys/devices/virtual/block/dm-0/slaves/nbd0
-printf %s "$RULES" >/run/udev/rules.d/59-test.rules
+ln -s /bin/sh /lib/udev/scsi_id
+printf %s "$RULES" | sed 's|PROGRAM="/bin/sh |PROGRAM="scsi_id |' >/run/udev/rules.d/59-test.rules
 cd /sys/devices/virtual/block/dm-0
 ln -s ../../../../class/block subsystem
 touch uevent
