@@ -135,7 +135,7 @@ test-containers: deps ## test a cluster of containers, and volumes in Docker and
 	$(GO) test -v -count=1 -timeout 10m ./integration -containers
 
 test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot with a disk; takes half an hour for each Debian suite in KERNELS='bookworm trixie-backports'
-	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk smartctl:smartmontools libvirtd:libvirt-daemon-system virsh:libvirt-clients'
+	$(MAKE) deps PACKAGES='busybox:busybox-static cpio:cpio modprobe:kmod cryptsetup:cryptsetup-bin udevadm:udev lvm:lvm2 mdadm:mdadm sfdisk:fdisk libvirtd:libvirt-daemon-system virsh:libvirt-clients'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kernel $(if $(KERNELS),-kernels '$(KERNELS)')
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
 
@@ -204,7 +204,7 @@ lint-text:
 	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run, or FILE:PACKAGE.
-PACKAGES := gcc:gcc /usr/include/stdio.h:libc6-dev nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq lvm:lvm2 udevadm:udev pg_ctlcluster:postgresql perlcritic:libperl-critic-perl
+PACKAGES := gcc:gcc /usr/include/stdio.h:libc6-dev nbdcopy:libnbd-bin qemu-img:qemu-utils qemu-system-x86_64:qemu-system-x86 fio:fio mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs curl:curl ip:iproute2 nft:nftables mount:mount haproxy:haproxy systemd-analyze:systemd systemd-nspawn:systemd-container chromium:chromium strace:strace zstd:zstd xz:xz-utils age:age jq:jq lvm:lvm2 udevadm:udev pg_ctlcluster:postgresql perlcritic:libperl-critic-perl smartctl:smartmontools
 
 deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \

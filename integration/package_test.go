@@ -124,6 +124,12 @@ func TestNodesUpgrade(t *testing.T) {
 	}
 	o.awaitHealth()
 
+	// The node has started the timer, whose service leaves a file that only root can write.
+	o.on(o.ctx, "10.0.0.3", `systemctl is-active localsnap-smart.timer
+		systemctl start localsnap-smart
+		cd /var/lib/localsnap
+		test "$(stat -c %U:%a . smart smart/drives.json | xargs)" = 'root:755 root:755 root:644'`)
+
 	o.handle("insert 3 sdb")
 	o.on(o.ctx, "10.0.0.3", "localsnap drive replace m3:1 /dev/sdb")
 	o.do(o.ctx, "operate/upgrade.md", "Restart the cluster")
