@@ -40,7 +40,7 @@ func TestPackageUpgrade(t *testing.T) {
 
 		apt-get install -y ./localsnap_*.deb
 		localsnap backup key /etc/localsnap/backup.key
-		apt-get purge -y localsnap | grep -x /etc/localsnap/backup.key
+		apt-get purge -y localsnap | tr -d '\r' | grep -x /etc/localsnap/backup.key # apt runs dpkg in a terminal
 		test "$(ls /etc/localsnap)" = backup.key`)
 }
 
