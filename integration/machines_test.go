@@ -72,7 +72,8 @@ boot() {
   (echo "$BASHPID" >"$group/cgroup.procs"; exec systemd-nspawn -q -D "$d/root" --register=no --keep-unit --link-journal=no --machine="m$1" --network-namespace-path="/run/netns/$NET-$1" \
     --bind="$LAB/backup:/mnt/backup" "${devices[@]}" -b systemd.unit=multi-user.target) </dev/null >>"$LAB/console$1" 2>&1 &
   nspawn=$!
-  until ps -o pid= --ppid "$nspawn" >"$d/pid" && on "10.0.0.$1" 'systemctl is-active -q systemd-user-sessions'; do kill -0 "$nspawn"; sleep 0.2; done 2>/dev/null
+  # nspawn first has a short-lived child, in whose namespaces systemctl may succeed without any systemd.
+  until pgrep -x -P "$nspawn" systemd >"$d/pid" && on "10.0.0.$1" 'systemctl is-active -q systemd-user-sessions'; do kill -0 "$nspawn"; sleep 0.2; done 2>/dev/null
   for drive in "$d"/drives/*; do if test -e "$drive"; then connect "$1" "${drive##*/}"; fi; done
 }
 power_off() { # without a shutdown
