@@ -17,8 +17,8 @@ const (
 	longestImport = 3
 	// trendWeeks is the least number of weeks whose median counts as a trend.
 	trendWeeks = 5
-	// horizon is the number of days beyond which there is no forecast.
-	horizon = 90
+	// maxForecastDays is the longest time that a forecast covers.
+	maxForecastDays = 90
 )
 
 // forecast sets FullInDays in the pools that grow. The pools of one class fill the same drives.
@@ -33,7 +33,7 @@ func forecast(s *fsm.State, pools []client.Pool, now uint64) {
 		if own[p.Name] == 0 || p.Health == client.PoolUnavailable || p.Health == client.PoolFull {
 			continue
 		}
-		if days := float64(p.Free) * float64(p.Replicas) / shared[p.Class]; days <= horizon {
+		if days := float64(p.Free) * float64(p.Replicas) / shared[p.Class]; days <= maxForecastDays {
 			pools[i].FullInDays = max(1, int(math.Round(days)))
 		}
 	}
@@ -65,7 +65,7 @@ func dailyGrowth(samples []fsm.UseSample, today uint64) float64 {
 
 	// The median of all weeks finds growth that pauses in some of them.
 	var weeks []float64
-	for daysAgo := uint64(0); daysAgo < horizon; daysAgo += daysPerWeek {
+	for daysAgo := uint64(0); daysAgo < maxForecastDays; daysAgo += daysPerWeek {
 		if bytes, known := week(daysAgo); known {
 			weeks = append(weeks, bytes)
 		}

@@ -19,7 +19,7 @@ type MoveJob struct {
 	ByNodes bool `json:",omitempty"` // nodes may claim the move; otherwise a command runs it
 	Fill    bool `json:",omitempty"` // the copy may fill the pool
 
-	Node    string `json:",omitempty"` // of the last claim
+	Node    string `json:",omitempty"` // the node that has claimed the move last
 	Updated uint64 `json:",omitempty"` // wall clock of the mover's last report; 0 if there is no mover
 	Lapses  int    `json:",omitempty"` // leases that have lapsed since the copy last advanced
 
@@ -36,7 +36,7 @@ type MoveProgress struct {
 // MoveEnd says why a move has ended before its swap. Only BeginMove resumes such a move.
 type MoveEnd struct {
 	Stopped bool   `json:",omitempty"`
-	Failure string `json:",omitempty"` // empty if the operator has stopped it
+	Failure string `json:",omitempty"` // why the move has failed; empty if the operator has stopped the move
 	Differs bool   `json:",omitempty"` // the failure is a wrong copy
 }
 

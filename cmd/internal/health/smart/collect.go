@@ -96,7 +96,7 @@ func (d device) arguments() []string {
 	return []string{"--all", "--nocheck=standby", "--device=" + kind, d.Name}
 }
 
-// smartctl returns the JSON output of a run. Its exit status is a mask of findings, so a nonzero one is no error.
+// smartctl returns the JSON output of a run. Its exit status is a mask of findings, so a nonzero status is not an error.
 func smartctl(ctx context.Context, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
@@ -109,7 +109,8 @@ func smartctl(ctx context.Context, args ...string) ([]byte, error) {
 		err error
 	}
 	done := make(chan result, 1)
-	go func() { // no signal ends a process that hangs in the kernel; this one ends with ours
+	// No signal ends a smartctl that hangs in the kernel. The goroutine that waits for it then lasts until localsnap exits.
+	go func() {
 		out, _, err := program.Capture(cmd, maxFile)
 		done <- result{out, err}
 	}()

@@ -23,8 +23,8 @@ type decision int
 
 const (
 	copyAgain   decision = iota
-	slowWriter           // and then copy another round
-	pauseWriter          // and copy the last round
+	slowWriter           // throttle the writer, and copy another round
+	pauseWriter          // pause the writer, and copy the last round
 	giveUp               // the writer stays ahead of the copy
 )
 

@@ -56,7 +56,7 @@ func (s *Storage) receive(ctx context.Context, r Request) (Reply, error) {
 		}
 		return err
 	})
-	if refused, ok := errors.AsType[*client.Error](err); ok && strings.Contains(err.Error(), copyspace.FillAdvice) { // Proxmox VE has no such flag
+	if refused, ok := errors.AsType[*client.Error](err); ok && strings.Contains(err.Error(), copyspace.FillAdvice) { // Proxmox VE cannot pass --fill
 		err = errors.New(strings.TrimSuffix(refused.Detail, copyspace.FillAdvice))
 	}
 	return Reply{Name: v.name}, err
