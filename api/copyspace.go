@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/copyspace"
 	"github.com/localsnap/localsnap/internal/size"
 )
@@ -178,7 +179,7 @@ func (to destination) check(m Metadata, s *fsm.State, need copyNeed) error {
 	}
 	text += ": add or start drives, or delete snapshots"
 	if need.bytes <= free(copyspace.Margin) {
-		text += copyspace.FillAdvice
+		text += advice.Fill
 	}
 	purging := len(s.Purges(0, 1)) > 0
 	return shortage{refuse(client.InvalidStatus, "%s", text), others > 0 || need.volume != 0 || purging}
@@ -278,7 +279,7 @@ func grantCopy(p *params) operation {
 		case copyspace.Room(to.drives, copyspace.Margin) < least:
 			return 0, refuse(client.InvalidStatus, "the copy has stopped, because pool %s is full: add drives, or free space", to.pool.Name)
 		}
-		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, copyspace.FillAdvice)
+		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, advice.Fill)
 	}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		answer := new(client.GrantCopyReply)

@@ -60,6 +60,3 @@ func Room(drives []Drive, limit Limit) uint64 {
 	}
 	return room
 }
-
-// FillAdvice ends a refusal that the flag --fill would avoid. A caller without that flag removes it.
-const FillAdvice = ", or lift that limit with --fill"

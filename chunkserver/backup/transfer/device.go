@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/copyspace"
 )
@@ -66,7 +67,7 @@ func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
 }
 
 // errNoGateway means that the gateway has not responded since the operation began.
-var errNoGateway = errors.New("start the gateway, or name another one with --gateway")
+var errNoGateway = errors.New("start the gateway" + advice.Gateway)
 
 // checkOutage returns an error if an outage of the gateway, with the given cause, lasts too long.
 func (c *Cluster) checkOutage(lasts time.Duration, cause error) error {

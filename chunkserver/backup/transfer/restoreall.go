@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/paths"
 )
 
@@ -133,7 +134,7 @@ func (job *clusterRestore) findServing(matches map[string]client.FileInfo) error
 		return nil
 	}
 	for _, volume := range serving {
-		job.results.add(Result{Volume: volume}, errors.New("it is in service: to snapshot and overwrite it, add --overwrite"))
+		job.results.add(Result{Volume: volume}, errors.New("it is in service: to snapshot and overwrite it, "+advice.Overwrite))
 	}
 	return errors.New("this cluster is in service, so nothing was changed")
 }
@@ -452,7 +453,7 @@ func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volume
 		return nil
 	}
 	err := send(ctx, job.Cluster, job.API.SetPersistentVolume, client.SetPersistentVolumeRequest{User: job.User, File: f.File, PersistentVolume: *v.PersistentVolume})
-	if client.Refused(err, client.NotSupported) || client.Refused(err, client.BadRequest) {
+	if unsupported(err) {
 		job.Log.Warn("this cluster cannot store a PersistentVolume until it is upgraded", "volume", f.File)
 		return nil
 	}

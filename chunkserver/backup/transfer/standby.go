@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 // RestoreAll restores each volume as a standby volume (see [client.Restored]), in steps that each apply
@@ -334,7 +335,7 @@ func (r *volumeRestore) needsSaving(ctx context.Context) (bool, error) {
 		why = "it was written in this cluster, or the snapshot of its last update is gone"
 	}
 	if !r.Overwrite {
-		return true, fmt.Errorf("%s: to snapshot and overwrite it, add --overwrite", why)
+		return true, fmt.Errorf("%s: to snapshot and overwrite it, %s", why, advice.Overwrite)
 	}
 	return true, nil
 }
