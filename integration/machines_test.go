@@ -108,7 +108,11 @@ scrap() { # a machine and its drives
   local d=$LAB/10.0.0.$1 mounted file
   if test -e "$d/pid"; then power_off "$1"; fi
   for mounted in "$d/root" "$d"; do
-    while mountpoint -q "$mounted"; do umount "$mounted" || sleep 0.1; done
+    for _ in $(seq 300); do
+      mountpoint -q "$mounted" || break
+      umount "$mounted" || sleep 0.1
+    done
+    if mountpoint -q "$mounted"; then echo "$mounted is still in use after 30 s" >&2; return 1; fi
   done
   for file in "$LAB/drive-$1"-*; do losetup -n -O NAME -j "$file" | xargs -r losetup -d; rm -f "$file"; done
   ip -n "$NET-yours" link del "port$1"
