@@ -17,7 +17,7 @@ const module = "github.com/localsnap/localsnap/"
 
 // imports lists the project packages that each package may import. Any other import fails the test.
 var imports = map[string][]string{
-	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/poll", "internal/webhook", "internal/size", "internal/copyspace"},
+	"api":          {"api/bytesize", "api/client", "api/doctor", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/space", "chunkserver/trace", "cluster", "cluster/identity", "fsm", "internal/hosts", "internal/inventory", "internal/poll", "internal/webhook", "internal/size", "internal/copyspace", "internal/advice"},
 	"api/apitest":  {"api/client", "chunkserver/disk", "cmd/role", "integration", "internal/launch"},
 	"api/bytesize": {"internal/size"},
 	// For outside programs: pulls in nothing else.
@@ -37,7 +37,7 @@ var imports = map[string][]string{
 	"chunkserver/backup/place":           {"chunkserver/sleep", "internal/backoff", "internal/hosts"},
 	"chunkserver/backup/place/placetest": {"chunkserver/backup/place"},
 	// An ordinary client of the cluster.
-	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/paths", "internal/copyspace"},
+	"chunkserver/backup/transfer": {"api/client", "chunkserver/backup", "chunkserver/buffer", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/paths", "internal/copyspace", "internal/advice"},
 	"chunkserver/bolt":            {"chunkserver/chunk", "internal/flock"},
 	"chunkserver/buffer":          {},
 	// The vocabulary: every package may import it.
@@ -120,9 +120,9 @@ var imports = map[string][]string{
 	"cmd/internal/platform/libvirt":  {"api/client", "chunkserver/nbd", "cluster/durable", "internal/program"},
 	"cmd/internal/platform/lvm":      {},
 	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
-	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/copyspace", "internal/poll"},
+	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/advice", "internal/poll"},
 	"cmd/internal/node/mover":        {"api/bytesize", "api/client", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/copyspace"},
-	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm", "internal/copyspace"},
+	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm", "internal/advice"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// Knows addresses and sockets, and none of the protocols on them.
 	"cmd/internal/node/netpath": {"chunkserver/sleep", "cluster/address", "cluster/durable", "cluster/identity", "internal/hosts", "internal/inventory"},
@@ -157,6 +157,7 @@ var imports = map[string][]string{
 	"integration/internal/scale": {"api/bytesize", "chunkserver", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/sleep", "chunkserver/store", "chunkserver/store/vfs", "chunkserver/wire", "integration/internal/columns", "internal/poll"},
 	"integration/mutants":        {},
 	"integration/nemesis":        {},
+	"internal/advice":            {},
 	"internal/backoff":           {},
 	"internal/copyspace":         {},
 	"internal/envfile":           {},
