@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // smallDisk is large enough for a chunkserver's journal and a story's volumes.
@@ -20,11 +22,19 @@ func mountSmall(t *testing.T, dir, fileSystem string) {
 	must(t, errors.Join(f.Truncate(smallDisk), f.Close()))
 	must(t, tool("", "mkfs."+fileSystem, "-q", image))
 	must(t, tool("", "mount", "-o", "loop", image, dir))
-	t.Cleanup(func() {
-		if err := tool("", "umount", dir); err != nil {
-			t.Error(err)
-		}
+	t.Cleanup(func() { unmount(t, dir) })
+}
+
+// unmount unmounts a file system once the kernel has released its files. A killed process keeps them until its
+// io_uring reads end. The child of a parallel test keeps this process's files until it executes its program.
+func unmount(t *testing.T, dir string) {
+	t.Helper()
+	var err error
+	polltest.Await(t, dir+" to be unused", func() bool {
+		err = syscall.Unmount(dir, 0)
+		return !errors.Is(err, syscall.EBUSY)
 	})
+	must(t, os.NewSyscallError("unmount "+dir, err))
 }
 
 // ballast is the file that fills a disk.

@@ -29,7 +29,7 @@ const (
 )
 
 // tools are what the fleet and its clients need beside localsnap.
-var tools = []string{"ip", "tc", "nft", "fio", "mkfs.ext4", "mount", "umount", "haproxy", "qemu-nbd"}
+var tools = []string{"ip", "tc", "nft", "fio", "mkfs.ext4", "mount", "haproxy", "qemu-nbd"}
 
 // TestMain runs the tests as the first process of namespaces of their own:
 // the kernel removes processes, networks and mounts with them.

@@ -77,7 +77,7 @@ func cutPower(t *testing.T, chunkservers ...*process) {
 		must(t, err)
 		must(t, unix.IoctlSetPointerInt(int(root.Fd()), shutdown, withoutLogFlush))
 		must(t, root.Close())
-		must(t, tool("", "umount", dir))
+		unmount(t, dir)
 		must(t, os.Remove(dir)) // also unmounts it in the mount namespaces of the other processes
 		must(t, os.Mkdir(dir, 0o755))
 		must(t, tool("", "mount", "-o", "loop", dir+".img", dir))
