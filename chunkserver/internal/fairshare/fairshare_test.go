@@ -137,6 +137,22 @@ func TestTwoVolumes(t *testing.T) {
 	})
 }
 
+// A hard disk that writes back needs a deep queue, but a commit behind that queue takes longer than its interval. The
+// client then makes up for the delay without pauses, which must not empty the neighbor's queue.
+func TestCatchingUpKeepsTheNeighborsQueue(t *testing.T) {
+	t.Parallel()
+	d := &drive{sync: 30 * time.Millisecond, perRequest: 1800 * time.Microsecond}
+	alone := d.rates(t, smallFlood)[0]
+	if got := d.rates(t, fewCommits, smallFlood); got[0] < 4.5 || got[1] < 0.85*alone {
+		t.Errorf("%.1f of 5 commits, and %.0f of %.0f requests", got[0], got[1], alone)
+	}
+	// A client that thinks between its commits has pauses too, but still gets its share.
+	thinker := workload{bytes: 8 << 10, depth: 1, turnaround: 20 * time.Millisecond}
+	if got, alone := d.rates(t, thinker, smallFlood)[0], d.rates(t, thinker)[0]; got < alone/3 {
+		t.Errorf("a client with short pauses makes %.1f of %.1f commits", got, alone)
+	}
+}
+
 func TestVolumeAloneHasNoLimit(t *testing.T) {
 	forEachDrive(t, func(t *testing.T, d *drive) {
 		batch := d.sync + 128*(d.perRequest+4096*d.perByte)

@@ -17,6 +17,9 @@ const (
 	timePerByte = 20 * time.Nanosecond
 	// A volume limits others only if it has requests in flight for pauseWeight times as long as it has none.
 	pauseWeight = 5
+	// A client with a fixed rate makes no pause while it catches up, although its requests are fast again. So the
+	// ratio of latencies to pauses counts only to the power of damping. Otherwise its rival's limit would collapse.
+	damping = 1.0 / 8
 	// turnaround is the part of a pause that does not count. On a busy machine, a client takes that long to issue
 	// its next request.
 	turnaround = 8 * time.Millisecond
@@ -216,7 +219,7 @@ func (w *Window) summarize() wire.Demand {
 	span := s.changed - s.began
 	late := w.lateness.add(span, latencyMemory, s.latencies, done*w.target+time.Duration(s.done.bytes)*timePerByte)
 	pauses := pauseWeight * max(0, s.idle-done*turnaround)
-	occupied := w.occupation.add(span, pauseMemory, s.latencies, pauses)
+	occupied := math.Pow(w.occupation.add(span, pauseMemory, s.latencies, pauses), damping)
 	if s.idle > latencyMemory { // a long rest must not delay the help that the volume needs next
 		w.occupation = ratio{}
 	}
