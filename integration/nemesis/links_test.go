@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -72,7 +73,8 @@ func (f watchedFleet) command(format string, args ...any) string {
 	return out
 }
 
-// expect requires that the next message arrives within the promised minute, and reports only one event.
+// expect requires that the next message arrives within the promised minute, and reports only one event. title is a
+// regular expression.
 func (f watchedFleet) expect(title string) {
 	f.t.Helper()
 	began := time.Now()
@@ -80,7 +82,7 @@ func (f watchedFleet) expect(title string) {
 	case text := <-f.messages:
 		f.t.Logf("after %v: %s", time.Since(began).Round(time.Second), text)
 		events := strings.Count(text, " UTC ")
-		if !strings.Contains(text, title) || events > 1 {
+		if !regexp.MustCompile(title).MatchString(text) || events > 1 {
 			f.t.Fatalf("want only %q", title)
 		}
 	case <-time.After(time.Minute):
@@ -126,7 +128,7 @@ func TestLinkFaults(t *testing.T) {
 			func(n, _ *process) error { return n.filter("numgen random mod 100 < 2 drop", "accept") }, heal},
 		{"one way", "the network of node %s is partly cut", recovered,
 			func(n, first *process) error { return n.deafen(first.host) }, heal},
-		{"dead", "node %s is down", "node %s is back",
+		{"dead", `node %s \(.*\) is down`, "node %s is back",
 			func(n, _ *process) error {
 				defer n.kill()
 				return n.cut()
