@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
@@ -190,8 +191,13 @@ func (f *fleet) openAt(socket, export string) (d *disk) {
 			f.t.Logf("open %s: %v", export, err)
 		}
 	}()
-	polltest.AwaitWithin(f.t, patient, "the gateway to open "+export, func() bool {
+	// A gateway that has lost a client's volume rejects that client for its reconnect time. Only that may take longer.
+	deadline := time.Now().Add(patient)
+	polltest.AwaitWithin(f.t, patient+gateway.DefaultReconnectTime, "the gateway to open "+export, func() bool {
 		d, err = openDisk(socket, export)
+		if err != nil && time.Now().After(deadline) && !strings.Contains(err.Error(), "may have stale cached data") {
+			f.t.Fatalf("waited %v for the gateway to open %s", patient, export)
+		}
 		return err == nil
 	})
 	f.t.Cleanup(d.close)
