@@ -32,7 +32,7 @@ const (
 	// Each reply adds this work to a limit. It is the same for all volumes, so their limits converge.
 	addition = 32 << 10
 	// minRequests is the number of small requests that any limit admits. They cost a drive little more than one.
-	minRequests = 3
+	minRequests = 4
 	// A limit grows by caution times the square of the rival's slack, but by maxGrowth at most. A drive accepts small
 	// writes faster than it writes them back, so a little slack may not last.
 	caution, maxGrowth = 0.05, 0.5
