@@ -26,9 +26,10 @@ type provisioner struct {
 	ctx        context.Context
 	driver     *csi.Driver
 	controller spec.ControllerClient
+	volumes    int // how many volumes it has created
 }
 
-func newProvisioner(t *testing.T) provisioner {
+func newProvisioner(t *testing.T) *provisioner {
 	api, _ := apitest.Cluster(t)
 	driver := &csi.Driver{API: api, User: driverUser, Dir: "/kubernetes", Log: slog.New(slog.DiscardHandler)}
 	socket := filepath.Join(t.TempDir(), "csi.sock")
@@ -46,22 +47,23 @@ func newProvisioner(t *testing.T) provisioner {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return provisioner{ctx, driver, spec.NewControllerClient(conn)}
+	return &provisioner{ctx: ctx, driver: driver, controller: spec.NewControllerClient(conn)}
 }
 
 // create returns the manifest of a new volume, after comparing it with the driver's reply.
-func (p provisioner) create(t *testing.T, r *spec.CreateVolumeRequest) persistentVolume {
+func (p *provisioner) create(t *testing.T, r *spec.CreateVolumeRequest) persistentVolume {
 	t.Helper()
 	created, err := p.controller.CreateVolume(p.ctx, r, grpc.WaitForReady(true))
 	if err != nil {
 		t.Fatal(err)
 	}
+	p.volumes++
 	want := created.Volume
 	found, err := p.driver.API.ListFile(p.ctx, client.ListFileRequest{User: driverUser, Dir: p.driver.Dir})
 	list := Selection{Owner: driverUser}.Manifests(found.FileInfos)
 	i := slices.IndexFunc(list.Items, func(v persistentVolume) bool { return v.Spec.CSI.VolumeHandle == want.VolumeId })
-	if err != nil || i < 0 {
-		t.Fatalf("got %+v, %v; want a PersistentVolume for %s", list, err, want.VolumeId)
+	if err != nil || len(list.Items) != p.volumes || i < 0 {
+		t.Fatalf("got %+v, %v; want %d PersistentVolumes, one of them for %s", list, err, p.volumes, want.VolumeId)
 	}
 	got := list.Items[i].Spec
 	if !maps.Equal(got.CSI.Attributes, want.VolumeContext) || got.Capacity["storage"] != quantity(uint64(want.CapacityBytes)) {
