@@ -128,7 +128,7 @@ func TestLinkFaults(t *testing.T) {
 			func(n, _ *process) error { return n.filter("numgen random mod 100 < 2 drop", "accept") }, heal},
 		{"one way", "the network of node %s is partly cut", recovered,
 			func(n, first *process) error { return n.deafen(first.host) }, heal},
-		{"dead", `node %s \(.*\) is down`, "node %s is back",
+		{"dead", `node %s \([0-9.]+\) is down`, "node %s is back",
 			func(n, _ *process) error {
 				defer n.kill()
 				return n.cut()
