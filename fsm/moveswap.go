@@ -13,7 +13,7 @@ import (
 // Stale if the mover must copy another round, and Occupied if [State.CheckPause] fails.
 type SwapMove struct {
 	MoveRun
-	Time  uint64 `json:",omitempty" since:"9"` // microseconds since the epoch; 0 records no event for the move
+	Time  uint64 `json:",omitempty" since:"9"` // when the move ends, in microseconds since the epoch; 0 records no event
 	Pause uint64 `json:",omitempty" since:"9"` // see Volume.Pause
 }
 
