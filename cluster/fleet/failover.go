@@ -216,7 +216,7 @@ func (r *roster) permits(next chunk.Copyset, primary *member, costs []hindrance)
 	for i := range r.members {
 		m, stays := &r.members[i], next.Members[i].State == chunk.InSync
 		leaves := m.State == chunk.InSync && !stays
-		if m.data == synced && !stays && m.space == marginal && m.room == fits && costs[i] == failsWrites {
+		if m.data == synced && !stays && m.space == marginal && m.room < cramped && costs[i] == failsWrites {
 			return false
 		}
 		optional = optional || leaves && costs[i] < blocksAll

@@ -78,7 +78,7 @@ func (o *outlook) room(config chunk.Copyset, id chunk.ChunkserverID, seen *serve
 		return noRoom
 	case crowded, seen.space == full, usesMargin && !o.needs(config, id):
 		return cramped
-	case !usesMargin && o.refuses(id, config.ID):
+	case o.refusedOutright[copyID{config.ID, id}], !usesMargin && o.refuses(id, config.ID):
 		return refusedLately
 	}
 	return fits

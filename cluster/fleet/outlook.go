@@ -27,8 +27,9 @@ type outlook struct {
 	// the configurations, the incarnations and the suspects.
 	behind map[copyID]bool
 
-	// refused are replicas that recently did not fit.
-	refused map[copyID]bool
+	// refused are replicas that recently did not fit outside the margin. refusedOutright are those that did not fit
+	// even with the margin.
+	refused, refusedOutright map[copyID]bool
 
 	// hung are replicas that have made no progress for hungAfter.
 	hung map[copyID]bool

@@ -66,45 +66,62 @@ type copyID struct {
 	id      chunk.ChunkserverID
 }
 
-// refuse records which replicas do not fit on a chunkserver: those that it lists, or all if its
-// disk is full. An immediate retry would only fill the disk again, so each gets a backoff that
-// starts once there is space and grows with every recurrence.
-func (f *Fleet) refuse(s *Session, before *wire.Heartbeat) {
-	low := f.lowSpaceCopysets(s, &s.Sign)
-	if len(low) == 0 {
-		return
-	}
-	now, earlier := f.lastContact[s.Chunkserver.ID], f.lowSpaceCopysets(s, before)
-	for _, id := range low {
-		c := copyID{id, s.Chunkserver.ID}
-		r := f.refusals[c]
-		if r.length > 0 && slices.Contains(earlier, id) {
-			r.ends = now.Add(r.length)
-		} else {
-			r.backoff = r.lagging(now)
-		}
-		r.free = s.Sign.Free
-		f.refusals[c] = r
-	}
-}
-
-// A refusal is the backoff of a replica that did not fit, and the bytes that were free at the time.
+// A refusal has the backoffs of a replica that did not fit on a chunkserver.
 type refusal struct {
-	backoff
-	free uint64
+	backoff          // after it did not fit outside the margin
+	outright backoff // after it did not fit even with the margin
+	free     uint64  // the bytes that were too few
 }
 
-// lowSpaceCopysets returns the copysets for which a heartbeat reports insufficient space.
-func (f *Fleet) lowSpaceCopysets(s *Session, sign *wire.Heartbeat) []chunk.CopysetID {
-	cramps := append(slices.Clip(sign.Crowded), sign.NeedMargin...)
-	if sign.Full {
-		for _, config := range f.copysets {
-			if config.Member(s.Chunkserver.ID) != nil {
-				cramps = append(slices.Clip(cramps), config.ID)
-			}
+// refuse records which replicas do not fit on a chunkserver. An immediate retry would only fill the disk
+// again, so each gets a backoff that starts once there is space and grows with every recurrence.
+func (f *Fleet) refuse(s *Session, before *wire.Heartbeat) {
+	sign, id := &s.Sign, s.Chunkserver.ID
+	now := f.lastContact[id]
+	for _, copyset := range f.lowSpaceCopysets(id, sign) {
+		r := f.refusals[copyID{copyset, id}]
+		r.backoff = r.renew(now, exceedsOrdinarySpace(before, copyset))
+		r.free = sign.Free - min(sign.Free, sign.Margin)
+		if exceedsDisk(sign, copyset) {
+			r.outright = r.outright.renew(now, exceedsDisk(before, copyset))
+			r.free = sign.Free
+		}
+		f.refusals[copyID{copyset, id}] = r
+	}
+}
+
+// renew returns the backoff after a failure at now. It does not grow if the last failure has lasted until now.
+func (r backoff) renew(now time.Time, lasted bool) backoff {
+	if r.length == 0 || !lasted {
+		return r.lagging(now)
+	}
+	r.ends = now.Add(r.length)
+	return r
+}
+
+// exceedsDisk reports whether a heartbeat says that a replica does not fit, even with the margin.
+func exceedsDisk(sign *wire.Heartbeat, copyset chunk.CopysetID) bool {
+	return sign.Full || slices.Contains(sign.Crowded, copyset)
+}
+
+// exceedsOrdinarySpace reports whether a heartbeat says that a replica does not fit outside the margin.
+func exceedsOrdinarySpace(sign *wire.Heartbeat, copyset chunk.CopysetID) bool {
+	return spaceOf(sign) >= marginal || exceedsDisk(sign, copyset) || slices.Contains(sign.NeedMargin, copyset)
+}
+
+// lowSpaceCopysets returns the copysets for which a chunkserver's heartbeat reports insufficient space: those that it
+// lists, and all of its copysets if it is in its margin or full.
+func (f *Fleet) lowSpaceCopysets(id chunk.ChunkserverID, sign *wire.Heartbeat) []chunk.CopysetID {
+	low := slices.Concat(sign.Crowded, sign.NeedMargin)
+	if spaceOf(sign) < marginal {
+		return low
+	}
+	for _, config := range f.copysets {
+		if config.Member(id) != nil {
+			low = append(low, config.ID)
 		}
 	}
-	return cramps
+	return low
 }
 
 // refused returns the replicas that must not be placed for lack of space. If a copyset did not fit
@@ -113,9 +130,11 @@ func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
 	var wanting map[chunk.CopysetID]uint64
 	for c, r := range f.refusals {
 		switch {
-		case now.Before(r.ends):
+		case now.Before(r.ends), now.Before(r.outright.ends):
 			set(&refused, c, true)
-			set(&wanting, c.copyset, max(wanting[c.copyset], r.free))
+			if r.free > wanting[c.copyset] {
+				set(&wanting, c.copyset, r.free)
+			}
 		case now.Sub(r.ends) >= backoffExpiry:
 			delete(f.refusals, c) // the backoff has reset
 		}
@@ -130,14 +149,24 @@ func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
 	return refused
 }
 
+// refusedOutright returns the replicas that recently did not fit even with the margin.
+func (f *Fleet) refusedOutright(now time.Time) (refused map[copyID]bool) {
+	for c, r := range f.refusals {
+		if now.Before(r.outright.ends) {
+			set(&refused, c, true)
+		}
+	}
+	return refused
+}
+
 // observe updates the input for decisions, and reports whether it has changed.
 func (f *Fleet) observe(now time.Time) (changed bool) {
 	o, classes := &f.last, f.classes()
 	reports := f.reports(now) // first, because it updates the backoffs
-	refused, stalls := f.refused(now), f.hung(now, reports)
-	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.hung, stalls)
+	refused, outright, stalls := f.refused(now), f.refusedOutright(now), f.hung(now, reports)
+	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.refusedOutright, outright) || !maps.Equal(o.hung, stalls)
 	changed = changed || o.format8 != f.format8
-	o.reports, o.refused, o.hung, o.format8 = reports, refused, stalls, f.format8
+	o.reports, o.refused, o.refusedOutright, o.hung, o.format8 = reports, refused, outright, stalls, f.format8
 	if !maps.Equal(o.suspects, f.suspects) {
 		o.suspects, changed = maps.Clone(f.suspects), true
 	}

@@ -245,6 +245,49 @@ func TestWhoHasLessRoomIsNotAsked(t *testing.T) {
 	}
 }
 
+// marginFleet returns a Fleet in which the margins apply. Its one copyset has the members 1 to 3, of which 3 is out.
+// say lets a second pass, and delivers a heartbeat.
+func marginFleet() (f *Fleet, now *time.Time, say func(chunk.ChunkserverID, wire.Heartbeat)) {
+	f, now = New(Config{Copies: copies, Patience: time.Hour}), new(time.Now())
+	f.format9, f.copysets = true, []chunk.Copyset{testConfig("iio")}
+	return f, now, func(id chunk.ChunkserverID, sign wire.Heartbeat) {
+		*now = now.Add(time.Second)
+		if f.sessions[id] == nil {
+			f.Register(*now, NewSession(), fsm.Chunkserver{ID: id, Incarnation: 1}, wire.Register{Margins: true})
+		}
+		f.Hear(*now, f.sessions[id])
+		f.Heartbeat(f.sessions[id], sign)
+	}
+}
+
+// A replica leaves a disk that is in its margin, and so frees that margin. If it returned at once, it would
+// move back and forth forever.
+func TestReplicaStaysOffMargin(t *testing.T) {
+	t.Parallel()
+	f, now, say := marginFleet()
+	for _, want := range []time.Duration{minBackoff, 2 * minBackoff, 4 * minBackoff} {
+		say(1, wire.Heartbeat{Free: 10, Margin: 20})
+		inMargin := *now
+		for f.refused(*now)[copyID{0, 1}] {
+			say(1, wire.Heartbeat{Free: 30, Margin: 20})
+		}
+		if got := now.Sub(inMargin); got != want {
+			t.Errorf("the replica may return after %v, want %v", got, want)
+		}
+	}
+}
+
+// The margin of a large disk can exceed all free space of a small one, on which the replica may fit.
+func TestLargeMarginExcludesNoSmallDisk(t *testing.T) {
+	t.Parallel()
+	f, now, say := marginFleet()
+	say(4, wire.Heartbeat{Used: 80, Free: 18, Margin: 2})
+	say(3, wire.Heartbeat{Used: 980, Free: 19, Margin: 20, NeedMargin: []chunk.CopysetID{0}})
+	if got, want := f.refused(*now), map[copyID]bool{{0, 3}: true}; !maps.Equal(got, want) {
+		t.Errorf("refused: %v, want %v", got, want)
+	}
+}
+
 // A member that has found corruption in its own journal is taken out. Its drive is not blamed for losing writes.
 func TestCorruptSuspectIsNotForgetful(t *testing.T) {
 	t.Parallel()

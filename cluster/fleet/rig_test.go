@@ -320,7 +320,7 @@ type driveState struct {
 	complete, hasBlock bool
 
 	// What the leader remembers.
-	suspect, lostWrites, refused, inBackoff bool
+	suspect, lostWrites, refused, refusedOutright, inBackoff bool
 }
 
 func (r *rig) state() rigState {
@@ -329,7 +329,8 @@ func (r *rig) state() rigState {
 		d := r.drives[id]
 		s.drives[id] = driveState{
 			conditions: d.conditions, complete: d.complete, hasBlock: d.hasBlock,
-			suspect: f.suspects[copyID{0, id}] != 0, lostWrites: f.hasLostWrites(id), refused: f.refusals[copyID{0, id}].length != 0, inBackoff: f.backoffs[id].length != 0,
+			suspect: f.suspects[copyID{0, id}] != 0, lostWrites: f.hasLostWrites(id), inBackoff: f.backoffs[id].length != 0,
+			refused: f.refusals[copyID{0, id}].length != 0, refusedOutright: f.refusals[copyID{0, id}].outright.length != 0,
 		}
 	}
 	return s
