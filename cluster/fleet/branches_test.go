@@ -85,6 +85,7 @@ var untried = map[string]string{
 	"space.go: case percent >= fullPercent, percent >= spaciousPercent && e.isOpen(k):":                     unmeasured,
 	"space.go: default:": unmeasured,
 	"space.go: case float64(c.Free) < enoughSpace*float64(c.Used+c.Free) && e.open[k].Severity == string(Warning):": "simulated leaders record no events",
+	`placement.go: case oneHost && !named && fleet[0].Host != "":`:                                                  "a simulated address does not contain its machine's name",
 	"space.go: if e.Trash > 0 {": "the simulated doctor does not list the recycle bin",
 }
 
@@ -98,7 +99,7 @@ const (
 
 // simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events
 // that no random schedule has, such as an accepted loss.
-const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds)"
+const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds|Margin|Isolated)"
 
 // TestBranches: the simulator and its scenarios take every branch of the decisions, and pass it by.
 func TestBranches(t *testing.T) {

@@ -53,6 +53,7 @@ type chunkserver struct {
 	heard   time.Duration   // when the leader heard it last
 	replied time.Duration   // when that answered last
 	news    bool            // the leader is to be told at once
+	margins bool            // the leader has said that the margins apply
 	beats   int
 	load    wire.DiskLoad
 
@@ -86,6 +87,7 @@ func (w *world) newChunkserver(machine int) *chunkserver {
 	if w.pooled {
 		cs.space *= 3
 	}
+	cs.space += w.margin
 	if w.zones > 0 {
 		cs.zone = fmt.Sprint("z", machine%w.zones)
 	}
@@ -150,7 +152,7 @@ func (cs *chunkserver) introduce() wire.Register {
 		return said
 	}
 	said.Host, said.Zone, said.Format, said.Past = cs.host, cs.zone, present, new(wire.Past)
-	said.Boot = cs.host
+	said.Boot, said.Margins = cs.host, true
 	if cs.misnamed {
 		said.Host += "b"
 	}
@@ -183,7 +185,7 @@ func (cs *chunkserver) start() {
 	cs.w.disturb()
 	cs.w.runs++
 	cs.up, cs.dark, cs.run, cs.frozen = true, false, cs.w.runs, 0
-	cs.room = resync.NewRoom(chunk.PartSize)
+	cs.room, cs.margins = resync.NewRoom(chunk.PartSize), false
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.ids()), nil, nil
 	cs.self, cs.links, cs.load, cs.verified = 0, nil, wire.DiskLoad{}, nil
 	cs.seek(20 * time.Millisecond)
@@ -331,7 +333,7 @@ func (cs *chunkserver) beat() {
 			l.hearLater(0, s, sign)
 		}
 		if w.leader == l && l.frozen <= w.now && w.carries(theLeader, cs.index) {
-			cs.replied = w.now
+			cs.replied, cs.margins = w.now, l.fleet.Margins()
 			cs.verify(l.fleet.Verify(s))
 			cs.advanced = cs.advanced || l.fleet.Format() >= present
 		}
@@ -353,6 +355,8 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 		sign.Damage.Search = nil
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
+		sign.Margin, sign.NeedMargin = uint64(cs.w.margin)*blockBytes, cs.room.NeedMargin()
+		sign.Isolated = cs.isolated()
 		sign.Positions = cs.positions()
 		sign.Disk = cs.load
 		sign.Unreadable, sign.Incomplete = cs.unreadable(), cs.incomplete()

@@ -158,7 +158,8 @@ func (c *client) wrote(err error) {
 	c.pause()
 }
 
-// refused checks that no write is rejected for long while members on two machines have plenty of room.
+// refused checks that no write is rejected for long while members on two machines have plenty of room
+// outside their margins.
 func (c *client) refused() {
 	w := c.w
 	config := w.configs()[c.copyset]
@@ -166,7 +167,7 @@ func (c *client) refused() {
 		s := c.primary()
 		roomy := slices.DeleteFunc(fleet.InSync(config), func(m chunk.Member) bool {
 			cs := w.byID(m.Chunkserver)
-			return cs == nil || !w.sound(cs) || cs.free() <= blocks
+			return cs == nil || !w.sound(cs) || cs.free() <= blocks+cs.margin()
 		})
 		return len(roomy) >= fsm.MinInSync && w.machinesOf(roomy) >= min(2, w.machinesOf(fleet.InSync(config))) && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
 	}, func() {

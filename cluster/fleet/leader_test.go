@@ -244,6 +244,7 @@ func (l *leader) decide() {
 		l.checkPatient(l.fleet.Copysets()[config.ID], config)
 		l.checkStaysCurrent(l.fleet.Copysets()[config.ID], config)
 		l.checkLastCopies(l.fleet.Copysets()[config.ID], config)
+		l.checkKeepsMargin(l.fleet.Copysets()[config.ID], config)
 	}
 	l.busy = true
 	l.later(l.w.between(time.Millisecond, 30*time.Millisecond), func() {
@@ -261,6 +262,10 @@ func (l *leader) decide() {
 func (l *leader) checkTurns(next []chunk.Copyset) {
 	for _, config := range next {
 		before := l.fleet.Copysets()[config.ID]
+		if config.Primary != before.Primary && l.heardIsolated(before.Primary) {
+			l.w.tally.Yielded++
+			continue
+		}
 		if !l.w.lagged[config.Primary] || config.Primary == before.Primary || l.w.demoted(before.Primary) || !slices.Equal(before.Members, config.Members) {
 			continue
 		}
@@ -528,7 +533,7 @@ func (l *leader) hearLater(d time.Duration, s *fleet.Session, sign wire.Heartbea
 func (l *leader) hear(cs *chunkserver, s *fleet.Session, sign *wire.Heartbeat) {
 	cs.heard = l.w.now
 	l.fleet.Hear(l.time(), s)
-	l.w.ranShort = l.w.ranShort || sign.Full || len(sign.Crowded) > 0
+	l.w.ranShort = l.w.ranShort || sign.Full || sign.Free < sign.Margin || len(sign.Crowded)+len(sign.NeedMargin) > 0
 	if sign.Full && s.Sign.Full {
 		for _, config := range l.fleet.Copysets() {
 			if config.Member(s.Chunkserver.ID) != nil {

@@ -56,7 +56,7 @@ func (l *leader) checkSpread(before, next chunk.Copyset) {
 		case next.Member(m.Chunkserver) != nil:
 		case cs.Draining, cs.Host == "", cs.Class != pool.Class && pool.Machines > 0:
 			return
-		case s != nil && (s.Sign.Full || slices.Contains(s.Sign.Crowded, next.ID)):
+		case s != nil && lacksSpace(s.Sign, next.ID):
 			least = min(least, 2)
 		}
 	}

@@ -388,8 +388,8 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 		}, func(err error) { answer(found, err) })
 	case resync.Claim:
 		turned, err := s.cs.measured().Claim(s.id, t, s.core.Short())
+		s.cs.news = s.cs.news || turned || slices.Contains(room.NeedMargin(), s.id)
 		if turned {
-			s.cs.news = true
 			s.cs.w.logf("chunkserver %d has room for copyset %d: %v", s.cs.id, s.id, err == nil)
 		}
 		result(err)
@@ -518,6 +518,7 @@ func layerOf(p chunk.Part) chunk.LayerID { return chunk.LayerID{Ref: p.Ref, Seq:
 // measured is the room that there is now, in which each block takes a part.
 func (cs *chunkserver) measured() *resync.Room {
 	free := uint64(cs.free())
+	cs.room.SetMargin(uint64(cs.margin()) * chunk.PartSize)
 	cs.room.Measured((uint64(cs.space)-free)*chunk.PartSize, chunk.Room{Bytes: free * chunk.PartSize, Files: chunk.Boundless})
 	return cs.room
 }

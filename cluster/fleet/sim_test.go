@@ -63,7 +63,8 @@ func TestCluster(t *testing.T) {
 	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Incomplete < n/100 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
-		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200) {
+		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200 ||
+		sum.Marginal < n/40 || sum.Yielded < n/10) {
 		t.Errorf("the schedules exercised too few events to be meaningful")
 	}
 }
@@ -159,6 +160,7 @@ func (s schedule) play(state *fsm.Trial, story *strings.Builder) (tally, error) 
 		w.chooseReplicas()
 		w.choosePools()
 		w.chooseHardware()
+		w.chooseMargin()
 		w.begin()
 		w.trouble()
 		w.calm()
@@ -249,6 +251,8 @@ func (w *world) watch() {
 	}
 	for _, config := range w.configs() {
 		w.checkShed(config)
+		w.checkLeavesMargin(config)
+		w.checkYields(config)
 		if !slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID }) {
 			continue // nothing is written that could be blocked
 		}

@@ -63,6 +63,16 @@ func (w *world) trouble() {
 		case open < 4:
 			w.happen(begin)
 		}
+		w.rng = rand.New(rand.NewPCG(^w.seed, uint64(i+3*troubles)))
+		switch kind := w.rng.IntN(kinds); { // a second, mild trouble
+		case w.spared[i]:
+		case kind == 0:
+			w.isolate(w.some().host, begin)
+		case kind <= 3 && w.margin > 0:
+			for range kind {
+				w.approachMargin(w.some(), begin)
+			}
+		}
 		w.rng = noise
 	}
 	w.upgrade()

@@ -49,6 +49,7 @@ type world struct {
 	tight        bool          // disks can't hold all that clients may write
 	forgetful    bool          // disks may lose what they have acknowledged
 	unequal      bool          // only those of the first machine are that small
+	margin       int           // blocks at the end of each disk that are its margin
 	partTime     time.Duration // the rebuild limit: a drive pulls one part in this time
 	frugal       bool          // clients write nothing that takes room
 	still        bool          // only operators have something to do
@@ -70,6 +71,7 @@ type world struct {
 	chunkservers []*chunkserver // machines' processes; those whose disk was replaced go on with a new number
 	runs         chunk.Incarnation
 	cuts         map[way]int // ways that carry nothing; by how many troubles
+	isolated     string      // the machine that has lost its main network, or ""
 
 	site    *site   // nil unless the chunkservers belong to nodes
 	estate  *estate // nil if there are no gateways
@@ -145,6 +147,8 @@ type tally struct {
 
 	Incomplete int // replicas that lost index records
 
+	Marginal, Yielded int // members that were taken out for their margin, and primaries that changed for their isolation
+
 	Busiest int // the most configurations that a copyset got in a while (see steady)
 
 	// The longest that it took after all trouble, until writes went on and all copies were
@@ -195,6 +199,8 @@ func (t *tally) add(o *tally) {
 	t.Slowed += o.Slowed
 	t.Recounted += o.Recounted
 	t.Reregistered += o.Reregistered
+	t.Marginal += o.Marginal
+	t.Yielded += o.Yielded
 	t.Busiest = max(t.Busiest, o.Busiest)
 	t.Resumed, t.Complete = max(t.Resumed, o.Resumed), max(t.Complete, o.Complete)
 }
