@@ -162,3 +162,17 @@ func TestMarginOfAllDrives(t *testing.T) {
 		}
 	})
 }
+
+// Doctor warns of a drive before that reaches its margin.
+func TestDoctorFindsNearlyFullDrive(t *testing.T) {
+	scenario(t, 1, func(w *world) {
+		w.margin = 1
+		w.beginOn(3, 16, 3, 1)
+		w.load(time.Minute, nil)
+		w.still = true
+		w.run(w.now+resumed, nil)
+		w.chunkservers[0].fillTo(2)
+		w.run(w.now+resumed, nil)
+		w.checkFinds("has only 512.0 MiB free")
+	})
+}
