@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -16,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A flatten copies no data on any file system.
@@ -152,11 +154,23 @@ func mountImage(t *testing.T, mkfs []string) string {
 	if out, err := exec.Command("mount", "-o", "loop", image, dir).CombinedOutput(); err != nil {
 		unable("mount: %v: %s", err, out)
 	}
-	t.Cleanup(func() {
-		if out, err := exec.Command("umount", dir).CombinedOutput(); err != nil {
-			t.Errorf("umount: %v: %s", err, out)
-			_ = exec.Command("umount", "--lazy", dir).Run()
-		}
-	})
+	t.Cleanup(func() { unmount(t, dir) })
 	return filepath.Join(dir, "store")
+}
+
+// unmount unmounts a file system once the kernel has released its files. The child of a parallel test keeps this
+// process's files until it executes its program.
+func unmount(t *testing.T, dir string) {
+	t.Helper()
+	var err error
+	defer func() {
+		if err != nil {
+			t.Errorf("unmount %s: %v", dir, err)
+			_ = unix.Unmount(dir, unix.MNT_DETACH) // so that the loop device does not outlive the test
+		}
+	}()
+	polltest.Await(t, dir+" to be unused", func() bool {
+		err = unix.Unmount(dir, 0)
+		return !errors.Is(err, unix.EBUSY)
+	})
 }
