@@ -173,6 +173,36 @@ func TestAcceptLoss(t *testing.T) {
 	})
 }
 
+// After an accepted loss, the new history changes only one block, until it is longer than the abandoned one. A resync
+// that trusted LSNs would copy only that block, and leave the lost writes in the others.
+func TestAcceptLossOutgrowsAbandonedHistory(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.beginWithLosses(2, 2)
+		current, stale := w.chunkservers[0], w.chunkservers[1]
+		stale.die()
+		w.load(resumed, nil)
+		current.die()
+		stale.start()
+		w.run(w.now+resumed, nil)
+		if err := w.acceptLoss(current, false); err != nil {
+			w.fail(deliberate, "the loss is not accepted: %v", err)
+		}
+		w.run(w.now+resumed, nil)
+		for _, v := range w.volumes {
+			write := v.clients[0].op(chunk.OpWrite)
+			for stale.disks[v.copyset].last <= current.disks[v.copyset].last+1 {
+				if err := w.ask(v, func(t replica.Ticket, e chunk.Epoch) replica.Event {
+					return replica.Submit{Ticket: t, Epoch: e, Op: write}
+				}); err != nil {
+					w.fail(serving, "a write after the loss gets %v", err)
+				}
+			}
+		}
+		current.start()
+		w.all(time.Minute, "get its second replica", writable) // the leader's commit compares the replicas
+	})
+}
+
 // TestHalfResynced: the current replica is lost while the stale one is being resynced.
 func TestHalfResynced(t *testing.T) {
 	scenario(t, 2, func(w *world) {

@@ -34,7 +34,7 @@ var replicaMutants = []mutants.Mutant{
 	{Name: "recreate a copyset that has a stale replica", File: "loss.go",
 		Old: "case complete && (c.Recreate || orphaned(config)),", New: "case complete && orphaned(config),", By: "TestAcceptLoss"},
 	{Name: "resync the abandoned history in place", File: "../../chunkserver/replica/secondary.go",
-		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestAcceptLoss"},
+		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestAcceptLossOutgrowsAbandonedHistory"},
 	{Name: "serve zeros from a recreated copyset", File: "../../fsm/loss.go",
 		Old: "if c.Recreate {\n\t\t\trecord.Loss", New: "if false {\n\t\t\trecord.Loss", By: "TestRecreate"},
 	{Name: "forget a loss in a restore", File: "adopt.go",
