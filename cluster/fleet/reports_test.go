@@ -277,6 +277,16 @@ func TestReplicaStaysOffMargin(t *testing.T) {
 	}
 }
 
+// The margin of a small disk exceeds the share that optional moves leave free. They must not fill the disk up to it.
+func TestSmallDiskNearMarginIsTight(t *testing.T) {
+	t.Parallel()
+	for free, want := range map[uint64]space{79: marginal, 90: tight, 170: ample} {
+		if got := spaceOf(&wire.Heartbeat{Used: 400 - free, Free: free, Margin: 80}); got != want {
+			t.Errorf("with %d of 400 bytes free, the space is %d, want %d", free, got, want)
+		}
+	}
+}
+
 // The margin of a large disk can exceed all free space of a small one, on which the replica may fit.
 func TestLargeMarginExcludesNoSmallDisk(t *testing.T) {
 	t.Parallel()

@@ -257,7 +257,7 @@ func spaceOf(sign *wire.Heartbeat) space {
 		return full
 	case sign.Free < sign.Margin:
 		return marginal
-	case sign.Free > (sign.Used+sign.Free)/headroomShare:
+	case sign.Free > max((sign.Used+sign.Free)/headroomShare, 2*sign.Margin): // a small disk's margin exceeds its share
 		return ample
 	}
 	return tight
