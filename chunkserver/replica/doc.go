@@ -148,6 +148,9 @@
 //     complete throughout. The one with the shorter history receives the other's entries. The member
 //     is then needed, and reported as synced. If each has entries that the other lacks, the primary
 //     reports the member as diverged, and leaves it alone.
+//   - A metadata restore continues from the complete history that ends in the latest epoch. That may be a diverged
+//     one whose resync has not begun. It has every acknowledged write, but it may lack an unacknowledged one
+//     that a read has shown.
 //
 // # Accepted losses
 //
@@ -167,6 +170,8 @@
 // If an in-sync or current member needs the entry, it was never acknowledged. The member with the corrupt
 // entry then disqualifies itself. It is reported as a suspect, the copyset continues without it, and a resync
 // replaces the blocks. So the corruption does not spread to replicas that have an intact older version.
+// This assumes that the other member's disk has kept what it acknowledged. If it has not, and no third member is
+// in sync, only the leader's record of positions can reveal the loss.
 //
 // A replica with a gap ([chunk.HasGap]) lacks the effect of an unknown operation. It always disqualifies
 // itself, and reports no position, until it is resynced or an operator accepts the loss.

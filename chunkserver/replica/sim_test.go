@@ -288,7 +288,21 @@ func (s *sim) mayForget(cs *chunkserver) bool {
 			return false // it may be about to be the only one in sync
 		}
 	}
-	return s.config.Epoch > 0
+	return s.config.Epoch > 0 && s.hasWitness(&s.config, cs.id)
+}
+
+// hasWitness reports whether an in-sync member, other than those in except, can supply all its uncommitted entries.
+// Without one, the entries that a disk has forgotten look as if they were never acknowledged.
+func (s *sim) hasWitness(config *chunk.Copyset, except ...chunk.ChunkserverID) bool {
+	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
+		cs := s.chunkserver(m.Chunkserver)
+		return m.State == chunk.InSync && !slices.Contains(except, cs.id) && cs.corrupt <= cs.disk.commit
+	})
+}
+
+// isLastWitness reports whether only one member can still supply what a disk has forgotten.
+func (s *sim) isLastWitness(config *chunk.Copyset, id chunk.ChunkserverID) bool {
+	return s.forgetful != 0 && s.hasWitness(config, s.forgetful) && !s.hasWitness(config, s.forgetful, id)
 }
 
 func (s *sim) restartOrResume(cs *chunkserver) {
