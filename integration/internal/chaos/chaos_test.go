@@ -187,9 +187,9 @@ func TestCleanCommit(t *testing.T) {
 
 func TestChoose(t *testing.T) {
 	t.Parallel()
-	all := targets([]string{"a", "b", "c"})
-	if sum := sumShares(all); sum > 3*time.Hour {
-		t.Errorf("the shares add up to %v, want at most the three hours that CONTRIBUTING.md states", sum)
+	all := targets([]string{"a", "b", "c", "d", "e"})
+	if sum := sumShares(all); sum > 210*time.Minute {
+		t.Errorf("the shares add up to %v, want at most the 3.5 hours that CONTRIBUTING.md states", sum)
 	}
 	if one, err := choose(all, []string{"upgrade-b"}); err != nil || len(one) != 1 || one[0].name != "upgrade-b" {
 		t.Errorf("chose %v, %v", one, err)

@@ -18,7 +18,7 @@ type target struct {
 
 const seedsPerRound = 1_000_000
 
-// targets returns all targets. Their shares add up to about three hours. Those with a
+// targets returns all targets. Their shares add up to about 3.5 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
@@ -27,9 +27,9 @@ func targets(releases []string) []target {
 	all := []target{
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
 		fixed("small-cases", 12, goTest("cluster/fleet", "TestSmallCases", "-faults 3")),
-		fixed("store-recovery", 6, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
-		fixed("extremes", 6, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
-		fixed("advice", 7, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
+		fixed("store-recovery", 2, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
+		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
+		fixed("advice", 9, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
 		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
 		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}
@@ -56,12 +56,12 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
-		fixed("races", 9, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
+		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 17, goTest(store, "TestMutants", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
-		fixed("move-limits", 5, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
-		fixed("nemesis", 16, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
+		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
+		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
 
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
