@@ -68,9 +68,16 @@ type copyID struct {
 
 // A refusal has the backoffs of a replica that did not fit on a chunkserver.
 type refusal struct {
-	backoff          // after it did not fit outside the margin
-	outright backoff // after it did not fit even with the margin
-	free     uint64  // the bytes that were too few
+	backoff            // after it did not fit outside the margin
+	outright backoff   // after it did not fit even with the margin
+	tooFew   freeBytes // what did not suffice; a field is 0 if that is unknown
+}
+
+// freeBytes is the free space of a disk, without its margin and with it.
+type freeBytes struct{ ordinary, total uint64 }
+
+func freeBytesOf(sign *wire.Heartbeat) freeBytes {
+	return freeBytes{ordinary: sign.Free - min(sign.Free, sign.Margin), total: sign.Free}
 }
 
 // refuse records which replicas do not fit on a chunkserver. An immediate retry would only fill the disk
@@ -81,10 +88,11 @@ func (f *Fleet) refuse(s *Session, before *wire.Heartbeat) {
 	for _, copyset := range f.lowSpaceCopysets(id, sign) {
 		r := f.refusals[copyID{copyset, id}]
 		r.backoff = r.renew(now, exceedsOrdinarySpace(before, copyset))
-		r.free = sign.Free - min(sign.Free, sign.Margin)
+		r.tooFew = freeBytesOf(sign)
 		if exceedsDisk(sign, copyset) {
 			r.outright = r.outright.renew(now, exceedsDisk(before, copyset))
-			r.free = sign.Free
+		} else {
+			r.tooFew.total = 0 // the replica may fit with the margin
 		}
 		f.refusals[copyID{copyset, id}] = r
 	}
@@ -127,21 +135,23 @@ func (f *Fleet) lowSpaceCopysets(id chunk.ChunkserverID, sign *wire.Heartbeat) [
 // refused returns the replicas that must not be placed for lack of space. If a copyset did not fit
 // on one chunkserver, non-members with no more free space are excluded too.
 func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
-	var wanting map[chunk.CopysetID]uint64
+	var wanting map[chunk.CopysetID]freeBytes
 	for c, r := range f.refusals {
 		switch {
 		case now.Before(r.ends), now.Before(r.outright.ends):
 			set(&refused, c, true)
-			if r.free > wanting[c.copyset] {
-				set(&wanting, c.copyset, r.free)
+			if most := wanting[c.copyset]; r.tooFew != (freeBytes{}) {
+				set(&wanting, c.copyset, freeBytes{max(most.ordinary, r.tooFew.ordinary), max(most.total, r.tooFew.total)})
 			}
 		case now.Sub(r.ends) >= backoffExpiry:
 			delete(f.refusals, c) // the backoff has reset
 		}
 	}
-	for copyset, free := range wanting {
+	for copyset, tooFew := range wanting {
 		for id, s := range f.sessions {
-			if s.Sign.Free <= free && int(copyset) < len(f.copysets) && f.copysets[copyset].Member(id) == nil {
+			free := freeBytesOf(&s.Sign)
+			noMore := free.total <= tooFew.total || tooFew.ordinary > 0 && free.ordinary <= tooFew.ordinary
+			if noMore && int(copyset) < len(f.copysets) && f.copysets[copyset].Member(id) == nil {
 				refused[copyID{copyset, id}] = true
 			}
 		}

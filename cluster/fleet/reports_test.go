@@ -287,13 +287,15 @@ func TestSmallDiskNearMarginIsTight(t *testing.T) {
 	}
 }
 
-// The margin of a large disk can exceed all free space of a small one, on which the replica may fit.
-func TestLargeMarginExcludesNoSmallDisk(t *testing.T) {
+// A replica does not fit outside the margin of disk 3. Disk 4 has fewer free bytes, but more outside its margin, so it
+// is tried. Disk 5 has no more outside its margin, and is not.
+func TestRefusalComparesSpaceOutsideMargins(t *testing.T) {
 	t.Parallel()
 	f, now, say := marginFleet()
 	say(4, wire.Heartbeat{Used: 80, Free: 18, Margin: 2})
-	say(3, wire.Heartbeat{Used: 980, Free: 19, Margin: 20, NeedMargin: []chunk.CopysetID{0}})
-	if got, want := f.refused(*now), map[copyID]bool{{0, 3}: true}; !maps.Equal(got, want) {
+	say(5, wire.Heartbeat{Used: 975, Free: 25, Margin: 20})
+	say(3, wire.Heartbeat{Used: 975, Free: 25, Margin: 20, NeedMargin: []chunk.CopysetID{0}})
+	if got, want := f.refused(*now), map[copyID]bool{{0, 3}: true, {0, 5}: true}; !maps.Equal(got, want) {
 		t.Errorf("refused: %v, want %v", got, want)
 	}
 }
