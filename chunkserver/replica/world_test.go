@@ -185,7 +185,7 @@ func (w *world) check(cs *chunkserver, e Event, effects Effects) {
 		if cs.core.config.Epoch < w.config.Epoch {
 			continue // the leader does not listen
 		}
-		if slices.Contains(cs.core.Report().Corrupt, suspect) {
+		if cs.heardDisqualified(suspect) {
 			w.tally.disqualified++
 			continue
 		}
@@ -279,6 +279,19 @@ func (w *world) checkStanding(cs *chunkserver, epoch chunk.Epoch) {
 	if m == nil || m.State == chunk.Out || m.Incarnation != cs.run || cs.core.Serving() != 0 && m.State != chunk.InSync {
 		w.fail("chunkserver %d, run %d, acts under %+v", cs.id, cs.run, config)
 	}
+}
+
+// heardDisqualified reports whether a primary knows that a member has disqualified itself. Its report omits
+// the other members while it suspects itself.
+func (cs *chunkserver) heardDisqualified(id chunk.ChunkserverID) bool {
+	l := cs.core.primary
+	if l == nil {
+		return false
+	}
+	if p := l.peer(id); p != nil {
+		return p.corrupt
+	}
+	return id == cs.id && l.corrupt
 }
 
 // checkStart, invariant 1: a primary serves when all that it begins with is
