@@ -87,14 +87,11 @@ func TestReboot(t *testing.T) {
 	need(t, "nbdfuse", "qemu-nbd", "mkfs.ext4")
 	t.Parallel()
 	h := newHosts(t)
-	// A container has no nbd driver, so the disk uses --fuse. Its systemd ignores devices in
-	// fstab, so the mount unit is generated outside.
+	// A container has no nbd driver, so the disk uses --fuse.
 	h.run(`create a ` + clusterUnits + ` remote-fs.target
 		units=$DIR/a/root/etc/systemd/system
 		mkdir "$units/localsnap-disk@.service.d"
-		printf '[Service]\nExecStart=\nExecStart=/usr/bin/localsnap attach --fuse --timeout 10m /%%I\n' >"$units/localsnap-disk@.service.d/fuse.conf"
-		sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../docs/use/disks.md | grep . >"$DIR/fstab"
-		SYSTEMD_FSTAB=$DIR/fstab /lib/systemd/system-generators/systemd-fstab-generator "$units" "$units" "$units"`)
+		printf '[Service]\nExecStart=\nExecStart=/usr/bin/localsnap attach --fuse --timeout 10m /%%I\n' >"$units/localsnap-disk@.service.d/fuse.conf"`)
 	const boot = `boot a --private-network --bind=/dev/fuse $(printf -- '--bind=%s ' /dev/loop*)`
 	h.run(boot)
 	t.Cleanup(func() { // the loop device belongs to the real machine
@@ -107,7 +104,14 @@ func TestReboot(t *testing.T) {
 	h.on("a", `
 		localsnap volume create /db 1G
 		localsnap attach --fuse --fs ext4 /db
-		localsnap detach /db
+		localsnap detach /db`)
+	// The container's systemd ignores devices in fstab, so the mount unit is generated outside. It must not exist at
+	// the first boot, or its disk unit would attach the new volume before that is formatted.
+	h.run(`units=$DIR/a/root/etc/systemd/system
+		sed -nE "s|^echo '(/dev/disk/by-localsnap/db .*)' >>/etc/fstab|\1|p" ../docs/use/disks.md | grep . >"$DIR/fstab"
+		SYSTEMD_FSTAB=$DIR/fstab /lib/systemd/system-generators/systemd-fstab-generator "$units" "$units" "$units"`)
+	h.on("a", `
+		systemctl daemon-reload
 		systemctl enable --now localsnap-disk@db
 		systemctl start srv-db.mount
 		mountpoint /srv/db`)
