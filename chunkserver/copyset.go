@@ -196,6 +196,16 @@ func (c *copyset) check(epoch chunk.Epoch) error {
 	return c.refusal(c.core.Check(epoch))
 }
 
+// barrier returns an error if a write to a range of a chunk is pending, or epoch is not served.
+func (c *copyset) barrier(epoch chunk.Epoch, ref chunk.Ref, off, n uint32) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.halted != nil {
+		return c.halted
+	}
+	return c.refusal(c.core.Barrier(epoch, ref, off, n))
+}
+
 // decide is ask for a request that the core replies to within the step.
 func (c *copyset) decide(request func(replica.Ticket) replica.Event) (err error) {
 	c.request(request, func(r replica.Reply) { err = r.Err })

@@ -35,6 +35,8 @@ func (h clientCalls) Handle(r *wire.Request) {
 		if q := h.s.newReadRequest(r, chunk.Size); q != nil {
 			q.readAsync(q.extents)
 		}
+	case wire.KindBarrier:
+		h.s.barrier(r)
 	case wire.KindDiff:
 		h.s.diff(r)
 	case wire.KindDemand:
@@ -87,6 +89,24 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	w.r, w.c, w.began, w.bytes = r, c, time.Now(), len(req.Op.Data)
 	w.client = req.Op.Kind == chunk.OpWrite || req.Op.Kind == chunk.OpZero
 	c.submitLater(replica.Submit{Epoch: req.Epoch, Op: req.Op}, w.answer)
+}
+
+// barrier replies without an error if no earlier write to a range can still take effect.
+func (s *Server) barrier(r *wire.Request) {
+	req, err := wire.ParseRead(r.Payload, chunk.Size)
+	c := s.targetCopyset(r, req.Copyset, err)
+	if c == nil {
+		return
+	}
+	view, err := s.views.parse(req.View)
+	if err == nil {
+		err = c.barrier(req.Epoch, chunk.Ref{Volume: view.Volume(), Index: req.Index}, req.Off, req.Len)
+	}
+	if err != nil {
+		r.Refuse(err)
+		return
+	}
+	r.Reply(nil, nil)
 }
 
 // submission is an operation awaiting its reply. Values are pooled.

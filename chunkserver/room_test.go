@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -200,6 +201,10 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		afterSnapshot.Token.Seq++
 		if err := client.submit(0, 1, afterSnapshot); !errors.Is(err, chunk.ErrNoSpace) {
 			t.Errorf("an overwrite in a new layer returns %v", err)
+		}
+		barrier := wire.Read{Epoch: 1, Off: off, Len: chunk.BlockSize, View: []byte(head().Key())}
+		if _, err := client.call(wire.KindBarrier, barrier.Append(nil), nil); err != nil {
+			t.Errorf("a barrier is refused: %v", err)
 		}
 		zero := chunk.Op{Kind: chunk.OpZero, Ref: write(0, 0).Ref, Token: write(0, 0).Token, Len: chunk.BlockSize}
 		if err := client.submit(0, 1, zero); err != nil {

@@ -170,6 +170,26 @@ func (c *Core) Check(epoch chunk.Epoch) error {
 	return nil
 }
 
+// Barrier returns nil if every write to a range of a chunk that this or an earlier primary has received is either
+// committed or can never be. Otherwise it returns [chunk.ErrNotReady], or the error of [Core.Check].
+func (c *Core) Barrier(epoch chunk.Epoch, ref chunk.Ref, off, n uint32) error {
+	if err := c.Check(epoch); err != nil {
+		return err
+	}
+	if c.primary.provisional { // a current member may have writes that this primary has never received
+		return chunk.ErrNotReady
+	}
+	if c.tail.changes(ref, off, n) != 0 {
+		return chunk.ErrNotReady
+	}
+	for i := range c.primary.deferred {
+		if op := &c.primary.deferred[i].Op; op.Ref == ref && overlap(op.Off, op.Len, off, n) {
+			return chunk.ErrNotReady
+		}
+	}
+	return nil
+}
+
 func (c *Core) submit(e Submit) {
 	if err := c.Check(e.Epoch); err != nil {
 		c.refuse(e.Ticket, err)

@@ -131,6 +131,42 @@ func TestWhatWaitsIsAnswered(t *testing.T) {
 	}
 }
 
+// A barrier fails for a deferred write as for an uncommitted one, and only on the blocks of that write.
+func TestBarrier(t *testing.T) {
+	t.Parallel()
+	c := syncingPeer(chunk.CopysetState{})
+	op := write(0)
+	expect := func(when string, want error) {
+		t.Helper()
+		if err := c.Barrier(5, op.Ref, op.Off, op.Len); err != want {
+			t.Errorf("%s: %v, want %v", when, err, want)
+		}
+		if err := c.Barrier(5, op.Ref, op.Len, op.Len); err != nil {
+			t.Errorf("%s, on the next block: %v", when, err)
+		}
+	}
+	c.Step(Hold{Ticket: 1, Epoch: 5, Chunkserver: 3, Round: 1, Ref: op.Ref, Off: op.Off, Len: op.Len})
+	expect("before the write", nil)
+	c.Step(Submit{Ticket: 2, Epoch: 5, Op: op})
+	expect("while it is deferred", chunk.ErrNotReady)
+	c.Step(Release{Ticket: 1})
+	c.Step(Durable{1})
+	expect("while it is uncommitted", chunk.ErrNotReady)
+	c.Step(Receive{2, Message{Kind: Ack, Epoch: 5, LSN: 1}})
+	expect("after its commit", nil)
+	if err := c.Barrier(4, op.Ref, op.Off, op.Len); err != chunk.ErrStaleEpoch {
+		t.Errorf("in an earlier epoch: %v", err)
+	}
+
+	config := configuration(chunk.InSync, chunk.Out, chunk.Out)
+	config.Members[1].Current = true
+	alone := New(1, 1, chunk.CopysetState{})
+	alone.Step(Configure{config})
+	if err := alone.Barrier(5, op.Ref, op.Off, op.Len); alone.Serving() != 5 || err != chunk.ErrNotReady {
+		t.Errorf("with a current member, serving epoch %d: %v", alone.Serving(), err)
+	}
+}
+
 // Copies may refer to the blocks of a chunk's relatives, so those must not change until the copies
 // are sent.
 func TestHoldCoversRelatives(t *testing.T) {

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -19,8 +18,8 @@ type change struct {
 	src      []byte // nil for zeros
 
 	mu      sync.Mutex
-	unknown []chunkRequest // those that have failed, but may still be applied
-	refused []piece        // those that are undone for lack of space
+	unknown []chunkRequest // the barriers of the pieces that have failed, but may still be applied
+	refused []piece        // the pieces that are undone for lack of space
 	refusal error          // nil unless there are any
 }
 
@@ -88,10 +87,9 @@ func (c *change) apply(ctx context.Context, p piece) error {
 	_, err = e.run(ctx)
 	switch {
 	case e.unknown:
-		op.Data = bytes.Clone(op.Data)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.unknown = append(c.unknown, e)
+		c.unknown = append(c.unknown, e.barrier())
 	case errors.Is(err, chunk.ErrNoSpace):
 		c.postpone(p, err)
 		return nil
@@ -123,14 +121,6 @@ func (v *Volume) enter(off, end uint64) (began chunk.Seq) {
 func (v *Volume) leave(claim *claim, began chunk.Seq) *hush {
 	defer v.locks.unlock(claim)
 	return v.attachment.complete(began)
-}
-
-// resolve continues a request that has failed with an unknown outcome, until the outcome is known.
-func (v *Volume) resolve(e *chunkRequest) {
-	e.abandoned = true
-	if _, err := e.run(v.ctx); err != nil && v.ctx.Err() != nil {
-		v.attachment.end(errClosed) // before a cut counts the change as complete
-	}
 }
 
 // operation returns the operation that writes a piece's part of src. For a partial block it

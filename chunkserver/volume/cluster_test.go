@@ -2,6 +2,7 @@ package volume
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -74,12 +75,19 @@ type cluster struct {
 	led      int                              // connections that gateways have made to leaders
 	renewed  func()                           // called on each heartbeat, if set
 	onMap    func() error                     // refuses readings of the map, if set
-	older    bool                             // chunkservers can't tell what differs
+	older    bool                             // chunkservers know neither diffs nor barriers
 	diffs    int                              // how often they told
 	reads    int                              // how often chunkservers were asked about single chunks
 	onDiff   func()                           // is called, without mu, between the making of an answer and the answering, if set
 
 	snapshots []frozen
+	pending   []pendingOp
+}
+
+// A pendingOp is an operation that has met the fault delay or postpone.
+type pendingOp struct {
+	wire.Submit
+	fault fault
 }
 
 // frozen is a snapshot, and what it had when it was taken.
@@ -101,6 +109,8 @@ const (
 	loseRequest       // the connection is lost before it is carried out
 	loseReply         // the connection is lost after it has been carried out
 	hang              // it is never carried out nor answered
+	delay             // it is ordered and its connection is lost, but only commit carries it out
+	postpone          // like delay, but a resync defers it, so reads do not wait for it
 )
 
 // host is where a server listens. Its name is its address.
@@ -504,6 +514,8 @@ func (n chunkserver) Handle(r *wire.Request) {
 	case wire.KindRead, wire.KindExtents:
 		n.c.reads++
 		n.read(r)
+	case wire.KindBarrier:
+		n.barrier(r)
 	case wire.KindDiff:
 		n.diff(r)
 	default:
@@ -602,6 +614,36 @@ func (n chunkserver) submit(r *wire.Request) {
 		go n.host.cut()
 	case loseRequest:
 		go n.host.cut()
+	case delay, postpone:
+		s.Op.Data = bytes.Clone(s.Op.Data)
+		c.pending = append(c.pending, pendingOp{s, what})
+		go n.host.cut()
+	}
+}
+
+// commit carries out the pending operations.
+func (c *cluster) commit() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.pending {
+		c.apply(&p.Submit)
+	}
+	c.pending = nil
+}
+
+// barrier handles wire.KindBarrier. c.mu must be held.
+func (n chunkserver) barrier(r *wire.Request) {
+	req, err := wire.ParseRead(r.Payload, chunk.Size)
+	err = cmp.Or(err, n.serves(req.Copyset, req.Epoch))
+	switch {
+	case n.c.older:
+		r.Refuse(chunk.ErrInvalid)
+	case err != nil:
+		r.Refuse(err)
+	case len(n.c.pending) > 0:
+		r.Refuse(chunk.ErrNotReady)
+	default:
+		r.Reply(nil, nil)
 	}
 }
 
@@ -637,6 +679,9 @@ func (n chunkserver) read(r *wire.Request) {
 	}
 	if err == nil && req.Token != (chunk.Token{}) && req.Token.Compare(c.tokens[req.Copyset]) < 0 {
 		err = chunk.ErrFenced
+	}
+	if err == nil && slices.ContainsFunc(c.pending, func(p pendingOp) bool { return p.fault == delay }) {
+		err = chunk.ErrNotReady
 	}
 	if err == nil && c.onRead != nil {
 		if err = c.onRead(&req); err == errSilent {

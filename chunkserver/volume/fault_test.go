@@ -363,117 +363,6 @@ func TestMapNeverGoesBack(t *testing.T) {
 	}
 }
 
-// A canceled write with an unknown outcome keeps its blocks locked, and a cut waiting, until it
-// has been retried.
-func TestCanceledWriteIsFinishedInTheBackground(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct {
-		first   fault // of the write, which is refused from then on
-		arrive  int   // tries before its caller gives up
-		applied int
-	}{{hang, 1, 2}, {loseReply, 3, 3}} {
-		c := newCluster(t, 64*mib, chunk.Layout{})
-		v := c.attach()
-		arrived, maps := 0, 0
-		c.setFault(func(op *chunk.Op) (fault, error) {
-			arrived++
-			if arrived == test.arrive {
-				maps = c.maps
-			}
-			switch {
-			case op.Data[0] != 1:
-				return carryOut, nil
-			case arrived == 1:
-				return test.first, nil
-			}
-			return carryOut, chunk.ErrNotReady
-		})
-		p := bytes.Repeat([]byte{1}, 4096)
-		ctx, cancel := context.WithCancel(t.Context())
-		given := make(chan error)
-		go func() { given <- writeAt(ctx, v, p, 0) }()
-		c.eventually("the write has arrived, and its refusal was taken in", func() bool {
-			return arrived >= test.arrive && (test.first == hang || c.maps > maps)
-		})
-		cancel()
-		if err := <-given; !errors.Is(err, context.Canceled) {
-			t.Fatalf("canceled write: %v", err)
-		}
-		clear(p) // the caller's again
-		second := make(chan error)
-		go func() { second <- writeAt(t.Context(), v, bytes.Repeat([]byte{2}, 4096), 0) }()
-		cut := make(chan error)
-		go func() { cut <- c.snapshot(t.Context()) }()
-		c.eventually("the canceled write is repeated", func() bool { return arrived > test.arrive+3 })
-		select {
-		case err := <-second:
-			t.Fatalf("an overlapping write went ahead: %v", err)
-		case err := <-cut:
-			t.Fatalf("cut with a write of unknown outcome: %v", err)
-		default:
-		}
-		c.setFault(nil)
-		if err := <-cut; err != nil {
-			t.Fatal(err)
-		}
-		if err := <-second; err != nil {
-			t.Fatal(err)
-		}
-		if changed := c.changed(); changed != nil {
-			t.Error("the snapshot changed after it was taken")
-		}
-		if got := read(t, v, 0, 1); got[0] != 2 {
-			t.Errorf("the block holds %d", got[0])
-		}
-		if n := len(c.history()); n != test.applied {
-			t.Errorf("%d writes were carried out, want %d", n, test.applied)
-		}
-	}
-}
-
-// The same holds for a write that fails with ErrNoSpace while an earlier attempt may still be
-// applied.
-func TestWriteThatFindsNoSpaceIsFinishedInTheBackground(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 64*mib, chunk.Layout{})
-	s := c.session()
-	s.timeout = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
-	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	v.SetSpaceTimeout(20 * time.Millisecond)
-	arrived := 0
-	c.setFault(func(*chunk.Op) (fault, error) {
-		arrived++
-		if arrived == 1 {
-			return hang, nil
-		}
-		return carryOut, chunk.ErrNoSpace
-	})
-	if err := writeAt(t.Context(), v, pattern(1, 4096), 0); !errors.Is(err, chunk.ErrNoSpace) {
-		t.Fatalf("write to a full chunkserver: %v", err)
-	}
-	cut := make(chan error, 1)
-	go func() { cut <- c.snapshot(t.Context()) }()
-	c.mu.Lock()
-	before := arrived
-	c.mu.Unlock()
-	c.eventually("the write is repeated", func() bool { return arrived > before+10 })
-	select {
-	case err := <-cut:
-		t.Fatalf("cut with a write of unknown outcome: %v", err)
-	default:
-	}
-	c.setFault(nil)
-	if err := <-cut; err != nil {
-		t.Fatal(err)
-	}
-	if got := read(t, v, 0, 4096); !bytes.Equal(got, pattern(1, 4096)) {
-		t.Error("the write was abandoned")
-	}
-}
-
 // Closing the session unblocks every stuck call.
 func TestSessionCloseEndsWhatIsStuck(t *testing.T) {
 	t.Parallel()
@@ -505,11 +394,11 @@ func TestCloseDoesNotReleaseWhatIsStuck(t *testing.T) {
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	v := c.attach()
 	arrived := 0
-	c.setFault(func(*chunk.Op) (fault, error) { arrived++; return hang, nil })
+	c.setFault(func(*chunk.Op) (fault, error) { arrived++; return delay, nil })
 	ctx, cancel := context.WithCancel(t.Context())
 	stuck := make(chan error)
 	go func() { stuck <- writeAt(ctx, v, make([]byte, 4096), 0) }()
-	c.eventually("it has arrived", func() bool { return arrived == 1 })
+	c.eventually("it has arrived", func() bool { return arrived > 0 })
 	cancel()
 	<-stuck
 	if err := v.Close(ctx); !errors.Is(err, context.Canceled) {

@@ -22,13 +22,10 @@ type chunkRequest struct {
 	off, n uint32    // range of a read or extents request
 	op     *chunk.Op // for wire.KindSubmit; the token is added on each attempt
 
-	// unknown is set if the request failed while still attached, and the outcome of an attempt
-	// is not known.
+	// unknown is set while a write is in doubt and the volume is still attached; see doubt.go.
 	unknown bool
-	// doubted is the epoch of the last such attempt.
+	// doubted is the epoch of the last attempt that has left the write in doubt.
 	doubted chunk.Epoch
-	// abandoned is set once the caller has stopped waiting for a request whose outcome is unknown.
-	abandoned bool
 	// remote is set once a local attempt has failed; see local.go.
 	remote bool
 	// retried is set once an attempt has failed.
@@ -110,7 +107,11 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	}
 	e.sent = true
 	kind := e.deposit(conn)
-	return conn.Try(ctx, e.nextTimeout(), kind, e.head, e.data())
+	reply, err := conn.Try(ctx, e.nextTimeout(), kind, e.head, e.data())
+	if kind == wire.KindBarrier && errors.Is(err, chunk.ErrInvalid) {
+		return nil, e.emulateBarrier(ctx, conn)
+	}
+	return reply, err
 }
 
 // ready prepares the first attempt and returns the connection for start. It returns nil if
@@ -197,12 +198,8 @@ func (e *chunkRequest) address() (to endpoint, err error) {
 func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
 	e.retried = true
-	if e.sent && errors.Is(err, wire.ErrUnavailable) {
+	if wrote := e.sent && e.op != nil; wrote && leavesDoubt(err) {
 		e.unknown, e.doubted = true, e.epoch
-	}
-	// Only a primary that serves refuses for lack of space, and it has committed all that remains of earlier epochs.
-	if errors.Is(err, chunk.ErrNoSpace) && e.epoch > e.doubted {
-		e.unknown = false
 	}
 	switch {
 	case (e.local || e.diverted) && ctx.Err() != nil:
@@ -217,10 +214,11 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 		v.session.balancer.avoid(e.source)
 		v.session.missed(err)
 		return nil
-	case errors.Is(err, chunk.ErrNoSpace) && e.unknown: // it must keep its blocks locked; see space.go
-		if _, deadline := v.refused(); !e.abandoned && !time.Now().Before(deadline) {
+	case errors.Is(err, chunk.ErrNoSpace) && e.unknown:
+		if e.settle(ctx) {
 			return err
 		}
+		v.refused() // the write must not fail while an earlier attempt can take effect
 	case !transient(err):
 		return err
 	}

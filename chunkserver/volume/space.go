@@ -13,8 +13,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// A write that a primary refuses for lack of space waits for a while, and then fails. Unless an earlier attempt can
-// still take effect, it waits like a write that has not begun: it locks no blocks, and no snapshot waits for it.
+// A write that a primary refuses for lack of space waits for a while, and then fails. It waits like a write that
+// has not begun: it locks no blocks, and no snapshot waits for it. So it must not be in doubt; see doubt.go.
 
 const (
 	// fullTimeout is how long writes wait for space by default. It is long enough for the metadata leader to drop

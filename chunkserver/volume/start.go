@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -179,10 +178,10 @@ func (s *started) finishWrite(err error) {
 	v := s.volume
 	if err != nil {
 		if _, err = s.retry(s.ctx, nil, err); err != nil && s.unknown {
-			s.write.Data = bytes.Clone(s.write.Data)
+			barrier := s.barrier()
 			s.report(nil, err)
 			turn.End()
-			v.resolve(&s.chunkRequest)
+			v.resolve(&barrier)
 			v.leave(s.claim, s.seq)
 			s.free()
 			return

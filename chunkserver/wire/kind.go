@@ -8,9 +8,10 @@ const (
 	KindHello Kind = 1
 
 	// From clients to the primary of a copyset.
-	KindSubmit  Kind = 2 // Submit; the reply is as in ParseCommitted
-	KindRead    Kind = 3 // Read; the reply is the data
-	KindExtents Kind = 4 // Read; the reply is as in AppendExtents
+	KindSubmit  Kind = 2  // Submit; the reply is as in ParseCommitted
+	KindRead    Kind = 3  // Read; the reply is the data
+	KindExtents Kind = 4  // Read; the reply is as in AppendExtents
+	KindBarrier Kind = 80 // Read -> empty, unless a write to the range is pending; older chunkservers don't know it
 
 	// From gateways to some primaries.
 	KindDemand Kind = 76 // Demand -> Rival; older chunkservers don't know it
