@@ -3,6 +3,7 @@ package fsm
 import (
 	"compress/gzip"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -17,38 +18,86 @@ import (
 func TestReleasedLogsGiveTheSameState(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	paths, err := filepath.Glob("testdata/*/*.json.gz")
-	if err != nil || len(paths) == 0 {
-		t.Fatal("no logs: ", err)
-	}
-	for _, path := range paths {
-		file, err := os.Open(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer file.Close()
-		unzipped, err := gzip.NewReader(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var released struct {
-			Log   []LogEntry
-			State []struct{ Key, Value []byte }
-		}
-		if err := json.NewDecoder(unzipped).Decode(&released); err != nil {
-			t.Fatal(err)
-		}
-		want := map[string]string{}
-		for _, item := range released.State {
-			want[string(item.Key)] = string(item.Value)
-		}
+	for _, path := range fixtures(t, "*.json.gz") {
+		log, want := releasedLog(t, path)
 		f := open(t)
-		f.Apply(released.Log)
+		f.Apply(log)
 		if diff := cmp.Diff(want, dump(f)); diff != "" {
 			t.Errorf("%s (-released +now):\n%s", path, diff)
 		}
 		do(t, f, Upgrade{Format: Format}) // the cleanup of open checks the upgraded state
 	}
+}
+
+// A release wrote N.backup.gz after it had applied the log in N.json.gz.
+func TestReleasedBackupsOpen(t *testing.T) {
+	t.Parallel()
+	for _, path := range fixtures(t, "*.backup.gz") {
+		t.Run(path, func(t *testing.T) {
+			state := filepath.Join(t.TempDir(), "state")
+			if err := os.WriteFile(state, gunzip(t, path), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			f, err := Open(state)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			_, want := releasedLog(t, strings.TrimSuffix(path, ".backup.gz")+".json.gz")
+			if diff := cmp.Diff(want, dump(f)); diff != "" {
+				t.Errorf("(-released +now):\n%s", diff)
+			}
+			do(t, f, Upgrade{Format: Format})
+			if err := f.Check(); err != nil {
+				t.Errorf("after the upgrade: %v", err)
+			}
+		})
+	}
+}
+
+// fixtures returns the files of all releases whose names match a pattern.
+func fixtures(t *testing.T, pattern string) []string {
+	t.Helper()
+	paths, err := filepath.Glob("testdata/*/" + pattern)
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("testdata has no %s: %v", pattern, err)
+	}
+	return paths
+}
+
+// releasedLog returns the log in a fixture, and the dump of the state that its release derived from it.
+func releasedLog(t *testing.T, path string) ([]LogEntry, map[string]string) {
+	t.Helper()
+	var released struct {
+		Log   []LogEntry
+		State []struct{ Key, Value []byte }
+	}
+	if err := json.Unmarshal(gunzip(t, path), &released); err != nil {
+		t.Fatal(err)
+	}
+	state := map[string]string{}
+	for _, item := range released.State {
+		state[string(item.Key)] = string(item.Value)
+	}
+	return released.Log, state
+}
+
+func gunzip(t *testing.T, path string) []byte {
+	t.Helper()
+	file, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	unzipped, err := gzip.NewReader(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, err := io.ReadAll(unzipped)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
 }
 
 // No newer command or field enters the log before the format is raised.

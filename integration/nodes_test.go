@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // On three nodes, a log fills the pool while PostgreSQL commits on another disk. The operator follows only
@@ -25,7 +27,7 @@ func TestWayBack(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
 	}
-	runOnNodes(t, "way-back.sh", "qemu-io")
+	runOnNodes(t, "way-back.sh", "qemu-io", "jq", "curl")
 }
 
 // runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
@@ -62,7 +64,8 @@ func runOnNodes(t *testing.T, story string, tools ...string) {
 	}))
 	defer webhook.Close()
 
-	script := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin PORT=%d WEBHOOK=%s\n. %q\n. %q", filepath.Dir(binary), port, webhook.URL, absolute(t, "testdata/nodes.sh"), absolute(t, "testdata/"+story))
+	script := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin PORT=%d WEBHOOK=%s FORMAT=%d\n. %q\n. %q",
+		filepath.Dir(binary), port, webhook.URL, fsm.Format, absolute(t, "testdata/nodes.sh"), absolute(t, "testdata/"+story))
 	// The namespaces take the nodes, disks and mounts with them, however the script ends.
 	out, err := run(testContext(t, 5*time.Minute), dir, "unshare", "--mount", "--pid", "--ipc", "--kill-child", "--mount-proc", "bash", "-euo", "pipefail", "-c", script)
 	if err != nil {

@@ -1,5 +1,5 @@
-# The beginning of the stories that runOnNodes runs. That function defines PORT and WEBHOOK, and appends the
-# webhook's messages to ./messages.
+# The beginning of the stories that runOnNodes runs. That function defines PORT, WEBHOOK and the newest
+# metadata FORMAT, and appends the webhook's messages to ./messages.
 here=$PWD
 awk '$1 ~ "^/dev/loop" && $2 ~ "^/tmp/" { print $2 }' /proc/mounts | xargs -r umount -l || true # disks of other tests
 mount -t tmpfs tmpfs /srv

@@ -6,6 +6,7 @@ start_all() {
   await drives ok
 }
 stop_all() { kill "${nodes[@]}"; wait "${nodes[@]}" || true; }
+upgraded() { curl -s "http://127.0.0.1:$PORT/SnapshotCloneService?Version=1.5&Action=GetCaller" | jq -e ".Format == $FORMAT"; }
 io() { qemu-io -f raw "${@:3}" -c "$2" "nbd+unix:///$1?socket=/srv/m1.sock"; }
 
 PATH=$old
@@ -18,7 +19,7 @@ stop_all
 
 PATH=$new
 start_all
-await localsnap cluster set --name upgraded # it needs the new format
+await upgraded
 await io /v 'write -P 2 0 4M'
 localsnap snapshot create /v@after
 io /v 'write -P 3 16M 4k'

@@ -38,7 +38,7 @@ func targets(releases []string) []target {
 		if release == "27a315d" { // the last one whose directories need a conversion
 			tests += " TestUpgradeOnFullDrive"
 		}
-		if release == "272ac260" { // the last one, to which the manual describes the way back
+		if release == "85e6a5ea" { // the last one, to which the manual describes the way back
 			tests += " TestWayBack"
 		}
 		onMachines := "TestPackageUpgrade"
