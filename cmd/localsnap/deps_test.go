@@ -87,7 +87,7 @@ var imports = map[string][]string{
 	// Never the store: data is reached through a primary.
 	"chunkserver/volume":  {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/internal/fairshare", "chunkserver/meter", "chunkserver/sleep", "chunkserver/turn", "chunkserver/wire", "internal/backoff", "internal/hosts"},
 	"chunkserver/wire":    {"chunkserver/buffer", "chunkserver/chunk", "chunkserver/meter", "chunkserver/replica", "chunkserver/space", "chunkserver/trace", "chunkserver/turn", "cluster/identity", "internal/hosts"},
-	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "fsm", "internal/flock", "internal/poll"},
+	"cluster":             {"chunkserver/bolt", "chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "cluster/durable", "cluster/internal/raftguard", "fsm", "internal/flock", "internal/poll"},
 	"cluster/address":     {"cluster"},
 	"cluster/awake":       {},
 	"cluster/coordinator": {"chunkserver/chunk", "chunkserver/meter", "chunkserver/sleep", "chunkserver/space", "chunkserver/wire", "cluster", "cluster/awake", "cluster/fleet", "cluster/internal/nodes", "cluster/keyed", "cluster/lease", "fsm", "internal/backoff", "internal/hosts", "internal/inventory", "internal/poll", "internal/copyspace"},
@@ -96,8 +96,9 @@ var imports = map[string][]string{
 	"cluster/fleet":    {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm", "internal/inventory"},
 	"cluster/identity": {"chunkserver/turn", "cluster/durable", "cluster/local"},
 	// Pure, like fleet.
-	"cluster/internal/nodes": {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/hosts", "internal/inventory"},
-	"cluster/keyed":          {},
+	"cluster/internal/nodes":     {"chunkserver/chunk", "cluster/fleet", "fsm", "internal/hosts", "internal/inventory"},
+	"cluster/internal/raftguard": {},
+	"cluster/keyed":              {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease":                 {"chunkserver/chunk", "chunkserver/wire", "cluster/awake", "fsm"},
 	"cluster/local":                 {"internal/hosts"},

@@ -1,0 +1,94 @@
+package raftguard
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/hashicorp/raft"
+)
+
+// errDeposed means that a request was built by a leader that had already entered a later term.
+var errDeposed = errors.New("the sender has left the term of this request")
+
+// A position identifies a log entry.
+type position struct{ index, term uint64 }
+
+// contradicts reports whether no log can have both e and p.
+func (p position) contradicts(e position) bool {
+	if e.index == p.index {
+		return e.term != p.term
+	}
+	return e.index < p.index && e.term > p.term
+}
+
+// end returns the last entry that a follower has in common with the leader once it has accepted req.
+func end(req *raft.AppendEntriesRequest) position {
+	if len(req.Entries) == 0 {
+		return position{req.PrevLogEntry, req.PrevLogTerm}
+	}
+	last := req.Entries[len(req.Entries)-1]
+	return position{last.Index, last.Term}
+}
+
+// limitCommit lowers the commit index of req to its end. The follower's entries after that may be left
+// from an earlier leader, and the library would apply them.
+func limitCommit(req *raft.AppendEntriesRequest) {
+	req.LeaderCommitIndex = min(req.LeaderCommitIndex, end(req).index)
+}
+
+// AppendEntries implements raft.Transport.
+//
+// The library reads the parts of a request from the log one by one, and may do so after the member has
+// stepped down. A successor can overwrite the log between two reads, and the request would then join
+// entries of two histories. The member raises its term before it accepts that successor's entries, so
+// a request is consistent if the term is unchanged after it was built.
+func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if req.Term != t.guards.currentTerm() {
+		return errDeposed
+	}
+	limitCommit(req) // for followers without these guards
+	number := t.guards.acks.sent.Add(1)
+	if err := t.NetworkTransport.AppendEntries(id, to, req, resp); err != nil {
+		return err
+	}
+	if resp.Success && resp.Term == req.Term {
+		t.guards.acks.record(id, ack{term: req.Term, request: number, stored: end(req).index})
+	}
+	return nil
+}
+
+// receiveEntries handles an AppendEntries request other than a heartbeat.
+func (g *Guards) receiveEntries(req *raft.AppendEntriesRequest) raft.RPCResponse {
+	if end(req).term > req.Term {
+		return raft.RPCResponse{Error: errDeposed}
+	}
+	limitCommit(req) // for leaders without these guards
+	if req.Term >= g.currentTerm() {
+		// The sender is no older than the leader that committed the snapshot, so it must have its entries.
+		snapshot := g.snapshots.newest()
+		if contradicts(req, snapshot) {
+			return raft.RPCResponse{Error: g.store.Conflict(snapshot.index)}
+		}
+		skipCovered(req, snapshot)
+	}
+	return g.deliver(req, nil)
+}
+
+// contradicts reports whether req comes from a log that lacks the entry at p.
+func contradicts(req *raft.AppendEntriesRequest, p position) bool {
+	if p.contradicts(position{req.PrevLogEntry, req.PrevLogTerm}) {
+		return true
+	}
+	return slices.ContainsFunc(req.Entries, func(l *raft.Log) bool { return p.contradicts(position{l.Index, l.Term}) })
+}
+
+// skipCovered removes the part of req that the member's snapshot covers. Those entries are committed, so
+// they equal the leader's. The library would look for them in the log, and reject the request if they
+// have been compacted.
+func skipCovered(req *raft.AppendEntriesRequest, snapshot position) {
+	if req.PrevLogEntry > snapshot.index {
+		return
+	}
+	req.PrevLogEntry, req.PrevLogTerm = 0, 0 // the library then skips its check of the previous entry
+	req.Entries = slices.DeleteFunc(req.Entries, func(l *raft.Log) bool { return l.Index <= snapshot.index })
+}

@@ -1,0 +1,167 @@
+package raftguard
+
+import (
+	"log/slog"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Config holds the parts of a member.
+type Config struct {
+	Raft        *raft.Config
+	Machine     raft.BatchingFSM // its Restore may return a Conflict
+	Disk        Disk
+	Snapshots   *raft.FileSnapshotStore
+	SnapshotDir string // the directory that holds one subdirectory for each snapshot
+	Network     *raft.NetworkTransport
+	Log         *slog.Logger
+}
+
+// Guards is a running member. It is safe for concurrent use.
+type Guards struct {
+	// Raft is the library's member. Use the methods of Guards instead of its VerifyLeader, its
+	// transfers and its Shutdown, and wait for its futures with [Guards.Wait].
+	Raft *raft.Raft
+
+	id        raft.ServerID
+	timeout   time.Duration // the election timeout
+	log       *slog.Logger
+	store     *store
+	snapshots *snapshots
+	network   *raft.NetworkTransport
+	acks      acks
+
+	requests     chan raft.RPC // to the library's main loop
+	heartbeats   chan *raft.AppendEntriesRequest
+	confirming   signal        // a caller is waiting for replies to heartbeats
+	refused      signal        // the library has rejected a request because of a transfer
+	transferring chan struct{} // full during a transfer
+
+	started  chan struct{} // closed when Raft is set
+	stopped  chan struct{} // closed when the shutdown begins
+	shutdown func() raft.Future
+	running  sync.WaitGroup
+}
+
+// Start starts a member. Before that, the caller must have called [DropStaleLog] on its disk.
+func Start(c Config) (*Guards, error) {
+	snapshots, err := openSnapshots(c)
+	if err != nil {
+		return nil, err
+	}
+	g := &Guards{
+		id:           c.Raft.LocalID,
+		timeout:      c.Raft.ElectionTimeout,
+		log:          c.Log,
+		store:        &store{Disk: c.Disk, snapshots: snapshots},
+		snapshots:    snapshots,
+		network:      c.Network,
+		acks:         acks{last: make(map[raft.ServerID]ack), changed: make(chan struct{})},
+		requests:     make(chan raft.RPC),
+		heartbeats:   make(chan *raft.AppendEntriesRequest, 1),
+		confirming:   newSignal(),
+		refused:      newSignal(),
+		transferring: make(chan struct{}, 1),
+		started:      make(chan struct{}),
+		stopped:      make(chan struct{}),
+	}
+	machine := &machine{BatchingFSM: c.Machine, store: g.store, snapshots: snapshots}
+	var starting sync.WaitGroup
+	starting.Add(1)
+	go func() { // the store exits this goroutine if the disk fails
+		defer starting.Done()
+		g.Raft, err = raft.NewRaft(c.Raft, machine, g.store, g.store, snapshots, transport{c.Network, g})
+	}()
+	starting.Wait()
+	if err != nil {
+		return nil, err
+	}
+	if g.Raft == nil {
+		return nil, c.Disk.Err()
+	}
+	g.shutdown = sync.OnceValue(func() raft.Future {
+		close(g.stopped)
+		return stopping{g.Raft.Shutdown(), &g.running}
+	})
+	close(g.started)
+	g.running.Go(g.relay)
+	g.running.Go(func() { g.onSignal(g.confirming, g.triggerHeartbeats) })
+	g.running.Go(func() { g.onSignal(g.refused, g.watchTransfer) })
+	g.running.Go(func() { g.onSignal(snapshots.unreadable, g.renewSnapshot) })
+	return g, nil
+}
+
+// Shutdown begins to stop the member. The future completes when it has stopped.
+func (g *Guards) Shutdown() raft.Future { return g.shutdown() }
+
+// stopping is the future of a shutdown.
+type stopping struct {
+	library raft.Future
+	guards  *sync.WaitGroup
+}
+
+func (s stopping) Error() error {
+	s.guards.Wait()
+	return s.library.Error()
+}
+
+// Wait returns the error of a future. It returns raft.ErrRaftShutdown if the member stops first.
+//
+// The library drops some requests at a shutdown, such as a command that is committed but not applied.
+// Its futures have an exported channel for that case, but it sets the channel only for its own use, and
+// does not export their types.
+func (g *Guards) Wait(future raft.Future) error {
+	if fields := reflect.Indirect(reflect.ValueOf(future)); fields.Kind() == reflect.Struct {
+		if abort := fields.FieldByName("ShutdownCh"); abort.CanSet() {
+			abort.Set(reflect.ValueOf(g.stopped))
+		}
+	}
+	err := future.Error()
+	if err == raft.ErrLeadershipTransferInProgress {
+		g.refused.raise()
+	}
+	return err
+}
+
+// currentTerm returns the library's term. The library's goroutines start before Raft is set.
+func (g *Guards) currentTerm() uint64 {
+	<-g.started
+	return g.Raft.CurrentTerm()
+}
+
+// sleep waits for d, and reports whether the member is still running.
+func (g *Guards) sleep(d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-g.stopped:
+		return false
+	}
+}
+
+// A signal wakes one goroutine. Several that are raised before it wakes count as one.
+type signal chan struct{}
+
+func newSignal() signal { return make(signal, 1) }
+
+func (s signal) raise() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// onSignal calls fn each time that s has been raised, until the member stops.
+func (g *Guards) onSignal(s signal, fn func()) {
+	for {
+		select {
+		case <-s:
+			fn()
+		case <-g.stopped:
+			return
+		}
+	}
+}
