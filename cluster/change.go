@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -143,22 +144,34 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	if id == n.self.ID {
 		return nil
 	}
-	others := slices.DeleteFunc(n.raftMembers(), func(s raftMember) bool {
-		return !s.votes() || string(s.ID) == n.self.ID || id != "" && string(s.ID) != id
-	})
-	replies := n.poll(ctx, others, 2*n.config.Timeout, 0)
-	switch {
-	case len(replies) > 0:
-	case id != "":
-		return refuse(fsm.BadStatus, "cannot transfer leadership: server %s is not a responding voter", id)
-	default:
-		return refuse(fsm.BadStatus, "cannot transfer leadership: no voter other than %s responds", n.self.ID)
+	targets := n.successors(id)
+	err := raftguard.ErrSilent
+	if len(targets) > 0 {
+		_, err = n.submit(ctx, func() raft.Future { return completed{n.guards.Transfer(ctx, targets)} })
 	}
-	next := slices.MaxFunc(others, func(a, b raftMember) int {
-		return cmp.Compare(replies[a.ID].Health.Applied, replies[b.ID].Health.Applied)
-	})
-	_, err := n.submit(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(next.ID, next.Address) })
+	silent, behind := errors.Is(err, raftguard.ErrSilent), errors.Is(err, raftguard.ErrBehind)
+	switch {
+	case silent && id != "":
+		return refuse(fsm.BadStatus, "cannot transfer leadership: server %s is not a responding voter", id)
+	case silent:
+		return refuse(fsm.BadStatus, "cannot transfer leadership: no voter other than %s responds", n.self.ID)
+	case behind && id != "":
+		return refuse(fsm.BadStatus, "cannot transfer leadership: server %s must catch up first; try again in a few seconds", id)
+	case behind:
+		return refuse(fsm.BadStatus, "cannot transfer leadership: the other voters must catch up first; try again in a few seconds")
+	}
 	return err
+}
+
+// successors returns the voters other than this member, or only the one with id if that is not empty.
+func (n *Node) successors(id string) (voters []raft.Server) {
+	for _, s := range n.raftMembers() {
+		wanted := id == "" || string(s.ID) == id
+		if wanted && s.votes() && string(s.ID) != n.self.ID {
+			voters = append(voters, raft.Server(s))
+		}
+	}
+	return voters
 }
 
 // change starts a change of Raft's configuration.
@@ -178,7 +191,7 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (chang
 			return unchanged{err}
 		}
 		future := begin()
-		_ = future.Error() // blocks
+		_ = n.guards.Wait(future) // submit reports the error
 		return future
 	})
 	if u, ok := future.(unchanged); ok {

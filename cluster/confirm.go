@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"context"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -14,66 +12,16 @@ import (
 // member flushes its disk. The leader checks the cluster's health every few seconds, so the disks would
 // never rest. This file proves the same facts with heartbeats, like Raft's ReadIndex.
 //
-// Raft's VerifyLeader does not suffice, because it counts nonvoters, and replies to heartbeats that
-// were sent before the call. It only serves to trigger heartbeats, and ackTransport counts the replies.
-
-// ackTransport numbers the AppendEntries requests, and records the last one that each member accepted.
-type ackTransport struct {
-	*raft.NetworkTransport
-	sent atomic.Uint64 // number of the last request
-
-	mu    sync.Mutex
-	acks  map[raft.ServerID]ack
-	acked chan struct{} // closed, and replaced, when acks changes
-}
-
-func newAckTransport(t *raft.NetworkTransport) *ackTransport {
-	return &ackTransport{NetworkTransport: t, acks: make(map[raft.ServerID]ack), acked: make(chan struct{})}
-}
-
-// An ack records that a member was still in a term when it received a request.
-type ack struct{ term, request uint64 }
-
-// AppendEntries implements raft.Transport.
-func (t *ackTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	request := t.sent.Add(1)
-	if err := t.NetworkTransport.AppendEntries(id, to, req, resp); err != nil {
-		return err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if resp.Success && resp.Term == req.Term && request > t.acks[id].request {
-		t.acks[id] = ack{req.Term, request}
-		close(t.acked)
-		t.acked = make(chan struct{})
-	}
-	return nil
-}
-
-// nextAck returns a channel that is closed when a member accepts a request.
-func (t *ackTransport) nextAck() <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.acked
-}
-
-// hasQuorum reports whether the leader, and the voters that accepted a later request than after in its
-// term, are a majority.
-func (t *ackTransport) hasQuorum(members []raftMember, leader raft.ServerID, term, after uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	voters, agreed := 0, 0
-	for _, m := range members {
-		if !m.votes() {
-			continue
-		}
-		voters++
-		if last := t.acks[m.ID]; m.ID == leader || last.term == term && last.request > after {
-			agreed++
-		}
-	}
-	return agreed >= majority(voters)
-}
+// A member answers a heartbeat outside Raft's main loop, and accepts it unless its own term is later
+// (see raftguard). That is enough for the proof:
+//
+//  1. A leader of a later term that was elected before the read began had the votes of a majority by then.
+//  2. Each of those voters had raised its term before it voted, first on its disk and then in memory.
+//     A term never falls, and a member that restarts loads its term before it accepts a connection.
+//  3. So none of them accepts a heartbeat that was sent after the read began, and no majority does.
+//
+// The proof does not use the stored vote. A member that crashes between the two writes of a vote has not
+// granted it, and restarts with the raised term anyway.
 
 // confirm reports whether it could prove, without a log entry, that the state is current.
 //
@@ -82,25 +30,18 @@ func (t *ackTransport) hasQuorum(members []raftMember, leader raft.ServerID, ter
 // reads to learn its outcome.
 func (n *Node) confirm(ctx context.Context) bool {
 	n.awaitLastChange(ctx)
-	after, term := n.transport.sent.Load(), n.raft.CurrentTerm()
-	members := n.raftMembers() // committed, unless the next line finds their change in flight
+	term := n.raft.CurrentTerm()
+	members := n.raft.GetConfiguration().Configuration().Servers // committed, unless the next line finds their change in flight
 	if n.changes.Load() > 0 || n.settledTerm.Load() != term || n.raft.State() != raft.Leader {
 		return false
 	}
 	_, err := n.submit(ctx, func() raft.Future {
-		n.raft.VerifyLeader() // its future may never complete during a shutdown
-		timeout := time.After(n.config.Timeout / 4)
-		for {
-			acked := n.transport.nextAck()
-			if n.transport.hasQuorum(members, raft.ServerID(n.self.ID), term, after) {
-				return completed{}
-			}
-			select {
-			case <-acked:
-			case <-timeout:
-				return completed{context.DeadlineExceeded}
-			}
+		ctx, cancel := context.WithTimeout(ctx, n.config.Timeout/4)
+		defer cancel()
+		if !n.guards.Confirm(ctx, term, members) {
+			return completed{ctx.Err()}
 		}
+		return completed{}
 	})
 	return err == nil && n.raft.CurrentTerm() == term
 }
@@ -133,7 +74,7 @@ func (n *Node) submitChange(ctx context.Context, request func() raft.Future) (ra
 		n.changes.Add(1)
 		defer n.changes.Add(-1)
 		future := request()
-		_ = future.Error() // blocks; submit reports the error
+		_ = n.guards.Wait(future) // submit reports the error
 		return future
 	})
 }

@@ -30,28 +30,6 @@ func TestReadsWriteNoLogEntry(t *testing.T) {
 	})
 }
 
-func TestQuorumOfAcks(t *testing.T) {
-	const term, after = 5, 100
-	members := []raftMember{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "joining", Suffrage: raft.Nonvoter}}
-	for name, test := range map[string]struct {
-		from raft.ServerID
-		ack  ack
-		want bool
-	}{
-		"a later request":    {"b", ack{term, after + 1}, true},
-		"an earlier request": {"b", ack{term, after}, false},
-		"another term":       {"b", ack{term - 1, after + 1}, false},
-		"a nonvoter":         {"joining", ack{term, after + 1}, false},
-		"a former member":    {"d", ack{term, after + 1}, false},
-	} {
-		transport := newAckTransport(nil)
-		transport.acks[test.from] = test.ack
-		if got := transport.hasQuorum(members, "a", term, after); got != test.want {
-			t.Errorf("%s gives a quorum: %v", name, got)
-		}
-	}
-}
-
 // stalledLog is a disk that stores no entries while stalled is set. Its member still votes, and accepts
 // heartbeats.
 type stalledLog struct {

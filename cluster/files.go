@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -22,12 +20,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 )
 
 // files holds the open files of a member's directory.
 type files struct {
 	disk      *guard // raft.db
-	snapshots raft.SnapshotStore
+	snapshots *raft.FileSnapshotStore
 	state     *fsm.FSM // fsm.db
 
 	directory uuid.UUID // permanent ID of the directory
@@ -70,50 +69,19 @@ func openFiles(c Config) (_ *files, err error) {
 }
 
 // openSnapshots opens or creates a snapshot store that retains the given number of snapshots.
-func openSnapshots(c Config, retain int) (raft.SnapshotStore, error) {
+func openSnapshots(c Config, retain int) (*raft.FileSnapshotStore, error) {
 	// Create the directory first, because Raft would make it readable by others.
-	dir := filepath.Join(c.Dir, "snapshots")
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
+	if err := durable.MkdirAll(snapshotsPath(c), 0o700); err != nil {
 		return nil, err
 	}
 	store, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, retain, raftLog(c.Log))
 	if err != nil {
 		return nil, fmt.Errorf("open snapshots: %w", err)
 	}
-	return snapshots{store, dir, c.Log}, nil
+	return store, nil
 }
 
-// snapshots is Raft's snapshot store, extended so that a snapshot can be discarded.
-type snapshots struct {
-	raft.SnapshotStore
-	dir string
-	log *slog.Logger
-}
-
-// openSnapshot is a snapshot that is open for reading.
-type openSnapshot struct {
-	io.ReadCloser
-	path string
-}
-
-func (s snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	path := filepath.Join(s.dir, id)
-	meta, r, err := s.SnapshotStore.Open(id)
-	if err != nil {
-		err = fmt.Errorf("%s: %w: %w", path, chunk.ErrDamaged, err)
-		s.log.Error("cluster: cannot read a Raft snapshot; the next one will replace it", "error", err)
-		return nil, nil, err
-	}
-	return meta, openSnapshot{r, path}, nil
-}
-
-// discard deletes a snapshot that Raft passed to Restore. Otherwise the next start would use it.
-func discard(r io.ReadCloser) error {
-	if given, ok := r.(raft.ReadCloserWrapper); ok {
-		r = given.WrappedReadCloser()
-	}
-	return os.RemoveAll(r.(openSnapshot).path)
-}
+func snapshotsPath(c Config) string { return filepath.Join(c.Dir, "snapshots") }
 
 func openLog(path string) (db *raftboltdb.BoltStore, err error) {
 	if err := bolt.Check(path); err != nil {
@@ -254,44 +222,43 @@ func (f *files) reconcile(c Config) error {
 		return fmt.Errorf("the state is at entry %d, but the log ends at %d: it has been lost or replaced", applied, max(last, snapshot.Index))
 	}
 	if f.state.Applied() < snapshot.Index {
-		if err := f.restore(snapshot.ID); err != nil {
+		if err := f.restore(c, snapshot.ID); err != nil {
 			return fmt.Errorf("restore the newest snapshot: %w", advise(err, logDamaged))
 		}
 	}
 	f.disk.commits(f.state.Applied())
-	return f.begin(c)
+	if err := raftguard.DropStaleLog(raftDisk{f.disk}, snapshot); err != nil {
+		return fmt.Errorf("compare the log with the newest snapshot: %w", err)
+	}
+	return f.begin(c, last == 0 && len(snapshots) == 0)
 }
 
 // restore replaces the state with a snapshot. Raft resumes after its newest snapshot, so the state
 // must have reached it. The state can be older or missing if the server stopped between receiving
 // and installing the snapshot, or if fsm.db was lost.
-func (f *files) restore(snapshot string) error {
+func (f *files) restore(c Config, snapshot string) error {
 	_, r, err := f.snapshots.Open(snapshot)
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w: %w", filepath.Join(snapshotsPath(c), snapshot), chunk.ErrDamaged, err)
 	}
 	return errors.Join(f.state.Restore(r, nil), r.Close())
 }
 
-// begin bootstraps the log of a new cluster, or records the cluster to join, unless either has been
-// done.
-func (f *files) begin(c Config) error {
+// begin loads the roster. If the member has no entries and has not chosen a cluster to join, begin
+// bootstraps the log of a new cluster or records the cluster to join.
+func (f *files) begin(c Config, empty bool) error {
 	data, err := f.disk.Get(keyRoster)
 	if err == nil {
 		err = json.Unmarshal(data, &f.kept)
 	} else if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		err = nil
 	}
-	if err != nil || f.kept.Cluster != uuid.Nil {
-		return err
-	}
-	begun, err := raft.HasExistingState(f.disk, f.disk, f.snapshots)
-	if begun || err != nil {
+	if err != nil || f.kept.Cluster != uuid.Nil || !empty {
 		return err
 	}
 	if c.Join == nil {
 		f.bootstrapped = true
-		return raft.BootstrapCluster(c.raft(nil), f.disk, f.disk, f.snapshots, nil, c.membership())
+		return raftguard.Bootstrap(raftDisk{f.disk}, c.membership())
 	}
 	if f.kept.Cluster, err = c.Join(); err != nil {
 		return fmt.Errorf("find the cluster to join: %w", err)

@@ -35,7 +35,6 @@ type guard struct {
 	writes meter.Durations
 
 	marked    uint64        // index from which every entry must have a mark
-	last      atomic.Uint64 // index of the last log entry
 	committed atomic.Uint64 // highest index known to be committed
 
 	once  sync.Once
@@ -125,18 +124,7 @@ func (g *guard) StoreLogs(entries []*raft.Log) error {
 		own.Extensions = mark(l, committed)
 		marked[i] = &own
 	}
-	first, last := entries[0].Index, entries[len(entries)-1].Index
-	return g.write("write the log", func() error {
-		// A snapshot has left a gap. Drop the entries before it, because it is unknown whether they
-		// were committed.
-		if old := g.last.Load(); old != 0 && first > old+1 {
-			if err := g.disk.DeleteRange(0, old); err != nil {
-				return err
-			}
-		}
-		g.last.Store(last)
-		return g.disk.StoreLogs(marked)
-	})
+	return g.write("write the log", func() error { return g.disk.StoreLogs(marked) })
 }
 
 // GetLog returns an entry without its mark.
@@ -167,18 +155,12 @@ func (g *guard) mismatch(index uint64) error {
 	return fmt.Errorf("%s: %w: entry %d does not match its checksum", g.path, chunk.ErrDamaged, index)
 }
 
-// DeleteRange removes a prefix of the log that a snapshot covers, or a suffix that conflicts with
-// the leader's log.
+// DeleteRange removes a suffix of the log that conflicts with the leader's log.
 func (g *guard) DeleteRange(first, last uint64) error {
-	if committed := g.committed.Load(); first <= committed && last >= g.last.Load() {
+	if committed := g.committed.Load(); first <= committed {
 		return g.end(forgotten(committed))
 	}
-	return g.write("truncate the log", func() error {
-		if last >= g.last.Load() {
-			g.last.Store(first - 1)
-		}
-		return g.disk.DeleteRange(first, last)
-	})
+	return g.write("truncate the log", func() error { return g.disk.DeleteRange(first, last) })
 }
 
 // commits records that an entry is committed. The index is persisted at no cost in the marks of

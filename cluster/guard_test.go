@@ -290,7 +290,7 @@ func TestCloseGivesUpOnDisk(t *testing.T) {
 		})
 		// What Close could not do meanwhile.
 		close(hang)
-		promptly(t, "Raft", func() { _ = n.shutdown().Error() })
+		promptly(t, "Raft", func() { _ = n.guards.Shutdown().Error() })
 		close(n.stopped)
 		n.running.Wait()
 		if err := n.files.Close(); err != nil {

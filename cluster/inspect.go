@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -45,6 +46,15 @@ func ReadOwner(dir string) (owner Owner, err error) {
 		owner, err = ownerIn(db)
 		return err
 	})
+	if err != nil || owner.Admitted {
+		return owner, err
+	}
+	// The log is empty if a snapshot has replaced it.
+	snapshots, err := os.ReadDir(snapshotsPath(Config{Dir: dir}))
+	if errors.Is(err, fs.ErrNotExist) {
+		return owner, nil
+	}
+	owner.Admitted = slices.ContainsFunc(snapshots, func(s fs.DirEntry) bool { return filepath.Ext(s.Name()) != ".tmp" })
 	return owner, err
 }
 

@@ -62,7 +62,6 @@ func (g *guard) review(snapshot uint64) error {
 	}
 	must := cmp.Or(noted, last+1)
 	g.commits(snapshot)
-	g.last.Store(last)
 	g.marked = last + 1 // provisional, until the scan is done
 	seen := false       // whether a mark was found; entries after the last one are from an older version
 	for i := last; i >= max(first, 1); i-- {
@@ -70,7 +69,7 @@ func (g *guard) review(snapshot uint64) error {
 		switch {
 		case err == raft.ErrLogNotFound && i > snapshot:
 			err = g.read(func() error { return fmt.Errorf("%s: %w: entry %d is missing", g.path, chunk.ErrDamaged, i) })
-		case err == raft.ErrLogNotFound: // see StoreLogs
+		case err == raft.ErrLogNotFound: // older versions left a gap when they installed a snapshot
 			err = g.write("truncate the log", func() error { return g.disk.DeleteRange(first, i) })
 			first = i + 1
 		case marked:

@@ -255,16 +255,3 @@ func TestReviewClosesGap(t *testing.T) {
 		}
 	})
 }
-
-// A snapshot that leaves a gap drops the earlier entries.
-func TestLogHasNoGap(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		g, _ := newLog(t)
-		if err := errors.Join(g.StoreLogs(entries(1, 3)), g.StoreLogs(entries(4, 5)), g.StoreLogs(entries(100, 101))); err != nil {
-			t.Fatal(err)
-		}
-		if first, err := g.FirstIndex(); err != nil || first != 100 {
-			t.Errorf("the log begins at %d, %v", first, err)
-		}
-	})
-}

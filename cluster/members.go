@@ -35,8 +35,8 @@ type Membership interface {
 	// the remaining members must be running. A leader that is asked to remove itself transfers
 	// leadership and returns ErrNotLeader; the caller retries at the new leader.
 	Remove(ctx context.Context, id string, dead bool) error
-	// Transfer transfers leadership to the member id or, if id is empty, to the most up-to-date
-	// member.
+	// Transfer transfers leadership to the member id or, if id is empty, to any other voter. The
+	// target must have caught up with the log.
 	Transfer(ctx context.Context, id string) error
 }
 

@@ -11,6 +11,8 @@
 //	snapshots/  the last two Raft snapshots
 //	fsm.db      the state
 //
+// The Raft library runs behind package raftguard, which lists its known faults and guards against them.
+//
 // # Membership
 //
 // Raft's replicated configuration is the only authority on membership. It starts as the servers of
@@ -77,6 +79,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -90,6 +93,8 @@ var (
 	// ErrBusy means that the command timed out waiting for a slow gateway. It had no effect and can
 	// be retried.
 	ErrBusy = errors.New("the gateway that writes the volume does not answer")
+	// ErrRestart is the failure of a member that only has to be closed and opened again.
+	ErrRestart = raftguard.ErrStuck
 
 	errClosed = fmt.Errorf("%w: server is closing", ErrNotLeader)
 	errLost   = fmt.Errorf("%w any more", ErrNotLeader)
@@ -98,16 +103,16 @@ var (
 // Node is a running member. It is safe for concurrent use.
 type Node struct {
 	*files
-	config   Config
-	self     Server
-	began    time.Time
-	secret   string // see Credential
-	stream   *stream
-	raft     *raft.Raft
-	machine  *machine
-	shutdown func() raft.Future // raft.Shutdown, once
-	yield    func()             // Yield, once
-	close    func() error       // Close, once
+	config  Config
+	self    Server
+	began   time.Time
+	secret  string // see Credential
+	stream  *stream
+	guards  *raftguard.Guards
+	raft    *raft.Raft // guards.Raft
+	machine *machine
+	yield   func()       // Yield, once
+	close   func() error // Close, once
 
 	slots   chan struct{}         // semaphore of requests in flight
 	notify  chan bool             // Raft reports gaining or losing leadership
@@ -121,7 +126,6 @@ type Node struct {
 	addressBook addressBook
 
 	// For reads without a log entry; see confirm.go.
-	transport   *ackTransport
 	changes     atomic.Int32                  // commands and membership changes in flight
 	lastChange  atomic.Pointer[chan struct{}] // closed when the newest of the changes has completed
 	settledTerm atomic.Uint64                 // a Raft term in which a barrier of this member has succeeded
@@ -153,7 +157,7 @@ func (n *Node) Leader() (Server, bool) {
 }
 
 // Failed delivers the error that stopped this member. The member no longer participates in the
-// cluster; the caller should close it and exit.
+// cluster; the caller should close it, and exit unless the error is [ErrRestart].
 func (n *Node) Failed() <-chan error { return n.failed }
 
 // Apply replicates and applies a command. It returns the command's value, or the *fsm.Error that
@@ -227,7 +231,7 @@ func (n *Node) submit(ctx context.Context, request func() raft.Future) (raft.Fut
 	go func() {
 		defer func() { <-n.slots }()
 		future := request()
-		_ = future.Error() // blocks; the result can be read again
+		_ = n.guards.Wait(future) // the result can be read again
 		done <- future
 	}()
 	select {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 
@@ -79,24 +80,17 @@ func (n *Node) start() (err error) {
 		// Bounds a request that is lost in a partition. Raft scales it for large snapshots.
 		Timeout: 5 * n.config.Timeout,
 	})
-	n.transport = newAckTransport(transport)
 	n.machine = &machine{state: n.state, disk: n.disk}
-	disk := raftDisk{n.disk, n.snapshots}
-	begun := make(chan struct{})
-	go func() { // the goroutine exits if the disk fails; see raftDisk
-		defer close(begun)
-		n.raft, err = raft.NewRaft(conf, n.machine, disk, disk, n.snapshots, n.transport)
-	}()
-	<-begun
-	if n.raft == nil && err == nil {
-		err = n.disk.err()
-	}
+	n.guards, err = raftguard.Start(raftguard.Config{
+		Raft: conf, Machine: n.machine, Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,
+		Snapshots: n.snapshots, SnapshotDir: snapshotsPath(n.config),
+	})
 	if err != nil {
 		transport.Close()
 		n.files.Close()
 		return err
 	}
-	n.shutdown = sync.OnceValue(n.raft.Shutdown)
+	n.raft = n.guards.Raft
 	n.yield = sync.OnceFunc(n.yieldOnce)
 	n.close = sync.OnceValue(n.closeOnce)
 	n.raft.RegisterObserver(raft.NewObserver(n.leaders, false, func(o *raft.Observation) bool {
@@ -113,7 +107,7 @@ func (n *Node) start() (err error) {
 
 // drain waits for the requests in flight after new ones have been stopped. A healthy leader waits
 // for up to DiskTimeout. Any other member waits only briefly, because Raft completes some requests
-// only at shutdown, and never completes those that are then committed but not applied.
+// only at shutdown.
 func (n *Node) drain() {
 	drained := func() bool { return len(n.slots) == 0 }
 	n.await(n.config.DiskTimeout, func() bool { return drained() || n.raft.State() != raft.Leader || n.disk.err() != nil })
@@ -131,7 +125,7 @@ func (n *Node) await(limit time.Duration, done func() bool) {
 func (n *Node) leave() {
 	// Close the network first, because Raft waits for its outstanding RPCs.
 	n.stream.Close()
-	n.shutdown()
+	n.guards.Shutdown()
 }
 
 // yieldOnce implements Yield.
@@ -139,19 +133,21 @@ func (n *Node) yieldOnce() {
 	close(n.closing)
 	n.drain()
 	n.endTerm(errClosed)
-	if n.raft.State() == raft.Leader && len(n.raft.GetConfiguration().Configuration().Servers) > 1 {
-		// If the transfer fails, the others hold an election. Do not wait for the future: it never
-		// completes if another member becomes the leader first.
-		n.raft.LeadershipTransfer()
-		n.await(n.config.Timeout, func() bool { return n.raft.State() != raft.Leader })
+	others := n.successors("")
+	if n.raft.State() != raft.Leader || len(others) == 0 {
+		return
 	}
+	// If the transfer fails, the others hold an election.
+	ctx, cancel := context.WithTimeout(context.Background(), n.config.Timeout)
+	defer cancel()
+	within(2*n.config.Timeout, func() { _ = n.guards.Transfer(ctx, others) })
 }
 
 // closeOnce implements Close.
 func (n *Node) closeOnce() error {
 	n.Yield()
 	n.leave()
-	if !within(n.config.DiskTimeout, func() { _ = n.shutdown().Error() }) {
+	if !within(n.config.DiskTimeout, func() { _ = n.guards.Shutdown().Error() }) {
 		return fmt.Errorf("close cluster member %s: a disk write is hanging", n.config.ID)
 	}
 	close(n.stopped)

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -66,7 +68,8 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	return responses
 }
 
-// Restore implements raft.FSM. The snapshot comes from the leader.
+// Restore implements raft.FSM. The snapshot comes from the leader, and the log does not have its last
+// entry. It must include every command that this member knows to be committed.
 func (m *machine) Restore(r io.ReadCloser) error {
 	// An open view blocks replacing the state, and Raft would not persist the pending capture until
 	// the restore is done.
@@ -75,14 +78,17 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	}
 	last, err := m.lastCommitted()
 	if err == nil {
-		err = m.state.Restore(r, func(theirs *fsm.State) error { return m.accept(theirs, last) })
+		err = m.state.Restore(r, func(theirs *fsm.State) error {
+			if !theirs.Includes(last) {
+				return raftguard.Conflict{Entry: last.Index}
+			}
+			return nil
+		})
 	}
-	switch {
-	case errors.Is(err, errOlder):
-		return errors.Join(err, discard(r))
-	case errors.Is(err, errForgotten):
-		return errors.Join(discard(r), m.disk.end(forgotten(last.Index)))
-	case err != nil:
+	if errors.As(err, new(raftguard.Conflict)) {
+		return err // raftguard stops the member once it has removed the snapshot
+	}
+	if err != nil {
 		m.disk.fail(err)
 		return err
 	}
@@ -90,30 +96,6 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	m.reached = m.state.Applied()
 	m.disk.commits(m.reached)
 	return nil
-}
-
-var (
-	errOlder     = errors.New("the snapshot is older than the state") // the leader eventually takes a newer one
-	errForgotten = errors.New("the snapshot lacks acknowledged commands")
-)
-
-// accept rejects a snapshot that does not include last, the last acknowledged command.
-func (m *machine) accept(theirs *fsm.State, last fsm.LogEntry) error {
-	if theirs.Includes(last) {
-		return nil
-	}
-	older := false
-	if newest := theirs.Last(); newest.Index < last.Index {
-		var l raft.Log
-		older = m.disk.GetLog(newest.Index, &l) == nil && l.Term == newest.Term
-		if !older {
-			_ = m.state.View(func(s *fsm.State) error { older = s.Includes(newest); return nil })
-		}
-	}
-	if older {
-		return errOlder
-	}
-	return errForgotten
 }
 
 // lastCommitted returns the last command known to be committed, without its data. It may not have

@@ -176,32 +176,6 @@ func TestRestoreUnderOpenSnapshot(t *testing.T) {
 	})
 }
 
-// An older snapshot of the same history is rejected without stopping the member.
-func TestOlderSnapshotIsRefused(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		m := newMachine(t)
-		do := func(index, term uint64, c fsm.Command) {
-			m.Apply(&raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: fsm.Encode(c)})
-		}
-		do(1, 1, fsm.Upgrade{Format: fsm.Format})
-		do(2, 1, register(1, "one"))
-		s, err := m.Snapshot()
-		if err != nil {
-			t.Fatal(err)
-		}
-		old := persisted(t, s)
-		do(3, 2, register(1, "two"))
-		m.disk, _ = newLog(t)
-		given := openSnapshot{io.NopCloser(bytes.NewReader(old)), filepath.Join(t.TempDir(), "snapshot")}
-		if err := m.Restore(given); !errors.Is(err, errOlder) {
-			t.Errorf("an older snapshot: %v", err)
-		}
-		if err := m.disk.err(); err != nil || m.state.Applied() != 3 {
-			t.Errorf("the state is at entry %d, the disk broken by %v", m.state.Applied(), err)
-		}
-	})
-}
-
 func TestFailedRestoreBreaks(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		m := newMachine(t)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
 // term is one period of this member's leadership.
@@ -40,10 +42,13 @@ func (n *Node) lead(ctx context.Context, t *term, fn func(context.Context)) {
 	leading, cancel := context.WithCancelCause(t)
 	defer cancel(nil)
 	defer context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })()
-	// The barrier fails only when the term is over, or about to be.
-	if n.barrier(leading) == nil {
-		fn(leading)
+	// A transfer makes the barrier fail, and the term continues if that transfer fails too.
+	for n.barrier(leading) != nil {
+		if sleep.For(leading, n.config.Timeout/10) != nil {
+			return
+		}
 	}
+	fn(leading)
 }
 
 // QuietBeforeTerm returns how long the previous leader is known to have led after its last command. It

@@ -18,7 +18,7 @@ func TestCommittedEntriesAreKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		g.commits(6)
-		if err := errors.Join(g.DeleteRange(1, 4), g.DeleteRange(8, 9), g.StoreLogs(entries(8, 8))); err != nil {
+		if err := errors.Join(raftDisk{g}.Compact(1, 4), g.DeleteRange(8, 9), g.StoreLogs(entries(8, 8))); err != nil {
 			t.Fatal(err)
 		}
 		if err := g.DeleteRange(6, 8); err == nil || !strings.Contains(err.Error(), "lost acknowledged changes") {
