@@ -54,6 +54,7 @@ type Server struct {
 	machine  *Node                                // nil unless the server is part of one
 	joinOnly bool                                 // never create a cluster, even without Join
 	joined   func()                               // optional; called when the server is a member
+	failures <-chan error                         // treated like those of the member, for fault injection in tests
 
 	gatewaySocket string // where the process's gateway serves NBD; empty if it has none
 
@@ -171,8 +172,24 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 	return config
 }
 
-// serve serves until ctx ends or the member fails, and closes everything.
+// serve serves until ctx ends or the member fails, and closes everything. If a restart ends the member's
+// failure, serve opens the server again by itself, so that it needs no supervisor and the process's other
+// roles continue.
 func (s *Server) serve(ctx context.Context) error {
+	for {
+		err := s.serveOnce(ctx)
+		if !errors.Is(err, cluster.ErrRestart) || ctx.Err() != nil {
+			return err
+		}
+		s.log.Warn("restarting the server", "err", err)
+		if err := s.open(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// serveOnce is serve without the restarts.
+func (s *Server) serveOnce(ctx context.Context) error {
 	metrics := newRegistry(roleRegistry("server", s.Version, serverFigures(s.node, s.coordinator)), s.Identity)
 	metrics.MustRegister(findingFigures(s.metadata.watcher))
 	s.admin.serveMetrics(metrics)
@@ -232,6 +249,8 @@ func (s *Server) serve(ctx context.Context) error {
 	g.Go(func() error {
 		select {
 		case err := <-s.node.Failed():
+			return err
+		case err := <-s.failures:
 			return err
 		case <-ctx.Done():
 			return nil
