@@ -104,12 +104,12 @@ type dialResult struct {
 	err error
 }
 
-// call connects to a member and performs the handshake. It tries the first address, and all others
-// in parallel if that fails or is slow. If the member rejects the connection, call returns both its
-// reply and an error.
-func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Conn, reply, error) {
+// call connects to the member that g addresses, and performs the handshake. It tries the first address,
+// and all others in parallel if that fails or is slow. If the member rejects the connection, call returns
+// both its reply and an error.
+func (n *Node) call(ctx context.Context, g greeting, addresses ...string) (net.Conn, reply, error) {
 	if len(addresses) == 0 {
-		return nil, reply{}, fmt.Errorf("no address is known for server %s", id)
+		return nil, reply{}, fmt.Errorf("no address is known for server %s", g.To)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	answers := make(chan dialResult, len(addresses))
@@ -126,7 +126,7 @@ func (n *Node) call(ctx context.Context, id string, addresses ...string) (net.Co
 	try := func(addresses []string) {
 		for _, at := range addresses {
 			calls.Go(func() {
-				conn, r, err := n.dialMember(ctx, id, at)
+				conn, r, err := n.dialMember(ctx, g, at)
 				answers <- dialResult{conn, r, err}
 			})
 		}

@@ -62,7 +62,11 @@ func TestDifferentStateEndsMember(t *testing.T) {
 		c.has(1, "one")
 		c.settled()
 		for _, n := range c.node[1:] {
-			c.until("both to be agreed", func() bool { _, ok := n.agreed(n.state.Taken().Index); return ok })
+			c.until("both to be agreed", func() bool {
+				seats := n.raftMembers()
+				_, ok := n.compareDigests(n.poll(t.Context(), seats, time.Second, 0)).agreed(seats)
+				return ok
+			})
 			if err := n.disk.err(); err != nil {
 				t.Error(errors.New("a member like the others gave up: " + err.Error()))
 			}

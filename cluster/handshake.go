@@ -39,6 +39,7 @@ type greeting struct {
 	Address   string // the dialer's Raft address; empty from older versions
 	Revived   uint64 // see fsm.State.Revived
 	Ends      string // the error that stopped the dialer, if any
+	Recent    span   `json:",omitzero"` // the entries whose checksum the dialer requests
 }
 
 // reply is the response to a greeting.
@@ -59,6 +60,8 @@ type reply struct {
 
 	SecretHash string `json:",omitempty"` // see Node.Credential
 	Copy       bool   `json:",omitempty"` // the dialer is rejected as the copy of a running member
+
+	Recent checksum `json:",omitzero"` // of the requested entries, as far as the member remembers them
 }
 
 // Health is a member's self-reported status.
@@ -99,7 +102,7 @@ func (d handshakeLayer) Dial(id raft.ServerAddress, timeout time.Duration) (net.
 	if !ok {
 		return nil, fmt.Errorf("server %s is not a member", id)
 	}
-	conn, _, err := d.node.call(ctx, string(id), d.node.candidates(s)...)
+	conn, _, err := d.node.call(ctx, d.node.hello(string(id)), d.node.candidates(s)...)
 	return conn, err
 }
 
@@ -131,15 +134,16 @@ func (c *caller) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// dialMember connects to the member id at address and performs the handshake. If the member rejects the
-// connection, greet returns both its reply and an error.
-func (n *Node) dialMember(ctx context.Context, id, address string) (_ net.Conn, r reply, err error) {
+// dialMember connects to the member that g addresses, and performs the handshake. If the member rejects
+// the connection, dialMember returns both its reply and an error.
+func (n *Node) dialMember(ctx context.Context, g greeting, address string) (_ net.Conn, r reply, err error) {
+	id := g.To
 	conn, err := n.stream.connect(ctx, address)
 	if err != nil {
 		return nil, r, fmt.Errorf("server %s: %w", id, err)
 	}
 	hangUp := context.AfterFunc(ctx, func() { conn.Close() })
-	err = send(conn, n.hello(id))
+	err = send(conn, g)
 	if err == nil {
 		err = receive(conn, &r)
 	}
@@ -168,6 +172,7 @@ func (n *Node) dialMember(ctx context.Context, id, address string) (_ net.Conn, 
 func (n *Node) hello(to string) greeting {
 	return greeting{
 		Protocol: protocol, Cluster: n.Cluster(), ID: n.self.ID, Directory: n.directory, To: to, Address: n.self.Raft, Revived: n.revived(),
+		Recent: n.machine.recent.known(),
 	}
 }
 
@@ -274,11 +279,16 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 			return r
 		}
 		n.learn(g.ID, g.Address)
+		r.Recent = n.machine.recent.checksum(g.Recent)
 		return r
 	}
 	// The dialer was not a member when it connected. If a newer entry commits, then the
-	// configuration without it is committed too.
-	r.Expelled = n.raft.State() == raft.Leader && n.barrier(ctx) == nil
+	// configuration without it is committed too. The barrier may run in a later term, for which this
+	// member has received a newer configuration, so check the dialer again.
+	if n.raft.State() == raft.Leader && n.barrier(ctx) == nil {
+		_, member = n.raftMember(g.ID)
+		r.Expelled = !member || n.directoryMismatch(g.ID, g.Directory)
+	}
 	return r
 }
 

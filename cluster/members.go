@@ -112,6 +112,7 @@ func (n *Node) directoryMismatch(id string, directory uuid.UUID) bool {
 func (n *Node) Members(ctx context.Context) []Member {
 	seats := n.raftMembers()
 	replies := n.poll(ctx, seats, 2*n.config.Timeout, 0)
+	differences := n.differences(ctx, seats, replies)
 	_, leader := n.raft.LeaderWithID()
 	var members []Member
 	for _, s := range seats {
@@ -120,10 +121,7 @@ func (n *Node) Members(ctx context.Context) []Member {
 			ends, _ := n.lastEnds.Load(m.ID)
 			m.Fault, _ = ends.(string)
 		} else {
-			m.Health = &r.Health
-			if mine, its := n.state.Taken(), r.Health.Digest; its != mine && its.Index == mine.Index {
-				m.Fault = "its state differs from that of server " + n.self.ID
-			}
+			m.Health, m.Fault = &r.Health, differences[s.ID]
 		}
 		members = append(members, m)
 	}
@@ -169,7 +167,7 @@ func (n *Node) probeAt(ctx context.Context, id string, addresses ...string) (rep
 	if id == n.self.ID {
 		return n.baseReply(), nil
 	}
-	conn, r, err := n.call(ctx, id, addresses...)
+	conn, r, err := n.call(ctx, n.hello(id), addresses...)
 	if err == nil {
 		conn.Close()
 	}

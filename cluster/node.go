@@ -51,8 +51,8 @@
 //     disk, would keep it leader indefinitely.
 //   - A corrupt log entry stops the member in the same way, before the entry is applied or
 //     replicated (see mark.go).
-//   - All members have the same state after the same entry. They compare digests, and one that
-//     differs from the majority stops permanently (compare.go).
+//   - All members have the same state after the same entry. They compare their recent commands and
+//     digests of their states, and one that differs from the majority stops permanently (compare.go).
 //   - A committed entry is never revoked. If the other members have lost one, a member that has it
 //     does not follow them. It stops permanently and preserves its directory.
 //

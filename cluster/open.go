@@ -36,7 +36,7 @@ func Open(config Config) (n *Node, err error) {
 	files, err := openFiles(config)
 	if err == nil {
 		if cause, none := files.disk.Get(keyEnded); none == nil {
-			err = errors.Join(errors.New(string(cause)), files.Close())
+			err = errors.Join(storedError(string(cause)), files.Close())
 		}
 	}
 	if err != nil {

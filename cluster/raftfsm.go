@@ -22,6 +22,7 @@ type machine struct {
 	disk    *guard   // failed when the state file fails
 	reached uint64   // index of the last entry seen
 	capture *capture // the latest, or nil
+	recent  recentCommands
 
 	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
 }
@@ -40,6 +41,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		return responses
 	}
 	m.disk.commits(logs[len(logs)-1].Index)
+	m.recent.add(logs)
 	var entries []fsm.LogEntry
 	for _, l := range logs {
 		m.reached = l.Index
@@ -93,6 +95,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		return err
 	}
 	m.changed.Store(new(time.Now()))
+	m.recent.forget()
 	m.reached = m.state.Applied()
 	m.disk.commits(m.reached)
 	return nil

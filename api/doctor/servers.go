@@ -61,8 +61,8 @@ func checkFollower(e *examination, s client.Server, n client.Node) {
 		}
 		e.add(Finding{
 			Key: k, Severity: Problem, Title: "the state of " + serverKey(s) + " differs", What: serverName(s) + ": " + s.Fault,
-			Why:     "At least one of them is wrong, and too few servers are reachable to determine which.",
-			Actions: append(do, wait("the server that differs from the majority then exits", "")),
+			Why:     "At least one server is wrong. A server exits once a majority of all servers agrees on another state than its own, also if it is the leader.",
+			Actions: append(do, wait("the server that differs from the majority exits, and its error says how to continue", "")),
 		})
 	case !s.Healthy || s.Role != client.ServerJoining && s.Behind > maxBehind:
 		at := e.atServer(s)
