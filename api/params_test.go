@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 	"pgregory.net/rapid"
 )
 
@@ -107,7 +108,7 @@ func TestFirstErrorCounts(t *testing.T) {
 // Values that the client escapes reach the server unchanged.
 func TestValuesRoundTrip(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		values := rapid.MapOfN(rapid.StringMatching(`[A-Za-z%&=+ ]{1,5}`), rapid.String(), 0, 5).Draw(t, "values")
 		var query []string
 		for name, value := range values {

@@ -12,10 +12,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/integration/mutants"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 1, "first seed of TestFlipsWithOutages")
+	firstSeed = testseed.Flag("seed", "first seed of TestFlipsWithOutages")
 	seeds     = flag.Uint64("seeds", 2, "number of seeds of TestFlipsWithOutages")
 )
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // writeTo returns a write of one block to a chunk.
@@ -163,7 +163,7 @@ func TestRecordIsRestoredThroughThePrimary(t *testing.T) {
 // The writes never pause, so virtual time would not pass.
 func TestRestoreBesideWrites(t *testing.T) {
 	t.Parallel()
-	cell, rng := filledCell(t, 3), rand.New(rand.NewPCG(1, 2))
+	cell, rng := filledCell(t, 3), testseed.Rand(t, 0)
 	cell.loseRecords(1, 0)
 	cell.loseRecords(2, 0)
 	cell.configure(cell.config(0, 2, 1))

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 )
 
 var churns = flag.Int("churns", 1, "random stories of members that come, go and die")
@@ -17,11 +16,8 @@ var churns = flag.Int("churns", 1, "random stories of members that come, go and 
 // and the cluster recovers.
 func TestChurn(t *testing.T) {
 	t.Parallel()
-	for range *churns {
-		seed := *seed
-		if seed == 0 {
-			seed = uint64(time.Now().UnixNano())
-		}
+	for i := range uint64(*churns) {
+		seed := *seed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { churn(t, rand.New(rand.NewPCG(seed, 0)), 12) })
 		})

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -13,9 +12,10 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
-var seed = flag.Uint64("cluster.seed", 0, "of the random schedule; 0: a new one")
+var seed = testseed.Flag("cluster.seed", "of the random schedule")
 
 // access is a write to a register, or a read of it.
 type access struct {
@@ -67,9 +67,6 @@ func (h *history) add(o porcupine.Operation) {
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
 	const clients, keys, rounds = 6, 3, 6
-	if *seed == 0 {
-		*seed = rand.Uint64()
-	}
 	t.Logf("-cluster.seed=%d", *seed)
 	random := rand.New(rand.NewPCG(*seed, 0))
 

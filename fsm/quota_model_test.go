@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 	"pgregory.net/rapid"
 )
 
@@ -11,7 +12,7 @@ import (
 // checkQuotas); this one favors the commands that change sizes.
 func TestQuotasHold(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(rt *rapid.T) {
+	testseed.Check(t, func(rt *rapid.T) {
 		play(t, rt, 40, func(p *player) {
 			if !p.upgraded {
 				p.apply(Upgrade{Format: Format})

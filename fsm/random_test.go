@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -14,16 +13,14 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 	"pgregory.net/rapid"
 )
 
-var seedFlag = flag.Uint64("seed", 0, "of the random logs; 0 for a new one each time")
+var seedFlag = testseed.Flag("seed", "of the random logs")
 
 func testSeed(t *testing.T) uint64 {
 	seed := *seedFlag
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	t.Logf("-seed %d", seed)
 	return seed
 }
@@ -743,7 +740,7 @@ func (p *player) compareTasks(s *State) {
 // jobs have modified.
 func TestModel(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(rt *rapid.T) { play(t, rt, 120, (*player).step) })
+	testseed.Check(t, func(rt *rapid.T) { play(t, rt, 120, (*player).step) })
 }
 
 // play runs a new player for up to the given number of random steps.

@@ -7,12 +7,14 @@ import (
 
 	"github.com/google/uuid"
 	"pgregory.net/rapid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // A reservation stays exclusive under any interleaving of disks, gateways and competing clients.
 func TestReservations(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(rt *rapid.T) {
+	testseed.Check(t, func(rt *rapid.T) {
 		play(t, rt, 50, func(p *player) {
 			if !p.upgraded {
 				p.apply(Upgrade{Format: Format})

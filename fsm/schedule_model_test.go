@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/internal/testseed"
 	"pgregory.net/rapid"
 )
 
@@ -14,7 +15,7 @@ import (
 // snapshots.
 func TestSchedules(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(rt *rapid.T) {
+	testseed.Check(t, func(rt *rapid.T) {
 		play(t, rt, 50, func(p *player) {
 			if !p.upgraded {
 				p.apply(Upgrade{Format: Format})

@@ -22,6 +22,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // TestKubelet makes the calls of the sidecars and the kubelet for the life cycle
@@ -125,9 +126,7 @@ type driver struct {
 
 func newKubelet(t *testing.T) *kubelet {
 	t.Helper()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	k := &kubelet{t: t, dir: t.TempDir(), random: rand.New(rand.NewPCG(seed, 0))}
+	k := &kubelet{t: t, dir: t.TempDir(), random: testseed.Rand(t, 0)}
 	beginAllSmall(t, k.dir)
 	var err error
 	if k.cluster, err = Start(context.Background(), binary, k.dir); err != nil { // t.Context ends before disks are detached

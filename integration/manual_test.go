@@ -141,7 +141,7 @@ func newPretended(t *testing.T) *pretended {
 	t.Helper()
 	p := &pretended{dir: t.TempDir()}
 	for p.network == "" {
-		network := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
+		network := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255)) // own seed: concurrent runs need different networks
 		l, err := net.Listen("tcp", network+"1:5555")
 		if err == nil {
 			p.network = network

@@ -15,13 +15,14 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // After any sequence of writes, backups, deletions and prunes, every remaining backup restores
 // correctly and the repository holds no unreferenced object.
 func TestHistories(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(rt *rapid.T) {
+	testseed.Check(t, func(rt *rapid.T) {
 		at := new(placetest.Memory)
 		r := open(t, at, nil)
 		volumes := []*volume{newVolume("db", 2), newVolume("log", 1)}
@@ -115,7 +116,7 @@ func TestOnlyChangesAreReadAndSent(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r, v, random := open(t, new(placetest.Memory), nil), newVolume("db", 1), rand.New(rand.NewPCG(1, 2))
+			r, v, random := open(t, new(placetest.Memory), nil), newVolume("db", 1), testseed.Rand(t, 0)
 			v.write(0, blocks)
 			first := create(t, r, v)
 			if read := v.read.Load(); read != blocks*blockSize {

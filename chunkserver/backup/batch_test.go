@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,13 +13,14 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // manyVolumes fills a repository with four rounds of backups. In each round, a few volumes form new groups
 // of three, and some backups of those are missing.
 func manyVolumes(t *testing.T, r *Repository, n int) {
 	t.Helper()
-	random := rand.New(rand.NewPCG(1, 2))
+	random := testseed.Rand(t, 0)
 	var volumes []*volume
 	for i := range n {
 		volumes = append(volumes, newVolume(fmt.Sprint("v", i), 1))

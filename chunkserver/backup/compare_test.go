@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 const day = 24 * time.Hour
@@ -62,7 +62,7 @@ func (n nightly) backUp(omit int, w *Work) Backup {
 // The shares of successive backups cover a volume within the period, at any intervals, also while it grows.
 func TestSharesCoverTheVolume(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		first := Backup{ID: rapid.StringN(1, 8, 32).Draw(t, "id"), Time: time.Unix(rapid.Int64Range(1e9, 2e9).Draw(t, "time"), 0)}
 		first.Size = rapid.Uint64Range(1, 4000).Draw(t, "sectors") * 512
 		seen, b := make([]int, (first.Size+blockSize-1)/blockSize), first
@@ -182,7 +182,7 @@ func TestFull(t *testing.T) {
 func TestCorrectIncrementsRaiseNoDoubt(t *testing.T) {
 	t.Parallel()
 	const period = 6
-	n, random := newNightly(t), rand.New(rand.NewPCG(1, 2))
+	n, random := newNightly(t), testseed.Rand(t, 0)
 	n.write(0, 2*pieceBlocks)
 	n.backUp(-1, new(Work))
 	n.read.Store(0)

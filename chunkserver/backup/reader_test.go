@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -12,12 +11,13 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // Unaligned reads across holes, packed pieces and regions return the snapshot's content.
 func TestReader(t *testing.T) {
 	t.Parallel()
-	r, v, random := open(t, new(placetest.Memory), nil), newVolume("db", 3), rand.New(rand.NewPCG(1, 2))
+	r, v, random := open(t, new(placetest.Memory), nil), newVolume("db", 3), testseed.Rand(t, 0)
 	const first, blocks = regionBlocks - 100, 200
 	v.write(first+10, blocks-20)
 	var b Backup

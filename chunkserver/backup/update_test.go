@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -17,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // follower implements UpdateTarget in memory.
@@ -68,7 +68,7 @@ func (f *follower) Diverged(context.Context, int64, int64) (ranges []Range, err 
 // the backup. An undisturbed one writes exactly the blocks that changed.
 func TestUpdate(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
+	random := testseed.Rand(t, 0)
 	r, v := open(t, new(placetest.Memory), nil), newVolume("db", 2)
 	to := newFollower(v.size)
 	number := func(most int) int { return random.IntN(most + 1) }

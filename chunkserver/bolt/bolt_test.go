@@ -15,6 +15,7 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var options = &bbolt.Options{NoFreelistSync: true, NoSync: true, Timeout: time.Second}
@@ -66,7 +67,7 @@ func use(path string, rng *rand.Rand) error {
 func TestDamageIsAnError(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
-	rng := rand.New(rand.NewPCG(1, 2))
+	rng := testseed.Rand(t, 0)
 	for range 5 {
 		if err := use(path, rng); err != nil {
 			t.Fatalf("a whole file: %v", err)
@@ -77,7 +78,7 @@ func TestDamageIsAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	found := 0
-	for seed := range uint64(300) {
+	for seed := range testseed.Range(t, 300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		b := append([]byte(nil), whole...)
 		switch at := rng.IntN(len(b)); rng.IntN(4) {
@@ -129,7 +130,7 @@ func TestTry(t *testing.T) {
 func TestFault(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
-	if err := use(path, rand.New(rand.NewPCG(1, 2))); err != nil {
+	if err := use(path, testseed.Rand(t, 0)); err != nil {
 		t.Fatal(err)
 	}
 	db, err := Open(path, 0o600, options)

@@ -3,7 +3,6 @@ package bolt
 import (
 	"encoding/binary"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -11,6 +10,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func must(t *testing.T, err error) {
@@ -40,7 +40,7 @@ func guardAll(tx *bbolt.Tx) error {
 // A Guard accepts all pages that bbolt writes, as its trees grow, merge and shrink.
 func TestGuardAcceptsIntactFiles(t *testing.T) {
 	t.Parallel()
-	db, rng := openStored(t, filepath.Join(t.TempDir(), "file")), rand.New(rand.NewPCG(1, 2))
+	db, rng := openStored(t, filepath.Join(t.TempDir(), "file")), testseed.Rand(t, 0)
 	defer db.Close()
 	must(t, db.Update(guardAll))
 	for range 40 {
@@ -68,7 +68,7 @@ func TestGuardFindsCorruption(t *testing.T) {
 	} {
 		path := filepath.Join(t.TempDir(), "file")
 		db := openStored(t, path)
-		must(t, fill(db.DB, rand.New(rand.NewPCG(1, 2))))
+		must(t, fill(db.DB, testseed.Rand(t, 0)))
 		var id uint64
 		must(t, db.View(func(tx *bbolt.Tx) error {
 			id = uint64(tx.Bucket([]byte("large")).RootPage())

@@ -7,6 +7,8 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // randomBlocks has some blocks of a chunk, or all of some parts.
@@ -23,7 +25,7 @@ func randomBlocks(rng *rand.Rand) (blocks BlockSet) {
 // A Diff's byte ranges match the added blocks for any layout, also after encoding and joining.
 func TestDiffOfBytes(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	seed := testseed.Seed()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for _, l := range []Layout{{}, {Unit: 64 << 10, Count: 1}, {Unit: 64 << 10, Count: 3}, {Unit: BlockSize, Count: 2}, {Unit: Size, Count: 4}} {
 		const chunks = 24

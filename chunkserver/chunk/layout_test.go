@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func anyLayout(t *rapid.T) Layout {
@@ -19,7 +21,7 @@ func anyLayout(t *rapid.T) Layout {
 
 // A layout maps distinct volume offsets to distinct locations, all within the volume's chunks.
 func TestLayoutIsOneToOne(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		l := anyLayout(t)
 		if err := l.Validate(); err != nil {
 			t.Fatal(err)

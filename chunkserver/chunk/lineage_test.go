@@ -5,6 +5,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestLineage(t *testing.T) {
@@ -44,7 +46,7 @@ func seqs(l Lineage, limit Seq) map[Seq]bool {
 // Random snapshots and rollbacks are checked against plain sets of sequence numbers.
 func TestLineageAgainstSets(t *testing.T) {
 	const limit = 60
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		type snapshot struct {
 			lineage Lineage
 			sees    map[Seq]bool

@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var compareViews = cmp.Comparer(func(a, b *View) bool {
@@ -76,7 +78,7 @@ func anyOp(t *rapid.T) Op {
 func encode(o *Op) []byte { return append(o.AppendHeader(nil), o.Data...) }
 
 func TestOpRoundTrip(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		o := anyOp(t)
 		if err := o.Validate(); err != nil {
 			t.Fatal(err)

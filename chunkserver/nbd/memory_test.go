@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // shelf is an Exports of memory devices. It checks what the package promises
@@ -81,15 +82,15 @@ func (s *shelf) Open(_ context.Context, name string) (Device, error) {
 type prompt struct{ *handle }
 
 func (p prompt) StartRead(ctx context.Context, off, n int64, done func([]byte, error)) bool {
-	return p.start(func() { done(p.Read(ctx, off, n)) })
+	return p.start(off, n, func() { done(p.Read(ctx, off, n)) })
 }
 
 func (p prompt) StartWrite(ctx context.Context, data []byte, off int64, done func(error)) bool {
-	return p.start(func() { done(p.WriteAt(ctx, data, off)) })
+	return p.start(off, int64(len(data)), func() { done(p.WriteAt(ctx, data, off)) })
 }
 
-func (p prompt) start(work func()) bool {
-	if rand.IntN(4) == 0 {
+func (p prompt) start(off, n int64, work func()) bool {
+	if rand.NewPCG(testseed.Seed()+uint64(n), uint64(off)).Uint64()%4 == 0 {
 		return false
 	}
 	go func() {

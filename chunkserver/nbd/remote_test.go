@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // reach opens an export until the test ends.
@@ -42,7 +43,7 @@ func reach(t *testing.T, c Client, export string) *Remote {
 func exercise(t *testing.T, r *Remote, content []byte) []byte {
 	t.Helper()
 	content = bytes.Clone(content)
-	random := rand.New(rand.NewPCG(1, 2))
+	random := testseed.Rand(t, 0)
 	const part = 64 << 10
 	var group errgroup.Group
 	for at := 0; at+part <= len(content); at += part {

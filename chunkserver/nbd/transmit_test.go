@@ -14,6 +14,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // bothReplies runs a test with simple and with structured replies.
@@ -307,7 +309,7 @@ func TestSequencesMatchModel(t *testing.T) {
 	t.Parallel()
 	bothReplies(t, func(t *testing.T, structured bool) {
 		const size = 3*memoryBlock + 5
-		rapid.Check(t, func(rt *rapid.T) {
+		testseed.Check(t, func(rt *rapid.T) {
 			disk := newMemory(size)
 			address, stop := serve(t, &Server{Exports: newShelf(t, map[string]*memory{"disk": disk})})
 			defer stop()

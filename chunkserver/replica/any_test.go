@@ -6,13 +6,14 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // TestAnyEvents: whatever events and messages come, in whatever order, a core
 // keeps its word and doesn't fall over.
 func TestAnyEvents(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		c := New(1, 1, history(2, 1, 1, 2))
 		w := witness{last: 3, commit: 2, waiting: make(map[Ticket]bool)}
 		w.see(t, c.Step(Configure{anyConfig(t, 5)}), c)

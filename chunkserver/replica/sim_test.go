@@ -10,10 +10,11 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 1, "first seed of the simulator")
+	firstSeed = testseed.Flag("seed", "first seed of the simulator")
 	seeds     = flag.Uint64("seeds", 2000, "number of schedules to simulate; at most 50 with -short")
 )
 

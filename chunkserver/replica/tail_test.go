@@ -6,12 +6,13 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // TestTailModel compares a tail with a slice of all that was ever pushed.
 func TestTailModel(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		op := rapid.Custom(func(t *rapid.T) chunk.Op {
 			return chunk.Op{
 				Kind: rapid.SampledFrom([]chunk.OpKind{chunk.OpWrite, chunk.OpZero, chunk.OpPurge, chunk.OpFlatten, chunk.OpFence}).Draw(t, "kind"),

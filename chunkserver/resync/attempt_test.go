@@ -11,10 +11,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 1, "the first seed of TestAttempt")
+	firstSeed = testseed.Flag("seed", "the first seed of TestAttempt")
 	seeds     = flag.Uint64("seeds", 200, "how many it tries")
 )
 

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // history is a volume of one chunk, with all that was written to it.
@@ -75,7 +76,7 @@ func (h *history) sources(view chunk.Lineage) map[int]chunk.Seq {
 func TestShares(t *testing.T) {
 	t.Parallel()
 	alone := uint64(0)
-	for seed := range uint64(3000) {
+	for seed := range testseed.Range(t, 3000) {
 		h := &history{rng: rand.New(rand.NewPCG(seed, 0)), seq: 1, head: chunk.NewLineage(), layers: make(map[chunk.Seq]*Layer)}
 		for range 5 + h.rng.IntN(40) {
 			h.step()

@@ -123,7 +123,7 @@ func (h *agedHistory) flattenedClone(id chunk.VolumeID, parent stampedView) stam
 // with uncommitted entries on both sides of the last checkpoint, and with every kind of operation in
 // the journal.
 func newAgedHistory() *agedHistory {
-	h := &agedHistory{rng: rand.New(rand.NewPCG(42, 1))}
+	h := &agedHistory{rng: rand.New(rand.NewPCG(42, 1))} // own seed: it has written the directories in testdata
 	head := stampedView{chunk.NewView(1, chunk.NewLineage(), nil), make(map[position]uint64)}
 	bulk := stampedView{chunk.NewView(bulkVolume, chunk.NewLineage(), nil), make(map[position]uint64)}
 	for index := range uint32(bulkChunks) {

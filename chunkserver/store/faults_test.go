@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // After an I/O error nothing is acknowledged, every call returns the cause, and acknowledged writes
@@ -70,7 +71,7 @@ func TestFailureIsFinal(t *testing.T) {
 func TestKilledInCheckpoint(t *testing.T) {
 	t.Parallel()
 	for n := range 6 {
-		for seed := range uint64(4) {
+		for seed := range testseed.Range(t, 4) {
 			d := vfstest.NewDisk()
 			opts := onDisk(d)
 			opts.SegmentBytes = 32 << 10

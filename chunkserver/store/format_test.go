@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestForeignDirectoryIsRefused(t *testing.T) {
@@ -140,7 +141,7 @@ func TestBind(t *testing.T) {
 // created.
 func TestCreateSurvivesLossOfPower(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(60) {
+	for seed := range testseed.Range(t, 60) {
 		d := vfstest.NewDisk()
 		d.CutAfter(1 + int(seed%30))
 		id := ""
@@ -198,7 +199,7 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 	content = content[:used]
 	must(t, os.Truncate(filepath.Join(whole, indexDBFile), int64(used))) // bbolt lets it grow to 16 MiB
 	found := 0
-	for seed := range uint64(50) {
+	for seed := range testseed.Range(t, 50) {
 		rng := newRand(seed)
 		dir := filepath.Join(quickDir(t), "damaged")
 		must(t, os.CopyFS(dir, os.DirFS(whole)))

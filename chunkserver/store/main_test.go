@@ -102,9 +102,6 @@ func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 0)) }
 func seeded(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := *histSeed
-	if seed == 0 {
-		seed = rand.Uint64N(1 << 40)
-	}
 	t.Logf("seed %d", seed)
 	return newRand(seed)
 }

@@ -15,12 +15,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
 	histLength = flag.Int("length", 25, "steps of a random history")
 	histCount  = flag.Int("histories", 75, "number of random histories; at most 4 with -short")
-	histSeed   = flag.Uint64("seed", 0, "seed of the first history; 0 picks one at random")
+	histSeed   = testseed.Flag("seed", "seed of the first history")
 )
 
 // TestRandomHistories compares a store with a model that keeps every view as an array of blocks. It
@@ -30,9 +31,6 @@ var (
 func TestRandomHistories(t *testing.T) {
 	t.Parallel()
 	first := *histSeed
-	if first == 0 {
-		first = rand.Uint64N(1 << 40)
-	}
 	count := weight(*histCount, min(*histCount, 4))
 	t.Logf("seeds %d to %d", first, first+uint64(count)-1)
 	var (

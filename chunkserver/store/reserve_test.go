@@ -12,13 +12,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // Journaled records are applied on a disk that other programs have filled, even after a kill or a
 // power failure. The reserve is refilled when space returns.
 func TestReserve(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(8) {
+	for seed := range testseed.Range(t, 8) {
 		d := vfstest.NewDisk()
 		opts := onDisk(d)
 		opts.ReserveBytes = 32 << 20 * reserveShare

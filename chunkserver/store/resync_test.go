@@ -42,9 +42,6 @@ type member struct {
 func TestMembersAreBroughtTogether(t *testing.T) {
 	t.Parallel()
 	first := *histSeed
-	if first == 0 {
-		first = rand.Uint64N(1 << 40)
-	}
 	for seed := first; seed < first+uint64(weight(*pairCount, min(*pairCount, 2))) && !t.Failed(); seed++ {
 		p := &pair{
 			t: t, rng: newRand(seed),

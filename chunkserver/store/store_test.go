@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestReadsWhatWasWritten(t *testing.T) {
@@ -115,7 +116,7 @@ func TestReadsBesideWrites(t *testing.T) {
 	}
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
-	for seed := range uint64(2) {
+	for seed := range testseed.Range(t, 2) {
 		readers.Go(func() {
 			rng := newRand(seed)
 			var seen [slots]uint64

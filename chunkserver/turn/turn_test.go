@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // End runs a task once however often it was deferred, and also runs the tasks that it defers.
@@ -47,13 +47,14 @@ func TestNothingIsLeft(t *testing.T) {
 		tasks[i].Do = func() { taken[i].Store(given[i].Load()) }
 	}
 	var all sync.WaitGroup
-	for range 8 {
+	for stream := range uint64(8) {
+		rng := testseed.Rand(t, stream)
 		all.Go(func() {
 			for range 20000 {
-				i := rand.IntN(len(tasks))
+				i := rng.IntN(len(tasks))
 				given[i].Add(1)
 				Later(&tasks[i])
-				if rand.IntN(3) == 0 {
+				if rng.IntN(3) == 0 {
 					End()
 				}
 			}

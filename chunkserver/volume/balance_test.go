@@ -2,7 +2,6 @@ package volume
 
 import (
 	"bytes"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // Three drives each serve one read at a time, and are the primaries of a third of the reads.
@@ -39,7 +39,7 @@ func TestBalancer(t *testing.T) {
 			heads := []chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)}
 			for client := range test.depth {
 				clients.Go(func() {
-					random := rand.New(rand.NewPCG(1, uint64(client)))
+					random := testseed.Rand(t, uint64(client))
 					for range total / test.depth {
 						drive, cost := 0, test.local
 						if primary := random.IntN(3); primary != 0 && b.prefersPrimary("local", addresses[primary]) {

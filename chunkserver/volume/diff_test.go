@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // walk describes a whole volume by as many calls as it takes.
@@ -77,7 +78,7 @@ func TestWritesInvalidateCachedExtents(t *testing.T) {
 	const size = 64 * chunk.Size
 	c := newCluster(t, size, chunk.Layout{})
 	v := c.attach()
-	seed := rand.Uint64()
+	seed := testseed.Seed()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	var mu sync.Mutex               // answers of several chunkservers are made at once
 	stamps := make(map[uint64]byte) // by offset; guarded by mu

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // once injects a fault into the first operation only.
@@ -415,15 +415,13 @@ func TestCloseDoesNotReleaseWhatIsStuck(t *testing.T) {
 	c.eventually("the leader hears that it is not held", func() bool { return len(c.orphans) == 1 })
 }
 
-var seed = flag.Uint64("seed", 0, "of the faults in TestModel; 0 takes a random one")
-
 // Several writers, each the only one of its stretches of bytes, which share
 // blocks; primaries move, connections break, replies are lost, snapshots are
 // taken, leaders change. Each writer finds what it wrote last, at every step and at
 // the end, and every snapshot what it had when it was taken.
 func TestModel(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		layout := rapid.SampledFrom([]chunk.Layout{{}, {Unit: 8192, Count: 3}, {Unit: 1 << 20, Count: 2}}).Draw(t, "layout")
 		const from, length = chunk.Size - 200_000, 400_000
 		const writers = 4
@@ -440,10 +438,7 @@ func TestModel(t *testing.T) {
 
 func runModel(t *rapid.T, layout chunk.Layout, stretches [][][2]uint64) {
 	const size = 2 * chunk.Size
-	nemesis := *seed
-	if nemesis == 0 {
-		nemesis = rand.Uint64()
-	}
+	nemesis := rapid.Uint64().Draw(t, "seed of the faults")
 	c := newCluster(t, size, layout)
 	v := c.attach()
 	model := make([]byte, size)

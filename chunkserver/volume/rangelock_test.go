@@ -2,10 +2,11 @@ package volume
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // No two claims that overlap are ever held at once, every claim is granted in
@@ -20,7 +21,7 @@ func TestRangeLockExcludesOverlaps(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for w := 1; w <= workers; w++ {
-		rng := rand.New(rand.NewPCG(1, uint64(w)))
+		rng := testseed.Rand(t, uint64(w))
 		wg.Go(func() {
 			for range rounds {
 				first := rng.Uint64N(blocks)

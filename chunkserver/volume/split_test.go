@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func anyLayout(t *rapid.T) chunk.Layout {
@@ -25,7 +26,7 @@ func anyLayout(t *rapid.T) chunk.Layout {
 // are of the form that each kind of request needs.
 func TestSplitCoversEveryByteOnce(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		layout := anyLayout(t)
 		off := rapid.Uint64Range(0, 100*chunk.Size).Draw(t, "off")
 		end := off + rapid.Uint64Range(0, 5*chunk.MaxOp).Draw(t, "n")
@@ -60,7 +61,7 @@ func TestSplitCoversEveryByteOnce(t *testing.T) {
 // written, in no more pieces than its chunks and its two ends need.
 func TestSplitZeroJoinsWhatTouches(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		layout := anyLayout(t)
 		off := rapid.Uint64Range(0, 3*chunk.Size).Draw(t, "off")
 		end := off + rapid.Uint64Range(0, 3*chunk.Size).Draw(t, "n")
@@ -144,7 +145,7 @@ func TestEachStopsAtAnError(t *testing.T) {
 // A drive writes a piece once only if it consists of aligned parts.
 func TestSplitChangeSeparatesParts(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		const unit = chunk.PartSize / 4
 		off := rapid.Uint64Range(0, 2*chunk.Size/unit).Draw(t, "off")*unit + rapid.SampledFrom([]uint64{0, 512, 4096}).Draw(t, "skew")
 		end := off + rapid.Uint64Range(0, 3*chunk.MaxOp/unit).Draw(t, "n")*unit

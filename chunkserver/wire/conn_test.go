@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -24,6 +23,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/memnet"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestMain(m *testing.M) {
@@ -119,13 +119,14 @@ func TestCallsAreAnsweredInAnyOrder(t *testing.T) {
 	shuffled := func() Handler {
 		var mu sync.Mutex
 		var held []*Request
+		rng := testseed.Rand(t, 0)
 		return handle(func(r *Request) {
 			mu.Lock()
 			defer mu.Unlock()
 			if held = append(held, r); len(held) < 16 {
 				return
 			}
-			rand.Shuffle(len(held), func(i, j int) { held[i], held[j] = held[j], held[i] })
+			rng.Shuffle(len(held), func(i, j int) { held[i], held[j] = held[j], held[i] })
 			for _, r := range held {
 				if r.Kind == KindSeal {
 					r.Refuse(fmt.Errorf("%w: %x", chunk.ErrNoSpace, r.Payload[:8]))
@@ -316,13 +317,14 @@ func TestPutOffMessagesStayInOrder(t *testing.T) {
 		arrived <- [2]int{int(sender), int(message)}
 	}))
 	for s := range senders {
+		rng := testseed.Rand(t, uint64(s))
 		go func() {
 			defer turn.End()
 			for i := range messages {
 				m := replica.Message{Kind: replica.Append, Copyset: chunk.CopysetID(s), Epoch: chunk.Epoch(i)}
-				m.Entry.Op.Data = make([]byte, rand.IntN(5000))
+				m.Entry.Op.Data = make([]byte, rng.IntN(5000))
 				client.TellLater(&m)
-				if rand.IntN(10) == 0 {
+				if rng.IntN(10) == 0 {
 					turn.End()
 				}
 			}

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func anyView(t *rapid.T, volume chunk.VolumeID) *chunk.View {
@@ -65,7 +66,7 @@ func encode(s *Submit) []byte { return append(s.AppendHead(nil), s.Op.Data...) }
 
 func TestSubmitRoundTrip(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		want := Submit{
 			Copyset: chunk.CopysetID(rapid.Uint32().Draw(t, "copyset")),
 			Epoch:   chunk.Epoch(rapid.Uint64().Draw(t, "epoch")),
@@ -85,7 +86,7 @@ func TestSubmitRoundTrip(t *testing.T) {
 // Data that was damaged on the way is refused, wherever it was hit.
 func TestSubmitWithDamagedDataIsRefused(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		s := Submit{Op: chunk.Op{Kind: chunk.OpWrite, Ref: chunk.Ref{Volume: 1}, Token: chunk.Token{Seq: 1}}}
 		s.Op.Off, s.Op.Len = anyRange(t, chunk.MaxOp)
 		s.Op.Data = make([]byte, s.Op.Len)
@@ -101,7 +102,7 @@ func TestSubmitWithDamagedDataIsRefused(t *testing.T) {
 
 func TestReadRoundTrip(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		limit := rapid.SampledFrom([]uint32{chunk.BlockSize, chunk.MaxOp, chunk.Size}).Draw(t, "limit")
 		want := Read{
 			Copyset: chunk.CopysetID(rapid.Uint32().Draw(t, "copyset")),
@@ -126,7 +127,7 @@ func TestReadRoundTrip(t *testing.T) {
 
 func TestExtentsRoundTrip(t *testing.T) {
 	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		var want []Extent
 		total := uint32(0)
 		for range rapid.IntRange(0, 20).Draw(t, "count") {

@@ -3,7 +3,6 @@ package wire
 import (
 	"bytes"
 	"encoding/binary"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -12,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // Frames of any size, with and without data, arrive whole and in the order in
@@ -26,7 +26,7 @@ func TestOutboxKeepsFramesWholeAndInOrder(t *testing.T) {
 	defer c.Close()
 	var wg sync.WaitGroup
 	for s := range senders {
-		rng := rand.New(rand.NewPCG(1, uint64(s)))
+		rng := testseed.Rand(t, uint64(s))
 		wg.Go(func() {
 			for i := range frames {
 				n := rng.IntN(2000)

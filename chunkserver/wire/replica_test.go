@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func anyMessage(t *rapid.T) replica.Message {
@@ -59,7 +60,7 @@ func encodeMessage(m *replica.Message) []byte {
 func TestMessageRoundTrip(t *testing.T) {
 	t.Parallel()
 	equal := cmp.Comparer(func(v, w *chunk.View) bool { return v.Key() == w.Key() })
-	rapid.Check(t, func(t *rapid.T) {
+	testseed.Check(t, func(t *rapid.T) {
 		want := anyMessage(t)
 		b := encodeMessage(&want)
 		got, err := parseMessage(b)

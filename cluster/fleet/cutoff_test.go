@@ -18,7 +18,7 @@ import (
 func TestLastTwoApart(t *testing.T) {
 	t.Parallel()
 	state := fsm.NewTrial()
-	for seed := range uint64(6) {
+	for seed := range uint64(6) { // own seed: the story is written for these clusters
 		if _, err := (schedule{seed: seed}).inWorld(state, nil, lastTwoApart); err != nil {
 			t.Errorf("schedule %d: %v", seed, err)
 		}

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -16,9 +15,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
-var seedFlag = flag.Uint64("seed", 0, "of the random tests; 0 for a new one each time")
+var seedFlag = testseed.Flag("seed", "of the random tests")
 
 // seen is what is known of chunkservers 1 to len(how): p for present in the
 // process that configurations of testConfig name, n in a new one, F in the old one
@@ -394,9 +394,6 @@ const walkers = copies + 1
 func TestRandomFailures(t *testing.T) {
 	t.Parallel()
 	seed := *seedFlag
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	t.Logf("-seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	state, err := fsm.Open(filepath.Join(t.TempDir(), "fsm.db"))

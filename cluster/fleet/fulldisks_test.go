@@ -18,7 +18,7 @@ func TestLastCopyAmongFullDisks(t *testing.T) {
 	state := fsm.NewTrial()
 	for _, how := range []string{"back late", "back early", "a smaller disk"} {
 		tried := 0
-		for seed := uint64(0); tried < 3; seed++ {
+		for seed := uint64(0); tried < 3; seed++ { // own seed: the story is written for these clusters
 			story := new(strings.Builder)
 			_, err := (schedule{seed: seed}).inWorld(state, story, func(w *world) {
 				if lastCopyAmongFullDisks(w, how) {

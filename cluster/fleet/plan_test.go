@@ -344,9 +344,6 @@ type park struct {
 func TestRandomClusters(t *testing.T) {
 	t.Parallel()
 	seed := *seedFlag
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	t.Logf("-seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	state, err := fsm.Open(filepath.Join(t.TempDir(), "fsm.db"))

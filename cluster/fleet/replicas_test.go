@@ -98,7 +98,7 @@ func scenario(t *testing.T, seeds uint64, happen func(*world)) {
 		seeds = 1
 	}
 	state := fsm.NewTrial()
-	for seed := range seeds {
+	for seed := range seeds { // own seed: the stories are written for these clusters
 		if _, err := (schedule{seed: seed}).inWorld(state, nil, happen); err != nil {
 			story := new(strings.Builder)
 			schedule{seed: seed}.inWorld(state, story, happen)

@@ -18,12 +18,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 const defaultSchedules = 1000
 
 var (
-	firstSchedule = flag.Uint64("schedule", 1, "the first schedule of TestCluster")
+	firstSchedule = testseed.Flag("schedule", "the first schedule of TestCluster")
 	schedules     = flag.Uint64("schedules", defaultSchedules, "number of schedules for TestCluster, at most 20 with -short; 1 prints its log")
 	failures      = flag.Int("failures", 1, "after how many failed schedules TestCluster gives up")
 )
@@ -105,9 +106,9 @@ func playAll(t *testing.T) (sum tally, failed map[uint64]error) {
 func TestSeedTellsAll(t *testing.T) {
 	t.Parallel()
 	state := fsm.NewTrial()
-	for seed := range 1 + scheduleCount()/50 {
+	for i := range 1 + scheduleCount()/50 {
 		var first, second strings.Builder
-		s := schedule{seed: *firstSchedule + seed}
+		s := schedule{seed: *firstSchedule + i}
 		told, _ := s.play(state, &first)
 		s.play(state, &second)
 		if untold, _ := s.play(state, nil); first.String() != second.String() || told != untold {

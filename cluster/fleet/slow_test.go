@@ -17,7 +17,7 @@ import (
 func TestSlowPrimary(t *testing.T) {
 	t.Parallel()
 	state := fsm.NewTrial()
-	for seed := range uint64(3) {
+	for seed := range uint64(3) { // own seed: the story is written for these clusters
 		if _, err := (schedule{seed: seed}).inWorld(state, nil, slowAgainAndAgain); err != nil {
 			t.Errorf("schedule %d: %v", seed, err)
 		}

@@ -15,10 +15,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/awake"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed of the random tests")
+	firstSeed = testseed.Flag("seed", "the first seed of the random tests")
 	seeds     = flag.Uint64("seeds", 50, "how many seeds the random tests try")
 )
 

@@ -174,6 +174,7 @@ var imports = map[string][]string{
 	"internal/poll/polltest":     {},
 	"internal/percent":           {},
 	"internal/program":           {},
+	"internal/testseed":          {},
 	"internal/size":              {},
 	"internal/quote":             {},
 }

@@ -21,10 +21,11 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	extremesSeed = flag.Uint64("extremes-seed", 1, "seed of the names in TestExtremeValues")
+	extremesSeed = testseed.Flag("extremes-seed", "seed of the names in TestExtremeValues")
 	extremesFull = flag.Bool("extremes-full", false, "make TestExtremeValues reach the limits of all quantities, which takes minutes")
 )
 

@@ -18,10 +18,11 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	flipSeed  = flag.Uint64("flip-seed", 0, "first seed of TestFlipsInCluster; 0 chooses one")
+	flipSeed  = testseed.Flag("flip-seed", "first seed of TestFlipsInCluster")
 	flipSeeds = flag.Int("flip-seeds", 1, "seeds of TestFlipsInCluster")
 )
 
@@ -168,7 +169,7 @@ func TestMoveNamesTheDamageOfItsSource(t *testing.T) {
 func TestFlipsInCluster(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	first := cmp.Or(*flipSeed, uint64(rand.Uint32()))
+	first := *flipSeed
 	for seed := first; seed < first+uint64(*flipSeeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

@@ -25,10 +25,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	fillSeed  = flag.Uint64("fill-seed", 1, "first seed of TestFullDrives")
+	fillSeed  = testseed.Flag("fill-seed", "first seed of TestFullDrives")
 	fillSeeds = flag.Uint64("fill-seeds", 1, "number of seeds of TestFullDrives")
 )
 

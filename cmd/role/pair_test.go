@@ -26,11 +26,12 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
 	pairRounds = flag.Int("pair-rounds", 4, "rounds of TestPairIsLinearizable; at most 200")
-	pairSeed   = flag.Uint64("pair-seed", 1, "seed of TestPairIsLinearizable")
+	pairSeed   = testseed.Flag("pair-seed", "seed of TestPairIsLinearizable")
 )
 
 // openPair opens the two disks of a pair on a new volume /v, each through its gateway.

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 const mib = 1 << 20
@@ -256,7 +257,7 @@ func TestRetention(t *testing.T) {
 
 var (
 	depositions = flag.Int("depositions", 3, "leaders to depose amid flattening and purging")
-	deposeSeed  = flag.Uint64("depose-seed", 0, "seed of when they are; 0 chooses one")
+	deposeSeed  = testseed.Flag("depose-seed", "seed of when they are")
 )
 
 // Leaders fail during flattens and purges. Their successors complete the jobs and leave no garbage.
@@ -264,9 +265,6 @@ func TestJobsOutliveLeaders(t *testing.T) {
 	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		seed := *deposeSeed
-		if seed == 0 {
-			seed = rand.Uint64()
-		}
 		t.Logf("repeat with -depose-seed %d", seed)
 		rng := rand.New(rand.NewPCG(seed, 0))
 		f := startFleet(t, nil)

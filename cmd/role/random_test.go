@@ -13,11 +13,12 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
 	stories    = flag.Int("stories", 1, "random stories to tell")
-	storySeed  = flag.Uint64("story-seed", 0, "seed of the first random story; 0 chooses one")
+	storySeed  = testseed.Flag("story-seed", "seed of the first random story")
 	storySteps = flag.Int("story-steps", 40, "steps of a random story")
 )
 
@@ -26,9 +27,6 @@ var (
 func TestRandomStories(t *testing.T) {
 	t.Parallel()
 	seed := *storySeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
 	if testing.Short() {
 		*storySteps = min(*storySteps, 20)
 	}

@@ -18,10 +18,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (
-	moveSeed  = flag.Uint64("move-seed", 0, "first seed of TestMoveModel; 0 chooses one")
+	moveSeed  = testseed.Flag("move-seed", "first seed of TestMoveModel")
 	moveSeeds = flag.Int("move-seeds", 1, "seeds of TestMoveModel; 16 consecutive ones apply every fault at every point")
 )
 
@@ -37,7 +38,7 @@ var movePoints = []string{
 func TestMoveModel(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	first := cmp.Or(*moveSeed, uint64(rand.Uint32()))
+	first := *moveSeed
 	for seed := first; seed < first+uint64(*moveSeeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

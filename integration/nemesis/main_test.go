@@ -4,7 +4,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,11 +14,12 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var long = flag.Bool("long", false, "run the stories that take minutes, with the limits that are promised")
 
-var seed = flag.Uint64("seed", rand.Uint64(), "of what users ask for")
+var seed = testseed.Flag("seed", "of the users' requests and the faults")
 
 // These name the localsnap to run, and that of the previous version, to the test
 // process that has namespaces of its own.

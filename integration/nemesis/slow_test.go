@@ -101,10 +101,10 @@ func startDelayed(t *testing.T, usual time.Duration) (*fleet, *disk) {
 // writeFor writes random blocks one at a time, and returns their latencies.
 func (f *fleet) writeFor(d *disk, period time.Duration) (took []time.Duration) {
 	const size = 4096
-	block := make([]byte, size)
+	block, rng := make([]byte, size), rand.New(rand.NewPCG(*seed, 0))
 	for end := time.Now().Add(period); time.Now().Before(end); {
 		began := time.Now()
-		must(f.t, d.writeAt(block, rand.Uint64N(d.size/size)*size))
+		must(f.t, d.writeAt(block, rng.Uint64N(d.size/size)*size))
 		took = append(took, time.Since(began).Round(10*time.Microsecond))
 	}
 	return took

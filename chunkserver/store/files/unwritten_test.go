@@ -3,12 +3,12 @@ package files
 import (
 	"bytes"
 	"log/slog"
-	"math/rand/v2"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // counted is a file system that counts writes.
@@ -64,7 +64,7 @@ func TestUnwrittenBlocksAreSeen(t *testing.T) {
 	must(t, d.Mkdir(Dir))
 	f := New(d, 10, most*chunk.BlockSize, slog.New(slog.DiscardHandler))
 	defer f.Close()
-	rng := rand.New(rand.NewPCG(1, 1))
+	rng := testseed.Rand(t, 0)
 	var want [3][blocks]byte
 	for volume := range want {
 		write(t, f, layerOf(chunk.VolumeID(volume+1)), 0, blocks, 0)

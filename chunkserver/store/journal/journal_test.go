@@ -3,7 +3,6 @@ package journal
 import (
 	"encoding/hex"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestMain(m *testing.M) {
@@ -173,7 +173,7 @@ func TestOnlyWholeFilesAreUsedAgain(t *testing.T) {
 }
 
 func TestRecordRoundTrip(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2))
+	rng := testseed.Rand(t, 0)
 	for range 200 {
 		r := Record{
 			Kind: Kind(rng.Uint32()), flags: flags(rng.Uint32()), Batch: rng.Uint64(),
@@ -383,7 +383,7 @@ func TestNoRecordIsLeftBehind(t *testing.T) {
 			})
 			for copyset := range chunk.CopysetID(writers) {
 				all.Go(func() {
-					rng := rand.New(rand.NewPCG(1, uint64(copyset)))
+					rng := testseed.Rand(t, uint64(copyset))
 					done := make(chan error, 4)
 					for lsn := range chunk.LSN(each) {
 						n := 1

@@ -2,11 +2,11 @@ package journal
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var nothing [1 << 20]byte
@@ -96,7 +96,7 @@ func TestRecordsWaitForTheirData(t *testing.T) {
 // Each copyset's records stay in order, and none is lost or starved.
 func TestRecordsOfACopysetStayInOrder(t *testing.T) {
 	t.Parallel()
-	rng := rand.New(rand.NewPCG(1, 2))
+	rng := testseed.Rand(t, 0)
 	q := newQueue(1<<30, maxSegment)
 	const copysets = 5
 	var accepted, taken [copysets]chunk.LSN

@@ -8,12 +8,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // The reach of a view can be derived from that of the preceding views. The lineages include
 // those from snapshots and rollbacks, repeated rollbacks to one snapshot, and impossible ones.
 func TestReachOfExtensions(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testseed.Seed()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 3000 {
 		c := &column{ref: chunk.Ref{Volume: 1}}

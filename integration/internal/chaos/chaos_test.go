@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 const pass = "echo '--- PASS: TestFake (0.00s)'"
@@ -187,9 +189,9 @@ func TestCleanCommit(t *testing.T) {
 
 func TestChoose(t *testing.T) {
 	t.Parallel()
-	all := targets([]string{"a", "b", "c", "d", "e"})
-	if sum := sumShares(all); sum > 210*time.Minute {
-		t.Errorf("the shares add up to %v, want at most the 3.5 hours that CONTRIBUTING.md states", sum)
+	all := targets([]string{"a", "b", "c", "d", "e", "f"})
+	if sum := sumShares(all); sum > 4*time.Hour {
+		t.Errorf("the shares add up to %v, want at most the 4 hours that CONTRIBUTING.md states", sum)
 	}
 	if one, err := choose(all, []string{"upgrade-b"}); err != nil || len(one) != 1 || one[0].name != "upgrade-b" {
 		t.Errorf("chose %v, %v", one, err)
@@ -222,7 +224,7 @@ func TestTargetsNameExistingTestsAndFlags(t *testing.T) {
 			}
 			for _, arg := range s.args {
 				if strings.HasPrefix(arg, "-") && !slices.Contains(imported, arg) {
-					wanted = append(wanted, `flag\.\w+\("`+arg[1:]+`"`)
+					wanted = append(wanted, `(flag\.\w+|testseed\.Flag)\("`+arg[1:]+`"`)
 				}
 			}
 			for _, pattern := range wanted {
@@ -231,5 +233,15 @@ func TestTargetsNameExistingTestsAndFlags(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// Random tests get the round's seed through the environment, except where they have to catch mutants.
+func TestStepsGetFreshSeeds(t *testing.T) {
+	t.Parallel()
+	fresh := fake("fresh", `test "$`+testseed.Variable+`" = "$1" && `+pass)
+	expect(t.Context(), t, newRunner(t), []target{fresh}, time.Hour, 0, `fresh passed \d`)
+	if s := goTest("fsm", "TestMutants", "-mutants").withSeed(7); len(s.env) > 0 {
+		t.Errorf("mutants run as %v", s)
 	}
 }

@@ -114,7 +114,7 @@ func (r runner) runRounds(ctx context.Context, t target, budget time.Duration) (
 	for rounds := 0; ; rounds++ {
 		began := time.Now()
 		for _, s := range t.steps(seed, budget) {
-			if err := s.run(ctx, log); err != nil {
+			if err := s.withSeed(seed).run(ctx, log); err != nil {
 				return rounds, err
 			}
 		}

@@ -27,6 +27,21 @@ type step struct {
 	env   []string
 	args  []string
 	tests []string // each must pass; without names, at least one test must pass
+
+	// fixedSeeds is set if the step checks the tests themselves. A mutant or a branch that the default seeds
+	// reach may escape other seeds by chance.
+	fixedSeeds bool
+}
+
+// seedVariable is testseed.Variable. An import of that package would add the flags of property tests to this command.
+const seedVariable = "LOCALSNAP_TEST_SEED"
+
+// withSeed returns a step in which every random test starts from seed.
+func (s step) withSeed(seed uint64) step {
+	if !s.fixedSeeds {
+		s.env = append([]string{fmt.Sprint(seedVariable, "=", seed)}, s.env...)
+	}
+	return s
 }
 
 // run runs the command until ctx ends, and appends its output to log. It leaves no process behind.

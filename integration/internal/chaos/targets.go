@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -18,7 +19,7 @@ type target struct {
 
 const seedsPerRound = 1_000_000
 
-// targets returns all targets. Their shares add up to about 3.5 hours. Those with a
+// targets returns all targets. Their shares add up to about 4 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
@@ -56,6 +57,8 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
+		// No list names the random tests, so this target cannot miss one.
+		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
 		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 17, goTest(store, "TestMutants", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestGuardMutants", "-mutants"),
@@ -98,7 +101,7 @@ func targets(releases []string) []target {
 		repeated("full-drives", 3, 90*time.Second, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestFullDrives", "-fill-seed %d -fill-seeds 8", seed)}
 		}),
-		// The tests of the next four targets choose their own seeds or need none.
+		// The next four targets need no flag for the seed, because the runner also sets it in the environment.
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
 			return []step{goTest("cluster", "TestChurn", "-churns 10")}
 		}),
@@ -144,6 +147,7 @@ func goTest(pkg, tests, flags string, values ...any) step {
 		s.args = append(s.args, "-run", "^("+strings.Join(s.tests, "|")+")$")
 	}
 	s.args = append(s.args, strings.Fields(fmt.Sprintf(flags, values...))...)
+	s.fixedSeeds = slices.Contains(s.args, "-mutants") || slices.Contains(s.args, "-branches")
 	return s
 }
 

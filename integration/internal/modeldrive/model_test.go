@@ -3,12 +3,13 @@ package modeldrive
 import (
 	"bytes"
 	"math"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func TestMain(m *testing.M) {
@@ -39,7 +40,7 @@ func rate(m mechanism, depth int, next func(i int64) (operation, extent)) float6
 // The rates follow from the parameters.
 func TestRates(t *testing.T) {
 	const size = 16 << 30
-	random := rand.New(rand.NewPCG(1, 2))
+	random := testseed.Rand(t, 0)
 	stream := func(op operation) func(int64) (operation, extent) {
 		return func(i int64) (operation, extent) { return op, extent{i * 1e6, (i + 1) * 1e6} }
 	}
@@ -65,7 +66,7 @@ func TestRates(t *testing.T) {
 	} {
 		m := test.model.mechanism(size, new(Counters))
 		if s, ok := m.(*ssd); ok {
-			s.random = rand.New(rand.NewPCG(1, 2))
+			s.random = testseed.Rand(t, 0)
 		}
 		if got := rate(m, test.depth, test.next); math.Abs(got/test.want-1) > 0.05 {
 			t.Errorf("%s: %.0f requests per second, want %.0f", name, got, test.want)
@@ -75,7 +76,7 @@ func TestRates(t *testing.T) {
 
 func TestContent(t *testing.T) {
 	const size = 8 * pageSize
-	random := rand.New(rand.NewPCG(1, 2))
+	random := testseed.Rand(t, 0)
 	c, want := newContent(size), make([]byte, size)
 	for i := range 200 {
 		off := random.IntN(size)

@@ -3,7 +3,6 @@ package blockspace
 import (
 	"bytes"
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func must(t *testing.T, err error) {
@@ -58,7 +58,7 @@ func (f *fixture) save(changes Changes, pinned map[slots.ID]struct{}, between fu
 // No block is handed out while a saved or unsaved reference to it exists, and the counts
 // match a model across restarts.
 func TestAllocatorAgainstModel(t *testing.T) {
-	f, rng := newFixture(t), rand.New(rand.NewPCG(1, 2))
+	f, rng := newFixture(t), testseed.Rand(t, 0)
 	var (
 		references []Addr
 		changes    Changes

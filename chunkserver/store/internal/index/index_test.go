@@ -2,7 +2,6 @@ package index
 
 import (
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func must(t *testing.T, err error) {
@@ -58,7 +58,7 @@ func TestEntriesAgainstModel(t *testing.T) {
 }
 
 func testEntries(t *testing.T, cacheBytes int64) {
-	table, rng, ref := newTable(t), rand.New(rand.NewPCG(1, 2)), chunk.Ref{Volume: 1}
+	table, rng, ref := newTable(t), testseed.Rand(t, 0), chunk.Ref{Volume: 1}
 	table.cacheBytes = cacheBytes
 	model, next := make(map[chunk.Part]Entry), Location(chunk.PartBlocks)
 	edit := func() {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 // The real and the simulated file system both satisfy the contract of vfs.FS.
@@ -246,7 +247,7 @@ func testLock(t *testing.T, f vfs.FS) {
 // A power failure may lose unsynced data, and keeps synced data.
 func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	outcomes := make(map[string]bool)
-	for seed := range uint64(200) {
+	for seed := range testseed.Range(t, 200) {
 		d := NewDisk()
 		file := mustCreate(t, d, "a")
 		must(t, file.WriteAt(filled(1, 1), 0))
@@ -290,7 +291,7 @@ func TestDiskDropsDirtyPages(t *testing.T) {
 	}
 	must(t, file.Sync())
 	before := mustReadFile(t, file, 0, 2*chunk.BlockSize)
-	d.Lose(rand.New(rand.NewPCG(1, 0)))
+	d.Lose(testseed.Rand(t, 0))
 	if after := mustReadFile(t, file, 0, 2*chunk.BlockSize); before[0] != 1 || after[0] != 0 || after[chunk.BlockSize] != 2 {
 		t.Errorf("%d before the power failure; %d and %d after it", before[0], after[0], after[chunk.BlockSize])
 	}

@@ -98,7 +98,7 @@ func (s *site) moveUnderWriter(disk *nbd.Remote, first int64, pool string) (resu
 	var failure error
 	written := make(map[int64]byte)
 	writing.Go(func() {
-		random := rand.New(rand.NewPCG(1, 2))
+		random := rand.New(rand.NewPCG(1, 2)) // own seed: benchmarks compare runs
 		for failure == nil && !stop.Load() {
 			at, began := random.Int64N(first/4096)*4096, time.Now()
 			written[at]++
