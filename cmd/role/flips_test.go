@@ -284,11 +284,16 @@ func (s *flipStory) acceptOlder() {
 }
 
 // moveWithFlips corrupts blocks of any snapshot in the copy, while users work with the volume.
+//
+// The mover waits while the story acts. During the writer's pause, each action therefore fails an attempt to
+// switch: a snapshot makes the copy stale, and a flip or a wait for a paused write outlasts the pause. The mover
+// gives up after three attempts, so the story leaves the third one alone, and that one must succeed.
 func (s *flipStory) moveWithFlips() {
 	s.snapshot("/v", s.newName())
 	left := 3
 	s.must(s.supervise("fast", func(point string) {
 		switch {
+		case s.countNotes("cannot switch to the new pool yet") == 2:
 		case left > 0 && (point == "DryRun" || s.rng.IntN(4) == 0 && point == "after AdvanceMove"):
 			left--
 			s.join()

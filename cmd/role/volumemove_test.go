@@ -191,8 +191,16 @@ func (m *moving) runUntil(last string, nth int64) {
 	m.at = func(string) {}
 }
 
-func (m *moving) noted(text string) bool {
-	return slices.ContainsFunc(m.notes, func(note string) bool { return strings.Contains(note, text) })
+func (m *moving) noted(text string) bool { return m.countNotes(text) > 0 }
+
+// countNotes returns the number of the mover's messages that contain a text.
+func (m *moving) countNotes(text string) (n int) {
+	for _, note := range m.notes {
+		if strings.Contains(note, text) {
+			n++
+		}
+	}
+	return n
 }
 
 // peerless is the connection of a client in the gateway's process.
@@ -709,6 +717,26 @@ func TestMoveToAFaultyPool(t *testing.T) {
 		m.awaitPool("fast", "to recover", inPlace)
 		m.at = func(string) {}
 		m.move("fast")
+		m.verify()
+	})
+}
+
+// A snapshot during the pause fails an attempt to switch. After three, the mover gives up and can be resumed.
+func TestMoveGivesUpAfterThreePauses(t *testing.T) {
+	movingTest(t, func(t *testing.T, m *moving) {
+		s, swaps := &moveStory{moving: m}, 0
+		obstruct := func(point string) {
+			if point != "SwapMove" {
+				return
+			}
+			if swaps++; swaps <= 5 {
+				s.snapshot("/v", s.newName())
+			}
+		}
+		if err := s.supervise("fast", obstruct); !errors.Is(err, mover.ErrUnfinished) || swaps != 3 {
+			t.Fatalf("after %d attempts, the move returned %v", swaps, err)
+		}
+		m.must(s.supervise("fast", obstruct), "resume the move, whose third attempt meets no obstacle")
 		m.verify()
 	})
 }
