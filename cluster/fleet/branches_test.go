@@ -27,9 +27,9 @@ var decisions = []string{
 	"api/doctor/chunkservers.go", "api/doctor/copysets.go", "api/doctor/network.go", "api/doctor/placement.go", "api/doctor/space.go",
 }
 
-// corruption are the files among those that handle waivers and unreadable ranges, which the simulator lacks.
-// TestFlipsWithOutages in package chunkserver, and the tests of last copies in package role, use real stores.
-var corruption = []string{"cluster/fleet/lastcopy.go", "cluster/fleet/unreadable.go"}
+// unreadableRanges is the file that lists the ranges of corrupt blocks, which the simulator lacks. It changes no
+// placement. The tests of last copies in package role use real stores.
+const unreadableRanges = "cluster/fleet/unreadable.go"
 
 // vetoing are the files of the guard. No test may see a veto, except with a mutant of the planner.
 var vetoing = []string{"cluster/fleet/guard.go", "cluster/fleet/veto.go"}
@@ -55,6 +55,9 @@ var untried = map[string]string{
 
 	"adopt.go: if d.span.replicas == 0 {":                                                                       "a new range is on connected disks of its class",
 	"fleet.go: if len(configs) == maxConfigured {":                                                              "simulated clusters have few copysets",
+	"lastcopy.go: if sole == nil {":                                                                             "the damage of a member without a session is unknown, so the check before it has kept the replica",
+	"lastcopy.go: if int(w.Copyset) >= len(f.copysets) {":                                                       "a waiver names a copyset that the same metadata has",
+	"lastcopy.go: if int(d.Copyset) >= len(f.copysets) {":                                                       "no scenario has a corrupt replica of a copyset that the metadata lacks",
 	"load.go: func (f *Fleet) Measure(bytes map[chunk.CopysetRange]uint64) { f.measured = bytes }":              "simulated leaders do not measure ranges; TestGrowth does",
 	"load.go: if d.system {":                                                                                    "no simulated disk is a system's; TestSystemDiskAttractsNoReplicas has one",
 	"loss.go: if _, err := state.Chunkserver(id); err != nil {":                                                 "operators name only chunkservers that exist",
@@ -99,7 +102,7 @@ const (
 
 // simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events
 // that no random schedule has, such as an accepted loss.
-const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds|Margin|Isolated)"
+const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds|Margin|Isolated|LastCopy|LowerCount|Waiver)"
 
 // TestBranches: the simulator and its scenarios take every branch of the decisions, and pass it by.
 func TestBranches(t *testing.T) {
@@ -122,7 +125,7 @@ func TestBranches(t *testing.T) {
 		t.Fatal(err)
 	}
 	maps.DeleteFunc(counts, func(name string, _ stretches) bool {
-		return slices.Contains(corruption, name) || slices.Contains(vetoing, name) || name == slowReads
+		return slices.Contains(vetoing, name) || name == unreadableRanges || name == slowReads
 	})
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {

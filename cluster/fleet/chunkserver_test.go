@@ -31,6 +31,8 @@ type chunkserver struct {
 	leaving, left bool   // removed by an operator
 	alien         int    // blocks that others have put on the disk
 	littered      bool   // those are small files, and inodes are as scarce as space
+	retained      uint64 // see wire.DamagedCopyset; only scenarios set it
+	waived        bool   // an operator has given up its last copies
 	slow          time.Duration
 	pleading      bool         // an operator is to see why it is refused
 	guest         *chunkserver // runs in its place, with a disk of another cluster

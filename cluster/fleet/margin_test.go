@@ -91,10 +91,12 @@ func (l *leader) checkKeepsMargin(before, next chunk.Copyset) {
 	left, outside := 0, 0
 	for _, m := range fleet.InSync(before) {
 		p, after := seen[m.Chunkserver], next.Member(m.Chunkserver)
-		if !p.Present || p.Full || p.Latency > 0 || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] || l.heardIncomplete(before, m) {
+		if !p.Present || p.Full || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] || l.heardIncomplete(before, m) {
 			return
 		}
-		left += count(after != nil && after.State == chunk.Out && p.Sign.Free < p.Sign.Margin)
+		takenOut := after != nil && after.State == chunk.Out
+		slow := p.Latency > 0 // that is a second reason to take out this member, but not another one
+		left += count(takenOut && p.Sign.Free < p.Sign.Margin && !slow)
 	}
 	for _, m := range fleet.InSync(next) {
 		p := seen[m.Chunkserver]

@@ -428,7 +428,7 @@ func (w *world) apply(command fsm.Command) (any, error) {
 	value, err := w.state.Apply(command)
 	switch command.(type) {
 	case fsm.RegisterChunkserver, fsm.LocateChunkserver, fsm.DrainChunkserver, fsm.RemoveChunkserver, fsm.CreatePool, fsm.Reconfigure, fsm.Tick, fsm.Upgrade, fsm.Revive, fsm.AcceptLoss,
-		fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets, fsm.RemoveDrive, fsm.RetireNode, fsm.MaintainNode:
+		fsm.AddPool, fsm.SetPool, fsm.DeletePool, fsm.AddRange, fsm.DiscardCopysets, fsm.RemoveDrive, fsm.RetireNode, fsm.MaintainNode, fsm.DiscardLastCopies:
 		w.news++
 	}
 	switch c := command.(type) {
