@@ -56,8 +56,9 @@ type Config struct {
 	// Dial connects to another member. The default is plain TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
-	disk   func(disk) disk // wraps the log store, for fault injection in tests
-	format uint64          // newest format that the member reports; default fsm.Format, lower in tests
+	disk    func(disk) disk                         // wraps the log store, for fault injection in tests
+	machine func(raft.BatchingFSM) raft.BatchingFSM // wraps the state machine, for tests that observe it
+	format  uint64                                  // newest format that the member reports; default fsm.Format, lower in tests
 }
 
 // Validate returns an error for the first invalid field of c.
@@ -118,6 +119,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.disk == nil {
 		c.disk = func(d disk) disk { return d }
+	}
+	if c.machine == nil {
+		c.machine = func(m raft.BatchingFSM) raft.BatchingFSM { return m }
 	}
 	return c
 }

@@ -82,7 +82,7 @@ func (n *Node) start() (err error) {
 	})
 	n.machine = &machine{state: n.state, disk: n.disk}
 	n.guards, err = raftguard.Start(raftguard.Config{
-		Raft: conf, Machine: n.machine, Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,
+		Raft: conf, Machine: n.config.machine(n.machine), Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,
 		Snapshots: n.snapshots, SnapshotDir: snapshotsPath(n.config),
 	})
 	if err != nil {

@@ -1,0 +1,283 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+// A trialMember is a member of a trial, over all its restarts.
+type trialMember struct {
+	trial    *trial
+	id, dir  string
+	joins    bool
+	node     atomic.Pointer[Node] // nil while it is down
+	port     atomic.Int32
+	restarts chan plannedRestart
+	writing  chan struct{} // full during a write, of which bbolt too runs one at a time
+
+	mu        sync.Mutex
+	random    *rand.Rand
+	writeTime time.Duration // the longest
+	crashIn   int           // steps of the disk until a crash; 0 for none
+}
+
+type plannedRestart struct {
+	clean bool // the member yields and closes its files
+	moves bool // it returns at another address
+	down  time.Duration
+}
+
+var errPlannedCrash = errors.New("planned crash")
+
+func (tr *trial) newMember(joins bool) *trialMember {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	number := len(tr.members)
+	m := &trialMember{
+		trial: tr, id: fmt.Sprint("m", number), dir: filepath.Join(tr.t.TempDir(), "member"), joins: joins,
+		restarts: make(chan plannedRestart), writing: make(chan struct{}, 1), random: rand.New(rand.NewPCG(tr.seed, uint64(100+number))),
+	}
+	tr.members = append(tr.members, m)
+	return m
+}
+
+func (m *trialMember) server() Server {
+	return located(m.id, fmt.Sprintf("%s:%d", m.id, 1+m.port.Load()))
+}
+
+func (m *trialMember) slowDisk(r *rand.Rand) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.writeTime = pick(r, 0, 0, 20*time.Millisecond, 200*time.Millisecond, time.Second)
+}
+
+// pause stops the member's network, disk and state machine for a while. Its timers fire, as they would
+// when a paused process continues.
+func (m *trialMember) pause(r *rand.Rand) { m.trial.net.pause(m.id, atMost(r, 3*time.Second)) }
+
+func (m *trialMember) planCrash(r *rand.Rand) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.crashIn = 1 + r.IntN(10)
+}
+
+func (m *trialMember) planRestart(r *rand.Rand) {
+	longest := pick(r, time.Second, time.Second, 15*time.Second)
+	select {
+	case m.restarts <- plannedRestart{clean: r.IntN(2) == 0, moves: r.IntN(3) == 0, down: atMost(r, longest)}:
+	default: // it is down
+	}
+}
+
+// config returns the member's configuration. Its operator knows the current addresses of the others.
+func (m *trialMember) config() Config {
+	tr := m.trial
+	level := slog.LevelInfo
+	if *trialDebug {
+		level = slog.LevelDebug
+	}
+	c := Config{
+		ID: m.id, Dir: m.dir, Locate: located, SnapshotAfter: tr.keep,
+		Log:      slog.New(slog.NewTextHandler(tr.referee, &slog.HandlerOptions{Level: level, ReplaceAttr: omitTime})).With("at", m.id),
+		Listener: tr.net.listen(m.server().Raft),
+		Dial:     tr.net.dialer(m.server()),
+		disk:     func(d disk) disk { return trialDisk{d, m} },
+		machine:  func(f raft.BatchingFSM) raft.BatchingFSM { return &trialMachine{BatchingFSM: f, member: m} },
+	}
+	for _, other := range tr.all() {
+		if !other.joins || other == m {
+			c.Servers = append(c.Servers, other.server())
+		} else if other.port.Load() > 0 {
+			c.Near = append(c.Near, other.server().Raft)
+		}
+	}
+	if m.joins {
+		c.Join = func() (uuid.UUID, error) { return tr.cluster, nil }
+	}
+	return c
+}
+
+func omitTime(_ []string, a slog.Attr) slog.Attr {
+	if a.Key == slog.TimeKey {
+		return slog.Attr{}
+	}
+	return a
+}
+
+// run keeps the member running until the trial ends, or the member has been removed.
+func (m *trialMember) run() {
+	tr := m.trial
+	for tr.life.Err() == nil {
+		next, err := m.runOnce()
+		switch {
+		case errors.Is(err, ErrExpelled):
+			return
+		case errors.Is(err, errPlannedCrash):
+			tr.count("crashes")
+		case err != nil:
+			tr.violated("%s stops: %v", m.id, err)
+			return
+		}
+		if !next.clean {
+			os.Remove(filepath.Join(m.dir, "fsm.db")) // a member discards the file after a real crash
+		}
+		if next.moves {
+			tr.count("moves")
+			m.port.Add(1)
+		}
+		_ = sleep.For(tr.faults, next.down)
+	}
+}
+
+// runOnce runs the member until it fails or is to restart.
+func (m *trialMember) runOnce() (next plannedRestart, err error) {
+	tr := m.trial
+	n, err := Open(m.config())
+	if err != nil {
+		return next, err
+	}
+	tr.event("%s starts at %s", m.id, n.self.Raft)
+	n.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+		if o.Data == raft.Leader {
+			tr.elected(m.id, o.Raft.CurrentTerm())
+		}
+		return false
+	}))
+	m.node.Store(n)
+	select {
+	case next = <-m.restarts:
+		tr.count("restarts")
+	case err = <-n.Failed():
+	case <-tr.life.Done():
+		err = n.disk.err()
+	}
+	tr.event("%s stops: %+v, %v", m.id, next, err)
+	m.node.Store(nil)
+	if !next.clean {
+		n.leave()
+	}
+	if closeErr := n.Close(); closeErr != nil {
+		tr.violated("%s does not close: %v", m.id, closeErr)
+	}
+	return next, err
+}
+
+// trialDisk is slow, crashes before or after a write, and reports its writes to the referee.
+type trialDisk struct {
+	disk
+	member *trialMember
+}
+
+// step returns the time that the next step of a write takes, and whether the member crashes after it.
+func (d trialDisk) step() (took time.Duration, crash bool) {
+	m := d.member
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.trial.faults.Err() != nil {
+		return 0, false
+	}
+	if m.crashIn > 0 {
+		m.crashIn--
+		crash = m.crashIn == 0
+	}
+	return atMost(m.random, m.writeTime/2), crash
+}
+
+// write runs op between two steps, so that a crash can come before it, or before its caller learns of it.
+func (d trialDisk) write(what string, op func() error) error {
+	m, tr := d.member, d.member.trial
+	m.writing <- struct{}{}
+	defer func() { <-m.writing }()
+	for _, when := range []string{"before", "after"} {
+		took, crash := d.step()
+		_ = sleep.For(tr.faults, took)
+		tr.net.awaitRunning(m.id)
+		if crash {
+			tr.event("%s crashes %s it writes %s", m.id, when, what)
+			return errPlannedCrash
+		}
+		if when == "after" {
+			break
+		}
+		if err := op(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d trialDisk) Set(key, value []byte) error {
+	return d.write(string(key), func() error {
+		if string(key) == "CurrentTerm" {
+			d.member.trial.storedTerm(d.member.id, binary.BigEndian.Uint64(value))
+		}
+		return d.disk.Set(key, value)
+	})
+}
+
+func (d trialDisk) StoreLogs(logs []*raft.Log) error {
+	return d.write("entries", func() error {
+		var previous raft.Log // stays zero if the log does not have it
+		_ = d.disk.GetLog(logs[0].Index-1, &previous)
+		d.member.trial.storedEntries(d.member.id, previous.Term, logs)
+		return d.disk.StoreLogs(logs)
+	})
+}
+
+func (d trialDisk) DeleteRange(first, last uint64) error {
+	return d.write("a deletion", func() error {
+		d.member.trial.event("%s deletes the entries %d to %d", d.member.id, first, last)
+		if end, _ := d.disk.LastIndex(); last >= end {
+			d.member.trial.count("truncations")
+		}
+		return d.disk.DeleteRange(first, last)
+	})
+}
+
+func (d trialDisk) GetLog(index uint64, l *raft.Log) error {
+	d.member.trial.net.awaitRunning(d.member.id)
+	return d.disk.GetLog(index, l)
+}
+
+// trialMachine reports to the referee what a member applies.
+type trialMachine struct {
+	raft.BatchingFSM
+	member  *trialMember
+	reached uint64 // index of the last entry; 0 after a start or a snapshot
+}
+
+func (m *trialMachine) ApplyBatch(logs []*raft.Log) []any {
+	tr := m.member.trial
+	tr.net.awaitRunning(m.member.id)
+	for _, l := range logs {
+		for skipped := m.reached + 1; m.reached > 0 && skipped < l.Index; skipped++ {
+			tr.applied(m.member.id, &raft.Log{Index: skipped, Type: raft.LogNoop})
+		}
+		tr.applied(m.member.id, l)
+		m.reached = l.Index
+	}
+	return m.BatchingFSM.ApplyBatch(logs)
+}
+
+func (m *trialMachine) Restore(r io.ReadCloser) error {
+	tr := m.member.trial
+	tr.net.awaitRunning(m.member.id)
+	tr.event("%s installs a snapshot", m.member.id)
+	tr.count("installed snapshots")
+	m.reached = 0
+	return m.BatchingFSM.Restore(r)
+}
