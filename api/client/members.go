@@ -41,7 +41,7 @@ type RemoveServerRequest struct {
 
 // TransferLeadershipRequest is the request of [Client.TransferLeadership].
 type TransferLeadershipRequest struct {
-	ID string // the new leader; by default the most up-to-date follower
+	ID string // the new leader; by default a follower that has caught up
 }
 
 // ServersReply is the reply of [Client.ListServers].

@@ -177,3 +177,28 @@ func TestClusterMoves(t *testing.T) {
 		})
 	})
 }
+
+// A server that needs a restart performs it without a supervisor. Any other failure ends it.
+func TestServerRestartsItself(t *testing.T) {
+	t.Parallel()
+	e, failures, starts := startEnsemble(t, 1), make(chan error), make(chan struct{}, 2)
+	s := &Server{
+		ID: e.id(0), Members: []address.Member{{ID: e.id(0), At: e.servers[0]}}, Dir: e.dir,
+		Ready: func() { starts <- struct{}{} }, failures: failures,
+	}
+	running := e.run(s.Run)
+	<-starts
+	if err := e.users.CreateDir(t.Context(), client.CreateDirRequest{User: "ann", File: "/before"}); err != nil {
+		t.Fatal(err)
+	}
+	failures <- cluster.ErrRestart
+	polltest.Await(t, "the second start", func() bool { return len(starts) > 0 })
+	if err := e.users.CreateDir(t.Context(), client.CreateDirRequest{User: "ann", File: "/before/after"}); err != nil {
+		t.Errorf("after the restart: %v", err)
+	}
+	broken := errors.New("the disk is broken")
+	failures <- broken
+	if err := running.Wait(); !errors.Is(err, broken) {
+		t.Errorf("the server ends with %v", err)
+	}
+}

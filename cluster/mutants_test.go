@@ -1,0 +1,35 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/localsnap/localsnap/integration/mutants"
+)
+
+// The mutants without a test of their own show that TestRandomFaults can fail. Package raftguard has a
+// mutant for each guard.
+func TestMutants(t *testing.T) {
+	const guards = "internal/raftguard/"
+	hunt := mutants.Hunt{Test: "TestRandomFaults", Args: []string{"-raft.runs=3000", "-test.failfast"}}
+	hunt.Catch(t, []mutants.Mutant{
+		{Name: "read needs no quorum", File: guards + "quorum.go", Old: "return agreed > voters/2", New: "return agreed > 0"},
+		{Name: "vote is not stored", File: guards + "store.go", Old: "if err == nil && string(key) == keyCandidate {", New: "if false {"},
+		{Name: "commit index is unlimited", File: guards + "append.go",
+			Old: "req.LeaderCommitIndex = min(req.LeaderCommitIndex, end(req).index)", New: ""},
+		{Name: "dropped entries have no stand-ins", File: guards + "store.go",
+			Old: "s.dropped.Store(max(dropped, s.dropped.Load()))", New: "_ = dropped"},
+
+		{Name: "heartbeats wait for the disk", By: "TestSlowDisksCauseNoElection", File: guards + "heartbeat.go",
+			Old: "SetHeartbeatHandler(t.guards.answerHeartbeat)", New: "SetHeartbeatHandler(nil)"},
+		{Name: "stale log is kept at a start", By: "TestStaleLogIsDroppedAtStart", File: "files.go",
+			Old: "raftguard.DropStaleLog(raftDisk{f.disk}, snapshot)", New: "error(nil)"},
+		{Name: "first barrier is not repeated", By: "TestLeadOutlastsFailedTransfer", File: "term.go",
+			Old: "if sleep.For(leading, n.config.Timeout/10) != nil {", New: "if sleep.For(leading, 0) == nil || true {"},
+		{Name: "commands are not compared", By: "TestMemberWithOtherCommandStops", File: "raftfsm.go", Old: "m.recent.add(logs)", New: ""},
+		{Name: "other entries are not compared", By: "TestMemberWithExtraCommandStops", File: "compare.go",
+			Old: "n.machine.recent.skip(others)", New: ""},
+		{Name: "one answer is a majority", By: "TestNoMajorityStopsNoMember", File: "compare.go",
+			Old: "if count >= majority(voters) {", New: "if count > 0 {"},
+		{Name: "confirmed entries are compared again", By: "TestIdleClusterRests", File: "compare.go", Old: "confirmed[i] = c.entry", New: "_ = i"},
+	})
+}
