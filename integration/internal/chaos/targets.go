@@ -19,6 +19,9 @@ type target struct {
 
 const seedsPerRound = 1_000_000
 
+// lastRelease is the release to which the manual describes the way back.
+const lastRelease = "85e6a5ea"
+
 // targets returns all targets. Their shares add up to about 4 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
@@ -39,7 +42,7 @@ func targets(releases []string) []target {
 		if release == "27a315d" { // the last one whose directories need a conversion
 			tests += " TestUpgradeOnFullDrive"
 		}
-		if release == "85e6a5ea" { // the last one, to which the manual describes the way back
+		if release == lastRelease {
 			tests += " TestWayBack"
 		}
 		onMachines := "TestPackageUpgrade"
@@ -56,6 +59,9 @@ func targets(releases []string) []target {
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
+		fixed("packets", 5, goTest(nemesis, "TestMetadataUnderPacketFaults", "-long"),
+			goTest(nemesis, "TestMetadataUnderPacketFaults", "-long -previous %s", lastRelease)),
+		fixed("raft-mutants", 4, goTest("cluster/internal/raftguard", "TestMutants", "-mutants"), goTest("cluster", "TestMutants", "-mutants")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
@@ -64,8 +70,15 @@ func targets(releases []string) []target {
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
-		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
+		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
 
+		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
+		repeated("raft", 4, 2*time.Minute, func(seed uint64) []step {
+			return []step{
+				goTest("cluster", "TestRandomFaults", "-raft.seed %d -raft.runs 300", seed),
+				raceTest("cluster", "TestRandomFaults", fmt.Sprintf("-raft.seed %d -raft.runs 10", seed+300)),
+			}
+		}),
 		repeated("replica", 2, 20*time.Second, func(seed uint64) []step {
 			return []step{goTest("chunkserver/replica", "TestSim", "-seed %d -seeds 10000", seed)}
 		}),
