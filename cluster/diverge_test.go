@@ -178,13 +178,13 @@ func (c *olderConn) Write(p []byte) (int, error) {
 }
 
 // The leader has diverged under version 0.6.0, whose members compare no commands. Its log has since been
-// compacted, so only the digests can find that.
+// compacted, so only the digests can find that. They do so as soon as the upgrade ends.
 func TestDigestsFindOldDivergence(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, forgeries := newTrio(t), new([3]atomic.Value)
 		dialers := slices.Clone(c.config)
 		for i := range c.config {
-			c.config[i].format, c.config[i].SnapshotAfter = 9, 1
+			c.config[i].format, c.config[i].SnapshotAfter = fsm.Format-1, 1
 			c.config[i].machine = func(m raft.BatchingFSM) raft.BatchingFSM { return forgingMachine{m, &forgeries[i]} }
 			c.config[i].Dial = func(ctx context.Context, to string) (net.Conn, error) {
 				conn, err := dialers[i].Dial(ctx, to)
@@ -201,16 +201,14 @@ func TestDigestsFindOldDivergence(t *testing.T) {
 		c.allKeepRunning() // no answer is not a different answer
 		c.snapshots()
 
-		for i := range c.config {
+		// The member that differs is upgraded first, and leads when the last one is.
+		for _, i := range []int{wrong, (wrong + 1) % 3, (wrong + 2) % 3} {
+			c.until("the member that differs to lead", func() bool {
+				return c.node[c.leader()].Transfer(t.Context(), c.config[wrong].ID) == nil && c.leader() == wrong
+			})
 			c.stop(i)
-			c.config[i].Dial = dialers[i].Dial
+			c.config[i].Dial, c.config[i].format = dialers[i].Dial, fsm.Format
 			c.start(i)
-		}
-		c.until("the member that differs to lead", func() bool {
-			return c.node[c.leader()].Transfer(t.Context(), c.config[wrong].ID) == nil && c.leader() == wrong
-		})
-		if _, err := c.node[wrong].Apply(t.Context(), fsm.Tick{Clock: uint64((10 * time.Minute).Microseconds())}); err != nil {
-			t.Fatal(err)
 		}
 		c.stopsAsDifferent(wrong)
 		c.has(1, "true")

@@ -12,7 +12,7 @@ import (
 )
 
 // comparePeriod is the interval at which servers compare their states, in microseconds of the
-// cluster clock. Each server hashes its state after the first Tick of a period.
+// cluster clock. Each server hashes its state after the first Tick of a period, and after an Upgrade.
 const comparePeriod = 10 * 60 * 1_000_000
 
 // Digest is a hash of the entire state. It is equal on all servers that have applied the same

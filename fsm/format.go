@@ -169,6 +169,8 @@ func (c Upgrade) apply(s *State) (any, error) {
 		s.startClock()
 	}
 	s.setMeta(string(keyFormat), max(before, c.Format))
+	// The older version may have let the servers diverge. A new cluster begins in the oldest format.
+	s.compare = c.Format > before && before > oldestFormat
 	if before < 3 && c.Format >= 3 {
 		s.buildIndex(byPossession)
 		s.setMeta(metaPromised, s.sumProvisioned())
