@@ -57,6 +57,8 @@ func (c *checker) run() {
 	c.tasks()
 	c.copysets()
 	c.moves()
+	c.lingering()
+	c.totals()
 }
 
 // indexes recomputes the index and the counts, and compares them with the stored ones.

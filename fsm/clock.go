@@ -112,5 +112,6 @@ func (c Tick) apply(s *State) (any, error) {
 	s.endHolds()
 	s.endUndo()
 	s.finishDeletes()
+	s.markLingering()
 	return nil, nil
 }

@@ -57,7 +57,9 @@ const (
 	//	   moves that nodes run (movejob.go); the cluster's name and recycle time (settings.go);
 	//	   events of outages (clock.go), and open events that are never dropped (event.go);
 	//	   the history of the pools' use (use.go); PersistentVolumes (persistentvolume.go)
-	Format uint64 = 9
+	//	10 the mark and the index of lingering volumes (linger.go), the indexes of moves' jobs (movejob.go), and
+	//	   the sums of both (total.go)
+	Format uint64 = 10
 )
 
 // newer maps each command that is not in the oldest format to the format that introduced it.
@@ -185,6 +187,11 @@ func (c Upgrade) apply(s *State) (any, error) {
 	}
 	if before < 6 && c.Format >= 6 {
 		s.buildIndex(byBackup)
+	}
+	if before < 10 && c.Format >= 10 {
+		s.buildIndex(byGrace, byMover, byQueue)
+		s.createTotals()
+		s.markLingering()
 	}
 	return nil, nil
 }

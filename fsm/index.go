@@ -46,6 +46,8 @@ const (
 	byParent      index = 'c' // unflattened clones; group: parent snapshot, live or trashed; key: id
 	byFlattening  index = 'f' // clones being flattened; key: id
 	byTrash       index = 'x' // volumes in the recycle bin; key: time, id
+	byGrace       index = 'y' // deleted volumes that will linger; key: time of the deletion, id
+	byLingering   index = 'L' // lingering volumes; group: owner; key: complement of the size, id
 	byDeferred    index = 'X' // volumes whose deletion is deferred; key: id
 	byGarbage     index = 'g' // volumes with garbage; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
@@ -78,6 +80,8 @@ const (
 	byCurrent     index = 'C' // copysets with current members; key: id; value: epoch
 	byFence       index = 'F' // reissues with a fence; key: volume
 	byMove        index = 'V' // volumes; group: moving or swapped; key: id
+	byMover       index = 'W' // volumes whose move has a mover; group: mover; key: id
+	byQueue       index = 'Q' // volumes whose move is left to the nodes, and not stopped; key: id
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 )
 
@@ -194,6 +198,7 @@ func put[R record](s *State, r R) {
 		before = old.entries()
 	}
 	s.updateProvisioned(old, r)
+	s.updateTotals(old, r)
 	s.updatePlacementVersion(r)
 	s.replaceEntries(before, r.entries())
 	if t.memory != nil {
@@ -213,6 +218,7 @@ func remove[R record](s *State, r R) {
 	}
 	s.replaceEntries(old.entries(), nil)
 	s.updateProvisioned(old, nil)
+	s.updateTotals(old, nil)
 	s.updatePlacementVersion(r)
 	must(s.bucket(r.table()).Delete(r.key()))
 }
@@ -232,17 +238,19 @@ func (s *State) hasIndex(i index) bool {
 		return s.Format() >= 3
 	case byBackup:
 		return s.Format() >= 6
+	case byGrace, byLingering, byMover, byQueue:
+		return s.Format() >= 10
 	}
 	return true
 }
 
-// buildIndex builds an index of volumes and directories that a new format adds. It inserts in key
+// buildIndex builds indexes of volumes and directories that a new format adds. It inserts in key
 // order, because there may be very many entries.
-func (s *State) buildIndex(i index) {
+func (s *State) buildIndex(added ...index) {
 	index := map[string]indexEntry{}
 	collect := func(entries []indexEntry) {
 		for _, e := range entries {
-			if e.index == i {
+			if slices.Contains(added, e.index) {
 				index[string(e.fullKey())] = e
 			}
 		}

@@ -106,6 +106,9 @@ func (v Volume) moveEntries() (entries []indexEntry) {
 	if v.Move != nil || v.Superseded() {
 		entries = append(entries, indexEntry{byMove, moving, number(v.ID), ""})
 	}
+	if v.Move != nil {
+		entries = append(entries, v.Move.jobEntries(v.ID)...)
+	}
 	if v.Replaces != 0 {
 		entries = append(entries, indexEntry{byMove, swapped, number(v.ID), ""})
 	}

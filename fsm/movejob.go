@@ -68,15 +68,46 @@ func (s *State) MoveState(m *Move, now uint64) MoveState {
 	return MoveStopped
 }
 
+func (m *Move) jobEntries(id chunk.VolumeID) (entries []indexEntry) {
+	if m.Mover != uuid.Nil {
+		entries = append(entries, indexEntry{byMover, string(m.Mover[:]), number(id), ""})
+	}
+	if m.Job.ByNodes && !m.Job.Stopped {
+		entries = append(entries, indexEntry{byQueue, "", number(id), ""})
+	}
+	return entries
+}
+
+// findMove returns the first volume in a group of an index whose move satisfies a condition. Before format 10, it
+// examines all moves instead.
+func (s *State) findMove(i index, group string, matches func(Volume) bool) (found Volume, ok bool) {
+	if !s.hasIndex(i) {
+		i, group = byMove, moving
+	}
+	s.scan(i, group, "", func(key, _ []byte) bool {
+		if v := s.volume(chunk.VolumeID(fromNumber(key))); v.Move != nil && matches(v) {
+			found, ok = v, true
+		}
+		return !ok
+	})
+	return found, ok
+}
+
 // NextMove returns the first volume whose move waits for a node.
 func (s *State) NextMove(now uint64) (Volume, bool) {
-	for _, v := range s.Moving() {
-		if !v.Superseded() && s.MoveState(v.Move, now) == MoveQueued {
-			return v, true
-		}
-	}
-	return Volume{}, false
+	return s.findMove(byQueue, "", func(v Volume) bool { return !v.Superseded() && s.MoveState(v.Move, now) == MoveQueued })
 }
+
+func metaMoving(pool string) string { return "moving/" + pool }
+
+// MovingTo returns a cheap upper estimate of the bytes that unfinished moves have yet to write to a pool. It counts
+// the whole recorded size of each move that was not stopped. It returns false before format 10.
+func (s *State) MovingTo(pool string) (bytes uint64, known bool) {
+	return s.meta(metaMoving(pool)), s.Format() >= 10
+}
+
+// size returns the bytes that the job copies, at most. Total also counts their comparison.
+func (j MoveJob) size() uint64 { return j.Total / 2 }
 
 // joins reports whether c asks the nodes for a move that they have been asked for already.
 func (c BeginMove) joins(s *State, m *Move) bool {
@@ -106,10 +137,8 @@ func (c ClaimMove) apply(s *State) (any, error) {
 	if err := cmp.Or(checkName(c.Node), checkUUID(c.Mover)); err != nil {
 		return nil, err
 	}
-	for _, v := range s.Moving() {
-		if v.Move != nil && v.Move.Mover == c.Mover { // a repeated command
-			return v, nil
-		}
+	if v, repeated := s.findMove(byMover, string(c.Mover[:]), func(v Volume) bool { return v.Move.Mover == c.Mover }); repeated {
+		return v, nil
 	}
 	v, waits := s.NextMove(c.Time)
 	if !waits {

@@ -50,12 +50,17 @@ func (s *State) clientOf(a Attachment) string {
 }
 
 // abridge joins the first few items of a list.
-func abridge(items []string) string {
-	const shown = 5
-	if len(items) <= shown {
+func abridge(items []string) string { return abridgeFirst(items, len(items)) }
+
+// maxAbridged is the number of items that abridge shows.
+const maxAbridged = 5
+
+// abridgeFirst is abridge for a list of count items, of which the caller has at least those that are shown.
+func abridgeFirst(items []string, count int) string {
+	if count <= maxAbridged {
 		return strings.Join(items, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(items[:shown], ", "), len(items)-shown)
+	return fmt.Sprintf("%s and %d more", strings.Join(items[:maxAbridged], ", "), count-maxAbridged)
 }
 
 func (c SwapMove) apply(s *State) (any, error) {

@@ -1,11 +1,6 @@
 package fsm
 
-import (
-	"cmp"
-	"slices"
-
-	"github.com/localsnap/localsnap/internal/size"
-)
+import "github.com/localsnap/localsnap/internal/size"
 
 // Account holds the usage and quotas of a user. It exists for each user with volumes or a quota.
 type Account struct {
@@ -101,7 +96,7 @@ func (s *State) sizes() map[string]uint64 {
 func (s *State) checkQuota(user string, more uint64) error {
 	if a := s.account(user); a.SpaceQuota > 0 && a.Space >= a.SpaceQuota {
 		return refuse(OverQuota, "%s uses %s of disk space and has a quota of %s: delete volumes or snapshots, or ask an administrator to raise the quota%s",
-			user, size.About(a.Space), size.Exact(a.SpaceQuota), nameDeleted(s.lingering(user)))
+			user, size.About(a.Space), size.Exact(a.SpaceQuota), s.nameLingering(user))
 	}
 	return s.checkSizeQuota(user, more)
 }
@@ -113,30 +108,16 @@ func (s *State) checkSizeQuota(user string, more uint64) error {
 	if a.Quota == 0 {
 		return nil
 	}
-	deleted := s.lingering(user)
-	total := a.Size + totalSize(deleted)
+	total := a.Size + s.Lingering(user)
 	switch {
 	case total+more <= a.Quota:
 		return nil
 	case more == 0:
 		return refuse(OverQuota, "%s has provisioned %s and has a quota of %s: delete volumes, or ask an administrator to raise the quota%s",
-			user, size.About(total), size.Exact(a.Quota), nameDeleted(deleted))
+			user, size.About(total), size.Exact(a.Quota), s.nameLingering(user))
 	}
 	return refuse(OverQuota, "%s has provisioned %s, and %s more would exceed the quota of %s: delete volumes, or ask an administrator to raise the quota%s",
-		user, size.About(total), size.Exact(more), size.Exact(a.Quota), nameDeleted(deleted))
-}
-
-// nameDeleted continues a refusal with the deleted volumes that count toward a quota, largest first.
-func nameDeleted(volumes []Volume) string {
-	if len(volumes) == 0 {
-		return ""
-	}
-	slices.SortStableFunc(volumes, func(a, b Volume) int { return cmp.Compare(b.Size, a.Size) })
-	var paths []string
-	for _, v := range volumes {
-		paths = append(paths, v.Path)
-	}
-	return ". These deleted volumes count until they are deleted again, or purged: " + abridge(paths)
+		user, size.About(total), size.Exact(more), size.Exact(a.Quota), s.nameLingering(user))
 }
 
 // maxPinnedOverQuota is the number of pinned system snapshots of one kind at which a volume whose

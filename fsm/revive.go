@@ -105,6 +105,7 @@ func (c Revive) apply(s *State) (any, error) {
 		v.Seq, v.Recovered, v.Saved = max(v.Seq+1, chunk.Seq(c.Time)), uuid.Nil, uuid.Nil
 		if v.Trash != nil {
 			v.Trash.Time = s.Time(c.Time, s.Clock())
+			v.Trash.Lingers = s.Format() >= 10 && s.lingers(v.Trash)
 		}
 		s.markChanged(&v)
 		s.addDirty(&v, allLayers) // the lost history may have left garbage anywhere

@@ -3,7 +3,6 @@ package fsm
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -20,6 +19,8 @@ type Trash struct {
 
 	// Extra is the microseconds that it stays beyond Settings.Retention, by the recycle time at its deletion.
 	Extra uint64 `json:",omitempty"`
+	// Lingers is set once it counts toward its owner's quota again; see linger.go.
+	Lingers bool `json:",omitempty"`
 }
 
 // expiryStart returns the time from which the volume stays for Settings.Retention.
@@ -29,33 +30,6 @@ func (t Trash) expiryStart() uint64 { return t.Time + t.Extra }
 func (s *State) TimeLeft(t Trash, wall uint64) uint64 {
 	end := t.expiryStart() + s.Settings().Retention
 	return end - min(end, s.Time(wall, s.Clock()))
-}
-
-// lingering returns a user's volumes that have been in /RecycleBin for more than Settings.Retention, because of a
-// longer recycle time. They count toward the user's quota on size.
-func (s *State) lingering(user string) (volumes []Volume) {
-	settings := s.Settings()
-	if settings.RecycleTime == 0 {
-		return nil
-	}
-	s.scan(byPossession, ownerGroup(user, RecycleBin), "", func(_, value []byte) bool {
-		v := s.file(value).Volume
-		if v.Trash.Extra > 0 && v.Trash.Time+settings.Retention <= s.Clock() {
-			volumes = append(volumes, *v)
-		}
-		return true
-	})
-	return volumes
-}
-
-// Lingering returns the size of a user's deleted volumes that count toward the quota, in bytes.
-func (s *State) Lingering(user string) uint64 { return totalSize(s.lingering(user)) }
-
-func totalSize(volumes []Volume) (size uint64) {
-	for _, v := range volumes {
-		size += v.Size
-	}
-	return size
 }
 
 // Delete moves a volume to /RecycleBin, or removes an empty directory. If Settings.TimeInTrash is 0
@@ -163,6 +137,7 @@ func (s *State) discard(v Volume, time uint64) error {
 	}
 	_, name := split(v.Path)
 	v.Path, v.Trash = join(RecycleBin, TrashName(name, v.FirstID())), trash
+	trash.Lingers = s.Format() >= 10 && s.lingers(trash) // only if Retention is 0
 	put(s, v)
 	return nil
 }
@@ -270,7 +245,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	if s.Format() < 6 {
 		check = s.checkQuota
 	}
-	counted := slices.ContainsFunc(s.lingering(v.User), func(deleted Volume) bool { return deleted.ID == v.ID })
+	counted := s.lingers(v.Trash)
 	if err := check(v.User, v.Size); err != nil && !counted {
 		return nil, err
 	}

@@ -64,7 +64,7 @@ func (t *Trial) Undo() {
 func cacheable[T any](value T) any {
 	switch r := any(&value).(type) {
 	case *Volume:
-		if r.Trash != nil {
+		if r.Trash != nil || r.Move != nil {
 			return nil
 		}
 	case *Snapshot:

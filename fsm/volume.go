@@ -119,6 +119,7 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
 	entries = append(entries, v.groupEntries()...)
+	entries = append(entries, v.lingerEntries()...)
 	entries = append(entries, v.moveEntries()...)
 	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)
 }
