@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -112,37 +111,15 @@ func (to destination) limit(s *fsm.State, fill bool) copyspace.Limit {
 	return copyspace.Margin
 }
 
-// pending returns the number of unfinished copies on the destination's drives, and how much of its capacity
-// they have yet to take. A copy that resumes, whose volume is own, counts only older volumes. Two stopped
-// copies would otherwise block each other.
-func (to destination) pending(m Metadata, s *fsm.State, own chunk.VolumeID) (count int, bytes uint64) {
-	copies, shared := s.Copies(), to.sharesDrives(s)
-	if i := slices.IndexFunc(copies, func(c fsm.Copy) bool { return c.Volume.ID == own }); i >= 0 {
-		copies = copies[:i]
-	}
-	for _, c := range copies {
-		replicas, shares := shared(c.Volume)
-		if !shares {
-			continue
-		}
-		total := c.Planned
-		if c.Volume.IsTarget() && c.Source.Trash == nil {
-			total, _, _ = sizeOfCopy(m, s, c.Source) // if that is unknown, the grants still protect the pool
-		}
-		if left := total - min(total, bytesCopied(m, c.Volume)); left > 0 {
-			count++
-			bytes += left * uint64(replicas) / uint64(to.pool.Replicas)
-		}
-	}
-	return count, bytes
-}
-
 // A copyNeed is the space that a copy asks for.
 type copyNeed struct {
 	name   string         // for messages
 	volume chunk.VolumeID // that it writes; 0 if there is none yet
 	bytes  uint64         // that it has yet to write
 	fill   bool
+
+	user string // the caller; a refusal names only the copies that this user may see
+	now  uint64 // microseconds since the epoch
 }
 
 // shortage is the refusal of a copy that does not fit.
@@ -158,7 +135,12 @@ func (to destination) check(m Metadata, s *fsm.State, need copyNeed) error {
 	if need.bytes == 0 {
 		return nil
 	}
-	others, claimed := to.pending(m, s, need.volume)
+	claims := planClaims(m, s)
+	if to.fitsEasily(s, claims, need.bytes) {
+		return nil
+	}
+	rivals, claimed := to.rivals(s, append(claims, to.moveClaims(m, s, need.now)...), need.volume)
+	others := len(rivals)
 	free := func(limit copyspace.Limit) uint64 {
 		capacity := copyspace.Capacity(to.drives, to.copysets, limit)
 		return capacity - min(capacity, claimed)
@@ -173,16 +155,28 @@ func (to destination) check(m Metadata, s *fsm.State, need copyNeed) error {
 	text := fmt.Sprintf("%s needs %s in pool %s, which has %s free", need.name, size.About(need.bytes), to.pool.Name, size.About(free(limit)))
 	if others > 0 {
 		text += fmt.Sprintf(" beside the %s that %s yet to write", size.About(claimed), english.Plural(others, "unfinished copy has", "unfinished copies have"))
+		text += " (" + describeClaims(rivals, need.user) + ")"
 	}
 	if limit == copyspace.Tenants {
 		text += ", " + tenantsReason
 	}
 	text += ": add or start drives, or delete snapshots"
+	if others > 0 {
+		text += ", or retry a minute after another copy has stopped"
+	}
 	if need.bytes <= free(copyspace.Margin) {
 		text += advice.Fill
 	}
 	purging := len(s.Purges(0, 1)) > 0
 	return shortage{refuse(client.InvalidStatus, "%s", text), others > 0 || need.volume != 0 || purging}
+}
+
+// fitsEasily reports whether some bytes fit beside the claims of plans and an upper estimate of the moves. Its cost
+// does not depend on the number of moves.
+func (to destination) fitsEasily(s *fsm.State, plans []claim, bytes uint64) bool {
+	_, planned := to.rivals(s, plans, 0)
+	moving, known := to.estimateMoves(s)
+	return known && bytes+planned+moving <= copyspace.Capacity(to.drives, to.copysets, copyspace.Tenants)
 }
 
 var tenantsReason = fmt.Sprintf("because a copy may fill a drive only to %d%% while other volumes on it are open for writing", copyspace.Percent)
@@ -223,46 +217,98 @@ func reservedDestination(m Metadata, s *fsm.State, user string, id uuid.UUID) (f
 	return v, to, err
 }
 
+// checkReserved checks that the copy which holds a reservation fits. need.bytes includes those of its earlier runs.
+// It returns the ID of the copy's volume.
+func checkReserved(m Metadata, s *fsm.State, reservation uuid.UUID, need copyNeed) (chunk.VolumeID, error) {
+	v, to, err := reservedDestination(m, s, need.user, reservation)
+	if err != nil {
+		return 0, err
+	}
+	switch {
+	case !v.IsCopy(): // it is complete
+	case spaceOf(m, v.ID) == nil: // a new leader cannot tell how much is left
+	case len(to.drives) == 0: // the writes will wait for the drives
+	default:
+		need.volume, need.bytes = v.ID, need.bytes-min(need.bytes, bytesCopied(m, v))
+		err = to.check(m, s, need)
+	}
+	return v.ID, err
+}
+
+// checkNew checks that a copy whose volume does not exist yet fits into a pool.
+func checkNew(m Metadata, s *fsm.State, pool string, need copyNeed) error {
+	to, err := destinationOf(m, s, pool, chunk.CopysetRange{})
+	if err != nil || len(to.drives) == 0 { // the writes will wait for the drives
+		return err
+	}
+	return to.check(m, s, need)
+}
+
 func planCopy(p *params) operation {
 	c := fsm.PlanCopy{User: p.required("User"), Reservation: p.uuid("UUID"), Bytes: p.number("Bytes", math.MaxInt64, 0)}
-	pool, fill := cmp.Or(p.optional("Poolset"), fsm.DefaultPool), p.flag("Fill")
-	check := func(m Metadata, s *fsm.State) (err error) {
-		need := copyNeed{name: "the copy", bytes: c.Bytes, fill: fill}
-		var to destination
-		if c.Reservation == uuid.Nil {
-			to, err = destinationOf(m, s, pool, chunk.CopysetRange{})
-		} else {
-			var v fsm.Volume
-			v, to, err = reservedDestination(m, s, c.User, c.Reservation)
-			need.volume, need.bytes = v.ID, c.Bytes-min(c.Bytes, bytesCopied(m, v))
-			if !v.IsCopy() || spaceOf(m, v.ID) == nil { // it is complete, or a new leader cannot tell how much is left
-				need.bytes = 0
-			}
-		}
-		if err != nil || len(to.drives) == 0 { // the writes will wait for the drives
-			return err
-		}
-		return to.check(m, s, need)
-	}
+	pool := cmp.Or(p.optional("Poolset"), fsm.DefaultPool)
+	need := copyNeed{name: "the copy", bytes: c.Bytes, fill: p.flag("Fill"), user: c.User, now: p.now}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		return new(client.Reply), admitCopy(ctx, m, func() error {
-			records := false
-			err := m.Read(ctx, func(s *fsm.State) error {
-				records = c.Reservation != uuid.Nil && s.Format() >= 9
-				return check(m, s)
-			})
-			if err == nil && records {
-				_, err = m.Do(ctx, c)
+			if c.Reservation == uuid.Nil {
+				return m.Read(ctx, func(s *fsm.State) error { return checkNew(m, s, pool, need) })
 			}
+			var volume chunk.VolumeID
+			records := false
+			err := m.Read(ctx, func(s *fsm.State) (err error) {
+				records = s.Format() >= 9
+				volume, err = checkReserved(m, s, c.Reservation, need)
+				return err
+			})
+			if err != nil || !records {
+				return err
+			}
+			ledgerOf(m).Renew(uint64(volume))
+			_, err = m.Do(ctx, c)
 			return err
 		})
 	}
+}
+
+// renewClaim records that the copy which holds a reservation still runs. If its claim has lapsed, others may have
+// taken the space, so the rest of its plan must fit again.
+func renewClaim(ctx context.Context, m Metadata, reservation uuid.UUID, need copyNeed) error {
+	ledger, lapsed := ledgerOf(m), false
+	err := m.ReadLocal(func(s *fsm.State) error {
+		r, err := s.Reservation(need.user, reservation)
+		if err != nil {
+			return err
+		}
+		if ledger.Runs(uint64(r.Volume)) {
+			ledger.Renew(uint64(r.Volume))
+			return nil
+		}
+		for _, c := range s.Plans() {
+			if c.Volume.ID == r.Volume {
+				lapsed, need.bytes = true, c.Planned
+			}
+		}
+		return nil
+	})
+	if err != nil || !lapsed {
+		return err
+	}
+	return admitCopy(ctx, m, func() error {
+		return m.ReadLocal(func(s *fsm.State) error {
+			volume, err := checkReserved(m, s, reservation, need)
+			if err == nil {
+				ledger.Renew(uint64(volume))
+			}
+			return err
+		})
+	})
 }
 
 func grantCopy(p *params) operation {
 	user, id, fill := p.required("User"), p.requiredUUID("UUID"), p.flag("Fill")
 	least := max(1, p.number("Least", copyspace.MaxGrant, 0))
 	most := max(least, p.number("Most", copyspace.MaxGrant, 0))
+	rest := copyNeed{name: "the rest of the copy", fill: fill, user: user, now: p.now}
 	grant := func(m Metadata, s *fsm.State) (uint64, error) {
 		_, to, err := reservedDestination(m, s, user, id)
 		if err != nil {
@@ -282,6 +328,9 @@ func grantCopy(p *params) operation {
 		return 0, refuse(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, advice.Fill)
 	}
 	return func(ctx context.Context, m Metadata) (reply, error) {
+		if err := renewClaim(ctx, m, id, rest); err != nil {
+			return nil, err
+		}
 		answer := new(client.GrantCopyReply)
 		return answer, whileShort(ctx, func() (bool, error) {
 			err := m.ReadLocal(func(s *fsm.State) (err error) {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -19,13 +20,15 @@ import (
 // copyWorld has one drive of 1000 MiB, with a margin of 20 MiB, for the pools default and fast.
 type copyWorld struct {
 	*world
-	t      *testing.T
-	ledger *copyspace.Ledger
-	mib    map[chunk.VolumeID]uint64 // used by each volume
+	t       *testing.T
+	ledger  *copyspace.Ledger
+	mib     map[chunk.VolumeID]uint64 // used by each volume
+	user    string                    // of the requests
+	lookups int                       // calls of Space
 }
 
 func newCopyWorld(t *testing.T) *copyWorld {
-	w := &copyWorld{newWorld(t, func(*fsm.Settings) {}), t, copyspace.NewLedger(), make(map[chunk.VolumeID]uint64)}
+	w := &copyWorld{newWorld(t, func(*fsm.Settings) {}), t, copyspace.NewLedger(), make(map[chunk.VolumeID]uint64), "ann", 0}
 	cs := w.must(t, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test", Pools: true}).(fsm.Chunkserver)
 	copysets := []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: cs.ID, State: chunk.InSync}}}}
 	w.must(t, fsm.CreatePool{Name: fsm.DefaultPool, Copysets: copysets})
@@ -48,6 +51,7 @@ func (w *copyWorld) Presences() (map[chunk.ChunkserverID]cluster.Presence, error
 }
 
 func (w *copyWorld) Space(id chunk.VolumeID) (space.Lives, time.Duration, bool) {
+	w.lookups++
 	return space.Lives{{From: 1}: w.mib[id] << 20 / chunk.BlockSize}, 0, true
 }
 
@@ -68,7 +72,7 @@ func (w *copyWorld) beginRestore(path string) uuid.UUID {
 func (w *copyWorld) expect(want, format string, args ...any) {
 	w.t.Helper()
 	query := fmt.Sprintf(format, args...)
-	r, err := decode("Version=1.5&User=ann&Action="+query, epoch)
+	r, err := decode("Version=1.5&User="+w.user+"&Action="+query, epoch)
 	if err == nil {
 		_, err = r.do(w.t.Context(), w)
 	}
@@ -85,7 +89,7 @@ func TestCopiesCountEachOther(t *testing.T) {
 		first := w.beginRestore("/first")
 		w.expect("", "PlanCopy&UUID=%s&Bytes=%d", first, 300<<20)
 		w.expect("", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
-		w.expect("/b needs 200.0 MiB in pool fast, which has 80.0 MiB free beside the 500.0 MiB that 2 unfinished copies have yet to write",
+		w.expect("/b needs 200.0 MiB in pool fast, which has 80.0 MiB free beside the 500.0 MiB that 2 unfinished copies have yet to write (300.0 MiB for /first, 200.0 MiB for /a)",
 			"BeginMove&File=/b&Pool=fast&Mover=%s", uuid.New())
 		w.expect("which has 80.0 MiB free", "PlanCopy&Poolset=fast&Bytes=%d&Fill=true", 81<<20)
 
@@ -102,6 +106,81 @@ func TestCopiesCountEachOther(t *testing.T) {
 		w.must(t, fsm.Unreserve{User: "ann", UUID: first})
 		w.expect("", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
 	})
+}
+
+func TestClaimsLapse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCopyWorld(t)
+		first, second := w.beginRestore("/first"), w.beginRestore("/second")
+		plan, grant := "PlanCopy&UUID=%s&Bytes=600000000", "GrantCopy&UUID=%s&Least=4096"
+		w.expect("", plan, first)
+
+		// A copy keeps its claim while it writes.
+		for range 3 {
+			time.Sleep(50 * time.Second)
+			w.expect("", grant, first)
+		}
+		w.expect("for /first)", plan, second)
+
+		// A new leader has not seen its requests.
+		time.Sleep(time.Minute)
+		w.ledger.BeginTerm()
+		w.expect("for /first)", plan, second)
+
+		// After its claim has lapsed, it must fit beside a newer copy, whether it starts again or only continues.
+		time.Sleep(time.Minute)
+		w.expect("", plan, second)
+		w.expect("for /second)", plan, first)
+		w.expect("the rest of the copy needs", grant, first)
+		time.Sleep(time.Minute)
+		w.expect("", grant, first)
+		w.expect("for /first)", grant, second)
+	})
+}
+
+func TestStoppedMoveClaimsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCopyWorld(t)
+		w.create("/a", "", 300)
+		w.expect("", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
+		restore := w.beginRestore("/restored")
+		plan := fmt.Sprintf("PlanCopy&UUID=%s&Bytes=%d", restore, 500<<20)
+		w.expect("for /a)", "%s", plan)
+		w.must(t, fsm.StopMove{Target: w.volume(t, "/a").Move.Target, MoveEnd: fsm.MoveEnd{Stopped: true}})
+		w.expect("", "%s", plan)
+		w.expect("for /restored)", "BeginMove&File=/a&Pool=fast&Mover=%s", uuid.New())
+	})
+}
+
+func TestClaimsStayWithinTheQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCopyWorld(t)
+		for _, path := range []string{"/first", "/second"} {
+			w.expect("", "PlanCopy&UUID=%s&Bytes=%d", w.beginRestore(path), 450<<20)
+		}
+		w.user = "bob"
+		w.expect("900.0 MiB that 2 unfinished copies have yet to write (2 copies of other users)", "PlanCopy&Poolset=fast&Bytes=%d", 100<<20)
+		w.must(t, fsm.LimitSpace{User: "ann", Quota: 100 << 20})
+		w.must(t, fsm.NoteSpace{Users: []fsm.Taken{{User: "ann", Space: 40 << 20}}})
+		w.expect("", "PlanCopy&Poolset=fast&Bytes=%d", 920<<20)
+		w.user = fsm.Root
+		w.expect("(60.0 MiB for /first)", "PlanCopy&Poolset=fast&Bytes=%d", 921<<20)
+	})
+}
+
+// While the pool has room, a new move measures only its own volume.
+func TestNewMoveIgnoresTheOthers(t *testing.T) {
+	w := newCopyWorld(t)
+	var lookups []int
+	for i := range 20 {
+		w.create(fmt.Sprint("/", i), "", 1)
+		w.lookups = 0
+		w.expect("", "BeginMove&File=/%d&Pool=fast&Mover=%s", i, uuid.New())
+		lookups = append(lookups, w.lookups)
+	}
+	if slices.Max(lookups) > lookups[0] {
+		t.Errorf("the moves have looked up the space of %v volumes", lookups)
+	}
 }
 
 func TestCopiesSpareTenants(t *testing.T) {

@@ -82,7 +82,7 @@ func checkMove(m Metadata, s *fsm.State, c fsm.BeginMove) (answer client.BeginMo
 	}
 	old, _ := s.Pool(v.Pool)
 	answer.Replicas, answer.OldReplicas = to.pool.Replicas, old.Replicas
-	return answer, to.check(m, s, copyNeed{name: v.Path, volume: target.ID, bytes: answer.Bytes - answer.Copied, fill: c.Fill})
+	return answer, to.check(m, s, copyNeed{name: v.Path, volume: target.ID, bytes: answer.Bytes - answer.Copied, fill: c.Fill, user: fsm.Root, now: c.Time})
 }
 
 // sizeOfCopy estimates the bytes that v needs after a move, and how many of them it reads from its ancestors now.

@@ -50,6 +50,7 @@ func listPools(p *params) operation {
 		err = m.Read(ctx, func(s *fsm.State) error {
 			answer = poolsAt(s, presences, taken, now)
 			if mayAdminister(ctx) {
+				answer.Copies = renderCopies(m, s)
 				answer.Usage = scarceUsage(m, s, answer.Pools, presences)
 			}
 			return nil

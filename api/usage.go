@@ -107,12 +107,22 @@ func volumeUsage(s *fsm.State, f cluster.Footprint) (usage client.VolumeUsage) {
 	if usage.HasSnapshots {
 		usage.InSnapshots = f.Replaced
 	}
+	usage.Movable = !v.IsCopy() && movable(s, v)
 	if r, reserved := s.WritingDisk(v.ID); reserved {
 		usage.Open, usage.Machine, usage.Purpose = true, r.Machine, r.Purpose
 	} else {
 		_, usage.Open = s.Writer(v.ID)
 	}
 	return usage
+}
+
+// movable reports whether a move of v to another class of drives could begin.
+func movable(s *fsm.State, v fsm.Volume) bool {
+	own, _ := s.Pool(v.Pool)
+	return v.Move == nil && slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
+		_, _, err := fsm.BeginMove{Path: v.Path, Pool: p.Name, Mover: uuid.Max}.Check(s)
+		return p.Class != own.Class && err == nil
+	})
 }
 
 func copyKind(v fsm.Volume) client.CopyKind {

@@ -64,6 +64,13 @@ func (s *State) Copies() (copies []Copy) {
 			copies = append(copies, Copy{Volume: s.volume(v.Move.Target), Source: v})
 		}
 	}
+	copies = append(copies, s.Plans()...)
+	slices.SortFunc(copies, func(a, b Copy) int { return cmp.Compare(a.Volume.ID, b.Volume.ID) })
+	return copies
+}
+
+// Plans returns the unfinished copies that have a plan, in the order of their plans.
+func (s *State) Plans() (copies []Copy) {
 	for _, p := range s.copyPlans() {
 		c := Copy{Volume: s.volume(p.Volume)}
 		if _, reserved := load[Reservation](s, p.Reservation[:]); reserved {
@@ -71,7 +78,6 @@ func (s *State) Copies() (copies []Copy) {
 		}
 		copies = append(copies, c)
 	}
-	slices.SortFunc(copies, func(a, b Copy) int { return cmp.Compare(a.Volume.ID, b.Volume.ID) })
 	return copies
 }
 

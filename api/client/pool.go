@@ -75,6 +75,9 @@ type PoolsReply struct {
 	// Moves lists the unfinished moves of volumes, for administrators.
 	Moves []VolumeMove `json:",omitempty"`
 
+	// Copies lists the unfinished restores, imports and updates, for administrators.
+	Copies []UnfinishedCopy `json:",omitempty"`
+
 	// Usage describes the classes of drives that are short of space, for administrators. It is empty until
 	// the leader has measured the volumes.
 	Usage []ClassUsage `json:",omitempty"`

@@ -29,10 +29,22 @@ type VolumeUsage struct {
 
 	HasSnapshots bool   `json:",omitempty"`
 	InSnapshots  uint64 `json:",omitempty"` // bytes that only they hold
+	Movable      bool   `json:",omitempty"` // nothing prevents its move to a pool on another class of drives
 
 	Open    bool   `json:",omitempty"` // it is attached or reserved for writing
 	Machine string `json:",omitempty"` // of that reservation
 	Purpose string `json:",omitempty"` // of that reservation
+}
+
+// UnfinishedCopy is a restore, an import or a standby volume's update that has begun. Its sizes count one replica.
+type UnfinishedCopy struct {
+	File, User, Pool string
+	Kind             CopyKind
+	Written          uint64 // bytes
+
+	Reserved bool   `json:",omitempty"` // it still has its reservation
+	Running  bool   `json:",omitempty"` // it has asked for space within the last minute
+	Claimed  uint64 `json:",omitempty"` // the bytes that later copies leave for it
 }
 
 // CopyKind is the operation that writes an unfinished copy.

@@ -61,6 +61,7 @@ var checks = []check{
 	{"moves", checkMoves},
 	{"volume-jobs", checkVolumeJobs},
 	{"volume-moves", checkVolumeMoves},
+	{"copies", checkCopies},
 	{"disks", checkDisks},
 	{"pairs", checkPairs},
 	{"local-roles", checkRoles},

@@ -17,6 +17,7 @@ var silentChecks = map[string]string{
 	"local-ca":       localCheck,
 	"local-settings": localCheck,
 	"provisioning":   onlyNotes,
+	"copies":         onlyNotes,
 	"trash":          onlyNotes,
 }
 

@@ -84,7 +84,7 @@ func reportFull(e *examination, p client.Pool) {
 	}
 	added := e.add(Finding{
 		Key: k, Severity: Problem, Title: k + " is full", What: what,
-		Why: e.reassure(noLoss, "writes that need space wait or fail."), Actions: e.makeSpace(p.Class, true),
+		Why: e.reassure(noLoss, "writes that need space wait or fail. A virtual machine on NBD pauses: do not stop it, but free space and resume it."), Actions: e.makeSpace(p.Class, true),
 	})
 	if p.Unmeasured {
 		added.quietFor(measuringTime)

@@ -17,6 +17,9 @@ import (
 // This file words what uses the space of a class of drives, and the steps that free it. The text and the
 // first steps must fit one message of the webhook.
 
+// root is the user that owns the volumes of the administrators.
+const root = "root"
+
 // ScarceClasses returns the classes of drives whose findings need a [client.ClassUsage].
 func ScarceClasses(pools []client.Pool, drives []client.Chunkserver) (classes []string) {
 	for _, p := range pools {
@@ -80,18 +83,24 @@ func listShares(part client.UsagePart, sign string) string {
 
 // A remedy is one way to free space.
 type remedy struct {
-	bytes uint64 // an estimate of the space at stake
+	bytes uint64 // the most that it frees
 	steps []Action
 }
 
-// makeSpace returns the steps for a lack of space on a class of drives, the most promising first. blocked
+// A remedy is omitted if it frees less than minFreed bytes, or less than 1/minFreedShare of what the best one frees.
+const (
+	minFreed      = 1 << 20
+	minFreedShare = 10
+)
+
+// makeSpace returns the steps for a lack of space on a class of drives. Those that free most come first. blocked
 // means that writes already wait or fail.
 func (e *examination) makeSpace(class string, blocked bool) (do []Action) {
 	u, _ := e.usageOf(class)
-	remedies := []remedy{cancelCopies(u.Copies), emptyTrash(u.Trash), deleteFiles(u, blocked), deleteSnapshots(u.Snapshots)}
+	remedies := slices.Concat(cancelCopies(u.Copies), emptyTrash(u.Trash), deleteFiles(u, blocked), deleteSnapshots(u.Snapshots), e.moveAway(u))
 	slices.SortStableFunc(remedies, func(a, b remedy) int { return cmp.Compare(b.bytes, a.bytes) })
 	for _, r := range remedies {
-		if len(r.steps) > 0 {
+		if r.bytes >= max(minFreed, remedies[0].bytes/minFreedShare) && len(r.steps) > 0 {
 			r.steps[0].Or = len(do) > 0
 			do = append(do, r.steps...)
 		}
@@ -105,40 +114,69 @@ func (e *examination) makeSpace(class string, blocked bool) (do []Action) {
 // freeing returns a step that frees space with a command on a volume. format has one %s for the quoted operand.
 func freeing(hint, format, operand, owner string) Action {
 	command := fmt.Sprintf(format, operand)
-	if owner != "root" {
+	if owner != root {
 		command += " --user " + quote.Argument(owner)
 	}
 	return Action{Do: Free, Hint: hint, Command: command}
 }
 
-// deleteFiles returns the remedy for the volume that has grown most, or else the largest. If that volume
-// is deleted or incomplete, the remedy touches no other one, because those are not to blame.
-func deleteFiles(u client.ClassUsage, blocked bool) remedy {
-	suspects := slices.Concat(u.Grown.Volumes, u.Largest.Volumes)
-	if len(suspects) == 0 || suspects[0].Copy != "" || paths.Within(suspects[0].File, client.RecycleBin) {
-		return remedy{}
+// volumeName names a volume in a step. Its owner has chosen the path, which must not read as a directory of the
+// machine, or as more of the step.
+func volumeName(v client.VolumeUsage) string { return "volume " + quote.Argument(abridge(v.File)) }
+
+// deleteFiles returns the remedies for the volume that has most data of its own, and for the one that has grown most.
+// The second only counts with its growth, because its older data has not caused the shortage.
+func deleteFiles(u client.ClassUsage, blocked bool) (remedies []remedy) {
+	own := func(v client.VolumeUsage) uint64 { return v.Bytes - min(v.Bytes, v.InSnapshots) }
+	var chosen []string
+	for _, part := range []client.UsagePart{u.Largest, u.Grown} {
+		candidates := slices.DeleteFunc(slices.Clone(part.Volumes), func(v client.VolumeUsage) bool {
+			return v.Copy != "" || paths.Within(v.File, client.RecycleBin) // these have their own remedies
+		})
+		if len(candidates) == 0 {
+			continue
+		}
+		v := slices.MaxFunc(candidates, func(a, b client.VolumeUsage) int { return cmp.Compare(own(a), own(b)) })
+		if !slices.Contains(chosen, v.File) {
+			chosen = append(chosen, v.File)
+			remedies = append(remedies, remedy{own(v), fileSteps(v, blocked)})
+		}
 	}
-	v := suspects[0]
-	if v.File == "" {
-		return remedy{v.Bytes, steps(wait("wait until the space of a deleted volume is free", "localsnap pool list"))}
+	return remedies
+}
+
+// fileSteps returns the steps that delete files in a volume, and return their space to the pool.
+func fileSteps(v client.VolumeUsage, blocked bool) (do []Action) {
+	switch {
+	case v.File == "":
+		return steps(wait("wait until the space of a deleted volume is free", "localsnap pool list"))
+	case v.User == root:
+		do = trimSteps(v, blocked)
+	default:
+		// The owner chooses the machine and the directory of a reservation, and the content of the file system. So root
+		// must neither mount the volume nor delete files in it.
+		hint := fmt.Sprintf("ask user %s to delete files in %s, and to trim it", quote.Argument(v.User), volumeName(v))
+		if blocked && v.Open {
+			hint += "; it must be attached again first"
+		}
+		do = steps(hand(hint))
 	}
-	do := trimSteps(v, blocked)
 	if v.HasSnapshots {
 		do = append(do, snapshotSteps("list the snapshots that still hold those files", v)...)
 	}
-	return remedy{v.Bytes - min(v.Bytes, v.InSnapshots), do}
+	return do
 }
 
-// trimSteps returns the steps that delete files in a volume, and return their space to the pool. If writes
-// are blocked, only a new attachment gets the space that the file system needs for that.
+// trimSteps returns the steps that delete files in one of root's volumes. If writes are blocked, only a new
+// attachment gets the space that the file system needs for that.
 func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
-	name, dir := quote.Word(abridge(v.File)), "DIR"
+	name, dir := volumeName(v), "DIR"
 	mounted := path.IsAbs(v.Purpose) // attach --mount records its directory there
 	if mounted {
 		dir = quote.Argument(v.Purpose)
 	}
 	attach := func(hint string) Action {
-		a := freeing(hint, "localsnap attach %s", quote.Argument(v.File), v.User)
+		a := freeing(hint, "localsnap attach %s", quote.Argument(v.File), root)
 		a.Command += " --mount " + dir
 		return a
 	}
@@ -148,10 +186,10 @@ func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
 	case !blocked:
 	case mounted:
 		do = steps(
-			freeing("stop the programs that write to "+name+", and drop its unwritten data", "localsnap detach --force %s", quote.Argument(v.File), v.User),
+			freeing("stop the programs that write to "+name+", and drop its unwritten data", "localsnap detach --force %s", quote.Argument(v.File), root),
 			attach("attach it with its usual options"))
 	default:
-		do = steps(hand("detach " + name + " by force and attach it again, or stop and start its virtual machine or pod"))
+		do = steps(hand("if no other step frees space, attach " + name + " again: detach it by force, or restart its pod or guest, which drops its unwritten data"))
 	}
 	do = append(do, Action{Do: Free, Hint: "delete files in " + name + ", and trim it; trimming frees nothing that a snapshot holds", Command: "sync -f " + dir + " && fstrim " + dir})
 	if mounted {
@@ -162,11 +200,42 @@ func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
 	return do
 }
 
-func deleteSnapshots(part client.UsagePart) remedy {
+func deleteSnapshots(part client.UsagePart) []remedy {
 	if len(part.Volumes) == 0 {
-		return remedy{}
+		return nil
 	}
-	return remedy{part.Bytes, snapshotSteps("list the snapshots that hold most, also those of schedules and backups", part.Volumes[0])}
+	v := part.Volumes[0]
+	return []remedy{{v.Bytes, snapshotSteps("list the snapshots that hold most, also those of schedules and backups", v)}}
+}
+
+// moveAway returns the remedy that moves the largest volume for which another class of drives has room.
+func (e *examination) moveAway(u client.ClassUsage) []remedy {
+	replicas := 0
+	for _, p := range e.Pools.Pools {
+		if p.Class == u.Class {
+			replicas = max(replicas, p.Replicas)
+		}
+	}
+	for _, v := range u.Largest.Volumes {
+		for _, p := range e.Pools.Pools {
+			suitable := p.Class != u.Class && p.Replicas >= replicas
+			if v.Movable && suitable && hasRoom(p, v.Bytes) {
+				hint := fmt.Sprintf("move the %s of %s to another pool", bytesize.About(v.Bytes), volumeName(v))
+				command := fmt.Sprintf("localsnap volume move %s --pool %s", quote.Argument(v.File), quote.Argument(p.Name))
+				return []remedy{{v.Bytes, steps(Action{Do: Free, Hint: hint, Command: command})}}
+			}
+		}
+	}
+	return nil
+}
+
+// hasRoom reports whether a pool can take some more bytes without a finding of its own.
+func hasRoom(p client.Pool, bytes uint64) bool {
+	if p.Health != client.PoolHealthy || p.Unmeasured || bytes > p.Free {
+		return false
+	}
+	p.Used, p.Free = p.Used+bytes, p.Free-bytes
+	return percentUsed(p) < fullPercent
 }
 
 // snapshotSteps returns the steps that list a volume's snapshots with their sizes, and delete one.
@@ -174,36 +243,41 @@ func snapshotSteps(hint string, v client.VolumeUsage) []Action {
 	return steps(freeing(hint, "localsnap volume space %s", quote.Argument(v.File), v.User), freeing("delete them", "localsnap snapshot delete %s", quote.Argument(v.File+"@NAME"), v.User))
 }
 
-func emptyTrash(part client.UsagePart) remedy {
+func emptyTrash(part client.UsagePart) []remedy {
 	if len(part.Volumes) == 0 {
-		return remedy{}
+		return nil
 	}
 	v := part.Volumes[0]
 	do := steps(freeing("free the "+bytesize.About(v.Bytes)+" of a deleted volume", "localsnap volume delete %s", quote.Argument(v.File), v.User))
 	if part.Count > 1 {
 		do = append(do, Action{Do: Free, Hint: "list the others", Command: "localsnap volume list /RecycleBin"})
 	}
-	return remedy{part.Bytes, do}
+	return []remedy{{part.Bytes, do}}
 }
 
-func cancelCopies(part client.UsagePart) remedy {
-	var do []Action
+func cancelCopies(part client.UsagePart) (remedies []remedy) {
 	for _, v := range part.Volumes {
-		size := bytesize.About(v.Bytes)
-		switch v.Copy {
-		case client.CopyMove:
-			do = append(do, freeing("free the "+size+" of an unfinished move", "localsnap volume move %s --cancel", quote.Argument(v.File), "root"))
-		case client.CopyRestore:
-			if v.Open {
-				do = append(do,
-					Action{Do: Free, Hint: "find the disk that restores or imports " + quote.Word(abridge(v.File)), Command: "localsnap reservation list"},
-					freeing("cancel it", "localsnap reservation delete %s", quote.Argument("disk:UUID"), v.User))
-			}
-			do = append(do, freeing("free the "+size+" of an unfinished restore or import", "localsnap volume delete --now %s", quote.Argument(v.File), v.User))
-		case client.CopyUpdate:
-			hint := fmt.Sprintf("the update of %s holds %s until it completes, so check its job", quote.Word(abridge(v.File)), size)
-			do = append(do, Action{Do: Free, Hint: hint, Command: "localsnap backup job list"})
-		}
+		remedies = append(remedies, remedy{v.Bytes, cancelCopy(v)})
 	}
-	return remedy{part.Bytes, do}
+	return remedies
+}
+
+// cancelCopy returns the steps that free the space of an unfinished copy.
+func cancelCopy(v client.VolumeUsage) (do []Action) {
+	size := bytesize.About(v.Bytes)
+	switch v.Copy {
+	case client.CopyMove:
+		do = append(do, freeing("free the "+size+" of an unfinished move", "localsnap volume move %s --cancel", quote.Argument(v.File), root))
+	case client.CopyRestore:
+		if v.Open {
+			do = append(do,
+				Action{Do: Free, Hint: "find the disk that restores or imports " + volumeName(v), Command: "localsnap reservation list"},
+				freeing("cancel it", "localsnap reservation delete %s", quote.Argument("disk:UUID"), v.User))
+		}
+		do = append(do, freeing("free the "+size+" of an unfinished restore or import", "localsnap volume delete --now %s", quote.Argument(v.File), v.User))
+	case client.CopyUpdate:
+		hint := fmt.Sprintf("the update of %s holds %s until it completes, so check its job", volumeName(v), size)
+		do = append(do, Action{Do: Free, Hint: hint, Command: "localsnap backup job list"})
+	}
+	return do
 }

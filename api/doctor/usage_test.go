@@ -36,13 +36,17 @@ func fullOf(usage client.ClassUsage) *Evidence {
 func TestFullPoolLeadsToTheSpace(t *testing.T) {
 	t.Parallel()
 	const (
-		trim  = "delete files in /log, and trim it; trimming frees nothing that a snapshot holds: "
+		trim  = "delete files in volume /log, and trim it; trimming frees nothing that a snapshot holds: "
 		drive = "or add a drive for replicas to move to: localsnap drive add DEVICE"
 	)
 	log := client.VolumeUsage{File: "/log", User: "root", Bytes: 200 * mebibyte}
 	db := client.VolumeUsage{File: "/db", User: "ann", Bytes: 10 * mebibyte, Open: true, HasSnapshots: true}
 	with := func(v client.VolumeUsage, change func(*client.VolumeUsage)) client.VolumeUsage {
 		change(&v)
+		return v
+	}
+	sized := func(v client.VolumeUsage, mib uint64) client.VolumeUsage {
+		v.Bytes = mib * mebibyte
 		return v
 	}
 	mounted := with(log, func(v *client.VolumeUsage) { v.Open, v.Machine, v.Purpose = true, "m2", "/srv/a log" })
@@ -53,27 +57,42 @@ func TestFullPoolLeadsToTheSpace(t *testing.T) {
 		usage client.ClassUsage
 		want  []string
 	}{
-		"a mounted log": {client.ClassUsage{Grown: partOf(mounted, db), Snapshots: partOf(db)}, []string{
-			"on m2: stop the programs that write to /log, and drop its unwritten data: localsnap detach --force /log",
+		"a mounted log": {client.ClassUsage{Grown: partOf(mounted, db), Snapshots: partOf(sized(db, 20))}, []string{
+			"on m2: stop the programs that write to volume /log, and drop its unwritten data: localsnap detach --force /log",
 			"on m2: attach it with its usual options: localsnap attach /log --mount '/srv/a log'",
 			"on m2: " + trim + "sync -f '/srv/a log' && fstrim '/srv/a log'",
 			"or list the snapshots that hold most, also those of schedules and backups: localsnap volume space /db --user ann",
 			"delete them: localsnap snapshot delete /db@NAME --user ann",
 		}},
 		"a guest with snapshots": {client.ClassUsage{Grown: partOf(with(log, func(v *client.VolumeUsage) { v.Open, v.HasSnapshots = true, true }))}, []string{
-			"detach /log by force and attach it again, or stop and start its virtual machine or pod",
+			"if no other step frees space, attach volume /log again: detach it by force, or restart its pod or guest, which drops its unwritten data",
 			trim + "sync -f DIR && fstrim DIR",
 			"list the snapshots that still hold those files: localsnap volume space /log",
 			"delete them: localsnap snapshot delete /log@NAME",
 		}},
 		"no growth": {client.ClassUsage{Largest: partOf(log)}, []string{
-			"to delete files in /log, mount it: localsnap attach /log --mount DIR", trim + "sync -f DIR && fstrim DIR",
+			"to delete files in volume /log, mount it: localsnap attach /log --mount DIR", trim + "sync -f DIR && fstrim DIR",
+		}},
+		"a small volume has grown last": {client.ClassUsage{Grown: partOf(sized(db, 1)), Largest: partOf(log, db), Snapshots: partOf(db)}, []string{
+			"to delete files in volume /log, mount it: localsnap attach /log --mount DIR", trim + "sync -f DIR && fstrim DIR",
+		}},
+		"a large volume beside one that grows": {client.ClassUsage{Grown: partOf(sized(log, 100)), Largest: partOf(sized(db, 600), log)}, []string{
+			"ask user ann to delete files in volume /db, and to trim it; it must be attached again first",
+			"list the snapshots that still hold those files: localsnap volume space /db --user ann",
+			"delete them: localsnap snapshot delete /db@NAME --user ann",
+			"or to delete files in volume /log, mount it: localsnap attach /log --mount DIR", trim + "sync -f DIR && fstrim DIR",
+		}},
+		"a user has chosen the names": {client.ClassUsage{Largest: partOf(with(mounted, func(v *client.VolumeUsage) { v.User, v.File = "eve", "/a and /etc" }))}, []string{
+			"ask user eve to delete files in volume '/a and /etc', and to trim it; it must be attached again first",
+		}},
+		"nothing worth deleting": {client.ClassUsage{Largest: partOf(with(log, func(v *client.VolumeUsage) { v.Bytes = 4096 }))}, []string{
+			"delete unneeded snapshots and volumes: localsnap snapshot list --all",
 		}},
 		"a move": {client.ClassUsage{Grown: partOf(move, db), Copies: partOf(move)}, []string{
 			"free the 200.0 MiB of an unfinished move: localsnap volume move /log --cancel",
 		}},
 		"a restore": {client.ClassUsage{Grown: partOf(restore, db), Copies: partOf(restore)}, []string{
-			"find the disk that restores or imports /log: localsnap reservation list",
+			"find the disk that restores or imports volume /log: localsnap reservation list",
 			"cancel it: localsnap reservation delete disk:UUID",
 			"free the 200.0 MiB of an unfinished restore or import: localsnap volume delete --now /log",
 		}},
@@ -110,6 +129,53 @@ func TestFullPoolLeadsToTheSpace(t *testing.T) {
 	}
 	if got := ScarceClasses(e.Pools.Pools, e.Fleet.Chunkservers); len(got) != 1 {
 		t.Errorf("the leader would report the usage of the classes %q", got)
+	}
+}
+
+func TestFullPoolOffersAMove(t *testing.T) {
+	t.Parallel()
+	roomy := client.Pool{Name: "fast", Class: "ssd", Replicas: 3, Copysets: 64, Health: client.PoolHealthy, Free: 400 * mebibyte}
+	for name, test := range map[string]struct {
+		change func(*client.Pool, *client.VolumeUsage)
+		want   bool
+	}{
+		"room":              {func(*client.Pool, *client.VolumeUsage) {}, true},
+		"too little room":   {func(p *client.Pool, _ *client.VolumeUsage) { p.Free = 220 * mebibyte }, false},
+		"the same drives":   {func(p *client.Pool, _ *client.VolumeUsage) { p.Class = "" }, false},
+		"fewer replicas":    {func(p *client.Pool, _ *client.VolumeUsage) { p.Replicas = 2 }, false},
+		"a degraded pool":   {func(p *client.Pool, _ *client.VolumeUsage) { p.Health = client.PoolDegraded }, false},
+		"a volume in place": {func(_ *client.Pool, v *client.VolumeUsage) { v.Movable = false }, false},
+	} {
+		pool, log := roomy, client.VolumeUsage{File: "/log", User: "root", Bytes: 200 * mebibyte, Movable: true}
+		test.change(&pool, &log)
+		e := fullOf(client.ClassUsage{Largest: partOf(log)})
+		e.Pools.Pools = append(e.Pools.Pools, pool)
+		if do := Judge(e)[0].Do; strings.Contains(do, "localsnap volume move /log --pool fast") != test.want {
+			t.Errorf("%s: the steps are %q", name, do)
+		}
+	}
+}
+
+func TestUnfinishedCopiesAreNamed(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	e.Pools.Copies = []client.UnfinishedCopy{
+		{File: "/a", User: "ann", Pool: "default", Kind: client.CopyRestore, Reserved: true, Running: true, Claimed: 5 * mebibyte},
+		{File: "/b", User: "bob", Pool: "default", Kind: client.CopyRestore, Written: 2 * mebibyte},
+	}
+	var got []string
+	for _, f := range Judge(e) {
+		if f.Check == "copies" {
+			got = append(append(got, f.What), f.Steps()...)
+		}
+	}
+	want := []string{
+		"unfinished copies claim space: /a (5.0 MiB in pool default)", "wait for them: localsnap volume list -r",
+		"unfinished copies have stopped: /b (2.0 MiB written)", "to continue a restore or an import, repeat its command",
+		"or free the 2.0 MiB of an unfinished restore or import: localsnap volume delete --now /b --user bob",
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
 	}
 }
 

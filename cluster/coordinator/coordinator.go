@@ -127,6 +127,7 @@ func (c *Coordinator) lead(ctx context.Context) {
 		}
 		l, err = newLeader(ctx, c.cfg)
 	}
+	c.copyLedger.BeginTerm()
 	c.setLeader(l)
 	l.run()
 	c.setLeader(nil)

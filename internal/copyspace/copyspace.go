@@ -3,7 +3,8 @@
 //
 // A copy stops at a [Limit] on the fullest drive. The leader enforces that twice:
 //
-//   - Before a copy starts, it must fit beside the rest of the other unfinished copies ([Capacity]).
+//   - Before a copy starts, it must fit beside the rest of the other copies that run ([Capacity]). So must a
+//     copy that resumes after a pause.
 //   - While it runs, it writes only bytes that the leader has granted ([Meter]). The drives report their space
 //     with a delay, so the leader also subtracts its recent grants ([Ledger]).
 package copyspace

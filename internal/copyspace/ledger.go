@@ -2,6 +2,7 @@ package copyspace
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -12,15 +13,21 @@ const (
 	grantLife = time.Second
 	// reportDelay is the time after that until the drives have received the writes and reported their space.
 	reportDelay = 2 * time.Second
+	// planLife is how long after its last request a copy still counts as running.
+	planLife = time.Minute
 )
 
 // A Ledger is the leader's record of the grants that the drives may not have reported yet. A new leader can
 // start with an empty one, because an election takes about as long as a grant counts.
+//
+// It also records which copies run. A copy is identified by the ID of the volume that it writes.
 type Ledger struct {
 	admitting chan struct{} // holds a token while a copy is being admitted
 
-	mu     sync.Mutex
-	grants []grant // oldest first
+	mu      sync.Mutex
+	grants  []grant              // oldest first
+	began   time.Time            // of the leader's term
+	renewed map[uint64]time.Time // each copy's last request
 }
 
 type grant struct {
@@ -30,7 +37,31 @@ type grant struct {
 }
 
 // NewLedger returns an empty ledger.
-func NewLedger() *Ledger { return &Ledger{admitting: make(chan struct{}, 1)} }
+func NewLedger() *Ledger {
+	return &Ledger{admitting: make(chan struct{}, 1), began: time.Now(), renewed: make(map[uint64]time.Time)}
+}
+
+// BeginTerm lets all copies count as running for a while, because their requests have gone to another leader.
+func (l *Ledger) BeginTerm() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.began = time.Now()
+}
+
+// Renew records that a copy runs.
+func (l *Ledger) Renew(volume uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.renewed, func(_ uint64, last time.Time) bool { return time.Since(last) >= planLife })
+	l.renewed[volume] = time.Now()
+}
+
+// Runs reports whether a copy still counts as running.
+func (l *Ledger) Runs(volume uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return min(time.Since(l.renewed[volume]), time.Since(l.began)) < planLife
+}
 
 // Admit calls admit, which checks and records a copy. Calls do not overlap, so each sees all earlier copies.
 func (l *Ledger) Admit(ctx context.Context, admit func() error) error {
