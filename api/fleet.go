@@ -90,7 +90,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(s, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
-			ReadLatency: uint64(p.ReadLatency.Microseconds()),
+			ReadLatency: uint64(p.ReadLatency.Microseconds()), ResyncDelay: client.ResyncDelay(p.ResyncDelay), ResyncIn: uint64(p.ResyncIn.Microseconds()),
 		})
 	}
 	return answer

@@ -44,6 +44,10 @@ type Presence struct {
 	// the other disks of its class. Both are 0 for other disks.
 	Latency, UsualLatency time.Duration
 
+	// ResyncDelay says why the leader does not yet resync its replicas that are out, and ResyncIn for how long.
+	ResyncDelay string
+	ResyncIn    time.Duration
+
 	// ReadLatency is the time per read of a disk whose reads are slow, and 0 for other disks.
 	ReadLatency time.Duration
 

@@ -160,6 +160,11 @@ type Chunkserver struct {
 	Latency      uint64 `json:",omitempty"`
 	UsualLatency uint64 `json:",omitempty"`
 
+	// ResyncDelay says why the leader does not yet resync its replicas that are out. ResyncIn is the rest of that
+	// delay, in microseconds.
+	ResyncDelay ResyncDelay `json:",omitempty"`
+	ResyncIn    uint64      `json:",omitempty"`
+
 	// ReadLatency is the time per read of a disk whose reads are slow, in microseconds. It is 0 for other disks.
 	ReadLatency uint64 `json:",omitempty"`
 
@@ -281,3 +286,14 @@ const (
 
 // OutOfSpace reports whether the drive is full for the operator: it is in its margin, or accepts no new data.
 func (c Chunkserver) OutOfSpace() bool { return c.Full || c.Free < c.Margin }
+
+// ResyncDelay is a reason for which the leader delays a resync.
+type ResyncDelay string
+
+// The reasons for a delay.
+const (
+	DelaySpace  ResyncDelay = "space"  // the drive has lately run out of space
+	DelayMargin ResyncDelay = "margin" // the data would reach the drive's margin; only more space ends this delay
+	DelayLag    ResyncDelay = "lag"    // the drive has fallen behind the other replicas
+	DelaySlow   ResyncDelay = "slow"   // the drive is much slower than the others
+)

@@ -110,13 +110,13 @@ func checkCopysets(e *examination) {
 	if alone.copysets > 0 {
 		e.add(Finding{
 			Key: singleKey, Severity: Problem, Title: "data has only one replica", What: e.share(alone) + " has only one of two replicas in sync",
-			Why: e.alone(alone), Actions: append(e.complete(alone), listDrives),
+			Why: e.alone(alone) + e.delays(alone), Actions: append(e.complete(alone), listDrives),
 		}).absorbedBy(cmp.Or(e.outage(alone.has), e.networkCause(alone))).quiet(e.whileCopying()).quietFor(maxResyncDelay)
 	}
 	if lacking.copysets > 0 {
 		e.add(Finding{
 			Key: lackingKey, Severity: Problem, Title: "replicas are missing", What: e.share(lacking) + " is degraded, and no resync is running",
-			Why: "If another replica fails, I/O blocks.", Actions: append(e.complete(lacking), listDrives),
+			Why: "If another replica fails, I/O blocks." + e.delays(lacking), Actions: append(e.complete(lacking), listDrives),
 		}).absorbedBy(e.whyLacking(lacking)).quietFor(maxResyncDelay)
 	}
 }
@@ -160,8 +160,12 @@ func (e *examination) complete(g group) (do []Action) {
 		switch {
 		case !c.Connected:
 		case g.members[c.ID] == client.MemberOut:
-			full = full || c.OutOfSpace() || c.Crowded > 0
-			investigate = append(investigate, e.at(c).logs("check its drive and network, and why its replica is out"))
+			full = full || c.OutOfSpace() || c.Crowded > 0 || c.ResyncDelay == client.DelayMargin
+			next := e.at(c).logs("check its drive and network, and why its replica is out")
+			if c.ResyncDelay == client.DelaySpace {
+				next = wait("wait for the resync to begin", "localsnap top")
+			}
+			investigate = append(investigate, next)
 		case g.members[c.ID] == client.MemberSyncing:
 			syncing = true
 		}

@@ -223,7 +223,7 @@ func checkSlowDrives(e *examination) {
 		if mixed != "" {
 			f.Actions = append(steps(e.at(c).smart()), e.reclassify(c)...)
 		}
-		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its volumes run degraded without it, and the delay before each resync grows."
+		f.Severity, f.Title, f.Why = Warning, e.label(c)+" is too slow", "Its volumes run degraded without it, and the delay before each resync grows."+e.delayText(c)
 		e.add(f).quiet(excuse(e.drives[c.ID].node))
 	})
 }

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -45,6 +46,24 @@ func TestCapacityCountsMachines(t *testing.T) {
 		}
 		if got, _ := capacity(fleet, 3); got != tt.want {
 			t.Errorf("drives on %s hold %d, want %d", tt.hosts, got, tt.want)
+		}
+	}
+}
+
+// A replica that the leader keeps out for lack of space is no fault of its drive or network.
+func TestDelayedResyncIsExplained(t *testing.T) {
+	t.Parallel()
+	for delay, want := range map[client.ResyncDelay]string{
+		client.DelaySpace:  "for another 40s, because that has lately run out of space. wait for the resync to begin",
+		client.DelayMargin: "because the data would reach its margin. delete unneeded snapshots and volumes",
+	} {
+		e := onNodes(systemd)
+		c := &e.Fleet.Chunkservers[2]
+		c.ResyncDelay, c.ResyncIn = delay, 40_000_000
+		e.Pool.Copysets[0].Members[2].State = client.MemberOut
+		f := Judge(e)[0]
+		if text := f.Why + " " + f.Do; !strings.Contains(text, want) || strings.Contains(text, "network") {
+			t.Errorf("%s: %s", delay, text)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Rebuild: cluster.Rebuild(sign.Rebuild), Links: sign.Links,
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, ReadLatency: seen.ReadLatency, Hung: seen.Hung, Behind: seen.Behind,
-			Corrupt: corrupt, Unlocated: unlocated,
+			Corrupt: corrupt, Unlocated: unlocated, ResyncDelay: seen.ResyncDelay, ResyncIn: seen.ResyncIn,
 		}
 	}
 	addLosses(presences, f)

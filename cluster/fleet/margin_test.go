@@ -178,3 +178,32 @@ func TestDoctorFindsNearlyFullDrive(t *testing.T) {
 		w.checkFinds("has only 512.0 MiB free")
 	})
 }
+
+// However often a drive has run full, its resync begins soon after plenty of space has returned. Until then, doctor
+// names the delay.
+func TestMarginAgainAndAgain(t *testing.T) {
+	scenario(t, 3, func(w *world) {
+		w.beginWithMargin()
+		cs := w.chunkservers[w.seed]
+		out := func() int {
+			_, _, n := w.roles(cs)
+			return n
+		}
+		for round := range 6 {
+			cs.fillTo(w.margin / 2)
+			if !w.load(time.Minute, func() bool { return out() == w.copysets }) {
+				w.fail(leavesMargin, "round %d: chunkserver %d is out in %d copysets", round, cs.id, out())
+			}
+			cs.alien = 0
+			w.load(3*time.Second, nil)
+			explains := func(f doctor.Finding) bool { return strings.Contains(f.Why, "has lately run out of space") }
+			if found := w.examine(); round > 0 && !slices.ContainsFunc(found, explains) {
+				w.fail(told, "round %d: doctor finds %+v", round, found)
+			}
+			if !w.load(27*time.Second, func() bool { return out() == 0 }) {
+				w.fail(entersMargin, "round %d: 30 s after space has returned, %d replicas are out", round, out())
+			}
+			w.load(time.Minute, nil)
+		}
+	})
+}

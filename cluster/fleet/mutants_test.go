@@ -127,6 +127,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "o.refusedOutright[copyID{config.ID, id}], ", New: ""},
 	{Name: "return a replica at once to the margin that it has freed", File: "reports.go", By: "TestReplicaStaysOffMargin",
 		Old: "if spaceOf(sign) < marginal {", New: "if spaceOf(sign) < full {"},
+	{Name: "wait for a long backoff despite plenty of space", File: "reports.go", By: "TestMarginAgainAndAgain",
+		Old: "plentyBackoff = 15 * time.Second", New: "plentyBackoff = maxBackoff"},
 	{Name: "keep the primaries of an isolated machine", File: "outlook.go", Old: " + count(s.isolated)", New: ""},
 	{Name: "take out members while all drives enter their margins", File: "failover.go", By: "TestMarginOfAllDrives", Old: " && !r.has(isCrossing)", New: ""},
 	{Name: "always resync into a margin", File: "member.go", By: "TestSmallCases",

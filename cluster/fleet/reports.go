@@ -15,6 +15,9 @@ const (
 	minBackoff    = 5 * time.Second
 	maxBackoff    = 10 * time.Minute
 	backoffExpiry = time.Hour
+
+	// plentyBackoff bounds the rest of a backoff for lack of space, once the disk has plenty of space again.
+	plentyBackoff = 15 * time.Second
 )
 
 // A backoff delays the next resync of a chunkserver that lagged or ran out of space.
@@ -39,6 +42,14 @@ func (r backoff) extend(now time.Time, first time.Duration) backoff {
 		r.length = min(2*r.length, maxBackoff)
 	}
 	r.ends = now.Add(r.length)
+	return r
+}
+
+// endBy returns the backoff with an end no later than deadline. Its length stays, so the next one still grows.
+func (r backoff) endBy(deadline time.Time) backoff {
+	if r.ends.After(deadline) {
+		r.ends = deadline
+	}
 	return r
 }
 
@@ -98,6 +109,29 @@ func (f *Fleet) refuse(s *Session, before *wire.Heartbeat) {
 	}
 }
 
+// shortenRefusals shortens the backoffs of the replicas whose chunkservers have plenty of space again.
+func (f *Fleet) shortenRefusals(now time.Time) {
+	deadline := now.Add(plentyBackoff)
+	for c, r := range f.refusals {
+		if long := r.ends.After(deadline) || r.outright.ends.After(deadline); long && f.hasPlenty(c, r) {
+			r.backoff, r.outright = r.endBy(deadline), r.outright.endBy(deadline)
+			f.refusals[c] = r
+		}
+	}
+}
+
+// hasPlenty reports whether a refused replica's chunkserver has so much space that a retry will probably succeed.
+func (f *Fleet) hasPlenty(c copyID, r refusal) bool {
+	s := f.sessions[c.id]
+	if s == nil || spaceOf(&s.Sign) != ample || exceedsOrdinarySpace(&s.Sign, c.copyset) {
+		return false
+	}
+	// A member keeps checking whether its resync fits. Any other disk may be ample and still too small for the replica,
+	// so it must have gained much space since the refusal.
+	isMember := int(c.copyset) < len(f.copysets) && f.copysets[c.copyset].Member(c.id) != nil
+	return isMember || freeBytesOf(&s.Sign).ordinary > r.tooFew.ordinary+(s.Sign.Used+s.Sign.Free)/headroomShare
+}
+
 // renew returns the backoff after a failure at now. It does not grow if the last failure has lasted until now.
 func (r backoff) renew(now time.Time, lasted bool) backoff {
 	if r.length == 0 || !lasted {
@@ -135,6 +169,7 @@ func (f *Fleet) lowSpaceCopysets(id chunk.ChunkserverID, sign *wire.Heartbeat) [
 // refused returns the replicas that must not be placed for lack of space. If a copyset did not fit
 // on one chunkserver, non-members with no more free space are excluded too.
 func (f *Fleet) refused(now time.Time) (refused map[copyID]bool) {
+	f.shortenRefusals(now)
 	var wanting map[chunk.CopysetID]freeBytes
 	for c, r := range f.refusals {
 		switch {

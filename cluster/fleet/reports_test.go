@@ -225,6 +225,23 @@ func TestDiskThatFillsAgainAndAgain(t *testing.T) {
 	}
 }
 
+// A long backoff ends early for a disk that is no member only if that disk has gained much space.
+func TestPlentyOfSpaceShortensBackoff(t *testing.T) {
+	t.Parallel()
+	for free, want := range map[uint64]bool{300: true, 400: true, 500: false} {
+		f, s, now := New(Config{Copies: copies}), NewSession(), time.Now()
+		f.copysets = []chunk.Copyset{testConfig("iio")}
+		f.Register(now, s, fsm.Chunkserver{ID: 4}, wire.Register{})
+		f.Heartbeat(s, wire.Heartbeat{Used: 1000 - free, Free: free})
+		long := backoff{length: maxBackoff, ends: now.Add(maxBackoff)}
+		f.refusals[copyID{0, 4}] = refusal{backoff: long, outright: long, tooFew: freeBytes{300, 300}}
+		f.refused(now)
+		if got := f.refused(now.Add(plentyBackoff))[copyID{0, 4}]; got != want {
+			t.Errorf("with %d free instead of 300, it is still refused: %v", free, got)
+		}
+	}
+}
+
 // TestWhoHasLessRoomIsNotAsked: when one has refused a copy, others are not asked for it that have
 // no more room. Members are, as they may lack little.
 func TestWhoHasLessRoomIsNotAsked(t *testing.T) {

@@ -314,6 +314,10 @@ type Presence struct {
 
 	Unreachable []chunk.ChunkserverID // present chunkservers from which it is partitioned, in either direction
 
+	// ResyncDelay says why the leader does not yet resync its replicas that are out, and ResyncIn for how long.
+	ResyncDelay string
+	ResyncIn    time.Duration
+
 	// Behind lists the copysets in which it is listed as in sync, but has less than it once reported.
 	Behind []chunk.CopysetID
 }
@@ -322,7 +326,7 @@ type Presence struct {
 func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	presences := make(map[chunk.ChunkserverID]Presence, len(f.addresses))
 	o := outlook{chunkservers: f.statuses(now)}
-	partitions := o.partitions()
+	partitions, delays := o.partitions(), f.delays(now, o.chunkservers)
 	behind := make(map[chunk.ChunkserverID][]chunk.CopysetID)
 	for c := range f.allBehind() {
 		behind[c.id] = append(behind[c.id], c.copyset)
@@ -331,6 +335,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.space == full, Draining: seen.draining,
 			Silent: now.Sub(f.lastContact[id]), Slow: f.backoffs[id].slow(now), Forgetful: f.everSuspect[id], Unreachable: partitions[id], Behind: behind[id],
+			ResyncDelay: delays[id].reason, ResyncIn: delays[id].left,
 		}
 		slices.Sort(p.Behind)
 		if seen.speed >= demoted {
