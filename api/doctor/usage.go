@@ -189,7 +189,7 @@ func trimSteps(v client.VolumeUsage, blocked bool) (do []Action) {
 			freeing("stop the programs that write to "+name+", and drop its unwritten data", "localsnap detach --force %s", quote.Argument(v.File), root),
 			attach("attach it with its usual options"))
 	default:
-		do = steps(hand("if no other step frees space, attach " + name + " again: detach it by force, or restart its pod or guest, which drops its unwritten data"))
+		do = steps(hand("to delete files in " + name + ", drop its unwritten data: detach it by force and attach it again, or restart its pod or guest"))
 	}
 	do = append(do, Action{Do: Free, Hint: "delete files in " + name + ", and trim it; trimming frees nothing that a snapshot holds", Command: "sync -f " + dir + " && fstrim " + dir})
 	if mounted {

@@ -65,7 +65,7 @@ func TestFullPoolLeadsToTheSpace(t *testing.T) {
 			"delete them: localsnap snapshot delete /db@NAME --user ann",
 		}},
 		"a guest with snapshots": {client.ClassUsage{Grown: partOf(with(log, func(v *client.VolumeUsage) { v.Open, v.HasSnapshots = true, true }))}, []string{
-			"if no other step frees space, attach volume /log again: detach it by force, or restart its pod or guest, which drops its unwritten data",
+			"to delete files in volume /log, drop its unwritten data: detach it by force and attach it again, or restart its pod or guest",
 			trim + "sync -f DIR && fstrim DIR",
 			"list the snapshots that still hold those files: localsnap volume space /log",
 			"delete them: localsnap snapshot delete /log@NAME",
@@ -117,6 +117,10 @@ func TestFullPoolLeadsToTheSpace(t *testing.T) {
 		"Snapshots hold 10.0 MiB, /RecycleBin 0 B, and unfinished copies 200.0 MiB"
 	if got := Judge(e)[0].What; got != "pool default is full, with 900.0 MiB used"+consumers+". There is no space on drive m1:2, drive m2:2, drive m3:2" {
 		t.Errorf("the finding is %q", got)
+	}
+
+	if why := Judge(e)[0].Why; !strings.Contains(why, "free space and resume it") {
+		t.Errorf("the finding has no advice for a paused guest: %q", why)
 	}
 
 	// Before the pool is full, a disk can delete files as it is.
