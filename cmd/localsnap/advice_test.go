@@ -87,6 +87,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.run("snapshot", "create", "/v@s")
 	o.follow("localsnap snapshot delete %s", "/v@s")
 	o.follow("localsnap volume move %s --cancel", "/v")
+	o.run(append(o.cover("localsnap volume move %s --pool %s", "/v", "default"), "--help")...) // a move needs a gateway
 	for _, command := range []string{"localsnap volume delete %s", "localsnap volume delete --now %s"} {
 		o.run("volume", "create", "/unneeded", "1G")
 		o.follow(command, "/unneeded")
