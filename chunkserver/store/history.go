@@ -72,6 +72,9 @@ func (hs *histories) record(r *journal.Record) {
 		h.promised = max(h.promised, r.Epoch)
 	case r.Kind == journal.KindReset:
 		h.leave()
+		if r.LSN < h.trusted { // the primary has lost committed entries, and will reuse their LSNs
+			h.trusted = 0
+		}
 		h.epoch, h.last, h.commit = r.Epoch, r.LSN, r.LSN
 		for volume, token := range r.Tokens {
 			h.take(volume, token)
@@ -177,13 +180,17 @@ func (h *history) leave() {
 // trustedLSN implements [Store.Trusted].
 func (h *history) trustedLSN() chunk.LSN {
 	switch {
-	case chunk.HasGap(h.tokens):
+	case chunk.HasGap(h.tokens), h.mayBeUndone():
 		return 0
 	case h.whole != 0:
 		return h.commit
 	}
 	return h.trusted
 }
+
+// mayBeUndone reports whether a metadata restore may have continued from a history that lacks entries which this
+// whole replica has committed. Such a history ends in a later epoch than this one, but before this replica was last in sync.
+func (h *history) mayBeUndone() bool { return h.epoch < h.whole && h.promised.RestoredSince(h.whole) }
 
 // end returns the last LSN of a copyset.
 func (hs *histories) end(id chunk.CopysetID) chunk.LSN {

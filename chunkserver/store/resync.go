@@ -23,7 +23,8 @@ import (
 //
 // After a metadata restore, a copyset continues from the most advanced whole replica. A replica
 // that is not whole may hold later entries of an abandoned history, whose LSNs will be reused, so
-// none of its data is trusted.
+// none of its data is trusted. The same goes for a whole replica that has no entry of the last epoch in which
+// it was in sync. It may have committed its older entries alone, while a former primary had others in their place.
 
 // Reset discards the copyset's history, which continues after lsn of epoch with exactly the given
 // tokens and an empty tail. A member calls it to adopt the primary's history. Layers are unchanged.

@@ -58,8 +58,39 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 	}
 }
 
+// A replica whose committed entries the primary may lack trusts none of its data. A resync would otherwise skip
+// the parts that those entries have changed, and those that the primary has changed under the same LSNs.
+func TestTrustAfterFork(t *testing.T) {
+	t.Parallel()
+	const commit = 7 // its entry is of epoch 1
+	for _, tt := range []struct {
+		name               string
+		inSyncIn, promised chunk.Epoch
+		primaryEnd, want   chunk.LSN
+	}{
+		{"the member was out", 3, 4, commit, commit},
+		{"the primary ends before the commit point", 3, 4, commit - 1, 0},
+		{"a restore, and an entry of its last epoch", 1, 2 * chunk.Generation, 9, commit},
+		{"a restore, and only older entries", 3, 2 * chunk.Generation, 9, 0},
+		{"it was in sync after the restore", 2 * chunk.Generation, 2*chunk.Generation + 1, 9, commit},
+	} {
+		p, m := &pair{t: t, rng: newRand(1)}, &member{disk: vfstest.NewDisk()}
+		p.open(m)
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, commit, nil, done) }))
+		must(t, await(func(done func(error)) error { return m.Trust(t.Context(), 0, tt.inSyncIn, done) }))
+		must(t, await(func(done func(error)) error { return m.Promise(t.Context(), 0, tt.promised, done) }))
+		p.crash(m)
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, tt.promised, tt.primaryEnd, nil, done) }))
+		p.crash(m)
+		if got := m.Trusted(0); got != tt.want {
+			t.Errorf("%s: it is trusted up to %d, want %d", tt.name, got, tt.want)
+		}
+		must(t, m.Close())
+	}
+}
+
 // A metadata restore permanently ends the trust in a replica that is not whole. Other epoch changes
-// do not, and a whole replica stays trusted.
+// do not, and a whole replica with an entry of its last epoch stays trusted.
 func TestTrustAcrossRestores(t *testing.T) {
 	t.Parallel()
 	p, m := &pair{t: t, rng: newRand(1)}, &member{disk: vfstest.NewDisk()}
