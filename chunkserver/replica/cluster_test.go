@@ -18,6 +18,9 @@ type cluster struct {
 	// noSpace, unless nil, reports whether a store rejects the next copy.
 	noSpace func() bool
 
+	// restored is the first epoch after the latest metadata restore, or 0.
+	restored chunk.Epoch
+
 	// copied is what copies say, by number: their Data.
 	copied []copied
 
@@ -203,6 +206,9 @@ func (c *cluster) step(cs *chunkserver, e Event) {
 	}
 	if effects.Promise != 0 {
 		cs.flush(len(cs.pending)) // as the journal keeps its order
+		if cs.disk.promised < c.restored && c.restored <= effects.Promise {
+			cs.disk.restored()
+		}
 		cs.disk.promised = effects.Promise
 	}
 	if effects.Drop {
@@ -230,7 +236,7 @@ func (c *cluster) step(cs *chunkserver, e Event) {
 		cs.pending = append(cs.pending, pending{copied: copied})
 	}
 	if effects.Trust {
-		cs.pending = append(cs.pending, pending{trust: true})
+		cs.pending = append(cs.pending, pending{trust: cs.core.config.Epoch})
 	}
 	for _, s := range effects.Send {
 		if c.chunkserver(s.To).core != nil {

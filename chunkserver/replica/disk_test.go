@@ -18,9 +18,11 @@ type disk struct {
 	commit  chunk.LSN
 	tokens  map[chunk.VolumeID]chunk.Token
 
-	content contents
-	whole   bool      // the content is what the history says
-	trusted chunk.LSN // if it isn't: what neither side changed since is
+	content  contents
+	whole    bool        // the content is what the history says
+	trusted  chunk.LSN   // if it isn't: what neither side changed since is
+	inSyncIn chunk.Epoch // the last epoch in which it was in sync
+	undone   bool        // a restore may have lost entries that it has committed
 
 	copies [simParts]int // that came since it was put on the stream
 }
@@ -114,8 +116,8 @@ func (d *disk) apply(p pending) {
 	switch {
 	case p.drop:
 		d.drop()
-	case p.trust:
-		d.whole = true
+	case p.trust != 0:
+		d.whole, d.inSyncIn, d.undone = true, p.trust, false
 	case p.copied != nil:
 		d.copy(p.copied)
 	default:
@@ -149,6 +151,9 @@ func (d *disk) reset(h *History) {
 	if d.whole {
 		d.whole, d.trusted = false, d.commit
 	}
+	if d.undone || h.LSN < d.trusted {
+		d.trusted, d.undone = 0, false
+	}
 	d.entries = make([]chunk.Entry, h.LSN)
 	for i := range d.entries {
 		d.entries[i].LSN = chunk.LSN(i + 1)
@@ -160,6 +165,11 @@ func (d *disk) reset(h *History) {
 	d.tokens = make(map[chunk.VolumeID]chunk.Token)
 	maps.Copy(d.tokens, h.Tokens)
 	d.copies = [simParts]int{}
+}
+
+// restored applies the store's rules for what it still trusts after a metadata restore.
+func (d *disk) restored() {
+	d.trusted, d.undone = 0, d.state().LastEpoch < d.inSyncIn
 }
 
 // drop forgets the copyset, but not what was promised.
@@ -198,7 +208,7 @@ func (d *disk) state() chunk.CopysetState {
 type pending struct {
 	entry  *chunk.Entry
 	copied *copied
-	trust  bool
+	trust  chunk.Epoch
 	drop   bool
 }
 

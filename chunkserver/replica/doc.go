@@ -150,7 +150,7 @@
 //     reports the member as diverged, and leaves it alone.
 //   - A metadata restore continues from the complete history that ends in the latest epoch. That may be a diverged
 //     one whose resync has not begun. It has every acknowledged write, but it may lack an unacknowledged one
-//     that a read has shown.
+//     that a read has shown. The store of a member that has committed that write then trusts none of its content.
 //
 // # Accepted losses
 //
@@ -171,7 +171,8 @@
 // entry then disqualifies itself. It is reported as a suspect, the copyset continues without it, and a resync
 // replaces the blocks. So the corruption does not spread to replicas that have an intact older version.
 // This assumes that the other member's disk has kept what it acknowledged. If it has not, and no third member is
-// in sync, only the leader's record of positions can reveal the loss.
+// in sync, only the leader's record of positions can reveal the loss. Otherwise the history forks unnoticed. A
+// stale member whose commit point is beyond the fork may then trust content that differs from the primary's.
 //
 // A replica with a gap ([chunk.HasGap]) lacks the effect of an unknown operation. It always disqualifies
 // itself, and reports no position, until it is resynced or an operator accepts the loss.

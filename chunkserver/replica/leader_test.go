@@ -109,7 +109,7 @@ func (s *sim) move(next *chunk.Copyset) {
 	if spare := s.spare(next); spare != nil {
 		next.Members = append(next.Members, chunk.Member{Chunkserver: spare.id, Incarnation: spare.run, State: chunk.Syncing})
 	} else if i := s.rng.IntN(len(next.Members)); len(next.Members) > next.ReplicaCount() && (s.forgetful == 0 || len(next.Members) > 3) && !next.Members[i].Current &&
-		(next.Members[i].State != chunk.InSync || inSync(next) > 2 && !s.isLastWitness(next, next.Members[i].Chunkserver) || inSync(next) > next.WriteMinimum() && s.forgetful == 0) {
+		(next.Members[i].State != chunk.InSync || inSync(next) > 2 || inSync(next) > next.WriteMinimum() && s.forgetful == 0) {
 		s.tally.left++
 		next.Members = slices.Delete(next.Members, i, i+1)
 	}
@@ -164,7 +164,7 @@ func (s *sim) nextState(next *chunk.Copyset, m chunk.Member, r *report) chunk.Me
 // when it is down, or the leader is impatient. Neither of the last two may have lost writes.
 func (s *sim) mayDrop(next *chunk.Copyset, cs *chunkserver) bool {
 	left := inSync(next)
-	return left > 2 && !s.isLastWitness(next, cs.id) || left == 2 && s.forgetful == 0 && !s.quiet && (!s.alive(cs) || next.WriteMinimum() == 1 || s.patience == impatient)
+	return left > 2 || left == 2 && s.forgetful == 0 && !s.quiet && (!s.alive(cs) || next.WriteMinimum() == 1 || s.patience == impatient)
 }
 
 // An adoption is a leader's attempt to find out who has what, as after a disaster,
@@ -218,6 +218,7 @@ func (s *sim) proceed(a *adoption) bool {
 // seal asks a chunkserver, whose answer comes at once.
 func (s *sim) seal(a *adoption, cs *chunkserver) {
 	epoch, promised := a.base.Epoch+1, cs.disk.promised
+	s.restored = max(s.restored, epoch)
 	s.step(cs, Seal{Ticket: sealTicket, Epoch: epoch})
 	r := s.sealed
 	if r.Err != nil {
@@ -242,7 +243,7 @@ func (s *sim) seal(a *adoption, cs *chunkserver) {
 func (s *sim) conclude(a *adoption) {
 	next := a.base
 	next.Epoch++
-	if latest, ok := a.latest(); ok && !s.abandoned(a, latest) && len(s.fences)+len(next.Fences) == 0 { // a real restore fences all writers again
+	if latest, ok := a.latest(); ok && len(s.fences)+len(next.Fences) == 0 { // a real restore fences all writers again
 		next.Members = slices.Clone(next.Members)
 		for i := range next.Members {
 			m, found := &next.Members[i], a.answers[next.Members[i].Chunkserver]
@@ -255,27 +256,10 @@ func (s *sim) conclude(a *adoption) {
 		}
 		next.Primary = s.successor(&next)
 		s.tally.adopted++
+		s.acceptRestore(next)
 	}
 	s.logf("configuration %+v", next)
 	s.reconfigured(next)
-}
-
-// abandoned reports whether the copy that reaches furthest is that of a former primary, after which the copyset has
-// continued from a current member and committed that one's older entries. A restore would undo those, as the package
-// comment says.
-func (s *sim) abandoned(a *adoption, latest answer) bool {
-	for _, m := range a.base.Members {
-		if a.answers[m.Chunkserver] != latest || s.relied(m) {
-			continue
-		}
-		disk := &s.chunkserver(m.Chunkserver).disk
-		for i := int(disk.joined); i < min(len(disk.entries), len(s.committed)); i++ {
-			if disk.entries[i].Epoch > s.committed[i].Epoch {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // latest returns the whole copy that reaches furthest, unless another one, which is

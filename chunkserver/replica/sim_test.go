@@ -40,7 +40,8 @@ func TestSim(t *testing.T) {
 	}
 	t.Logf("%d schedules: %+v", count, r.tally)
 	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.disqualified < n/100 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100 ||
-		r.continued < n/20 || r.caughtUp < n/20 || r.inherited < n/1000 || r.diverged < n/200 || r.reissued < n/500) {
+		r.continued < n/20 || r.caughtUp < n/20 || r.inherited < n/1000 || r.diverged < n/200 || r.reissued < n/500 ||
+		r.rolledBack < n/200 || r.undone < n/1000) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -104,6 +105,7 @@ const (
 	simSteps   = 3000 // with faults
 	calmSteps  = 100000
 	maxWriters = 3
+	limitShare = 8 // one of so many schedules seeks the states of limits_test.go
 )
 
 // someNodes are the sizes of copysets to try.
@@ -153,6 +155,9 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 	}
 	for range simSteps {
 		s.act()
+		if seed%limitShare == 0 {
+			s.approachLimit()
+		}
 	}
 	s.calm()
 	return s.world, nil
@@ -289,21 +294,7 @@ func (s *sim) mayForget(cs *chunkserver) bool {
 			return false // it may be about to be the only one in sync
 		}
 	}
-	return s.config.Epoch > 0 && s.hasWitness(&s.config, cs.id)
-}
-
-// hasWitness reports whether an in-sync member, other than those in except, can supply all its uncommitted entries.
-// Without one, the entries that a disk has forgotten look as if they were never acknowledged.
-func (s *sim) hasWitness(config *chunk.Copyset, except ...chunk.ChunkserverID) bool {
-	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
-		cs := s.chunkserver(m.Chunkserver)
-		return m.State == chunk.InSync && !slices.Contains(except, cs.id) && cs.corrupt <= cs.disk.commit
-	})
-}
-
-// isLastWitness reports whether only one member can still supply what a disk has forgotten.
-func (s *sim) isLastWitness(config *chunk.Copyset, id chunk.ChunkserverID) bool {
-	return s.forgetful != 0 && s.hasWitness(config, s.forgetful) && !s.hasWitness(config, s.forgetful, id)
+	return s.config.Epoch > 0
 }
 
 func (s *sim) restartOrResume(cs *chunkserver) {

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -45,12 +44,15 @@ type world struct {
 
 	started   map[*Core]chunk.Epoch // in which it has served
 	authored  map[position]*chunk.Entry
-	committed []chunk.Entry // Invariant: only ever grows; LSN 1 comes first
+	committed []chunk.Entry // Invariant: it shrinks only at a fork; LSN 1 comes first
 	commits   map[*Core]chunk.LSN
 	content   contents             // of what is committed
 	placed    map[uint64]chunk.LSN // of each operation, where it is committed last
 	floors    map[block]chunk.LSN  // what the next read must show at least
 	tokens    map[chunk.VolumeID]chunk.Token
+
+	forks            []fork
+	lastAcknowledged chunk.LSN // the latest committed entry that a client was told of
 
 	fences   []chunk.Fence                  // recorded by the leader while members are current
 	promised map[chunk.VolumeID]chunk.Token // the largest of the fences that were acknowledged
@@ -58,7 +60,7 @@ type world struct {
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, disqualified, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued int }
+type tally struct{ committed, epochs, suspects, disqualified, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued, rolledBack, undone int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
@@ -80,6 +82,8 @@ func (t *tally) add(o *tally) {
 	t.inherited += o.inherited
 	t.diverged += o.diverged
 	t.reissued += o.reissued
+	t.rolledBack += o.rolledBack
+	t.undone += o.undone
 }
 
 type position struct {
@@ -321,6 +325,7 @@ func (w *world) checkStart(cs *chunkserver) {
 // checkCommit: what is committed stays, the same everywhere, and all members
 // in sync are durable.
 func (w *world) checkCommit(cs *chunkserver, lsn chunk.LSN) {
+	lsn = w.unforked(cs.core.config.Epoch, lsn)
 	w.commit(cs, max(w.commits[cs.core], cs.disk.joined), lsn)
 	w.commits[cs.core] = lsn
 }
@@ -342,12 +347,8 @@ func (w *world) commit(cs *chunkserver, after, lsn chunk.LSN) {
 			w.fail("chunkserver %d takes %d for committed, when history ends at %d", cs.id, at, len(w.committed))
 		}
 		w.committed = append(w.committed, *e)
-		w.content.execute(e)
 		w.checkHeld(at)
-		w.checkToken(e)
-		if len(e.Op.Data) > 0 { // a client submitted it
-			w.placed[binary.LittleEndian.Uint64(e.Op.Data)] = at
-		}
+		w.record(e)
 	}
 }
 
@@ -390,6 +391,7 @@ func (w *world) checkToken(e *chunk.Entry) {
 
 // reconfigured has the metadata servers commit a configuration.
 func (w *world) reconfigured(next chunk.Copyset) {
+	w.acceptRollback(next)
 	w.config, w.configs[next.Epoch] = next, next
 	w.commitJoined()
 	if !next.HasCurrent() {
@@ -495,10 +497,17 @@ func (w *world) checkFenced(cs *chunkserver, r *request) {
 func (w *world) acknowledged(cs *chunkserver, r *request) {
 	lsn := w.placed[r.id]
 	provisional := cs.core.config.HasCurrent() && (r.op.Kind == chunk.OpFence || r.op.Kind == chunk.OpPurge)
-	if lsn == 0 && !provisional {
+	c := r.client
+	switch {
+	case provisional:
+	case lsn > 0:
+		w.lastAcknowledged = max(w.lastAcknowledged, lsn)
+	case w.forkedSince(cs.core.config.Epoch): // it is among the lost entries
+		c.attached = true
+		return
+	default:
 		w.fail("operation %d is acknowledged but not committed", r.id)
 	}
-	c := r.client
 	if r.op.Kind == chunk.OpFence {
 		c.attached = true
 		if r.op.Token.Compare(w.promised[c.volume]) > 0 {
@@ -538,6 +547,9 @@ func (w *world) checkRead(wait *wait) {
 	var lsn chunk.LSN
 	if e := wait.value; e != nil {
 		lsn = e.LSN
+		if w.unforked(wait.epoch, lsn) < lsn {
+			return
+		}
 		if len(w.committed) < int(lsn) || !same(e, &w.committed[lsn-1]) {
 			w.fail("read %d shows entry %d.%d, which is not committed", wait.request.id, e.Epoch, lsn)
 		}
