@@ -257,6 +257,7 @@ func TestSpeedOfBridge(t *testing.T) {
 		"lower_bond0/lower_eth0/speed": "2500\n", "lower_bond0/lower_eth0/device": "",
 		"lower_bond0/lower_eth1/speed": "1000\n", "lower_bond0/lower_eth1/device": "",
 		"lower_eth2/speed": "-1\n", "lower_eth2/device": "",
+		"lower_eth3/speed": "25000\n", "lower_eth3/device": "",
 	} {
 		must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))

@@ -169,3 +169,12 @@ func TestIsolation(t *testing.T) {
 		})
 	}
 }
+
+// When its path fails, a connection takes a stable path of the other kind before one that has just failed too.
+func TestStabilityCountsMoreThanPreference(t *testing.T) {
+	tr := newTrial(t)
+	tr.run(time.Second, "mab")
+	tr.run(time.Second, "ma")
+	tr.run(time.Second, "mb")
+	tr.uses("mm")
+}
