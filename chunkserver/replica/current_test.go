@@ -137,6 +137,9 @@ type shownRead struct {
 
 // checkFinal checks that no earlier writer changes a block after its successor has read it.
 func (w *world) checkFinal(b block, read shownRead) {
+	if slices.Contains(w.unfenced, b.ref.Volume) {
+		return
+	}
 	before := w.final[b]
 	if read.lsn > before.lsn && w.committed[read.lsn-1].Op.Token.Attachment < before.attachment {
 		w.fail("%v shows entry %d of an earlier writer, after writer %d has read entry %d", b, read.lsn, before.attachment, before.lsn)

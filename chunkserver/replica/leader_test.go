@@ -295,6 +295,9 @@ func (s *sim) swapDisk(m chunk.Member) bool {
 	if m.State != chunk.Out || cs.core != nil || s.quiet || s.rng.IntN(16) > 0 {
 		return false
 	}
+	if s.counted(cs) {
+		return false
+	}
 	now := cs.disk.clone()
 	if cs.shelf == nil || s.rng.IntN(2) == 0 {
 		s.logf("chunkserver %d gets a new disk", cs.id)

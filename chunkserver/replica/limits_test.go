@@ -122,7 +122,13 @@ func (w *world) acceptRollback(next chunk.Copyset) {
 	}
 	w.tally.rolledBack++
 	w.forgetful = 0
+	tokens := maps.Clone(w.tokens)
 	w.fork(next.Epoch, kept)
+	for volume, token := range tokens {
+		if token.Attachment > w.tokens[volume].Attachment {
+			w.unfenced = append(w.unfenced, volume)
+		}
+	}
 	for _, cs := range w.chunkservers {
 		excuse(&cs.disk, kept)
 		if cs.shelf != nil {

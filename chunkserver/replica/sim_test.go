@@ -289,12 +289,15 @@ func (s *sim) mayForget(cs *chunkserver) bool {
 			return false
 		}
 	}
-	for _, a := range s.adoptions {
-		if _, counted := a.answers[cs.id]; counted {
-			return false // it may be about to be the only one in sync
-		}
-	}
-	return s.config.Epoch > 0
+	return s.config.Epoch > 0 && !s.counted(cs)
+}
+
+// counted reports whether an adoption has a chunkserver's answer. It may then be about to be the only one in sync.
+func (s *sim) counted(cs *chunkserver) bool {
+	return slices.ContainsFunc(s.adoptions, func(a *adoption) bool {
+		_, answered := a.answers[cs.id]
+		return answered
+	})
 }
 
 func (s *sim) restartOrResume(cs *chunkserver) {

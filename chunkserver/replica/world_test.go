@@ -51,6 +51,7 @@ type world struct {
 	floors    map[block]chunk.LSN  // what the next read must show at least
 	tokens    map[chunk.VolumeID]chunk.Token
 
+	unfenced         []chunk.VolumeID // a fork has lost their fence, so an earlier writer may write again
 	forks            []fork
 	lastAcknowledged chunk.LSN // the latest committed entry that a client was told of
 
@@ -504,6 +505,9 @@ func (w *world) acknowledged(cs *chunkserver, r *request) {
 		w.lastAcknowledged = max(w.lastAcknowledged, lsn)
 	case w.forkedSince(cs.core.config.Epoch): // it is among the lost entries
 		c.attached = true
+		if r.op.Kind == chunk.OpFence {
+			w.unfenced = append(w.unfenced, c.volume)
+		}
 		return
 	default:
 		w.fail("operation %d is acknowledged but not committed", r.id)
