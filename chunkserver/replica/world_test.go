@@ -53,7 +53,7 @@ type world struct {
 
 	unfenced         []chunk.VolumeID // a fork has lost their fence, so an earlier writer may write again
 	forks            []fork
-	lastAcknowledged chunk.LSN // the latest committed entry that a client was told of
+	lastAcknowledged chunk.LSN // the latest committed entry that was acknowledged
 
 	fences   []chunk.Fence                  // recorded by the leader while members are current
 	promised map[chunk.VolumeID]chunk.Token // the largest of the fences that were acknowledged
