@@ -7,6 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 const (
@@ -62,7 +64,7 @@ func randomBinOrMoveCommand(rng *rand.Rand, s *State, now uint64) Command {
 func TestFormat10KeepsTheResults(t *testing.T) {
 	t.Parallel()
 	const steps = 300
-	for seed := range uint64(6) {
+	for seed := range testseed.Range(t, 6) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		scans, indexes := withRecycleTime(t, 9, 24*gib), withRecycleTime(t, 9, 24*gib)
 		upgrade := rng.IntN(steps)
