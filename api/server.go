@@ -219,6 +219,7 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/healthz", s.healthz)
 		router.Handle(method, "/readyz", s.readyz)
 		router.Handle(method, "/leader", s.leader)
+		router.Handle(method, "/quorum", s.quorum)
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}
 	router.Handle(http.MethodPost, inventory.Path, s.serveReport)

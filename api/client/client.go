@@ -273,7 +273,7 @@ func (c *Client) send(ctx context.Context, action string, request any, reply hea
 	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
-		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], query, header, reply)
+		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], path+"?"+query, header, reply)
 		var again *retryable
 		if !errors.As(err, &again) {
 			if err != nil {
@@ -315,11 +315,11 @@ type retryable struct{ err error }
 func (e *retryable) Error() string { return e.err.Error() }
 func (e *retryable) Unwrap() error { return e.err }
 
-// try sends a request to one server.
-func (c *Client) try(ctx context.Context, server, query string, header http.Header, reply headed) error {
+// try sends a request to one server. target is the path and the query of its URL.
+func (c *Client) try(ctx context.Context, server, target string, header http.Header, reply headed) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, server+path+"?"+query, nil)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, server+target, nil)
 	if err != nil {
 		return err
 	}

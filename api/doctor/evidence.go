@@ -10,7 +10,10 @@ import (
 type Evidence struct {
 	Now time.Time
 
-	// The leader's replies. Refusal is the error if it could not be queried.
+	// NoCluster is the reason why the caller does not know which servers to ask, or nil.
+	NoCluster error
+
+	// The leader's replies. Refusal is the error if it could not be queried, for example a *NoLeader.
 	Refusal error
 	Servers client.ServersReply
 	Fleet   client.ChunkserversReply
@@ -34,9 +37,11 @@ type Evidence struct {
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
 
-	Installed string // the version of the program on this machine, if it is a node
-	OnNode    bool   // this machine runs localsnap node
-	CADir     string // the directory in which this machine has the key of the cluster's CA, if it does
+	Installed   string // the version of the program on this machine, if it is a node
+	OnNode      bool   // this machine runs localsnap node
+	NodeStopped bool   // that process is not running
+	NodeFault   string // the error with which it has exited, if known
+	CADir       string // the directory in which this machine has the key of the cluster's CA, if it does
 
 	Mistakes []string // in this machine's configuration files, each with its file and line
 	Exposed  []string // this machine's files with secrets that other users can read
@@ -57,6 +62,7 @@ type Role struct {
 	Dir        string
 	Dev        string // directory of the enclosing dev cluster, if any
 	Err        error  // set if the query failed; fs.ErrPermission if access was denied
+	Fault      string // why it has stopped, if its node knows that
 	Filesystem int64  // statfs magic number
 	Free, Size uint64 // bytes
 	Figures

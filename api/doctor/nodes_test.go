@@ -100,7 +100,7 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Version = "0.9" }},
 			"warning: versions older than 1.0 are still running: drive m3:2 (0.9) -> install the new package on every node; localsnap cluster restart"},
 		{systemd, plants{leaderless}, "problem: server 10.0.0.3:5555 is unreachable: refused -> on 10.0.0.3: systemctl start localsnap-node; on 10.0.0.3: find why it stopped: journalctl -u localsnap-node; or correct --servers\n" +
-			"problem: the cluster has no leader -> start the unreachable servers; if all are running, check their Raft connections (API port + 10): journalctl -u localsnap-node"},
+			"problem: no metadata server responds -> start the unreachable servers; if they are running, check this machine's cable and firewall"},
 	} {
 		e := onNodes(tt.manager)
 		for _, plant := range tt.plant {

@@ -40,6 +40,12 @@ func (r *Role) finding(kind string, severity Severity, fault, why string, do ...
 }
 
 func checkRoles(e *examination) {
+	if e.NodeStopped {
+		e.add(Finding{
+			Key: key("role", "node"), Severity: Problem, What: "the node on this machine is not running",
+			Why: whyStopped(e.NodeFault), Actions: e.here("node").start(),
+		})
+	}
 	for i := range e.Roles {
 		r := &e.Roles[i]
 		state, do := "is not running", e.here(r.Role).start()
@@ -59,8 +65,11 @@ func checkRoles(e *examination) {
 					Why: "Its volumes are unavailable.", Actions: steps(run("", fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev)))),
 				})
 			}
-		case r.Err != nil:
-			e.add(r.finding("role", Problem, state, "Its data directory is on this machine, so it probably should be.", do...))
+		case r.Err == nil, e.NodeStopped:
+		case r.Fault != "":
+			e.add(r.finding("role", Problem, state, whyStopped(r.Fault), e.here(r.Role).logs("the node retries by itself; follow the advice in that error")))
+		default:
+			e.add(r.finding("role", Problem, state, whyStopped(""), do...))
 		}
 		if r.Role == "gateway" {
 			checkClients(e, r)
@@ -68,6 +77,14 @@ func checkRoles(e *examination) {
 			checkDisk(e, r)
 		}
 	}
+}
+
+// whyStopped explains a role or node that is not running. fault is its last error, and may be empty.
+func whyStopped(fault string) string {
+	if fault == "" {
+		return "Its data directory is on this machine, so it probably should be."
+	}
+	return "It has stopped with this error: " + fault
 }
 
 // devStopped reports whether the server at address appears to belong to a stopped dev cluster.

@@ -2,10 +2,7 @@ package doctor
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -83,63 +80,6 @@ func MayFail(n int) string {
 		return "One more server may fail."
 	}
 	return english.Plural(n, "more server", "") + " may fail."
-}
-
-// checkLeader explains why the leader could not be queried.
-func checkLeader(e *examination) {
-	if e.Refusal == nil {
-		return
-	}
-	var answer *client.Error
-	refused := errors.As(e.Refusal, &answer) && answer.Code != client.Stopped
-	if refused || slices.ContainsFunc(e.Asked, func(s Asked) bool { return s.Refused }) {
-		reason := e.Refusal.Error()
-		if refused && answer.Detail != "" { // clearer than the API's fixed Message
-			reason = answer.Detail
-		}
-		e.add(Finding{
-			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",
-			Actions: steps(hand("authenticate with --tls or --token-file"), hand("run as root on a server machine with --socket /var/lib/localsnap/server/admin.sock").or()),
-		})
-		return
-	}
-	explained := false
-	for _, s := range e.Asked {
-		if e.ended(s.Address) || e.devStopped(s.Address) { // reported by checkCertificates or checkRoles
-			explained = true
-		} else if s.Err != nil {
-			e.add(Finding{
-				Key: key("unreachable-server", s.Address), Severity: Problem, What: fmt.Sprintf("server %s is unreachable: %s", s.Address, short(s.Err)),
-				Why: "Creating, opening and deleting volumes requires a quorum of servers.", Actions: append(e.startUnlisted(s.Address), hand("correct --servers").or()),
-			})
-		}
-	}
-	if !explained {
-		e.add(Finding{
-			Key: key("leader", ""), Severity: Problem, What: "the cluster has no leader",
-			Why:     "Open volumes remain usable, but none can be created, opened or deleted, and there is no failover.",
-			Actions: steps(hand("start the unreachable servers"), e.here("server").logs("if all are running, check their Raft connections (API port + 10)")),
-		})
-	}
-}
-
-// startUnlisted returns the steps that start a server, while no leader can tell how it is installed.
-func (e *examination) startUnlisted(address string) []Action {
-	at := e.atAddress(address, "server")
-	if at.manager != separate || len(e.Roles) > 0 { // this machine is presumably like that one
-		return at.start()
-	}
-	node := at
-	node.manager = systemd
-	ofRole := at.start()[0].or()
-	ofRole.Hint = "with separate roles"
-	return steps(node.start()[0], ofRole)
-}
-
-// short returns the innermost part of err's message, which omits the address.
-func short(err error) string {
-	parts := strings.Split(err.Error(), ": ")
-	return parts[len(parts)-1]
 }
 
 func checkClocks(e *examination) {

@@ -38,7 +38,12 @@ type arrivals struct{ chunkservers, attachments time.Time }
 
 func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Evidence, when arrivals) {
 	e = &doctor.Evidence{Now: time.Now()}
-	if e.Servers, e.Refusal = c.ListServers(ctx, client.ListServersRequest{}); e.Refusal != nil {
+	e.Refusal = UnlessLeaderless(ctx, c, func(ctx context.Context) (err error) {
+		e.Servers, err = c.ListServers(ctx, client.ListServersRequest{})
+		return err
+	})
+	if e.Refusal != nil {
+		e.Now = time.Now() // the ages in a NoLeader end here
 		return e, when
 	}
 	q := &queries{ctx: ctx}

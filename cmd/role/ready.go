@@ -32,6 +32,9 @@ type metadata struct {
 // Watch returns what this server has observed as the leader.
 func (m *metadata) Watch() (client.WatchReply, error) { return m.watcher.Watch() }
 
+// Quorum returns this server's own view of the metadata servers.
+func (m *metadata) Quorum() client.QuorumReply { return m.watcher.Quorum() }
+
 // Ready returns nil once startup has finished, and otherwise the reason that /readyz reports.
 func (m *metadata) Ready() error {
 	select {

@@ -137,7 +137,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		KeepSlowDisks: s.KeepSlowDisks,
 	})
 	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}), runsMoves: s.gatewaySocket != ""}
-	s.metadata.watcher = &events.Watcher{Server: s.ID, Page: "http://" + self.At.String(), Metadata: s.metadata, Log: s.log}
+	s.metadata.watcher = &events.Watcher{Server: s.ID, OnNode: s.machine != nil, Page: "http://" + self.At.String(), Metadata: s.metadata, Log: s.log}
 	if s.Identity != nil {
 		s.metadata.watcher.Page = "https://" + self.At.String()
 		s.metadata.watcher.Expiries = scrape.CertificateEnds

@@ -3,7 +3,6 @@ package events
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -19,8 +18,6 @@ const (
 	// An event that has occurred more than maxPrompt times waits until repeatPause after the last message.
 	maxPrompt   = 2
 	repeatPause = 5 * time.Minute
-	// maxLeaderless is how long a server may know no leader before it reports that itself.
-	maxLeaderless = time.Minute
 )
 
 // deliver sends the undelivered events while this server is the leader.
@@ -98,35 +95,4 @@ func (w *Watcher) post(ctx context.Context, url string, m webhook.Message) error
 		w.Log.Warn("cannot deliver a message; retrying", "err", err)
 	}
 	return err
-}
-
-// watchLeader sends a message when this server knows no leader, and another when it knows one again.
-// Without a leader no event can be recorded, so each server sends these messages itself.
-func (w *Watcher) watchLeader(ctx context.Context) {
-	led, reported := time.Now(), false
-	for sleep.For(ctx, period) == nil {
-		_, _, known := w.Metadata.Leader()
-		if known {
-			led = time.Now()
-		}
-		leaderless := time.Since(led) >= maxLeaderless
-		if leaderless == reported {
-			continue
-		}
-		m := webhook.Message{Title: "the cluster has a leader again", Text: fmt.Sprintf("Server %s has found a leader.", w.Server), Urgency: webhook.Calm}
-		if leaderless {
-			m.Title, m.Urgency = "the cluster has no leader", webhook.Urgent
-			m.Text = fmt.Sprintf("Server %s has seen no leader since %s. Volumes cannot be opened, and there is no failover. Run localsnap doctor.",
-				w.Server, led.UTC().Format("Jan 2 15:04:05 UTC"))
-		}
-		var err error
-		url, _ := w.undelivered()
-		if url != "" {
-			err = w.post(ctx, url, m)
-		}
-		if err == nil {
-			reported = leaderless
-		}
-		w.pause(ctx, url, retryAfter(err))
-	}
 }

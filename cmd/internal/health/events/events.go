@@ -5,6 +5,7 @@
 // the pools' use (use.go). A second goroutine sends the log's undelivered events to the webhook
 // (deliver.go), and a third calls the heartbeat URL (heartbeat.go). The log and the position of the
 // delivery are in the metadata, so the next leader continues. A message can therefore arrive twice.
+// A server that knows no leader reports that by itself (quorum.go).
 package events
 
 import (
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/webhook"
 )
@@ -23,11 +25,13 @@ type Metadata interface {
 	Do(context.Context, fsm.Command) (any, error)
 	ReadLocal(func(*fsm.State) error) error
 	Leader() (apiAddress string, self, known bool)
+	Members(context.Context) []cluster.Member
 }
 
 // Watcher records and delivers events while its server is the leader.
 type Watcher struct {
 	Server   string // ID
+	OnNode   bool   // the server is part of a node
 	Page     string // URL of its web UI, which ends each message
 	Metadata Metadata
 	Log      *slog.Logger
@@ -44,6 +48,7 @@ type Watcher struct {
 	last      outlook    // zero unless this server leads
 	delivery  outage
 	heartbeat outage
+	isolation isolation
 }
 
 // An outage is a series of failed requests. It is zero after a success.
@@ -85,7 +90,8 @@ func (w *Watcher) Run(ctx context.Context, api *client.Client) {
 	all.Go(func() { w.watch(ctx, api) })
 	all.Go(func() { w.deliver(ctx) })
 	all.Go(func() { w.beat(ctx) })
-	all.Go(func() { w.watchLeader(ctx) })
+	all.Go(func() { w.trackQuorum(ctx) })
+	all.Go(func() { w.reportQuorum(ctx) })
 	all.Wait()
 }
 

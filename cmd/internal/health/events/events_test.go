@@ -17,6 +17,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
 	"github.com/localsnap/localsnap/internal/webhook"
@@ -45,6 +46,7 @@ type rig struct {
 	mu sync.Mutex
 	lists
 	leaderless bool
+	electing   bool     // the other servers reply although there is no leader
 	refusal    error    // of the webhook
 	messages   []string // that it has accepted
 	beats      int      // calls of the heartbeat URL
@@ -111,6 +113,20 @@ func (r *rig) Leader() (string, bool, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return "", !r.leaderless, !r.leaderless
+}
+
+// Members returns the watcher's server and two others, which reply unless the cluster has no leader.
+func (r *rig) Members(context.Context) (members []cluster.Member) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, n := range []string{"1", "2", "3"} {
+		m := cluster.Member{Server: cluster.Server{ID: "s" + n, API: "h" + n + ":1"}, Voter: true}
+		if n == "1" || !r.leaderless || r.electing {
+			m.Health = new(cluster.Health)
+		}
+		members = append(members, m)
+	}
+	return members
 }
 
 func (r *rig) ServeHTTP(w http.ResponseWriter, request *http.Request) {
@@ -291,18 +307,6 @@ func TestFlappingFloodsNothing(t *testing.T) {
 		if last := r.messages[len(r.messages)-1]; len(r.messages) > 2*maxPrompt+3 || !strings.Contains(last, "is back") || !strings.Contains(last, "20 times") {
 			r.t.Errorf("the webhook received %q", r.messages)
 		}
-	})
-}
-
-func TestServerReportsThatThereIsNoLeader(t *testing.T) {
-	run(t, func(r *rig) {
-		r.after(maxLeaderless-period, func() { r.leaderless = true })
-		r.received()
-		r.after(maxLeaderless, func() { r.refusal = errors.New("refused") })
-		r.after(maxLeaderless, func() { r.refusal = nil })
-		r.received("the cluster has no leader")
-		r.after(period, func() { r.leaderless = false })
-		r.received("the cluster has a leader again")
 	})
 }
 

@@ -1,0 +1,89 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+)
+
+// Leadership is what one metadata server knows about the leader.
+type Leadership string
+
+// The values of [QuorumReply.Leadership].
+const (
+	LeaderKnown   Leadership = "known"    // the server is the leader, or follows one
+	LeaderAwaited Leadership = "electing" // it has just lost the leader, and an election may follow
+	LeaderMissing Leadership = "missing"  // it reaches too few servers for an election, or elections keep failing
+)
+
+// QuorumReply is one server's own view of the metadata servers. It needs no leader, so it may be stale.
+// Only administrators get more than Leadership, and only if that is LeaderMissing.
+type QuorumReply struct {
+	Reply
+	Leadership Leadership
+
+	Server      string              `json:",omitempty"` // ID of the server that has replied
+	Address     string              `json:",omitempty"` // host:port of its API
+	OnNode      bool                `json:",omitempty"` // it is part of a node
+	Leaderless  uint64              `json:",omitempty"` // microseconds since it knew a leader, or started
+	Isolated    bool                `json:",omitempty"` // it does not reach a majority of the voters
+	Unreachable []UnreachableServer `json:",omitempty"`
+}
+
+// UnreachableServer is a metadata server that another one cannot reach.
+type UnreachableServer struct {
+	ID      string
+	Address string // host:port of its API
+	Silent  uint64 // microseconds for which it is known to have been unreachable
+	Fault   string `json:",omitempty"` // the error with which it has exited, if it could report that
+}
+
+// GetQuorum asks all servers at once what they know about the leader. If one knows a leader, GetQuorum returns
+// its reply, and the client sends its next request there. Otherwise it returns the most hopeful reply that has
+// arrived when ctx ends. It does not retry, and fails if no server replies or all are older than version 0.7.0.
+func (c *Client) GetQuorum(ctx context.Context) (QuorumReply, error) {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		server int
+		reply  QuorumReply
+		err    error
+	}
+	results := make(chan result, len(c.servers))
+	for i, server := range c.servers {
+		calls.Go(func() {
+			r := result{server: i}
+			r.err = c.try(ctx, server, "/quorum", http.Header{}, &r.reply)
+			results <- r
+		})
+	}
+	var best QuorumReply
+	errs := []error{errors.New("no server has replied")}
+	for range c.servers {
+		switch r := <-results; {
+		case r.err != nil:
+			errs = append(errs, r.err)
+		case r.reply.Leadership == LeaderKnown:
+			c.current.Store(uint64(r.server))
+			return r.reply, nil
+		case best.Leadership == "", r.reply.moreHopeful(best):
+			best = r.reply
+		}
+	}
+	if best.Leadership == "" {
+		return best, fmt.Errorf("GetQuorum: %w", errors.Join(errs...))
+	}
+	return best, nil
+}
+
+// moreHopeful reports whether r comes from a server that is closer to a leader than the one of other.
+func (r QuorumReply) moreHopeful(other QuorumReply) bool {
+	if r.Leadership != other.Leadership {
+		return r.Leadership == LeaderAwaited
+	}
+	return len(r.Unreachable) < len(other.Unreachable)
+}

@@ -1,0 +1,179 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// NoLeader is the Refusal of a cluster whose servers have reported that they have no leader.
+type NoLeader struct{ client.QuorumReply }
+
+func (*NoLeader) Error() string { return noLeader }
+
+// Finding returns the diagnosis at the time of the reply.
+func (n *NoLeader) Finding(now time.Time) Finding { return Judge(&Evidence{Now: now, Refusal: n})[0] }
+
+const (
+	noLeader = "the cluster has no leader"
+
+	// withoutQuorum is the effect of servers that are down. A write needs two replicas, and the leader to drop a third.
+	withoutQuorum = "no volume can be created, opened or deleted, and writes to open volumes wait if those machines have drives"
+)
+
+// restoreLast is the last step for a lost quorum. Two clusters would diverge if the lost servers came back.
+var restoreLast = hand("only if those machines are off and will not return: follow docs/protect/lost-metadata-servers.md")
+
+// checkLeader explains why the leader could not be queried.
+func checkLeader(e *examination) {
+	if e.Refusal == nil {
+		return
+	}
+	if missing, ok := errors.AsType[*NoLeader](e.Refusal); ok {
+		f := e.lostLeader(missing.QuorumReply)
+		f.Key, f.Severity, f.Title = key("leader", ""), Problem, noLeader
+		e.add(f)
+		return
+	}
+	if reason, denied := e.denial(); denied {
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",
+			Actions: steps(hand("authenticate with --tls or --token-file"), hand("run as root on a server machine with --socket /var/lib/localsnap/server/admin.sock").or()),
+		})
+		return
+	}
+	checkUnanswered(e)
+}
+
+// denial returns the reason why a server has denied access, if one has.
+func (e *examination) denial() (reason string, denied bool) {
+	answer, answered := errors.AsType[*client.Error](e.Refusal)
+	refused := answered && answer.Code != client.Stopped
+	if refused && answer.Detail != "" { // clearer than the API's fixed Message
+		return answer.Detail, true
+	}
+	return e.Refusal.Error(), refused || slices.ContainsFunc(e.Asked, func(s Asked) bool { return s.Refused })
+}
+
+// lostLeader returns the texts and steps for one server's report that it has no leader.
+func (e *examination) lostLeader(q client.QuorumReply) Finding {
+	if q.Server == "" {
+		return Finding{
+			What: noLeader, Why: "Requests wait until the metadata servers have elected one, and writes may wait too.",
+			Actions: steps(run("ask an administrator, who can see the cause", "localsnap doctor")),
+		}
+	}
+	var silent, exits []string
+	var start []Action
+	for _, s := range q.Unreachable {
+		silent = append(silent, fmt.Sprintf("%s (%s) since %s", s.ID, machine(s.Address), e.ago(s.Silent)))
+		start = append(start, serverInstall(q, s.ID, s.Address).start()...)
+		if s.Fault != "" {
+			exits = append(exits, fmt.Sprintf(" Server %s has exited with this error: %s.", s.ID, s.Fault))
+		}
+	}
+	own := serverInstall(q, q.Server, q.Address)
+	if !q.Isolated {
+		return Finding{
+			What: fmt.Sprintf("%s since %s, although server %s reaches a majority of the servers", noLeader, e.ago(q.Leaderless), q.Server),
+			Why:  "Elections fail if the system disks are very slow, or the network loses many packets. Meanwhile no volume can be created, opened or deleted." + strings.Join(exits, ""),
+			Actions: append(start, own.run("check the system disk", "iostat -x 1"),
+				own.logs("check the connections between the servers (API port + 10)")),
+		}
+	}
+	return Finding{
+		What: fmt.Sprintf("%s: server %s has not reached %s", noLeader, q.Server, english.WordSeries(silent, "and")),
+		Why: fmt.Sprintf("Either those servers are down, or %s is cut off itself and they continue without it. If they are down, %s.%s",
+			q.Server, withoutQuorum, strings.Join(exits, "")),
+		Actions: append(start, own.hand("if they are running, check this machine's cable and firewall"), restoreLast),
+	}
+}
+
+// serverInstall returns the install of a server, which is presumably like that of the one that has replied.
+func serverInstall(q client.QuorumReply, id, address string) install {
+	at := install{manager: separate, name: id, host: machine(address), role: "server", ids: []string{id}}
+	switch {
+	case podHost.MatchString(at.host):
+		at.manager = kubernetes
+	case q.OnNode:
+		at.manager = systemd
+	default:
+		at.name = at.host // the ID of a separate server does not name its machine
+	}
+	return at
+}
+
+// ago returns the time that many microseconds before the evidence, in the format of messages.
+func (e *examination) ago(age uint64) string {
+	return e.Now.Add(-micros(age)).UTC().Format("Jan 2 15:04:05 UTC")
+}
+
+// checkUnanswered reports a cluster from which neither the leader nor the servers' own view has arrived.
+func checkUnanswered(e *examination) {
+	if e.NoCluster != nil {
+		if !slices.ContainsFunc(e.Roles, func(r Role) bool { return r.Dev != "" && r.Err != nil }) { // reported by checkRoles
+			e.add(Finding{
+				Key: key("leader", ""), Severity: Problem, Title: "no cluster was found", What: e.NoCluster.Error(),
+				Why: "Only this machine was checked.", Actions: steps(hand("name the cluster's servers with --servers")),
+			})
+		}
+		return
+	}
+	explained, answered := false, false
+	for _, s := range e.Asked {
+		switch {
+		case e.ended(s.Address), e.devStopped(s.Address): // reported by checkCertificates or checkRoles
+			explained = true
+		case s.Err == nil:
+			answered = true
+		default:
+			e.add(Finding{
+				Key: key("unreachable-server", s.Address), Severity: Problem, What: fmt.Sprintf("server %s is unreachable: %s", s.Address, short(s.Err)),
+				Why: "Creating, opening and deleting volumes requires a quorum of servers.", Actions: append(e.startUnlisted(s.Address), hand("correct --servers").or()),
+			})
+		}
+	}
+	if explained {
+		return
+	}
+	f := Finding{
+		Key: key("leader", ""), Severity: Problem, What: noLeader, Why: "While a majority of the servers is down, " + withoutQuorum + ".",
+		Actions: steps(hand("start the unreachable servers"), e.here("server").logs("if all are running, check their Raft connections (API port + 10)")),
+	}
+	if !answered {
+		f.What = "no metadata server responds"
+		f.Why = "Either the servers are down, or this machine is cut off from them. If they are down, " + withoutQuorum + "."
+		f.Actions = steps(hand("start the unreachable servers"), hand("if they are running, check this machine's cable and firewall"))
+	}
+	e.add(f)
+}
+
+// startUnlisted returns the steps that start a server, while no leader can tell how it is installed.
+func (e *examination) startUnlisted(address string) []Action {
+	at := e.atAddress(address, "server")
+	if at.manager != separate || len(e.Roles) > 0 { // this machine is presumably like that one
+		return at.start()
+	}
+	node := at
+	node.manager = systemd
+	ofRole := at.start()[0].or()
+	ofRole.Hint = "with separate roles"
+	return steps(node.start()[0], ofRole)
+}
+
+// short returns the innermost part of err's message, which omits the address.
+func short(err error) string {
+	parts := strings.Split(err.Error(), ": ")
+	return parts[len(parts)-1]
+}
+
+// DownTitles returns the titles of the findings that report a metadata server, or its node, as down.
+func DownTitles(server string) []string {
+	return []string{serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down"}
+}
