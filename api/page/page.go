@@ -264,9 +264,20 @@ func (p *page) showList(w http.ResponseWriter, r *http.Request, v *visitor, titl
 	}{l, rows}})
 }
 
+// leaderless is the data of the page that replaces all others while the cluster has no leader.
+type leaderless struct {
+	Finding  finding
+	MayLogIn bool // the visitor is not known to be an administrator
+}
+
 // fail renders an error page.
 func (p *page) fail(w http.ResponseWriter, r *http.Request, v *visitor, err error) {
 	status := http.StatusServiceUnavailable
+	if missing, ok := errors.AsType[*doctor.NoLeader](err); ok {
+		body := leaderless{finding{missing.Finding(time.Now()), true}, missing.Server == ""}
+		p.show(w, r, status, "leaderless", view{Title: "No leader", Visitor: v, Body: body})
+		return
+	}
 	switch {
 	case client.Refused(err, client.NotExist):
 		status = http.StatusNotFound

@@ -6,12 +6,15 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
+	"errors"
 	"net/http"
 	"net/url"
 	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
 )
@@ -61,7 +64,11 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	if v.origin == "" { // browsers send it with every form
 		v.origin = "//" + r.Host
 	}
-	who, err := v.api.GetCaller(r.Context(), client.CallerRequest{})
+	var who client.CallerReply
+	err := overview.UnlessLeaderless(r.Context(), v.api, func(ctx context.Context) (err error) {
+		who, err = v.api.GetCaller(ctx, client.CallerRequest{})
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -127,6 +134,9 @@ func (p *page) admit(r *http.Request) (string, error) {
 	}
 	token := strings.TrimSpace(r.FormValue("token"))
 	_, err := p.recognize(r, token)
+	if missing, ok := errors.AsType[*doctor.NoLeader](err); ok && missing.Server != "" {
+		return token, nil // this server takes the visitor for an administrator, and each later request checks the token again
+	}
 	return token, err
 }
 

@@ -72,10 +72,12 @@ async function refresh() {
   if (!old || document.hidden || inUse(old)) return;
   let late = true;
   try {
-    const reply = await fetch(location.href, {redirect: "error", signal: AbortSignal.timeout(10000)});
+    const reply = await fetch(location.href, {redirect: old.hasAttribute("data-outage") ? "follow" : "error", signal: AbortSignal.timeout(10000)});
     const now = new DOMParser().parseFromString(await reply.text(), "text/html").querySelector("[data-live]");
-    late = !reply.ok;
-    if (reply.ok && now && !inUse(old)) {
+    const outage = now?.hasAttribute("data-outage") ?? false; // the cluster has no leader
+    if (reply.ok && old.hasAttribute("data-outage")) location.replace(location.href.split("#")[0]);
+    late = !reply.ok && !outage;
+    if (!late && now && !inUse(old)) {
       dress(now);
       swap(old, now);
     }
