@@ -37,11 +37,16 @@ type access struct {
 	command  string // command name without arguments, such as "volume list"
 	noServer error  // set if no server was specified and none runs locally
 
-	hasGateway bool // the servers are those of this machine's node, which has a gateway
+	userGiven  bool           // User comes from a flag or the environment
+	hasGateway bool           // the servers are those of this machine's node, which has a gateway
+	joined     *joinedCluster // set if this machine is a node whose server, if any, is not running
 }
 
 // offline is a command that, depending on its flags, does not use the API. It then gets no client.
 type offline interface{ needsNoCluster() bool }
+
+// diagnostic is a command that must work without a leader. AfterApply does not ask for the user of its token.
+type diagnostic interface{ worksWithoutLeader() }
 
 // AfterApply builds the client from the flags and binds a for the command's Run method.
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
@@ -55,12 +60,11 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	if a.User == "" && a.TokenFile != "" && a.Socket == "" { // a token takes precedence over a certificate
-		who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
-		if errors.Is(err, errUnreachable) || ctx.Err() != nil {
+	a.userGiven = a.User != ""
+	if _, diagnoses := k.Selected().Target.Addr().Interface().(diagnostic); !diagnoses {
+		if err := a.findTokenUser(ctx); err != nil {
 			return err
 		}
-		a.User = who.User // empty if the server predates GetCaller; other errors recur in the command's own request
 	}
 	if a.User = cmp.Or(a.User, name); a.User == "" {
 		u, err := user.Current()
@@ -70,6 +74,19 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 		a.User = u.Username
 	}
 	k.Bind(a)
+	return nil
+}
+
+// findTokenUser sets User to the owner of the token, unless the command line sets it. A token takes precedence over a certificate.
+func (a *access) findTokenUser(ctx context.Context) error {
+	if a.userGiven || a.TokenFile == "" || a.Socket != "" {
+		return nil
+	}
+	who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+	if errors.Is(err, errUnreachable) || ctx.Err() != nil {
+		return err
+	}
+	a.User = cmp.Or(who.User, a.User) // empty if the server predates GetCaller; other errors recur in the command's own request
 	return nil
 }
 

@@ -45,6 +45,8 @@ the parts that failed, and the exit code is 0 once the file is written.
 ` + bundle.Reveals
 }
 
+func (*doctorCmd) worksWithoutLeader() {}
+
 // errUnhealthy means that doctor found a problem or warning.
 var errUnhealthy = errors.New("the cluster needs attention")
 
@@ -67,8 +69,7 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 			printPoolUsage(w, e.Pools.Pools)
 			fmt.Fprintln(w)
 		}
-		_, err := fmt.Fprintf(w, "checked %s, %s, %s and %s on this machine\n",
-			english.Plural(len(e.Servers.Servers), "server", ""), english.Plural(len(e.Fleet.Chunkservers), "drive", ""), english.Plural(len(e.Pools.Pools), "pool", ""), english.Plural(len(e.Roles), "role", ""))
+		_, err := fmt.Fprintln(w, "checked", checked(e))
 		if healthy {
 			fmt.Fprintln(w, "nothing is wrong")
 		}
@@ -80,45 +81,82 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 	return err
 }
 
-// examineTime is the timeout of each phase of examine.
-const examineTime = 5 * time.Second
+// checked lists what the evidence covers.
+func checked(e *doctor.Evidence) string {
+	roles := english.Plural(len(e.Roles), "role", "") + " on this machine"
+	if e.Refusal != nil {
+		return roles + "; the leader could not be asked about the rest"
+	}
+	return fmt.Sprintf("%s, %s, %s and %s", english.Plural(len(e.Servers.Servers), "server", ""),
+		english.Plural(len(e.Fleet.Chunkservers), "drive", ""), english.Plural(len(e.Pools.Pools), "pool", ""), roles)
+}
+
+const (
+	// examineTime is the timeout of each phase of examine.
+	examineTime = 5 * time.Second
+	// leaderlessTime replaces it for the later phases once the servers have reported that they have no leader.
+	leaderlessTime = time.Second
+)
 
 // examine queries the leader, then each server and local role, then the certificates.
 // Failures are recorded in the evidence.
 func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
-	asking, done := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
-	e := overview.Ask(asking, a.api)
-	done()
-	addresses := address.Texts(a.Servers)
-	if e.Refusal == nil {
-		addresses = nil
-		for _, s := range e.Servers.Servers {
-			addresses = append(addresses, s.Address)
-		}
+	e, addresses := a.askCluster(ctx)
+	phase := examineTime
+	if errors.As(e.Refusal, new(*doctor.NoLeader)) {
+		phase = leaderlessTime
+	} else {
+		e.Now = time.Now()
 	}
-	e.Now, e.CADir = time.Now(), setup.Installed().KeptCA()
+	e.CADir = setup.Installed().KeptCA()
 	examineFiles(e, setup.Installed())
-	e.OnNode = slices.ContainsFunc(dirs, func(dir string) bool {
+	nodeDir := slices.IndexFunc(dirs, func(dir string) bool {
 		_, err := os.Stat(filepath.Join(dir, "node"))
 		return err == nil
 	})
-	if e.OnNode {
-		e.Installed = version
-	}
-	asking, done = context.WithTimeout(ctx, examineTime)
+	asking, done := context.WithTimeout(ctx, phase)
 	var others sync.WaitGroup
-	others.Go(func() { e.Roles = localRoles(asking, dirs) })
+	others.Go(func() {
+		e.Roles = localRoles(asking, dirs)
+		if nodeDir >= 0 {
+			e.OnNode, e.Installed = true, version
+			examineNode(asking, e, dirs[nodeDir])
+		}
+	})
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }
-	if a.TLS != "" || slices.ContainsFunc(e.Asked, secured) {
+	if a.hasCertificates() || slices.ContainsFunc(e.Asked, secured) {
 		addresses = append(addresses, e.Addresses()...)
-		asking, done = context.WithTimeout(ctx, examineTime) // an unresponsive role may have used up the previous timeout
+		asking, done = context.WithTimeout(ctx, phase) // an unresponsive role may have used up the previous timeout
 		defer done()
 		e.Ends = scrape.CertificateEnds(asking, addresses)
 	}
 	return e
+}
+
+// hasCertificates reports whether the cluster is known to use TLS.
+func (a *access) hasCertificates() bool {
+	return a.TLS != "" || a.joined != nil && a.joined.node.TLS != ""
+}
+
+// askCluster returns the leader's evidence, and the addresses of the servers.
+func (a *access) askCluster(ctx context.Context) (e *doctor.Evidence, servers []string) {
+	a.useMachineCertificate()
+	if a.noServer != nil {
+		return &doctor.Evidence{NoCluster: a.noServer, Refusal: a.noServer}, nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
+	defer cancel()
+	e = overview.Ask(ctx, a.api)
+	if e.Refusal != nil {
+		return e, address.Texts(a.Servers)
+	}
+	for _, s := range e.Servers.Servers {
+		servers = append(servers, s.Address)
+	}
+	return e, servers
 }
 
 // marks lists the file that identifies each role's data directory.

@@ -22,6 +22,7 @@ func (c *doctorCmd) writeBundle(ctx context.Context, a *access) error {
 	if _, err := a.connect(); err != nil {
 		a.api, a.noServer = client.New(address.Texts(a.Servers)...), err
 	}
+	a.useMachineCertificate()
 	defer a.api.HTTP.CloseIdleConnections()
 	var secrets bundle.Secrets
 	secrets.Add(a.api.Token)

@@ -45,6 +45,12 @@ func parseServe(dataDir string, flags []string) (*nodeServe, error) {
 	return &c.Node.Serve, err
 }
 
+// A joinedCluster is the cluster of which this machine is a node.
+type joinedCluster struct {
+	node    *nodeServe
+	servers []address.Server
+}
+
 // useJoined directs a to the cluster that this machine has joined, if any. The caller has found no
 // running server on this machine.
 func (a *access) useJoined(s setup.Dirs) {
@@ -64,10 +70,12 @@ func (a *access) useJoined(s setup.Dirs) {
 			servers = append(servers, server)
 		}
 	}
+	if len(servers) == 0 {
+		return
+	}
+	a.joined = &joinedCluster{node, servers}
 	_, noUser := os.Stat(s.UserDir())
 	switch {
-	case len(servers) == 0:
-		return
 	case node.TLS == "" || a.TLS != "":
 	case node.has(identity.Server): // commands run as root while it is up, so they must not change users now
 		a.noServer = fmt.Errorf("%w: this machine's metadata server is not running: see systemctl status %s, or use the others with --tls DIR", errUnreachable, setup.Unit)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -28,6 +29,8 @@ The exit code does not depend on the cluster's health: use localsnap doctor for 
   localsnap status
   localsnap status --json | jq .Healthy`
 }
+
+func (*statusCmd) worksWithoutLeader() {}
 
 // status is the output of the status command. Sizes are in bytes.
 type status struct {
@@ -64,12 +67,18 @@ func (c *statusCmd) Run(ctx context.Context, a *access) error {
 	}
 	err := a.ask(ctx, look)
 	if client.Refused(err, client.InvalidUser) {
+		if err := a.findTokenUser(ctx); err != nil {
+			return err
+		}
 		return a.ownStatus(ctx)
 	}
 	if err == nil && s.Attachments > 0 { // rates need two samples
 		if err = sleep.For(ctx, topPeriod+topPeriod/10); err == nil {
 			err = a.ask(ctx, look)
 		}
+	}
+	if missing, ok := errors.AsType[*doctor.NoLeader](err); ok {
+		return leaderlessError{missing.Finding(time.Now())}
 	}
 	if errors.Is(err, errUnreachable) && a.noServer == nil {
 		return fmt.Errorf("%w; to diagnose, run: localsnap doctor", err)
@@ -78,6 +87,15 @@ func (c *statusCmd) Run(ctx context.Context, a *access) error {
 	}
 	return a.show(s, s.print)
 }
+
+// leaderlessError is the diagnosis of a cluster without a leader. It has the exit code of an unreachable cluster.
+type leaderlessError struct{ doctor.Finding }
+
+func (e leaderlessError) Error() string {
+	return fmt.Sprintf("%s. %s For the steps, run localsnap doctor", e.What, e.Why)
+}
+
+func (leaderlessError) Is(target error) bool { return target == errUnreachable }
 
 func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -72,6 +73,20 @@ func ServerOwner(ctx context.Context, dir string) (cluster.Owner, error) {
 		return owner, nil
 	}
 	return cluster.ReadOwner(dir)
+}
+
+// Faults returns the last error of each role that has failed in the Node that runs in dir, by the absolute path
+// of the role's directory.
+func Faults(ctx context.Context, dir string) (map[string]string, error) {
+	states, err := inspect[map[string]roleState](ctx, dir, pathRoles)
+	faults := make(map[string]string)
+	for roleDir, s := range states {
+		if !filepath.IsAbs(roleDir) { // it is relative to the node's working directory, and begins with its --data
+			roleDir, _ = filepath.Abs(filepath.Join(filepath.Dir(dir), filepath.Base(roleDir)))
+		}
+		faults[roleDir] = s.Fault
+	}
+	return faults, err
 }
 
 // AwaitNode waits until the cluster has admitted the server and the chunkservers of the Node that runs
