@@ -4,12 +4,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 // A requested checkpoint replaces the next periodic one. Each stalls the clients of a hard disk.
 func TestRequestedCheckpointRestartsPeriod(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
 		const period = 5 * time.Second
 		r := newRig(t, func(o *Options) { o.CheckpointBytes, o.FreeEvery = 1<<30, period })
 		time.Sleep(period - time.Second)

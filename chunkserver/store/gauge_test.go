@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
@@ -229,6 +230,7 @@ func TestProbes(t *testing.T) {
 		{"known SSD", inventory.SSD, hardDisk, flash, 1, false, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
+			t.Cleanup(turn.Isolate())
 			r := newProbedRig(t, test.medium, test.flush, test.seek, test.content)
 			r.trickle(time.Second)
 			time.Sleep(3 * probePeriod) // an idle drive is not probed
@@ -243,6 +245,7 @@ func TestProbes(t *testing.T) {
 func TestWriteBackRevealsSeeks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
 		r := newProbedRig(t, "", hardDisk, 0, 1)
 		r.trickle(time.Second)
 		if r.drive().seeks {
@@ -267,6 +270,7 @@ func TestWriteBackRevealsSeeks(t *testing.T) {
 func TestPowerLossDuringProbe(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
 		r := newProbedRig(t, "", fastSSD, hardDisk, 1)
 		r.trickle(probePause)
 		time.Sleep(probeReads / 2 * hardDisk)

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 func onHardDisk(o *Options) {
@@ -95,6 +96,7 @@ func TestLargeWritesShareSyncs(t *testing.T) {
 func TestShortBatchGoesToJournal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
 		r, content := newRig(t, onHardDisk), distinct(1, mib)
 		synctest.Wait() // the journal is idle
 		if work := r.workOf(func() { r.writeTogether(content, chunk.PartSize) }); work.dataSyncs != 0 || work.journalWrites != 1 {
@@ -110,6 +112,7 @@ func TestShortBatchGoesToJournal(t *testing.T) {
 func TestRequestSpansBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
 		r := newRig(t, onHardDisk, withLatency(time.Millisecond))
 		var entries []chunk.Entry
 		for i := range 3 {
