@@ -37,6 +37,8 @@ func (h clientCalls) Handle(r *wire.Request) {
 		}
 	case wire.KindBarrier:
 		h.s.barrier(r)
+	case wire.KindTrimQuery:
+		h.s.queryTrim(r)
 	case wire.KindDiff:
 		h.s.diff(r)
 	case wire.KindDemand:

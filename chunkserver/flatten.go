@@ -141,8 +141,12 @@ func (c *copyset) order(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) 
 	}
 	c.mu.Unlock()
 	turn.End()
-	var failure error
-	for range ops {
+	return awaitAnswers(ctx, answers, len(ops))
+}
+
+// awaitAnswers waits for n answers, and returns the first error among them.
+func awaitAnswers(ctx context.Context, answers <-chan error, n int) (failure error) {
+	for range n {
 		select {
 		case err := <-answers:
 			failure = cmp.Or(failure, err)

@@ -99,6 +99,8 @@ func (c *Core) Step(e Event) Effects {
 		c.seal(e)
 	case Submit:
 		c.submit(e)
+	case Omit:
+		c.omit(e)
 	case Read:
 		c.read(e)
 	case LocalRead:

@@ -24,6 +24,9 @@
 // could still be lost with this chunkserver. So the shell reads first and then submits a [Read],
 // whose reply is delayed until everything the read may have seen is committed.
 //
+// A trim that would change nothing is not ordered. The primary orders a no-op in its place ([Omit]),
+// so that it acknowledges such a trim only if it could acknowledge a write.
+//
 // A volume has one writer at a time, and each operation carries that writer's token. (The primary's
 // shell also issues writes of its own to move blocks between layers.) The primary rejects tokens
 // below the largest that it has ordered. Tokens are part of the history, so once an OpFence with a

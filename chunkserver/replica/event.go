@@ -7,8 +7,8 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 // waits until they respond or a larger epoch is promised.
 type Ticket uint64
 
-// Event is an input to a [Core]: one of [Configure], [Seal], [Submit], [Read], [Settle], [Hold],
-// [Release], [ReleaseAll], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
+// Event is an input to a [Core]: one of [Configure], [Seal], [Submit], [Omit], [Read], [Settle],
+// [Hold], [Release], [ReleaseAll], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
 type Event interface{ event() }
 
 // Configure delivers a configuration that the metadata servers have committed. Old ones are
@@ -43,6 +43,18 @@ type Submit struct {
 	Epoch  chunk.Epoch
 	Op     chunk.Op
 	Own    bool
+}
+
+// Omit replaces the [Submit] of trims that would change nothing. The shell must have found that in the store, after
+// [Core.Barrier] returned nil for their ranges in Epoch. The [Reply] is the one that those trims would get.
+//
+// A deposed primary cannot know that its store is stale, or that the writer was replaced. So the primary orders a
+// no-op, and replies only when that is committed.
+type Omit struct {
+	Ticket Ticket
+	Epoch  chunk.Epoch
+	Volume chunk.VolumeID
+	Token  chunk.Token
 }
 
 // Read asks whether data that the shell has just read from the store, through any view of the
@@ -161,6 +173,7 @@ type Tick struct{}
 func (Configure) event()  {}
 func (Seal) event()       {}
 func (Submit) event()     {}
+func (Omit) event()       {}
 func (Read) event()       {}
 func (LocalRead) event()  {}
 func (Committed) event()  {}

@@ -190,32 +190,45 @@ func (c *Core) Barrier(epoch chunk.Epoch, ref chunk.Ref, off, n uint32) error {
 	return nil
 }
 
-func (c *Core) submit(e Submit) {
+// checkSubmit returns the error with which the primary rejects an operation, or nil.
+func (c *Core) checkSubmit(e *Submit) error {
 	if err := c.Check(e.Epoch); err != nil {
-		c.refuse(e.Ticket, err)
-		return
+		return err
 	}
 	if c.primary.inSync < c.required(e.Op.Kind) || c.primary.stuck() {
-		c.refuse(e.Ticket, chunk.ErrNotReady)
-		return
+		return chunk.ErrNotReady
 	}
 	if !c.primary.canSend(&e.Op) || c.backlogged(e.Op.Kind) {
-		c.refuse(e.Ticket, chunk.ErrNotReady)
-		return
+		return chunk.ErrNotReady
 	}
 	if !e.Own && c.fenced(&e.Op) {
-		c.refuse(e.Ticket, chunk.ErrFenced)
-		return
+		return chunk.ErrFenced
 	}
 	if e.Op.Kind == chunk.OpWrite || e.Op.Kind == chunk.OpZero {
 		if err := checkLoss(c.primary.loss, e.Op.Ref.Volume, e.Op.Token, !e.Own); err != nil {
-			c.refuse(e.Ticket, err)
-			return
+			return err
 		}
 		if !e.Own && c.moved(e.Op.Ref.Volume) {
-			c.refuse(e.Ticket, chunk.ErrDamaged)
-			return
+			return chunk.ErrDamaged
 		}
+	}
+	return nil
+}
+
+// omit checks a trim like any other, but orders a no-op in its place.
+func (c *Core) omit(e Omit) {
+	trim := Submit{Epoch: e.Epoch, Op: chunk.Op{Kind: chunk.OpZero, Ref: chunk.Ref{Volume: e.Volume}, Token: e.Token}}
+	if err := c.checkSubmit(&trim); err != nil {
+		c.refuse(e.Ticket, err)
+		return
+	}
+	c.submit(Submit{Ticket: e.Ticket, Epoch: e.Epoch, Op: milestone})
+}
+
+func (c *Core) submit(e Submit) {
+	if err := c.checkSubmit(&e); err != nil {
+		c.refuse(e.Ticket, err)
+		return
 	}
 	if c.mustWait(&e.Op) {
 		if e.Own {

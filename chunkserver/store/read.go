@@ -27,6 +27,16 @@ func (s *Store) checkRead(view *chunk.View, ref chunk.Ref, off uint32, n int) er
 	return nil
 }
 
+// ReadsZeros reports whether a range of a view is known to have no data. It returns false if the index cannot
+// tell, for example because a record is lost.
+func (s *Store) ReadsZeros(view *chunk.View, ref chunk.Ref, off, n uint32) bool {
+	if s.checkRead(view, ref, off, int(n)) != nil {
+		return false
+	}
+	found, err := s.index.HasData(view, ref.Index, off, n)
+	return err == nil && !found
+}
+
 // blockOf returns block i of p.
 func blockOf(p []byte, i int) []byte { return p[i*chunk.BlockSize:][:chunk.BlockSize] }
 

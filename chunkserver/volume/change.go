@@ -35,7 +35,8 @@ func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk
 	}
 	c := &change{volume: v, off: off, end: end, src: src}
 	var pieces iter.Seq[piece]
-	if _, ok := single(v.volume.Layout, off, end); !ok || straddles(off, end) {
+	_, isSingle := single(v.volume.Layout, off, end)
+	if singleWrite := isSingle && src != nil; !singleWrite || straddles(off, end) {
 		pieces = split(v.volume.Layout, off, end)
 	}
 	if err := c.attempt(ctx, pieces); err != nil || c.refusal == nil {
@@ -44,7 +45,7 @@ func (v *Volume) change(ctx context.Context, off, end uint64, split func(l chunk
 	return v.retryRefused(ctx, c)
 }
 
-// attempt locks the blocks of the change and applies some pieces. If pieces is nil, the change is a single piece.
+// attempt locks the blocks of the change and applies some pieces. If pieces is nil, the change is a write of one piece.
 // A lack of space is no error, but sets c.refusal.
 func (c *change) attempt(ctx context.Context, pieces iter.Seq[piece]) error {
 	v := c.volume
@@ -53,11 +54,14 @@ func (c *change) attempt(ctx context.Context, pieces iter.Seq[piece]) error {
 		return err
 	}
 	began := v.enter(c.off, c.end)
-	if pieces == nil {
+	switch {
+	case c.src == nil:
+		err = c.trim(ctx, pieces)
+	case pieces == nil:
 		only, _ := single(v.volume.Layout, c.off, c.end)
 		err = c.apply(ctx, only)
-	} else {
-		err = each(pieces, func(p piece) error { return c.apply(ctx, p) })
+	default:
+		err = c.applyEach(ctx, pieces)
 	}
 	if len(c.unknown) == 0 {
 		v.leave(claim, began).wait(ctx)
@@ -72,6 +76,11 @@ func (c *change) attempt(ctx context.Context, pieces iter.Seq[piece]) error {
 		v.requests.end()
 	})
 	return err
+}
+
+// applyEach applies pieces in parallel.
+func (c *change) applyEach(ctx context.Context, pieces iter.Seq[piece]) error {
+	return each(pieces, func(p piece) error { return c.apply(ctx, p) })
 }
 
 // apply applies one piece. Once a piece is refused for lack of space, it only adds the others to c.refused.

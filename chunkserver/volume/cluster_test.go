@@ -75,10 +75,12 @@ type cluster struct {
 	led      int                              // connections that gateways have made to leaders
 	renewed  func()                           // called on each heartbeat, if set
 	onMap    func() error                     // refuses readings of the map, if set
-	older    bool                             // chunkservers know neither diffs nor barriers
+	older    bool                             // chunkservers know no diffs, barriers or trim queries
 	diffs    int                              // how often they told
 	reads    int                              // how often chunkservers were asked about single chunks
 	onDiff   func()                           // is called, without mu, between the making of an answer and the answering, if set
+
+	onTrimQuery func() (refusal error) // decides on trim queries, if set
 
 	snapshots []frozen
 	pending   []pendingOp
@@ -516,6 +518,8 @@ func (n chunkserver) Handle(r *wire.Request) {
 		n.read(r)
 	case wire.KindBarrier:
 		n.barrier(r)
+	case wire.KindTrimQuery:
+		n.queryTrim(r)
 	case wire.KindDiff:
 		n.diff(r)
 	default:

@@ -13,6 +13,9 @@ const (
 	KindExtents Kind = 4  // Read; the reply is as in AppendExtents
 	KindBarrier Kind = 80 // Read -> empty, unless a write to the range is pending; older chunkservers don't know it
 
+	// From gateways to the primary of several copysets.
+	KindTrimQuery Kind = 84 // TrimQuery; older chunkservers don't know it
+
 	// From gateways to some primaries.
 	KindDemand Kind = 76 // Demand -> Rival; older chunkservers don't know it
 

@@ -93,6 +93,39 @@ func (t *Table) visible(view *chunk.View, index uint32, fn func(id chunk.LayerID
 	return nil
 }
 
+// HasData reports whether a view reads data anywhere in a byte range of a chunk.
+func (t *Table) HasData(view *chunk.View, index, off, n uint32) (bool, error) {
+	for {
+		removals := t.removalsAt(index).Load()
+		found, err := t.hasData(view, index, off, n)
+		if err != nil || found {
+			return found, err
+		}
+		// Between two lookups, a flatten and a purge may have moved blocks from parent to clone.
+		if t.removalsAt(index).Load() == removals {
+			return false, nil
+		}
+	}
+}
+
+func (t *Table) hasData(view *chunk.View, index, off, n uint32) (found bool, err error) {
+	var present uint64
+	err = t.visible(view, index, func(_ chunk.LayerID, parts uint64) { present |= parts })
+	if err != nil || present == 0 {
+		return false, err
+	}
+	for i, blocks := range PartsOf(off, n) {
+		if present>>i&1 == 0 {
+			continue
+		}
+		err := t.resolve(view, index, i, blocks, true, func(chunk.VolumeID, rawEntry, uint64) { found = true })
+		if err != nil || found {
+			return found, err
+		}
+	}
+	return false, nil
+}
+
 // Diff returns the blocks among some parts of a chunk that view and base read from different
 // layers, if either reads data. With a nil base it returns the blocks that hold data. It reads only
 // the parts of layers that exactly one of the views sees.

@@ -1,0 +1,109 @@
+package volume
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+// queryTrim handles wire.KindTrimQuery. c.mu must be held.
+func (n chunkserver) queryTrim(r *wire.Request) {
+	c := n.c
+	query, err := wire.ParseTrimQuery(r.Payload)
+	view, _, invalid := chunk.ParseView(query.View)
+	err = cmp.Or(err, invalid)
+	if c.older {
+		err = chunk.ErrInvalid
+	}
+	if err == nil && c.onTrimQuery != nil {
+		err = c.onTrimQuery()
+	}
+	verdicts := bytes.Repeat([]byte{wire.TrimOmit}, len(query.Ranges))
+	for i, of := range query.Ranges {
+		err = cmp.Or(err, n.serves(of.Copyset, of.Epoch))
+		if query.Token.Compare(c.tokens[of.Copyset]) < 0 {
+			err = cmp.Or(err, chunk.ErrFenced)
+		}
+		for id := range c.blocks {
+			within := id.ref.Index == of.Index && id.at-of.Off < of.Len
+			if within && c.block(view, of.Index, id.at) != nil {
+				verdicts[i] = wire.TrimSubmit
+			}
+		}
+	}
+	if err != nil {
+		r.Refuse(err)
+		return
+	}
+	r.Reply(nil, verdicts)
+}
+
+// A trim submits only the pieces that have data. It asks again after a failover, and stores every piece on
+// chunkservers that are too old for the query.
+func TestTrimOmitsEmptyPieces(t *testing.T) {
+	const chunks = 3 * wire.MaxTrimRanges
+	for name, test := range map[string]struct {
+		size    uint64
+		prepare func(*cluster)
+		want    int // operations
+	}{
+		"in one epoch":       {chunks * chunk.Size, func(*cluster) {}, 2},
+		"after a failover":   {chunks * chunk.Size, func(c *cluster) { c.move(0, 2); c.move(1, 3) }, 2},
+		"older chunkservers": {4 * chunk.Size, func(c *cluster) { c.older = true }, 4 + 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, test.size, chunk.Layout{})
+			v := c.attach()
+			places := []uint64{chunk.Size, test.size - 2*chunk.BlockSize}
+			for _, off := range places {
+				if err := v.WriteAt(t.Context(), []byte{1}, off); err != nil {
+					t.Fatal(err)
+				}
+			}
+			test.prepare(c)
+			if err := v.Zero(t.Context(), 512, test.size-1024); err != nil {
+				t.Fatal(err)
+			}
+			if got := len(c.applied) - len(places); got != test.want {
+				t.Errorf("the trim has submitted %d operations, want %d", got, test.want)
+			}
+			for _, off := range places {
+				if got, err := v.Read(t.Context(), off, 1); err != nil || got[0] != 0 {
+					t.Errorf("the byte at %d is %v, %v", off, got, err)
+				}
+			}
+		})
+	}
+}
+
+// A trim whose query does not succeed is not acknowledged, and locks its blocks until it ends.
+func TestTrimWaitsForItsQuery(t *testing.T) {
+	c := newCluster(t, chunk.Size, chunk.Layout{})
+	v := c.attach()
+	ctx, cancel := context.WithCancel(t.Context())
+	attempts := 0
+	c.onTrimQuery = func() error {
+		if claim := v.locks.try(0, 0); claim != nil {
+			t.Error("a write could begin during the query")
+			v.locks.unlock(claim)
+		}
+		if attempts++; attempts == 3 {
+			cancel()
+		}
+		return chunk.ErrNotReady
+	}
+	if err := v.Discard(ctx, 0, chunk.Size); !errors.Is(err, context.Canceled) {
+		t.Errorf("the canceled trim returns %v", err)
+	}
+	c.mu.Lock()
+	c.onTrimQuery = func() error { return chunk.ErrFenced }
+	c.mu.Unlock()
+	if err := v.Discard(t.Context(), 0, chunk.Size); !errors.Is(err, ErrDetached) {
+		t.Errorf("the trim of a fenced writer returns %v", err)
+	}
+}
