@@ -56,7 +56,8 @@
 //     it (readFormat, meta.sync, package journal).
 //   - Admission counts the buffered blocks and the unsaved index records. A store can open and
 //     delete data even if other programs have used the disk's last byte and inode (vfs.Reserve,
-//     Store.ready). Every hole counts as free space and can take any write.
+//     Store.ready), or its index has used up the reserve (journal/sparse.go). Every hole counts as
+//     free space and can take any write.
 //   - An open store stays on its file system, whatever is mounted at its path (vfs.Pin).
 //   - After a failed write or fsync nothing is acknowledged, because the kernel may have dropped
 //     the dirty pages (Store.fail).

@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"path"
+	"slices"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testseed"
@@ -94,4 +97,58 @@ func TestNothingIsJournaledWithoutRoom(t *testing.T) {
 	c.lsn = lastOf(c.Store, 0).Last
 	c.must(t, chunk.Op{Kind: chunk.OpPurge, Ref: ref10, UpTo: chunk.MaxSeq})
 	must(t, c.Checkpoint(context.Background()))
+}
+
+// Trims fill a disk until the store stops, as they did before they were admitted. The store then starts again, serves
+// reads, and deletes the trimmed volume, even if the deletion needs a new segment.
+func TestIndexUsesUpTheReserve(t *testing.T) {
+	t.Parallel()
+	const segment, batch = 2 << 20, 100
+	d := vfstest.NewDisk()
+	d.PermitSparseLogs()
+	opts := onDisk(d)
+	opts.SegmentBytes, opts.ReserveBytes, opts.CheckpointBytes = segment, 16<<20, -1
+	c := &client{Store: mustOpen(t, "", opts)}
+	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
+	polltest.Await(t, "the next segment", func() bool { return slices.Contains(d.Names(journal.Dir), path.Base(journal.SegmentName(2))) })
+	d.Leave(1 << 20)
+	var trimmed uint32
+	for err := error(nil); err == nil; err = c.Checkpoint(t.Context()) {
+		var entries []chunk.Entry
+		for range batch {
+			c.lsn++
+			entries = append(entries, chunk.Entry{Epoch: 1, LSN: c.lsn, Op: zeroOp(chunk.Ref{Volume: 2, Index: trimmed}, 1, 0, chunk.Blocks)})
+			trimmed++
+		}
+		done := make(chan error, 1)
+		must(t, c.Append(t.Context(), entries, func(err error) { done <- err }))
+		must(t, <-done)
+		c.Committed(0, c.lsn)
+	}
+	if err := c.Err(); !errors.Is(err, unix.ENOSPC) {
+		t.Fatalf("the store was stopped by %v", err)
+	}
+
+	restart := func() {
+		d.Kill(c.Store)
+		d.Lose(newRand(uint64(c.lsn)))
+		c.Store = mustOpen(t, "", opts)
+		if got := c.mustRead(t, head(1), 0, 0, 1); !bytes.Equal(got, filled(1, 1)) {
+			t.Error("an acknowledged write is lost")
+		}
+		must(t, c.Checkpoint(t.Context()))
+	}
+	restart()
+	for index := range trimmed {
+		c.must(t, deletion(chunk.Ref{Volume: 2, Index: index}))
+		c.Committed(0, c.lsn)
+		if c.journal.Last() == 2 && index%100 == 0 {
+			restart()
+		}
+	}
+	must(t, c.Checkpoint(t.Context()))
+	if usage, err := c.Usage(); err != nil || usage.Starved || c.journal.Last() == 1 {
+		t.Errorf("after the deletion, in segment %d: %+v, %v", c.journal.Last(), usage, err)
+	}
+	must(t, c.Check(t.Context(), func(f Finding) { t.Error(f) }))
 }

@@ -2,11 +2,9 @@ package store
 
 import (
 	"errors"
-	"fmt"
-	"math/bits"
+	"math"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -18,6 +16,9 @@ type Usage struct {
 
 	Reserve     uint64 // see Options.ReserveBytes
 	ReserveLeft uint64 // the part of Reserve that is free on the file system
+
+	// Starved means that only the space for deletions is left, so the index must not grow.
+	Starved bool
 }
 
 const (
@@ -27,6 +28,8 @@ const (
 	// reserveShare is the inverse of the fraction of Options.ReserveBytes that is held in reserve
 	// files.
 	reserveShare = 8
+	// deletionShare is the inverse of the fraction that is kept for the checkpoints that delete data.
+	deletionShare = 32
 )
 
 // Usage returns the store's used and free capacity.
@@ -39,7 +42,10 @@ func (s *Store) Usage() (Usage, error) {
 	taken := s.load()
 	taken.Bytes += uint64(s.opts.KeepFreeBytes)
 	free := space.Free.With(s.reserve.Room())
-	usage := Usage{Files: space.Files, Reserve: reserve.Bytes}
+	usage := Usage{Files: space.Files, Reserve: reserve.Bytes, Starved: s.spareBytes(space) < 0}
+	if usage.Starved && s.index.Stats().SaveBytes > 0 {
+		s.demandCheckpoint() // the unsaved records need less space than their estimate
+	}
 	if left := free.Without(taken); left.Files >= reserve.Files/2 {
 		usage.ReserveLeft = min(left.Bytes, reserve.Bytes)
 	}
@@ -49,22 +55,20 @@ func (s *Store) Usage() (Usage, error) {
 	return usage, nil
 }
 
-// Growth returns the bytes of a write that need new space. The others replace blocks that the write's layer holds
-// alone, so they need space only until the next checkpoint. Growth does not wait for the disk: it starts to read
-// the index records that are not cached, and returns [ErrNotReady].
-func (s *Store) Growth(op *chunk.Op) (bytes uint64, err error) {
-	for i, blocks := range index.PartsOf(op.Off, op.Len) {
-		n, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks)
-		if errors.Is(err, index.ErrWouldBlock) {
-			s.queuePrefetch(prefetch{ref: op.Ref, parts: partsOf(op)})
-			return 0, fmt.Errorf("%w: the index records of chunk %v are being read", ErrNotReady, op.Ref)
-		}
-		if err != nil { // a write replaces a lost record
-			n = bits.OnesCount64(blocks)
-		}
-		bytes += uint64(n) * chunk.BlockSize
+// spareBytes returns the space that the journal and the index can still take, without that for deletions. It is
+// negative if they have taken some of that.
+func (s *Store) spareBytes(space vfs.Space) int64 {
+	free := space.Free.With(s.reserve.Room()).Bytes
+	return int64(min(free, math.MaxInt64)) - int64(s.load().Bytes) - s.opts.ReserveBytes/deletionShare
+}
+
+// journalRoom returns spareBytes for the journal. If the space is unknown, the journal finds the error itself.
+func (s *Store) journalRoom() int64 {
+	space, err := s.fs.Space()
+	if err != nil {
+		return math.MaxInt64
 	}
-	return bytes, nil
+	return s.spareBytes(space)
 }
 
 // storedBytes returns the size of all layers, counting shared blocks in each.

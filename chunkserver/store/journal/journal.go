@@ -22,8 +22,8 @@ package journal
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -69,6 +69,7 @@ type Journal struct {
 	fs     vfs.FS
 	ahead  vfs.FS // fs without the reserve, for preallocation
 	drive  Drive  // may be nil
+	room   func() int64
 	store  uuid.UUID
 	length int64 // of a segment
 	queue  *queue
@@ -123,6 +124,10 @@ type Options struct {
 	Spared       int    // maximum number of spare segments
 	Ahead        vfs.FS // file system on which segments are preallocated
 	Drive        Drive  // if it is nil, seeks count as cheap
+
+	// Room returns the bytes that new segments may take, or how many the store lacks as a negative number. If it
+	// is nil, there is no limit.
+	Room func() int64
 }
 
 // Drive describes the drive that a journal is on.
@@ -166,9 +171,12 @@ func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 // New returns the journal of a store in fs. The caller must call Replay next.
 func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
-		fs: fs, ahead: opts.Ahead, drive: opts.Drive, store: store, length: opts.SegmentBytes,
+		fs: fs, ahead: opts.Ahead, drive: opts.Drive, room: opts.Room, store: store, length: opts.SegmentBytes,
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
 		spares: make(chan spare), hurry: make(chan struct{}), stop: make(chan struct{}),
+	}
+	if j.room == nil {
+		j.room = func() int64 { return math.MaxInt64 }
 	}
 	j.beginning.Do = j.beginNext
 	j.SetSpared(opts.Spared)
@@ -413,6 +421,11 @@ func (j *Journal) begin(items []*item) error {
 		end += it.size()
 	}
 	clear(w.buffer[end:bytes])
+	if w.segment.sparse {
+		if err := j.allocate(w.segment.number, w.off, bytes); err != nil {
+			return err
+		}
+	}
 	if err := w.segment.log.Begin(w.off, w.buffer[:bytes]); err != nil {
 		return err
 	}
@@ -468,18 +481,17 @@ func (j *Journal) awaitSpare() spare {
 // makeSegments keeps one segment preallocated, starting at number, until stop is closed. After a
 // failure, it retries as soon as roll has received the error.
 func (j *Journal) makeSegments(number uint64) {
-	recycle, fs := "", j.ahead
+	recycle, awaited := "", false
 	for {
 		if recycle == "" {
 			recycle = j.reusable()
 		}
-		segment, err := j.prepare(fs, number, recycle)
+		segment, err := j.prepare(number, recycle, awaited)
 		select {
 		case j.spares <- spare{segment, err}:
+			awaited = err != nil
 			if err == nil {
-				number, recycle, fs = number+1, "", j.ahead
-			} else {
-				fs = j.fs
+				number, recycle = number+1, ""
 			}
 		case <-j.stop:
 			if err == nil {
@@ -491,7 +503,18 @@ func (j *Journal) makeSegments(number uint64) {
 }
 
 // prepare is makeSegment at the pace of the journal's writes. It counts the space of a new file as that grows.
-func (j *Journal) prepare(fs vfs.FS, number uint64, recycle string) (*segment, error) {
+// awaited means that the writer waits for the segment, which may then use the reserve.
+func (j *Journal) prepare(number uint64, recycle string, awaited bool) (*segment, error) {
+	fs := j.ahead
+	if awaited {
+		fs = j.fs
+	}
+	if recycle == "" && j.room() < j.length { // see sparse.go
+		if !awaited {
+			return nil, fmt.Errorf("preallocate journal segment: %w", chunk.ErrNoSpace)
+		}
+		return j.makeSparse(number)
+	}
 	began, counted := j.written.Load(), int64(0)
 	count := func(made int64) {
 		if recycle == "" {
@@ -585,7 +608,7 @@ func (j *Journal) remove(name string) error {
 // discard turns a segment into a spare, or deletes it. mu must be held.
 func (j *Journal) discard(number uint64) error {
 	name := SegmentName(number)
-	free := strings.TrimSuffix(name, segmentSuffix) + freeSuffix
+	free := freeName(number)
 	if len(j.free) >= int(j.spared.Load()) || slices.Contains(j.free, free) {
 		return j.remove(name)
 	}

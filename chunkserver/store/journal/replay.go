@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -51,16 +50,10 @@ func (j *Journal) list(first uint64) ([]uint64, error) {
 // adopt keeps a spare file for reuse, or deletes it if it is not fully allocated. The length is not
 // enough: a power failure can leave holes, and writing a record into one could fail on a full disk.
 func (j *Journal) adopt(name string) error {
-	file, err := j.fs.Open(name)
+	whole, err := j.isAllocated(name)
 	if err != nil {
 		return fmt.Errorf("open unused journal segment: %w", err)
 	}
-	size, err := file.Size()
-	start, end, unknown := file.Data(0)
-	if err := errors.Join(err, unknown, file.Close()); err != nil {
-		return fmt.Errorf("open unused journal segment: %w", err)
-	}
-	whole := size == j.length && start == 0 && end == size
 	if whole && len(j.free) < int(j.spared.Load()) {
 		j.free = append(j.free, name)
 		j.allocated.Add(j.length)
@@ -292,6 +285,9 @@ func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 	if w.segment, err = openForWriting(j.fs, j.store, r.end.Segment); err != nil {
 		return err
 	}
+	if w.segment.sparse, err = j.mayRunOut(r.end.Segment); err != nil {
+		return fmt.Errorf("open journal segment: %w", err)
+	}
 	j.allocated.Add(int64(len(r.numbers)) * j.length)
 	for i, number := range r.numbers {
 		if number > r.end.Segment {
@@ -301,6 +297,9 @@ func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 			break
 		}
 		j.live = append(j.live, number)
+	}
+	if err := j.yieldSpares(); err != nil {
+		return err
 	}
 	j.found = replay{}
 	next := j.Last() + 1

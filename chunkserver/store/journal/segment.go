@@ -27,11 +27,12 @@ import (
 //
 // Records start at the second block. The file is fully allocated and written before it gets its
 // final name, so syncing a record changes no file system metadata. An obsolete segment is renamed
-// and reused instead of deleted.
+// and reused instead of deleted. Only a drive without space gets a sparse file; see sparse.go.
 type segment struct {
 	number uint64
 	seed   uint32  // initial value of its records' header checksums
 	log    vfs.Log // nil unless it is being written
+	sparse bool    // see sparse.go
 }
 
 const (
@@ -47,6 +48,11 @@ const (
 // SegmentName returns the path of a segment, relative to the store.
 func SegmentName(number uint64) string {
 	return fmt.Sprintf("%s/%016x%s", Dir, number, segmentSuffix)
+}
+
+// freeName returns the path of a segment's file while it is not a segment.
+func freeName(number uint64) string {
+	return strings.TrimSuffix(SegmentName(number), segmentSuffix) + freeSuffix
 }
 
 // parseSegmentName returns the segment number in a file's base name.
@@ -70,7 +76,7 @@ func segmentSeed(store uuid.UUID, number uint64) uint32 {
 func makeSegment(fs vfs.FS, store uuid.UUID, number uint64, length int64, recycle string, rest func(made int64) error) (*segment, error) {
 	name := recycle
 	if name == "" {
-		name = strings.TrimSuffix(SegmentName(number), segmentSuffix) + freeSuffix
+		name = freeName(number)
 	}
 	file, err := openSegmentFile(fs, name, length, recycle == "", rest)
 	if recycle != "" && errors.Is(err, os.ErrNotExist) { // an earlier attempt failed after the rename

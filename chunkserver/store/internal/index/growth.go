@@ -1,46 +1,113 @@
 package index
 
 import (
-	"math/bits"
+	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Growth returns how many of some blocks of a part need new space if they are written. The others replace a block
-// that the layer holds alone. It returns [ErrWouldBlock] if the part's record is not cached.
-func (t *Table) Growth(of chunk.Part, blocks uint64) (int, error) {
+// Growth classifies the blocks of a write to one part. The blocks in neither set replace a block that the write's
+// layer holds alone.
+type Growth struct {
+	New      uint64 // blocks that need space for as long as they exist
+	Replaced uint64 // blocks that hide one of an older layer, which a purge then frees
+
+	Covers bool // older layers have data below some blocks of New
+	First  bool // the chunk has no layer yet, and so no page in the index
+}
+
+// Growth classifies some blocks of a part that are about to be written. views is nil, or lists all views of the volume
+// with the head first. Growth returns [ErrWouldBlock] if the part's record is not cached.
+func (t *Table) Growth(of chunk.Part, blocks uint64, views []*chunk.View) (Growth, error) {
 	p, err := t.lookup(of.Ref, int(of.Part), false)
 	if err != nil {
-		return 0, err
+		return Growth{}, err
 	}
 	c, err := t.lock(of.Ref, false)
 	if err != nil {
-		return 0, err
+		return Growth{}, err
 	}
-	mayShare := c.inherits && of.Seq <= 1
+	inherits := c.inherits
+	g := Growth{New: blocks, First: len(c.layers) == 0}
 	t.unlock()
 
 	var e Entry
 	p.decode(of.Seq, &e)
-	growth := bits.OnesCount64(blocks)
 	alone := func(at Location) bool { return at < Missing || at >= Buffered }
-	if mayShare {
-		alone = t.unshared()
+	if inherits && of.Seq <= 1 {
+		alone = t.unshared(true)
 	}
 	for j := range Each(blocks & e.Data) {
 		if alone(e.Locations[j]) {
-			growth--
+			g.New &^= 1 << j
 		}
 	}
-	return growth, nil
+	absent := blocks &^ (e.Data | e.Zero)
+	if absent == 0 {
+		return g, nil
+	}
+	entries := p.entries(nil)
+	if len(views) > 0 && len(p.lost) == 0 {
+		g.Replaced = t.headOnly(entries, absent, views, inherits)
+		g.New &^= g.Replaced
+	}
+	g.Covers = slices.ContainsFunc(entries, func(older rawEntry) bool { return older.data&absent&g.New != 0 })
+	return g, nil
 }
 
-// unshared returns a function that reports whether a location is known to have one reference at most.
-func (t *Table) unshared() func(Location) bool {
-	counted := !t.linking.Load() && !t.savingLinks.Load()
+// headOnly returns those of some blocks whose data the head reads, but no other view and no other volume.
+func (t *Table) headOnly(entries []rawEntry, blocks uint64, views []*chunk.View, inherits bool) (only uint64) {
+	byHead, byOthers := make([]uint64, len(entries)), make([]uint64, len(entries))
+	reach(entries, views[0].Lineage(), byHead)
+	for _, v := range views[1:] {
+		reach(entries, v.Lineage(), byOthers)
+	}
+	for n, e := range entries {
+		candidates := blocks & e.data & byHead[n] &^ byOthers[n]
+		if candidates == 0 {
+			continue
+		}
+		// A flatten shares the blocks of any other layer only while a snapshot holds them.
+		alone := t.unshared(inherits && e.seq <= 1)
+		e.each(candidates, func(j int, at Location, _ uint32) {
+			if alone(at) {
+				only |= 1 << j
+			}
+		})
+	}
+	return only
+}
+
+// unshared returns a function that reports whether a location has one reference at most. The counts lack the
+// references that flattens have added since the last checkpoint. If inherited is set, the location may have such a
+// reference, so it counts as shared until then.
+func (t *Table) unshared(inherited bool) func(Location) bool {
+	if linking := t.linking.Load() || t.savingLinks.Load(); linking && inherited {
+		return func(Location) bool { return false }
+	}
 	counter := t.data.Counter()
 	return func(at Location) bool {
 		a, stored := at.Addr()
-		return counted && (at >= Buffered || stored && counter.Count(a) <= 1)
+		return at >= Buffered || stored && counter.Count(a) <= 1
 	}
+}
+
+// MayHaveData reports whether any view of a chunk can read data from it, or from a volume that it was cloned from.
+func (t *Table) MayHaveData(copyset chunk.CopysetID, ref chunk.Ref) (bool, error) {
+	ancestors, err := t.Relatives(copyset, ref)
+	if err != nil {
+		return false, err
+	}
+	for _, volume := range append(ancestors, ref.Volume) { // oldest first, as a flatten and a purge move blocks
+		c, err := t.lock(chunk.Ref{Volume: volume, Index: ref.Index}, true)
+		if err != nil {
+			return false, err
+		}
+		found := c.blocks > 0 || c.hasLost
+		t.unlock()
+		if found {
+			return true, nil
+		}
+	}
+	return false, nil
 }

@@ -52,6 +52,8 @@ type Disk struct {
 	scarce   int  // number of upcoming opens that fail for lack of a file descriptor
 	occupied bool // other programs have taken all free space
 
+	sparseLogs bool // see PermitSparseLogs
+
 	memory memory
 }
 
@@ -441,6 +443,13 @@ func (d *Disk) Count(what string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.counts[what]
+}
+
+// PermitSparseLogs lets OpenLog accept a file with holes. Only a store that has used up its reserve may need that.
+func (d *Disk) PermitSparseLogs() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.sparseLogs = true
 }
 
 // Leave sets the capacity so that free bytes remain.

@@ -56,7 +56,7 @@ func (d *Disk) OpenLog(name string) (vfs.Log, error) {
 	l := &diskLog{diskFile: f.(*diskFile), begun: make(chan struct{}, 1), roused: make(chan struct{}, 1)}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if lacking := l.node.lacks(0, int(l.node.size)); lacking > 0 {
+	if lacking := l.node.lacks(0, int(l.node.size)); lacking > 0 && !d.sparseLogs {
 		return nil, fmt.Errorf("%w: %d blocks of %s were never written", unix.EINVAL, lacking, name)
 	}
 	return l, nil
