@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
+	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -52,30 +54,114 @@ func (c *copyset) watchedDrives(drives []watchedDrive) []watchedDrive {
 	return drives
 }
 
-// admit returns nil if the members have space for an operation that a client has sent in an epoch. It returns
-// chunk.ErrNotReady if it cannot tell without waiting.
-func (c *copyset) admit(epoch chunk.Epoch, op *chunk.Op) error {
-	if op.Kind != chunk.OpWrite {
-		return c.admitFlatten(growth(op))
+// admit returns no error if the members have space for an operation that a client has sent in an epoch. It returns
+// chunk.ErrNotReady if it cannot tell without waiting. The caller must pass the loan to Server.endLoan.
+func (c *copyset) admit(epoch chunk.Epoch, op *chunk.Op) (margin.Loan, error) {
+	switch op.Kind {
+	case chunk.OpWrite:
+		return c.admitWrite(epoch, op)
+	case chunk.OpZero:
+		return margin.Loan{}, c.admitTrim(epoch, op)
+	case chunk.OpFlatten:
+		return margin.Loan{}, c.admitFlatten(epoch, *op)
 	}
+	return margin.Loan{}, nil
+}
+
+func (c *copyset) admitWrite(epoch chunk.Epoch, op *chunk.Op) (loan margin.Loan, err error) {
 	drives := c.watchedDrives(make([]watchedDrive, 0, 4))
+	if len(drives) == 0 {
+		return loan, nil
+	}
+	if err := c.check(epoch); err != nil { // or a misdirected write would use up the volume's portion
+		return loan, err
+	}
+	w := margin.Write{Volume: op.Ref.Volume, Attachment: op.Token.Attachment, Bytes: uint64(op.Len), Growth: uint64(op.Len)}
+	if !roomy(drives, w.Bytes) {
+		if w.Growth, loan, err = c.server.price(op, drives); err != nil {
+			return loan, err
+		}
+		w.Bytes = max(w.Bytes, w.Growth)
+	}
+	if err := charge(drives, w); err != nil {
+		c.server.endLoan(loan, err)
+		return margin.Loan{}, err
+	}
+	return loan, nil
+}
+
+// price returns the bytes of a write that count against its volume's portion, and a loan for the blocks that replace
+// those of older layers.
+func (s *Server) price(op *chunk.Op, drives []watchedDrive) (growth uint64, loan margin.Loan, err error) {
+	volume, seq, now := op.Ref.Volume, op.Token.Seq, time.Now()
+	cost, err := s.store.WriteCost(op, s.lender.Views(volume, seq))
+	if err == nil && cost.Covers {
+		err = s.lender.AwaitViews(now, volume, seq)
+	}
+	growth = cost.Growth + cost.Index
+	if err != nil || cost.Replaced == 0 {
+		return growth, margin.Loan{}, err
+	}
+	limit := drives[0].LoanLimit()
+	for _, d := range drives[1:] {
+		limit = min(limit, d.LoanLimit())
+	}
+	loan = margin.Loan{Ref: op.Ref, Bytes: cost.Replaced}
+	if granted, err := s.lender.Lend(now, loan, limit); !granted {
+		return growth + cost.Replaced, margin.Loan{}, err
+	}
+	return growth, loan, nil
+}
+
+// admitTrim admits the index entries that a trim adds. A trim that may hide or free data is never refused. Any other
+// comes from a gateway that is too old to omit it, and counts as growth.
+func (c *copyset) admitTrim(epoch chunk.Epoch, op *chunk.Op) error {
+	drives := c.watchedDrives(nil)
 	if len(drives) == 0 {
 		return nil
 	}
-	if err := c.check(epoch); err != nil { // or a misdirected write would use up the volume's portion
+	if err := c.check(epoch); err != nil {
 		return err
 	}
-	w := margin.Write{Volume: op.Ref.Volume, Attachment: op.Token.Attachment, Bytes: uint64(op.Len), Growth: uint64(op.Len)}
-	for _, d := range drives {
-		if d.Roomy(w.Bytes) {
-			continue
-		}
-		var err error
-		if w.Growth, err = c.server.store.Growth(op); err != nil {
-			return err
-		}
-		break
+	bytes, useful := c.server.store.TrimCost(c.id, op)
+	switch {
+	case bytes == 0:
+		return nil
+	case !useful:
+		return charge(drives, margin.Write{Volume: op.Ref.Volume, Attachment: op.Token.Attachment, Bytes: bytes, Growth: bytes})
 	}
+	for _, d := range drives {
+		if err := d.CheckTrim(); err != nil {
+			return fmt.Errorf("chunkserver %d: %w", d.id, err)
+		}
+	}
+	return nil
+}
+
+// admitFlatten admits the index entries that some flattens of one volume add.
+func (c *copyset) admitFlatten(epoch chunk.Epoch, ops ...chunk.Op) error {
+	drives := c.watchedDrives(nil)
+	if len(drives) == 0 || len(ops) == 0 {
+		return nil
+	}
+	if err := c.check(epoch); err != nil {
+		return err
+	}
+	w := margin.Write{Volume: ops[0].Ref.Volume}
+	for i := range ops {
+		w.Bytes += store.FlattenCost(&ops[i])
+	}
+	w.Growth = w.Bytes
+	return charge(drives, w)
+}
+
+// roomy reports whether n bytes fit outside the margins of all drives.
+func roomy(drives []watchedDrive, n uint64) bool {
+	return !slices.ContainsFunc(drives, func(d watchedDrive) bool { return !d.Roomy(n) })
+}
+
+// charge charges w to all drives, unless one of them rejects it.
+func charge(drives []watchedDrive, w margin.Write) error {
 	var refusal error
 	for _, d := range drives { // all of them, so that their grants arrive together
 		if err := d.Check(w); err != nil && !errors.Is(refusal, chunk.ErrNoSpace) {
@@ -87,20 +173,6 @@ func (c *copyset) admit(epoch chunk.Epoch, op *chunk.Op) error {
 	}
 	for _, d := range drives {
 		d.Charge(w)
-	}
-	return nil
-}
-
-// admitFlatten returns chunk.ErrNoSpace if a flatten of n bytes finds a member full. A flatten adds only index
-// records, so it needs no portion.
-func (c *copyset) admitFlatten(n int) error {
-	if n == 0 {
-		return nil
-	}
-	for _, d := range c.watchedDrives(nil) {
-		if d.Full() {
-			return fmt.Errorf("%w: the replica on chunkserver %d is out of space", chunk.ErrNoSpace, d.id)
-		}
 	}
 	return nil
 }

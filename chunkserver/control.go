@@ -110,6 +110,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 		return false, fmt.Errorf("join: %w", err)
 	}
 	close(calls.registered)
+	s.leader.Store(conn)
 	s.log.Info("registered", "leader", address, "chunkserver", resp.Chunkserver)
 	return true, s.heartbeats(conn)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/store"
@@ -75,7 +76,8 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if c == nil {
 		return
 	}
-	if err := c.admit(req.Epoch, &req.Op); err != nil {
+	loan, err := c.admit(req.Epoch, &req.Op)
+	if err != nil {
 		r.Refuse(cmp.Or(c.check(req.Epoch), err)) // redirect the client if this is not the primary
 		return
 	}
@@ -89,6 +91,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 		w.answer = w.answered
 	}
 	w.r, w.c, w.began, w.bytes = r, c, time.Now(), len(req.Op.Data)
+	w.loan = loan
 	w.client = req.Op.Kind == chunk.OpWrite || req.Op.Kind == chunk.OpZero
 	c.submitLater(replica.Submit{Epoch: req.Epoch, Op: req.Op}, w.answer)
 }
@@ -117,6 +120,7 @@ type submission struct {
 	c      *copyset
 	began  time.Time
 	bytes  int
+	loan   margin.Loan
 	client bool                // counts as client traffic
 	answer func(replica.Reply) // the method value answered, allocated once
 }
@@ -125,6 +129,7 @@ var submissions sync.Pool
 
 func (w *submission) answered(reply replica.Reply) {
 	s := w.c.server
+	s.endLoan(w.loan, reply.Err)
 	if reply.Err != nil {
 		w.r.Refuse(w.c.refusal(reply.Err))
 	} else {
@@ -136,12 +141,4 @@ func (w *submission) answered(reply replica.Reply) {
 	}
 	*w = submission{answer: w.answer}
 	submissions.Put(w)
-}
-
-// growth returns the maximum number of bytes that op can add to the store.
-func growth(op *chunk.Op) int {
-	if op.Kind == chunk.OpWrite || op.Kind == chunk.OpFlatten {
-		return int(op.Len)
-	}
-	return 0
 }

@@ -93,8 +93,11 @@ func (s *Server) flatten(ctx context.Context, req wire.Flatten) (done wire.Flatt
 		}
 		ops = append(ops, lacking...)
 		late := time.Since(began) > flattenTime
-		if i < len(req.Chunks)-1 && growths(ops) < flattenBatchBytes && !late {
+		if i < len(req.Chunks)-1 && covered(ops) < flattenBatchBytes && !late {
 			continue
+		}
+		if err := c.admitFlatten(req.Epoch, ops...); err != nil {
+			return done, err
 		}
 		if err := c.order(ctx, req.Epoch, ops); err != nil {
 			return done, err
@@ -119,19 +122,16 @@ func (v *views) parseAll(keys [][]byte) (all []*chunk.View, err error) {
 	return all, nil
 }
 
-// growths returns the maximum number of bytes that ops can add to the store.
-func growths(ops []chunk.Op) (n int) {
+// covered returns the number of bytes in the ranges of ops.
+func covered(ops []chunk.Op) (n int) {
 	for i := range ops {
-		n += growth(&ops[i])
+		n += int(ops[i].Len)
 	}
 	return n
 }
 
 // order submits ops consecutively and waits until they are committed.
 func (c *copyset) order(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) error {
-	if err := c.admitFlatten(growths(ops)); err != nil {
-		return err
-	}
 	answers := make(chan error, len(ops))
 	c.mu.Lock()
 	for _, op := range ops {

@@ -37,11 +37,7 @@ func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, e
 	if err := s.flattenings.refuse(&op); err != nil {
 		return done, err
 	}
-	// The selection must see every write that has been ordered.
-	if err := c.awaitVisible(ctx, req.Epoch); err != nil {
-		return done, err
-	}
-	indices, err := s.store.Written(req.Copyset, req.Volume, req.Ranges)
+	indices, err := c.purgeable(ctx, req)
 	if err != nil {
 		return done, err
 	}
@@ -59,6 +55,19 @@ func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, e
 	}
 	// Check the epoch last: a deposed primary may have dropped its replica before the selection.
 	return done, c.check(req.Epoch)
+}
+
+// purgeable returns the ascending indices of the chunks that a request selects.
+func (c *copyset) purgeable(ctx context.Context, req wire.Purge) ([]uint32, error) {
+	if len(req.Chunks) > 0 {
+		return req.Chunks, nil
+	}
+	c.server.lender.Outdate(req.Volume)
+	// The selection must see every write that has been ordered.
+	if err := c.awaitVisible(ctx, req.Epoch); err != nil {
+		return nil, err
+	}
+	return c.server.store.Written(req.Copyset, req.Volume, req.Ranges)
 }
 
 // orderPurges orders op for each of the chunks, and waits until all are committed.

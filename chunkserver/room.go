@@ -33,7 +33,7 @@ func (s *Server) usage() (store.Usage, error) {
 	if err != nil {
 		return usage, err
 	}
-	drive := wire.Alive{Room: usage.Room, Reserve: &wire.Reserve{Size: usage.Reserve, Left: usage.ReserveLeft}}
+	drive := wire.Alive{Room: usage.Room, Reserve: &wire.Reserve{Size: usage.Reserve, Left: usage.ReserveLeft, Starved: usage.Starved}}
 	if s.margins.Load() {
 		drive.Margin = marginOf(usage)
 	}

@@ -2,6 +2,7 @@ package chunkserver
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math/bits"
 	"os"
@@ -199,9 +200,13 @@ func TestWritesAreRefusedForAMemberThatIsFull(t *testing.T) {
 		client.mustWrite(0, 1, 0, 2)
 		afterSnapshot := write(0, 2)
 		afterSnapshot.Token.Seq++
-		if err := client.submit(0, 1, afterSnapshot); !errors.Is(err, chunk.ErrNoSpace) {
-			t.Errorf("an overwrite in a new layer returns %v", err)
-		}
+		client.retry(func() error { // until this leader, which reports no views, has replied
+			err := client.submit(0, 1, afterSnapshot)
+			if errors.Is(err, chunk.ErrNoSpace) {
+				return nil
+			}
+			return cmp.Or(err, errors.New("an overwrite in a new layer is accepted"))
+		})
 		barrier := wire.Read{Epoch: 1, Off: off, Len: chunk.BlockSize, View: []byte(head().Key())}
 		if _, err := client.call(wire.KindBarrier, barrier.Append(nil), nil); err != nil {
 			t.Errorf("a barrier is refused: %v", err)

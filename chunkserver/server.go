@@ -150,6 +150,9 @@ type Server struct {
 	watched  atomic.Pointer[map[chunk.ChunkserverID]*peer] // the peers without ample space; nil if there is none
 	ownSpace margin.Member
 	ledger   margin.Ledger
+	lender   *margin.Lender
+
+	leader atomic.Pointer[wire.Conn] // of the latest session in which the leader has registered this chunkserver
 
 	ctx     context.Context // of Run
 	stop    context.CancelCauseFunc
@@ -188,6 +191,7 @@ func New(cfg Config) (*Server, error) {
 		servers:      wire.NewServers(cfg.Servers),
 		incarnation:  newIncarnation(),
 		boot:         boot,
+		lender:       margin.NewLender(),
 		log:          cfg.Log,
 		reading:      semaphore.NewWeighted(maxReading),
 		pulling:      [...]*semaphore.Weighted{semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling), semaphore.NewWeighted(maxPulling)},
@@ -255,6 +259,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.verifyReplicas)
 	s.running.Go(s.compareReplicas)
 	s.running.Go(s.freeSpace)
+	s.running.Go(s.repayLoans)
 	s.running.Go(func() {
 		select {
 		case <-s.store.Failed():

@@ -160,12 +160,13 @@ type Alive struct {
 // Reserve describes the space that a store keeps for its journal and its checkpoints, in bytes.
 type Reserve struct {
 	Size, Left uint64
+	Starved    bool `json:",omitempty"` // only the space for deletions is left; older chunkservers omit it
 }
 
 // Grow asks a member that is in its margin to let a volume add some bytes.
 type Grow struct {
 	Volume     chunk.VolumeID
-	Attachment uint64
+	Attachment uint64 // 0 for a flatten
 	Bytes      uint64
 }
 

@@ -55,6 +55,8 @@ const (
 	KindRegister  Kind = 16 // Register -> Registered
 	KindHeartbeat Kind = 17 // Heartbeat -> Heard
 
+	KindOverwritten Kind = 85 // Overwritten -> VolumeViews; older leaders don't know it
+
 	// From the metadata leader to chunkservers.
 	KindConfigure Kind = 24 // Configure -> empty
 	KindSeal      Kind = 25 // Seal -> []Sealed

@@ -12,10 +12,26 @@ type Purge struct {
 	UpTo    chunk.Seq // see chunk.Op.UpTo
 	Ranges  []chunk.Range
 	From    uint32 `json:",omitempty"` // first chunk index to consider
+
+	// Chunks, unless empty, lists the ascending indices of the chunks to purge. Older chunkservers use Ranges instead.
+	Chunks []uint32 `json:",omitempty"`
 }
 
 // Purged is the reply to Purge, sent on completion or after a time limit.
 type Purged struct {
 	Chunks int    // number of chunks purged
 	Next   uint32 `json:",omitempty"` // Purge.From for the rest, or 0 if the copyset is done
+}
+
+// Overwritten asks the leader to purge the chunks in which a volume's writer has replaced blocks of older layers.
+type Overwritten struct {
+	Volume chunk.VolumeID
+	Chunks []uint32 `json:",omitempty"` // ascending indices
+}
+
+// VolumeViews is the reply to Overwritten, sent after the purge. It is empty if a purge would free nothing that the
+// volume's writer overwrites.
+type VolumeViews struct {
+	Views [][]byte  `json:",omitempty"` // as in Purge, with the head first
+	UpTo  chunk.Seq `json:",omitempty"`
 }

@@ -33,9 +33,10 @@ func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
 
 // chunkserver is the session of a chunkserver.
 type chunkserver struct {
-	of      *chunkservers
-	conn    *wire.Conn
-	cluster string // cluster ID in its store; empty for a new store
+	of          *chunkservers
+	maintenance *maintenance
+	conn        *wire.Conn
+	cluster     string // cluster ID in its store; empty for a new store
 
 	*fleet.Session // guarded by of.mu
 }
@@ -48,6 +49,8 @@ func (s *chunkserver) Handle(r *wire.Request) {
 		wire.Answer(r, s.register)
 	case wire.KindHeartbeat:
 		wire.Answer(r, s.heartbeat)
+	case wire.KindOverwritten:
+		wire.Answer(r, s.maintenance.purgeOverwritten)
 	default:
 		wire.RejectAll{}.Handle(r)
 	}

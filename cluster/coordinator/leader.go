@@ -99,7 +99,7 @@ func (l *leader) stayAwake(context.Context) error {
 func (l *leader) accept(conn *wire.Conn, hello wire.Hello) (handler wire.Handler, err error) {
 	switch {
 	case hello.Role == wire.RoleChunkserver: // a foreign one is rejected at registration, when its address is known
-		handler = &chunkserver{of: l.chunkservers, conn: conn, cluster: hello.Cluster, Session: fleet.NewSession()}
+		handler = &chunkserver{of: l.chunkservers, maintenance: l.maintenance, conn: conn, cluster: hello.Cluster, Session: fleet.NewSession()}
 	case hello.Cluster != "" && hello.Cluster != l.cluster.String():
 		err = fmt.Errorf("%w: caller belongs to cluster %s, not %s", wire.ErrForeign, hello.Cluster, l.cluster)
 	case hello.Role == wire.RoleGateway:

@@ -34,10 +34,9 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	})
 	defer work.end()
-	p := &purging{maintenance: m, job: job, copysets: copysets, views: viewKeys(job.Views)}
-	p.allChunks = sync.OnceValues(func() ([]uint32, error) { return m.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{id}) })
+	p := m.newPurging(ctx, job, copysets)
 	err = parallel(ctx, copysets.Count, jobWidth, func(ctx context.Context, i int) error {
-		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i)); err != nil {
+		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i), nil); err != nil {
 			return err
 		}
 		return work.advance(1)
@@ -62,12 +61,20 @@ type purging struct {
 	chunks    atomic.Int64             // purged so far
 }
 
-// purgeCopyset lets a copyset's primary select and purge the chunks.
-func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID) error {
+func (m *maintenance) newPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) *purging {
+	p := &purging{maintenance: m, job: job, copysets: copysets, views: viewKeys(job.Views)}
+	p.allChunks = sync.OnceValues(func() ([]uint32, error) {
+		return m.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{job.Volume.ID})
+	})
+	return p
+}
+
+// purgeCopyset purges some chunks of a copyset. If chunks is empty, the primary selects them.
+func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID, chunks []uint32) error {
 	if err := p.storeTombstones(ctx, copyset); err != nil {
 		return err
 	}
-	req := wire.Purge{Copyset: copyset, Volume: p.job.Volume.ID, Views: p.views, UpTo: p.job.UpTo, Ranges: p.job.Ranges}
+	req := wire.Purge{Copyset: copyset, Volume: p.job.Volume.ID, Views: p.views, UpTo: p.job.UpTo, Ranges: p.job.Ranges, Chunks: chunks}
 	for {
 		var done wire.Purged
 		err := p.chunkservers.retryOnPrimary(ctx, copyset, chunk.OpPurge, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {

@@ -70,6 +70,9 @@ func (l *Ledger) Grant(now time.Time, drive wire.Alive, req wire.Grow) wire.Gran
 	if portionsLeft && req.Bytes <= a.portion {
 		return wire.Grant{Bytes: withdraw(&a.portion, req.Bytes), Floor: half}
 	}
+	if req.Attachment == 0 { // a flatten must neither take the rescue nor delay the writer's next portion
+		return wire.Grant{}
+	}
 	if a.eligible && now.Sub(a.rescued) >= period {
 		a.rescue, a.rescued = size/rescueShare, now
 	}

@@ -7,8 +7,9 @@
 //	margin, first half   growth within each volume's hourly portion
 //	margin, second half  growth of new attachments, so that the owner can mount a file system and delete files
 //	MinFree              no growth: the drive is full
-//	reserve, first half  overwrites, which return the space at the next checkpoint
-//	reserve, second half no write
+//	reserve, first half  overwrites, which return the space at the next checkpoint or purge (loan.go)
+//	reserve, second half no write, but trims that hide data
+//	its last 32nd        only deletions, and trims that add no index entry
 //
 // Several primaries order the writes that reach one drive. So the drive itself keeps the portions, in a [Ledger], and
 // grants them to the primaries. Each primary follows the drive's reports and grants in a [Member].

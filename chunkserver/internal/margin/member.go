@@ -8,10 +8,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
-// A Write is a client's write that the primary has not yet ordered.
+// A Write is an operation that needs space, and that the primary has not yet ordered.
 type Write struct {
 	Volume     chunk.VolumeID
-	Attachment uint64
+	Attachment uint64 // 0 for a flatten
 	Bytes      uint64
 	Growth     uint64 // the part of Bytes that needs new space
 }
@@ -45,13 +45,14 @@ type Member struct {
 type grant struct {
 	wire.Grant
 	asking  bool
-	refused uint64 // the attachment whose last request the drive has refused, or 0
+	refused *uint64 // the attachment whose last request the drive has refused, or nil
 }
 
 var (
 	errAwaitsDrive = fmt.Errorf("%w: the drive has not yet confirmed its free space", chunk.ErrNotReady)
 	errFull        = fmt.Errorf("%w: the drive is full", chunk.ErrNoSpace)
 	errNoPortion   = fmt.Errorf("%w: the drive is full but for its margin, and the volume has used its portion of that", chunk.ErrNoSpace)
+	errStarved     = fmt.Errorf("%w: the drive has space only for deletions", chunk.ErrNotReady)
 	errNoReserve   = fmt.Errorf("%w: the drive is full, and has less than half of its reserve", chunk.ErrNoSpace)
 )
 
@@ -69,11 +70,16 @@ func (m *Member) Report(report wire.Alive, admitted uint64) {
 	m.report, m.reported = report, max(m.reported, admitted)
 }
 
-// Full reports whether the drive accepts no more growth.
-func (m *Member) Full() bool {
+// CheckTrim returns [chunk.ErrNotReady] if a trim that hides data must wait, because its index entries would take the
+// space that the drive needs to delete anything.
+func (m *Member) CheckTrim() error {
+	m.Drive.Refresh()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return Full(m.report.Room)
+	if r := m.report.Reserve; r != nil && r.Starved {
+		return errStarved
+	}
+	return nil
 }
 
 // Roomy reports whether a write of n bytes fits outside the margin, so that its growth does not matter.
@@ -156,7 +162,7 @@ func (m *Member) judge(w Write) (need, error) {
 	if !g.asking {
 		n.grant = g
 	}
-	if g.refused == w.Attachment {
+	if g.refused != nil && *g.refused == w.Attachment {
 		return n, errNoPortion
 	}
 	return n, errAwaitsDrive
@@ -194,11 +200,11 @@ func (m *Member) granted(g *grant, attachment uint64, reply wire.Grant, err erro
 	switch {
 	case err != nil:
 	case reply.Bytes == 0:
-		g.refused = attachment
+		g.refused = &attachment
 	case reply.Floor < g.Floor: // the rest of a portion must not be spent below its floor
-		g.Grant, g.refused = reply, 0
+		g.Grant, g.refused = reply, nil
 	default:
-		g.Bytes, g.Floor, g.refused = g.Bytes+reply.Bytes, reply.Floor, 0
+		g.Bytes, g.Floor, g.refused = g.Bytes+reply.Bytes, reply.Floor, nil
 	}
 }
 
@@ -210,7 +216,7 @@ func (m *Member) Charge(w Write) {
 	switch g := m.grants[w.Volume]; {
 	case g == nil:
 	case m.roomy(w.Bytes):
-		g.refused = 0
+		g.refused = nil
 	default:
 		g.Bytes -= min(g.Bytes, w.Growth)
 	}

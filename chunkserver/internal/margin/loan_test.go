@@ -1,0 +1,109 @@
+package margin
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+)
+
+var someViews = []*chunk.View{chunk.NewView(1, chunk.NewLineage().Freeze(2), nil)}
+
+// onlyRequest returns the one request that must be due.
+func onlyRequest(t *testing.T, l *Lender, now time.Time) Request {
+	t.Helper()
+	requests := l.Due(now)
+	if len(requests) != 1 {
+		t.Fatalf("the requests are %+v, want one", requests)
+	}
+	return requests[0]
+}
+
+func TestWritesWaitForCurrentViews(t *testing.T) {
+	l, now := NewLender(), time.Unix(1e9, 0)
+	expect := func(when string, seq chunk.Seq, want error) {
+		t.Helper()
+		if err := l.AwaitViews(now, 1, seq); !errors.Is(err, want) {
+			t.Fatalf("%s: %v, want %v", when, err, want)
+		}
+	}
+	expect("at first", 2, chunk.ErrNotReady)
+	req := onlyRequest(t, l, now)
+	l.Outdate(1)
+	l.Answered(now, req, 2, someViews, nil)
+	expect("after a reply that predates a purge", 2, chunk.ErrNotReady)
+	l.Answered(now, onlyRequest(t, l, now), 2, someViews, nil)
+	expect("after a current reply", 2, nil)
+	if l.Views(1, 2) == nil || l.Views(1, 3) != nil {
+		t.Error("the views must be valid for their own sequence number, and for no other")
+	}
+
+	expect("after a snapshot", 3, chunk.ErrNotReady)
+	req = onlyRequest(t, l, now)
+	now = now.Add(viewsTimeout)
+	expect("while the leader does not reply", 3, nil)
+	l.Answered(now, req, 0, nil, chunk.ErrInvalid)
+	expect("after an older leader's rejection", 3, nil)
+
+	if l.Due(now.Add(idleTimeout)); len(l.borrowers) > 0 {
+		t.Error("an idle volume is not forgotten")
+	}
+}
+
+func TestPurgeRepaysLoans(t *testing.T) {
+	const limit = 2 * mib
+	l, now := NewLender(), time.Unix(1e9, 0)
+	loan := func(index uint32) Loan { return Loan{chunk.Ref{Volume: 1, Index: index}, mib} }
+	expect := func(when string, index uint32, want bool, wantErr error) {
+		t.Helper()
+		if granted, err := l.Lend(now, loan(index), limit); granted != want || !errors.Is(err, wantErr) {
+			t.Fatalf("%s: %v, %v; want %v, %v", when, granted, err, want, wantErr)
+		}
+	}
+	expect("the first loan", 7, true, nil)
+	expect("the second", 8, true, nil)
+	l.Cancel(loan(8))
+	expect("in place of a write that has failed", 9, true, nil)
+	expect("beyond the limit", 5, false, chunk.ErrNotReady)
+
+	l.Repay(loan(7))
+	req := onlyRequest(t, l, now)
+	if !slices.Equal(req.Chunks, []uint32{7}) {
+		t.Errorf("the purge has the chunks %v, want only that of the committed write", req.Chunks)
+	}
+	l.Answered(now, req, 0, nil, wire.ErrUnavailable)
+	expect("after a purge that has failed", 5, false, chunk.ErrNotReady)
+	now = now.Add(purgeTimeout)
+	expect("after the timeout", 5, false, nil)
+
+	l.Repay(loan(9))
+	if req = onlyRequest(t, l, now); !slices.Equal(req.Chunks, []uint32{7, 9}) {
+		t.Errorf("the next purge has the chunks %v", req.Chunks)
+	}
+	l.Answered(now, req, 2, someViews, nil)
+	expect("after the purge", 5, true, nil)
+	expect("again after the purge", 6, true, nil)
+}
+
+func TestLoanLimit(t *testing.T) {
+	for free, want := range map[int64]uint64{size: portion, 0: reserve / 4 / creditShare, -reserve / 4: 0} {
+		if got := newModel(free).primaries[0].LoanLimit(); got != want {
+			t.Errorf("with %d bytes free, the limit is %d, want %d", free, got, want)
+		}
+	}
+}
+
+// A flatten uses its volume's portion, but leaves the rescue and the refill to the writer.
+func TestFlattenUsesThePortion(t *testing.T) {
+	m := newModel(MinFree + size - 1)
+	expectAbout(t, "the flatten's growth", m.grow(t, 1, 0, 64*kib), portion)
+	expectAbout(t, "the growth of a new attachment", m.grow(t, 1, 101, 64*kib), size/rescueShare)
+	for range 1800 {
+		m.now = m.now.Add(time.Second)
+		m.grow(t, 1, 0, portion)
+	}
+	expectAbout(t, "the writer's growth after the flatten has waited", m.grow(t, 1, 101, 64*kib), portion/2)
+}
