@@ -209,6 +209,9 @@ func TestMoveEndsTheWaitForSpace(t *testing.T) {
 	})
 }
 
+// The volume of TestFullDrives that is trimmed, but never written.
+const emptyVolume, emptyGiB = "/empty", 20 << 10
+
 // fillSpan is the part of each volume that TestFullDrives writes to.
 const fillSpan = 48 * mib
 
@@ -222,19 +225,25 @@ type fillStory struct {
 	drives []*smallDrive
 	images map[string]*image // by PATH or PATH@NAME
 	names  int
+	cloned map[string]bool // the snapshots that have clones, by PATH@NAME
+
+	tripwire tripwire // of the gateways' connections to chunkservers
+	crashing bool     // writes may fail, because their gateway is being killed
 
 	refused, overwritten int // writes that have failed, and those that have succeeded since the first failure
 }
 
-// TestFullDrives fills drives of unequal size with writes, snapshots and clones, among trims, resyncs and power
-// failures. No store may run out of its reserve, fail to start, or lose an acknowledged write.
+// TestFullDrives fills drives of unequal size with writes, snapshots and clones, among trims, rollbacks, resyncs, power
+// failures, crashes of writers and broken connections. No store may run out of its reserve, fail to start, or lose an
+// acknowledged write. No overwrite of unshared blocks and no trim may fail. The test then asserts each row of the
+// manual's table about a full pool (fulltable_test.go).
 func TestFullDrives(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	for seed := *fillSeed; seed < *fillSeed+*fillSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
-				s := &fillStory{rng: rand.New(rand.NewPCG(seed, 0)), images: make(map[string]*image)}
+				s := &fillStory{rng: rand.New(rand.NewPCG(seed, 0)), images: make(map[string]*image), cloned: make(map[string]bool)}
 				sizes := make([]int64, 3+s.rng.IntN(2))
 				for i := range sizes {
 					sizes[i] = 32 + s.rng.Int64N(32)
@@ -247,17 +256,24 @@ func TestFullDrives(t *testing.T) {
 }
 
 func (s *fillStory) tell() {
+	s.session = s.connect("gateway")
+	s.create(emptyVolume, emptyGiB)
 	for _, path := range []string{"/a", "/b"} {
 		s.create(path, 1)
 		s.images[path] = new(image)
 	}
-	steps := []func(){s.writeSome, s.writeSome, s.writeSome, s.overwrite, s.overwrite, s.snapshotOne, s.cloneOne, s.trim, s.reattach, s.failPower}
+	steps := []func(){
+		s.writeSome, s.writeSome, s.writeSome, s.writeSome, s.writeSome, s.overwrite, s.overwrite, s.overwrite,
+		s.snapshotOne, s.deleteOne, s.cloneOne, s.rollBackOne, s.trim, s.trimEmpty,
+		s.reattach, s.failPower, s.crashWriters, s.breakConnection,
+	}
 	for step := 0; step < 60 || s.refused == 0 || s.overwritten == 0; step++ {
 		if step == 300 {
 			s.t.Fatalf("%d writes have failed, and %d have succeeded since", s.refused, s.overwritten)
 		}
 		pick(s.rng, steps)()
 	}
+	s.assertTable()
 	for i, d := range s.drives {
 		if least := d.least.Load(); least < smallReserve/4 {
 			s.t.Errorf("drive %d had only %d bytes of its reserve left", i, least)
@@ -269,15 +285,22 @@ func (s *fillStory) tell() {
 	}
 }
 
-func (s *fillStory) someVolume() string { return pick(s.rng, slices.Sorted(maps.Keys(s.volumes))) }
+// written returns the volumes that the story writes to.
+func (s *fillStory) written() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.volumes)), func(path string) bool { return s.images[path] == nil })
+}
+
+func (s *fillStory) someVolume() string { return pick(s.rng, s.written()) }
 
 // writeSome writes about 4 MiB at random places, and overwrite the blocks that a volume already has.
-func (s *fillStory) writeSome() { s.writeWhere(func([]uint64) bool { return true }) }
-func (s *fillStory) overwrite() { s.writeWhere(func(stamps []uint64) bool { return len(stamps) == 1 }) }
+func (s *fillStory) writeSome() { s.writeWhere(s.someVolume(), func([]uint64) bool { return true }) }
+func (s *fillStory) overwrite() { s.writeWhere(s.someVolume(), hasData) }
+
+// hasData reports whether a block is known to have data.
+func hasData(stamps []uint64) bool { return len(stamps) == 1 }
 
 // writeWhere issues concurrent writes to different parts of a volume, whose first blocks satisfy a condition.
-func (s *fillStory) writeWhere(selects func(stamps []uint64) bool) {
-	path := s.someVolume()
+func (s *fillStory) writeWhere(path string, selects func(stamps []uint64) bool) {
 	writer, img := s.attach(path).writer, s.images[path]
 	var writes sync.WaitGroup
 	var mu sync.Mutex
@@ -288,10 +311,17 @@ func (s *fillStory) writeWhere(selects func(stamps []uint64) bool) {
 			continue
 		}
 		left--
+		owned := s.owned(path, part*chunk.PartBlocks, len(blocks))
+		if owned > 0 && s.rng.IntN(2) == 0 {
+			blocks = blocks[:owned]
+		}
 		s.stamp++
 		stamp := s.stamp
 		writes.Go(func() {
 			err := writer.WriteAt(s.ctx, stamped(stamp, len(blocks)), uint64(part)*chunk.PartSize)
+			if len(blocks) == owned && errors.Is(err, chunk.ErrNoSpace) {
+				s.t.Errorf("overwrite of unshared blocks of %s: %v", path, err)
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			s.record(blocks, stamp, err)
@@ -300,14 +330,30 @@ func (s *fillStory) writeWhere(selects func(stamps []uint64) bool) {
 	writes.Wait()
 }
 
+// owned returns how many consecutive blocks of a volume, up to n, have data that no snapshot or clone may share.
+func (s *fillStory) owned(path string, first, n int) int {
+	for i := range n {
+		stamps := s.images[path][first+i]
+		if !hasData(stamps) {
+			return i
+		}
+		for name, other := range s.images {
+			if name != path && slices.Contains(other[first+i], stamps[0]) {
+				return i
+			}
+		}
+	}
+	return n
+}
+
 // record applies the result of a write to some blocks of an image.
 func (s *fillStory) record(blocks [][]uint64, stamp uint64, err error) {
 	switch {
 	case errors.Is(err, chunk.ErrNoSpace):
 		s.refused++
-	case err != nil:
+	case err != nil && !s.crashing:
 		s.t.Errorf("write: %v", err)
-	case s.refused > 0:
+	case err == nil && s.refused > 0:
 		s.overwritten++
 	}
 	for i, stamps := range blocks {
@@ -322,30 +368,59 @@ func (s *fillStory) record(blocks [][]uint64, stamp uint64, err error) {
 	}
 }
 
-// snapshotOne takes a snapshot, or deletes one if there are several that no clone may need.
-func (s *fillStory) snapshotOne() {
-	path := s.someVolume()
-	if names := slices.Sorted(maps.Keys(s.volumes[path].snapshots)); len(names) > 1 {
-		s.deleteSnapshot(path, names[len(names)-1])
-		delete(s.images, path+"@"+names[len(names)-1])
-		return
-	}
+func (s *fillStory) snapshotOne() { s.freeze(s.someVolume()) }
+
+// freeze takes a snapshot, and returns its name.
+func (s *fillStory) freeze(path string) string {
 	s.names++
 	name := fmt.Sprintf("s%03d", s.names)
 	s.snapshot(path, name)
 	s.images[path+"@"+name] = new(*s.images[path])
+	return name
+}
+
+// deleteOne deletes the snapshots of a volume that have no clones.
+func (s *fillStory) deleteOne() {
+	path := s.someVolume()
+	for _, name := range slices.Sorted(maps.Keys(s.volumes[path].snapshots)) {
+		if !s.cloned[path+"@"+name] {
+			s.forget(path, name)
+		}
+	}
+}
+
+// forget deletes a snapshot, and waits until it is gone.
+func (s *fillStory) forget(path, name string) {
+	s.deleteSnapshot(path, name)
+	delete(s.images, path+"@"+name)
+	s.gone(path, name)
+}
+
+func (s *fillStory) rollBackOne() {
+	path := s.someVolume()
+	if names := slices.Sorted(maps.Keys(s.volumes[path].snapshots)); len(names) > 0 {
+		s.rollBack(path, pick(s.rng, names))
+	}
+}
+
+// rollBack rolls a volume back without an undo snapshot.
+func (s *fillStory) rollBack(path, name string) {
+	s.undo = new(uint64)
+	s.rollback(path, name, false)
+	s.images[path] = new(*s.images[path+"@"+name])
 }
 
 // cloneOne clones the oldest snapshot of a volume, and flattens the clone unless the drives are full.
 func (s *fillStory) cloneOne() {
 	path := s.someVolume()
 	names := slices.Sorted(maps.Keys(s.volumes[path].snapshots))
-	if len(names) == 0 || len(s.volumes) == 4 {
+	if len(names) == 0 || len(s.written()) == 4 {
 		return
 	}
 	s.names++
 	clone := fmt.Sprint("/c", s.names)
 	s.clone(path, names[0], clone)
+	s.cloned[path+"@"+names[0]] = true
 	s.images[clone] = new(*s.images[path+"@"+names[0]])
 	if s.refused == 0 {
 		s.flatten(clone)
@@ -353,12 +428,19 @@ func (s *fillStory) cloneOne() {
 	}
 }
 
+// trim discards 2 MiB of a volume or, now and then, everything from there to its end.
 func (s *fillStory) trim() {
 	const blocks = 2 * mib / chunk.BlockSize
 	path := s.someVolume()
 	first := s.rng.IntN(len(image{}) - blocks)
-	s.discard(path, uint64(first)*chunk.BlockSize, blocks*chunk.BlockSize)
-	clear(s.images[path][first:][:blocks])
+	off, trimmed := uint64(first)*chunk.BlockSize, s.images[path][first:]
+	if s.rng.IntN(4) == 0 {
+		s.discard(path, off, 1<<30-off)
+	} else {
+		trimmed = trimmed[:blocks]
+		s.discard(path, off, blocks*chunk.BlockSize)
+	}
+	clear(trimmed)
 }
 
 func (s *fillStory) reattach() { s.detach(s.someVolume()) }
