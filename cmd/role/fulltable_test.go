@@ -3,6 +3,7 @@ package role
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"syscall"
 	"time"
@@ -56,21 +57,25 @@ func (s *fillStory) assertTable() {
 	}
 }
 
-// enterMargins sets the free space of each drive to nine tenths of its margin.
+// enterMargins sets the free space of each drive to three quarters of its margin. A store's free space varies by a few
+// MiB with its spare slots and segments, and must stay in the first half.
 func (t *fullTable) enterMargins() {
-	inFirstHalf := func(c client.Chunkserver) bool { return c.Free < c.Margin && c.Free > minFree+(c.Margin-minFree)*8/10 }
+	const share = 0.75
+	isNear := func(c client.Chunkserver) bool {
+		return math.Abs((float64(c.Free)-minFree)/float64(c.Margin-minFree)-share) < 0.05
+	}
 	var drives []client.Chunkserver
 	t.await("all drives to be in their margins", func() bool {
-		time.Sleep(time.Second) // for a heartbeat with the last change
+		time.Sleep(6 * time.Second) // for a checkpoint that frees space, and a heartbeat
 		reply, err := t.users.ListChunkservers(t.ctx, client.ListChunkserversRequest{})
 		t.must(err, "list the chunkservers")
 		drives = reply.Chunkservers[:len(t.drives)]
-		if !slices.ContainsFunc(drives, func(c client.Chunkserver) bool { return !inFirstHalf(c) }) {
+		if !slices.ContainsFunc(drives, func(c client.Chunkserver) bool { return !isNear(c) }) {
 			return true
 		}
 		for i, c := range drives {
 			// The margin of a small drive is a quarter of its used and free space.
-			wanted := (minFree + 0.9*float64(c.Used)/4) / (1 - 0.9/4)
+			wanted := (minFree + share*float64(c.Used)/4) / (1 - share/4)
 			space, _ := t.drives[i].Space()
 			t.drives[i].Leave(int64(space.Free.Bytes) + int64(wanted) - int64(c.Free))
 		}
@@ -155,6 +160,7 @@ func (t *fullTable) needsNewSpace() {
 	const pause = 2 * time.Minute
 	writer := t.attach("/slow").writer
 	end := t.appendUntilFull(writer, 0, growthStep)
+	writer.SetSpaceTimeout(2 * nbdTimeout) // or the next write fails before it is granted the rest of the portion
 	end += t.appendUntilFull(writer, end, chunk.BlockSize)
 	t.expectPortions("a growing volume", end, 1)
 
