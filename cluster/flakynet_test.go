@@ -117,6 +117,18 @@ func (n *flakyNetwork) change(c climate, isolated string) {
 	n.referee.event("the network changes; %q cannot send, and %q cannot receive", n.isolated, n.unreached)
 }
 
+// healSoon waits a moment and then ends the isolation of a member, in half of the calls. A new leader calls it
+// before its first write, because the return of the old leader at that time reaches states that are rare otherwise.
+func (n *flakyNetwork) healSoon() {
+	n.mu.Lock()
+	heals, after := n.isolated != "" && n.random.IntN(2) == 0, atMost(n.random, 300*time.Millisecond)
+	climate := n.climate
+	n.mu.Unlock()
+	if heals && sleep.For(n.faults, after) == nil {
+		n.change(climate, "")
+	}
+}
+
 func (n *flakyNetwork) pause(id string, d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -230,6 +230,9 @@ func (d trialDisk) Set(key, value []byte) error {
 }
 
 func (d trialDisk) StoreLogs(logs []*raft.Log) error {
+	if n := d.member.node.Load(); n != nil && logs[0].Type == raft.LogNoop && n.raft.State() == raft.Leader {
+		d.member.trial.net.healSoon()
+	}
 	return d.write("entries", func() error {
 		var previous raft.Log // stays zero if the log does not have it
 		_ = d.disk.GetLog(logs[0].Index-1, &previous)

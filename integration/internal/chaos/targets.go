@@ -61,7 +61,7 @@ func targets(releases []string) []target {
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("packets", 5, goTest(nemesis, "TestMetadataUnderPacketFaults", "-long"),
 			goTest(nemesis, "TestMetadataUnderPacketFaults", "-long -previous %s", lastRelease)),
-		fixed("raft-mutants", 4, goTest("cluster/internal/raftguard", "TestMutants", "-mutants"), goTest("cluster", "TestMutants", "-mutants")),
+		fixed("raft-mutants", 7, goTest("cluster/internal/raftguard", "TestMutants", "-mutants"), goTest("cluster", "TestMutants", "-mutants")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
