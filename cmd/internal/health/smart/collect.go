@@ -1,6 +1,7 @@
 package smart
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,13 +11,13 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
@@ -41,20 +42,23 @@ func Collect(ctx context.Context, file string, log *slog.Logger) error {
 		return fmt.Errorf("smartctl --scan has printed no JSON: install smartmontools 7.0 or later: %w", err)
 	}
 	var mu sync.Mutex
-	readings := make(map[string][]inventory.Health) // by serial number
+	readings := make(map[string]map[device]reading) // by serial number
 	var runs errgroup.Group
 	runs.SetLimit(maxRuns)
 	for _, d := range scan.Devices {
 		runs.Go(func() error {
 			out, err := smartctl(ctx, d.arguments()...)
-			serial, health, known := parse(out)
+			r, known := parse(out)
 			if !known {
 				log.Info("no health data: the drive sleeps, or does not support SMART", "device", d.Name, "err", err)
 				return nil
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			readings[serial] = append(readings[serial], health)
+			if readings[r.serial] == nil {
+				readings[r.serial] = make(map[device]reading)
+			}
+			readings[r.serial][d] = r
 			return nil
 		})
 	}
@@ -69,18 +73,43 @@ func Collect(ctx context.Context, file string, log *slog.Logger) error {
 	return save(file, update(records, readings, now))
 }
 
-// update returns the records after a run. A serial number that two devices report identifies neither.
-func update(records map[string]record, readings map[string][]inventory.Health, now time.Time) map[string]record {
+// update returns the records after a run. A serial number that two drives report identifies neither.
+func update(records map[string]record, readings map[string]map[device]reading, now time.Time) map[string]record {
 	updated := make(map[string]record)
 	maps.Copy(updated, records)
 	for serial, all := range readings {
-		if len(all) == 1 {
-			updated[serial] = records[serial].follow(all[0], now)
-		} else {
+		if !isOneDrive(all) {
 			delete(updated, serial)
+			continue
 		}
+		byName := func(a, b device) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Type, b.Type)) }
+		var failed bool
+		r := records[serial]
+		for _, d := range slices.SortedFunc(maps.Keys(all), byName) {
+			r.apply(all[d], now)
+			failed = failed || all[d].passed == some(false)
+		}
+		r.Failed = r.Failed || failed // a controller may answer "passed" in place of its drive
+		updated[serial] = r
 	}
 	return updated
+}
+
+// isOneDrive reports whether devices with the same serial number are ways to one drive. The scan lists a drive that a
+// RAID controller passes through twice: as a disk, and as a port of the controller, with a type such as megaraid,0.
+func isOneDrive(readings map[device]reading) bool {
+	var disks, ports int
+	names := make(map[wwn]bool)
+	for d, r := range readings {
+		names[r.wwn] = true
+		if strings.Contains(d.Type, ",") {
+			ports++
+		} else {
+			disks++
+		}
+	}
+	haveOneName := len(names) == 1 && !names[wwn{}]
+	return haveOneName || disks <= 1 && ports <= 1
 }
 
 // arguments returns those with which smartctl reads the device, unless it sleeps.
@@ -93,7 +122,7 @@ func (d device) arguments() []string {
 			kind = "sat" // the detection can wake some disks
 		}
 	}
-	return []string{"--all", "--nocheck=standby", "--device=" + kind, d.Name}
+	return []string{"--all", "--log=devstat", "--nocheck=standby", "--device=" + kind, d.Name}
 }
 
 // smartctl returns the JSON output of a run. Its exit status is a mask of findings, so a nonzero status is not an error.

@@ -18,35 +18,9 @@ import (
 const (
 	// maxAge is how long a reading counts. A disk that sleeps at each run keeps its last one.
 	maxAge = 30 * 24 * time.Hour
-	// growthTime is how long new bad sectors count as recent.
-	growthTime = 7 * 24 * time.Hour
 	// maxFile bounds the file and each output of smartctl, in bytes.
 	maxFile = 4 << 20
 )
-
-// A record is the last reading of a drive.
-type record struct {
-	inventory.Health
-	Read time.Time
-	Grew time.Time `json:",omitzero"` // when its bad sectors last increased
-}
-
-// follow returns the record of a reading, given the previous record of that drive.
-func (previous record) follow(h inventory.Health, now time.Time) record {
-	next := record{Health: h, Read: now}
-	if previous.Read.IsZero() { // the first count may be years old
-		return next
-	}
-	if now.Sub(previous.Grew).Abs() < growthTime {
-		next.Grew, next.NewBadSectors = previous.Grew, previous.NewBadSectors
-	}
-	if h.BadSectors > previous.BadSectors {
-		next.Grew = now
-		next.NewBadSectors += h.BadSectors - previous.BadSectors
-	}
-	next.NewBadSectors = min(next.NewBadSectors, h.BadSectors) // a pending sector may have been rewritten
-	return next
-}
 
 // load returns the records that are not too old, by serial number.
 func load(file string, now time.Time) (map[string]record, error) {
@@ -79,15 +53,10 @@ func Read(file string) (Readings, error) {
 	return readings, err
 }
 
-// Assign sets the health of each drive that has a reading, and whose serial number no other drive has. Some USB
-// enclosures all report the same one.
+// Assign sets the health of each drive that has a reading. Drives on one device get the same.
 func (r Readings) Assign(drives []inventory.Drive) {
-	counts := make(map[string]int)
-	for _, d := range drives {
-		counts[d.Serial]++
-	}
 	for i, d := range drives {
-		if h, known := r[d.Serial]; known && counts[d.Serial] == 1 {
+		if h, known := r[d.Serial]; known {
 			drives[i].Health = &h
 		}
 	}
