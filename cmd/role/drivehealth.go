@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/health/smart"
+	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
@@ -23,6 +24,9 @@ func (n *Node) watchHealth(ctx context.Context) {
 		readings, err := smart.Read(n.HealthFile)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			n.log.Debug("cannot read the health of the drives", "err", err)
+		}
+		for _, serial := range blockdev.AmbiguousSerials() { // smartctl may have seen only one of those devices awake
+			delete(readings, serial)
 		}
 		n.health.Store(&readings)
 	}

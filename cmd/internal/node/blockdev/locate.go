@@ -45,7 +45,8 @@ func Locate(path string) (Location, error) {
 		number, _ := numberOf(m.Source) // 0 is no device
 		device = sysfsOf(unix.Major(number), unix.Minor(number))
 	}
-	l := Location{MountPoint: m.Mountpoint, Hardware: device.hardware(), sysfs: device}
+	l := Location{MountPoint: m.Mountpoint, Hardware: device.bottom().hardware(), sysfs: device}
+	l.Device = device.hardware().Device
 	if l.Device == "" && strings.HasPrefix(m.Source, "/dev/") { // the node's unit hides /dev
 		l.Device = m.Source
 	}
