@@ -52,6 +52,15 @@ func checkDriveHealth(e *examination) {
 	}
 }
 
+// Failing reports whether a drive expects to fail, so that doctor warns of it.
+func Failing(d client.Drive) bool {
+	if d.Health == nil {
+		return false
+	}
+	severity, _, _ := judgeHealth(*d.Health)
+	return severity == Warning
+}
+
 // judgeHealth returns the most serious fault of a drive, which continues its name, and the figures of that fault.
 func judgeHealth(h client.DriveHealth) (severity Severity, fault, detail string) {
 	switch {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -206,4 +207,21 @@ var addNodeAction = action{
 		}
 		return []string{command, token}, err
 	},
+}
+
+// A badge is a short text, and the CSS class that colors it.
+type badge struct{ Text, Class string }
+
+// driveBadge shows the worse of a drive's state and its health.
+func driveBadge(d client.Drive) badge {
+	busy := d.State == client.DriveStarting || d.State == client.DriveRemoving
+	switch {
+	case d.State != client.DriveOK && !busy:
+		return badge{string(d.State), "problem"}
+	case doctor.Failing(d):
+		return badge{"failing", "warning"}
+	case busy:
+		return badge{string(d.State), "busy"}
+	}
+	return badge{string(d.State), "well"}
 }

@@ -180,6 +180,7 @@ func parse() map[string]*template.Template {
 		"paths":     overview.Paths,
 		"share":     percent.Of,
 		"device":    describeDevice,
+		"badge":     driveBadge,
 		"temporary": temporary,
 		"keeps":     keeps,
 		"gauge":     func(value, limit uint64) gauge { return gauge{value, limit} },

@@ -11,6 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/fsm"
@@ -59,7 +60,7 @@ func (*driveList) Run(ctx context.Context, a *access) error {
 		}
 	}
 	return a.show(drives, func(w io.Writer) error {
-		return table(w, "DRIVE\tNODE\tDEVICE\tMODEL\tSERIAL\tCLASS\tUSED\tFREE\tSTATE\tLAST ERROR\tWEAR", len(drives), func(i int) row {
+		return table(w, "DRIVE\tNODE\tDEVICE\tMODEL\tSERIAL\tCLASS\tUSED\tFREE\tSTATE\tLAST ERROR\tWEAR\tHEALTH", len(drives), func(i int) row {
 			d := drives[i]
 			used, free := "-", "-"
 			if d.Used+d.Free > 0 {
@@ -67,7 +68,7 @@ func (*driveList) Run(ctx context.Context, a *access) error {
 			}
 			return row{
 				d.Name, nodes[i], driveDevice(d), cmp.Or(d.Model, "-"), cmp.Or(d.Serial, "-"), cmp.Or(d.Class, fsm.DefaultClass),
-				used, free, driveState(d), cmp.Or(d.LastError, "-"), driveWear(d),
+				used, free, driveState(d), cmp.Or(d.LastError, "-"), driveWear(d), driveHealth(d),
 			}
 		})
 	})
@@ -86,6 +87,16 @@ func driveWear(d client.Drive) string {
 		return "-"
 	}
 	return fmt.Sprint(*d.Health.Wear, "%")
+}
+
+func driveHealth(d client.Drive) string {
+	switch {
+	case d.Health == nil:
+		return "unknown"
+	case doctor.Failing(d):
+		return "failing"
+	}
+	return "good"
 }
 
 func driveState(d client.Drive) string {
