@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/netip"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,39 +19,42 @@ import (
 	"github.com/localsnap/localsnap/internal/poll"
 )
 
-// A storageAddress is one value of --storage-address. The zero value stands for none.
-type storageAddress netip.Addr
-
-func (a *storageAddress) UnmarshalText(text []byte) error {
-	if string(text) == "none" {
-		*a = storageAddress{}
-		return nil
-	}
-	ip, err := netip.ParseAddr(string(text))
-	if err != nil {
-		return fmt.Errorf("invalid storage address %.64q: write an IP address without a port or prefix length, or none", text)
-	}
-	*a = storageAddress(ip.Unmap())
-	return nil
-}
-
 // storageNetwork holds the flag that names a machine's addresses on a storage network.
 type storageNetwork struct {
-	StorageAddress []storageAddress `placeholder:"IP" help:"IP address of the machine on a second network, which replication prefers. Repeat for up to four, or write none."`
+	StorageAddress []string `placeholder:"IP" help:"IP address of the machine on a second network, which replication prefers. Repeat for up to four, or write none."`
 }
+
+// bracketed matches the brackets around an IPv6 address or a list. It leaves those before a port, so that
+// [fd00::1]:80 does not become another address.
+var bracketed = regexp.MustCompile(`\[|\]+([^:\]]|$)`)
 
 // addresses returns the addresses in the flag. It is nil without the flag, and empty for none.
 func (s storageNetwork) addresses() (all []netip.Addr, err error) {
-	if slices.Equal(s.StorageAddress, []storageAddress{{}}) {
+	words := strings.Fields(bracketed.ReplaceAllString(strings.Join(s.StorageAddress, " "), "$1"))
+	switch {
+	case slices.Equal(words, []string{"none"}):
 		return []netip.Addr{}, nil
+	case slices.Contains(words, "none"):
+		return nil, errors.New("--storage-address has both none and an address")
+	case len(words) == 0 && len(s.StorageAddress) > 0:
+		return nil, errors.New("--storage-address is empty: write an IP address, or none")
 	}
-	for _, a := range s.StorageAddress {
-		if a == (storageAddress{}) {
-			return nil, errors.New("--storage-address has both none and an address")
+	for _, word := range words {
+		ip, err := parseStorageAddress(word)
+		if err != nil {
+			return nil, fmt.Errorf("invalid storage address %.64q: write an IP address without a port, or none", word)
 		}
-		all = append(all, netip.Addr(a))
+		all = append(all, ip.Unmap())
 	}
 	return all, nil
+}
+
+// parseStorageAddress ignores a prefix length, which ip addr prints after an address.
+func parseStorageAddress(text string) (netip.Addr, error) {
+	if prefix, err := netip.ParsePrefix(text); err == nil {
+		return prefix.Addr(), nil
+	}
+	return netip.ParseAddr(text)
 }
 
 const (

@@ -51,7 +51,7 @@ func TestNodeRejectsFlags(t *testing.T) {
 		{"server,chunkserver", "--disk=/data/chunkserver/", "already the directory"},
 		{"server,chunkserver", "--disk=/a,hdd", "DIR,class=NAME"},
 		{"server,chunkserver", "--port=65530", "--port be from"},
-		{"server", "--storage-address=10.10.0.1/24", "without a port or prefix length"},
+		{"server", "--storage-address=[fd00::1]:80", "without a port"},
 		{"server", "--storage-address=none,127.0.0.9", "both none and an address"},
 		{"server", "--storage-address=0.0.0.0", "wildcard"},
 		{"server", "--unknown", "unknown flag"},

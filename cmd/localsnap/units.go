@@ -62,14 +62,15 @@ func textMapper(decode func(text string, target reflect.Value) error) kong.Mappe
 const day = 24 * time.Hour
 
 var (
-	durationTerm  = regexp.MustCompile(`^([0-9]+\.?[0-9]*|\.[0-9]+) ?([a-z]+) ?`)
+	durationTerm = regexp.MustCompile(`^([0-9]+\.?[0-9]*|\.[0-9]+) ?([a-zA-Z]+) ?`)
+	// durationUnits lacks M, which could mean minutes or months.
 	durationUnits = map[string]time.Duration{
 		"ms": time.Millisecond,
 		"s":  time.Second, "sec": time.Second, "second": time.Second, "seconds": time.Second,
 		"m": time.Minute, "min": time.Minute, "minute": time.Minute, "minutes": time.Minute,
-		"h": time.Hour, "hour": time.Hour, "hours": time.Hour,
-		"d": day, "day": day, "days": day,
-		"w": 7 * day, "week": 7 * day, "weeks": 7 * day,
+		"h": time.Hour, "H": time.Hour, "hr": time.Hour, "hrs": time.Hour, "hour": time.Hour, "hours": time.Hour,
+		"d": day, "D": day, "day": day, "days": day,
+		"w": 7 * day, "W": 7 * day, "week": 7 * day, "weeks": 7 * day,
 		"y": 365 * day, "year": 365 * day, "years": 365 * day,
 	}
 )

@@ -13,6 +13,7 @@ func TestParseDuration(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"0": 0, "200ms": 200 * time.Millisecond, "5m": 5 * time.Minute, "15min": 15 * time.Minute, "1h30m": 90 * time.Minute, "7d": 168 * time.Hour,
 		"1.5d": 36 * time.Hour, "2w1d": 360 * time.Hour, "1h 30min": 90 * time.Minute, "7 days": 168 * time.Hour, "1y": 8760 * time.Hour,
+		"12H": 12 * time.Hour, "12 hrs": 12 * time.Hour, "1W1D": 192 * time.Hour,
 	} {
 		if got, err := parseDuration(text); got != want || err != nil {
 			t.Errorf("%q: %v, %v; want %v", text, got, err, want)
