@@ -168,10 +168,25 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if a.TokenFile != "" || a.TLS != "" {
 		err = credentialsError{err}
 	}
+	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
+		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
+	}
 	if limited.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", errUnreachable, err)
 	}
 	return err
+}
+
+// namesWrongOwner reports whether err says that an object belongs to another user than the request has named.
+func namesWrongOwner(err error) bool {
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && refused.Code == client.InvalidUser && strings.Contains(refused.Detail, " does not belong to ")
+}
+
+// mayActAsOthers reports whether --user has an effect: the caller is an administrator, or needs no authentication.
+func (a *access) mayActAsOthers(ctx context.Context) bool {
+	who, err := a.api.GetCaller(ctx, client.CallerRequest{})
+	return err == nil && (who.Admin || who.User == "")
 }
 
 // get calls ask for a request that returns a reply.
@@ -292,6 +307,8 @@ func advise(err error, object string) error {
 	}[refused.Code]
 	_, hadCredentials := errors.AsType[credentialsError](err)
 	switch {
+	case namesWrongOwner(err):
+		advice = "" // ask has named --user, if the caller can use it
 	case refused.Code == client.InvalidUser && hadCredentials:
 		advice = "" // the caller has used those flags, and only an administrator can use --user
 	case strings.HasPrefix(refused.Detail, "authentication required"):

@@ -49,6 +49,9 @@ func errorText(err error) string {
 		return err.Error()
 	}
 	text := cmp.Or(refused.Detail, refusalTexts[refused.Code], refused.Message)
+	if refused.Code == client.BadRequest && strings.Contains(refused.Detail, "unknown action") {
+		text = "the metadata servers are older than this command: upgrade them, or use the localsnap of their version"
+	}
 	return strings.Replace(err.Error(), refused.Error(), text, 1)
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -33,6 +34,9 @@ func TestErrorText(t *testing.T) {
 		if got := errorText(err); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+	if got := errorText(refusal(client.BadRequest, `parameter Action: unknown action "New"`)); !strings.Contains(got, "upgrade them") {
+		t.Errorf("an old server's refusal is shown as %q", got)
 	}
 	for code := client.Internal; code >= client.InvalidArgument; code-- {
 		if refusalTexts[code] == "" {

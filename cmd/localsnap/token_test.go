@@ -70,4 +70,15 @@ func TestFirstToken(t *testing.T) {
 	if text, _ := run(0, "status", "--token-file", file); !strings.Contains(text, "provisioned  2.0 GiB, no quota") {
 		t.Errorf("a user's status is:\n%s", text)
 	}
+
+	// Only an administrator can act as the owner of another user's volume.
+	for want, create := range map[bool][]string{true: {"bob", "--admin"}, false: {"eve"}} {
+		token, _ := run(0, append([]string{"token", "create", "--socket", filepath.Join(d.Dir, "server1", role.AdminSocket)}, create...)...)
+		if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, text := run(1, "snapshot", "create", "/v@s", "--token-file", file); strings.Contains(text, "--user") != want {
+			t.Errorf("%s is told: %s", create[0], text)
+		}
+	}
 }
