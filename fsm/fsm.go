@@ -121,6 +121,9 @@ func (f *FSM) open() error {
 	})
 }
 
+// ErrNewerFormat means that this version cannot open a state file or backup.
+var ErrNewerFormat = errors.New("a newer version has written it")
+
 // openFile opens a bbolt file and verifies that it is complete and has a supported format.
 func openFile(path string, readOnly bool) (*bolt.DB, error) {
 	if err := bolt.Check(path); err != nil {
@@ -149,7 +152,10 @@ func openFile(path string, readOnly bool) (*bolt.DB, error) {
 		if len(got) != len(number(Format)) {
 			return fmt.Errorf("%s has an invalid format number %x", path, got)
 		}
-		if n := fromNumber(got); n < oldestFormat || n > Format {
+		switch n := fromNumber(got); {
+		case n > Format:
+			return fmt.Errorf("%s has format %d, but this version supports only %d to %d: %w", path, n, oldestFormat, Format, ErrNewerFormat)
+		case n < oldestFormat:
 			return fmt.Errorf("%s has format %d, but this version supports only %d to %d", path, n, oldestFormat, Format)
 		}
 		return nil

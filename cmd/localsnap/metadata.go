@@ -28,7 +28,8 @@ type clusterBackup struct {
 func (*clusterBackup) Help() string {
 	return `The cluster stays online. The file appears only after it is complete, verified and synced. It contains names,
 snapshot records and permissions, but no volume data; use localsnap backup for that. A backup job for all volumes
-also saves the metadata with each run. For example:
+also saves the metadata with each run. If this program is too old to verify the backup, it saves that as
+FILE.unchecked, and exits with 1. For example:
 
   localsnap cluster backup /mnt/backup/localsnap-$(date +%H) --force`
 }

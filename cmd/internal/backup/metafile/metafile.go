@@ -18,31 +18,52 @@ import (
 
 // Save unpacks and verifies a compressed backup, and then atomically replaces the file at path. If the
 // existing file is a backup of another origin, a copy of it is retained under the name that Save returns.
+//
+// Save cannot verify a backup in a newer format. It stores that one beside path, and returns an error that says so.
 func Save(path string, compressed []byte) (found Summary, retained string, err error) {
-	tmp, found, err := unpackBeside(path, compressed)
+	tmp, err := unpackBeside(path, compressed)
 	if err != nil {
 		return found, "", err
 	}
 	defer os.Remove(tmp)
+	found, err = examine(tmp)
+	if errors.Is(err, fsm.ErrNewerFormat) {
+		return found, "", saveUnchecked(path, compressed)
+	}
+	if err != nil {
+		return found, "", fmt.Errorf("check the backup: %w", err)
+	}
 	if retained, err = retainForeign(path, found.origin); err != nil {
 		return found, "", fmt.Errorf("%s may be another cluster's only backup, so it was not replaced; move it elsewhere: %w", path, err)
 	}
 	return found, retained, durable.Replace(tmp, path)
 }
 
-// unpackBeside writes a compressed backup to a temporary file in the directory of path, and verifies it.
-func unpackBeside(path string, compressed []byte) (tmp string, found Summary, err error) {
+// saveUnchecked stores a backup as PATH.unchecked. It always returns an error.
+func saveUnchecked(path string, compressed []byte) error {
+	tmp, err := unpackBeside(path, compressed) // again, because examine has modified its file
+	if err != nil {
+		return err
+	}
+	defer os.Remove(tmp)
+	unchecked := path + ".unchecked"
+	if err := durable.Replace(tmp, unchecked); err != nil {
+		return err
+	}
+	return fmt.Errorf("this version cannot check the backup, because %w: saved it as %s, and left %s alone; upgrade localsnap on this machine",
+		fsm.ErrNewerFormat, unchecked, path)
+}
+
+// unpackBeside writes a compressed backup to a temporary file in the directory of path.
+func unpackBeside(path string, compressed []byte) (tmp string, err error) {
 	content, err := gzip.NewReader(bytes.NewReader(compressed))
 	if err != nil {
-		return "", found, fmt.Errorf("read the backup: %w", err)
+		return "", fmt.Errorf("read the backup: %w", err)
 	}
 	if tmp, err = writeBeside(path, content); err != nil {
-		return "", found, fmt.Errorf("write the backup: %w", err)
+		return "", fmt.Errorf("write the backup: %w", err)
 	}
-	if found, err = examine(tmp); err != nil {
-		return "", found, errors.Join(fmt.Errorf("check the backup: %w", err), os.Remove(tmp))
-	}
-	return tmp, found, nil
+	return tmp, nil
 }
 
 // writeBeside writes and syncs a temporary file in the directory of path, and returns its name.

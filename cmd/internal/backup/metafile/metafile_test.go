@@ -2,6 +2,9 @@ package metafile
 
 import (
 	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
@@ -9,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -59,6 +63,56 @@ func TestBackupOfAnotherClusterIsRetained(t *testing.T) {
 	for _, file := range files {
 		if got, err := os.ReadFile(file); err != nil || !bytes.Equal(got, content) {
 			t.Errorf("%s differs from the backup, %v", file, err)
+		}
+	}
+}
+
+// newerBackup returns a sealed backup in the format after this version's.
+func newerBackup(t *testing.T) []byte {
+	path := filepath.Join(t.TempDir(), "fsm.db")
+	db, err := bbolt.Open(path, 0o600, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = db.Update(func(tx *bbolt.Tx) error {
+		meta, err := tx.CreateBucket([]byte("meta"))
+		if err != nil {
+			return err
+		}
+		return meta.Put([]byte("format"), binary.BigEndian.AppendUint64(nil, fsm.Format+1))
+	})
+	if err := errors.Join(err, db.Close()); err != nil {
+		t.Fatal(err)
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hash := sha256.Sum256(content)
+	return slices.Concat(content, []byte("lsnpseal"), hash[:])
+}
+
+func TestNewerFormatIsSavedUnchecked(t *testing.T) {
+	t.Parallel()
+	previous, _ := emptyBackup(t, uuid.New())
+	path := filepath.Join(t.TempDir(), "localsnap")
+	newer := newerBackup(t)
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, err := w.Write(newer)
+	if err := errors.Join(err, w.Close(), os.WriteFile(path, previous, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if _, _, err := Save(path, compressed.Bytes()); !errors.Is(err, fsm.ErrNewerFormat) {
+			t.Fatalf("Save returned %v", err)
+		}
+	}
+	want := map[string][]byte{path: previous, path + ".unchecked": newer}
+	files, _ := filepath.Glob(path + "*")
+	for _, file := range files {
+		if got, err := os.ReadFile(file); err != nil || !bytes.Equal(got, want[file]) || len(files) != len(want) {
+			t.Errorf("%s, of %v, has the wrong content: %v", file, files, err)
 		}
 	}
 }
