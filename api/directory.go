@@ -76,7 +76,7 @@ func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total i
 			infos[i].Backup, infos[i].Health, infos[i].Risk = renderBackup(s, *f.Volume, now), c.health, c.risk
 			infos[i].Move = renderOwnMove(s, *f.Volume, now)
 			if trash := f.Volume.Trash; trash != nil {
-				infos[i].PurgedBy = now + s.TimeLeft(*trash, now)
+				infos[i].PurgedBy, infos[i].DeletedFrom = now+s.TimeLeft(*trash, now), trash.Path
 			}
 		}
 	}

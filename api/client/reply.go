@@ -57,6 +57,8 @@ type FileInfo struct {
 	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
 	// Time in which the cluster is off postpones it. It is set only by ListFile.
 	PurgedBy uint64 `json:",omitempty"`
+	// DeletedFrom is the path to which such a volume is restored. It is set only by ListFile.
+	DeletedFrom string `json:",omitempty"`
 
 	PersistentVolume *PersistentVolume `json:",omitempty"` // see Client.SetPersistentVolume
 

@@ -307,9 +307,7 @@ func (a *access) searchTrash(ctx context.Context, deleted client.FileInfo) (stri
 	}
 	var found []string
 	for _, f := range files {
-		id, err := strconv.ParseUint(f.File[strings.LastIndexByte(f.File, '-')+1:], 10, 64)
-		name := fsm.TrashName(path.Base(deleted.File), chunk.VolumeID(id))
-		if err == nil && f.File == path.Join(fsm.RecycleBin, name) && f.Time == deleted.Time && !slices.Contains(found, f.File) {
+		if hadName(f, path.Base(deleted.File)) && f.Time == deleted.Time && !slices.Contains(found, f.File) {
 			found = append(found, f.File)
 		}
 	}
@@ -321,22 +319,6 @@ func (a *access) searchTrash(ctx context.Context, deleted client.FileInfo) (stri
 	}
 	return "", fmt.Errorf("%s was moved to one of %s, which have the same name and creation time and cannot be distinguished",
 		deleted.File, strings.Join(found, ", "))
-}
-
-type volumeRestore struct {
-	Path string `arg:"" help:"Path from localsnap volume list /RecycleBin."`
-}
-
-func (*volumeRestore) Help() string {
-	return "The volume returns to its original path. For example:\n\n  localsnap volume list /RecycleBin\n  localsnap volume restore /RecycleBin/vol-17"
-}
-
-func (c *volumeRestore) Run(ctx context.Context, a *access) error {
-	err := tell(ctx, a, a.api.RestoreFile, client.RestoreFileRequest{User: a.User, File: c.Path})
-	if err != nil {
-		return advise(err, c.Path)
-	}
-	return a.say(struct{ File string }{c.Path}, "restored %s to its original path", c.Path)
 }
 
 type volumeMkdir struct {

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"strconv"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+type volumeRestore struct {
+	Path string `arg:"" help:"The volume's original path, or its path from localsnap volume list /RecycleBin."`
+}
+
+func (*volumeRestore) Help() string {
+	return "The volume returns to its original path. For example:\n\n  localsnap volume restore /vol\n  localsnap volume restore /RecycleBin/vol-17"
+}
+
+func (c *volumeRestore) Run(ctx context.Context, a *access) error {
+	restore := func(file string) error {
+		return advise(tell(ctx, a, a.api.RestoreFile, client.RestoreFileRequest{User: a.User, File: file}), file)
+	}
+	file := c.Path
+	err := restore(file)
+	if client.Refused(err, client.NotExist) && path.Dir(file) != fsm.RecycleBin {
+		if file, err = a.findDeleted(ctx, c.Path, err); err == nil {
+			err = restore(file)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return a.say(struct{ File string }{file}, "restored %s to its original path", file)
+}
+
+// findDeleted returns the path in the recycle bin of the only volume that was deleted from original. Otherwise it
+// returns an error that lists the volumes that may be meant, or wraps absent if there are none.
+func (a *access) findDeleted(ctx context.Context, original string, absent error) (string, error) {
+	files, err := a.directory(ctx, fsm.RecycleBin, window{})
+	if err != nil {
+		return "", err
+	}
+	var exact, namesakes []client.FileInfo
+	for _, f := range files {
+		if f.DeletedFrom == original {
+			exact = append(exact, f)
+		} else if hadName(f, path.Base(original)) {
+			namesakes = append(namesakes, f)
+		}
+	}
+	switch {
+	case len(exact) == 1:
+		return exact[0].File, nil
+	case len(exact) > 1:
+		return "", fmt.Errorf("several volumes were deleted from %s; choose one:%s", original, restoreCommands(exact))
+	case len(namesakes) > 0:
+		return "", fmt.Errorf("%w; the recycle bin has volumes of that name:%s", absent, restoreCommands(namesakes))
+	}
+	return "", fmt.Errorf("%w, and the recycle bin has no volume of that name", absent)
+}
+
+// hadName reports whether a volume had the name before its deletion. Older servers do not report DeletedFrom, so it
+// uses the name in the recycle bin.
+func hadName(deleted client.FileInfo, name string) bool {
+	id, err := strconv.ParseUint(deleted.File[strings.LastIndexByte(deleted.File, '-')+1:], 10, 64)
+	return err == nil && path.Base(deleted.File) == fsm.TrashName(name, chunk.VolumeID(id))
+}
+
+// restoreCommands returns a line for each of the first deleted volumes, with the command that restores it.
+func restoreCommands(deleted []client.FileInfo) string {
+	const most = 20
+	var lines strings.Builder
+	for _, f := range deleted[:min(most, len(deleted))] {
+		fmt.Fprintf(&lines, "\n  localsnap volume restore %s  # %s, created %s", argument(f.File), bytesize.Text(f.FileLength), timeText(f.Time))
+	}
+	if len(deleted) > most {
+		fmt.Fprintf(&lines, "\nand %d more: localsnap volume list %s", len(deleted)-most, fsm.RecycleBin)
+	}
+	return lines.String()
+}
