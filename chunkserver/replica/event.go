@@ -31,7 +31,7 @@ type Seal struct {
 //   - [chunk.ErrStaleEpoch]: this member is not, or is no longer, the primary of Epoch.
 //   - [chunk.ErrNotReady]: it is not serving yet, too few members are in sync, or one lags.
 //   - [chunk.ErrFenced]: the volume has a larger token, or the writer predates a [chunk.Loss].
-//   - [chunk.ErrDamaged]: the volume's data in this copyset is lost.
+//   - [chunk.ErrDamaged]: the volume's data in this copyset is lost, or has moved to another pool.
 //
 // After ErrStaleEpoch the operation may have been ordered, and may commit in a later epoch. After
 // the other errors it was not ordered.

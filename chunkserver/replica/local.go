@@ -28,7 +28,7 @@ func (c *Core) readLocally(e LocalRead) {
 	case lost != nil:
 		c.refuse(e.Ticket, lost)
 	case c.moved(e.Ref.Volume):
-		c.refuse(e.Ticket, chunk.ErrDamaged)
+		c.refuse(e.Ticket, errMoved{})
 	case c.tail.changes(e.Ref, e.Off, e.Len) != 0:
 		// The commit point may not arrive before the next tick, so the primary answers sooner.
 		c.refuse(e.Ticket, chunk.ErrNotReady)

@@ -209,7 +209,7 @@ func (c *Core) checkSubmit(e *Submit) error {
 			return err
 		}
 		if !e.Own && c.moved(e.Op.Ref.Volume) {
-			return chunk.ErrDamaged
+			return errMoved{}
 		}
 	}
 	return nil
@@ -293,7 +293,7 @@ func (c *Core) read(e Read) {
 		return
 	}
 	if c.moved(e.Ref.Volume) {
-		c.refuse(e.Ticket, chunk.ErrDamaged)
+		c.refuse(e.Ticket, errMoved{})
 		return
 	}
 	if c.primary.provisional && c.undecided(&e) {

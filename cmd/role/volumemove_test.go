@@ -501,7 +501,7 @@ func TestAdoptionOfAnUnknownPool(t *testing.T) {
 		if _, err := m.session.Attach(m.ctx, wire.Open{Path: "/v", Snapshot: "one"}); err == nil || !strings.Contains(err.Error(), "--adopt") {
 			t.Errorf("attaching the old volume returned %v", err)
 		}
-		if _, err := m.servers[0].server.coordinator.Diff(m.ctx, old.Volume.Root, old.View, nil, 0, 64); !errors.Is(err, chunk.ErrDamaged) {
+		if _, err := m.servers[0].server.coordinator.Diff(m.ctx, old.Volume.Root, old.View, nil, 0, 64); !errors.Is(err, chunk.ErrDamaged) || strings.Contains(err.Error(), "damaged") {
 			t.Errorf("reading the old volume returned %v", err)
 		}
 		m.refused(m.users.DiscardCopysets(m.ctx, client.DiscardCopysetsRequest{}), client.InvalidStatus)
