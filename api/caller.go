@@ -260,7 +260,7 @@ func (s *service) verify(ctx context.Context, c caller) (caller, error) {
 	case errors.Is(err, cluster.ErrCredential):
 		return c, refuse(client.InvalidUser, "the request was forwarded by a server that is not a member of the cluster")
 	case err != nil:
-		s.log.Warn("api: cannot verify a forwarding server", "error", err)
+		s.log.Warn("api: cannot verify a forwarding server", "err", err)
 		return c, refuse(client.Stopped, "the leader cannot reach the server that forwarded the request; nothing was done")
 	}
 	return caller{user: fsm.Root, admin: true}, nil

@@ -94,7 +94,7 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 	}
 	w.WriteHeader(response.StatusCode)
 	if _, err := io.Copy(w, response.Body); err != nil {
-		s.log.Warn("api: forwarded reply was truncated", "request", id, "leader", address, "error", err)
+		s.log.Warn("api: forwarded reply was truncated", "request", id, "leader", address, "err", err)
 	}
 	return nil
 }

@@ -309,7 +309,7 @@ func TestInternalError(t *testing.T) {
 		if got := recorder.Body.String(); got != want || recorder.Code != 500 {
 			t.Errorf("%s: %d, %s", name, recorder.Code, got)
 		}
-		if !strings.Contains(log.String(), "request=id") || !strings.Contains(log.String(), "error=") {
+		if !strings.Contains(log.String(), "request=id") || !strings.Contains(log.String(), "err=") {
 			t.Errorf("%s: log %s", name, log.String())
 		}
 	}

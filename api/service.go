@@ -207,7 +207,7 @@ func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply
 	if err != nil {
 		failure := explain(err)
 		if failure.Code == client.Internal {
-			s.log.Error("api: request failed", "request", id, "error", err)
+			s.log.Error("api: request failed", "request", id, "err", err)
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}
@@ -231,6 +231,6 @@ func (s *service) write(w http.ResponseWriter, status int, id string, reply repl
 	w.Header().Set(headerRequestID, id)
 	w.WriteHeader(status)
 	if _, err := w.Write(body.Bytes()); err != nil {
-		s.log.Debug("api: client disconnected before the reply", "request", id, "error", err)
+		s.log.Debug("api: client disconnected before the reply", "request", id, "err", err)
 	}
 }

@@ -109,7 +109,7 @@ func openState(c Config) (*fsm.FSM, error) {
 	if !errors.Is(err, fsm.ErrUnsealed) {
 		return state, err
 	}
-	c.Log.Warn("rebuilding the state from snapshot and log", "because", err)
+	c.Log.Warn("rebuilding the state from snapshot and log", "err", err)
 	if err := os.Remove(path); err != nil {
 		return nil, err
 	}

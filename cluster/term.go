@@ -127,7 +127,7 @@ func (n *Node) watch() {
 			if cause := n.disk.err(); cause == ErrExpelled {
 				n.config.Log.Info("cluster: this server is no longer a member")
 			} else {
-				n.config.Log.Error("cluster: stopping after a fatal error", "error", cause)
+				n.config.Log.Error("cluster: stopping after a fatal error", "err", cause)
 				n.running.Go(func() { n.announceFailure(cause) })
 			}
 			n.endTerm(n.refusing())

@@ -42,7 +42,7 @@ func (r *Repository) recordCheck(ctx context.Context, s *survey, damaged []Backu
 		err = r.put(ctx, checked, []byte(began.UTC().Format(time.RFC3339)))
 	}
 	if err != nil {
-		r.log.Warn("cannot record the check for lost files; the next backup repeats it", "error", errors.Join(err, r.backend.Delete(ctx, checked)))
+		r.log.Warn("cannot record the check for lost files; the next backup repeats it", "err", errors.Join(err, r.backend.Delete(ctx, checked)))
 	}
 	return affected
 }

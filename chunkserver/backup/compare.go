@@ -192,7 +192,7 @@ func differences(runs []run, got []byte, block func(from int) []byte) []span {
 // from the volume instead.
 func (c *creation) foundDamage(ctx context.Context, piece string, cause error) {
 	c.r.log.Warn("the previous backup has a missing or corrupt file; uploading its data again. Run localsnap backup verify to see which older backups remain damaged",
-		"volume", c.made.Volume, "error", cause)
+		"volume", c.made.Volume, "err", cause)
 	c.r.recordDamage(ctx, []Backup{c.base}, func(Backup) []string { return []string{piece} })
 	c.mu.Lock()
 	defer c.mu.Unlock()

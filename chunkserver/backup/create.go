@@ -70,7 +70,7 @@ func (r *Repository) Create(ctx context.Context, b Backup, from Source, w *Work)
 			return made, err
 		}
 		check = check || errors.Is(err, errUnrecorded)
-		r.log.Warn("restarting the backup", "volume", b.Volume, "reason", err)
+		r.log.Warn("restarting the backup", "volume", b.Volume, "err", err)
 	}
 }
 
@@ -142,7 +142,7 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 		return err
 	}
 	if err := r.cleanUp(ctx, draft); err != nil { // the backup is complete regardless
-		r.log.Warn("cannot delete the unfinished manifest; prune deletes it after a week", "object", draft, "error", err)
+		r.log.Warn("cannot delete the unfinished manifest; prune deletes it after a week", "object", draft, "err", err)
 	}
 	return nil
 }
@@ -187,7 +187,7 @@ func (r *Repository) latest(ctx context.Context, found []place.Object, from Sour
 	for _, o := range found {
 		earlier, err := r.load(ctx, o.Name)
 		if isDamage(err) {
-			r.log.Warn("skipping an unreadable backup as the base", "error", err)
+			r.log.Warn("skipping an unreadable backup as the base", "err", err)
 			continue
 		}
 		if err != nil {
@@ -289,7 +289,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 		return fmt.Errorf("%w: %w", errUnrecorded, err)
 	}
 	if isDamage(err) {
-		c.r.log.Warn("rebuilding a damaged block list from the volume", "volume", c.made.Volume, "GiB", region, "error", err)
+		c.r.log.Warn("rebuilding a damaged block list from the volume", "volume", c.made.Volume, "GiB", region, "err", err)
 		all, err := c.changed(ctx, "", region, 1)
 		if err != nil {
 			return err

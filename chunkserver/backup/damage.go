@@ -51,7 +51,7 @@ func (records damageRecords) digest(without map[string]bool) string {
 func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf func(Backup) []string) (affected []string) {
 	affected, err := r.writeDamageRecords(ctx, all, damageOf)
 	if err != nil {
-		r.log.Warn("cannot record the damage, so later backups may inherit it; run localsnap backup verify with write access", "error", err)
+		r.log.Warn("cannot record the damage, so later backups may inherit it; run localsnap backup verify with write access", "err", err)
 	}
 	return affected
 }
@@ -96,6 +96,6 @@ func (r *Repository) clearDamageRecords(ctx context.Context, records damageRecor
 		return
 	}
 	if err := inParallel(ctx, names, r.backend.Delete); err != nil {
-		r.log.Warn("cannot delete obsolete damage records", "error", err)
+		r.log.Warn("cannot delete obsolete damage records", "err", err)
 	}
 }

@@ -84,7 +84,7 @@ func (r *Repository) readDeletions(ctx context.Context) (map[string]deletion, er
 		}
 		var d deletionRecord
 		if err != nil || json.Unmarshal(text, &d) != nil || r.folder(d.ID) != folder {
-			r.log.Warn("ignoring an unreadable deletion record", "object", o.Name, "error", err)
+			r.log.Warn("ignoring an unreadable deletion record", "object", o.Name, "err", err)
 			return nil
 		}
 		mu.Lock()

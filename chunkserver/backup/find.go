@@ -186,7 +186,7 @@ func (r *Repository) FindFor(ctx context.Context, cluster, text string) ([]Backu
 	}
 	for _, e := range m.entries() {
 		if e.Volume == "" && e.Time.After(latest.Time) {
-			r.log.Warn("a newer backup is unreadable, and its volume is unknown", "using", latest.Backup, "error", e.err)
+			r.log.Warn("a newer backup is unreadable, and its volume is unknown", "using", latest.Backup, "err", e.err)
 		}
 	}
 	return found, nil

@@ -231,7 +231,7 @@ func (l *lock) renew(ctx context.Context) error {
 func (l *lock) keep() {
 	l.stop = every(renewal, func(ctx context.Context) {
 		if err := l.renew(ctx); err != nil && ctx.Err() == nil {
-			l.r.log.Warn("cannot renew the lock", "repository", l.r, "error", err)
+			l.r.log.Warn("cannot renew the lock", "repository", l.r, "err", err)
 		}
 	})
 }
@@ -275,7 +275,7 @@ func (l *lock) during(ctx context.Context, do func(context.Context) error) error
 func (l *lock) release(ctx context.Context) {
 	l.stop()
 	if err := l.remove(ctx); err != nil {
-		l.r.log.Warn("cannot remove the lock; it expires in three minutes", "repository", l.r, "error", err)
+		l.r.log.Warn("cannot remove the lock; it expires in three minutes", "repository", l.r, "err", err)
 	}
 }
 

@@ -66,13 +66,13 @@ func (r *Repository) pin(ctx context.Context, b Backup, holder string, lifetime 
 	p := &Pin{r: r, object: r.pinObject(b, holder)}
 	switch err := r.put(ctx, p.object, content); {
 	case isReadOnly(err):
-		r.log.Warn("cannot pin the backup, so a concurrent prune could delete it; continuing", "backup", b, "error", err)
+		r.log.Warn("cannot pin the backup, so a concurrent prune could delete it; continuing", "backup", b, "err", err)
 	case err != nil:
 		return nil, err
 	default:
 		p.stop = every(renewal, func(ctx context.Context) {
 			if err := r.put(ctx, p.object, content); err != nil && ctx.Err() == nil {
-				r.log.Warn("cannot renew the pin", "backup", b, "error", err)
+				r.log.Warn("cannot renew the pin", "backup", b, "err", err)
 			}
 		})
 	}
@@ -97,7 +97,7 @@ func (p *Pin) Release(ctx context.Context) {
 	}
 	p.stop()
 	if err := p.r.cleanUp(ctx, p.object); err != nil {
-		p.r.log.Warn("cannot remove the pin; it expires in a day", "pin", p.object, "error", err)
+		p.r.log.Warn("cannot remove the pin; it expires in a day", "pin", p.object, "err", err)
 	}
 }
 

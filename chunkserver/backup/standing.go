@@ -22,6 +22,6 @@ func (r *Repository) Retain(ctx context.Context, b Backup, holder string) error 
 // Unretain removes a standing pin, if there is one. Only the ID and Time of b matter.
 func (r *Repository) Unretain(ctx context.Context, b Backup, holder string) {
 	if err := r.cleanUp(ctx, r.pinObject(b, holder)); err != nil && !isReadOnly(err) {
-		r.log.Warn("cannot remove a pin; it expires within 30 days", "pin", r.pinObject(b, holder), "error", err)
+		r.log.Warn("cannot remove a pin; it expires within 30 days", "pin", r.pinObject(b, holder), "err", err)
 	}
 }

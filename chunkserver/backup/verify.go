@@ -69,7 +69,7 @@ func (r *Repository) Verify(ctx context.Context, w *Work) (Verified, error) {
 	for _, b := range all {
 		for _, piece := range s.damageOf(b) {
 			if !damaged[piece] && causes[piece] != nil {
-				r.log.Warn("damaged piece", "error", causes[piece])
+				r.log.Warn("damaged piece", "err", causes[piece])
 			}
 			damaged[piece] = true
 		}

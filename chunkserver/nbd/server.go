@@ -123,7 +123,7 @@ func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, er
 			return conn, err
 		}
 		pause := delays.Next()
-		log.Warn("nbd: accept", "error", err, "pause", pause)
+		log.Warn("nbd: accept", "err", err, "pause", pause)
 		if err := sleep.For(ctx, pause); err != nil {
 			return nil, err
 		}
@@ -145,7 +145,7 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()
 		defer chosen.budget.leave()
 		defer func() {
 			if err := chosen.close(done); err != nil {
-				log.Warn("nbd: close device", "error", err)
+				log.Warn("nbd: close device", "err", err)
 			}
 		}()
 	}
@@ -156,10 +156,10 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()
 	}
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, errAborted), ctx.Err() != nil:
-		log.Debug("nbd: connection ended", "reason", err)
+		log.Debug("nbd: connection ended", "err", err)
 		return nil
 	case err != nil:
-		log.Info("nbd: connection broken", "error", err)
+		log.Info("nbd: connection broken", "err", err)
 		return fmt.Errorf("nbd: connection of %v: %w", conn.RemoteAddr(), err)
 	}
 	log.Debug("nbd: client disconnected")
@@ -179,7 +179,7 @@ func handshake(ctx context.Context, conn net.Conn, limits *Server, log *slog.Log
 		join: func() (*budget, error) {
 			b, err := limits.Memory.join(limits.maxInFlight)
 			if err != nil {
-				log.Warn("nbd: connection refused", "error", err)
+				log.Warn("nbd: connection refused", "err", err)
 			}
 			return b, err
 		},

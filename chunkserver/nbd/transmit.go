@@ -334,7 +334,7 @@ func (t *transmission) conclude(r *request, err error) (replied bool) {
 	if err != nil && classify(err).errno == errnoIO && t.failures.Add(1) == 1 {
 		// Log only the first failure, or a broken device would flood the log.
 		t.log.Warn("nbd: request failed", "command", commands[r.command].name,
-			"offset", r.offset, "length", r.length, "error", err)
+			"offset", r.offset, "length", r.length, "err", err)
 	}
 	r.encodeReply(t.structured, err)
 	t.replies.put(r)

@@ -193,7 +193,7 @@ func (r *reconciler) logVetoes(vetoes []fleet.Veto) {
 func (r *reconciler) logOrphaned(err error) {
 	if why := err.Error(); why != r.orphaned {
 		r.orphaned = why
-		r.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "because", err)
+		r.log.Warn("copysets are waiting for the chunkservers that hold their replicas", "err", err)
 	}
 }
 

@@ -5,7 +5,9 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -73,4 +75,19 @@ func mentions(node ast.Node, target ast.Expr) bool {
 		}
 	}
 	return false
+}
+
+// An operator can search the logs for errors only if they all have the same key.
+func TestLogsUseOneKeyForErrors(t *testing.T) {
+	t.Parallel()
+	otherKey := regexp.MustCompile(`\.(Debug|Info|Warn|Error)\(.*"(error|because|reason|cause)", (err|cause)\b`)
+	for pkg := range imports {
+		names, _ := filepath.Glob(filepath.Join("../..", pkg, "*.go")) // the pattern is valid
+		for _, name := range names {
+			text, err := os.ReadFile(name)
+			if call := otherKey.Find(text); err != nil || call != nil {
+				t.Errorf("%s: use the key err in %s: %v", name, call, err)
+			}
+		}
+	}
 }

@@ -78,7 +78,7 @@ func (p *retrier) try(ctx context.Context, do func(context.Context) error) error
 			return fmt.Errorf("%v still fails after %v of retries: %w", p, p.timeout, err)
 		}
 		if pause >= time.Second && !p.warned.Swap(true) { // brief failures are not logged
-			p.log.Warn("repository request failed; retrying", "repository", p, "error", err)
+			p.log.Warn("repository request failed; retrying", "repository", p, "err", err)
 		}
 		if err := sleep.For(ctx, pause); err != nil {
 			return err

@@ -79,7 +79,7 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 func (job *clusterBackup) previous(ctx context.Context) *catalog {
 	all, err := readCatalogs(ctx, job.to, job.catalog.Cluster)
 	if err != nil {
-		job.Log.Warn("cannot read this cluster's catalogs", "error", err)
+		job.Log.Warn("cannot read this cluster's catalogs", "err", err)
 	}
 	for _, c := range all {
 		if c.scope() == job.catalog.scope() {

@@ -130,7 +130,7 @@ func (c *Cluster) discardSnapshots(ctx context.Context, snapshots []client.Snaps
 	defer cancel()
 	for _, s := range snapshots {
 		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true}); err != nil {
-			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", s.File+"@"+s.Name, "error", err)
+			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", s.File+"@"+s.Name, "err", err)
 			return
 		}
 	}

@@ -101,7 +101,7 @@ func (d *device) warnOnce(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.warned {
-		d.cluster.Log.Warn("gateway is unreachable; retrying", "export", d.export, "error", err)
+		d.cluster.Log.Warn("gateway is unreachable; retrying", "export", d.export, "err", err)
 	}
 	d.warned = true
 }

@@ -40,7 +40,7 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 		return errOld
 	}
 	if err := c.deleteUnheldExports(ctx, volume); err != nil {
-		c.Log.Warn("cannot delete the snapshots of interrupted exports", "volume", volume, "error", err)
+		c.Log.Warn("cannot delete the snapshots of interrupted exports", "volume", volume, "err", err)
 	}
 	for attempt := 1; ; attempt++ {
 		// Until it is held, a concurrent export can take the new snapshot for a leftover.
@@ -58,7 +58,7 @@ func (c *Cluster) exportVolume(ctx context.Context, volume string, read func(*Di
 		defer cancel()
 		err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, File: volume, Name: name, Held: true})
 		if err != nil && !client.Refused(err, client.NotExist) {
-			c.Log.Warn("cannot delete the temporary snapshot; a later export deletes it", "snapshot", volume+"@"+name, "error", err)
+			c.Log.Warn("cannot delete the temporary snapshot; a later export deletes it", "snapshot", volume+"@"+name, "err", err)
 		}
 	}()
 	err = c.Frozen(ctx, volume, func() error {
@@ -94,7 +94,7 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 		defer close(done)
 		for sleep.For(held, exportHold/5) == nil {
 			if err := h.renew(held, exportHold); err != nil && held.Err() == nil {
-				c.Log.Warn("cannot renew the hold on the snapshot", "error", err)
+				c.Log.Warn("cannot renew the hold on the snapshot", "err", err)
 			}
 		}
 	}()
@@ -106,7 +106,7 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
 	if err := h.release(ctx); err != nil {
-		c.Log.Warn("cannot release the hold on the snapshot; it expires in ten minutes", "snapshot", volume+"@"+name, "error", err)
+		c.Log.Warn("cannot release the hold on the snapshot; it expires in ten minutes", "snapshot", volume+"@"+name, "err", err)
 	}
 	return err
 }

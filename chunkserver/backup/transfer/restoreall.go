@@ -199,7 +199,7 @@ func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]
 			return fault
 		}
 		if fault != nil {
-			job.Log.Warn("a value of --pool is out of date", "error", fault)
+			job.Log.Warn("a value of --pool is out of date", "err", fault)
 		}
 	}
 	job.lacking = make(map[string]error)
@@ -216,7 +216,7 @@ func (job *clusterRestore) restorePools(ctx context.Context, matches map[string]
 		job.lacking[p.Name] = fmt.Errorf("cannot create pool %s: %w; to use another pool instead, add --pool %[1]s=default", p.Name, err)
 		switch {
 		case !needed:
-			job.Log.Warn("cannot create a pool that no volume needs", "pool", p.Name, "error", err)
+			job.Log.Warn("cannot create a pool that no volume needs", "pool", p.Name, "err", err)
 		case !following:
 			return job.lacking[p.Name]
 		}

@@ -131,7 +131,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		<-done
 		// A failed cleanup does not fail the backup: holds expire, and the next backup deletes old snapshots.
 		if err := c.finishSnapshot(ctx, h, v, s, to, own, err == nil); err != nil {
-			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", volume+"@"+name, "error", err)
+			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", volume+"@"+name, "err", err)
 		}
 	}()
 	if err := c.checkPath(ctx, v); err != nil { // or s may be of another volume
@@ -159,7 +159,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		record.Healed = uint64(made.Healed.UnixMicro())
 	}
 	if err := send(ctx, c, c.API.RecordBackup, record); err != nil && !unsupported(err) {
-		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "error", err)
+		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "err", err)
 	}
 	return made, nil
 }
@@ -243,7 +243,7 @@ func (c *Cluster) snapshotWith(ctx context.Context, volumes []string, to *backup
 			cleaned = true
 			for _, volume := range volumes {
 				if err := c.deleteOrphans(ctx, volume, to); err != nil {
-					c.Log.Warn("cannot delete the snapshots of interrupted backups", "volume", volume, "error", err)
+					c.Log.Warn("cannot delete the snapshots of interrupted backups", "volume", volume, "err", err)
 				}
 			}
 			continue
@@ -304,7 +304,7 @@ func (c *Cluster) deleteSnapshots(ctx context.Context, volume string, to *backup
 			continue
 		}
 		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true}); err != nil {
-			c.Log.Warn("cannot delete the snapshot of an earlier backup", "snapshot", s.File+"@"+s.Name, "error", err)
+			c.Log.Warn("cannot delete the snapshot of an earlier backup", "snapshot", s.File+"@"+s.Name, "err", err)
 		}
 	}
 	return nil
@@ -343,7 +343,7 @@ type hold struct {
 func (h hold) begin(ctx context.Context, d time.Duration) error {
 	err := h.renew(ctx, d)
 	if client.Refused(err, client.InvalidStatus) {
-		h.Log.Warn("cannot hold the snapshot; do not delete it before this command ends", "error", err)
+		h.Log.Warn("cannot hold the snapshot; do not delete it before this command ends", "err", err)
 		return nil
 	}
 	return err
@@ -376,7 +376,7 @@ func unsupported(err error) bool {
 func (h hold) keep(ctx context.Context) {
 	for sleep.For(ctx, holdTime/24) == nil {
 		if err := h.renew(ctx, holdTime); err != nil && ctx.Err() == nil {
-			h.Log.Warn("cannot renew the hold on the snapshot", "error", err)
+			h.Log.Warn("cannot renew the hold on the snapshot", "err", err)
 		}
 	}
 }

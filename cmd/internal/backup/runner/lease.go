@@ -50,7 +50,7 @@ func (l *lease) hold(ctx context.Context) {
 	}
 	l.log.Info("run ended", "state", r.state, "summary", l.allowed.Report(r.summary, math.MaxInt))
 	if err := l.update(context.WithoutCancel(ctx), r); err != nil && !client.Refused(err, client.NotExist) {
-		l.log.Warn("cannot report the end of the run; it will be repeated", "error", err)
+		l.log.Warn("cannot report the end of the run; it will be repeated", "err", err)
 	}
 }
 

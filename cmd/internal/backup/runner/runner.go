@@ -57,7 +57,7 @@ func (r *Runner) Run(ctx context.Context) {
 	for failing := false; ; {
 		err := r.look(ctx)
 		if err != nil && !failing && ctx.Err() == nil {
-			r.Log.Warn("cannot look for backup runs; retrying", "error", err)
+			r.Log.Warn("cannot look for backup runs; retrying", "err", err)
 		}
 		failing = err != nil
 		if sleep.For(ctx, pollPeriod) != nil {
