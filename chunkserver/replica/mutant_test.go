@@ -90,6 +90,10 @@ var protocolMutants = []mutants.Mutant{
 		Old: "return op.Token.Compare(c.tokens[op.Ref.Volume]) < 0", New: "return false"},
 	{Name: "order operations with one member in sync and one syncing", File: "primary.go",
 		Old: "c.primary.inSync < c.required(", New: "len(c.primary.peers)+1 < c.required("},
+	{Name: "omit a trim that would be rejected", File: "primary.go",
+		Old: "err := c.checkSubmit(&trim); err != nil", New: "err := c.Check(trim.Epoch); err != nil", By: "TestOmitIsRejectedLikeAWrite"},
+	{Name: "omit a trim without a commit", File: "primary.go",
+		Old: "c.submit(Submit{Ticket: e.Ticket, Epoch: e.Epoch, Op: milestone})", New: "c.reply(Reply{Ticket: e.Ticket})", By: "TestOmitWaitsLikeAWrite"},
 
 	// Local reads.
 	{Name: "local: show uncommitted entries", File: "local.go",

@@ -231,7 +231,7 @@ func (c *Core) release(ticket Ticket, m Message) {
 }
 
 // milestone is a no-op: no volume has that ID. Copies have no LSNs, so without an entry after them
-// a member whose disk lost the copies could have the same history as the others.
+// a member whose disk lost the copies could have the same history as the others. An [Omit] orders it too.
 var milestone = chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: math.MaxUint64}}
 
 func (c *Core) need(e Need) {
