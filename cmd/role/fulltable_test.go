@@ -126,6 +126,7 @@ func (t *fullTable) overwriteAll(when string) {
 // Row: A volume overwrites blocks that no snapshot or clone shares.
 func (t *fullTable) overwrites() {
 	t.appendUntilFull(t.attach("/db").writer, fillSpan, growthStep)
+	before := t.usedByAll()
 	t.overwriteAll("an overwrite without a portion")
 	for _, cause := range []struct {
 		name string
@@ -143,16 +144,31 @@ func (t *fullTable) overwrites() {
 		cause.do()
 		t.tripwire.set(1+t.rng.IntN(8), closeConn)
 		t.overwriteAll("an overwrite after " + cause.name)
+		time.Sleep(3 * time.Second) // for the purge and a heartbeat, but far less than the time between two sweeps
+		if grown := t.usedByAll() - before; grown > mib {
+			t.t.Errorf("the overwrite after %s still takes %d KiB", cause.name, grown>>10)
+		}
 	}
+}
+
+func (t *fullTable) usedByAll() (bytes int64) {
+	for i := range t.drives {
+		bytes += t.used(i)
+	}
+	return bytes
 }
 
 // Row: A volume is trimmed.
 func (t *fullTable) trims() {
 	t.trimEmpty()
-	t.freeze("/db")
-	t.appendUntilFull(t.attach("/db").writer, fillSpan, chunk.BlockSize)
-	t.discard("/db", 0, 1<<30)
-	clear(t.images["/db"][:])
+	t.clone("/db", t.freeze("/db"), "/copy")
+	t.images["/copy"] = new(image)
+	for _, path := range []string{"/db", "/copy"} { // the trims hide an older layer, and the parent
+		t.appendUntilFull(t.attach(path).writer, fillSpan, growthStep)
+		t.appendUntilFull(t.attach(path).writer, 2*fillSpan, chunk.BlockSize)
+		t.discard(path, 0, 1<<30)
+		clear(t.images[path][:])
+	}
 }
 
 // Row: A volume needs new space.
@@ -178,7 +194,8 @@ func (t *fullTable) needsNewSpace() {
 
 // Row: A volume with snapshots is busy.
 func (t *fullTable) busyWithSnapshots() {
-	t.snapshot("/busy", "s")
+	t.snapshot("/busy", "kept")
+	t.newLayer("/busy") // so that the leader reports its views
 	t.expectPortions("a volume with a snapshot", t.appendUntilFull(t.attach("/busy").writer, 0, growthStep), 1)
 }
 

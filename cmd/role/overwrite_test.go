@@ -24,7 +24,7 @@ func (v *views) overwriteOwned(path string, step func(part int)) {
 	}
 }
 
-// newLayer gives a volume a new layer, and leaves it without snapshots.
+// newLayer gives a volume a new layer, with a snapshot that it deletes again.
 func (v *views) newLayer(path string) {
 	v.snapshot(path, "s")
 	v.deleteSnapshot(path, "s")
