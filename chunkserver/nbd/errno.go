@@ -14,7 +14,7 @@ var (
 	ErrNoSpace       = errors.New("nbd: no space left")
 	ErrShutdown      = errors.New("nbd: server is shutting down")
 	ErrUnknownExport = errors.New("nbd: no such export")
-	ErrBusy          = errors.New("nbd: export is in use")
+	ErrBusy          = errors.New("nbd: export is busy")
 	ErrForbidden     = errors.New("nbd: export is not for this client")
 )
 

@@ -411,8 +411,8 @@ func refused(err error, kind fsm.Kind) bool {
 func refusal(err error) error {
 	var refused *fsm.Error
 	switch {
-	case err == nil:
-		return nil
+	case err == nil, err == errUnfenced:
+		return err
 	case errors.As(err, &refused):
 		switch refused.Kind {
 		case fsm.NotExist, fsm.InvalidArgument, fsm.InvalidSnapshot:

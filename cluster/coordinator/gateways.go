@@ -276,13 +276,27 @@ func (gs *gateways) freeing(ctx context.Context, req wire.Open, by lease.Gateway
 // errTaken means that the volume has an attachment that is, or may be, in use.
 var errTaken = errors.New("the volume is in use")
 
+// errUnfenced means that a volume's writer is gone, but that some copyset has not fenced it yet.
+var errUnfenced error = unfencedError{&fsm.Error{
+	Kind:   fsm.Occupied,
+	Detail: "some drives of the volume are not up, so its previous writer cannot be fenced yet: start them and retry, or run localsnap doctor",
+}}
+
+// An unfencedError has the code of [wire.ErrOccupied], which callers retry, but not its text.
+type unfencedError struct{ refusal *fsm.Error }
+
+func (e unfencedError) Error() string        { return e.refusal.Detail }
+func (e unfencedError) Unwrap() error        { return e.refusal }
+func (e unfencedError) Is(target error) bool { return target == wire.ErrOccupied }
+
 // awaitDetached waits until a volume's head has no attachments, and reports whether it had any. It ends
 // those that gateway by may override.
 func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
 	copysets := gs.chunkservers.firstRange()
 	delays := backoff.Delays{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for {
-		vacant, soon := false, false
+		var vacant, soon bool
+		var writer fsm.Attachment
 		err := gs.node.ReadLocal(func(state *fsm.State) error {
 			wanted, err := find(state, req)
 			if err != nil {
@@ -295,6 +309,7 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 			if vacant {
 				return nil
 			}
+			writer, _ = state.Writer(wanted.ID)
 			gs.mu.Lock()
 			defer gs.mu.Unlock()
 			var tasks []*lease.Errand
@@ -307,7 +322,13 @@ func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.G
 		switch {
 		case err != nil || vacant:
 			return waited, err
-		case !soon || sleep.For(ctx, delays.Next()) != nil:
+		case !soon:
+			return true, errTaken
+		}
+		if sleep.For(ctx, delays.Next()) != nil {
+			if writer.ID != 0 && gs.holder(writer) == nil {
+				return true, errUnfenced
+			}
 			return true, errTaken
 		}
 		waited = true

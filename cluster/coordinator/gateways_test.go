@@ -1,8 +1,10 @@
 package coordinator
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -43,6 +45,10 @@ func TestWaitingCopysetHoldsUpItsVolumes(t *testing.T) {
 
 		for _, path := range elsewhere {
 			next.write(t, path)
+		}
+		err := wire.Ask(t.Context(), next.conn, wire.KindOpen, wire.Open{Path: there[0]}, new(wire.Opened))
+		if !errors.Is(err, wire.ErrOccupied) || !strings.Contains(err.Error(), "not up") || strings.Contains(err.Error(), "elsewhere") {
+			t.Errorf("while a copyset waits, the volume is refused with %v", err)
 		}
 		for _, path := range there {
 			err := r.node.ReadLocal(func(s *fsm.State) error {
