@@ -82,7 +82,7 @@ func renderNode(n inventory.NodeStatus) client.Node {
 		})
 	}
 	if network := n.Network; network != nil {
-		rendered.Isolated = network.Isolated
+		rendered.Isolated, rendered.SharedInterface = network.Isolated, network.SharedInterface
 		for _, a := range network.Storage {
 			rendered.StorageAddresses = append(rendered.StorageAddresses, a.String())
 		}

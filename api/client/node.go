@@ -125,6 +125,7 @@ type Node struct {
 	StorageAddresses []string `json:",omitempty"`
 	Isolated         bool     `json:",omitempty"` // it is unreachable at its main address, or was so recently
 	Paths            []Path   `json:",omitempty"` // to the other nodes with storage addresses that answer on any path
+	SharedInterface  string   `json:",omitempty"` // the interface that carries both its networks, if one does
 }
 
 // Path is the way from a node to one address of another. A storage address that the node has never reached has none.

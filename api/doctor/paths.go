@@ -50,6 +50,7 @@ func checkPaths(e *examination) {
 		}
 	}
 	for _, n := range e.Nodes.Nodes {
+		checkInterfaces(e, n)
 		checkStorageAddresses(e, n)
 	}
 }
@@ -147,7 +148,8 @@ func (s pathSurvey) report(node, subject string, pairs []pair) {
 			installOf(from).run("test the path", "ping -c 3 "+quote.Argument(fault.address)),
 			hand(`check the cables, the switch and the firewall; see "Firewall and MTU" in docs/install/storage-network.md`))
 	} else {
-		f.What = subject + " works again, but has not been stable for long enough"
+		f.Title, f.What = subject+" is recovering", subject+" works again, but has not been stable for long enough"
+		f.Why = "I/O continues. Connections return to it when it has been stable, or if the other network fails."
 		f.Actions = steps(wait("wait a minute, or up to ten if it has failed repeatedly", "localsnap node list"))
 	}
 	s.add(f).quietFor(pathDelay)
@@ -168,6 +170,28 @@ func (e *examination) anyNodeDown() bool {
 	return slices.ContainsFunc(e.Nodes.Nodes, func(n client.Node) bool { return !n.Up })
 }
 
+func sharesInterface(n client.Node) bool { return n.SharedInterface != "" }
+
+// checkInterfaces reports a node whose two networks are one.
+func checkInterfaces(e *examination, n client.Node) {
+	switch k := key("storage-interface", n.Name); {
+	case !sharesInterface(n) && !e.isOpen(k):
+	case !n.Up:
+		e.unknown(k)
+	case !sharesInterface(n):
+		e.sound(k, "node "+n.Name+" has no storage network that shares an interface")
+	default:
+		at := installOf(n)
+		e.add(Finding{
+			Key: k, Severity: Warning, Title: "both networks of node " + n.Name + " use one interface",
+			What: fmt.Sprintf("both networks of %s leave through the interface %s", nodeName(n), n.SharedInterface),
+			Why:  "They share its speed, and fail together. Linux uses one interface for a whole subnet, even if two have an address in it.",
+			Actions: steps(at.hand("give the storage network its own interface and subnet"),
+				at.run("set the new addresses, or drop them with none", "localsnap node set --storage-address ADDRESS")),
+		}).quietFor(setupTime)
+	}
+}
+
 // checkStorageAddresses reports the addresses of a node that no other node has ever reached.
 func checkStorageAddresses(e *examination, n client.Node) {
 	if len(n.StorageAddresses) == 0 {
@@ -183,6 +207,8 @@ func checkStorageAddresses(e *examination, n client.Node) {
 	case len(unreached) == 0:
 		e.sound(k, "each storage address of node "+n.Name+" is reached")
 	case e.anyNodeDown(): // its cable may lead there
+		e.unknown(k)
+	case slices.ContainsFunc(e.Nodes.Nodes, sharesInterface): // that is the cause, and checkInterfaces names it
 		e.unknown(k)
 	default:
 		at := installOf(n)

@@ -56,7 +56,11 @@ func TestOneFindingNamesThePath(t *testing.T) {
 		{"a mesh's cable", setPaths(true, failed, "m1m2"), "the storage network between m1 and m2 has failed", "continues on the main network"},
 		{"the switch", setPaths(true, failed, "m1m2", "m1m3", "m2m3"), "the storage network has failed", "continues on the main network"},
 		{"a LAN cable", setPaths(false, failed, "m1m2", "m2m3"), "the main network of node m2 has failed", "continues on the storage network"},
-		{"it flaps", setPaths(true, client.PathRecovering, "m1m3", "m2m3"), "the storage network of node m3 has failed", "continues on the main network"},
+		{"it flaps", setPaths(true, client.PathRecovering, "m1m3", "m2m3"), "the storage network of node m3 is recovering", "Connections return"},
+		{"one subnet", func(e *Evidence) {
+			e.Nodes.Nodes[0].SharedInterface = "eth0"
+			e.Nodes.Nodes[1].StorageAddresses = []string{"10.0.0.12"} // m1 does not reach it
+		}, "both networks of node m1 use one interface", "fail together"},
 		{"one end knows that it is at fault", func(e *Evidence) {
 			setPaths(false, failed, "m1m2")(e)
 			e.Nodes.Nodes[1].Isolated = true

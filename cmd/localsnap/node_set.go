@@ -118,6 +118,10 @@ func awaitPeers(ctx context.Context, node netpath.Client) (status netpath.Status
 }
 
 func printReach(out, warnings io.Writer, storage []netip.Addr, status netpath.Status) {
+	if status.SharedInterface != "" {
+		fmt.Fprintf(warnings, "warning: both networks leave this machine through the interface %s, so they share its speed and fail together: "+
+			"give the storage network its own interface and subnet\n", plain(status.SharedInterface))
+	}
 	if !status.Announced {
 		fmt.Fprintln(warnings, "warning: the other nodes do not know these addresses yet, because the leader is unreachable or has an older version: run localsnap doctor")
 		return
@@ -141,7 +145,7 @@ func printReach(out, warnings io.Writer, storage []netip.Addr, status netpath.St
 		probed = probed || r.Probes
 		unreached = slices.DeleteFunc(unreached, func(a netip.Addr) bool { return slices.Contains(r.Storage, a) })
 	}
-	if probed && len(unreached) > 0 {
+	if probed && len(unreached) > 0 && status.SharedInterface == "" {
 		fmt.Fprintf(warnings, "warning: no node reaches %s yet: check its cable, the MTU, port %d, and the storage address at the other end\n", joinAddresses(unreached), status.Port)
 	}
 }

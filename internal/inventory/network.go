@@ -13,6 +13,8 @@ type Network struct {
 	Storage  []netip.Addr
 	Isolated bool          `json:",omitempty"` // it is unreachable at its main address, or was so recently
 	Paths    []NetworkPath `json:",omitempty"` // to the nodes that have storage addresses and answer on any path
+
+	SharedInterface string `json:",omitempty"` // the interface that carries both networks, if one does
 }
 
 // NetworkPath is one address of another node. client.Path documents the fields.

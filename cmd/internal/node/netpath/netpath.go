@@ -126,12 +126,13 @@ func (t *Table) Changed() <-chan struct{} { return t.changed }
 
 // Report describes the node's networks for the leader. It returns nil if the node has no storage address.
 func (t *Table) Report() *inventory.Network {
+	shared := t.sharedInterface()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.own) == 0 {
 		return nil
 	}
-	report := &inventory.Network{Storage: t.own, Isolated: t.Isolated()}
+	report := &inventory.Network{Storage: t.own, Isolated: t.Isolated(), SharedInterface: shared}
 	for _, p := range t.others() {
 		report.Paths = append(report.Paths, p.report()...)
 	}

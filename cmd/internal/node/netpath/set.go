@@ -32,6 +32,8 @@ type Status struct {
 	Port      int  // its path port
 	Announced bool // the leader knows its storage addresses, so Peers is current
 	Peers     []Reach
+
+	SharedInterface string // the interface that carries both networks, if one does
 }
 
 // Reach says at which addresses one peer reaches a node.
@@ -164,10 +166,10 @@ func (t *Table) apply(storage []netip.Addr, opened map[netip.Addr]net.Listener) 
 
 // status returns which peers have probed the node within the last second.
 func (t *Table) status() Status {
-	main := t.mainIP()
+	main, shared := t.mainIP(), t.sharedInterface()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := Status{Port: t.portAt(netip.Addr{}).Port, Announced: t.announced}
+	s := Status{Port: t.portAt(netip.Addr{}).Port, Announced: t.announced, SharedInterface: shared}
 	for _, n := range t.listed {
 		if n.Address == t.cfg.Address.String() {
 			continue
