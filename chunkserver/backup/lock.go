@@ -30,6 +30,9 @@ import (
 // by the backend's clock, so a process that was suspended for an hour does not continue as if it held the
 // lock. One window remains: Prune could be suspended just as it sends a delete request. A later Prune or
 // Verify would report the missing piece.
+//
+// A process whose credentials cannot delete marks its lock as released instead. Its backups also ignore expired locks,
+// because their holders detect the expiry by themselves.
 
 const (
 	lockTime = 3 * time.Minute
@@ -56,6 +59,8 @@ type owner struct {
 	Who     string // user and host, for messages
 	Machine string // see machine
 	PID     int
+
+	Released bool `json:",omitempty"` // it has ended the operation, but could not delete its lock
 }
 
 // self returns the owner that represents this process.
@@ -98,7 +103,8 @@ type lock struct {
 	at      time.Time // last renewal, by the local clock; guarded by mu
 	lost    bool      // the lock may have expired at some point; guarded by mu
 
-	stop func() // ends the renewal
+	stop         func() // ends the renewal
+	cannotDelete bool   // the backend has refused to delete another lock
 }
 
 // errLost means that the lock was not renewed in time, so a conflicting operation may have run.
@@ -170,6 +176,9 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		if !expired && !l.purpose.conflicts(theirs.purpose) {
 			continue
 		}
+		if expired && l.cannotDelete {
+			continue
+		}
 		text, err := l.r.getConfirmed(ctx, o.Name)
 		if errors.Is(err, place.ErrNotExist) {
 			continue
@@ -180,12 +189,15 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		if json.Unmarshal(text, &theirs.owner) != nil {
 			theirs.owner = owner{Who: "an unknown process"}
 		}
-		if expired || theirs.owner.dead() {
-			if err := l.r.backend.Delete(ctx, o.Name); err != nil {
-				return nil, err
-			}
-		} else {
+		if ended := theirs.owner.Released || theirs.owner.dead(); !expired && !ended {
 			conflicting = append(conflicting, theirs)
+			continue
+		}
+		err = l.r.backend.Delete(ctx, o.Name)
+		if errors.Is(err, place.ErrDenied) && l.purpose != pruning {
+			l.cannotDelete = true
+		} else if err != nil {
+			return nil, err
 		}
 	}
 	return conflicting, nil
@@ -198,9 +210,9 @@ func (l *lock) now() time.Time {
 	return l.renewed.Add(time.Since(l.at))
 }
 
-// sealOwner returns the stored form of this process's locks.
-func (r *Repository) sealOwner() (string, error) {
-	text, err := json.Marshal(self())
+// sealOwner returns the stored form of a lock.
+func (r *Repository) sealOwner(o owner) (string, error) {
+	text, err := json.Marshal(o)
 	if err != nil {
 		return "", err
 	}
@@ -279,7 +291,22 @@ func (l *lock) release(ctx context.Context) {
 	}
 }
 
-func (l *lock) remove(ctx context.Context) error { return l.r.cleanUp(ctx, l.object) }
+// remove deletes the lock, or marks it as released if the credentials cannot delete.
+func (l *lock) remove(ctx context.Context) error {
+	err := l.r.cleanUp(ctx, l.object)
+	if !errors.Is(err, place.ErrDenied) {
+		return err
+	}
+	released := self()
+	released.Released = true
+	content, err := l.r.sealOwner(released)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTime)
+	defer cancel()
+	return l.r.backend.Put(ctx, l.object, []byte(content))
+}
 
 // cleanUp deletes an object within releaseTime, even if ctx is canceled.
 func (r *Repository) cleanUp(ctx context.Context, object string) error {

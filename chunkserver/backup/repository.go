@@ -159,7 +159,7 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 		return nil, err
 	}
 	r := &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}
-	r.lockContent, err = r.sealOwner()
+	r.lockContent, err = r.sealOwner(self())
 	return r, err
 }
 
