@@ -245,11 +245,19 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.transferError(err)
 	}
+	a.warnOfArchive(ctx, to)
 	others := ""
 	if len(made.Members) > 1 {
 		others = "; also the other volumes of group " + made.Group
 	}
 	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent%s", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent), others)
+}
+
+// warnOfArchive warns if a restore could not read the repository's data.
+func (a *access) warnOfArchive(ctx context.Context, r *backup.Repository) {
+	if err := r.CheckReadable(ctx); errors.Is(err, place.ErrArchived) {
+		fmt.Fprintln(a.err, "warning: a restore would fail:", plain(err.Error()))
+	}
 }
 
 // transferError adds the command's name and advice to an error from a backup or restore.

@@ -55,6 +55,9 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 		_, _, sent = w.Progress()
 		return err
 	})
+	if err == nil {
+		a.warnOfArchive(ctx, to)
+	}
 	return a.showResults(results, err, "; "+bytesize.About(sent)+" sent to "+to.String())
 }
 

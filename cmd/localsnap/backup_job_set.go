@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
@@ -296,6 +297,9 @@ func (c *backupJobSet) identify(ctx context.Context, a *access, allowed allowlis
 	defer release()
 	if p.RepositoryID != "" && r.ID() != p.RepositoryID && !c.Init {
 		return "", fmt.Errorf("%v is another repository than job %s has used: check what is mounted there, or accept it with --init", r, c.Name)
+	}
+	if !p.Follow && errors.Is(r.CheckDelete(ctx), place.ErrDenied) {
+		fmt.Fprintf(a.err, "warning: these credentials cannot delete in %s, so the job will back up, but each run will fail to prune: allow s3:DeleteObject\n", plain(r.String()))
 	}
 	return r.ID(), nil
 }

@@ -143,6 +143,8 @@ func (b *bucket) classify(err error) error {
 	case reply.Code == "RequestTimeTooSkewed":
 		return fmt.Errorf("%w: this machine's clock (%s) differs too much from the S3 server's (%s); synchronize the clocks, for example with NTP",
 			ErrDenied, time.Now().UTC().Format(time.RFC3339), reply.Code)
+	case reply.Code == "InvalidObjectState":
+		return fmt.Errorf("%w: remove the bucket's lifecycle rule, and move its objects back to a class such as STANDARD", ErrArchived)
 	case isFull(reply): // before the next cases, because some servers reply with 403
 		return fmt.Errorf("%w: %s (%s)", ErrFull, strings.TrimSuffix(reply.Message, "."), reply.Code)
 	case status == http.StatusMovedPermanently || slices.Contains(wrongRegion, reply.Code):

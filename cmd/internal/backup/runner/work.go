@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/fsm"
@@ -130,7 +131,16 @@ func (t *task) backUp(ctx context.Context) error {
 	t.enter(transferring)
 	results, err := t.cluster.BackupAll(ctx, t.plan.Directory, t.repository, t.work)
 	t.done = slices.Insert(t.done, 0, transfer.Summary(results))
-	return errors.Join(err, unsaved, t.prune(ctx, job))
+	return errors.Join(err, t.checkRestorable(ctx), unsaved, t.prune(ctx, job))
+}
+
+func (t *task) checkRestorable(ctx context.Context) error {
+	t.enter("it is checking that the repository can be read")
+	err := t.repository.CheckReadable(ctx)
+	if errors.Is(err, place.ErrArchived) {
+		return fmt.Errorf("a restore would fail: %w", err)
+	}
+	return err
 }
 
 func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {

@@ -1,0 +1,22 @@
+package backup
+
+import (
+	"context"
+	"path"
+
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
+)
+
+// This file finds the settings of a bucket that do harm only later, and that a successful backup does not show.
+
+// CheckReadable returns [place.ErrArchived] if a lifecycle rule has archived pieces, so that a restore would fail.
+// An incremental backup does not notice that, because it only references the pieces of its base.
+func (r *Repository) CheckReadable(ctx context.Context) error {
+	return place.CheckReadable(ctx, r.backend, pieces)
+}
+
+// CheckDelete returns [place.ErrDenied] if the credentials cannot delete, as Prune must. It deletes an object that does
+// not exist.
+func (r *Repository) CheckDelete(ctx context.Context) error {
+	return r.backend.Delete(ctx, path.Join(locks, "absent"))
+}
