@@ -18,21 +18,22 @@ const driverUser = "kubernetes"
 
 type volumeManifests struct {
 	Paths     []string `arg:"" optional:"" help:"Volumes or directories. Default: all."`
-	Namespace string   `placeholder:"NAME" help:"Select the volumes whose claims were in this namespace."`
+	Namespace []string `placeholder:"NAME" help:"Select the volumes whose claims were in this namespace. Repeat for each."`
 }
 
 func (*volumeManifests) Help() string {
 	return `Each PersistentVolume is reserved for its former claim, and has the policy Retain. Only the volumes of the user kubernetes
-count, unless --user names another. The standard error says what a volume needs first. For example:
+count, unless --user names another. The standard error says what a volume needs first, and what its claim needs to bind.
+Use kubectl create, because kubectl apply also changes the policy of PersistentVolumes that still exist. For example:
 
-  localsnap volume manifests --namespace shop | kubectl apply -f -`
+  localsnap volume manifests --namespace shop | kubectl create -f -`
 }
 
 func (c *volumeManifests) Run(ctx context.Context, k *kong.Context, a *access) error {
 	if !slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "user" && !p.Resolved }) {
 		a.User = driverUser
 	}
-	selection := claims.Selection{Owner: a.User, Namespace: c.Namespace}
+	selection := claims.Selection{Owner: a.User, Namespaces: c.Namespace}
 	files, err := a.tree(ctx, "/", window{})
 	if err != nil {
 		return err

@@ -19,12 +19,12 @@ import (
 
 // A Selection chooses the volumes whose claims come back.
 type Selection struct {
-	Owner     string   // the driver's user. Any owner can set a label or a record, so those of others are ignored.
-	Paths     []string // volumes and directories; empty for all
-	Namespace string   // empty for all
+	Owner      string   // the driver's user. Any owner can set a label or a record, so those of others are ignored.
+	Paths      []string // volumes and directories; empty for all
+	Namespaces []string // empty for all
 }
 
-// A List is a Kubernetes list of PersistentVolumes. As JSON, it is the input of kubectl apply.
+// A List is a Kubernetes list of PersistentVolumes. As JSON, it is the input of kubectl create.
 type List struct {
 	APIVersion string             `json:"apiVersion"`
 	Kind       string             `json:"kind"`
@@ -38,6 +38,7 @@ type List struct {
 func (s Selection) Manifests(files []client.FileInfo) List {
 	list := List{APIVersion: "v1", Kind: "List", Items: []persistentVolume{}}
 	byClaim := make(map[string][]client.FileInfo)
+	found := make(map[string]bool) // the namespaces of those claims
 	for _, f := range files {
 		claim, named := claimOf(f), slices.Contains(s.Paths, f.File)
 		switch {
@@ -46,15 +47,31 @@ func (s Selection) Manifests(files []client.FileInfo) List {
 			list.note("%s belongs to %s, and not to the driver's user %s: if you trust its record, add --user %s", f.File, f.User, s.Owner, quote.Argument(f.User))
 		case named && claim == reference{}:
 			list.note("%s records no claim", f.File)
-		case f.User == s.Owner && claim != reference{} && (s.Namespace == "" || s.Namespace == claim.Namespace):
+		case named && !s.includesNamespace(claim.Namespace):
+			list.note("%s of claim %s is left out: add --namespace %s", f.File, claim, claim.Namespace)
+		case f.User == s.Owner && claim != reference{} && s.includesNamespace(claim.Namespace):
 			byClaim[claim.String()] = append(byClaim[claim.String()], f)
+			found[claim.Namespace] = true
+		}
+	}
+	for _, namespace := range s.Namespaces {
+		if !found[namespace] {
+			list.note("no selected volume had a claim in the namespace %s", quote.Word(namespace))
 		}
 	}
 	for _, claim := range slices.Sorted(maps.Keys(byClaim)) {
 		s.addClaim(&list, claim, byClaim[claim])
 	}
-	list.noteSecrets()
+	if len(list.Items) > 0 {
+		list.notePolicy()
+		list.noteBinding()
+		list.noteSecrets()
+	}
 	return list
+}
+
+func (s Selection) includesNamespace(namespace string) bool {
+	return len(s.Namespaces) == 0 || slices.Contains(s.Namespaces, namespace)
 }
 
 func (s Selection) includes(file string) bool {
@@ -160,6 +177,12 @@ func complete(f client.FileInfo) (r client.PersistentVolume, assumed []string) {
 		assumed = append(assumed, "Secret "+r.StageSecret)
 	}
 	return r, assumed
+}
+
+// notePolicy warns that the items can change healthy PersistentVolumes. The records do not show which of them still exist.
+func (l *List) notePolicy() {
+	l.note("these PersistentVolumes have the reclaim policy Retain, so deleting a claim leaves its volume")
+	l.note("use kubectl create: kubectl apply also changes the policy of those that still exist to Retain")
 }
 
 // noteSecrets names the Secrets that the items refer to.

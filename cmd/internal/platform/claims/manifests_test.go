@@ -14,6 +14,25 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
+// newRecovery creates the volume /pvc-1. The returned function records a PersistentVolume, and returns the manifests.
+func newRecovery(t *testing.T, volume client.CreateFileRequest) func(object string) List {
+	api, _ := apitest.Cluster(t)
+	volume.User, volume.File = driverUser, "/pvc-1"
+	if err := api.CreateFile(t.Context(), volume); err != nil {
+		t.Fatal(err)
+	}
+	return func(object string) List {
+		if err := (Labeler{Kube: serve(t, []string{object}), API: api, User: driverUser}).pass(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		found, err := api.ListFile(t.Context(), client.ListFileRequest{User: driverUser, Dir: "/"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return Selection{Owner: driverUser}.Manifests(found.FileInfos)
+	}
+}
+
 // A PersistentVolume comes back as it was, but with the policy Retain and without the UID of its claim.
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
@@ -22,19 +41,8 @@ func TestRoundTrip(t *testing.T) {
 		"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteMany"], "volumeMode": "Block", "mountOptions": ["a\nkind: Pod"],
 		"csi": {"driver": "localsnap.csi", "volumeHandle": "/pvc-1", "volumeAttributes": {"migratable": "true", "encrypted": "true", "mkfsOptions": "-i 8192"},
 			"nodeStageSecretRef": {"namespace": "keys", "name": "vm"}, "nodePublishSecretRef": {"namespace": "keys", "name": "vm"}}}}`
-	api, _ := apitest.Cluster(t)
-	if err := api.CreateFile(t.Context(), client.CreateFileRequest{User: "kubernetes", File: "/pvc-1", Bytes: client.WithHeader(1<<30, true), Encrypted: true}); err != nil {
-		t.Fatal(err)
-	}
-	bound := fmt.Sprintf(object, `"status": {"phase": "Bound"},`, `"uid": "1",`, "Delete")
-	if err := (Labeler{Kube: serve(t, []string{bound}), API: api, User: "kubernetes"}).pass(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	found, err := api.ListFile(t.Context(), client.ListFileRequest{User: "kubernetes", Dir: "/"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	list := Selection{Owner: "kubernetes"}.Manifests(found.FileInfos)
+	recovered := newRecovery(t, client.CreateFileRequest{Bytes: client.WithHeader(1<<30, true), Encrypted: true})
+	list := recovered(fmt.Sprintf(object, `"status": {"phase": "Bound"},`, `"uid": "1",`, "Delete"))
 	printed, err := json.Marshal(list.Items)
 	var got, want any
 	if err := errors.Join(err, json.Unmarshal(printed, &got), json.Unmarshal(fmt.Appendf(nil, "["+object+"]", "", "", "Retain"), &want)); err != nil {
@@ -43,8 +51,12 @@ func TestRoundTrip(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	if len(list.Notes) != 1 || !strings.HasSuffix(list.Notes[0], ": keys/vm") {
-		t.Errorf("notes: %q", list.Notes)
+	notes := strings.Join(list.Notes, "\n")
+	if !strings.HasSuffix(notes, ": keys/vm") || strings.Contains(notes, "assumed") {
+		t.Errorf("got the notes %q, want the Secret and no assumption", list.Notes)
+	}
+	if !strings.Contains(notes, "kubectl apply also changes the policy") {
+		t.Errorf("got the notes %q, want a warning about the policy", list.Notes)
 	}
 }
 
@@ -66,13 +78,16 @@ func TestSelection(t *testing.T) {
 		volumes, notes []string
 	}{
 		{Selection{}, []string{"/k/web"}, nil},
-		{Selection{Namespace: "web"}, []string{"/k/web"}, []string{"assumed: volumeMode Filesystem, fsType ext4, access mode ReadWriteOnce, storageClassName localsnap"}},
-		{Selection{Namespace: "shop"}, nil, []string{"several volumes", "/k/old", "/k/empty"}},
+		{Selection{Namespaces: []string{"web"}}, []string{"/k/web"}, []string{"assumed: volumeMode Filesystem, fsType ext4, access mode ReadWriteOnce, storageClassName localsnap"}},
+		{Selection{Namespaces: []string{"shop"}}, nil, []string{"several volumes", "/k/old", "/k/empty"}},
+		{Selection{Namespaces: []string{"web", "shop"}, Paths: []string{"/k", "/k/old"}}, []string{"/k/old", "/k/web"}, nil},
+		{Selection{Namespaces: []string{"wep", "web"}}, []string{"/k/web"}, []string{"no selected volume had a claim in the namespace wep"}},
+		{Selection{Namespaces: []string{"web"}, Paths: []string{"/k/web", "/k/old"}}, []string{"/k/web"}, []string{"/k/old of claim shop/db is left out"}},
 		{Selection{Paths: []string{"/k", "/k/old"}}, []string{"/k/old", "/k/web"}, nil},
-		{Selection{Namespace: "gone"}, nil, []string{"localsnap volume restore /RecycleBin/gone-7"}},
-		{Selection{Namespace: "kept"}, nil, []string{"localsnap volume restore /k/kept"}},
-		{Selection{Namespace: "standby"}, nil, []string{"localsnap backup failover"}},
-		{Selection{Namespace: "half"}, nil, []string{"localsnap backup restore"}},
+		{Selection{Namespaces: []string{"gone"}}, nil, []string{"localsnap volume restore /RecycleBin/gone-7"}},
+		{Selection{Namespaces: []string{"kept"}}, nil, []string{"localsnap volume restore /k/kept"}},
+		{Selection{Namespaces: []string{"standby"}}, nil, []string{"localsnap backup failover"}},
+		{Selection{Namespaces: []string{"half"}}, nil, []string{"localsnap backup restore"}},
 		{Selection{Paths: []string{"/eve", "/k/none"}}, nil, []string{"--user eve", "/k/none records no claim"}},
 	} {
 		c.Owner = "kubernetes"
