@@ -52,7 +52,11 @@ func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *r
 		return err
 	}
 	if resp.Success && resp.Term == req.Term {
-		t.guards.acks.record(id, ack{term: req.Term, request: number, stored: end(req).index})
+		accepted := ack{term: req.Term, request: number, stored: end(req).index}
+		if accepted.stored > 0 {
+			accepted.replication = number
+		}
+		t.guards.acks.record(id, accepted)
 	}
 	return nil
 }

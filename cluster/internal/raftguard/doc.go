@@ -34,8 +34,8 @@
 //     TestUnreadableSnapshot.
 //   - The files of an interrupted snapshot are never removed. snapshots.go; TestInterruptedSnapshot.
 //   - A second transfer to a lagging member can block forever, and the leader then rejects all requests,
-//     also in later terms. Issue 696; transfer.go; TestTransferToLaggingMember, TestOneTransferAtATime
-//     and TestStuckTransfer.
+//     also in later terms. Issue 696; transfer.go; TestTransferToLaggingMember,
+//     TestTransferWhileReplicationSleeps, TestOneTransferAtATime and TestStuckTransfer.
 //   - A TimeoutNow request has no term, so a delayed one deposes a later leader. transfer.go;
 //     TestLateTimeoutNow.
 //   - Many calls of VerifyLeader fill a queue, and the heartbeats then wait for the main loop.

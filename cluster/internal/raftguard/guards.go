@@ -28,6 +28,7 @@ type Guards struct {
 
 	id        raft.ServerID
 	timeout   time.Duration // the election timeout
+	idlePause time.Duration // the longest pause of the replication to a member that has the whole log
 	log       *slog.Logger
 	store     *store
 	snapshots *snapshots
@@ -55,6 +56,7 @@ func Start(c Config) (*Guards, error) {
 	g := &Guards{
 		id:           c.Raft.LocalID,
 		timeout:      c.Raft.ElectionTimeout,
+		idlePause:    2 * c.Raft.CommitTimeout,
 		log:          c.Log,
 		store:        &store{Disk: c.Disk, snapshots: snapshots},
 		snapshots:    snapshots,

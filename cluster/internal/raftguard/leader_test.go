@@ -162,6 +162,20 @@ func TestTransferToLaggingMember(t *testing.T) {
 	})
 }
 
+// b has the whole log and answers heartbeats, but the leader's replication to it has failed since, and sleeps.
+func TestTransferWhileReplicationSleeps(t *testing.T) {
+	withLeader(t, func(t *testing.T, m *member) {
+		m.apply("stored")
+		time.Sleep(timeout)
+		m.b.script(nil)
+		time.Sleep(12 * time.Second)
+		m.b.script(follow)
+		if err := m.transfer("b"); !errors.Is(err, ErrBehind) {
+			t.Errorf("the transfer returned %v", err)
+		}
+	})
+}
+
 // The target never campaigns, so each transfer takes a timeout.
 func TestOneTransferAtATime(t *testing.T) {
 	withLeader(t, func(t *testing.T, m *member) {

@@ -69,8 +69,8 @@ func TestMutants(t *testing.T) {
 		{Name: "interrupted snapshot is kept", By: "TestInterruptedSnapshot", File: "snapshots.go", Old: `".tmp"`, New: `".none"`},
 
 		{Name: "nonvoter confirms", By: "TestConfirm", File: "quorum.go", Old: "if m.Suffrage != raft.Voter {", New: "if false {"},
-		{Name: "earlier heartbeat confirms", By: "TestConfirm", File: "quorum.go", Old: " && last.request > after", New: ""},
-		{Name: "another term confirms", By: "TestConfirm", File: "quorum.go", Old: "last.term == term && ", New: ""},
+		{Name: "earlier heartbeat confirms", By: "TestConfirm", File: "quorum.go", Old: ", last.request <= after", New: ""},
+		{Name: "another term confirms", By: "TestConfirm", File: "quorum.go", Old: "last.term != term, ", New: ""},
 		{Name: "rejection confirms", By: "TestConfirm", File: "append.go", Old: "if resp.Success && resp.Term == req.Term {", New: "if true {"},
 		{Name: "each read calls VerifyLeader", By: "TestReadsDuringWrite", File: "quorum.go",
 			Old: "g.confirming.raise()", New: "g.Raft.VerifyLeader()"},
@@ -78,6 +78,8 @@ func TestMutants(t *testing.T) {
 
 		{Name: "target may lag", By: "TestTransferToLaggingMember", File: "transfer.go",
 			Old: "if replied && index >= last {", New: "if replied || index >= last {"},
+		{Name: "heartbeat shows that replication runs", By: "TestTransferWhileReplicationSleeps", File: "quorum.go",
+			Old: "case last.replication > after:", New: "case true:"},
 		{Name: "transfers overlap", By: "TestOneTransferAtATime", File: "guards.go",
 			Old: "transferring: make(chan struct{}, 1)", New: "transferring: make(chan struct{}, 2)"},
 		{Name: "stuck transfer is ignored", By: "TestStuckTransfer", File: "transfer.go", Old: "g.store.Fail(ErrStuck)", New: ""},

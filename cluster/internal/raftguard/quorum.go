@@ -12,7 +12,10 @@ import (
 type ack struct {
 	term    uint64 // of the request; the member had not entered a later one when it replied
 	request uint64 // number of the request
-	stored  uint64 // the member has the sender's log up to this index
+
+	// These are 0 for a heartbeat.
+	replication uint64 // number of the request
+	stored      uint64 // the member has the sender's log up to this index
 }
 
 // acks numbers the AppendEntries requests, and records what each member has accepted.
@@ -32,7 +35,8 @@ func (a *acks) record(id raft.ServerID, next ack) {
 		return
 	}
 	if next.term == last.term { // heartbeats and entries overtake each other
-		next.request, next.stored = max(next.request, last.request), max(next.stored, last.stored)
+		next.request = max(next.request, last.request)
+		next.replication, next.stored = max(next.replication, last.replication), max(next.stored, last.stored)
 	}
 	a.last[id] = next
 	close(a.changed)
@@ -40,14 +44,19 @@ func (a *acks) record(id raft.ServerID, next ack) {
 }
 
 // since returns, for each member that has accepted a later request than after in term, the index up to
-// which it has the log. The channel is closed when the result may have changed.
+// which it has the log, or 0 if those requests were only heartbeats. The channel is closed when the result may
+// have changed.
 func (a *acks) since(term, after uint64) (stored map[raft.ServerID]uint64, changed <-chan struct{}) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	stored = make(map[raft.ServerID]uint64)
 	for id, last := range a.last {
-		if last.term == term && last.request > after {
+		switch {
+		case last.term != term, last.request <= after:
+		case last.replication > after:
 			stored[id] = last.stored
+		default:
+			stored[id] = 0
 		}
 	}
 	return stored, a.changed

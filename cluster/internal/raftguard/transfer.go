@@ -48,13 +48,14 @@ func (g *Guards) Transfer(ctx context.Context, targets []raft.Server) error {
 	return g.Wait(g.Raft.LeadershipTransferToServer(target.ID, target.Address))
 }
 
-// awaitTarget returns the first of the targets that replies and has the entries that the log has now.
+// awaitTarget returns the first of the targets that replies and has the entries that the log has now. It must show that
+// in reply to a new request of the replication goroutine, because that goroutine may sleep although heartbeats arrive.
 func (g *Guards) awaitTarget(ctx context.Context, targets []raft.Server) (target raft.Server, err error) {
 	term, last := g.Raft.CurrentTerm(), g.Raft.LastIndex()
 	if g.Raft.State() != raft.Leader {
 		return target, raft.ErrNotLeader
 	}
-	waiting, cancel := context.WithTimeout(ctx, catchUpTimeouts*g.timeout)
+	waiting, cancel := context.WithTimeout(ctx, catchUpTimeouts*g.timeout+g.idlePause)
 	defer cancel()
 	reason := ErrSilent
 	found := g.awaitReplies(waiting, term, func(stored map[raft.ServerID]uint64) bool {
