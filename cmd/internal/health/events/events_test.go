@@ -217,7 +217,7 @@ func TestBackupJobEvents(t *testing.T) {
 		j := &r.jobs.Jobs[0]
 		r.expect(func() { j.Fault, j.Trouble = client.JobMissed, "no runner" }, "problem: backup job n has missed a run: backup job n has missed a run: no runner")
 		r.expect(func() { j.Fault, j.Trouble = client.JobFailed, "full" }, "problem: backup job n has failed: backup job n failed on a: full")
-		r.received("backup job n has missed a run: no runner", "backup job n failed on a: full")
+		r.received("backup job n has missed a run", "backup job n failed on a")
 		r.expect(func() { j.Fault, j.Trouble, j.Paused = "", "", client.PausedByRestore }, "warning: backup job n is paused: backup job n is paused, because the cluster was restored")
 		r.expect(func() { j.Paused = "" }, "resolved: backup job n was resumed", "resolved: backup job n works again")
 	})
@@ -319,7 +319,7 @@ func TestMessageSaysEachThingOnce(t *testing.T) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		m := strings.Join(r.messages, "")
-		if !strings.HasPrefix(m, "localsnap office: drive m1:1 (/dev/sdb) has failed: I/O error\n") || strings.Count(m, "has failed") != 1 || !strings.HasSuffix(m, "\nhttps://s1") {
+		if !strings.HasPrefix(m, "localsnap office: drive m1:1 (/dev/sdb) has failed\n") || !strings.Contains(m, "\nI/O error. ") || strings.Count(m, "has failed") != 1 || !strings.HasSuffix(m, "\nhttps://s1") {
 			t.Errorf("the message is %q", m)
 		}
 	})

@@ -3,6 +3,7 @@ package events
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,10 +18,10 @@ const (
 	// maxMessage bounds the events of a message, in bytes, so that the body fits the 4 KiB of ntfy.
 	maxMessage = 1200
 	// maxHeadline bounds the sentence that states a fault, in bytes.
-	maxHeadline = 200
+	maxHeadline = 100
 )
 
-var urgencies = map[fsm.Severity]webhook.Urgency{fsm.Problem: webhook.Urgent, fsm.Warning: webhook.Normal, fsm.Resolved: webhook.Calm}
+var urgencies = map[fsm.Severity]webhook.Urgency{fsm.Problem: webhook.Urgent, fsm.Warning: webhook.Normal, fsm.Resolved: webhook.Calm, fsm.Note: webhook.Calm}
 
 // compose returns a message of the first n events. It begins with the most urgent one, whose headline is only
 // in the title.
@@ -45,14 +46,34 @@ func compose(events []fsm.Event) (m webhook.Message, n int) {
 	return m, n
 }
 
-// headline returns the sentence that states the fault of an event, and the rest of its Why. If Why begins with
-// the same subject as What, its first sentence restates the fault with figures, and replaces What.
+// headline returns the short sentence that states the fault of an event, and the rest of what the event says. If Why
+// begins with the same subject as What, its first sentence restates the fault with figures, and replaces What.
 func headline(e fsm.Event) (fault, rest string) {
-	first, rest, _ := strings.Cut(e.Why, ". ")
-	if subjectOf(first) != subjectOf(e.What) || len(first) > maxHeadline {
+	if e.Severity == fsm.Resolved {
 		return oneLine(e.What, maxHeadline), e.Why
 	}
-	return oneLine(first, maxHeadline), rest
+	if fault, rest = cutStatement(e.Why); subjectOf(fault) == subjectOf(e.What) && len(fault) <= maxHeadline {
+		return oneLine(fault, maxHeadline), rest
+	}
+	fault, rest = cutStatement(e.What)
+	if len(fault) > maxHeadline {
+		rest = e.What
+	}
+	if rest != "" {
+		rest += ". "
+	}
+	return oneLine(fault, maxHeadline), rest + e.Why
+}
+
+// statementEnd matches the end of a sentence, or the colon before its details, which may be a raw error.
+var statementEnd = regexp.MustCompile(`[.:] `)
+
+// cutStatement splits a text after its first statement.
+func cutStatement(text string) (statement, rest string) {
+	if end := statementEnd.FindStringIndex(text); end != nil {
+		return text[:end[0]], text[end[1]:]
+	}
+	return text, ""
 }
 
 // subjectOf returns the first two words of a sentence, such as "drive m1:1".

@@ -216,3 +216,20 @@ func TestMessageIsBoundedAndLeadsWithTheWorst(t *testing.T) {
 		t.Errorf("%d events yield %d bytes: %q", n, len(m.Text), m.Text)
 	}
 }
+
+func TestTitleIsShortAndHasNoError(t *testing.T) {
+	t.Parallel()
+	const raw = "Put https://s3.example/b: dial tcp: connection refused"
+	long := "/" + strings.Repeat("v", 200)
+	for want, e := range map[string]fsm.Event{
+		"backup job nightly failed on m1": {What: "backup job nightly has failed", Why: "backup job nightly failed on m1: " + raw + ". Backups are old."},
+		"a backup by ann failed":          {What: "a backup by ann failed", Why: "/v: " + raw},
+		"the restart has stopped":         {What: "the restart has stopped: " + raw, Why: "Nodes wait."},
+		long[:maxHeadline]:                {What: long + " cannot move: " + raw},
+	} {
+		e.Severity = fsm.Problem
+		if m, _ := compose([]fsm.Event{e}); m.Title != want || !strings.Contains(m.Text, raw) {
+			t.Errorf("got %+v, want the title %q", m, want)
+		}
+	}
+}
