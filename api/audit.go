@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/google/uuid"
 
@@ -113,8 +114,16 @@ func describeDeletedSnapshot(s *fsm.State, id uuid.UUID, file, name string) stri
 func describeDeletedReservation(s *fsm.State, id uuid.UUID, parks bool) string {
 	r, err := s.Reservation(fsm.Root, id)
 	v, _ := s.VolumeByID(r.Volume)
-	if err != nil || parks || v.Restored.State == fsm.Standby { // each update of a standby volume deletes one
+	if err != nil || parks || isRoutine(r, v) {
 		return ""
 	}
 	return fmt.Sprintf("the reservation of %.400s for %s was deleted", r.Path, r.Machine)
+}
+
+// isRoutine reports whether a reservation belongs to a transfer that deletes it as its last step.
+func isRoutine(r fsm.Reservation, v fsm.Volume) bool {
+	backsUp := r.Snapshot != uuid.Nil && strings.HasPrefix(r.Device, "backup ")
+	fills := strings.HasPrefix(r.Purpose, "the restore of ") || strings.HasPrefix(r.Purpose, "the import of ")
+	completed := fills && v.Mark != fsm.Restoring // otherwise a user cancels it
+	return backsUp || completed || v.Restored.State == fsm.Standby
 }

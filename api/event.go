@@ -17,9 +17,11 @@ func listEvents(p *params) operation {
 	page := p.page()
 	return query(func(s *fsm.State) (reply, error) {
 		events, superseded := []client.Event{}, make(map[string]bool)
+		incidents := s.RecentIncidents(p.now)
 		for _, e := range slices.Backward(s.Events()) {
 			events = append(events, client.Event{
 				Severity: string(e.Severity), What: e.What, Why: e.Why, Do: e.Do, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
+				Incident: incidents[e.Number],
 			})
 			superseded[e.Key] = true
 		}

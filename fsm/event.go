@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -28,7 +29,7 @@ type Event struct {
 // Severity is the urgency of an event.
 type Severity string
 
-// The severities. The webhook receives all but notes.
+// The severities. The webhook receives all but notes; see moveEventKey for the exception.
 const (
 	Problem  Severity = "problem"
 	Warning  Severity = "warning"
@@ -48,6 +49,14 @@ const (
 	maxEventSteps = 4000
 	// mergeWithin is how soon an event must recur to be merged, in microseconds.
 	mergeWithin = 3600 * 1_000_000
+
+	// moveEventKey is the Key of the note about a finished move. The webhook receives it, because it reminds the
+	// operator to back up the metadata.
+	moveEventKey = "move"
+
+	// incidentLife is how long an incident is prominent, in microseconds. maxIncidents bounds their number.
+	incidentLife = 7 * 24 * 3600 * 1_000_000
+	maxIncidents = 100
 
 	counterEvent counter = "events"
 )
@@ -106,7 +115,8 @@ func (s *State) recentEvent(e Event) (Event, bool) {
 	return Event{}, false
 }
 
-// dropOldEvents removes the oldest events beyond MaxEvents. Since format 9, open faults stay.
+// dropOldEvents removes the oldest events beyond MaxEvents. Since format 9, open faults stay. Since format 10, so do
+// recent incidents.
 func (s *State) dropOldEvents() {
 	var numbers []uint64
 	activity := s.activity(allUsers)
@@ -117,16 +127,36 @@ func (s *State) dropOldEvents() {
 		}
 	}
 	limit := MaxEvents
-	mayBeOpen := func(n uint64) bool {
+	mayStay := func(n uint64) bool {
 		e, _ := load[Event](s, Event{Number: n}.key())
-		return e.Open
+		return e.Open || e.isIncident() && s.Format() >= 10
 	}
-	if s.Format() >= 9 && slices.ContainsFunc(numbers[:max(0, len(numbers)-limit)], mayBeOpen) {
-		open := s.openFaults()
-		numbers = slices.DeleteFunc(numbers, func(n uint64) bool { return open[n] })
-		limit -= len(open)
+	if s.Format() >= 9 && slices.ContainsFunc(numbers[:max(0, len(numbers)-limit)], mayStay) {
+		staying := s.openFaults()
+		if s.Format() >= 10 {
+			newest, _ := load[Event](s, Event{Number: s.LastEvent()}.key())
+			maps.Copy(staying, s.RecentIncidents(newest.Time))
+		}
+		numbers = slices.DeleteFunc(numbers, func(n uint64) bool { return staying[n] })
+		limit -= len(staying)
 	}
 	s.keepNewestEvents(numbers, limit)
+}
+
+// isIncident reports whether e is a problem that no later event resolves, such as a failed manual backup.
+func (e Event) isIncident() bool { return e.Severity == Problem && !e.Open }
+
+// RecentIncidents returns the numbers of the problems of the last week that no event resolves, such as failed manual
+// backups. Of those with the same What, it returns only the newest.
+func (s *State) RecentIncidents(now uint64) map[uint64]bool {
+	numbers, seen := make(map[uint64]bool), make(map[string]bool)
+	for _, e := range slices.Backward(s.Events()) {
+		recent := e.isIncident() && now < e.Time+incidentLife
+		if recent && !seen[e.What] && len(numbers) < maxIncidents {
+			numbers[e.Number], seen[e.What] = true, true
+		}
+	}
+	return numbers
 }
 
 // openFaults returns the numbers of the newest problems and warnings that still hold, up to half of MaxEvents.
@@ -178,7 +208,7 @@ func (s *State) Undelivered() (events []Event) {
 		return nil
 	}
 	for e := range recordsFrom[Event](s, Event{Number: w.Delivered + 1}.key()) {
-		if e.Severity != Note {
+		if e.Severity != Note || e.Key == moveEventKey {
 			events = append(events, e)
 		}
 	}

@@ -112,3 +112,33 @@ func TestNotesDisplaceNoOpenFault(t *testing.T) {
 		}
 	})
 }
+
+func TestNotesDisplaceNoFailedBackup(t *testing.T) {
+	t.Parallel()
+	m := &mover{T: t, f: twoPools(t)}
+	flood := func(at uint64) (oldest Event) {
+		var notes []Event
+		for i := range MaxEvents {
+			notes = append(notes, Event{Severity: Note, What: fmt.Sprint(i), Time: at})
+		}
+		m.do(RecordEvents{Events: notes})
+		m.view(func(s *State) { oldest = s.Events()[0] })
+		return oldest
+	}
+	m.do(RecordEvents{Events: []Event{{Key: "backup", Severity: Problem, Time: 1}}})
+	if got := flood(incidentLife); got.Key != "backup" {
+		t.Errorf("within a week, the oldest event is %+v", got)
+	}
+	if got := flood(2 * incidentLife); got.Key == "backup" {
+		t.Error("the failure remains after two weeks")
+	}
+}
+
+func TestWebhookReceivesTheNoteOfAMove(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, Upgrade{Format: Format}, SetWebhook{"http://one"}, RecordEvents{Events: []Event{{Key: moveEventKey, Severity: Note}}})
+	if got := ask(t, f, func(s *State) ([]Event, error) { return s.Undelivered(), nil }); len(got) != 1 {
+		t.Errorf("the undelivered events are %+v", got)
+	}
+}

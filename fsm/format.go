@@ -58,7 +58,8 @@ const (
 	//	   events of outages (clock.go), and open events that are never dropped (event.go);
 	//	   the history of the pools' use (use.go); PersistentVolumes (persistentvolume.go)
 	//	10 the mark and the index of lingering volumes (linger.go), the indexes of moves' jobs (movejob.go), and
-	//	   the sums of both (total.go)
+	//	   the sums of both (total.go);
+	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go)
 	Format uint64 = 10
 )
 

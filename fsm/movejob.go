@@ -190,8 +190,12 @@ func (j *MoveJob) renew(now uint64, p MoveProgress) {
 
 // announceMove records the event that v has moved to a pool.
 func (s *State) announceMove(v Volume, pool string, now uint64) {
+	severity := Note
+	if s.Format() < 10 {
+		severity = Warning
+	}
 	s.recordEvents("", Event{
-		Key: "move", Severity: Warning, What: fmt.Sprintf("%.400s has moved to pool %s", v.Path, pool), Time: now,
+		Key: moveEventKey, Severity: severity, What: fmt.Sprintf("%.400s has moved to pool %s", v.Path, pool), Time: now,
 		Why: "Earlier metadata backups do not know of this move.", Do: "make a new one: localsnap cluster backup FILE",
 	})
 }

@@ -61,7 +61,13 @@ type Event struct {
 	Time      uint64 // of the last occurrence, in microseconds since the Unix epoch
 	First     uint64 // of the first occurrence
 	Count     int
+
+	// Incident marks a problem of the last week that no event resolves, such as a user's last failed backup.
+	Incident bool `json:",omitempty"`
 }
+
+// NeedsAttention reports whether a list should show the event, however many newer ones there are.
+func (e Event) NeedsAttention() bool { return e.Incident || e.Open && e.Severity != "note" }
 
 // SetWebhookRequest is the request of [Client.SetWebhook] and [Client.SetHeartbeat].
 type SetWebhookRequest struct {

@@ -13,7 +13,7 @@ var eventColumns = columns[client.Event]{
 	text: func(e client.Event) []string { return []string{e.Severity, e.What, e.Why} },
 }
 
-// events returns the open problems and warnings, and then the other events. Both are newest first.
+// events returns the events that need attention, and then the others. Both are newest first.
 func (v *visitor) events(ctx context.Context) ([]client.Event, error) {
 	var open, others []client.Event
 	for e, err := range client.All(func(page client.Page) ([]client.Event, error) {
@@ -23,7 +23,7 @@ func (v *visitor) events(ctx context.Context) ([]client.Event, error) {
 		switch {
 		case err != nil:
 			return nil, err
-		case e.Open && e.Severity != "note":
+		case e.NeedsAttention():
 			open = append(open, e)
 		default:
 			others = append(others, e)

@@ -21,7 +21,8 @@ type eventsCmd struct {
 
 func (*eventsCmd) Help() string {
 	return `Prints the newest last. The cluster keeps 1,000 events, and merges those that repeat within an hour. OPEN marks the
-conditions that still hold. Open problems and warnings are printed even if they are beyond --limit.`
+conditions that still hold. Open problems and warnings, and each user's last failed backup of the week, are printed
+even if they are beyond --limit.`
 }
 
 func (c *eventsCmd) Run(ctx context.Context, a *access) error {
@@ -33,7 +34,7 @@ func (c *eventsCmd) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if c.Limit > 0 && c.Limit < uint64(len(events)) {
-		older := slices.DeleteFunc(events[c.Limit:], func(e client.Event) bool { return !e.Open || e.Severity == "note" })
+		older := slices.DeleteFunc(events[c.Limit:], func(e client.Event) bool { return !e.NeedsAttention() })
 		events = events[:c.Limit+uint64(len(older))]
 	}
 	slices.Reverse(events)
