@@ -49,8 +49,9 @@ type table struct {
 	lookups sync.WaitGroup
 	changed chan struct{} // signals that the addresses must be saved
 
-	mu    sync.Mutex
-	names map[string]*entry
+	mu        sync.Mutex
+	names     map[string]*entry
+	followers map[*follower]struct{} // the open listeners on names
 }
 
 type entry struct {
@@ -72,6 +73,7 @@ func Remember(file string, save func([]byte) error, log *slog.Logger) (stop func
 func remember(file string, save func([]byte) error, log *slog.Logger, resolve func(context.Context, string) ([]netip.Addr, error)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &table{resolve: resolve, log: log, ctx: ctx, changed: make(chan struct{}, 1), names: make(map[string]*entry)}
+	t.followers = make(map[*follower]struct{})
 	if err := t.load(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("cannot read the last known addresses; relying on DNS", "file", file, "err", err)
 	}
@@ -143,6 +145,9 @@ func (t *table) refresh() {
 	for _, host := range oldest[:min(len(oldest), refreshBatch)] {
 		t.start(host, t.names[host])
 	}
+	for f := range t.followers { // the machine's own name must not wait for its turn
+		t.start(f.host, t.entry(f.host))
+	}
 }
 
 // entry returns the entry of a name, and adds it if necessary. The caller holds t.mu.
@@ -171,6 +176,12 @@ func (t *table) start(host string, e *entry) {
 		ctx, cancel := context.WithTimeout(t.ctx, lookupTimeout)
 		defer cancel()
 		found, err := t.resolve(ctx, host)
+		for i, a := range found {
+			found[i] = a.Unmap()
+		}
+		if err == nil {
+			t.moveFollowers(host, found)
+		}
 		t.finish(host, e, found, err)
 	})
 }
@@ -185,9 +196,6 @@ func (t *table) finish(host string, e *entry, found []netip.Addr, err error) {
 	e.pending, e.err = nil, err
 	if err != nil {
 		return
-	}
-	for i, a := range found {
-		found[i] = a.Unmap()
 	}
 	sorted := func(all []netip.Addr) []netip.Addr { return slices.SortedFunc(slices.Values(all), netip.Addr.Compare) }
 	if !slices.Equal(sorted(found), sorted(e.addresses)) { // DNS may rotate them
@@ -254,7 +262,8 @@ func Expect(addresses ...string) {
 	}
 }
 
-// Listen listens on a TCP address. Like net.Listen, it prefers a name's IPv4 address.
+// Listen listens on a TCP address. Like net.Listen, it prefers a name's IPv4 address. If the name
+// gets another address, the listener moves there. The result is a [Listener].
 func Listen(address string) (net.Listener, error) { return listen(new(net.ListenConfig), address) }
 
 // ListenAbsent is like Listen, but the machine need not have the address yet. Network managers assign an
@@ -264,14 +273,19 @@ func ListenAbsent(address string) (net.Listener, error) {
 }
 
 func listen(config *net.ListenConfig, address string) (net.Listener, error) {
-	if t, host, port := split(address); t != nil {
-		found, err := t.lookup(context.Background(), host)
-		if err != nil {
-			return nil, &net.OpError{Op: "listen", Net: "tcp", Err: err}
-		}
-		address = net.JoinHostPort(found[max(0, slices.IndexFunc(found, netip.Addr.Is4))].String(), port)
+	t, host, port := split(address)
+	if t == nil {
+		return config.Listen(context.Background(), "tcp", address)
 	}
-	return config.Listen(context.Background(), "tcp", address)
+	found, err := t.lookup(context.Background(), host)
+	if err != nil {
+		return nil, &net.OpError{Op: "listen", Net: "tcp", Err: err}
+	}
+	socket, err := config.Listen(context.Background(), "tcp", net.JoinHostPort(preferred(found).String(), port))
+	if err != nil {
+		return nil, err
+	}
+	return t.follow(host, socket.(*net.TCPListener)), nil
 }
 
 // Dial connects to a TCP address with d.

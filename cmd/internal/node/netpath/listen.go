@@ -118,7 +118,7 @@ func (t *Table) pass(conn net.Conn) {
 // Extend returns a listener that accepts the connections of a role's TCP listener, and those that reach its
 // port through a storage address. Only one goroutine may call its Accept.
 func (t *Table) Extend(l net.Listener) net.Listener {
-	tcp, ok := l.(*net.TCPListener)
+	tcp, ok := l.(hosts.Listener)
 	if !ok {
 		return l
 	}
@@ -132,14 +132,14 @@ func (t *Table) Redirected(port int) net.Listener { return t.newInbox(port, nil)
 type inbox struct {
 	table *Table
 	port  int
-	tcp   *net.TCPListener // may be nil
+	tcp   hosts.Listener // may be nil
 
 	mu     sync.Mutex // held to send on queue, and to close it
 	queue  chan net.Conn
 	closed bool
 }
 
-func (t *Table) newInbox(port int, tcp *net.TCPListener) *inbox {
+func (t *Table) newInbox(port int, tcp hosts.Listener) *inbox {
 	in := &inbox{table: t, port: port, tcp: tcp, queue: make(chan net.Conn, maxArriving)}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -168,7 +168,7 @@ func (in *inbox) Accept() (net.Conn, error) {
 		if len(in.queue) > 0 {
 			break
 		}
-		conn, err := in.tcp.AcceptTCP()
+		conn, err := in.tcp.Accept()
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			continue
 		}
@@ -176,7 +176,7 @@ func (in *inbox) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		in.table.mu.Lock()
-		in.table.links.add(&link{conn: conn, fixed: true})
+		in.table.links.add(&link{conn: conn.(*net.TCPConn), fixed: true})
 		in.table.mu.Unlock()
 		return conn, nil
 	}
