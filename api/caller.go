@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -118,9 +119,10 @@ func tokenOf(r *http.Request) string {
 
 // connection caches the verification of one connection's certificate.
 type connection struct {
-	once sync.Once
-	peer identity.Holder
-	err  error // why the certificate is invalid
+	once     sync.Once
+	peer     identity.Holder
+	err      error       // why the certificate is invalid
+	rejected atomic.Bool // err is set
 }
 
 // connectionKey is the context key of the *connection.
@@ -138,8 +140,22 @@ func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	}
 	c.once.Do(func() {
 		c.peer, c.err = s.identity.Caller(*r.TLS, identity.Server, identity.Chunkserver, identity.Gateway, identity.User, identity.Admin)
+		c.rejected.Store(c.err != nil)
 	})
 	return c.peer, c.err
+}
+
+// reconsiderRejected keeps a rejection from lasting as long as its connection. This machine's clock may have
+// been corrected since, so the next request verifies the certificate again. The client may have renewed its
+// certificate, which takes effect only in a new handshake, so that request is also the connection's last.
+func reconsiderRejected(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if c, ok := r.Context().Value(connectionKey{}).(*connection); ok && c.rejected.Load() {
+			w.Header().Set("Connection", "close")
+			r = r.WithContext(withConnection(r.Context(), nil))
+		}
+		h.ServeHTTP(w, r)
+	})
 }
 
 // vouch sets the headers that identify c in a forwarded request.

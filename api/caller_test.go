@@ -4,9 +4,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
+	"errors"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 func TestAuthorization(t *testing.T) {
@@ -229,4 +234,48 @@ func TestBodiesAreLimited(t *testing.T) {
 		r := httptest.NewRequest(http.MethodPost, makeDir, strings.NewReader(strings.Repeat("x", size)))
 		expect(t, body(t, do(h, r)), want, "")
 	}
+}
+
+// A rejection ends with its cause, although the client keeps its connection open.
+func TestRejectionEndsWithItsCause(t *testing.T) {
+	t.Parallel()
+	ca, log := newAuthority(t), slog.New(slog.DiscardHandler)
+	serverDir, adminDir := ca.issue(t, identity.Server, "s"), ca.issue(t, identity.Admin, "eve")
+	server, serverErr := identity.Open(serverDir, log)
+	admin, adminErr := identity.Open(adminDir, log)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err := errors.Join(serverErr, adminErr, err); err != nil {
+		t.Fatal(err)
+	}
+	api := &Server{Metadata: newWorld(t, func(*fsm.Settings) {}), Identity: server}
+	launch.Run(t, func(ctx context.Context) error { return api.Run(ctx, l) })
+	c := client.New(l.Addr().String())
+	c.HTTP = newPeers(admin, nil)
+	defer c.HTTP.CloseIdleConnections()
+	expect := func(accepted bool, when string) {
+		t.Helper()
+		if _, err := c.GetCaller(t.Context(), client.CallerRequest{}); (err == nil) != accepted {
+			t.Fatalf("%s: got %v", when, err)
+		}
+	}
+	revoke := func(serial string) {
+		t.Helper()
+		if err := os.WriteFile(filepath.Join(serverDir, "revoked"), []byte(serial), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	serial := admin.Certificate().SerialNumber.Text(16)
+	revoke(serial)
+	expect(false, "while it is revoked")
+	revoke("")
+	expect(true, "after the server was corrected")
+
+	revoke(serial)
+	expect(false, "while it is revoked again")
+	renewed := ca.issue(t, identity.Admin, "eve")
+	if err := errors.Join(os.RemoveAll(adminDir), os.Symlink(renewed, adminDir)); err != nil {
+		t.Fatal(err)
+	}
+	expect(false, "on the old connection")
+	expect(true, "after the client has renewed its certificate")
 }

@@ -158,7 +158,7 @@ func (s *Server) Administration(ctx context.Context) http.Handler {
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	service := s.service(ctx.Done())
 	server := &http.Server{
-		Handler:           service.routes(),
+		Handler:           reconsiderRejected(service.routes()),
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       service.timeout + slack,
 		WriteTimeout:      service.timeout + 2*slack,

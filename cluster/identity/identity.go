@@ -253,8 +253,8 @@ func (i *Identity) Certificate() *x509.Certificate {
 func (i *Identity) Valid() error {
 	cert := i.Certificate()
 	if now := time.Now(); cert != nil && (now.After(cert.NotAfter) || now.Before(cert.NotBefore)) {
-		return fmt.Errorf("the certificate in %s is valid from %s to %s: create a new one with localsnap cert",
-			i.dir, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime))
+		return fmt.Errorf("the certificate in %s is valid from %s to %s, but this machine's clock shows %s: correct the clock, or create a new certificate with localsnap cert",
+			i.dir, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime), now.UTC().Format(time.DateTime))
 	}
 	return nil
 }
@@ -330,7 +330,8 @@ func (i *Identity) Caller(state tls.ConnectionState, roles ...Role) (Holder, err
 	var invalid x509.CertificateInvalidError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		err = fmt.Errorf("the certificate of %q is valid from %s to %s", peer, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime))
+		err = fmt.Errorf("the certificate of %q is valid from %s to %s, but the server's clock shows %s",
+			peer, cert.NotBefore.Format(time.DateTime), cert.NotAfter.Format(time.DateTime), time.Now().UTC().Format(time.DateOnly+" 15:04"))
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		err = fmt.Errorf("the certificate of %q was not issued by this cluster's authority", peer)
 	case err == nil:
