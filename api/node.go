@@ -20,6 +20,7 @@ const (
 type nodeKeeper interface {
 	Nodes() (inventory.Status, error)
 	ReportNode(context.Context, inventory.Sender, inventory.Report) (inventory.Orders, error)
+	NoteNode(inventory.Sender, inventory.Notice) error
 	StartJob(context.Context, inventory.Job) error
 }
 
@@ -72,6 +73,13 @@ func renderNode(n inventory.NodeStatus) client.Node {
 		Name: n.Name, Address: n.Address, Version: n.Version, State: client.NodeState(n.State), Up: n.Up, Reports: n.Reports,
 		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics, Outdated: n.Outdated, Retirable: n.Retirable,
 		Maintenance: uint64(n.Maintenance.Microseconds()), Waiting: n.Waiting, Drives: []client.Drive{},
+		Unreported: uint64(n.Unreported.Microseconds()), Fault: n.Fault, RejectsCertificates: n.RejectsCertificates,
+	}
+	if n.ClockOffset != nil {
+		rendered.ClockOffset = new(n.ClockOffset.Microseconds())
+	}
+	for _, d := range n.SystemDisks {
+		rendered.SystemDisks = append(rendered.SystemDisks, client.SystemDisk(d))
 	}
 	for _, d := range n.Drives {
 		rendered.Drives = append(rendered.Drives, client.Drive{

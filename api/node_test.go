@@ -36,6 +36,11 @@ func (w *world) ReportNode(_ context.Context, from inventory.Sender, _ inventory
 	return inventory.Orders{Restart: from.Name}, nil
 }
 
+// NoteNode refuses each notice with the name of its sender.
+func (w *world) NoteNode(from inventory.Sender, _ inventory.Notice) error {
+	return &fsm.Error{Kind: fsm.BadStatus, Detail: "a notice from " + from.Name}
+}
+
 // StartJob refuses some names, and describes the job if its name is "echo". Package nodes has the real rules.
 func (w *world) StartJob(_ context.Context, job inventory.Job) error {
 	switch {
@@ -107,6 +112,24 @@ func TestReportSender(t *testing.T) {
 		r.TLS = c.state
 		if got := body(t, do(leader, r)); !strings.Contains(got, c.want) {
 			t.Errorf("%.200s: got %s, want %s", text, got, c.want)
+		}
+	}
+}
+
+func TestNoticeSender(t *testing.T) {
+	t.Parallel()
+	ca := newAuthority(t)
+	leader := (&Server{Metadata: newWorld(t, func(*fsm.Settings) {}), Identity: ca.server(t)}).Handler()
+	for state, want := range map[*tls.ConnectionState]string{
+		ca.shown(t, identity.Gateway, "m1"):              "a notice from m1",
+		ca.shown(t, identity.Admin, "m1"):                "lacks a role",
+		newAuthority(t).shown(t, identity.Gateway, "m1"): "not issued by",
+		{}: "requires the certificate",
+	} {
+		r := httptest.NewRequest(http.MethodPost, inventory.NoticePath, strings.NewReader(`{"Name":"m1","Address":"127.0.0.1:5555"}`))
+		r.TLS = state
+		if got := body(t, do(leader, r)); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }

@@ -32,6 +32,8 @@ func (oneNode) Nodes() (inventory.Status, error) {
 	}}}, nil
 }
 
+func (oneNode) NoteNode(inventory.Sender, inventory.Notice) error { return nil }
+
 func (oneNode) ReportNode(context.Context, inventory.Sender, inventory.Report) (inventory.Orders, error) {
 	return inventory.Orders{}, nil
 }

@@ -18,8 +18,8 @@ import (
 // maxReport limits the body of a node's report.
 const maxReport = 1 << 20
 
-// serveReport handles a node's report. It is never forwarded, because the TLS handshake identifies the
-// node. Without TLS it needs no authentication, like the registration of a chunkserver.
+// serveReport handles a node's report or notice. It is never forwarded, because the TLS handshake identifies
+// the node. Without TLS it needs no authentication, like the registration of a chunkserver.
 func (s *service) serveReport(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	ctx, cancel := context.WithTimeout(r.Context(), s.timeout)
 	defer cancel()
@@ -45,8 +45,12 @@ func (s *service) report(ctx context.Context, w http.ResponseWriter, r *http.Req
 	if err != nil {
 		return orders, err
 	}
+	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReport))
+	if r.URL.Path == inventory.NoticePath {
+		return orders, s.notice(keeper, r, body)
+	}
 	var report inventory.Report
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReport)).Decode(&report); err != nil {
+	if err := body.Decode(&report); err != nil {
 		return orders, refuse(client.BadRequest, "invalid report: %v", err)
 	}
 	from, err := s.senderOf(r, report)
@@ -54,6 +58,18 @@ func (s *service) report(ctx context.Context, w http.ResponseWriter, r *http.Req
 		return orders, err
 	}
 	return keeper.ReportNode(ctx, from, report)
+}
+
+func (s *service) notice(keeper nodeKeeper, r *http.Request, body *json.Decoder) error {
+	var notice inventory.Notice
+	if err := body.Decode(&notice); err != nil {
+		return refuse(client.BadRequest, "invalid notice: %v", err)
+	}
+	from, err := s.senderOf(r, inventory.Report{Address: notice.Address})
+	if err != nil {
+		return err
+	}
+	return keeper.NoteNode(from, notice)
 }
 
 // senderOf returns the sender of a report, whose certificate must cover its roles and addresses. The

@@ -223,6 +223,7 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}
 	router.Handle(http.MethodPost, inventory.Path, s.serveReport)
+	router.Handle(http.MethodPost, inventory.NoticePath, s.serveReport)
 	if s.targets != nil {
 		router.GET("/metrics/targets", s.serveTargets)
 	}

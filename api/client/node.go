@@ -121,11 +121,32 @@ type Node struct {
 	// Outdated has its machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
 
+	// SystemDisks has the file system of its own directory and, if that is another one, that of its metadata
+	// server. It is empty without a recent report.
+	SystemDisks []SystemDisk `json:",omitempty"`
+	// ClockOffset is the number of microseconds by which its clock is ahead of the leader's; nil if unknown.
+	ClockOffset *int64 `json:",omitempty"`
+
+	// Unreported is set if the node runs, but the leader gets no reports from it. It is the number of
+	// microseconds since the last one, or since the leader was elected.
+	Unreported          uint64 `json:",omitempty"`
+	Fault               string `json:",omitempty"` // the reason for that, if the node has sent one
+	RejectsCertificates bool   `json:",omitempty"` // the reason is that, by its clock, the servers' certificates are not valid
+
 	// The remaining fields are empty unless it is up and has storage addresses.
 	StorageAddresses []string `json:",omitempty"`
 	Isolated         bool     `json:",omitempty"` // it is unreachable at its main address, or was so recently
 	Paths            []Path   `json:",omitempty"` // to the other nodes with storage addresses that answer on any path
 	SharedInterface  string   `json:",omitempty"` // the interface that carries both its networks, if one does
+}
+
+// SystemDisk is a file system on which a node stores its own files, or the metadata.
+type SystemDisk struct {
+	Dir                string // a directory of the node on it
+	Server             bool   `json:",omitempty"` // it has the directory of the metadata server
+	Size, Free         uint64 // bytes; Free excludes those that are reserved for root
+	Inodes, FreeInodes uint64 `json:",omitempty"` // 0 if the file system has no limit
+	ReadOnly           bool   `json:",omitempty"`
 }
 
 // Path is the way from a node to one address of another. A storage address that the node has never reached has none.

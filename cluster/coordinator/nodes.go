@@ -61,6 +61,20 @@ func (c *Coordinator) ReportNode(ctx context.Context, from inventory.Sender, r i
 	return l.nodes.receive(ctx, from, r)
 }
 
+// NoteNode handles the notice of a node that cannot report.
+func (c *Coordinator) NoteNode(from inventory.Sender, n inventory.Notice) error {
+	l, err := c.current()
+	if err != nil {
+		return err
+	}
+	m := l.nodes
+	return m.node.ReadLocal(func(state *fsm.State) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.tracker.Note(time.Now(), state, from, n)
+	})
+}
+
 // StartJob checks a job on nodes or drives, and records it for the leaders to finish. A refusal is an
 // *fsm.Error.
 func (c *Coordinator) StartJob(ctx context.Context, job inventory.Job) error {
@@ -79,7 +93,7 @@ func (m *machines) view(attachments bool) (v *nodes.View, err error) {
 	known := m.gateways.known()
 	for _, id := range slices.Sorted(maps.Keys(known)) {
 		if g := known[id]; g.Connected {
-			gateways = append(gateways, nodes.Gateway{ID: id, Host: g.Host, Version: g.Build})
+			gateways = append(gateways, nodes.Gateway{ID: id, Host: g.Host, Version: g.Build, Silent: g.Silent})
 		}
 	}
 	err = m.node.ReadLocal(func(state *fsm.State) error {

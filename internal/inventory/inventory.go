@@ -24,6 +24,29 @@ type Report struct {
 	Outdated []string `json:",omitempty"`
 
 	Network *Network `json:",omitempty"` // nil unless it has storage addresses
+
+	SystemDisks []SystemDisk `json:",omitempty"`
+	Clock       time.Time    `json:",omitzero"` // when it was sent
+}
+
+// SystemDisk is a file system with the node's own directory, or with that of its server. client.SystemDisk
+// documents the fields.
+type SystemDisk struct {
+	Dir                string
+	Server             bool `json:",omitempty"`
+	Size, Free         uint64
+	Inodes, FreeInodes uint64 `json:",omitempty"`
+	ReadOnly           bool   `json:",omitempty"`
+}
+
+// A Notice tells the leader why a running node sends no Report. It changes no metadata, and gets no Orders.
+type Notice struct {
+	Name, Address string    // see Report
+	Clock         time.Time // when it was sent
+	Fault         string
+
+	// Rejects is set if the fault is that the servers' certificates are not valid at the time of Clock.
+	Rejects bool `json:",omitempty"`
 }
 
 // Drive is one drive of a node, whether its chunkserver runs or not.
@@ -101,8 +124,10 @@ type Orders struct {
 
 // Path is the route, on the API port of the leader, to which a node posts its Report. Another server
 // replies with status 421, and names the leader's address in HeaderLeader if it knows that.
+// NoticePath is the same for a Notice. An older leader, which would take it for a Report, lacks that route.
 const (
 	Path         = "/nodes/report"
+	NoticePath   = "/nodes/notice"
 	HeaderLeader = "Localsnap-Leader"
 )
 

@@ -21,6 +21,11 @@ type NodeStatus struct {
 	Drives                            []DriveStatus
 	Unused                            []UnusedDevice
 	Network                           *Network
+	SystemDisks                       []SystemDisk
+	ClockOffset                       *time.Duration
+	Unreported                        time.Duration
+	Fault                             string
+	RejectsCertificates               bool
 }
 
 // DriveStatus is the state of a drive.

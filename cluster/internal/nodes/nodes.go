@@ -35,7 +35,7 @@ import (
 // Silence is how long a node may send no report before it no longer counts as up.
 const Silence = 4 * time.Second
 
-// maxError is the length, in bytes, to which a drive's error is cut.
+// maxError is the length, in bytes, to which the error of a drive or a node is cut.
 const maxError = 400
 
 // A Tracker is a leader's soft state about nodes. The zero value is ready for a new term.
@@ -43,6 +43,7 @@ type Tracker struct {
 	Servers []Server // the metadata servers, as last polled
 
 	reports map[string]received // by node; bounded by the records in the metadata
+	notices map[string]noted    // likewise
 	peers   []inventory.Peer
 	listed  time.Time // when peers was built
 }
@@ -57,7 +58,8 @@ type Server struct {
 // Gateway is a connected gateway.
 type Gateway struct {
 	ID, Version string
-	Host        string // empty for the leader's machine
+	Host        string        // empty for the leader's machine
+	Silent      time.Duration // since its last heartbeat
 }
 
 type received struct {
@@ -90,7 +92,7 @@ func (t *Tracker) Check(now time.Time, state *fsm.State, f *fleet.Fleet, from in
 		c.Drives = append(c.Drives, fsm.Drive{
 			Number: d.Number, Store: store, Address: d.Address, Dir: d.Dir, Class: storedClass(d.Class),
 			Device: d.Device, Model: d.Model, Serial: d.Serial, System: d.System,
-			Error: strings.ToValidUTF8(d.Error[:min(len(d.Error), maxError)], ""),
+			Error: shorten(d.Error),
 		})
 	}
 	if changes, err := c.Changes(state); !changes {
@@ -126,6 +128,11 @@ func (t *Tracker) Receive(now time.Time, r inventory.Report) {
 		t.reports = make(map[string]received)
 	}
 	t.reports[r.Name] = received{r, now}
+	delete(t.notices, r.Name)
+}
+
+func shorten(fault string) string {
+	return strings.ToValidUTF8(fault[:min(len(fault), maxError)], "")
 }
 
 func storedClass(class string) string {

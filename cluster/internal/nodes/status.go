@@ -22,11 +22,17 @@ func (v *View) Status() inventory.Status {
 	for _, n := range v.nodes {
 		s := inventory.NodeStatus{
 			Name: n.Name, Address: n.Address, Version: n.Version, Holder: n.Holder, State: v.nodeState(n), Up: n.up, Reports: n.Reports,
-			Manager: n.Manager, Gateway: n.Gateway, Metrics: n.Metrics,
+			Manager: n.Manager, Gateway: n.Gateway, Metrics: n.Metrics, ClockOffset: n.clockOffset,
 		}
 		s.Retirable = s.State == "down" && v.accepts(inventory.Job{Kind: inventory.Retire, Name: n.Name, Dead: true})
 		if n.report != nil {
-			s.Outdated, s.Network = n.report.Outdated, n.report.Network
+			s.Outdated, s.Network, s.SystemDisks = n.report.Outdated, n.report.Network, n.report.SystemDisks
+		}
+		if n.unreported() {
+			s.Unreported = n.silent
+		}
+		if n.unreported() && n.notice != nil {
+			s.Fault, s.RejectsCertificates = n.notice.Fault, n.notice.Rejects
 		}
 		if n.report != nil && n.up {
 			s.Unused = n.report.Unused

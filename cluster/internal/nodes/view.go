@@ -41,6 +41,11 @@ type node struct {
 	server   *Server
 	gateways []string
 	attached int // attachments of those gateways; see CountAttachments
+
+	silent          time.Duration     // since its last report, or since this leader began to listen
+	notice          *inventory.Notice // nil unless one has arrived within noticeLife, and no report since
+	clockOffset     *time.Duration    // nil if unknown
+	gatewayResponds bool              // the gateway that it has reported does
 }
 
 // A drive has a record in its node, a chunkserver, or both.
@@ -75,11 +80,9 @@ func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways
 	}
 	v.records = state.NodeRecords()
 	for _, record := range v.records {
-		last, heard := t.reports[record.Name]
-		n := &node{NodeRecord: record, up: record.Reports && !record.Retired() && f.Silent(now, last.at) <= Silence}
-		if heard && now.Sub(last.at) <= Silence {
-			n.report, n.up = &last.Report, true
-		}
+		n := &node{NodeRecord: record, silent: f.Silent(now, t.reports[record.Name].at)}
+		n.up = record.Reports && !record.Retired() && n.silent <= Silence
+		t.addMessages(now, n)
 		for _, d := range record.Drives {
 			n.drives = append(n.drives, &drive{Drive: d, recorded: true, node: n})
 		}
@@ -224,6 +227,9 @@ func (v *View) addServers(machines []fsm.Machine) {
 func (v *View) addGateways(gateways []Gateway, machines []fsm.Machine) {
 	for _, g := range gateways {
 		n := v.find(func(n *node) bool { return n.Gateway == g.ID })
+		if n != nil {
+			n.gatewayResponds = g.Silent <= Silence
+		}
 		if n == nil {
 			n = v.find(func(n *node) bool { return g.Host == "" && n.leads() || g.Host == hosts.Of(n.Address) })
 		}
