@@ -114,12 +114,12 @@ func checkExpiry(e *examination, k string, end time.Time) {
 		e.add(Finding{
 			Key: k, Severity: Problem, Title: k + " has expired", What: k + " expired on " + date,
 			Why: "Peers and clients reject its connections, so its roles count as down even if they run.", Actions: renew,
-		})
+		}).absorbedBy(e.misleadingClock)
 	case end.Sub(e.Now) < renewBefore:
 		e.add(Finding{
 			Key: k, Severity: Warning, Title: k + " expires soon", What: k + " expires on " + date,
 			Why: "After that date, peers and clients reject its connections.", Actions: renew,
-		})
+		}).absorbedBy(e.misleadingClock)
 	default:
 		e.sound(k, k+" was renewed")
 	}

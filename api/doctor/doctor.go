@@ -20,14 +20,16 @@ type check struct {
 
 // checks are in the order of cause and effect, because a check can refer to earlier findings.
 var checks = []check{
+	{"clocks", checkClocks},
 	{"leader", checkLeader},
 	{"certificates", checkCertificates},
 	{"paths", checkPaths},
 	{"links", checkLinks},
+	{"reports", checkReports},
+	{"system-disks", checkSystemDisks},
 	{"nodes", checkNodes},
 	{"drives", checkDrives},
 	{"servers", checkServers},
-	{"clocks", checkClocks},
 	{"versions", checkVersions},
 	{"empty-restore", checkDataLoss},
 	{"chunkservers", checkChunkservers},
@@ -89,7 +91,7 @@ func Checks() (names []string) {
 // ConcernsPools reports whether the finding is about the availability, redundancy or space of pools.
 func (f Finding) ConcernsPools() bool {
 	return strings.HasPrefix(f.Check, "pool") ||
-		slices.Contains([]string{"links", "nodes", "drives", "drive-space", "stranded", "rolled-back", "copysets", "placement", "narrow-classes"}, f.Check)
+		slices.Contains([]string{"links", "reports", "nodes", "drives", "drive-space", "stranded", "rolled-back", "copysets", "placement", "narrow-classes"}, f.Check)
 }
 
 // Judge returns the findings for e, most severe first.

@@ -256,7 +256,7 @@ func faults() []fault {
 		{"a poor machine", func(e *Evidence) {
 			e.Roles[0].Free, e.Roles[1].Filesystem = 1<<30, unix.TMPFS_MAGIC
 			e.Roles[1].MaxFiles = 1024
-		}, []string{"warning: the server in /var/lib/localsnap/server has 1.0 GiB left on its drive",
+		}, []string{"warning: the system disk of this machine is nearly full: 1.0 GiB of 2.0 TiB are free",
 			"warning: the drive at /var/lib/localsnap/chunkserver stores its data on tmpfs (memory)",
 			"warning: the drive at /var/lib/localsnap/chunkserver has a limit of only 1024 open files"}},
 		{"a slow disk", func(e *Evidence) { e.Roles[1].Sync = 200 * time.Millisecond },

@@ -53,6 +53,10 @@ type Asked struct {
 	Err     error         // set if the query failed
 	Refused bool          // the server responded but denied access
 	Ahead   time.Duration // lower bound of its clock's offset from the local clock
+
+	// The validity period of its certificate. It is set only if a wrong clock may have caused a failure.
+	ValidFrom, ValidUntil time.Time
+
 	Figures
 }
 
@@ -65,6 +69,10 @@ type Role struct {
 	Fault      string // why it has stopped, if its node knows that
 	Filesystem int64  // statfs magic number
 	Free, Size uint64 // bytes
+
+	Inodes, FreeInodes uint64 // 0 if the file system has no limit
+	ReadOnly           bool
+
 	Figures
 }
 

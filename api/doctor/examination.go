@@ -19,6 +19,9 @@ type examination struct {
 	entries []*entry
 	byKey   map[string]*entry
 	causes  map[string]string // the keys of findings that absorb later ones, by the keys of those
+
+	misleadingClock string // the key of a finding that Now may be wrong, or ""
+	clockRejects    bool   // a wrong clock, of this machine or of a server, has made the queries fail
 }
 
 func examine(evidence *Evidence) *examination {
@@ -42,6 +45,16 @@ func (e *examination) add(f Finding) *entry {
 	e.entries = append(e.entries, added)
 	e.byKey[f.Key] = added
 	return added.absorbedBy(e.causes[f.Key])
+}
+
+// explain declares cause as the reason for findings that later checks add.
+func (e *examination) explain(cause string, effects ...string) {
+	if e.Watch != nil && e.Watch.OldFormat { // the event log cannot record the cause yet
+		return
+	}
+	for _, effect := range effects {
+		e.causes[effect] = cause
+	}
 }
 
 // sound records that a subject has no fault. title announces the end of one that was reported.

@@ -38,23 +38,37 @@ func installOf(n client.Node) install {
 
 // at returns the install of a chunkserver.
 func (e *examination) at(c client.Chunkserver) install {
-	at := install{manager: separate, name: machine(c.Address), role: "chunkserver"}
+	at := e.unreported(c.Address)
 	if n, d, ok := e.driveOf(c.ID); ok {
 		at = installOf(n)
-		at.role, at.device = "chunkserver", d.Device
+		at.device = d.Device
 	}
-	at.ids = []string{fmt.Sprint(c.ID)}
+	at.role, at.ids = "chunkserver", []string{fmt.Sprint(c.ID)}
 	return at
 }
 
 // atServer returns the install of a metadata server.
 func (e *examination) atServer(s client.Server) install {
-	at := install{manager: separate, name: machine(s.Address)}
+	at := e.unreported(s.Address)
 	if n, ok := e.findNode(func(n client.Node) bool { return (n.Reports || joining(n)) && n.Server == s.ID }); ok {
 		at = installOf(n)
 	}
 	at.role, at.ids = "server", []string{s.ID}
 	return at
+}
+
+// unreported returns the install of a role that no node has reported. A machine that has joined with a token runs
+// a node, which has not reached the leader yet. Any other one presumably runs separate roles.
+func (e *examination) unreported(address string) install {
+	host := machine(address)
+	m := e.enrolled(address)
+	switch {
+	case m == nil:
+		return install{manager: separate, name: host}
+	case podHost.MatchString(host):
+		return install{manager: kubernetes, name: m.Name, host: host}
+	}
+	return install{manager: systemd, name: m.Name, host: host}
 }
 
 // atAddress returns the install of a role that the leader does not list.

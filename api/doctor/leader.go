@@ -37,8 +37,16 @@ func checkLeader(e *examination) {
 	}
 	if missing, ok := errors.AsType[*NoLeader](e.Refusal); ok {
 		f := e.lostLeader(missing.QuorumReply)
+		if e.clockRejects {
+			f.What = "the server that has replied knows no leader"
+			f.Why = "A server with a wrong clock cannot reach the others. Unless a majority of them has the right time, no volume can be created, opened or deleted."
+			f.Actions = steps(wait("correct the clocks, and check again", "localsnap doctor"))
+		}
 		f.Key, f.Severity, f.Title = key("leader", ""), Problem, noLeader
 		e.add(f)
+		return
+	}
+	if e.clockRejects { // checkClocks has named the cause
 		return
 	}
 	if reason, denied := e.denial(); denied {

@@ -147,9 +147,6 @@ func (s survey) describe(fault linkFault, n client.Node, others []client.Node) F
 
 // explainEffects declares cause as the reason for the findings that a fault produces at one of its ends.
 func (e *examination) explainEffects(fault linkFault, n client.Node, cause string) {
-	if e.Watch != nil && e.Watch.OldFormat { // the event log cannot record the cause yet
-		return
-	}
 	var effects []string
 	for _, d := range n.Drives {
 		c := e.chunkservers[d.Chunkserver]
@@ -168,16 +165,14 @@ func (e *examination) explainEffects(fault linkFault, n client.Node, cause strin
 		}
 	}
 	if fault.blocks() {
-		effects = append(effects, nodeKey(n))
+		effects = append(effects, nodeKey(n), reportsKey(n))
 	}
 	for _, s := range e.Servers.Servers {
 		if s.ID == n.Server && s.Fault == "" && (fault.blocks() || e.missedPoll(s)) {
 			effects = append(effects, serverKey(s), key("follower", s.ID))
 		}
 	}
-	for _, effect := range effects {
-		e.causes[effect] = cause
-	}
+	e.explain(cause, effects...)
 }
 
 // missedPoll reports whether a server has been unhealthy only as briefly as a lossy or slow link explains.

@@ -12,7 +12,6 @@ import (
 // silentChecks are the checks that never cause a message, and why.
 var silentChecks = map[string]string{
 	"leader":         "without a leader no event is recorded, so each server sends this message itself",
-	"clocks":         localCheck,
 	"local-roles":    localCheck,
 	"local-ca":       localCheck,
 	"local-settings": localCheck,
@@ -45,6 +44,10 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"an empty restore":  func(e *Evidence) { e.Pool.Copysets = []client.Copyset{{}} },
 	"a wrong MTU":       func(e *Evidence) { e.Fleet.Chunkservers[0].Links = []client.Link{{To: 2, Stalls: minStalls}} },
 	"a pulled cable":    func(e *Evidence) { e.Nodes.Nodes[0].Paths = []client.Path{{Node: "m2", State: client.PathFailed}} },
+
+	"a filling system disk": func(e *Evidence) { e.Nodes.Nodes[0].SystemDisks = []client.SystemDisk{{Size: 1000, Free: 50}} },
+	"a silent node":         func(e *Evidence) { e.Nodes.Nodes[0].Unreported = 60e6 },
+	"a wrong clock":         func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },
 
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
 	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/internal/quote"
 	"golang.org/x/sys/unix"
 )
@@ -40,7 +39,10 @@ func (r *Role) finding(kind string, severity Severity, fault, why string, do ...
 }
 
 func checkRoles(e *examination) {
-	if e.NodeStopped {
+	checkOwnSystemDisk(e)
+	// A role cannot create its admin socket on an unwritable disk, so it may run although it does not reply.
+	socketless := func(r Role) bool { return r.diskFault().unwritable }
+	if e.NodeStopped && (e.NodeFault != "" || !slices.ContainsFunc(e.Roles, socketless)) {
 		e.add(Finding{
 			Key: key("role", "node"), Severity: Problem, What: "the node on this machine is not running",
 			Why: whyStopped(e.NodeFault), Actions: e.here("node").start(),
@@ -65,7 +67,7 @@ func checkRoles(e *examination) {
 					Why: "Its volumes are unavailable.", Actions: steps(run("", fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev)))),
 				})
 			}
-		case r.Err == nil, e.NodeStopped:
+		case r.Err == nil, e.NodeStopped, socketless(*r):
 		case r.Fault != "":
 			e.add(r.finding("role", Problem, state, whyStopped(r.Fault), e.here(r.Role).logs("the node retries by itself; follow the advice in that error")))
 		default:
@@ -104,10 +106,6 @@ func checkClients(e *examination, r *Role) {
 func checkDisk(e *examination, r *Role) {
 	if is, bad := unfit[r.Filesystem]; bad {
 		e.add(r.finding("file-system", Warning, "stores its data on "+is, "Acknowledged writes may be lost if the machine fails.", hand("use ext4 or XFS on a dedicated drive")))
-	}
-	if float64(r.Free) < lowSpace*float64(r.Size) && r.Role == "server" {
-		e.add(r.finding("role-space", Warning, fmt.Sprintf("has %s left on its drive", bytesize.About(r.Free)), "A server exits if it cannot write.",
-			run("", "df -h "+quote.Argument(r.Dir))))
 	}
 	if r.MaxFiles > 0 && r.MaxFiles < leastFiles && r.Role == "chunkserver" {
 		e.add(r.finding("open-files", Warning, fmt.Sprintf("has a limit of only %d open files", r.MaxFiles), "It has to reopen files constantly, which slows I/O.",

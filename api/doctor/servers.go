@@ -12,9 +12,8 @@ import (
 
 // Thresholds for metadata servers.
 const (
-	maxClockOffset = time.Second
-	maxBehind      = 5000        // Raft log entries
-	maxCatchUp     = time.Minute // after which a server that lags is a message
+	maxBehind  = 5000        // Raft log entries
+	maxCatchUp = time.Minute // after which a server that lags is a message
 )
 
 func checkServers(e *examination) {
@@ -80,17 +79,4 @@ func MayFail(n int) string {
 		return "One more server may fail."
 	}
 	return english.Plural(n, "more server", "") + " may fail."
-}
-
-func checkClocks(e *examination) {
-	for _, s := range e.Asked {
-		if s.Ahead.Abs() > maxClockOffset {
-			e.add(Finding{
-				Key: key("clock", s.Address), Severity: Warning, Title: "the clock of server " + s.Address + " differs",
-				What:    fmt.Sprintf("the clock of server %s differs from that of this machine by %v", s.Address, s.Ahead.Abs().Round(100*time.Millisecond)),
-				Why:     "Snapshot timestamps and certificate validity depend on the clock, but data consistency does not.",
-				Actions: steps(run("check both machines", "timedatectl"), run("synchronize them", "systemctl enable --now systemd-timesyncd")),
-			})
-		}
-	}
 }
