@@ -2,14 +2,12 @@ package role
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/pprof"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,15 +30,15 @@ const adminTimeout = time.Second
 // authentication. An optional TCP listener serves only metrics, for a Prometheus that runs as
 // another user or on another machine.
 type admin struct {
-	listener net.Listener // nil if the socket path is too long, or the file system is full
-	pending  string       // path of the socket if the file system was full
+	listener net.Listener // nil if the socket path is too long, or the file system is unwritable
+	pending  string       // path of the socket if the file system was unwritable
 	mux      *http.ServeMux
 	metrics  net.Listener // nil unless exposed
 	log      *slog.Logger
 }
 
 // openAdmin listens in the data directory dir, which the caller has locked. The caller must then
-// call Run or close. If the path is too long for a socket or the file system is full, openAdmin logs a
+// call Run or close. If the path is too long for a socket or the file system is unwritable, openAdmin logs a
 // warning and continues without one.
 func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 	a := &admin{mux: http.NewServeMux(), log: log}
@@ -57,8 +55,8 @@ func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 	}
 	var err error
 	a.listener, err = local.Replace(path) // the directory is locked, so an existing socket is stale
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		log.Warn("no admin socket until the file system has free space", "path", path)
+	if unwritable(err) {
+		log.Warn("no admin socket until the file system is writable", "path", path, "err", err)
 		a.pending = path
 	} else if err != nil {
 		return nil, fmt.Errorf("admin socket: %w", err)
@@ -66,10 +64,10 @@ func openAdmin(dir string, log *slog.Logger) (*admin, error) {
 	return a, nil
 }
 
-// socketRetry is the interval between attempts to create the socket on a full file system.
+// socketRetry is the interval between attempts to create the socket on a full or read-only file system.
 const socketRetry = 5 * time.Second
 
-// serveLater serves the socket once the file system has space for it.
+// serveLater serves the socket once the file system is writable.
 func (a *admin) serveLater(ctx context.Context) error {
 	for sleep.For(ctx, socketRetry) == nil {
 		if l, err := local.Replace(a.pending); err == nil {

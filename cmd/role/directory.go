@@ -29,6 +29,11 @@ func Claim(path string) (*Directory, error) {
 		return nil, err
 	}
 	lock, err := os.OpenFile(filepath.Join(path, LockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	if errors.Is(err, syscall.EROFS) { // flock needs no write access
+		if existing, readErr := os.Open(filepath.Join(path, LockFile)); readErr == nil {
+			lock, err = existing, nil
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +47,7 @@ func Claim(path string) (*Directory, error) {
 	for _, name := range legacyEntries {
 		inside := filepath.Join(path, name)
 		info, err := os.Stat(inside)
-		if err == nil {
+		if err == nil && info.Mode()&0o077 != 0 {
 			err = os.Chmod(inside, info.Mode()&^0o077)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {

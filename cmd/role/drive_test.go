@@ -210,17 +210,6 @@ func TestNodeRunsWithHangingDrive(t *testing.T) {
 	r.stop()
 }
 
-// A node does not take unreadable records for none.
-func TestNodeRefusesCorruptRecords(t *testing.T) {
-	r := newDriveRig(t, 1)
-	if err := errors.Join(os.Mkdir(r.Dir, 0o700), os.WriteFile(filepath.Join(r.Dir, drives.File), []byte("{"), 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Run(t.Context()); err == nil || !isEmpty(r.Chunkservers[0].Dir) {
-		t.Errorf("Run = %v", err)
-	}
-}
-
 func TestKeepFree(t *testing.T) {
 	t.Parallel()
 	for available, want := range map[uint64]uint64{90: 20, 24: 20, 23: 0, 0: 0} {

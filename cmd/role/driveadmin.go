@@ -14,7 +14,13 @@ import (
 // serveDrives adds the routes of the drive commands to the node's admin socket.
 func (n *Node) serveDrives(mux *http.ServeMux) {
 	const maxRequest = 16 << 10
-	mux.Handle(drives.RouteStatus, serveJSON(n.driveStatus))
+	mux.HandleFunc(drives.RouteStatus, func(w http.ResponseWriter, request *http.Request) {
+		if err := n.drives.unreadable(); err != nil { // a command must not take the drives for unused devices
+			http.Error(w, err.Error(), http.StatusConflict)
+			return
+		}
+		serveJSON(n.driveStatus)(w, request)
+	})
 	for route, change := range map[string]func(drives.Record) error{
 		drives.RouteAdd:    n.addDrive,
 		drives.RouteForget: func(r drives.Record) error { return n.forgetDrive(r.Number, r.Store) },
@@ -55,6 +61,9 @@ func (n *Node) addDrive(given drives.Record) error {
 		return fmt.Errorf("the directory %q is not a clean absolute path", given.Dir)
 	}
 	s := &n.drives
+	if err := s.unreadable(); err != nil {
+		return err
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if s.ctx.Err() != nil {

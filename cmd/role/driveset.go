@@ -38,6 +38,43 @@ type driveSet struct {
 	table   drives.Table      // replaced, never modified
 	running map[string]*drive // by directory. Invariant: each has a live record
 	errs    []error           // of drives that stopped with the node
+	unread  error             // why the records cannot be read; until that ends, the set is empty and unchangeable
+}
+
+// An unreadableError means that a node cannot read the records of its drives.
+type unreadableError struct{ error }
+
+// begin opens the set, and starts its chunkservers, which run until lifetime ends. Without the records, it cannot
+// tell a removed drive or an empty mount point from a drive to run. It then starts none, but does not fail, because
+// the node's other roles do not need the records. The caller repeats begin while unreadable returns an error.
+func (s *driveSet) begin(ctx, lifetime context.Context, n *Node, ranBefore bool) error {
+	planned, err := s.open(ctx, n, ranBefore)
+	if errors.As(err, new(unreadableError)) {
+		if s.unreadable() == nil {
+			n.log.Error("the drives wait for their records; the node's other roles continue", "err", err)
+		}
+		s.setUnreadable(err)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	s.startAll(lifetime, planned)
+	s.setUnreadable(nil)
+	return nil
+}
+
+// unreadable returns the reason why no drive has started, or nil.
+func (s *driveSet) unreadable() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.unread
+}
+
+func (s *driveSet) setUnreadable(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unread = err
 }
 
 // open loads the records, and adds those of the node's flags. It starts nothing. ranBefore means that
@@ -45,7 +82,7 @@ type driveSet struct {
 func (s *driveSet) open(ctx context.Context, n *Node, ranBefore bool) (planned map[string]Chunkserver, err error) {
 	saved, err := drives.Load(n.Dir)
 	if err != nil {
-		return nil, err
+		return nil, unreadableError{err}
 	}
 	table := saved.Clone()
 	planned = make(map[string]Chunkserver)
@@ -318,6 +355,9 @@ func (n *Node) driveReports() (reports []inventory.Drive) {
 // without waiting for it. It erases nothing. If there is no such drive, it does nothing.
 func (n *Node) forgetDrive(number int, store string) error {
 	s := &n.drives
+	if err := s.unreadable(); err != nil {
+		return err
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	table := s.records().Clone()

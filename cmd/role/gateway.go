@@ -96,10 +96,7 @@ func (g *Gateway) open() (err error) {
 	if err := g.admin.expose(g.node.network(), g.Metrics, g.Identity); err != nil {
 		return err
 	}
-	name, err := gatewayID(g.Dir)
-	if err != nil {
-		return err
-	}
+	name := gatewayID(g.Dir, g.log)
 	if g.node != nil {
 		g.node.gatewayID.Store(&name)
 	}

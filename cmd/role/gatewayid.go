@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -26,30 +27,31 @@ const (
 )
 
 // gatewayID returns the gateway ID stored in dir, which must be locked. It creates a new one unless the
-// stored one was created in this directory since the machine booted.
-func gatewayID(dir string) (string, error) {
-	path := filepath.Join(dir, gatewayFile)
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
-	}
-	id, invalid := uuid.ParseBytes(text)
-	if err == nil && invalid != nil {
-		return "", fmt.Errorf("%s does not contain a gateway ID: %w", path, invalid)
-	}
+// stored one was created in this directory since the machine booted. A new ID is always safe, so the
+// gateway starts also if the files are unreadable, or cannot be written.
+func gatewayID(dir string, log *slog.Logger) string {
 	here, err := originOf(dir)
+	text, _ := os.ReadFile(filepath.Join(dir, gatewayFile))
+	origin, _ := os.ReadFile(filepath.Join(dir, originFile))
+	stored, invalid := uuid.ParseBytes(text)
+	if errors.Join(err, invalid) == nil && string(origin) == here {
+		return stored.String()
+	}
+	id := uuid.NewString()
+	if err == nil {
+		err = storeGatewayID(dir, id, here)
+	}
 	if err != nil {
-		return "", err
+		log.Warn("cannot store the gateway's ID; after a crash, its volumes will open only when their leases have ended", "err", err)
 	}
-	stored, _ := os.ReadFile(filepath.Join(dir, originFile)) // a new ID is always safe
-	if invalid == nil && string(stored) == here {
-		return id.String(), nil
+	return id
+}
+
+func storeGatewayID(dir, id, origin string) error {
+	if err := durable.WriteFile(filepath.Join(dir, gatewayFile), []byte(id)); err != nil { // first, so that a copied ID never gets this origin
+		return err
 	}
-	id = uuid.New()
-	if err := durable.WriteFile(path, []byte(id.String())); err != nil { // first, so that a copied ID never gets this origin
-		return "", err
-	}
-	return id.String(), durable.WriteFile(filepath.Join(dir, originFile), []byte(here))
+	return durable.WriteFile(filepath.Join(dir, originFile), []byte(origin))
 }
 
 // originOf returns a text that differs for each directory and each boot of each machine.

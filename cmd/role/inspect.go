@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // The setup commands inspect a running node through these routes of its admin sockets.
@@ -30,9 +31,16 @@ const (
 	maxStartFailures = 3
 )
 
-// roleStates returns the states of the node's drives and of its server, which may be nil.
-func (n *Node) roleStates(server *supervisor) map[string]roleState {
+// roleStates returns the states of the node's roles; server may be nil. A fault that stops all drives is
+// listed under the node's own directory.
+func (n *Node) roleStates(server, gateway *supervisor) map[string]roleState {
 	states := make(map[string]roleState)
+	if err := n.drives.unreadable(); err != nil {
+		states[n.Dir] = roleState{State: inventory.Failed, Failures: maxStartFailures, Fault: err.Error()}
+	}
+	if n.Gateway != nil {
+		states[n.Gateway.Dir] = gateway.current()
+	}
 	if server != nil {
 		states[n.Server.Dir] = server.current()
 	}
@@ -76,7 +84,7 @@ func ServerOwner(ctx context.Context, dir string) (cluster.Owner, error) {
 }
 
 // Faults returns the last error of each role that has failed in the Node that runs in dir, by the absolute path
-// of the role's directory.
+// of the role's directory. A fault that stops all drives has the path of dir.
 func Faults(ctx context.Context, dir string) (map[string]string, error) {
 	states, err := inspect[map[string]roleState](ctx, dir, pathRoles)
 	faults := make(map[string]string)

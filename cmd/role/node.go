@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -41,8 +42,9 @@ const joinGrace = 2 * time.Second
 // in a process of its own, and the gateway reads from the node's chunkservers by a direct call.
 //
 // A server or chunkserver that fails is restarted, and does not affect the other roles. Run fails
-// only if the gateway fails, or a server that is the node's only role. It also fails if at the start a port
-// is in use, or a drive is too full for the conversion of an older format.
+// only if the gateway fails, or a server that is the node's only role, and not if the cause is a full or
+// read-only file system. It also fails if at the start a port is in use, or a drive is too full for the
+// conversion of an older format.
 //
 // A node records its drives in its directory. It creates no store in the place of one that is missing,
 // and does not run one of Chunkservers whose drive has been removed.
@@ -100,10 +102,11 @@ type Node struct {
 	drives  driveSet
 	metrics nodeMetrics
 
-	gatewayID atomic.Pointer[string]   // nil until the gateway has one
-	outdated  atomic.Pointer[[]string] // see inventory.Report
-	health    atomic.Pointer[smart.Readings]
-	unused    atomic.Pointer[[]inventory.UnusedDevice]
+	gatewayID   atomic.Pointer[string]   // nil until the gateway has one
+	outdated    atomic.Pointer[[]string] // see inventory.Report
+	health      atomic.Pointer[smart.Readings]
+	unused      atomic.Pointer[[]inventory.UnusedDevice]
+	systemDisks atomic.Pointer[[]inventory.SystemDisk]
 
 	mu      sync.Mutex
 	learned []address.Server // metadata servers, as the leader last reported them
@@ -178,16 +181,13 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, dir.Release()) }()
 	n.paths.Start() // before the roles dial
 	defer n.paths.Close()
-	planned, err := n.drives.open(ctx, n, ranBefore)
-	if err != nil {
-		return err
-	}
 	admin, err := openAdmin(n.Dir, n.log)
 	if err != nil {
 		return err
 	}
-	server := n.serverSupervisor()
-	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server) }))
+	defer admin.close()
+	server, gateway := n.serverSupervisor(), n.gatewaySupervisor()
+	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server, gateway) }))
 	n.serveDrives(admin.mux)
 	admin.mux.Handle(netpath.Route, n.paths)
 	n.loadServers()
@@ -200,34 +200,43 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	// Stop the gateway first, because it needs the other roles to detach its volumes.
 	others, stopOthers := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopOthers()
-	n.drives.startAll(others, planned)
-	g.Go(func() error { return n.drives.watch(ctx) })
+	if err := n.drives.begin(ctx, others, n, ranBefore); err != nil {
+		return err
+	}
+	g.Go(func() error {
+		for n.drives.unreadable() != nil && sleep.For(ctx, minRestartPause) == nil {
+			if err := n.drives.begin(ctx, others, n, ranBefore); err != nil {
+				return err
+			}
+		}
+		return n.drives.watch(ctx)
+	})
 	g.Go(func() error { return admin.Run(ctx) })
 	var started []<-chan struct{}
 	if server != nil {
 		started = append(started, server.started)
 		g.Go(func() error { return server.supervise(others) })
 	}
-	gatewayStarted := make(chan struct{})
 	g.Go(func() error {
 		defer stopOthers()
-		return n.runGateway(ctx, func() { close(gatewayStarted) })
+		return gateway.supervise(ctx)
 	})
 	g.Go(func() error {
-		if n.awaitDrives(ctx) && awaitAll(ctx, startupWait, append(started, gatewayStarted)) {
+		if n.awaitDrives(ctx) && awaitAll(ctx, startupWait, append(started, gateway.started)) {
 			notifyReady(n.Ready)
 			n.serveMetrics(ctx) // last, so that it takes no port from a role
 		}
 		return nil
 	})
 	g.Go(func() error {
-		// A gateway that fails at each start must not keep the node listed as up.
-		if awaitAll(ctx, startupWait, []<-chan struct{}{gatewayStarted}) && n.reportPeriodically(ctx) {
+		// A gateway that ends the process at each start must not keep the node listed as up.
+		if awaitAll(ctx, startupWait, []<-chan struct{}{gateway.started}) && n.reportPeriodically(ctx) {
 			exit()
 		}
 		return nil
 	})
 	g.Go(func() error { n.watchUnused(ctx); return nil })
+	g.Go(func() error { n.watchSystemDisks(ctx); return nil })
 	g.Go(func() error { n.watchHealth(ctx); return nil })
 	g.Go(func() error { n.watchOutdated(ctx); return nil })
 	g.Go(func() error { n.checkInPeriodically(ctx); return nil })
@@ -243,7 +252,7 @@ func (n *Node) serverSupervisor() *supervisor {
 	guard := &serverGuard{node: n}
 	s := newSupervisor(n.log, "server", n.Server.Dir, guard.around(n.runServer))
 	if n.Gateway == nil && len(n.Chunkservers) == 0 && n.NewChunkserver == nil {
-		s.fatal = func(err error, _ bool) bool { return !errors.As(err, new(missingError)) }
+		s.fatal = func(err error, _ bool) bool { return !errors.As(err, new(missingError)) && !unwritable(err) }
 	}
 	return s
 }
@@ -303,8 +312,19 @@ func (n *Node) runChunkserver(ctx context.Context, c Chunkserver, a attempt) err
 	return c.runOnce(ctx)
 }
 
+// gatewaySupervisor returns the supervisor of the node's gateway, also if it has none.
+func (n *Node) gatewaySupervisor() *supervisor {
+	s := newSupervisor(n.log, "gateway", cmp.Or(n.Gateway, new(Gateway)).Dir, n.runGateway)
+	s.fatal = func(err error, _ bool) bool { return !unwritable(err) }
+	return s
+}
+
 // runGateway runs the gateway or, if there is none, waits until ctx ends.
-func (n *Node) runGateway(ctx context.Context, ready func()) error {
+func (n *Node) runGateway(ctx context.Context, a attempt) error {
+	ready := func() {
+		a.ready()
+		a.joined() // a gateway needs no admission
+	}
 	if n.Gateway == nil {
 		ready()
 		<-ctx.Done()

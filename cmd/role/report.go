@@ -51,7 +51,7 @@ func (n *Node) name() string {
 func (n *Node) describe(process string) inventory.Report {
 	r := inventory.Report{
 		Name: n.name(), Host: cmp.Or(n.Host, n.Address.Host), Address: n.Address.String(), Version: n.Version,
-		Process: process, Manager: n.Manager, Metrics: n.metricsAddress(), Drives: n.drivesWithHealth(),
+		Process: process, Manager: n.Manager, Metrics: n.metricsAddress(), Drives: n.drivesWithHealth(), Clock: time.Now(),
 	}
 	if n.Server != nil {
 		r.Server = n.Server.ID
@@ -66,6 +66,9 @@ func (n *Node) describe(process string) inventory.Report {
 	if devices := n.unused.Load(); devices != nil {
 		r.Unused = *devices
 	}
+	if disks := n.systemDisks.Load(); disks != nil {
+		r.SystemDisks = *disks
+	}
 	return r
 }
 
@@ -76,6 +79,7 @@ type reporter struct {
 	leader    string // API address to try first; empty if unknown
 	next      int    // index of the server to try otherwise
 	refusal   string // the last one that was logged
+	rejecting bool   // it has logged that it rejects a server's certificate, and no message has arrived since
 }
 
 // reportPeriodically reports to the leader and obeys its orders, until ctx ends or the leader orders a
@@ -87,6 +91,13 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 	r, process := reporter{Node: n, transport: api.Speak(n.name(), n.Identity)}, uuid.NewString()
 	defer (&http.Client{Transport: r.transport}).CloseIdleConnections()
 	for pause := time.Duration(0); n.awaitReport(ctx, pause); {
+		// The leader would take a report without drives for their removal. So look for the fault first: once
+		// it has ended, the report is complete.
+		if fault := n.drives.unreadable(); fault != nil {
+			r.notify(n.network().onPaths(ctx), fault)
+			pause = reportPeriod
+			continue
+		}
 		report := n.describe(process)
 		orders, err := r.send(n.network().onPaths(ctx), report)
 		n.paths.Learn(orders.Peers)
@@ -127,6 +138,33 @@ var errNoLeader = errors.New("the server is unreachable, or not the leader")
 
 // send sends one report to the leader or, if that is unknown, to the next server.
 func (r *reporter) send(ctx context.Context, report inventory.Report) (orders inventory.Orders, err error) {
+	body, err := json.Marshal(report)
+	if err != nil {
+		return orders, err
+	}
+	if body, err = r.post(ctx, inventory.Path, body); err != nil {
+		return orders, err
+	}
+	err = json.Unmarshal(body, &orders)
+	return orders, err
+}
+
+// notify sends the reason why the node cannot report, like send.
+func (r *reporter) notify(ctx context.Context, fault error) {
+	if _, err := r.post(ctx, inventory.NoticePath, r.notice(fault)); err != nil {
+		r.log.Debug("cannot notify the leader", "err", err)
+	}
+}
+
+// notice returns an encoded inventory.Notice.
+func (n *Node) notice(fault error) []byte {
+	notice := inventory.Notice{Name: n.name(), Address: n.Address.String(), Clock: time.Now(), Fault: fault.Error(), Rejects: outsideValidity(fault)}
+	body, _ := json.Marshal(notice) // it fails only after the year 9999
+	return body
+}
+
+// post sends one message to the leader or, if that is unknown, to the next server. It returns the reply.
+func (r *reporter) post(ctx context.Context, path string, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	server := r.leader
@@ -136,33 +174,31 @@ func (r *reporter) send(ctx context.Context, report inventory.Report) (orders in
 		r.next++
 	}
 	r.leader = ""
-	body, err := json.Marshal(report)
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+server+path, bytes.NewReader(body))
 	if err != nil {
-		return orders, err
-	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+server+inventory.Path, bytes.NewReader(body))
-	if err != nil {
-		return orders, err
+		return nil, err
 	}
 	response, err := r.transport.RoundTrip(request)
+	if outsideValidity(err) {
+		r.reportRejection(ctx, server, err)
+	}
 	if err != nil {
-		return orders, errNoLeader
+		return nil, errNoLeader
 	}
 	defer response.Body.Close()
 	body, err = io.ReadAll(io.LimitReader(response.Body, maxOrders))
 	switch {
 	case err != nil:
-		return orders, errNoLeader
+		return nil, errNoLeader
 	case response.StatusCode == http.StatusMisdirectedRequest:
 		r.leader = response.Header.Get(inventory.HeaderLeader)
-		return orders, errNoLeader
+		return nil, errNoLeader
 	case response.StatusCode != http.StatusOK:
 		r.logRefusal(body)
-		return orders, fmt.Errorf("server %s: HTTP status %d", server, response.StatusCode)
+		return nil, fmt.Errorf("server %s: HTTP status %d", server, response.StatusCode)
 	}
-	r.leader, r.refusal = server, ""
-	err = json.Unmarshal(body, &orders)
-	return orders, err
+	r.leader, r.refusal, r.rejecting = server, "", false
+	return body, nil
 }
 
 // logRefusal logs why the leader rejects the reports, unless that passes with an upgrade or an election.

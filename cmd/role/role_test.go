@@ -130,37 +130,38 @@ func TestDirectoriesArePrivate(t *testing.T) {
 
 func TestGatewayID(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	first, err := gatewayID(dir)
-	if err != nil {
-		t.Fatal(err)
+	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
+	first := gatewayID(dir, log)
+	if again := gatewayID(dir, log); again != first {
+		t.Errorf("got %s after %s", again, first)
 	}
-	if again, err := gatewayID(dir); again != first || err != nil {
-		t.Errorf("got %s, %v after %s", again, err, first)
-	}
-	if other, _ := gatewayID(t.TempDir()); other == first {
+	if gatewayID(t.TempDir(), log) == first {
 		t.Error("two gateways of one name")
 	}
 	copied := t.TempDir()
 	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
-	if id, err := gatewayID(copied); id == first || err != nil {
-		t.Errorf("a copy of the directory has the ID %s, error %v; the original has %s", id, err, first)
+	if gatewayID(copied, log) == first {
+		t.Error("a copy of the directory has the ID of the original")
 	}
 	origin, err := originOf(dir)
 	_, sameInode, _ := strings.Cut(origin, " ")
-	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, originFile), []byte("another-boot "+sameInode), 0o600)); err != nil {
+	err = errors.Join(err, os.WriteFile(filepath.Join(dir, originFile), []byte("another-boot "+sameInode), 0o600))
+	blocker := filepath.Join(dir, gatewayFile+".tmp")
+	if err := errors.Join(err, os.Mkdir(blocker, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	if id, err := gatewayID(dir); id == first || err != nil {
-		t.Errorf("a clone of the machine has the ID %s, error %v; the original has %s", id, err, first)
+	for range 2 { // the failed write must not make the copied ID valid
+		if gatewayID(dir, log) == first {
+			t.Error("a clone of the machine has the ID of the original")
+		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, "gateway"), []byte("torn"), 0o644); err != nil {
+	if err := errors.Join(os.Remove(blocker), os.WriteFile(filepath.Join(dir, gatewayFile), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if id, err := gatewayID(dir); err == nil {
-		t.Errorf("a damaged file gave the name %s", id)
+	if id := gatewayID(dir, log); id == "" || id != gatewayID(dir, log) {
+		t.Errorf("an empty file gave the ID %q, which does not last", id)
 	}
 }
 

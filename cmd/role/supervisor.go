@@ -34,7 +34,7 @@ type attempt struct {
 	joined   func() // to call when it is a member of the cluster
 }
 
-// roleState describes a server or chunkserver of a Node.
+// roleState describes a role of a Node.
 type roleState struct {
 	State    inventory.State
 	Joined   bool   // it runs, and the cluster has admitted it

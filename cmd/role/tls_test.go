@@ -2,9 +2,13 @@ package role
 
 import (
 	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,12 +18,15 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 const testDay = 24 * time.Hour
@@ -199,5 +206,39 @@ func TestExpiredCertificateIsReported(t *testing.T) {
 	}
 	if got, end := m.Sum("localsnap_certificate_expiry_timestamp_seconds"), id.Certificate().NotAfter; got != float64(end.Unix()) {
 		t.Errorf("certificate expiry metric = %v, want %v", got, end.Unix())
+	}
+}
+
+// A node that rejects a server's certificate for its dates sends it a notice, and nothing else.
+func TestNodeReportsItsClockToAServerThatItRejects(t *testing.T) {
+	t.Parallel()
+	ca := filepath.Join(t.TempDir(), "ca")
+	own, expired := issueFor(t, ca, testDay, identity.Gateway), issueFor(t, ca, time.Nanosecond, identity.Server)
+	polltest.Await(t, "the certificate to expire", func() bool { return expired.Valid() != nil })
+	notices := make(chan inventory.Notice, 1)
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var notice inventory.Notice
+		_, err := expired.Caller(*r.TLS, identity.Gateway)
+		if err := errors.Join(err, json.NewDecoder(r.Body).Decode(&notice)); err != nil || r.URL.Path != inventory.NoticePath {
+			t.Errorf("%s: %v", r.URL.Path, err)
+		}
+		notices <- notice
+		_ = json.NewEncoder(w).Encode(inventory.Orders{Forget: []int{1}})
+	}))
+	server.Listener = tls.NewListener(server.Listener, expired.Meet())
+	server.Start()
+	defer server.Close()
+	n := &Node{Host: "m1", Address: address.Loopback(1), Identity: own, log: slog.New(slog.DiscardHandler)}
+	r := reporter{Node: n, transport: api.Speak("m1", own), leader: server.Listener.Addr().String()}
+	if orders, err := r.send(t.Context(), inventory.Report{}); err == nil || len(orders.Forget) > 0 {
+		t.Errorf("got %+v, %v from an unverified server", orders, err)
+	}
+	select {
+	case got := <-notices:
+		if !got.Rejects || got.Name != "m1" || time.Since(got.Clock) > patience {
+			t.Errorf("got %+v", got)
+		}
+	default:
+		t.Error("no notice has arrived")
 	}
 }
