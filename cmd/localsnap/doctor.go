@@ -131,7 +131,9 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		addresses = append(addresses, e.Addresses()...)
 		asking, done = context.WithTimeout(ctx, phase) // an unresponsive role may have used up the previous timeout
 		defer done()
-		e.Ends = scrape.CertificateEnds(asking, addresses)
+		others.Go(func() { e.Ends = scrape.CertificateEnds(asking, addresses) })
+		e.Asked = append(e.Asked, readUnreachedClocks(asking, e.Refusal, e.Asked)...)
+		others.Wait()
 	}
 	return e
 }
@@ -202,4 +204,5 @@ func examineRole(ctx context.Context, r *doctor.Role) {
 		return
 	}
 	r.Filesystem, r.Free, r.Size = st.Type, st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize)
+	r.Inodes, r.FreeInodes, r.ReadOnly = st.Files, st.Ffree, st.Flags&unix.ST_RDONLY != 0
 }

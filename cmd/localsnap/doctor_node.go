@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -37,11 +38,16 @@ func (a *access) useMachineCertificate() {
 
 // examineNode adds to e why the node in dir, or one of its roles, has stopped.
 func examineNode(ctx context.Context, e *doctor.Evidence, dir string) {
-	faults, err := role.Faults(ctx, filepath.Join(dir, "node"))
+	dir = filepath.Join(dir, "node")
+	faults, err := role.Faults(ctx, dir) // with a relative path, because that of a socket must be short
+	dir, _ = filepath.Abs(dir)
 	running := false
 	for i, r := range e.Roles {
 		absolute, _ := filepath.Abs(r.Dir) // an error only hides the fault
 		e.Roles[i].Fault = faults[absolute]
+		if r.Role == "chunkserver" {
+			e.Roles[i].Fault = cmp.Or(faults[dir], faults[absolute])
+		}
 		running = running || r.Err == nil
 	}
 	if notListening(err) && !running {
