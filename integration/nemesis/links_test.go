@@ -22,7 +22,8 @@ type watchedFleet struct {
 	messages chan string
 }
 
-func startWatchedFleet(t *testing.T) watchedFleet {
+// startWatchedFleet calls prepare for each node before its first start.
+func startWatchedFleet(t *testing.T, prepare func(*process)) watchedFleet {
 	f := watchedFleet{&fleet{network: newNetwork(t), dir: t.TempDir(), program: os.Getenv(binaryVariable)}, make(chan string, 100)}
 	ca, admin := filepath.Join(f.dir, "ca"), filepath.Join(f.dir, "admin")
 	f.command("cert ca --out %s", ca)
@@ -33,10 +34,11 @@ func startWatchedFleet(t *testing.T) watchedFleet {
 	for i, n := range f.servers {
 		must(t, ip("link", "set", n.port, "mtu", "9000"))
 		must(t, ip("-n", n.name, "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1")) // a bundle of packets would pass any MTU
-		must(t, integration.BeginSmall(filepath.Join(n.dir, "chunkserver")))
 		f.command("cert node %s --ca %s --role server,chunkserver,gateway --host %s --out %s.tls", n.name, ca, n.address, n.dir)
 		n.args = strings.Fields(fmt.Sprintf("node --role server,chunkserver --id %[1]s --host %[1]s --data %[2]s --tls %[2]s.tls --address %s --servers %s --bootstrap=%t",
 			n.name, n.dir, n.address, f.addresses(), i == 0))
+		prepare(n)
+		must(t, integration.BeginSmall(filepath.Join(n.dir, "chunkserver")))
 		n.start()
 	}
 	access := fmt.Sprintf("--tls %s --timeout 1m --servers %s", admin, f.addresses())
@@ -140,7 +142,7 @@ func TestLinkFaults(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			f := startWatchedFleet(t)
+			f := startWatchedFleet(t, func(*process) {})
 			first, n := f.servers[0], f.servers[2]
 			must(t, tt.plant(n, first))
 			f.expect(fmt.Sprintf(tt.begins, n.name))

@@ -59,6 +59,7 @@ func targets(releases []string) []target {
 	return append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
+		fixed("diagnoses", 3, goTest(nemesis, "TestDiagnoses", "-long -parallel 8")),
 		fixed("packets", 5, goTest(nemesis, "TestMetadataUnderPacketFaults", "-long"),
 			goTest(nemesis, "TestMetadataUnderPacketFaults", "-long -previous %s", lastRelease)),
 		fixed("raft-mutants", 7, goTest("cluster/internal/raftguard", "TestMutants", "-mutants"), goTest("cluster", "TestMutants", "-mutants")),
@@ -70,10 +71,10 @@ func targets(releases []string) []target {
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
-		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
+		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
-		repeated("raft", 4, 2*time.Minute, func(seed uint64) []step {
+		repeated("raft", 3, 2*time.Minute, func(seed uint64) []step {
 			return []step{
 				goTest("cluster", "TestRandomFaults", "-raft.seed %d -raft.runs 300", seed),
 				raceTest("cluster", "TestRandomFaults", fmt.Sprintf("-raft.seed %d -raft.runs 10", seed+300)),
@@ -92,7 +93,7 @@ func targets(releases []string) []target {
 			return []step{goTest("cluster/lease", "TestRandomFailures TestPairs", "-seed %d -seeds 1000", seed)}
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
-		repeated("fleet", 3, 100*time.Second, func(seed uint64) []step {
+		repeated("fleet", 2, 100*time.Second, func(seed uint64) []step {
 			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
 			s.env = []string{"GOGC=800"}
 			return []step{s}
