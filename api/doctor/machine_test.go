@@ -74,6 +74,7 @@ func TestFaultsOfMachines(t *testing.T) {
 			"problem: the system disk of node m1 (10.0.0.1) is full: 0 of 1000 inodes are free"},
 		"a full disk is not the server's": {plants{disks(client.SystemDisk{Inodes: 1000}, client.SystemDisk{Server: true}), serverStops},
 			"problem: server s1 (10.0.0.1:5555) is unreachable from the leader\nwarning: the system disk of node m1 (10.0.0.1) is full: 0 of 1000 inodes are free"},
+		"a read-only view":      {plants{func(e *Evidence) { e.Roles[0].ReadOnly = true }}, ""},
 		"a read-only disk here": {plants{readOnlyHere, func(e *Evidence) { e.NodeStopped = true }}, "problem: the system disk of this machine is read-only"},
 		"that the leader knows": {plants{readOnlyHere, disks(client.SystemDisk{Server: true, Size: 1 << 41, ReadOnly: true}), serverStops},
 			"problem: the system disk of node m1 (10.0.0.1) is read-only"},

@@ -132,7 +132,8 @@ func (r *Role) diskFault() diskFault {
 	if r.Role == "chunkserver" {
 		return diskFault{}
 	}
-	d := client.SystemDisk{Dir: r.Dir, Server: r.Role == "server", Size: r.Size, Free: r.Free, Inodes: r.Inodes, FreeInodes: r.FreeInodes, ReadOnly: r.ReadOnly}
+	d := client.SystemDisk{Dir: r.Dir, Server: r.Role == "server", Size: r.Size, Free: r.Free, Inodes: r.Inodes, FreeInodes: r.FreeInodes}
+	d.ReadOnly = r.ReadOnly && r.Err != nil // the caller may see a read-only mount of a disk that the role can write
 	return judgeSystemDisk(d, warningFloor)
 }
 
