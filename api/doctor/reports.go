@@ -37,7 +37,11 @@ func checkUnreported(e *examination, n client.Node) {
 	}
 	patience := firstReport
 	if n.Fault != "" {
-		f.Severity, f.What, f.Why = Problem, nodeName(n)+" runs, but has a fault: "+n.Fault, e.impact(n)
+		fault := " runs, but cannot start its drives"
+		if n.RejectsCertificates {
+			fault = " runs, but rejects a server's certificate"
+		}
+		f.Severity, f.Title, f.What, f.Why = Problem, nodeKey(n)+fault, nodeName(n)+fault+": "+n.Fault, e.impact(n)
 		f.Actions, patience = steps(at.logs("the node retries by itself; follow the advice in that error")), 0
 	}
 	found := e.add(f).quiet(excuse(n)).noteFor(patience).absorbedBy(e.expiredOn(n))

@@ -53,7 +53,7 @@ var diagnoses = []diagnosis{
 	}, `the system disk of node m3\S*( \S+)? is read-only`, ""},
 	{"empty list of drives", func(_ watchedFleet, n *process) {
 		n.reboot(func() error { return os.Truncate(filepath.Join(n.dir, "node", "drives.json"), 0) })
-	}, `node m3\S*( \S+)? runs, but has a fault: cannot read the node's drives`, `the drive at \S+ is not running`},
+	}, `node m3\S*( \S+)? runs, but cannot start its drives`, `the drive at \S+ is not running`},
 	{"rejected reports", rejectReports, `node m3\S*( \S+)? runs, but the leader has had no report`, ""},
 }
 

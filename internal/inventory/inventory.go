@@ -46,6 +46,7 @@ type Notice struct {
 	Fault         string
 
 	// Rejects is set if the fault is that the servers' certificates are not valid at the time of Clock.
+	// Otherwise the node cannot read the records of its drives.
 	Rejects bool `json:",omitempty"`
 }
 
