@@ -207,7 +207,7 @@ func newStore(opts Options, reserve *vfs.Reserve, f format, mode openMode) (s *S
 		Spared:       sparedSegments(opts.CheckpointBytes, f.segments),
 		Ahead:        &vfs.Patient{FS: reserve.FS, Patience: s.fs.Patience}, // preallocation must not use up the reserve
 		Drive:        journalDrive{s},
-		Room:         s.journalRoom,
+		Budget:       journalBudget{s},
 	})
 	return s, nil
 }

@@ -148,3 +148,8 @@ func (s *Store) Admit(n int) error {
 	}
 	return usage.Room.Admit(n)
 }
+
+// journalBudget implements [journal.Budget].
+type journalBudget struct{ store *Store }
+
+func (b journalBudget) Room() int64 { return b.store.journalRoom() }

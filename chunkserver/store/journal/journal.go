@@ -124,10 +124,13 @@ type Options struct {
 	Spared       int    // maximum number of spare segments
 	Ahead        vfs.FS // file system on which segments are preallocated
 	Drive        Drive  // if it is nil, seeks count as cheap
+	Budget       Budget // if it is nil, there is no limit
+}
 
-	// Room returns the bytes that new segments may take, or how many the store lacks as a negative number. If it
-	// is nil, there is no limit.
-	Room func() int64
+// A Budget limits the space of a journal.
+type Budget interface {
+	// Room returns the bytes that new segments may take, or how many the store lacks as a negative number.
+	Room() int64
 }
 
 // Drive describes the drive that a journal is on.
@@ -171,12 +174,13 @@ func Create(fs vfs.FS, store uuid.UUID, segmentBytes int64) (Position, error) {
 // New returns the journal of a store in fs. The caller must call Replay next.
 func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	j := &Journal{
-		fs: fs, ahead: opts.Ahead, drive: opts.Drive, room: opts.Room, store: store, length: opts.SegmentBytes,
+		fs: fs, ahead: opts.Ahead, drive: opts.Drive, store: store, length: opts.SegmentBytes,
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
 		spares: make(chan spare), hurry: make(chan struct{}), stop: make(chan struct{}),
 	}
-	if j.room == nil {
-		j.room = func() int64 { return math.MaxInt64 }
+	j.room = func() int64 { return math.MaxInt64 }
+	if opts.Budget != nil {
+		j.room = opts.Budget.Room
 	}
 	j.beginning.Do = j.beginNext
 	j.SetSpared(opts.Spared)
