@@ -123,7 +123,7 @@ var imports = map[string][]string{
 	"cmd/internal/platform/operator": {"api/client", "api/csi", "chunkserver/sleep", "cluster/identity", "cmd/internal/platform/kube", "internal/hosts"},
 	"cmd/internal/platform/proxmox":  {"api/bytesize", "api/client", "chunkserver/backup/transfer", "chunkserver/disk", "chunkserver/sleep", "cmd/internal/backup/image", "cmd/internal/platform/lvm", "internal/advice", "internal/poll"},
 	"cmd/internal/node/mover":        {"api/bytesize", "api/client", "chunkserver/buffer", "chunkserver/chunk", "chunkserver/nbd", "chunkserver/sleep", "internal/backoff", "internal/copyspace"},
-	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm", "internal/advice"},
+	"cmd/internal/backup/runner":     {"api/bytesize", "api/client", "chunkserver/backup", "chunkserver/backup/place", "chunkserver/backup/transfer", "chunkserver/sleep", "cmd/internal/backup/allowlist", "fsm", "internal/advice"},
 	"cmd/internal/node/memory":       {"chunkserver/buffer"},
 	// Knows addresses and sockets, and none of the protocols on them.
 	"cmd/internal/node/netpath": {"chunkserver/sleep", "cluster/address", "cluster/durable", "cluster/identity", "internal/hosts", "internal/inventory"},
