@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
@@ -29,7 +31,7 @@ func (f floor) shortage(d client.SystemDisk) string {
 	case d.Free < min(f.bytes, uint64(f.share*float64(d.Size))):
 		return fmt.Sprintf("%s of %s are free", bytesize.About(d.Free), bytesize.About(d.Size))
 	case f.lacksInodes(d):
-		return fmt.Sprintf("%d of %d inodes are free", d.FreeInodes, d.Inodes)
+		return fmt.Sprintf("%s free, of %d", english.Plural(int(d.FreeInodes), "inode is", "inodes are"), d.Inodes)
 	}
 	return ""
 }

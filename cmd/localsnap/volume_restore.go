@@ -79,7 +79,7 @@ func restoreCommands(deleted []client.FileInfo) string {
 		fmt.Fprintf(&lines, "\n  localsnap volume restore %s  # %s, created %s", argument(f.File), bytesize.Text(f.FileLength), timeText(f.Time))
 	}
 	if len(deleted) > most {
-		fmt.Fprintf(&lines, "\nand %d more: localsnap volume list %s", len(deleted)-most, fsm.RecycleBin)
+		fmt.Fprintf(&lines, "\nand %d more: localsnap volume list /RecycleBin", len(deleted)-most)
 	}
 	return lines.String()
 }
