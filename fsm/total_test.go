@@ -1,11 +1,13 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"go.etcd.io/bbolt"
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/testseed"
@@ -113,7 +115,16 @@ func TestInterruptedUpgrade(t *testing.T) {
 		interrupted, undisturbed := open(t), open(t)
 		interrupted.Apply(log)
 		undisturbed.Apply(log)
-		applyAll(interrupted, Upgrade{Format: Format}, Upgrade{Format: Format + 1}) // the second aborts the transaction
+		crash := errors.New("crash before the commit")
+		err := interrupted.db.Update(func(tx *bbolt.Tx) error {
+			if _, err := (Upgrade{Format: Format}).apply(&State{tx: tx, index: interrupted.Applied() + 1}); err != nil {
+				return err
+			}
+			return crash
+		})
+		if err != crash {
+			t.Fatalf("%s: %v", path, err)
+		}
 		if diff := cmp.Diff(released, dump(interrupted)); diff != "" {
 			t.Fatalf("%s (-released +interrupted):\n%s", path, diff)
 		}
