@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"go.etcd.io/bbolt"
 	"github.com/google/uuid"
+	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/internal/testseed"
 )
