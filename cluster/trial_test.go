@@ -293,7 +293,7 @@ func (tr *trial) checkRecovery() {
 	converged := tr.await("all members have the same state", func() error {
 		return tr.atLeader(func(ctx context.Context, leader *Node) error {
 			members = leader.raftMembers()
-			return errors.Join(tr.read(ctx, leader), tr.compareStates(leader, members))
+			return errors.Join(tr.read(ctx, leader), tr.repeatJoins(ctx, leader), tr.compareStates(leader, members))
 		})
 	})
 	for _, m := range members {
@@ -301,6 +301,20 @@ func (tr *trial) checkRecovery() {
 			converged = tr.await(string(m.ID)+" leads", func() error { return tr.atLeader(tr.servesAt(string(m.ID))) })
 		}
 	}
+}
+
+// repeatJoins asks the leader again to admit a member that has moved before it received any entry. Such a member knows
+// no peer to which it could announce its address. A real server makes this request at each start (package role).
+func (tr *trial) repeatJoins(ctx context.Context, leader *Node) error {
+	for _, n := range tr.nodes() {
+		listed, admitted := leader.raftMember(n.self.ID)
+		moved := admitted && string(listed.Address) != n.self.Raft
+		if moved && len(n.raftMembers()) == 0 {
+			tr.count("repeated joins")
+			return leader.Join(ctx, n.self)
+		}
+	}
+	return nil
 }
 
 // compareStates returns an error unless all members run, and have the leader's state.
