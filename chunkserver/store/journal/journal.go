@@ -87,12 +87,12 @@ type Journal struct {
 
 	found replay // result of Replay, for Resume
 
-	beginning turn.Task    // beginNext
+	waking    turn.Task    // wake
 	gathering atomic.Int32 // calls of Together in progress
 
 	writing sync.Mutex // guards writer; only Run may block while holding it
 	writer  struct {
-		do       *Duties // Run's argument; nil unless Run is running
+		running  bool // Run is running
 		segment  *segment
 		first    uint64        // earlier segments get no more batches, because the journal is moving
 		off      int64         // Invariant: block-aligned offset of the next batch
@@ -102,7 +102,6 @@ type Journal struct {
 		inFlight []*item       // the batch that has left the queue and is not yet durable
 		begun    time.Time     // when inFlight was submitted; zero until then
 		waited   time.Duration // duration of the submission
-		err      error         // why inFlight could not be submitted
 	}
 
 	mu   sync.Mutex
@@ -178,7 +177,7 @@ func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	}
 	j.route.Store(&route{old: j.homeIn(opts.Route.Old), new: j.homeIn(opts.Route.New), from: opts.Route.From})
 	j.writer.first = opts.Route.From
-	j.beginning.Do = j.beginNext
+	j.waking.Do = j.wake
 	j.SetSpared(opts.Spared)
 	return j
 }
@@ -222,11 +221,11 @@ type Duties struct {
 // [Journal.Refuse] has been called and the queue is empty. It applies each batch while the disk
 // writes the next.
 //
-// If the journal is idle, the appending goroutine submits the write itself, which is faster than
-// waking Run. Run wakes only for completions, and for submissions that may block.
+// Only Run submits writes. A submission can block on a drive that hangs, and an appending goroutine may
+// have work for other drives.
 func (j *Journal) Run(do Duties) {
-	j.serve(&do)
-	defer j.serve(nil)
+	j.setRunning(true)
+	defer j.setRunning(false)
 	w := &j.writer
 	var durable []*item
 	for {
@@ -235,14 +234,15 @@ func (j *Journal) Run(do Duties) {
 		if w.inFlight == nil && j.gathering.Load() == 0 {
 			w.inFlight, more = j.queue.next(min(maxBatch, j.queue.longest))
 		}
-		if w.inFlight != nil && w.begun.IsZero() && w.err == nil {
+		var err error
+		if w.inFlight != nil && w.begun.IsZero() {
 			if !j.fits(batchBytes(w.inFlight)) { // the next segment may not exist yet
 				j.execute(durable, do)
 				durable = nil
 			}
-			w.err = j.submit()
+			err = j.submit(do)
 		}
-		idle, err := w.inFlight == nil, w.err
+		idle := w.inFlight == nil
 		j.writing.Unlock()
 
 		j.execute(durable, do)
@@ -267,11 +267,10 @@ func (j *Journal) Run(do Duties) {
 	}
 }
 
-// serve sets the callbacks, or clears them if do is nil.
-func (j *Journal) serve(do *Duties) {
+func (j *Journal) setRunning(running bool) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	j.writer.do = do
+	j.writer.running = running
 }
 
 // ended removes and returns the in-flight batch. If the batch is durable, it records the latency,
@@ -291,40 +290,29 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 	}
 	j.submitted.Store(0)
 	items := w.inFlight
-	w.inFlight, w.begun, w.err = nil, time.Time{}, nil
+	w.inFlight, w.begun = nil, time.Time{}
 	return items
 }
 
-// maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
-const maxInline = 256 << 10
-
-// beginNext submits the first queued records if the journal is idle.
-func (j *Journal) beginNext() { j.beginBatch(maxInline) }
-
-// beginBatch submits a batch of up to limit bytes if the journal is idle. It leaves slow submissions to Run.
-func (j *Journal) beginBatch(limit int64) {
+// wake wakes Run if it is idle and records are waiting. It never blocks.
+func (j *Journal) wake() {
+	if !j.queue.fresh.Load() || j.gathering.Load() > 0 {
+		return
+	}
+	if !j.writing.TryLock() { // the holder is Run, which then checks the queue, or another call of wake
+		return
+	}
+	defer j.writing.Unlock()
 	w := &j.writer
-	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
-		if w.do == nil || w.inFlight != nil { // Run checks the queue when the write completes
-			j.writing.Unlock()
-			return
-		}
-		var more bool
-		w.inFlight, more = j.queue.next(min(limit, j.queue.longest))
-		if bytes := batchBytes(w.inFlight); bytes > 0 && bytes <= maxInline && j.fits(bytes) {
-			w.err = j.submit()
-		}
-		if !more || w.inFlight != nil && w.begun.IsZero() {
-			w.segment.log.Rouse()
-		}
-		j.writing.Unlock()
+	if w.running && w.inFlight == nil { // otherwise Run checks the queue when the write completes
+		w.segment.log.Rouse()
 	}
 }
 
 // submit starts writing the in-flight batch. writing must be held.
-func (j *Journal) submit() error {
+func (j *Journal) submit(do Duties) error {
 	w := &j.writer
-	if err := w.do.Ready(slices.ContainsFunc(w.inFlight, (*item).grows)); err != nil {
+	if err := do.Ready(slices.ContainsFunc(w.inFlight, (*item).grows)); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -361,7 +349,7 @@ func (j *Journal) execute(items []*item, do Duties) {
 // Refuse stops accepting records. Later calls that add records return err.
 func (j *Journal) Refuse(err error) {
 	j.queue.close(err)
-	j.beginNext()
+	j.wake()
 }
 
 // HoldIf blocks appends if full returns true, and unblocks them otherwise. Call it whenever the
@@ -390,8 +378,8 @@ func (j *Journal) closeSegment() error {
 // write writes items as one batch and waits until they are durable. Run must not be running.
 func (j *Journal) write(items []*item) error {
 	err := j.begin(items)
-	if err == nil {
-		_, err = j.writer.segment.log.Await()
+	for ended := false; !ended && err == nil; {
+		ended, err = j.writer.segment.log.Await()
 	}
 	if err != nil {
 		return fmt.Errorf("write journal: %w", err)
@@ -550,7 +538,7 @@ func (j *Journal) Keep(places []Position) error {
 			return err
 		}
 	}
-	j.beginNext()
+	j.wake()
 	for range places {
 		if err := <-written; err != nil {
 			return err
