@@ -84,7 +84,9 @@ func (s *Store) fill(p []byte, chunkIndex uint32, first int, blocks []index.Bloc
 	}
 	if len(blocks) > maxAsyncBlocks {
 		inMain = s.readMainRuns(p, first, blocks, &inMemory)
-		s.readCachedRuns(p, blocks, &inMemory, &inMain)
+		var others vfs.Prefetch
+		defer others.End()
+		s.readCachedRuns(p, blocks, &inMemory, &inMain, &others)
 	}
 	intact := func(i int) bool { return chunk.Checksum(blockOf(p, i)) == blocks[i].Sum }
 	for i, n := 0, 0; i < len(blocks); i += n {
@@ -201,7 +203,7 @@ func (s *Store) readMainRuns(p []byte, first int, blocks []index.Block, inMemory
 
 // readCachedRuns adds to got the other stored blocks that are in the page cache. It starts reading
 // the rest, so that the disk works on all of them at once.
-func (s *Store) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap) {
+func (s *Store) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *blockMap, rest *vfs.Prefetch) {
 	for i, n := 0, 0; i < len(blocks); i += n {
 		a, stored := blocks[i].Location.Addr()
 		n = 1
@@ -215,7 +217,7 @@ func (s *Store) readCachedRuns(p []byte, blocks []index.Block, inMemory, got *bl
 			return
 		}
 		if !s.data.ReadCached(p[i*chunk.BlockSize:][:n*chunk.BlockSize], a) {
-			s.data.Prefetch(a, n)
+			s.data.Prefetch(rest, a, n)
 			continue
 		}
 		for k := i; k < i+n; k++ {

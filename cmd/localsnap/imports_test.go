@@ -273,6 +273,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/digest": {
 		"chunkserver/chunk",
 	},
+	"chunkserver/store/internal/hangtest": {},
 	"chunkserver/store/internal/index": {
 		"chunkserver/buffer",
 		"chunkserver/chunk",

@@ -2,29 +2,25 @@ package vfs
 
 import (
 	"io"
-	"sync"
 	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// asyncWrites is an AIO context for one write or sync at a time; see io_setup(2).
+// asyncWrites is an AIO context for one write or sync at a time; see io_setup(2). Only rouse is safe for
+// concurrent use.
 type asyncWrites struct {
 	context *aioRing
 	signal  eventSignal
-	roused  atomic.Bool // rouse was called since await last returned
+	roused  atomic.Bool        // rouse was called since await last returned
+	look    func(uintptr) bool // hasNews, bound once to avoid allocations
 
-	// Used only by the awaiting goroutine.
-	look  func(uintptr) bool // hasNews, bound once to avoid allocations
-	found bool               // event is valid
-	event ioEvent
-
-	mu      sync.Mutex // guards the fields below
 	request iocb
-	list    [1]*iocb
-	data    []byte // keeps the buffer alive during the write
-	left    bool   // await must submit the write
+	list    [1]*iocb // the argument of io_submit, which points to request
+	data    []byte   // keeps the buffer alive during the write
+	found   bool     // the request has completed
+	event   ioEvent  // its result, if found
 }
 
 var spareWrites contextPool[asyncWrites]
@@ -49,42 +45,35 @@ func newAsyncWrites() (*asyncWrites, error) {
 	return w, nil
 }
 
-// maxRawBytes is the largest write submitted with RawSyscall. An ordinary system call would wake
-// the runtime's monitor thread each time.
-const maxRawBytes = 256 << 10
-
 // begin starts a write with the RWF_* flags how.
 func (w *asyncWrites) begin(fd uintptr, off int64, p []byte, how uint32) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.prepare(opcodePwrite, fd, off, p, how)
-	if len(p) > maxRawBytes {
-		return w.submitBlocking()
-	}
-	w.request.how |= unix.RWF_NOWAIT
+	return w.submitBlocking()
+}
+
+// beginRaw is begin with a raw system call, which the caller's driveQueue must allow.
+func (w *asyncWrites) beginRaw(fd uintptr, off int64, p []byte) error {
+	w.prepare(opcodePwrite, fd, off, p, unix.RWF_NOWAIT)
 	errno := w.submitRaw()
 	if errno == unix.EOPNOTSUPP { // the file system does not support RWF_NOWAIT
-		w.deferSubmit()
-		return nil
+		return w.submitBlocking()
 	}
 	return asError(errno)
 }
 
-// beginSync starts an fdatasync. The kernel runs it in a thread of its own.
+// beginSync starts an fdatasync. The call never waits for the drive, because the kernel passes the work to a
+// thread of its own.
 func (w *asyncWrites) beginSync(fd uintptr) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.prepare(opcodeFdsync, fd, 0, nil, 0)
 	return asError(w.submitRaw())
 }
 
-// submitRaw submits a request that does not block. mu must be held.
 func (w *asyncWrites) submitRaw() unix.Errno {
 	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
 	return errno
 }
 
-// prepare fills in the request. mu must be held.
+// prepare fills in the request.
 func (w *asyncWrites) prepare(opcode uint16, fd uintptr, off int64, p []byte, how uint32) {
 	w.data = p
 	r := &w.request
@@ -92,54 +81,48 @@ func (w *asyncWrites) prepare(opcode uint16, fd uintptr, off int64, p []byte, ho
 	r.fd, r.buffer, r.length, r.offset = uint32(fd), uint64(uintptr(unsafe.Pointer(unsafe.SliceData(p)))), uint64(len(p)), off
 }
 
-// submitBlocking submits the request without RWF_NOWAIT. mu must be held.
+// submitBlocking submits the request without RWF_NOWAIT.
 func (w *asyncWrites) submitBlocking() error {
 	w.request.how &^= unix.RWF_NOWAIT
 	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
 	return asError(errno)
 }
 
-// deferSubmit makes await submit the request. mu must be held.
-func (w *asyncWrites) deferSubmit() {
-	w.left = true
-	w.rouse()
-}
-
+// await waits until the request has ended, or until rouse is called.
 func (w *asyncWrites) await() (ended bool, err error) {
 	for {
 		if err := w.signal.await(w.look); err != nil {
 			return false, err
 		}
-		again, err := w.outcome()
-		if !again {
-			return w.found, err
+		if !w.found {
+			return false, nil
+		}
+		if !w.refused() {
+			return true, w.result()
+		}
+		if err := w.submitBlocking(); err != nil {
+			return true, err
 		}
 	}
 }
 
-// outcome returns the result of a completed write. If the write has yet to be submitted, outcome
-// submits it and reports true.
-func (w *asyncWrites) outcome() (begun bool, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// refused reports whether the kernel has ended the write because it would have had to wait.
+func (w *asyncWrites) refused() bool {
 	n := w.event.result
 	// ext4 reports EOPNOTSUPP if it uses the page cache in spite of O_DIRECT, as with data=journal.
 	wouldBlock := n == -int64(unix.EAGAIN) || n == -int64(unix.EOPNOTSUPP)
-	refused := w.found && wouldBlock && w.request.how&unix.RWF_NOWAIT != 0
-	if w.left || refused {
-		w.left = false
-		err = w.submitBlocking()
-		return err == nil, err
-	}
-	switch {
-	case !w.found:
-		return false, nil
+	return wouldBlock && w.request.how&unix.RWF_NOWAIT != 0
+}
+
+// result returns the error of a request that has ended.
+func (w *asyncWrites) result() error {
+	switch n := w.event.result; {
 	case n < 0:
-		return false, unix.Errno(-n)
+		return unix.Errno(-n)
 	case n < int64(len(w.data)):
-		return false, io.ErrShortWrite
+		return io.ErrShortWrite
 	}
-	return false, nil
+	return nil
 }
 
 // hasNews reports whether the write has completed or rouse was called.
@@ -149,8 +132,9 @@ func (w *asyncWrites) hasNews(uintptr) bool {
 }
 
 func (w *asyncWrites) rouse() {
-	w.roused.Store(true)
-	w.signal.raise()
+	if pending := w.roused.Swap(true); !pending {
+		w.signal.raise()
+	}
 }
 
 // inPoller executes a request on a file that uses O_DIRECT, and waits for it in the network poller. A blocking system

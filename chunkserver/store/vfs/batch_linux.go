@@ -46,8 +46,8 @@ func (c *batchContext) giveBack() {
 // WriteBatch writes to a file with O_DIRECT and Linux AIO, many writes at a time. They must not
 // overlap, and their buffers must satisfy [IsWhole]. They are durable after the next Sync.
 //
-// A small batch is submitted without blocking, and pause is called while the disk writes it. If that
-// outlasts the writes, no thread has to wait for them. If pause is nil, WriteBatch waits in the network poller.
+// WriteBatch may call pause while the disk writes a small batch. If the pause outlasts the writes, no
+// thread has to wait for them. If pause is nil, WriteBatch waits in the network poller.
 //
 // WriteBatch returns the writes that did not succeed, which are all if AIO is unavailable. The caller
 // repeats them with WriteAt, which reports the error.
@@ -62,26 +62,50 @@ func WriteBatch(direct File, writes []Write, pause func()) (left []Write) {
 	}
 	defer c.giveBack()
 	c.signals = pause == nil
+	queue := queueOf(direct)
 	for some := range slices.Chunk(writes, batchDepth) {
-		if len(writes) <= batchDepth && c.prepare(fd, some, unix.RWF_NOWAIT) <= maxRawBytes {
-			inFlight, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(some)), uintptr(unsafe.Pointer(&c.list)))
-			if errno == 0 {
-				if pause != nil {
-					pause()
-				}
-				some = c.await(some, int(inFlight)) // those that allocate space fail with EAGAIN
-			}
+		requests, submitted := int64(len(some)), queueClock()
+		hasRoom := queue.enter(requests)
+		isSmallStep := pause != nil && len(writes) <= batchDepth
+		if isSmallStep && hasRoom && queue.responds() {
+			some = c.writeRaw(fd, some, pause)
 		}
+		some = c.write(fd, some)
+		queue.leave(requests)
 		if len(some) == 0 {
-			continue
-		}
-		c.prepare(fd, some, 0)
-		if inFlight, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(some)), uintptr(unsafe.Pointer(&c.list))); errno == 0 {
-			some = c.await(some, int(inFlight))
+			queue.completed(submitted)
 		}
 		left = append(left, some...)
 	}
 	return left
+}
+
+// writeRaw submits writes with a raw system call, unless they are large, and calls pause. It returns those
+// that are not written, which include all that allocate space.
+func (c *batchContext) writeRaw(fd uintptr, writes []Write, pause func()) (left []Write) {
+	bytes := c.prepare(fd, writes, unix.RWF_NOWAIT)
+	if bytes > maxRawBytes {
+		return writes
+	}
+	inFlight, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(writes)), uintptr(unsafe.Pointer(&c.list)))
+	if errno != 0 {
+		return writes
+	}
+	pause()
+	return c.await(writes, int(inFlight))
+}
+
+// write executes up to batchDepth writes, and returns those that failed.
+func (c *batchContext) write(fd uintptr, writes []Write) (left []Write) {
+	if len(writes) == 0 {
+		return nil
+	}
+	c.prepare(fd, writes, 0)
+	inFlight, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(writes)), uintptr(unsafe.Pointer(&c.list)))
+	if errno != 0 {
+		return writes
+	}
+	return c.await(writes, int(inFlight))
 }
 
 // prepare fills in the requests for up to batchDepth writes, and returns their total length.

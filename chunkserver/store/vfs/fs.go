@@ -63,12 +63,11 @@ type Space struct {
 	Files uint64     // total inodes; 0 if the file system does not report them
 }
 
-// Log is a journal segment with at most one write in flight. Any goroutine may begin a write, and a
-// single goroutine awaits them.
+// Log is a journal segment with at most one write in flight. A single goroutine begins and awaits the
+// writes. Any goroutine may call Rouse.
 type Log interface {
 	// Begin starts writing p at off. For O_DIRECT, p must be whole blocks from [Buffer]. It must
-	// not change until Await returns. For a few blocks, Begin never blocks, however busy the disk
-	// is.
+	// not change until Await returns. Begin blocks if the disk is too busy to accept the write.
 	Begin(off int64, p []byte) error
 	// Await blocks until the current or next write is durable. It reports false if Rouse woke it
 	// first.

@@ -1,27 +1,55 @@
 package vfs
 
-import "os"
+import (
+	"os"
+	"time"
+)
 
 // asyncLog is a Log that writes with Linux AIO and waits in the network poller. A goroutine in a
 // blocking write would hold its processor until the runtime notices, which takes about as long as
 // the write. Several stores in one process would then write one after another.
 type asyncLog struct {
 	file   *os.File
+	queue  *driveQueue
 	writes *asyncWrites
+
+	// These describe the write in flight.
+	requests  int64         // counted in queue
+	submitted time.Duration // by queueClock
 }
 
-func (l *asyncLog) Begin(off int64, p []byte) error {
-	if err := l.writes.begin(l.file.Fd(), off, p, 0); err != nil {
-		return &os.PathError{Op: "write", Path: l.file.Name(), Err: err}
+func (l *asyncLog) Begin(off int64, p []byte) (err error) {
+	l.requests, l.submitted = requestsFor(len(p)), queueClock()
+	hasRoom := l.queue.enter(l.requests)
+	if hasRoom && len(p) <= maxRawBytes && l.queue.responds() {
+		err = l.writes.beginRaw(l.file.Fd(), off, p)
+	} else {
+		err = l.writes.begin(l.file.Fd(), off, p, 0)
 	}
-	return nil
+	return l.failed(err)
 }
 
 func (l *asyncLog) Await() (ended bool, err error) {
-	if ended, err = l.writes.await(); err != nil {
-		err = &os.PathError{Op: "write", Path: l.file.Name(), Err: err}
+	ended, err = l.writes.await()
+	if ended && err == nil {
+		l.queue.completed(l.submitted)
+		l.leaveQueue()
 	}
-	return ended, err
+	return ended, l.failed(err)
+}
+
+// failed ends the write after an error, and adds the file's name to the error. It returns nil for nil.
+func (l *asyncLog) failed(err error) error {
+	if err == nil {
+		return nil
+	}
+	l.leaveQueue()
+	return &os.PathError{Op: "write", Path: l.file.Name(), Err: err}
+}
+
+func (l *asyncLog) leaveQueue() {
+	l.queue.leave(l.requests)
+	l.requests = 0
 }
 
 func (l *asyncLog) Rouse() { l.writes.rouse() }

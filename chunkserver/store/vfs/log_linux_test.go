@@ -40,18 +40,6 @@ func TestLogWritesInTurn(t *testing.T) {
 		}
 		want = append(want, piece...)
 	}
-	if async, ok := log.(*asyncLog); ok { // as where the file system always waits
-		w, piece := async.writes, Buffer(chunk.BlockSize)
-		copy(piece, bytes.Repeat([]byte{99}, chunk.BlockSize))
-		w.mu.Lock()
-		w.prepare(opcodePwrite, async.file.Fd(), 0, piece, 0)
-		w.deferSubmit()
-		w.mu.Unlock()
-		if ended, err := log.Await(); !ended || err != nil {
-			t.Fatal(ended, err)
-		}
-		copy(want, piece)
-	}
 	log.Rouse()
 	if ended, err := log.Await(); ended || err != nil {
 		t.Error("roused:", ended, err)

@@ -17,7 +17,7 @@ import (
 )
 
 // Dir returns the FS for a directory of the operating system. Each call resolves the path again.
-func Dir(dir string) FS { return osFS{dir: dir} }
+func Dir(dir string) FS { return osFS{dir: dir, queue: newDriveQueue(sataQueue)} }
 
 // Pin is like Dir, but opens the directory once and resolves all names from that handle. The FS stays
 // on its file system if another one is mounted at dir. It must not be used after release.
@@ -26,12 +26,13 @@ func Pin(dir string) (_ FS, release func() error, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return osFS{dir, handle}, handle.Close, nil
+	return osFS{dir, handle, newDriveQueue(queueLength(handle))}, handle.Close, nil
 }
 
 type osFS struct {
 	dir    string
 	handle *os.File // nil unless pinned
+	queue  *driveQueue
 }
 
 func (d osFS) path(name string) string { return filepath.Join(d.dir, filepath.FromSlash(name)) }
@@ -70,7 +71,7 @@ func (d osFS) OpenLog(name string) (Log, error) {
 	}
 	if direct { // without O_DIRECT, io_submit would block in Begin
 		if writes, err := takeAsyncWrites(); err == nil { // AIO contexts may be exhausted, or forbidden in a container
-			return &asyncLog{f.f, writes}, nil
+			return &asyncLog{file: f.f, queue: d.queue, writes: writes}, nil
 		}
 	}
 	return newBlockingLog(f), nil
@@ -88,11 +89,15 @@ func (d osFS) open(name string, flags int) (File, error) {
 	return f, nil
 }
 
+// openFile opens a file whose reads do not update its access time. Even a cached read could otherwise wait for the drive.
 func (d osFS) openFile(name string, flags int) (f osFile, err error) {
 	err = d.call("open", name, func(dirfd int, relative string) error {
-		fd, err := unix.Openat(dirfd, relative, flags|unix.O_CLOEXEC, 0o600)
+		fd, err := unix.Openat(dirfd, relative, flags|unix.O_CLOEXEC|unix.O_NOATIME, 0o600)
+		if err == unix.EPERM { // only the file's owner may use O_NOATIME
+			fd, err = unix.Openat(dirfd, relative, flags|unix.O_CLOEXEC, 0o600)
+		}
 		if err == nil {
-			f.f = os.NewFile(uintptr(fd), d.path(name))
+			f = osFile{os.NewFile(uintptr(fd), d.path(name)), d.queue}
 		}
 		return err
 	})
@@ -230,9 +235,15 @@ func MaxOpenFiles() int {
 	return int(min(limit.Cur, math.MaxInt32))
 }
 
-type osFile struct{ f *os.File }
+type osFile struct {
+	f     *os.File
+	queue *driveQueue
+}
 
 func (o osFile) ReadAt(p []byte, off int64) error {
+	requests := requestsFor(len(p))
+	o.queue.enter(requests)
+	defer o.queue.leave(requests)
 	n, err := o.f.ReadAt(p, off)
 	if err == io.EOF {
 		clear(p[n:])
@@ -241,9 +252,11 @@ func (o osFile) ReadAt(p []byte, off int64) error {
 	return err
 }
 
-// ReadCached uses a raw system call because it never blocks. An ordinary one would wake the
-// runtime's monitor thread.
+// ReadCached uses a raw system call; see driveQueue. It needs room, because some kernels start to read a missing page.
 func (o osFile) ReadCached(p []byte, off int64) bool {
+	if !o.queue.hasRoom() {
+		return false
+	}
 	into := unix.Iovec{Base: unsafe.SliceData(p)}
 	into.SetLen(len(p))
 	n, _, errno := unix.RawSyscall6(unix.SYS_PREADV2, o.f.Fd(), uintptr(unsafe.Pointer(&into)), 1, uintptr(off), uintptr(off>>32), unix.RWF_NOWAIT)
@@ -258,6 +271,9 @@ func (o osFile) WriteAt(p []byte, off int64) error {
 }
 
 func (o osFile) WriteThrough(p []byte, off int64) error {
+	requests := requestsFor(len(p))
+	o.queue.enter(requests)
+	defer o.queue.leave(requests)
 	fd := o.f.Fd()
 	if executed, err := inPoller(fd, func(w *asyncWrites) error { return w.begin(fd, off, p, unix.RWF_DSYNC) }); executed {
 		return o.failed("write", err)
@@ -357,6 +373,8 @@ func (o osFile) Sync() error {
 	if executed, err := inPoller(fd, func(w *asyncWrites) error { return w.beginSync(fd) }); executed {
 		return o.failed("fdatasync", err)
 	}
+	o.queue.enter(o.queue.limit) // the dirty pages may fill the whole queue
+	defer o.queue.leave(o.queue.limit)
 	for {
 		if err := unix.Fdatasync(int(fd)); err != unix.EINTR {
 			return o.failed("fdatasync", err)

@@ -41,7 +41,7 @@ func (o *Overlay) Open(name string) (File, error) {
 		written = make(pages)
 		o.written[name] = written
 	}
-	return &overlayFile{&osFile{f}, written}, nil
+	return &overlayFile{&osFile{f, otherDrives}, written}, nil
 }
 
 func (o *Overlay) OpenLog(name string) (Log, error) {

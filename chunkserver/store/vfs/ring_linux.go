@@ -11,13 +11,16 @@ import (
 // call submits all reads of a turn (see package turn). Cached reads complete within that call; the
 // others complete later, and occupy no thread meanwhile.
 //
+// That call blocks while the drive's queue is full. So if the queue may lack room, the Ring's own goroutine makes
+// the call, and a drive that hangs stops no other goroutine.
+//
 // If io_uring is unavailable or forbidden, only cached reads succeed.
 //
 // The kernel completes a read on the thread that submitted it. If that thread is in an fsync by
 // then, the read waits for it.
 type Ring struct {
 	opening  sync.Once
-	later    turn.Task      // submit
+	later    turn.Task      // submitInTurn
 	ending   sync.WaitGroup // the goroutine that awaits completions
 	inFlight sync.WaitGroup // reads whose callback has not run
 
@@ -25,7 +28,9 @@ type Ring struct {
 	mu         sync.Mutex // guards the completion queue and the fields below
 	queues     *queues    // nil without io_uring and after Close; written under both locks
 	reads      [ringReads]ringRead
-	free       []int // unused indices of reads
+	free       []int        // unused indices of reads
+	pending    []submission // reads that are not yet in the submission queue
+	deferred   bool         // the Ring's goroutine must submit pending, which is then not empty
 }
 
 // ringReads is the maximum number of reads in flight per Ring.
@@ -33,14 +38,15 @@ const ringReads = 128
 
 // A ringRead is a read in flight. It keeps the buffer alive while the kernel writes to it.
 type ringRead struct {
-	p    []byte
-	done func(filled bool)
+	p     []byte
+	queue *driveQueue // counts the read
+	done  func(filled bool)
 }
 
 // NewRing returns a Ring. It allocates no kernel resources before its first read.
 func NewRing() *Ring {
 	r := new(Ring)
-	r.later.Do = r.submit
+	r.later.Do = r.submitInTurn
 	return r
 }
 
@@ -48,7 +54,7 @@ func NewRing() *Ring {
 // returning, and done must not block. The file must stay open until then. If filled is false, p is
 // undefined and the caller should fall back to ReadAt.
 func (r *Ring) Start(f File, p []byte, off int64, done func(filled bool)) {
-	if fd, ok := f.Descriptor(); ok && r.put(fd, off, ringRead{p, done}) {
+	if fd, ok := f.Descriptor(); ok && r.put(fd, off, ringRead{p, queueOf(f), done}) {
 		turn.Later(&r.later)
 		return
 	}
@@ -68,6 +74,8 @@ func (r *Ring) open() {
 	r.ending.Go(func() {
 		q.await(func() {
 			r.reap()
+			turn.End() // before submitDeferred may block
+			r.submitDeferred()
 			turn.End()
 		})
 	})
@@ -76,8 +84,6 @@ func (r *Ring) open() {
 // put queues a read. It reports false if the ring is full or unavailable.
 func (r *Ring) put(fd uintptr, off int64, read ringRead) bool {
 	r.opening.Do(r.open)
-	r.submitting.Lock()
-	defer r.submitting.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := len(r.free) - 1
@@ -87,20 +93,56 @@ func (r *Ring) put(fd uintptr, off int64, read ringRead) bool {
 	index := r.free[last]
 	r.reads[index], r.free = read, r.free[:last]
 	r.inFlight.Add(1)
-	r.queues.put(submission{
+	hasRoom := read.queue.enter(1)
+	r.deferred = r.deferred || !hasRoom
+	r.pending = append(r.pending, submission{
 		opcode: opcodeRead, fd: int32(fd), offset: off, index: uint64(index),
 		buffer: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(read.p)))), length: uint32(len(read.p)),
 	})
 	return true
 }
 
-// submit submits the queued reads and handles those that complete immediately.
-func (r *Ring) submit() {
-	var refused []completion
-	r.submitting.Lock()
-	if r.queues != nil {
-		refused = r.queues.submit()
+// submitInTurn submits the pending reads if that cannot block. Otherwise it wakes the Ring's goroutine.
+func (r *Ring) submitInTurn() {
+	r.mu.Lock()
+	if len(r.pending) == 0 {
+		r.mu.Unlock()
+		return
 	}
+	if !r.deferred {
+		r.deferred = !r.submitting.TryLock()
+	}
+	if r.deferred {
+		r.queues.signal.raise()
+		r.mu.Unlock()
+		return
+	}
+	r.submit(true)
+}
+
+// submitDeferred submits the pending reads that submitInTurn has left.
+func (r *Ring) submitDeferred() {
+	r.mu.Lock()
+	deferred := r.deferred
+	r.mu.Unlock()
+	if !deferred {
+		return
+	}
+	r.submitting.Lock()
+	r.mu.Lock()
+	r.deferred = false
+	r.submit(false)
+}
+
+// submit submits the pending reads, and handles those that complete immediately. submitting and mu must
+// be held, and submit unlocks both.
+func (r *Ring) submit(raw bool) {
+	for _, read := range r.pending {
+		r.queues.put(read)
+	}
+	r.pending = r.pending[:0]
+	r.mu.Unlock()
+	refused := r.queues.submit(raw)
 	r.submitting.Unlock()
 	for _, c := range refused {
 		r.mu.Lock()
@@ -126,6 +168,7 @@ func (r *Ring) end(c completion) {
 	read := r.reads[c.index]
 	r.reads[c.index], r.free = ringRead{}, append(r.free, int(c.index))
 	r.mu.Unlock()
+	read.queue.leave(1)
 	read.done(int(c.result) == len(read.p))
 	r.inFlight.Done()
 }

@@ -14,7 +14,8 @@ import (
 // free-running counters.
 type queues struct {
 	fd     int
-	news   *os.File // eventfd that signals completions; never read
+	news   *os.File    // eventfd that signals completions; never read
+	signal eventSignal // raises news
 	mapped [][]byte
 
 	submissions            []submission
@@ -96,6 +97,7 @@ func newQueues() (_ *queues, err error) {
 		return nil, fmt.Errorf("eventfd: %w", err)
 	}
 	q.news = os.NewFile(uintptr(news), "eventfd")
+	q.signal.fd = news
 	descriptor := int32(news)
 	if _, _, errno := unix.Syscall6(unix.SYS_IO_URING_REGISTER, fd, registerEventfd, uintptr(unsafe.Pointer(&descriptor)), 1, 0, 0); errno != 0 {
 		q.news.Close()
@@ -144,14 +146,18 @@ func (q *queues) put(s submission) {
 
 // submit passes the submissions to the kernel, and returns failed completions for those that it did
 // not accept. The eventfd is disabled during the call, so the caller must check for completions.
-// The system call is raw because it never waits for data.
-func (q *queues) submit() (refused []completion) {
+// The call never waits for data, but it may wait for room in the drive's queue.
+func (q *queues) submit(raw bool) (refused []completion) {
 	tail := q.submitTail.Load()
 	if tail == q.submitHead.Load() {
 		return nil
 	}
 	q.endFlags.Store(flagNoEventfd)
-	unix.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), uintptr(tail-q.submitHead.Load()), 0, 0, 0, 0)
+	if count := uintptr(tail - q.submitHead.Load()); raw {
+		unix.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), count, 0, 0, 0, 0)
+	} else {
+		unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), count, 0, 0, 0, 0)
+	}
 	q.endFlags.Store(0)
 	head := q.submitHead.Load()
 	for i := head; i != tail; i++ {

@@ -180,12 +180,10 @@ func (f *Files) ReadCached(p []byte, a Addr) bool {
 }
 
 // Prefetch starts reading n consecutive blocks into the page cache.
-func (f *Files) Prefetch(a Addr, n int) {
+func (f *Files) Prefetch(prefetch *vfs.Prefetch, a Addr, n int) {
 	number, off := position(a)
 	if open := f.open[number].Load(); open != nil {
-		if fd, ok := open.cached.Descriptor(); ok {
-			_ = unix.Fadvise(int(fd), off, int64(n)*chunk.BlockSize, unix.FADV_WILLNEED) // only advice
-		}
+		prefetch.Start(open.cached, off, int64(n)*chunk.BlockSize)
 	}
 }
 
