@@ -47,6 +47,7 @@ func Open(path string, mode os.FileMode, options *bbolt.Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+	lockMetaPages(db.DB)
 	return db, nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"hash/fnv"
 	"sort"
 	"sync"
-	"unsafe"
 
 	"go.etcd.io/bbolt"
 
@@ -19,7 +18,11 @@ import (
 //
 // A Guard detects corrupt page headers, elements, page numbers and key order. It does not detect a
 // corrupt value or a corrupt key that remains in order. It supports only top-level buckets.
+//
+// A Guard also loads each page with a system call, so that a drive that hangs stops only the transaction (fetch.go).
 type Guard struct {
+	db       *bbolt.DB
+	period   int64  // the fetchPeriod in which the transaction began
 	file     []byte // mapped
 	pageSize int
 	root     uint64
@@ -46,7 +49,8 @@ func GuardOf(tx *bbolt.Tx) *Guard {
 	}
 	info := tx.DB().Info()
 	g := &Guard{
-		file:     unsafe.Slice(*(**byte)(unsafe.Pointer(&info.Data)), tx.Size()),
+		db: tx.DB(), period: currentFetchPeriod(),
+		file:     mapping(info, tx.Size()),
 		pageSize: info.PageSize, root: uint64(tx.Cursor().Bucket().RootPage()), checked: make(map[uint64]bool),
 	}
 	g.findFreelist(tx)
@@ -65,9 +69,13 @@ func (g *Guard) pages() uint64 { return uint64(len(g.file) / g.pageSize) }
 // page returns a page with its overflow pages.
 func (g *Guard) page(id uint64) page {
 	require(id >= 2 && id < g.pages(), id, "is out of range")
+	g.fetch(id, 1)
 	p := g.file[id*uint64(g.pageSize):]
 	more := uint64(le.Uint32(p[12:]))
 	require(le.Uint64(p) == id && more < g.pages()-id, id, "has an invalid header")
+	if more > 0 {
+		g.fetch(id+1, more)
+	}
 	return p[:(1+more)*uint64(g.pageSize)]
 }
 
