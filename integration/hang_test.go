@@ -31,7 +31,14 @@ func TestHangingDrive(t *testing.T) {
 	const load = `for size in 4k 64k 1M 4k; do for at in $(seq 0 16 1023); do echo "write -P 7 ${at}M $size"; echo "read -P 7 ${at}M $size"; done; done |
 		timeout 60 qemu-io -f raw 'nbd+unix:////disk?socket=/run/localsnap-gateway/nbd.sock' >io.log`
 	o.on(o.ctx, "10.0.0.3", load)
+	// This client has more reads in flight than the device's queue holds. It must finish while the device hangs.
+	o.on(o.ctx, "10.0.0.3", `localsnap volume create /deep 256M
+		deep='fio --name=deep --thread --ioengine=nbd --uri=nbd+unix:////deep?socket=/run/localsnap-gateway/nbd.sock --size=256M'
+		$deep --rw=write --bs=1M --iodepth=4 >/dev/null
+		(status=0; timeout -k 1 30 $deep --rw=randrw --rwmixread=95 --bs=4k --iodepth=512 --time_based --runtime=8 || status=$?; echo $status >deep.status) >deep.log 2>&1 &
+		sleep 2`)
 	o.handle(`fsfreeze -f "$LAB/outer"`)
+	o.on(o.ctx, "10.0.0.3", `until [ -s deep.status ]; do sleep 0.2; done; cat deep.log; grep -x 0 deep.status`)
 	for len(o.findings("drive m3:2")) == 0 {
 		o.on(o.ctx, "10.0.0.3", load)
 	}
