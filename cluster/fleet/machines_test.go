@@ -108,6 +108,14 @@ func (w *world) narrowed() (n int) {
 	return n
 }
 
+// without returns the number of copysets that do not list a chunkserver.
+func (w *world) without(cs *chunkserver) (n int) {
+	for _, config := range w.configs() {
+		n += count(config.Member(cs.id) == nil)
+	}
+	return n
+}
+
 // beginSmallMachine starts three machines, of which the first has one drive and the others two.
 func (w *world) beginSmallMachine() (small *chunkserver) {
 	w.beginOn(3, 16, 3, 1)
@@ -156,7 +164,14 @@ func TestMachinesLostOnlyAsNecessary(t *testing.T) {
 		small := w.beginSmallMachine()
 		small.alien = small.spare() + small.used()/3
 		w.disturb()
-		w.load(10*time.Minute, nil)
+		mostLeft := 0 // at any time, because replicas that leave without need soon return
+		w.load(10*time.Minute, func() bool {
+			mostLeft = max(mostLeft, w.without(small))
+			return false
+		})
+		if mostLeft > len(w.configs())*2/3 {
+			w.fail(rationed, "%d of %d copysets have left the machine, where a third had to", mostLeft, len(w.configs()))
+		}
 		if n := w.narrowed(); n == 0 || small.free() > 3*blocks {
 			w.fail(rationed, "%d of %d copysets have lost a machine, where %d blocks are free", n, len(w.configs()), small.free())
 		}
