@@ -81,9 +81,10 @@ const (
 )
 
 // An eventSignal is an eventfd, with which a goroutine waits for AIO completions in the network poller.
+// Nothing reads its counter, because the poller reports each increment.
 type eventSignal struct {
 	fd   int
-	conn syscall.RawConn // keeps fd open. Nothing reads the counter, because the poller is edge-triggered.
+	conn syscall.RawConn // keeps fd open
 }
 
 // newSignalingRing creates an AIO context for depth requests, and a signal for their completions.
