@@ -28,7 +28,7 @@ func (j *Journal) Append(ctx context.Context, entries []chunk.Entry, aparts []*A
 	}
 	err := j.queue.accept(ctx, items, done, func() error { return j.queue.extend(entries) })
 	if err == nil { // otherwise the garbage collector frees the pinned buffers
-		turn.Later(&j.waking)
+		turn.Later(&j.beginning)
 	}
 	return err
 }
@@ -48,7 +48,7 @@ func (j *Journal) Placed(a *Apart, durable bool) {
 		defer as.free()
 	}
 	j.queue.ready(a.it, as)
-	j.wake()
+	j.beginNext()
 }
 
 // Together calls fn, which must not block. The journal starts no write meanwhile, so the records
@@ -58,7 +58,7 @@ func (j *Journal) Together(fn func()) {
 	fn()
 	j.gathering.Add(-1)
 	j.queue.fresh.Store(true) // Run may have left other records in the queue too
-	j.wake()
+	j.beginBatch(maxBatch)
 }
 
 // Promise records that a copyset rejects epochs below epoch.
@@ -97,7 +97,7 @@ func (j *Journal) Drop(ctx context.Context, copyset chunk.CopysetID, done func(e
 func (j *Journal) accept(ctx context.Context, it *item, done func(error), check func() error) error {
 	err := j.queue.accept(ctx, []*item{it}, done, check)
 	if err == nil {
-		j.wake()
+		j.beginNext()
 	}
 	return err
 }

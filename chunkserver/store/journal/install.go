@@ -32,7 +32,7 @@ func (j *Journal) Install(ctx context.Context, copyset chunk.CopysetID, copies [
 	}
 	err := j.queue.accept(ctx, items, func(err error) { done(cmp.Or(first, err)) }, noCheck)
 	if err == nil {
-		j.wake()
+		j.beginNext()
 	}
 	return err
 }
@@ -50,7 +50,7 @@ func (j *Journal) Installed(p *Placement, addrs [][]uint64) {
 		j.queue.ready(it, as)
 		as.free()
 	}
-	j.wake()
+	j.beginNext()
 }
 
 // packedCopyItem returns the item for a copy. If placed is not nil, it omits the content.

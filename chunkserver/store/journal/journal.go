@@ -87,12 +87,12 @@ type Journal struct {
 
 	found replay // result of Replay, for Resume
 
-	waking    turn.Task    // wake
+	beginning turn.Task    // beginNext
 	gathering atomic.Int32 // calls of Together in progress
 
 	writing sync.Mutex // guards writer; only Run may block while holding it
 	writer  struct {
-		running  bool // Run is running
+		do       *Duties // Run's argument; nil unless Run is running
 		segment  *segment
 		first    uint64        // earlier segments get no more batches, because the journal is moving
 		off      int64         // Invariant: block-aligned offset of the next batch
@@ -102,6 +102,7 @@ type Journal struct {
 		inFlight []*item       // the batch that has left the queue and is not yet durable
 		begun    time.Time     // when inFlight was submitted; zero until then
 		waited   time.Duration // duration of the submission
+		err      error         // why inFlight could not be submitted
 	}
 
 	mu   sync.Mutex
@@ -177,7 +178,7 @@ func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 	}
 	j.route.Store(&route{old: j.homeIn(opts.Route.Old), new: j.homeIn(opts.Route.New), from: opts.Route.From})
 	j.writer.first = opts.Route.From
-	j.waking.Do = j.wake
+	j.beginning.Do = j.beginNext
 	j.SetSpared(opts.Spared)
 	return j
 }
@@ -221,11 +222,12 @@ type Duties struct {
 // [Journal.Refuse] has been called and the queue is empty. It applies each batch while the disk
 // writes the next.
 //
-// Only Run submits writes. A submission can block on a drive that hangs, and an appending goroutine may
-// have work for other drives.
+// If the journal is idle, the appending goroutine submits the write itself, which is faster than
+// waking Run. It leaves to Run each submission that may wait for the drive, because it may have work
+// for other drives.
 func (j *Journal) Run(do Duties) {
-	j.setRunning(true)
-	defer j.setRunning(false)
+	j.serve(&do)
+	defer j.serve(nil)
 	w := &j.writer
 	var durable []*item
 	for {
@@ -234,15 +236,14 @@ func (j *Journal) Run(do Duties) {
 		if w.inFlight == nil && j.gathering.Load() == 0 {
 			w.inFlight, more = j.queue.next(min(maxBatch, j.queue.longest))
 		}
-		var err error
-		if w.inFlight != nil && w.begun.IsZero() {
+		if w.inFlight != nil && w.begun.IsZero() && w.err == nil {
 			if !j.fits(batchBytes(w.inFlight)) { // the next segment may not exist yet
 				j.execute(durable, do)
 				durable = nil
 			}
-			err = j.submit(do)
+			w.err = j.submit()
 		}
-		idle := w.inFlight == nil
+		idle, err := w.inFlight == nil, w.err
 		j.writing.Unlock()
 
 		j.execute(durable, do)
@@ -267,10 +268,11 @@ func (j *Journal) Run(do Duties) {
 	}
 }
 
-func (j *Journal) setRunning(running bool) {
+// serve sets the callbacks, or clears them if do is nil.
+func (j *Journal) serve(do *Duties) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	j.writer.running = running
+	j.writer.do = do
 }
 
 // ended removes and returns the in-flight batch. If the batch is durable, it records the latency,
@@ -290,29 +292,40 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 	}
 	j.submitted.Store(0)
 	items := w.inFlight
-	w.inFlight, w.begun = nil, time.Time{}
+	w.inFlight, w.begun, w.err = nil, time.Time{}, nil
 	return items
 }
 
-// wake wakes Run if it is idle and records are waiting. It never blocks.
-func (j *Journal) wake() {
-	if !j.queue.fresh.Load() || j.gathering.Load() > 0 {
-		return
-	}
-	if !j.writing.TryLock() { // the holder is Run, which then checks the queue, or another call of wake
-		return
-	}
-	defer j.writing.Unlock()
+// maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
+const maxInline = 256 << 10
+
+// beginNext submits the first queued records if the journal is idle.
+func (j *Journal) beginNext() { j.beginBatch(maxInline) }
+
+// beginBatch submits a batch of up to limit bytes if the journal is idle. It leaves slow submissions to Run.
+func (j *Journal) beginBatch(limit int64) {
 	w := &j.writer
-	if w.running && w.inFlight == nil { // otherwise Run checks the queue when the write completes
-		w.segment.log.Rouse()
+	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
+		if w.do == nil || w.inFlight != nil { // Run checks the queue when the write completes
+			j.writing.Unlock()
+			return
+		}
+		var more bool
+		w.inFlight, more = j.queue.next(min(limit, j.queue.longest))
+		if bytes := batchBytes(w.inFlight); bytes > 0 && j.fits(bytes) && vfs.BeginsAtOnce(w.segment.log, bytes) {
+			w.err = j.submit()
+		}
+		if !more || w.inFlight != nil && w.begun.IsZero() {
+			w.segment.log.Rouse()
+		}
+		j.writing.Unlock()
 	}
 }
 
 // submit starts writing the in-flight batch. writing must be held.
-func (j *Journal) submit(do Duties) error {
+func (j *Journal) submit() error {
 	w := &j.writer
-	if err := do.Ready(slices.ContainsFunc(w.inFlight, (*item).grows)); err != nil {
+	if err := w.do.Ready(slices.ContainsFunc(w.inFlight, (*item).grows)); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -349,7 +362,7 @@ func (j *Journal) execute(items []*item, do Duties) {
 // Refuse stops accepting records. Later calls that add records return err.
 func (j *Journal) Refuse(err error) {
 	j.queue.close(err)
-	j.wake()
+	j.beginNext()
 }
 
 // HoldIf blocks appends if full returns true, and unblocks them otherwise. Call it whenever the
@@ -538,7 +551,7 @@ func (j *Journal) Keep(places []Position) error {
 			return err
 		}
 	}
-	j.wake()
+	j.beginNext()
 	for range places {
 		if err := <-written; err != nil {
 			return err

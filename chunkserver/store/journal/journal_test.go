@@ -349,7 +349,7 @@ func TestSegmentsAreMadeInTime(t *testing.T) {
 	})
 }
 
-// An appending goroutine wakes the journal unless a write is in flight. No interleaving leaves a
+// An appending goroutine submits its record unless a write is in flight. No interleaving leaves a
 // record unwritten.
 func TestNoRecordIsLeftBehind(t *testing.T) {
 	for name, fs := range map[string]vfs.FS{"in memory": vfstest.NewDisk(), "on disk": vfs.Dir(t.TempDir())} {
@@ -385,7 +385,7 @@ func TestNoRecordIsLeftBehind(t *testing.T) {
 					for lsn := range chunk.LSN(each) {
 						n := 1
 						if rng.IntN(8) == 0 {
-							n = 25
+							n = 25 // too many to be begun at once
 						}
 						data := make([]byte, n*chunk.BlockSize)
 						op := chunk.Op{Kind: chunk.OpWrite, Ref: chunk.Ref{Volume: 1}, Token: chunk.Token{Seq: 1}, Len: uint32(len(data)), Data: data, Sums: chunk.Checksums(nil, data)}

@@ -129,7 +129,7 @@ func (j *Journal) Advance() error {
 		if err := j.queue.insist(mark); err != nil {
 			return err
 		}
-		j.wake()
+		j.beginNext()
 		if err := <-applied; err != nil {
 			return err
 		}

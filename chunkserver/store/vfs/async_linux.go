@@ -2,25 +2,29 @@ package vfs
 
 import (
 	"io"
+	"sync"
 	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// asyncWrites is an AIO context for one write or sync at a time; see io_setup(2). Only rouse is safe for
-// concurrent use.
+// asyncWrites is an AIO context for one write or sync at a time; see io_setup(2). One goroutine may
+// begin a request while another is in await.
 type asyncWrites struct {
 	context *aioRing
 	signal  eventSignal
 	roused  atomic.Bool        // rouse was called since await last returned
 	look    func(uintptr) bool // hasNews, bound once to avoid allocations
 
+	// Only await uses these.
+	found bool    // the request has completed
+	event ioEvent // its result, if found
+
+	mu      sync.Mutex // guards the fields below
 	request iocb
 	list    [1]*iocb // the argument of io_submit, which points to request
 	data    []byte   // keeps the buffer alive during the write
-	found   bool     // the request has completed
-	event   ioEvent  // its result, if found
 }
 
 var spareWrites contextPool[asyncWrites]
@@ -47,33 +51,36 @@ func newAsyncWrites() (*asyncWrites, error) {
 
 // begin starts a write with the RWF_* flags how.
 func (w *asyncWrites) begin(fd uintptr, off int64, p []byte, how uint32) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.prepare(opcodePwrite, fd, off, p, how)
 	return w.submitBlocking()
 }
 
 // beginRaw is begin with a raw system call, which the caller's driveQueue must allow.
 func (w *asyncWrites) beginRaw(fd uintptr, off int64, p []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.prepare(opcodePwrite, fd, off, p, unix.RWF_NOWAIT)
-	errno := w.submitRaw()
-	if errno == unix.EOPNOTSUPP { // the file system does not support RWF_NOWAIT
-		return w.submitBlocking()
-	}
-	return asError(errno)
+	return w.submitRaw()
 }
 
 // beginSync starts an fdatasync. The call never waits for the drive, because the kernel passes the work to a
 // thread of its own.
 func (w *asyncWrites) beginSync(fd uintptr) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.prepare(opcodeFdsync, fd, 0, nil, 0)
-	return asError(w.submitRaw())
+	return w.submitRaw()
 }
 
-func (w *asyncWrites) submitRaw() unix.Errno {
+// submitRaw submits the request with a raw system call. mu must be held.
+func (w *asyncWrites) submitRaw() error {
 	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
-	return errno
+	return asError(errno)
 }
 
-// prepare fills in the request.
+// prepare fills in the request. mu must be held.
 func (w *asyncWrites) prepare(opcode uint16, fd uintptr, off int64, p []byte, how uint32) {
 	w.data = p
 	r := &w.request
@@ -81,7 +88,7 @@ func (w *asyncWrites) prepare(opcode uint16, fd uintptr, off int64, p []byte, ho
 	r.fd, r.buffer, r.length, r.offset = uint32(fd), uint64(uintptr(unsafe.Pointer(unsafe.SliceData(p)))), uint64(len(p)), off
 }
 
-// submitBlocking submits the request without RWF_NOWAIT.
+// submitBlocking submits the request without RWF_NOWAIT. mu must be held.
 func (w *asyncWrites) submitBlocking() error {
 	w.request.how &^= unix.RWF_NOWAIT
 	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
@@ -97,16 +104,26 @@ func (w *asyncWrites) await() (ended bool, err error) {
 		if !w.found {
 			return false, nil
 		}
-		if !w.refused() {
-			return true, w.result()
-		}
-		if err := w.submitBlocking(); err != nil {
+		again, err := w.outcome()
+		if !again {
 			return true, err
 		}
 	}
 }
 
-// refused reports whether the kernel has ended the write because it would have had to wait.
+// outcome returns the error of a request that has completed. If the kernel has refused it, outcome submits it
+// again and reports true.
+func (w *asyncWrites) outcome() (again bool, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.refused() {
+		return false, w.result()
+	}
+	err = w.submitBlocking()
+	return err == nil, err
+}
+
+// refused reports whether the kernel has ended the write because it would have had to wait. mu must be held.
 func (w *asyncWrites) refused() bool {
 	n := w.event.result
 	// ext4 reports EOPNOTSUPP if it uses the page cache in spite of O_DIRECT, as with data=journal.
@@ -114,7 +131,7 @@ func (w *asyncWrites) refused() bool {
 	return wouldBlock && w.request.how&unix.RWF_NOWAIT != 0
 }
 
-// result returns the error of a request that has ended.
+// result returns the error of a request that has ended. mu must be held.
 func (w *asyncWrites) result() error {
 	switch n := w.event.result; {
 	case n < 0:

@@ -63,17 +63,24 @@ type Space struct {
 	Files uint64     // total inodes; 0 if the file system does not report them
 }
 
-// Log is a journal segment with at most one write in flight. A single goroutine begins and awaits the
-// writes. Any goroutine may call Rouse.
+// Log is a journal segment with at most one write in flight. Any goroutine may begin a write, and a
+// single goroutine awaits them.
 type Log interface {
 	// Begin starts writing p at off. For O_DIRECT, p must be whole blocks from [Buffer]. It must
-	// not change until Await returns. Begin blocks if the disk is too busy to accept the write.
+	// not change until Await returns. Begin may wait for the disk, unless [BeginsAtOnce] says otherwise.
 	Begin(off int64, p []byte) error
 	// Await blocks until the current or next write is durable. It reports false if Rouse woke it
 	// first.
 	Await() (ended bool, err error)
 	Rouse()
 	Close() error
+}
+
+// BeginsAtOnce reports whether a log can now begin a write of n bytes without waiting for the disk. A Log that
+// can tell has a method BeginsAtOnce.
+func BeginsAtOnce(log Log, n int64) bool {
+	prompt, ok := log.(interface{ BeginsAtOnce(n int64) bool })
+	return ok && prompt.BeginsAtOnce(n)
 }
 
 // File is an open file. Offsets and lengths are in bytes.

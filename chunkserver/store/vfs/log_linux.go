@@ -2,7 +2,10 @@ package vfs
 
 import (
 	"os"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // asyncLog is a Log that writes with Linux AIO and waits in the network poller. A goroutine in a
@@ -14,26 +17,34 @@ type asyncLog struct {
 	writes *asyncWrites
 
 	// These describe the write in flight.
-	requests  int64         // counted in queue
-	submitted time.Duration // by queueClock
+	requests  atomic.Int64 // counted in queue
+	submitted atomic.Int64 // by queueClock
 }
 
-func (l *asyncLog) Begin(off int64, p []byte) (err error) {
-	l.requests, l.submitted = requestsFor(len(p)), queueClock()
-	hasRoom := l.queue.enter(l.requests)
-	if hasRoom && len(p) <= maxRawBytes && l.queue.responds() {
-		err = l.writes.beginRaw(l.file.Fd(), off, p)
-	} else {
-		err = l.writes.begin(l.file.Fd(), off, p, 0)
+func (l *asyncLog) BeginsAtOnce(n int64) bool {
+	return n <= maxRawBytes && l.queue.hasRoom() && l.queue.responds() && !l.queue.alwaysWaits.Load()
+}
+
+func (l *asyncLog) Begin(off int64, p []byte) error {
+	raw, requests := l.BeginsAtOnce(int64(len(p))), requestsFor(len(p))
+	l.queue.enter(requests)
+	l.requests.Store(requests)
+	l.submitted.Store(int64(queueClock()))
+	if raw {
+		err := l.writes.beginRaw(l.file.Fd(), off, p)
+		if err != unix.EOPNOTSUPP {
+			return l.failed(err)
+		}
+		l.queue.alwaysWaits.Store(true)
 	}
-	return l.failed(err)
+	return l.failed(l.writes.begin(l.file.Fd(), off, p, 0))
 }
 
 func (l *asyncLog) Await() (ended bool, err error) {
 	ended, err = l.writes.await()
 	if ended && err == nil {
-		l.queue.completed(l.submitted)
-		l.leaveQueue()
+		l.queue.completed(time.Duration(l.submitted.Load()))
+		l.queue.leave(l.requests.Swap(0))
 	}
 	return ended, l.failed(err)
 }
@@ -43,13 +54,8 @@ func (l *asyncLog) failed(err error) error {
 	if err == nil {
 		return nil
 	}
-	l.leaveQueue()
+	l.queue.leave(l.requests.Swap(0))
 	return &os.PathError{Op: "write", Path: l.file.Name(), Err: err}
-}
-
-func (l *asyncLog) leaveQueue() {
-	l.queue.leave(l.requests)
-	l.requests = 0
 }
 
 func (l *asyncLog) Rouse() { l.writes.rouse() }

@@ -30,6 +30,8 @@ type driveQueue struct {
 	limit    int64
 	requests atomic.Int64
 	alive    atomic.Int64 // the drive has completed a request that was submitted at this queueClock
+
+	alwaysWaits atomic.Bool // the file system does not support RWF_NOWAIT
 }
 
 const (

@@ -62,6 +62,9 @@ func TestHangingDriveStopsOnlyItsWriters(t *testing.T) {
 	writeLog() // the drive has responded once
 	var writers sync.WaitGroup
 	d.WhileHanging(func() {
+		if BeginsAtOnce(log, chunk.BlockSize) {
+			t.Error("the log claims that it can begin a write")
+		}
 		writers.Go(writeLog)
 		writers.Go(func() {
 			if left := WriteBatch(slots, []Write{{Buffers: [][]byte{block}}}, func() {}); len(left) > 0 {

@@ -1,0 +1,67 @@
+package journal
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+)
+
+// busyFS has logs that cannot begin a write at once. Each Begin waits for a token.
+type busyFS struct {
+	vfs.FS
+	tokens chan struct{}
+}
+
+type busyLog struct {
+	vfs.Log
+	tokens chan struct{}
+}
+
+func (fs busyFS) OpenLog(name string) (vfs.Log, error) {
+	log, err := fs.FS.OpenLog(name)
+	return busyLog{log, fs.tokens}, err
+}
+
+func (l busyLog) Begin(off int64, p []byte) error {
+	<-l.tokens
+	return l.Log.Begin(off, p)
+}
+
+func TestAppenderDoesNotWaitForTheDrive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // which fails if all goroutines wait
+		const length = 256 << 10
+		fs, store := busyFS{vfstest.NewDisk(), make(chan struct{}, 1)}, uuid.New()
+		begin, err := Create(fs, store, length)
+		must(t, err)
+		j := New(fs, store, Options{SegmentBytes: length, QueueBytes: length, Ahead: fs})
+		_, err = j.Replay(Start{First: begin.Segment, Saved: begin}, func(*Record, bool) error { return nil })
+		must(t, err)
+		fs.tokens <- struct{}{}
+		must(t, j.Resume(make(map[chunk.CopysetID]chunk.LSN)))
+		var run sync.WaitGroup
+		run.Go(func() {
+			j.Run(Duties{
+				Ready:    func(bool) error { return nil },
+				Execute:  func(*Record) error { return nil },
+				Executed: func() {},
+				Fail:     func(err error) { t.Error(err) },
+			})
+		})
+		synctest.Wait()
+
+		done := make(chan error, 1)
+		must(t, j.Promise(t.Context(), 1, 1, func(err error) { done <- err }))
+		fs.tokens <- struct{}{}
+		must(t, <-done)
+
+		j.Refuse(chunk.ErrStopped)
+		run.Wait()
+		must(t, j.Close())
+	})
+}
