@@ -33,6 +33,7 @@ func (l busyLog) Begin(off int64, p []byte) error {
 	return l.Log.Begin(off, p)
 }
 
+// The appender does not wait for the drive, and its write does not wait until the previous batch is applied.
 func TestAppenderDoesNotWaitForTheDrive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // which fails if all goroutines wait
 		const length = 256 << 10
@@ -45,19 +46,28 @@ func TestAppenderDoesNotWaitForTheDrive(t *testing.T) {
 		fs.tokens <- struct{}{}
 		must(t, j.Resume(make(map[chunk.CopysetID]chunk.LSN)))
 		var run sync.WaitGroup
+		apply := make(chan error)
 		run.Go(func() {
 			j.Run(Duties{
 				Ready:    func(bool) error { return nil },
-				Execute:  func(*Record) error { return nil },
+				Execute:  func(*Record) error { return <-apply },
 				Executed: func() {},
 				Fail:     func(err error) { t.Error(err) },
 			})
 		})
 		synctest.Wait()
 
-		done := make(chan error, 1)
-		must(t, j.Promise(t.Context(), 1, 1, func(err error) { done <- err }))
-		fs.tokens <- struct{}{}
+		done := make(chan error, 2)
+		for epoch := range chunk.Epoch(2) {
+			must(t, j.Promise(t.Context(), 1, epoch+1, func(err error) { done <- err }))
+			fs.tokens <- struct{}{}
+			synctest.Wait()
+			if len(fs.tokens) > 0 {
+				t.Errorf("write %d has not begun", epoch+1)
+			}
+		}
+		close(apply)
+		must(t, <-done)
 		must(t, <-done)
 
 		j.Refuse(chunk.ErrStopped)

@@ -87,10 +87,11 @@ type Journal struct {
 
 	found replay // result of Replay, for Resume
 
-	beginning turn.Task    // beginNext
-	gathering atomic.Int32 // calls of Together in progress
+	beginning turn.Task     // beginNext
+	deferred  chan struct{} // holds a token if submitDeferred may have work
+	gathering atomic.Int32  // calls of Together in progress
 
-	writing sync.Mutex // guards writer; only Run may block while holding it
+	writing sync.Mutex // guards writer; only Run and submitDeferred may block while holding it
 	writer  struct {
 		do       *Duties // Run's argument; nil unless Run is running
 		segment  *segment
@@ -171,7 +172,7 @@ func New(fs vfs.FS, store uuid.UUID, opts Options) *Journal {
 		own:   &home{fs: fs, ahead: opts.Ahead, room: unlimited, length: opts.SegmentBytes},
 		drive: opts.Drive, store: store, length: opts.SegmentBytes, created: time.Now(),
 		queue:  newQueue(opts.QueueBytes, opts.SegmentBytes-segmentHeader-chunk.BlockSize),
-		spares: make(chan spare), hurry: make(chan struct{}),
+		spares: make(chan spare), hurry: make(chan struct{}), deferred: make(chan struct{}, 1),
 	}
 	if opts.Budget != nil {
 		j.own.room = opts.Budget.Room
@@ -223,11 +224,16 @@ type Duties struct {
 // writes the next.
 //
 // If the journal is idle, the appending goroutine submits the write itself, which is faster than
-// waking Run. It leaves to Run each submission that may wait for the drive, because it may have work
-// for other drives.
+// waking Run. It never makes a submission that may wait for the drive, because it may have work
+// for other drives; see submitDeferred.
 func (j *Journal) Run(do Duties) {
 	j.serve(&do)
 	defer j.serve(nil)
+	var submitter sync.WaitGroup
+	defer submitter.Wait()
+	stop := make(chan struct{})
+	defer close(stop)
+	submitter.Go(func() { j.submitDeferred(stop) })
 	w := &j.writer
 	var durable []*item
 	for {
@@ -302,7 +308,7 @@ const maxInline = 256 << 10
 // beginNext submits the first queued records if the journal is idle.
 func (j *Journal) beginNext() { j.beginBatch(maxInline) }
 
-// beginBatch submits a batch of up to limit bytes if the journal is idle. It leaves slow submissions to Run.
+// beginBatch submits a batch of up to limit bytes if the journal is idle. It never blocks.
 func (j *Journal) beginBatch(limit int64) {
 	w := &j.writer
 	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
@@ -312,13 +318,51 @@ func (j *Journal) beginBatch(limit int64) {
 		}
 		var more bool
 		w.inFlight, more = j.queue.next(min(limit, j.queue.longest))
-		if bytes := batchBytes(w.inFlight); bytes > 0 && j.fits(bytes) && vfs.BeginsAtOnce(w.segment.log, bytes) {
-			w.err = j.submit()
+		switch bytes := batchBytes(w.inFlight); {
+		case !more, !j.fits(bytes):
+			w.segment.log.Rouse()
+		case bytes == 0:
+		case vfs.BeginsAtOnce(w.segment.log, bytes):
+			j.submitForRun()
+		default:
+			select {
+			case j.deferred <- struct{}{}:
+			default:
+			}
 		}
-		if !more || w.inFlight != nil && w.begun.IsZero() {
+		j.writing.Unlock()
+	}
+}
+
+// submitDeferred submits the batches that beginBatch cannot submit at once, until stop is closed. They must not wait
+// for Run, which may be applying the previous batch for as long as a step of a write-back takes.
+func (j *Journal) submitDeferred(stop <-chan struct{}) {
+	w := &j.writer
+	for {
+		select {
+		case <-stop:
+			return
+		case <-j.deferred:
+		}
+		j.writing.Lock()
+		unsubmitted := w.inFlight != nil && w.begun.IsZero() && w.err == nil
+		switch {
+		case !unsubmitted: // Run was faster
+		case j.fits(batchBytes(w.inFlight)):
+			j.submitForRun()
+		default: // a move has begun, and only Run changes the segment
 			w.segment.log.Rouse()
 		}
 		j.writing.Unlock()
+		j.beginNext() // an appender may have failed to get the lock
+	}
+}
+
+// submitForRun is submit on another goroutine than that of Run. writing must be held.
+func (j *Journal) submitForRun() {
+	w := &j.writer
+	if w.err = j.submit(); w.err != nil {
+		w.segment.log.Rouse()
 	}
 }
 

@@ -41,9 +41,9 @@ const (
 	requestBytes = 256 << 10
 	// maxRawBytes is the largest write that is submitted with a raw system call.
 	maxRawBytes = 256 << 10
-	// maxSilence is the time for which a response shows that the drive works. A drive that takes
-	// longer for a write gains nothing from a raw call.
-	maxSilence = 5 * time.Millisecond
+	// maxSilence is the time for which a response shows that the drive works. It exceeds the
+	// flush of a hard disk, and is short beside the five seconds between two writes of ext4's journal.
+	maxSilence = 20 * time.Millisecond
 )
 
 // newDriveQueue returns a driveQueue for a kernel queue of the given length. It leaves a quarter of that to
