@@ -18,9 +18,11 @@ func TestHangingDrive(t *testing.T) {
 
 	// The device's file is on a file system of its own, which can be frozen.
 	o.handle(`truncate -s 5G "$LAB/outer.image"; mkfs.ext4 -q "$LAB/outer.image"; mkdir "$LAB/outer"; mount -o loop "$LAB/outer.image" "$LAB/outer"
-		ln -s outer/device "$LAB/drive-3-sdc"; insert 3 sdc`)
+		ln -s outer/device "$LAB/drive-3-sdc"; insert 3 sdc
+		queue=/sys/block/$(basename "$(loop 3 sdc)")/queue/nr_requests; cat $queue >"$LAB/queue"; echo 32 >$queue`) // as short as a SATA drive's
 	t.Cleanup(func() {
-		if out, err := lab.command(context.Background(), `fsfreeze -u "$LAB/outer" || true; losetup -d "$(loop 3 sdc)"; umount -l "$LAB/outer"`).CombinedOutput(); err != nil {
+		const restoreQueue = `cat "$LAB/queue" >"/sys/block/$(basename "$(loop 3 sdc)")/queue/nr_requests"; `
+		if out, err := lab.command(context.Background(), `fsfreeze -u "$LAB/outer" || true; `+restoreQueue+`losetup -d "$(loop 3 sdc)"; umount -l "$LAB/outer"`).CombinedOutput(); err != nil {
 			t.Errorf("thaw the device: %v\n%s", err, out)
 		}
 	})
@@ -36,7 +38,8 @@ func TestHangingDrive(t *testing.T) {
 		deep='fio --name=deep --thread --ioengine=nbd --uri=nbd+unix:////deep?socket=/run/localsnap-gateway/nbd.sock --size=256M'
 		$deep --rw=write --bs=1M --iodepth=4 >/dev/null
 		(status=0; timeout -k 1 30 $deep --rw=randrw --rwmixread=95 --bs=4k --iodepth=512 --time_based --runtime=8 || status=$?; echo $status >deep.status) >deep.log 2>&1 &
-		sleep 2`)
+		sleep 2
+		find /var/lib/localsnap -name slots -exec dd if={} iflag=nocache count=0 status=none \;`) // cached reads would not reach the device
 	o.handle(`fsfreeze -f "$LAB/outer"`)
 	o.on(o.ctx, "10.0.0.3", `until [ -s deep.status ]; do sleep 0.2; done; cat deep.log; grep -x 0 deep.status`)
 	for len(o.findings("drive m3:2")) == 0 {
