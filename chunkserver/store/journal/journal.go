@@ -87,7 +87,7 @@ type Journal struct {
 
 	found replay // result of Replay, for Resume
 
-	beginning turn.Task     // beginNext
+	beginning turn.Task     // calls beginNext at the end of an appender's turn
 	deferred  chan struct{} // holds a token if submitDeferred may have work
 	gathering atomic.Int32  // calls of Together in progress
 
@@ -350,11 +350,11 @@ func (j *Journal) submitDeferred(stop <-chan struct{}) {
 		case !unsubmitted: // Run was faster
 		case j.fits(batchBytes(w.inFlight)):
 			j.submitForRun()
-		default: // a move has begun, and only Run changes the segment
+		default: // the journal has begun to move to another device, and only Run may change the segment
 			w.segment.log.Rouse()
 		}
 		j.writing.Unlock()
-		j.beginNext() // an appender may have failed to get the lock
+		j.beginNext() // an appender leaves its records in the queue if this goroutine holds the lock
 	}
 }
 

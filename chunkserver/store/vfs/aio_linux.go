@@ -84,7 +84,7 @@ const (
 // Nothing reads its counter, because the poller reports each increment.
 type eventSignal struct {
 	fd   int
-	conn syscall.RawConn // keeps fd open
+	conn syscall.RawConn // waits in the poller, and keeps fd from being closed
 }
 
 // newSignalingRing creates an AIO context for depth requests, and a signal for their completions.

@@ -17,12 +17,15 @@ type asyncLog struct {
 	writes *asyncWrites
 
 	// These describe the write in flight.
-	requests  atomic.Int64 // counted in queue
-	submitted atomic.Int64 // by queueClock
+	requests  atomic.Int64 // its drive requests, which queue counts
+	submitted atomic.Int64 // the time of its submission, as queueClock gives it
 }
 
 func (l *asyncLog) BeginsAtOnce(n int64) bool {
-	return n <= maxRawBytes && l.queue.hasRoom() && l.queue.responds() && !l.queue.alwaysWaits.Load()
+	if n > maxRawBytes || l.queue.alwaysWaits.Load() {
+		return false
+	}
+	return l.queue.hasRoom() && l.queue.responds()
 }
 
 func (l *asyncLog) Begin(off int64, p []byte) error {

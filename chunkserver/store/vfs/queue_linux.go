@@ -29,7 +29,7 @@ import (
 type driveQueue struct {
 	limit    int64
 	requests atomic.Int64
-	alive    atomic.Int64 // the drive has completed a request that was submitted at this queueClock
+	alive    atomic.Int64 // when the latest completed write was submitted, as queueClock gives it
 
 	alwaysWaits atomic.Bool // the file system does not support RWF_NOWAIT
 }

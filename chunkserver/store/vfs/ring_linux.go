@@ -39,7 +39,7 @@ const ringReads = 128
 // A ringRead is a read in flight. It keeps the buffer alive while the kernel writes to it.
 type ringRead struct {
 	p     []byte
-	queue *driveQueue // counts the read
+	queue *driveQueue // counts this read as in flight until it ends
 	done  func(filled bool)
 }
 
@@ -74,7 +74,7 @@ func (r *Ring) open() {
 	r.ending.Go(func() {
 		q.await(func() {
 			r.reap()
-			turn.End() // before submitDeferred may block
+			turn.End() // send the replies first, because submitDeferred may block
 			r.submitDeferred()
 			turn.End()
 		})
