@@ -171,7 +171,7 @@ func (n *Node) assignPort(table drives.Table, r *drives.Record) error {
 }
 
 func inUse(at address.HostPort) bool {
-	l, err := listen(at)
+	l, err := tryListen(at)
 	if err == nil {
 		l.Close()
 	}

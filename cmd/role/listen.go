@@ -9,6 +9,7 @@ import (
 	"os/user"
 	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -23,8 +24,25 @@ func (e *InUseError) Error() string {
 	return fmt.Sprintf("port %d of %s is in use: stop the process that listens on it, or choose another", e.At.Port, e.At.Host)
 }
 
-// listen listens on TCP.
+// releaseWait is how long listen waits for a port that is in use.
+const releaseWait = time.Second
+
+// listen listens on TCP. A port can stay in use for a moment after this process has closed it, because a
+// child that another goroutine is starting shares all sockets until it has executed its program.
 func listen(at address.HostPort) (net.Listener, error) {
+	deadline := time.Now().Add(releaseWait)
+	for {
+		l, err := tryListen(at)
+		busy := errors.As(err, new(*InUseError))
+		if !busy || time.Now().After(deadline) {
+			return l, err
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// tryListen is like listen, but does not wait.
+func tryListen(at address.HostPort) (net.Listener, error) {
 	l, err := hosts.Listen(at.String())
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, &InUseError{at}
@@ -60,13 +78,10 @@ func bindAddress(at address.HostPort, allAddresses bool) address.HostPort {
 }
 
 // listenForPeers listens for gateways and other chunkservers. Local peers use a Unix socket,
-// which is opened and closed before the TCP port. So a chunkserver that starts while its
-// predecessor stops never finds the port free but the socket taken.
+// which is opened and closed before the TCP port. So once a chunkserver has the port, its
+// predecessor no longer has the socket.
 func (s sockets) listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identity, log *slog.Logger) (listeners []net.Listener, err error) {
 	near, failed := local.Listen(at.String())
-	if failed == nil {
-		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway))
-	}
 	far, err := s.listenOnPaths(bindAddress(at, allAddresses))
 	if err != nil {
 		if failed == nil {
@@ -75,8 +90,13 @@ func (s sockets) listenForPeers(at address.HostPort, allAddresses bool, id *iden
 		return nil, err
 	}
 	warnOfLoopback(log, at, far)
+	if failed != nil { // a predecessor may have stopped during the wait for the port
+		near, failed = local.Listen(at.String())
+	}
 	if failed != nil {
 		log.Warn("cannot listen on the local socket; local peers will use TCP, which is slower", "err", failed)
+	} else {
+		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway))
 	}
 	return append(listeners, id.Listen(far, identity.Chunkserver, identity.Gateway)), nil
 }
