@@ -90,7 +90,7 @@ func (s sockets) listenForPeers(at address.HostPort, allAddresses bool, id *iden
 		return nil, err
 	}
 	warnOfLoopback(log, at, far)
-	if failed != nil { // a predecessor may have stopped during the wait for the port
+	if failed != nil { // the previous chunkserver may have closed the socket while this one waited for the port
 		near, failed = local.Listen(at.String())
 	}
 	if failed != nil {

@@ -347,14 +347,14 @@ func (j *Journal) submitDeferred(stop <-chan struct{}) {
 		j.writing.Lock()
 		unsubmitted := w.inFlight != nil && w.begun.IsZero() && w.err == nil
 		switch {
-		case !unsubmitted: // Run was faster
+		case !unsubmitted: // Run has already submitted the batch
 		case j.fits(batchBytes(w.inFlight)):
 			j.submitForRun()
 		default: // the journal has begun to move to another device, and only Run may change the segment
 			w.segment.log.Rouse()
 		}
 		j.writing.Unlock()
-		j.beginNext() // an appender leaves its records in the queue if this goroutine holds the lock
+		j.beginNext() // submit the records that appenders queued while this goroutine held writing
 	}
 }
 

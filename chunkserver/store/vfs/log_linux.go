@@ -17,8 +17,8 @@ type asyncLog struct {
 	writes *asyncWrites
 
 	// These describe the write in flight.
-	requests  atomic.Int64 // its drive requests, which queue counts
-	submitted atomic.Int64 // the time of its submission, as queueClock gives it
+	requests  atomic.Int64 // the number of drive requests that the write has added to queue
+	submitted atomic.Int64 // the queueClock at which the write was submitted
 }
 
 func (l *asyncLog) BeginsAtOnce(n int64) bool {
