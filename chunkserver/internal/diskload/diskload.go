@@ -32,10 +32,11 @@ type Tracker struct {
 	lastLarge time.Time      // start of the last write that may have needed a sync of the drive, if onDevice
 	stalled   *wire.DiskLoad // the counters when the drive stalled behind a journal device; nil if it works
 
-	reads    int             // in flight
-	waiting  []chan struct{} // reads above the limit, oldest first; empty unless reads are in flight
-	readCost time.Duration   // moving average of the drive's time per slow read
-	lastSlow time.Time       // when the last slow read ended
+	reads     int              // in flight, except those that began before forgotten
+	forgotten time.Time        // when the reads in flight were last found to be stuck
+	waiting   []chan time.Time // reads above the limit, oldest first; empty unless reads are in flight
+	readCost  time.Duration    // moving average of the drive's time per slow read
+	lastSlow  time.Time        // when the last slow read ended
 }
 
 // StartWrite records a write with n bytes of data. The caller must call it before it can block in the

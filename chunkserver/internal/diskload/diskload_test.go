@@ -156,3 +156,35 @@ func TestFastReadsRaiseLimit(t *testing.T) {
 		})
 	}
 }
+
+// A read can be stuck although its drive works; see stuckAfter.
+func TestStuckReadsDoNotBlockOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const seek = 8 * time.Millisecond
+		var d drive
+		d.run(seek, seek)
+		stuckSince := time.Now()
+		stuck := d.admits(128)
+		d.EndWrite()
+
+		began := d.StartRead()
+		if waited := time.Since(stuckSince); waited != stuckAfter {
+			t.Errorf("a read waited %v behind stuck reads, want %v", waited, stuckAfter)
+		}
+		d.EndRead(began, 4096)
+
+		before := d.Load()
+		d.run(seek, seek)
+		after := d.Load()
+		if reads, rounds := after.Reads-before.Reads, after.Rounds-before.Rounds; reads < rounds {
+			t.Errorf("beside stuck reads, %d writes let only %d reads pass", rounds, reads)
+		}
+
+		for range stuck {
+			d.EndRead(stuckSince, 4096)
+		}
+		if d.reads != 0 {
+			t.Errorf("%d reads count as in flight after all have ended", d.reads)
+		}
+	})
+}

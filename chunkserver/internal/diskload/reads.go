@@ -22,6 +22,11 @@ const (
 	// largeMemory is the same from the start of a large write, behind a journal device.
 	largeMemory = 4 * memory
 
+	// stuckAfter is the time without the end of a slow read after which the reads in flight no longer count toward the
+	// limit. The kernel completes an asynchronous read on the thread that submitted it. If that thread has since blocked
+	// on another drive that hangs, the read does not end, although this drive works.
+	stuckAfter = time.Second
+
 	// smoothing is the number of reads over which their cost is averaged.
 	smoothing = 16
 	// Each fast read lowers the cost by 1/fading, so that an occasional pause does not limit an SSD. The
@@ -31,31 +36,53 @@ const (
 
 // TryRead admits a read unless that would have to wait. If it does, the caller must call EndRead.
 func (t *Tracker) TryRead() (began time.Time, ok bool) {
-	now := time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	now := time.Now()
 	return now, len(t.waiting) == 0 && t.admitLocked(now)
 }
 
 // StartRead waits until a read is admitted. The caller must call EndRead. Like the read itself, the wait
-// depends only on the drive, and cannot be canceled.
+// cannot be canceled.
 func (t *Tracker) StartRead() (began time.Time) {
-	if admitted := t.enqueue(); admitted != nil {
-		<-admitted
+	began, admitted := t.enqueue()
+	if admitted == nil {
+		return began
 	}
-	return time.Now()
+	for {
+		select {
+		case began = <-admitted:
+			return began
+		case <-time.After(stuckAfter):
+			t.forgetStuckReads()
+		}
+	}
 }
 
-// enqueue returns a channel that is closed when a read is admitted, or nil if it is admitted at once.
-func (t *Tracker) enqueue() <-chan struct{} {
+// enqueue admits a read, and returns the time at which it did so. If the read must wait, enqueue instead returns a
+// channel that will receive that time.
+func (t *Tracker) enqueue() (began time.Time, admitted chan time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.waiting) == 0 && t.admitLocked(time.Now()) {
-		return nil
+	now := time.Now()
+	if len(t.waiting) == 0 && t.admitLocked(now) {
+		return now, nil
 	}
-	admitted := make(chan struct{})
+	admitted = make(chan time.Time, 1)
 	t.waiting = append(t.waiting, admitted)
-	return admitted
+	return time.Time{}, admitted
+}
+
+// forgetStuckReads admits the waiting reads if those in flight are stuck; see stuckAfter.
+func (t *Tracker) forgetStuckReads() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if len(t.waiting) == 0 || now.Sub(t.lastSlow) < stuckAfter {
+		return
+	}
+	t.reads, t.forgotten = 0, now
+	t.admitWaitingLocked(now)
 }
 
 // EndRead records the end of a read of n bytes, and admits waiting ones. It does not block.
@@ -63,7 +90,9 @@ func (t *Tracker) EndRead(began time.Time, n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	t.reads--
+	if !began.Before(t.forgotten) {
+		t.reads--
+	}
 	if took := now.Sub(began); took >= slowRead {
 		// Concurrent reads share the drive, so each is charged only the time since the previous one ended.
 		cost := min(took, now.Sub(t.lastSlow), readBudget)
@@ -73,8 +102,13 @@ func (t *Tracker) EndRead(began time.Time, n int) {
 	} else {
 		t.readCost -= t.readCost / fading
 	}
+	t.admitWaitingLocked(now)
+}
+
+// admitWaitingLocked admits as many of the waiting reads as the limit allows.
+func (t *Tracker) admitWaitingLocked(now time.Time) {
 	for len(t.waiting) > 0 && t.admitLocked(now) {
-		close(t.waiting[0])
+		t.waiting[0] <- now
 		t.waiting = t.waiting[1:]
 	}
 }

@@ -17,7 +17,8 @@ import (
 // If io_uring is unavailable or forbidden, only cached reads succeed.
 //
 // The kernel completes a read on the thread that submitted it. If that thread is in an fsync by
-// then, the read waits for it.
+// then, the read waits for it. If that thread waits for another drive that hangs, the read does not end
+// until that drive does. The gateway then repeats the read, so nothing may make later reads wait for it.
 type Ring struct {
 	opening  sync.Once
 	later    turn.Task      // submitInTurn
