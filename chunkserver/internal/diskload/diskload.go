@@ -32,8 +32,8 @@ type Tracker struct {
 	lastLarge time.Time      // start of the last write that may have needed a sync of the drive, if onDevice
 	stalled   *wire.DiskLoad // the counters when the drive stalled behind a journal device; nil if it works
 
-	reads     int              // in flight, except those that began before forgotten
-	forgotten time.Time        // when the reads in flight were last found to be stuck
+	reads     int              // the reads in flight that count toward the limit
+	forgotten time.Time        // reads that began before this time are stuck, and no longer count
 	waiting   []chan time.Time // reads above the limit, oldest first; empty unless reads are in flight
 	readCost  time.Duration    // moving average of the drive's time per slow read
 	lastSlow  time.Time        // when the last slow read ended
