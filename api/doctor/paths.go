@@ -152,7 +152,10 @@ func (s pathSurvey) report(node, subject string, pairs []pair) {
 		f.Why = "I/O continues. Connections return to it when it has been stable, or if the other network fails."
 		f.Actions = steps(wait("wait a minute, or up to ten if it has failed repeatedly", "localsnap node list"))
 	}
-	s.add(f).quietFor(pathDelay)
+	found := s.add(f).quietFor(pathDelay)
+	if !fault.failed && s.isOpen(f.Key) { // the new title would send a second warning
+		found.quiet("the failure has been reported")
+	}
 }
 
 // confirm records that the network has no fault at a node, unless it has one or a node that is down may hide it.

@@ -92,6 +92,35 @@ func TestOneFindingNamesThePath(t *testing.T) {
 	}
 }
 
+// The repair of a network must not send a second warning. A network that flaps may be recovering whenever the leader
+// looks, so that state does send the first one.
+func TestRecoveringPathWarnsOnce(t *testing.T) {
+	t.Parallel()
+	const pathKey = "storage-path:m3"
+	for _, tt := range []struct {
+		name string
+		open []client.OpenEvent
+		want Status
+	}{
+		{"nothing was reported", nil, Reported},
+		{"the failure was reported", []client.OpenEvent{{Key: pathKey}}, Quiet},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			e := onTwoNetworks()
+			setPaths(true, client.PathRecovering, "m1m3", "m2m3")(e)
+			e.Watch = &client.WatchReply{Open: tt.open}
+			for name, value := range Assess(e).Observed {
+				e.Watch.Observations = append(e.Watch.Observations, client.Observation{Name: name, Value: value, Age: uint64(2 * pathDelay.Microseconds())})
+			}
+			subjects := Assess(e).Subjects
+			i := slices.IndexFunc(subjects, func(s Subject) bool { return s.Key == pathKey })
+			if i < 0 || subjects[i].Status != tt.want {
+				t.Errorf("want %s with the status %d, got %+v", pathKey, tt.want, subjects)
+			}
+		})
+	}
+}
+
 // The paths to a dead node vanish from the reports. That neither ends a fault nor leaves an address unreached.
 func TestDeadNodeSaysNothingOfPaths(t *testing.T) {
 	t.Parallel()

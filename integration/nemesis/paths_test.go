@@ -283,7 +283,7 @@ func TestPathFindings(t *testing.T) {
 		if took := time.Since(healed); took < 50*time.Second {
 			t.Errorf("the connections have returned after %v", took)
 		}
-		s.expect(tt.subject + " works again")
+		s.expect(tt.subject + ` works again\n.* resolved`)
 		s.carries(m3, s.storageCards(), s.lanCards())
 	}
 	s.end()
