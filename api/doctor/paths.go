@@ -153,7 +153,9 @@ func (s pathSurvey) report(node, subject string, pairs []pair) {
 		f.Actions = steps(wait("wait a minute, or up to ten if it has failed repeatedly", "localsnap node list"))
 	}
 	found := s.add(f).quietFor(pathDelay)
-	if !fault.failed && s.isOpen(f.Key) { // the new title would send a second warning
+	// The leader sends a message whenever the title of a finding changes. A network that is recovering from a
+	// reported failure needs no second warning.
+	if !fault.failed && s.isOpen(f.Key) {
 		found.quiet("the failure has been reported")
 	}
 }
