@@ -243,10 +243,11 @@ func whole(set chunk.Copyset) bool {
 	return len(set.Members) == 3 && !slices.ContainsFunc(set.Members, func(m chunk.Member) bool { return m.State != chunk.InSync })
 }
 
-// every reports whether all copysets are as the caller wants them.
+// every reports whether all copysets are as the caller wants them. It is false until a new cluster has created them.
 func (f *fleet) every(wanted func(chunk.Copyset) bool) bool {
 	f.t.Helper()
-	return !slices.ContainsFunc(f.copysets(), func(set chunk.Copyset) bool { return !wanted(set) })
+	sets := f.copysets()
+	return len(sets) > 0 && !slices.ContainsFunc(sets, func(set chunk.Copyset) bool { return !wanted(set) })
 }
 
 // awaitWhole waits until there are three copies of everything, and all count.
