@@ -20,7 +20,7 @@ type target struct {
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "85e6a5ea"
+const lastRelease = "cec2ef06"
 
 // targets returns all targets. Their shares add up to about 4.5 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
