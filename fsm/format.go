@@ -61,7 +61,8 @@ const (
 	//	   the sums of both (total.go);
 	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go);
 	//	   the deletion of a volume by its ID (trash.go)
-	Format uint64 = 10
+	//	11 checksums of records (checksum.go)
+	Format uint64 = 11
 )
 
 var keyFormat = []byte("format")
