@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -55,7 +55,7 @@ picture: deps ## take README's picture of the web UI, on a cluster with a week o
 test: ## run all checks and tests, as CI does
 	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-backups
 
-# The commit with which test-changed compares the files.
+# The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
 
 test-changed: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
@@ -344,6 +344,10 @@ fuzz: ## run every fuzz target for FUZZTIME
 	@set -e; for pkg in $$($(GO) list ./...); do \
 	  for target in $$($(GO) test -list '^Fuzz' $$pkg | grep ^Fuzz); do \
 	    echo "$$pkg $$target"; $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $$pkg; done; done
+
+mutate: ## break COUNT=40 random lines that differ from BASE=HEAD, and list those that the tests miss; also takes SEED, PATHS, ALSO and TESTFLAGS
+	@$(GO) run ./integration/mutants/mutate -base '$(BASE)' $(if $(COUNT),-count $(COUNT)) $(if $(SEED),-seed $(SEED)) \
+	  -also '$(ALSO)' -testflags '$(TESTFLAGS)' $(PATHS)
 
 # The releases from which the upgrade tests start: versions 0.1.0 to 0.7.0.
 PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06

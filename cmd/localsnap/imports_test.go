@@ -760,7 +760,13 @@ var imports = map[string][]string{
 		"integration/internal/columns",
 		"internal/poll",
 	},
-	"integration/mutants":    {},
+	"integration/mutants": {
+		"integration/mutants/internal/overlay",
+	},
+	"integration/mutants/internal/overlay": {},
+	"integration/mutants/mutate": {
+		"integration/mutants/internal/overlay",
+	},
 	"integration/nemesis":    {},
 	"internal/advice":        {},
 	"internal/backoff":       {},

@@ -1,16 +1,11 @@
 package mutants
 
 import (
-	"bytes"
-	"context"
-	"encoding/json"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -117,32 +112,4 @@ func withBranches(all []branch) (map[string]string, error) {
 		sources[b.file] = sources[b.file][:b.offset] + b.text + sources[b.file][b.offset:]
 	}
 	return sources, nil
-}
-
-// build compiles the tests of the current package into dir, with sources in place of their files.
-func build(ctx context.Context, dir string, sources map[string]string) (binary string, err error) {
-	replaced := make(map[string]string)
-	for i, file := range slices.Sorted(maps.Keys(sources)) {
-		original, err := filepath.Abs(file)
-		if err != nil {
-			return "", err
-		}
-		replaced[original] = filepath.Join(dir, fmt.Sprintf("%d-%s", i, filepath.Base(file)))
-		if err := os.WriteFile(replaced[original], []byte(sources[file]), 0o600); err != nil {
-			return "", err
-		}
-	}
-	overlay, err := json.Marshal(map[string]any{"Replace": replaced})
-	if err != nil {
-		return "", err
-	}
-	overlayFile, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutant.test")
-	if err := os.WriteFile(overlayFile, overlay, 0o600); err != nil {
-		return "", err
-	}
-	out, err := exec.CommandContext(ctx, "go", "test", "-c", "-overlay", overlayFile, "-vet=off", "-ldflags=-s -w", "-o", binary, ".").CombinedOutput()
-	if err != nil {
-		return "", fmt.Errorf("compile: %w\n%s", err, bytes.TrimSpace(out))
-	}
-	return binary, nil
 }

@@ -1,5 +1,5 @@
 // Package mutants implements mutation testing for randomized tests. It breaks one rule of the code
-// at a time, and checks that the test fails.
+// at a time, and checks that the test fails. The command in mutate breaks random lines instead.
 package mutants
 
 import (
@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/mutants/internal/overlay"
 )
 
 var compile = flag.Bool("mutants", false, "compile each mutant of the code and check that the randomized test catches it")
@@ -52,7 +54,7 @@ func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
 		if err != nil {
 			return "", err
 		}
-		return build(t.Context(), t.TempDir(), sources)
+		return overlay.Build(t.Context(), ".", t.TempDir(), sources)
 	})
 	for n, m := range mutants {
 		t.Run(m.Name, func(t *testing.T) {
@@ -65,7 +67,7 @@ func (h Hunt) Catch(t *testing.T, mutants []Mutant) {
 			t.Parallel() // waits until all mutants have added their branches
 			compiled := shared
 			if !shares {
-				compiled = func() (string, error) { return build(t.Context(), t.TempDir(), sources) }
+				compiled = func() (string, error) { return overlay.Build(t.Context(), ".", t.TempDir(), sources) }
 			}
 			binary, err := compiled()
 			if err != nil {
