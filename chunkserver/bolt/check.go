@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"hash/fnv"
 	"io"
 	"io/fs"
 	"os"
@@ -84,18 +83,17 @@ func (t *tree) newest() (root uint64, err error) {
 	var last uint64
 	t.pageSize = os.Getpagesize()
 	for i := range int64(2) {
-		meta := make([]byte, 80)
-		if _, err := t.file.ReadAt(meta, i*int64(t.pageSize)); err != nil && err != io.EOF {
+		var meta [metaLen]byte
+		if _, err := t.file.ReadAt(meta[:], i*int64(t.pageSize)); err != nil && err != io.EOF {
 			return 0, err
 		}
-		sum := fnv.New64a()
-		sum.Write(meta[header:72])
-		if le.Uint32(meta[16:]) != magic || le.Uint64(meta[72:]) != sum.Sum64() {
+		found, valid := parseMeta(meta)
+		if !valid {
 			continue
 		}
-		t.pageSize = int(le.Uint32(meta[24:]))
-		if transaction := le.Uint64(meta[64:]); t.pages == 0 || transaction > last {
-			last, root, t.pages = transaction, le.Uint64(meta[32:]), le.Uint64(meta[56:])
+		t.pageSize = found.PageSize
+		if t.pages == 0 || found.Transaction > last {
+			last, root, t.pages = found.Transaction, found.Root, found.Pages
 		}
 	}
 	return root, nil
