@@ -1,17 +1,31 @@
 package fsm
 
-import (
-	"crypto/sha256"
-	"io"
-)
+import "io"
 
-// Backup writes a sealed copy of the state, which Open accepts. The copy includes every entry
-// applied before the call.
+// Backup verifies the state and writes a sealed copy of it, which Open accepts. The copy includes every
+// entry applied before the call.
 func (f *FSM) Backup(w io.Writer) error {
-	hash := sha256.New()
-	if _, err := f.WriteTo(io.MultiWriter(w, hash)); err != nil {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.db.writeSealed(w)
+}
+
+// Verify checks the pages and records of a copy that WriteTo has written. It returns chunk.ErrDamaged
+// if they are corrupt. It holds the copy in memory meanwhile.
+func Verify(r io.Reader) error {
+	db, err := loadCopy("the copy of the metadata", r)
+	if err != nil {
 		return err
 	}
-	_, err := w.Write(seal(hash.Sum(nil)))
-	return err
+	return db.Close()
+}
+
+// VerifyBackup is Verify for a copy that Backup has written. It returns ErrUnsealed if the copy has
+// changed since.
+func VerifyBackup(r io.Reader) error {
+	db, err := loadSealed("the metadata backup", r)
+	if err != nil {
+		return err
+	}
+	return db.Close()
 }

@@ -37,28 +37,42 @@ func (f *FSM) Taken() Digest {
 	return Digest{}
 }
 
-// startDigest hashes the current state in the background. It does nothing while an earlier digest
+// startDigest verifies and hashes the current state in the background. It does nothing while an earlier digest
 // is being computed, because a replayed log may contain many ticks.
 func (f *FSM) startDigest() error {
 	if !f.taking.TryLock() {
 		return nil
 	}
-	tx, err := f.db.Begin(false)
+	db := f.db
+	tx, err := db.Begin(false)
 	if err != nil {
 		f.taking.Unlock()
 		return err
 	}
 	go func() {
 		defer f.taking.Unlock()
-		// Corruption is reported where the state is used. Here it only means that there is no
-		// digest.
-		_ = bolt.Try(f.path, func() error {
+		err := bolt.Try(f.path, func() error {
 			defer tx.Rollback()
+			if err := db.verify(tx); err != nil {
+				return err
+			}
 			d := (&State{tx: tx}).digest()
 			f.taken.Store(&d)
 			return nil
 		})
+		if err != nil {
+			f.corrupt.Store(&err)
+		}
 	}()
+	return nil
+}
+
+// digestError returns the corruption that a digest has found in the background, or nil. Such a digest
+// has no caller, so every later View and Apply reports its error.
+func (f *FSM) digestError() error {
+	if err := f.corrupt.Load(); err != nil {
+		return *err
+	}
 	return nil
 }
 

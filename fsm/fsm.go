@@ -1,4 +1,4 @@
-// Package fsm stores the metadata of a cluster as a deterministic state machine in one bbolt file.
+// Package fsm stores the metadata of a cluster as a deterministic state machine on bbolt.
 // It has no consensus, clock or randomness of its own. The same log always produces the same state,
 // however it is split into batches.
 //
@@ -46,16 +46,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"go.etcd.io/bbolt"
-
-	"github.com/localsnap/localsnap/chunkserver/bolt"
-	"github.com/localsnap/localsnap/cluster/durable"
 )
 
 // FSM is the state machine. It is safe for concurrent use, but only one goroutine at a time may
@@ -65,10 +59,12 @@ type FSM struct {
 	applied atomic.Uint64
 	taken   atomic.Pointer[Digest] // see Taken
 	taking  sync.Mutex             // held while a digest is computed
+	corrupt atomic.Pointer[error]  // see digestError
 	decoded *copysetCache
 
-	mu sync.RWMutex // held for writing while db is replaced
-	db *bolt.DB
+	mu     sync.RWMutex // held for writing while db is replaced
+	db     database
+	closed bool
 }
 
 // LogEntry is a command and its position in the Raft log.
@@ -85,112 +81,6 @@ type Result struct {
 	Err   error
 }
 
-// Open opens the state file at path, creating it if necessary. It returns ErrUnsealed if the file
-// differs from what Close left. The caller must then rebuild the state from a Raft snapshot and the
-// log.
-func Open(path string) (*FSM, error) {
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		if err := create(path); err != nil {
-			return nil, fmt.Errorf("create metadata: %w", err)
-		}
-	} else if err := unseal(path); err != nil {
-		return nil, fmt.Errorf("open metadata: %w", err)
-	}
-	f := &FSM{path: path, decoded: new(copysetCache)}
-	if err := f.open(); err != nil {
-		return nil, err
-	}
-	return f, nil
-}
-
-// open opens the existing file at f.path.
-func (f *FSM) open() error {
-	db, err := openFile(f.path, false)
-	if err != nil {
-		return fmt.Errorf("open metadata: %w", err)
-	}
-	f.db = db
-	return db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range buckets { // older versions created fewer buckets
-			if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
-				return err
-			}
-		}
-		f.applied.Store((&State{tx: tx}).meta(metaApplied))
-		return nil
-	})
-}
-
-// ErrNewerFormat means that this version cannot open a state file or backup.
-var ErrNewerFormat = errors.New("a newer version has written it")
-
-// openFile opens a bbolt file and verifies that it is complete and has a supported format.
-func openFile(path string, readOnly bool) (*bolt.DB, error) {
-	if err := bolt.Check(path); err != nil {
-		return nil, err
-	}
-	db, err := bolt.Open(path, 0o600, &bbolt.Options{
-		Timeout:  time.Second, // wait for another process's lock
-		ReadOnly: readOnly,
-		// An open read transaction would block Apply when the file outgrows its mapping. An unused
-		// mapping costs nothing.
-		InitialMmapSize: 1 << 30,
-		FreelistType:    bbolt.FreelistMapType,
-		NoFreelistSync:  true,
-		NoSync:          true, // Close fsyncs, and a file that was not closed is discarded
-	})
-	if err != nil {
-		return nil, err
-	}
-	db.AllocSize = 1 << 20 // small, because sealing and reopening read the entire file
-	err = db.View(func(tx *bbolt.Tx) error {
-		meta := tx.Bucket([]byte(bucketMeta))
-		if meta == nil {
-			return fmt.Errorf("%s contains no metadata", path)
-		}
-		got := meta.Get(keyFormat)
-		if len(got) != len(number(Format)) {
-			return fmt.Errorf("%s has an invalid format number %x", path, got)
-		}
-		switch n := fromNumber(got); {
-		case n > Format:
-			return fmt.Errorf("%s has format %d, but this version supports only %d to %d: %w", path, n, oldestFormat, Format, ErrNewerFormat)
-		case n < oldestFormat:
-			return fmt.Errorf("%s has format %d, but this version supports only %d to %d", path, n, oldestFormat, Format)
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, errors.Join(err, db.Close())
-	}
-	return db, nil
-}
-
-// create atomically creates a file with the initial state.
-func create(path string) error {
-	tmp := path + ".tmp"
-	if err := os.RemoveAll(tmp); err != nil {
-		return err
-	}
-	db, err := bbolt.Open(tmp, 0o600, &bbolt.Options{NoFreelistSync: true})
-	if err != nil {
-		return err
-	}
-	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range buckets {
-			if _, err := tx.CreateBucket([]byte(name)); err != nil {
-				return err
-			}
-		}
-		(&State{tx: tx}).bootstrap()
-		return nil
-	})
-	if err := errors.Join(err, db.Close()); err != nil {
-		return err
-	}
-	return durable.Replace(tmp, path)
-}
-
 // bootstrap writes the initial state of a new cluster.
 func (s *State) bootstrap() {
 	s.setMeta(metaApplied, 0)
@@ -198,23 +88,10 @@ func (s *State) bootstrap() {
 	s.setMeta(string(keyFormat), oldestFormat)
 }
 
-// Close waits for open views, then closes the file. It seals the file unless corruption was
-// detected.
-func (f *FSM) Close() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.taking.Lock()
-	defer f.taking.Unlock()
-	if err := f.db.Close(); err != nil || f.db.Damaged() {
-		return err
-	}
-	return sealFile(f.path)
-}
-
 // Apply applies entries and returns one Result for each. It skips entries up to Applied. The state
 // is durable only after Close; until then the caller must retain the log.
 //
-// Apply stops at an I/O error or an unknown command, because the state would diverge from that of
+// Apply stops at corruption or an unknown command, because the state would diverge from that of
 // other servers. Every entry that it did not apply, which always includes the last, has the cause
 // in its Result.
 func (f *FSM) Apply(entries []LogEntry) []Result {
@@ -237,6 +114,10 @@ func (f *FSM) Apply(entries []LogEntry) []Result {
 // applyBatch applies entries in one transaction and returns how many it consumed. It stops early
 // after an entry at which servers compare digests.
 func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error) {
+	if err := f.digestError(); err != nil {
+		return 0, err
+	}
+
 	applied, compare := f.applied.Load(), false
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		for ; n < len(entries) && !compare; n++ {
@@ -276,6 +157,10 @@ func (f *FSM) Applied() uint64 { return f.applied.Load() }
 // View calls fn with a consistent read-only state and returns fn's error. The state is valid only
 // until fn returns.
 func (f *FSM) View(fn func(*State) error) error {
+	if err := f.digestError(); err != nil {
+		return err
+	}
+
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: f.decoded}) })
@@ -289,43 +174,4 @@ func (f *FSM) WriteTo(w io.Writer) (n int64, err error) {
 		return err
 	})
 	return n, err
-}
-
-// Restore replaces the state with a copy written by WriteTo. If accept is not nil, it can reject
-// the copy by returning an error. The state is unchanged if Restore fails before the copy has been
-// verified.
-func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
-	tmp := f.path + ".tmp"
-	if err := receive(r, tmp, accept); err != nil {
-		return fmt.Errorf("restore metadata: %w", err)
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if err := f.db.Close(); err != nil {
-		return fmt.Errorf("restore metadata: %w", err)
-	}
-	if err := durable.Replace(tmp, f.path); err != nil {
-		return fmt.Errorf("restore metadata: %w", err)
-	}
-	return f.open()
-}
-
-// receive writes a copy of the state to the file tmp, fsyncs it and verifies it.
-func receive(r io.Reader, tmp string, accept func(*State) error) error {
-	file, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(file, r)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	db, err := openFile(tmp, true)
-	if err != nil {
-		return err
-	}
-	if accept != nil {
-		err = db.View(func(tx *bbolt.Tx) error { return accept(&State{tx: tx}) })
-	}
-	return errors.Join(err, db.Close())
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -268,13 +269,24 @@ func TestOpenRefusesForeignFiles(t *testing.T) {
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(bucketMeta)).Put(keyFormat, []byte(number(Format+1)))
 	})
-	if err := errors.Join(err, f.Close()); err != nil {
+	newer := sealUnverified(t, f)
+	if err := errors.Join(err, f.Close(), os.WriteFile(path, newer, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := Open(path); err == nil {
-		f.Close()
-		t.Error("opened a file of a newer format")
+	if _, err := Open(path); !errors.Is(err, ErrNewerFormat) {
+		t.Errorf("a file of a newer format: %v", err)
 	}
+}
+
+// sealUnverified returns a sealed copy of any state, as another version could write it.
+func sealUnverified(t *testing.T, f *FSM) []byte {
+	t.Helper()
+	var content bytes.Buffer
+	if err := f.db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&content); return err }); err != nil {
+		t.Fatal(err)
+	}
+	sum := sha256.Sum256(content.Bytes())
+	return append(content.Bytes(), seal(sum[:])...)
 }
 
 // A copy written during Apply is a consistent state.

@@ -7,13 +7,15 @@ import (
 	"fmt"
 	"io"
 	"os"
+
+	"go.etcd.io/bbolt"
 )
 
 // ErrUnsealed means that the state file was not closed cleanly or has changed since. It may be
 // corrupt in ways that would be detected late or never.
 var ErrUnsealed = errors.New("was not closed cleanly, or has been corrupted since")
 
-// A closed state file is sealed. The bbolt data is followed by
+// A state file or backup is sealed. The bbolt data is followed by
 //
 //	8 bytes "lsnpseal" | SHA-256 of all preceding bytes
 //
@@ -27,31 +29,41 @@ const (
 // seal returns the trailer for content with the given hash.
 func seal(hash []byte) []byte { return append([]byte(sealMark), hash...) }
 
-// sealFile appends the seal to a closed file and fsyncs it.
-func sealFile(path string) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+// writeSealed writes a sealed copy of the state. It verifies the state first, because the seal would
+// also vouch for corruption.
+func (db database) writeSealed(w io.Writer) error {
+	hash := sha256.New()
+	err := db.View(func(tx *bbolt.Tx) error {
+		if err := db.verify(tx); err != nil {
+			return err
+		}
+		_, err := tx.WriteTo(io.MultiWriter(w, hash))
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	hash := sha256.New()
-	_, err = io.Copy(hash, f)
-	if err == nil {
-		_, err = f.Write(seal(hash.Sum(nil)))
-	}
-	return errors.Join(err, f.Sync(), f.Close())
+
+	_, err = w.Write(seal(hash.Sum(nil)))
+	return err
 }
 
 // unseal verifies and removes the seal of a file.
-func unseal(path string) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+func unseal(f *os.File) error {
+	size, err := verifySeal(f)
 	if err != nil {
 		return err
 	}
-	size, err := verifySeal(f)
-	if err == nil {
-		err = f.Truncate(size)
+	return f.Truncate(size)
+}
+
+// breakSeal appends a zero byte to a file, so that Open rejects it. The content remains.
+func breakSeal(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, f.Close())
+	return os.Truncate(path, info.Size()+1)
 }
 
 // verifySeal verifies the seal of f and returns the file's size without it.

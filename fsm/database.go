@@ -1,0 +1,191 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/memfile"
+)
+
+// A database is a state in a memory file. bbolt maps its file, and trusts every page. On a disk, a page
+// could come back changed after the kernel has evicted it, and a page fault could kill or freeze the process.
+type database struct {
+	*bolt.DB
+	file *os.File // bbolt closes it
+}
+
+// ErrNewerFormat means that this version cannot open a state file or backup.
+var ErrNewerFormat = errors.New("a newer version has written it")
+
+// newDatabase returns the initial state of a new cluster. Errors call it name.
+func newDatabase(name string) (database, error) {
+	file, err := memfile.New(name)
+	if err != nil {
+		return database{}, err
+	}
+	db, err := openDatabase(file)
+	if err != nil {
+		return database{}, err
+	}
+
+	err = db.Update(func(tx *bbolt.Tx) error {
+		if err := createBuckets(tx); err != nil {
+			return err
+		}
+		(&State{tx: tx}).bootstrap()
+		return nil
+	})
+	if err != nil {
+		return database{}, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+func createBuckets(tx *bbolt.Tx) error {
+	for _, name := range buckets {
+		if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loadCopy reads and verifies a copy that WriteTo has written.
+func loadCopy(name string, r io.Reader) (database, error) {
+	file, err := readIntoMemory(name, r)
+	if err != nil {
+		return database{}, err
+	}
+	return openVerified(file)
+}
+
+// loadSealed reads and verifies a state file or a backup.
+func loadSealed(name string, r io.Reader) (database, error) {
+	file, err := readIntoMemory(name, r)
+	if err != nil {
+		return database{}, err
+	}
+	if err := unseal(file); err != nil {
+		return database{}, errors.Join(err, file.Close())
+	}
+	return openVerified(file)
+}
+
+func readIntoMemory(name string, r io.Reader) (*os.File, error) {
+	file, err := memfile.New(name)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := io.Copy(file, r); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// openVerified opens a memory file if its pages, its format and its records are valid. Otherwise it
+// closes the file.
+func openVerified(file *os.File) (database, error) {
+	if err := checkPages(file); err != nil {
+		return database{}, errors.Join(err, file.Close())
+	}
+	db, err := openDatabase(file)
+	if err != nil {
+		return database{}, err
+	}
+
+	err = db.View(func(tx *bbolt.Tx) error {
+		if err := checkFormat(file.Name(), tx); err != nil {
+			return err
+		}
+		(&State{tx: tx}).verify()
+		return nil
+	})
+	if err != nil {
+		return database{}, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+// checkPages verifies a file before bbolt opens it. bbolt walks all pages in a goroutine of its own,
+// where a panic would end the process.
+func checkPages(file *os.File) error {
+	tree, err := bolt.ReadTree(file.Name(), file)
+	if err != nil {
+		return err
+	}
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+
+	if have := uint64(info.Size()) / uint64(tree.PageSize); have < tree.Pages {
+		return fmt.Errorf("%s: %w: the file has %d pages, want %d", file.Name(), chunk.ErrDamaged, have, tree.Pages)
+	}
+	return tree.Check()
+}
+
+// checkFormat returns an error unless this version supports the format of the state.
+func checkFormat(name string, tx *bbolt.Tx) error {
+	meta := tx.Bucket([]byte(bucketMeta))
+	if meta == nil {
+		return fmt.Errorf("%s: %w: it contains no metadata", name, chunk.ErrDamaged)
+	}
+	got := meta.Get(keyFormat)
+	if len(got) != len(number(Format)) {
+		return fmt.Errorf("%s: %w: it has an invalid format number %x", name, chunk.ErrDamaged, got)
+	}
+
+	switch n := fromNumber(got); {
+	case n > Format:
+		return fmt.Errorf("%s has format %d, but this version supports only %d to %d: %w", name, n, oldestFormat, Format, ErrNewerFormat)
+	case n < oldestFormat:
+		return fmt.Errorf("%s has format %d, but this version supports only %d to %d", name, n, oldestFormat, Format)
+	}
+	return nil
+}
+
+// openDatabase runs bbolt on a memory file, and takes ownership of that file.
+func openDatabase(file *os.File) (database, error) {
+	db, err := bolt.Open(file.Name(), 0o600, &bbolt.Options{
+		OpenFile: memfile.Opener(file),
+		// An open read transaction would block Apply when the file outgrows its mapping. An unused
+		// mapping costs nothing.
+		InitialMmapSize: 1 << 30,
+		FreelistType:    bbolt.FreelistMapType,
+		NoFreelistSync:  true,
+		NoSync:          true,
+	})
+	if err != nil {
+		_ = file.Close() // bbolt has closed it, unless it has panicked
+		return database{}, err
+	}
+	return database{db, file}, nil
+}
+
+// verify checks all pages and records that a read transaction sees. Like any query, it panics with
+// chunk.ErrDamaged at a corrupt record.
+func (db database) verify(tx *bbolt.Tx) error {
+	pageSize := db.Info().PageSize
+	tree := bolt.Tree{
+		Path:     db.file.Name(),
+		File:     db.file,
+		PageSize: pageSize,
+		Root:     uint64(tx.Cursor().Bucket().RootPage()),
+		Pages:    uint64(tx.Size()) / uint64(pageSize),
+	}
+	if err := tree.Check(); err != nil {
+		return err
+	}
+
+	if err := checkFormat(db.file.Name(), tx); err != nil { // the format was valid when the state was opened
+		return fmt.Errorf("%w: %v", chunk.ErrDamaged, err)
+	}
+	(&State{tx: tx}).verify()
+	return nil
+}

@@ -1,0 +1,144 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/durable"
+)
+
+// The open state is stored in memory (database.go). The state file is a sealed copy, which Open reads
+// and Close replaces. After a crash it is older than the log, and the caller replays the difference.
+
+// Open loads the state file at path, creating it if necessary. It returns ErrUnsealed if the file
+// differs from what Close left, and chunk.ErrDamaged if the state was corrupt when it was sealed.
+// The caller must then use [Rebuild].
+func Open(path string) (*FSM, error) {
+	file, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return create(path)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open metadata: %w", err)
+	}
+	defer file.Close()
+
+	db, err := loadSealed(path, file)
+	if err != nil {
+		return nil, fmt.Errorf("open metadata: %w", err)
+	}
+	return newFSM(path, db)
+}
+
+// create atomically creates a file with the initial state.
+func create(path string) (*FSM, error) {
+	f, err := Rebuild(path, (*FSM).save)
+	if err != nil {
+		return nil, fmt.Errorf("create metadata: %w", err)
+	}
+	return f, nil
+}
+
+// Rebuild is like Open, but does not read the file at path. It passes the initial state to fill, which
+// restores a copy and applies the log. The file stays as it is until Close, so it survives if fill fails.
+func Rebuild(path string, fill func(*FSM) error) (*FSM, error) {
+	db, err := newDatabase(path)
+	if err != nil {
+		return nil, err
+	}
+	f, err := newFSM(path, db)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := fill(f); err != nil {
+		return nil, errors.Join(err, f.db.Close())
+	}
+	return f, nil
+}
+
+func newFSM(path string, db database) (*FSM, error) {
+	f := &FSM{path: path, decoded: new(copysetCache)}
+	if err := f.use(db); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return f, nil
+}
+
+// use makes db the open state.
+func (f *FSM) use(db database) error {
+	f.db = db
+	return db.Update(func(tx *bbolt.Tx) error {
+		if err := createBuckets(tx); err != nil { // older versions created fewer buckets
+			return err
+		}
+		f.applied.Store((&State{tx: tx}).meta(metaApplied))
+		return nil
+	})
+}
+
+// Close waits for open views, and replaces the file atomically with the current state. After an error,
+// the file still has an older state.
+//
+// Close does not save a corrupt state. It breaks the file's seal instead, because the corruption may
+// have come from that file.
+func (f *FSM) Close() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.taking.Lock()
+	defer f.taking.Unlock()
+
+	if f.closed {
+		return nil
+	}
+	f.closed = true
+
+	err := f.digestError()
+	if err == nil && !f.db.Damaged() {
+		err = f.save()
+	}
+	if f.db.Damaged() || errors.Is(err, chunk.ErrDamaged) {
+		err = breakSeal(f.path)
+	}
+	return errors.Join(err, f.db.Close())
+}
+
+// save replaces the file with a sealed copy of the state. The rename is the commit point.
+func (f *FSM) save() error {
+	tmp, err := os.OpenFile(f.path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+
+	err = f.db.writeSealed(tmp)
+	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
+		return errors.Join(err, os.Remove(tmp.Name()))
+	}
+	return durable.Replace(tmp.Name(), f.path)
+}
+
+// Restore replaces the state with a copy written by WriteTo. If accept is not nil, it can reject
+// the copy by returning an error. The state is unchanged if the copy is corrupt or rejected.
+func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
+	db, err := loadCopy(f.path, r)
+	if err != nil {
+		return fmt.Errorf("restore metadata: %w", err)
+	}
+	if accept != nil {
+		err = db.View(func(tx *bbolt.Tx) error { return accept(&State{tx: tx}) })
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("restore metadata: %w", err), db.Close())
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	replaced := f.db
+	return errors.Join(replaced.Close(), f.use(db))
+}
