@@ -5,9 +5,7 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 // AttachmentsOf returns the attachments of a volume's head, and then those of its snapshots.
 func (s *State) AttachmentsOf(id chunk.VolumeID) (found []Attachment) {
 	collect := func(key, _ []byte) bool {
-		if a, ok := load[Attachment](s, key); ok {
-			found = append(found, a)
-		}
+		found = append(found, indexed[Attachment](s, key))
 		return true
 	}
 	s.scan(byHead, heads(id, writer), "", collect)

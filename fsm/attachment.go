@@ -125,7 +125,7 @@ func (s *State) grant(a Attachment) Grant {
 // Writer returns the attachment that may write to a volume, if there is one.
 func (s *State) Writer(id chunk.VolumeID) (a Attachment, ok bool) {
 	s.scan(byHead, heads(id, writer), "", func(key, _ []byte) bool {
-		a, ok = load[Attachment](s, key)
+		a, ok = indexed[Attachment](s, key), true
 		return false
 	})
 	return a, ok
@@ -168,7 +168,7 @@ func (s *State) Attached() (writers, readers int) {
 // Holders lists the attachments of a volume's head.
 func (s *State) Holders(id chunk.VolumeID) (held []Attachment) {
 	s.scan(byHead, number(id), "", func(key, _ []byte) bool {
-		a, _ := load[Attachment](s, key[len(writer):]) // the ID follows the mode
+		a := indexed[Attachment](s, key[len(writer):]) // the ID follows the mode
 		held = append(held, a)
 		return true
 	})

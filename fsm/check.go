@@ -23,8 +23,8 @@ func (f *FSM) Check() error {
 		return fmt.Errorf("check metadata: %w", err)
 	}
 	c := checker{State: &State{tx: tx}}
-	c.run()
-	return errors.Join(append(c.failures, tx.Rollback())...)
+	c.run(c.file, c.invariants)
+	return errors.Join(c.result(), tx.Rollback())
 }
 
 type checker struct {
@@ -36,16 +36,35 @@ func (c *checker) fail(format string, args ...any) {
 	c.failures = append(c.failures, fmt.Errorf(format, args...))
 }
 
-func (c *checker) run() {
+// result returns the failures as a chunk.ErrDamaged, or nil if there are none.
+func (c *checker) result() error {
+	if len(c.failures) == 0 {
+		return nil
+	}
+	return damagef("%v", errors.Join(c.failures...))
+}
+
+// run runs checks until one panics.
+func (c *checker) run(checks ...func()) {
 	defer func() {
 		// Corruption surfaces as a panic, from must or from bbolt.
 		if r := recover(); r != nil {
 			c.fail("%v", r)
 		}
 	}()
+	for _, check := range checks {
+		check()
+	}
+}
+
+func (c *checker) file() {
+	c.verifyBuckets() // first, because a panic in the goroutine of bbolt's check would end the process
 	for err := range c.tx.Check() {
 		c.fail("file: %w", err)
 	}
+}
+
+func (c *checker) invariants() {
 	c.indexes()
 	c.names()
 	c.volumes()

@@ -128,7 +128,7 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	cs := Chunkserver{Store: c.Store, Address: c.Address, Incarnation: c.Incarnation, Capacity: c.Capacity, Class: storedClass(c.Class), Pools: c.Pools, Moves: c.Moves}
 	if key := s.find(byStore, "", string(c.Store[:])); key != nil {
 		cs.ID = chunk.ChunkserverID(fromNumber(key))
-		before, _ := s.Chunkserver(cs.ID)
+		before := indexed[Chunkserver](s, cs.key())
 		cs.Draining, cs.Awaited, cs.Host, cs.Zone = before.Draining, before.Awaited, before.Host, before.Zone
 		cs.Removal, cs.Maintenance = before.Removal, before.Maintenance
 	} else {

@@ -132,6 +132,7 @@ func checkPages(file *os.File) error {
 
 // checkFormat returns an error unless this version supports the format of the state.
 func checkFormat(name string, tx *bbolt.Tx) error {
+	bolt.MemoryGuard(tx).Path(bucketMeta, keyFormat, false)
 	meta := tx.Bucket([]byte(bucketMeta))
 	if meta == nil {
 		return fmt.Errorf("%s: %w: it contains no metadata", name, chunk.ErrDamaged)
@@ -142,6 +143,8 @@ func checkFormat(name string, tx *bbolt.Tx) error {
 	}
 
 	switch n := fromNumber(got); {
+	case formatIsFlipped(meta, n):
+		return fmt.Errorf("%s: %w: its format number %d has a flipped bit", name, chunk.ErrDamaged, n)
 	case n > Format:
 		return fmt.Errorf("%s has format %d, but this version supports only %d to %d: %w", name, n, oldestFormat, Format, ErrNewerFormat)
 	case n < oldestFormat:

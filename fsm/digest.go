@@ -6,8 +6,6 @@ import (
 	"encoding/hex"
 	"hash"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
@@ -80,17 +78,17 @@ func (s *State) digest() Digest {
 	all := sha256.New()
 	// Buckets are hashed in name order. Empty ones are skipped, because servers of different
 	// versions create different buckets.
-	must(s.tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
-		if first, _ := b.Cursor().First(); first == nil {
-			return nil
-		}
-		add(all, name)
-		return b.ForEach(func(k, v []byte) error {
-			add(all, k)
-			add(all, v)
-			return nil
+	for _, b := range s.transaction().allBuckets() {
+		named := false
+		b.walk(func(key, value []byte) {
+			if !named {
+				add(all, []byte(b.name))
+				named = true
+			}
+			add(all, key)
+			add(all, value)
 		})
-	}))
+	}
 	return Digest{Index: s.meta(metaApplied), Sum: hex.EncodeToString(all.Sum(nil))}
 }
 

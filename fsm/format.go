@@ -68,7 +68,30 @@ const (
 var keyFormat = []byte("format")
 
 // Format returns the format of the state.
-func (s *State) Format() uint64 { return s.meta(string(keyFormat)) }
+func (s *State) Format() uint64 {
+	if s.trial != nil {
+		return s.meta(string(keyFormat))
+	}
+	return s.transaction().format
+}
+
+// initFormat gives an empty state the oldest format. Every other access to a file needs the format record.
+func (s *State) initFormat() {
+	if s.trial != nil {
+		s.setFormat(oldestFormat)
+		return
+	}
+	must(s.tx.Bucket([]byte(bucketMeta)).Put(keyFormat, []byte(number(oldestFormat))))
+}
+
+// setFormat raises the format. A Trial has no checksums in any format.
+func (s *State) setFormat(format uint64) {
+	if s.trial != nil {
+		s.setMeta(string(keyFormat), format)
+		return
+	}
+	s.transaction().setFormat(format)
+}
 
 // Upgrade raises the format of the state. The leader proposes it only after every member has
 // reported that it supports the new format. An Upgrade to a lower format has no effect.
@@ -84,7 +107,7 @@ func (c Upgrade) apply(s *State) (any, error) {
 	if before < 3 && c.Format >= 3 {
 		s.startClock()
 	}
-	s.setMeta(string(keyFormat), max(before, c.Format))
+	s.setFormat(max(before, c.Format))
 	// The older version may have let the servers diverge. A new cluster begins in the oldest format.
 	s.compare = c.Format > before && before > oldestFormat
 	if before < 3 && c.Format >= 3 {

@@ -25,6 +25,9 @@ func TestReleasedLogsGiveTheSameState(t *testing.T) {
 		if diff := cmp.Diff(want, dump(f)); diff != "" {
 			t.Errorf("%s (-released +now):\n%s", path, diff)
 		}
+		if err := f.Backup(io.Discard); err != nil {
+			t.Errorf("%s does not pass the verification: %v", path, err)
+		}
 		do(t, f, Upgrade{Format: Format}) // the cleanup of open checks the upgraded state
 	}
 }

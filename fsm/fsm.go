@@ -83,9 +83,9 @@ type Result struct {
 
 // bootstrap writes the initial state of a new cluster.
 func (s *State) bootstrap() {
+	s.initFormat()
 	s.setMeta(metaApplied, 0)
 	s.makeDirectories(0)
-	s.setMeta(string(keyFormat), oldestFormat)
 }
 
 // Apply applies entries and returns one Result for each. It skips entries up to Applied. The state
@@ -118,8 +118,10 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 		return 0, err
 	}
 
+	defer f.recoverDamage(&err)
 	applied, compare := f.applied.Load(), false
 	err = f.db.Update(func(tx *bbolt.Tx) error {
+		checked := newTransaction(tx)
 		for ; n < len(entries) && !compare; n++ {
 			e := entries[n]
 			if e.Index <= applied {
@@ -129,7 +131,7 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 			if err != nil {
 				return fmt.Errorf("entry %d: %w", e.Index, err)
 			}
-			s := &State{tx: tx, index: e.Index}
+			s := &State{tx: tx, checked: checked, index: e.Index}
 			results[n].Value, err = c.apply(s)
 			if refusal := (*Error)(nil); err != nil && !errors.As(err, &refusal) {
 				return fmt.Errorf("entry %d: %w", e.Index, err)
@@ -138,7 +140,7 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 			s.recordTerm(e.Term, applied)
 			applied, compare = e.Index, s.compare
 		}
-		(&State{tx: tx}).setMeta(metaApplied, applied)
+		(&State{tx: tx, checked: checked}).setMeta(metaApplied, applied)
 		return nil
 	})
 	if err != nil {
@@ -156,13 +158,14 @@ func (f *FSM) Applied() uint64 { return f.applied.Load() }
 
 // View calls fn with a consistent read-only state and returns fn's error. The state is valid only
 // until fn returns.
-func (f *FSM) View(fn func(*State) error) error {
+func (f *FSM) View(fn func(*State) error) (err error) {
 	if err := f.digestError(); err != nil {
 		return err
 	}
 
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+	defer f.recoverDamage(&err)
 	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: f.decoded}) })
 }
 

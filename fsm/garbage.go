@@ -89,7 +89,7 @@ func (s *State) successor(v Volume, seq chunk.Seq) chunk.Lineage {
 			if chunk.Seq(fromNumber(key)) >= best {
 				return false
 			}
-			n, _ := load[Snapshot](s, id)
+			n := indexed[Snapshot](s, id)
 			if s.purgeable(n) {
 				skipped++
 				return skipped < maxSkipped

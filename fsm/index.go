@@ -110,7 +110,12 @@ func number[N ~uint64 | ~uint32](n N) string {
 }
 
 // fromNumber is the inverse of number.
-func fromNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key) }
+func fromNumber(key []byte) uint64 {
+	if len(key) < 8 {
+		panic(damagef("a number has only %d bytes", len(key)))
+	}
+	return binary.BigEndian.Uint64(key)
+}
 
 // text encodes a string that is followed by more of the key.
 func text(s string) string { return s + "\x00" }
@@ -119,15 +124,29 @@ func (s *State) bucket(name string) table {
 	if s.trial != nil {
 		return table{memory: s.trial.table(name)}
 	}
-	return table{bucket: s.tx.Bucket([]byte(name))}
+	return table{bucket: s.transaction().bucket(name)}
 }
 
 // must panics on an error that only corruption or a bug can cause. bolt.Try converts the panic into
 // an error that stops the server, which would otherwise diverge from the others.
 func must(err error) {
 	if err != nil {
-		panic(fmt.Errorf("%w: %w", chunk.ErrDamaged, err))
+		panic(damagef("%v", err))
 	}
+}
+
+// damagef returns a chunk.ErrDamaged. It wraps no cause, because callers would take a wrapped *Error for a refusal.
+func damagef(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", chunk.ErrDamaged, fmt.Sprintf(format, args...))
+}
+
+// indexed returns the record to which an index entry refers. It panics if the record is missing.
+func indexed[R record](s *State, key []byte) R {
+	r, ok := load[R](s, key)
+	if !ok {
+		panic(damagef("an index entry refers to record %x in bucket %q, which does not exist", key, r.table()))
+	}
+	return r
 }
 
 // load returns the record under a key.

@@ -185,7 +185,7 @@ func (s *State) Deletions(user string, from uint64, limit int) ([]Deletion, erro
 	}
 	var found []Deletion
 	s.scan(byDeleted, group, number(from), func(key, _ []byte) bool {
-		d, _ := load[Deletion](s, key)
+		d := indexed[Deletion](s, key)
 		found = append(found, d)
 		return len(found) < limit
 	})

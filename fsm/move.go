@@ -85,7 +85,7 @@ func (v Volume) IsTarget() bool { return v.TargetOf != 0 }
 // VolumeByFirstID returns the volume that was created with an ID, wherever it has moved since.
 func (s *State) VolumeByFirstID(id chunk.VolumeID) (Volume, error) {
 	if current := s.find(byFirstID, "", number(id)); current != nil {
-		id = chunk.VolumeID(fromNumber(current))
+		return s.volume(chunk.VolumeID(fromNumber(current))), nil
 	}
 	return s.VolumeByID(id)
 }

@@ -31,7 +31,10 @@ func (s *State) listVisible(user, dir string, p Page) ([]File, int) {
 	found, offset := []File{}, p.Offset-passed
 	follow := func(before func(name string) bool) {
 		for ; passed < len(dirs) && len(found) < p.Limit && before(dirs[passed]); passed++ {
-			f, _ := s.lookup(join(dir, dirs[passed]))
+			f, ok := s.lookup(join(dir, dirs[passed]))
+			if !ok {
+				panic(damagef("an index entry refers to directory %q, which does not exist", join(dir, dirs[passed])))
+			}
 			found = append(found, f)
 		}
 	}

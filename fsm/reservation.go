@@ -225,7 +225,7 @@ func (s *State) Reservations(f ReservationFilter, p Page) ([]Reservation, int, e
 			match = nil
 		}
 	}
-	get := func(id []byte) Reservation { r, _ := load[Reservation](s, id); return r }
+	get := func(id []byte) Reservation { return indexed[Reservation](s, id) }
 	found, total := page(s, index, group, p, get, match)
 	for i := range found {
 		found[i] = s.complete(found[i])

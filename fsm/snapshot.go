@@ -267,7 +267,7 @@ func (s *State) snapshotsOf(v Volume) []Snapshot {
 	ids := slices.Concat(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID)), s.uuids(bySeq, hidden(v.ID)))
 	snapshots := make([]Snapshot, len(ids))
 	for i, id := range ids {
-		snapshots[i], _ = load[Snapshot](s, id[:])
+		snapshots[i] = indexed[Snapshot](s, id[:])
 	}
 	return snapshots
 }

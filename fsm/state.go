@@ -7,10 +7,19 @@ import "go.etcd.io/bbolt"
 // that received it returns.
 type State struct {
 	tx      *bbolt.Tx
+	checked *transaction  // wraps tx; see transaction
 	trial   *Trial        // used instead of tx if not nil
 	decoded *copysetCache // nil unless the State is a read-only view
 	index   uint64        // log index of the command being applied
 	compare bool          // set by a command after which servers compare digests
+}
+
+// transaction returns the checked form of s.tx.
+func (s *State) transaction() *transaction {
+	if s.checked == nil {
+		s.checked = newTransaction(s.tx)
+	}
+	return s.checked
 }
 
 // Root is the superuser. The cluster's own queries run as Root.

@@ -4,21 +4,20 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
-
-	"go.etcd.io/bbolt"
 )
 
-// A table is an ordered key-value map: a bbolt bucket, or its in-memory replacement in a Trial.
+// A table is an ordered key-value map: a bucket of the file, or its in-memory replacement in a Trial.
 // Returned slices must not be modified, and are valid only as long as the State. It is not an
 // interface, so that keys and cursors can stay on the stack.
 type table struct {
-	bucket *bbolt.Bucket
+	bucket *bucket
 	memory *memory // used instead of bucket if not nil
 }
 
 func (t table) Get(key []byte) (value []byte) {
 	if t.memory == nil {
-		return t.bucket.Get(key)
+		value, _ = t.bucket.get(key)
+		return value
 	}
 	if e := t.memory.get(key); e != nil {
 		return e.encoded()
@@ -28,7 +27,7 @@ func (t table) Get(key []byte) (value []byte) {
 
 func (t table) Put(key, value []byte) error {
 	if t.memory == nil {
-		return t.bucket.Put(key, value)
+		return t.bucket.put(key, value)
 	}
 	t.memory.put(key, value, nil)
 	return nil
@@ -36,7 +35,7 @@ func (t table) Put(key, value []byte) error {
 
 func (t table) Delete(key []byte) error {
 	if t.memory == nil {
-		return t.bucket.Delete(key)
+		return t.bucket.delete(key)
 	}
 	if i, found := t.memory.find(key); found {
 		t.memory.entries = slices.Delete(t.memory.entries, i, i+1)
@@ -57,14 +56,14 @@ func (t table) ForEach(fn func(key, value []byte) error) error {
 func (t table) cursor() *cursor {
 	c := &cursor{memory: t.memory}
 	if t.memory == nil {
-		c.bolt = t.bucket.Cursor()
+		c.bolt = t.bucket.cursor()
 	}
 	return c
 }
 
 // A cursor iterates over a table. It returns a nil key past either end.
 type cursor struct {
-	bolt   *bbolt.Cursor
+	bolt   bucketCursor
 	memory *memory // used instead of bolt if not nil
 	i      int     // position in memory
 }

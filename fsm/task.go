@@ -98,7 +98,7 @@ func (s *State) Tasks(f TaskFilter, p Page) (tasks []Task, total int, err error)
 
 func (s *State) tasks(f TaskFilter, p Page) (tasks []Task, total int) {
 	get := func(id []byte) Task {
-		t, _ := load[Task](s, id)
+		t := indexed[Task](s, id)
 		return s.withStatus(t)
 	}
 	index, group, match := byNumber, "", f.match
@@ -170,7 +170,7 @@ func (s *State) record(t Task) Task {
 func (s *State) tasksAt(path string) []Task {
 	var tasks []Task
 	for _, id := range s.uuids(byDestination, text(path)) {
-		t, _ := load[Task](s, id[:])
+		t := indexed[Task](s, id[:])
 		tasks = append(tasks, t)
 	}
 	return tasks

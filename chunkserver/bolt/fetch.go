@@ -37,6 +37,9 @@ func currentFetchPeriod() int64 { return time.Now().UnixNano() / int64(fetchPeri
 
 // fetch loads count pages into memory, unless that was done lately. It does nothing before Linux 5.14.
 func (g *Guard) fetch(id, count uint64) {
+	if g.db == nil {
+		return
+	}
 	hash := maphash.Comparable(fetchSeed, fetchKey{g.db, g.period, id, count})
 	recent := &fetched[hash%uint64(len(fetched))]
 	if recent.Load() == hash {

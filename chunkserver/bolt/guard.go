@@ -21,9 +21,9 @@ import (
 //
 // A Guard also loads each page with a system call, so that a drive that hangs stops only the transaction (fetch.go).
 type Guard struct {
-	db       *bbolt.DB
-	period   int64  // the fetchPeriod in which the transaction began
-	file     []byte // mapped
+	db       *bbolt.DB // nil for a memory file
+	period   int64     // the fetchPeriod in which the transaction began
+	file     []byte    // mapped
 	pageSize int
 	root     uint64
 	free     []byte          // ascending u64 page numbers; nil if unknown
@@ -47,15 +47,21 @@ func GuardOf(tx *bbolt.Tx) *Guard {
 	if g, ok := guards.Load(tx); ok {
 		return g.(*Guard)
 	}
-	info := tx.DB().Info()
-	g := &Guard{
-		db: tx.DB(), period: currentFetchPeriod(),
-		file:     mapping(info, tx.Size()),
-		pageSize: info.PageSize, root: uint64(tx.Cursor().Bucket().RootPage()), checked: make(map[uint64]bool),
-	}
+	g := MemoryGuard(tx)
+	g.db, g.period = tx.DB(), currentFetchPeriod()
 	g.findFreelist(tx)
 	guards.Store(tx, g)
 	return g
+}
+
+// MemoryGuard returns a new Guard for a transaction on a memory file without a stored freelist. It does not
+// load pages. It panics with [chunk.ErrDamaged], which [Try] converts to an error.
+func MemoryGuard(tx *bbolt.Tx) *Guard {
+	info := tx.DB().Info()
+	return &Guard{
+		file:     mapping(info, tx.Size()),
+		pageSize: info.PageSize, root: uint64(tx.Cursor().Bucket().RootPage()), checked: make(map[uint64]bool),
+	}
 }
 
 func require(ok bool, id uint64, fault string) {
@@ -140,6 +146,9 @@ func (g *Guard) Path(bucket string, key []byte, neighbors bool) {
 	}
 	g.last.from, g.last.to = from, to
 }
+
+// Bucket checks the pages that bbolt reads to open a bucket.
+func (g *Guard) Bucket(name string) { g.descend(g.root, []byte(name), false, true, false) }
 
 // Buckets checks the pages that list the buckets, and returns their names.
 func (g *Guard) Buckets() (names []string) {

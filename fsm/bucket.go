@@ -1,0 +1,172 @@
+package fsm
+
+import (
+	"bytes"
+	"hash/crc32"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/bolt"
+)
+
+// A transaction gives checked access to the buckets of a bbolt transaction. All reads and writes of records go through
+// it, and panic with chunk.ErrDamaged if one of three checks fails:
+//
+//   - A [bolt.Guard] checks the structure of each page before bbolt reads it, including the order of the keys.
+//   - Each record that is returned, replaced or deleted must match its checksum (checksum.go).
+//   - A damaged key hides its record from a search. But the keys are in order, so that record is next to the position
+//     at which the search ends. A search that misses therefore verifies the records on both sides. A scan ends at the
+//     first record beyond its range, which it has verified like the others.
+//
+// A well-formed older version of a page passes these checks. Only [bucket.walk] detects it.
+type transaction struct {
+	raw    *bbolt.Tx
+	guard  *bolt.Guard
+	format uint64
+	opened []*bucket
+}
+
+func newTransaction(tx *bbolt.Tx) *transaction {
+	t := &transaction{raw: tx, guard: bolt.MemoryGuard(tx)}
+	t.format = t.readFormat()
+	return t
+}
+
+// bucket returns a bucket that must exist.
+func (t *transaction) bucket(name string) *bucket {
+	for _, b := range t.opened {
+		if b.name == name {
+			return b
+		}
+	}
+
+	t.guard.Bucket(name)
+	key := []byte(name)
+	b := &bucket{tx: t, name: name, raw: t.raw.Bucket(key), seed: crc32.Checksum(key, castagnoli)}
+	if b.raw == nil {
+		panic(damagef("bucket %q is missing", name))
+	}
+	b.finder = b.cursor()
+	t.opened = append(t.opened, b)
+	return b
+}
+
+// A bucket is a bbolt bucket with the checks of a [transaction].
+type bucket struct {
+	tx     *transaction
+	name   string
+	raw    *bbolt.Bucket
+	seed   uint32       // of the checksums
+	finder bucketCursor // reused by verifyGap, to save allocations
+}
+
+// get returns the value under a key and its checksum, or nil and 0.
+func (b *bucket) get(key []byte) (value []byte, sum uint32) {
+	b.tx.guard.Path(b.name, key, false)
+	if stored := b.raw.Get(key); stored != nil {
+		return b.unpack(key, stored)
+	}
+	b.verifyGap(key)
+	return nil, 0
+}
+
+// verifyGap verifies the records on both sides of a key that a search has not found.
+func (b *bucket) verifyGap(key []byte) {
+	b.unpack(b.finder.rawSeek(key))
+	b.unpack(b.finder.rawPrev())
+}
+
+func (b *bucket) put(key, value []byte) error {
+	_, replaced := b.get(key)
+	stored, sum := b.pack(key, value)
+	b.addToSum(sum - replaced)
+	return b.raw.Put(key, stored)
+}
+
+func (b *bucket) delete(key []byte) error {
+	b.tx.guard.Path(b.name, key, true) // the commit may merge the page with its neighbors
+	_, deleted := b.get(key)
+	b.addToSum(-deleted)
+	return b.raw.Delete(key)
+}
+
+// walk calls fn for all records, and then verifies that they were complete and current.
+func (b *bucket) walk(fn func(key, value []byte)) {
+	var total uint32
+	c := b.cursor()
+	for key, stored := c.rawSeek(nil); key != nil; key, stored = c.rawNext() {
+		value, sum := b.unpack(key, stored)
+		total += sum
+		fn(key, value)
+	}
+
+	if total != b.sum() {
+		panic(damagef("bucket %q has lost a record or has an outdated one", b.name))
+	}
+}
+
+// A bucketCursor iterates over a bucket, and returns a nil key past either end. Its raw methods check only the
+// pages, and return values in their stored form.
+type bucketCursor struct {
+	bucket *bucket
+	raw    *bbolt.Cursor
+	at     []byte // the last key that the cursor has returned or sought
+}
+
+func (b *bucket) cursor() bucketCursor { return bucketCursor{bucket: b, raw: b.raw.Cursor()} }
+
+func (c *bucketCursor) First() (key, value []byte) { return c.verified(c.rawSeek(nil)) }
+func (c *bucketCursor) Next() (key, value []byte)  { return c.verified(c.rawNext()) }
+func (c *bucketCursor) Prev() (key, value []byte)  { return c.verified(c.rawPrev()) }
+
+func (c *bucketCursor) Seek(from []byte) (key, value []byte) {
+	key, value = c.verified(c.rawSeek(from))
+	if !bytes.Equal(key, from) {
+		c.bucket.verifyGap(from)
+	}
+	return key, value
+}
+
+func (c *bucketCursor) verified(key, stored []byte) (_, value []byte) {
+	value, _ = c.bucket.unpack(key, stored)
+	return key, value
+}
+
+func (c *bucketCursor) rawSeek(from []byte) (key, stored []byte) {
+	c.at = from
+	c.guardStep()
+	return c.moved(c.raw.Seek(from))
+}
+
+func (c *bucketCursor) rawNext() (key, stored []byte) {
+	c.guardStep()
+	return c.moved(c.raw.Next())
+}
+
+func (c *bucketCursor) rawPrev() (key, stored []byte) {
+	c.guardStep()
+	key, stored = c.raw.Prev()
+	// bbolt's Prev also returns nil at each page that this transaction has emptied.
+	if key == nil && c.hasPredecessor() {
+		for key == nil {
+			key, stored = c.raw.Prev()
+		}
+	}
+	return c.moved(key, stored)
+}
+
+func (c *bucketCursor) hasPredecessor() bool {
+	other := c.bucket.cursor()
+	first, _ := other.rawSeek(nil)
+	return first != nil && bytes.Compare(first, c.at) < 0
+}
+
+// guardStep checks the pages that the cursor can reach with its next step.
+func (c *bucketCursor) guardStep() { c.bucket.tx.guard.Path(c.bucket.name, c.at, true) }
+
+func (c *bucketCursor) moved(key, stored []byte) (_, _ []byte) {
+	if key != nil {
+		c.at = key
+	}
+	return key, stored
+}
