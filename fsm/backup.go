@@ -29,3 +29,22 @@ func VerifyBackup(r io.Reader) error {
 	}
 	return db.Close()
 }
+
+// CheckBackup is VerifyBackup followed by [FSM.Check], which also finds much of the damage in formats without
+// checksums. If the backup passes, CheckBackup calls view with its state.
+func CheckBackup(r io.Reader, view func(*State) error) error {
+	db, err := loadSealed("the metadata backup", r)
+	if err != nil {
+		return err
+	}
+	f, err := newFSM(db.file.Name(), db)
+	if err != nil {
+		return err
+	}
+	defer db.Close() // f.Close would save a file
+
+	if err := f.Check(); err != nil {
+		return err
+	}
+	return f.View(view)
+}

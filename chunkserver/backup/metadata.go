@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -69,26 +70,109 @@ func (r *Repository) GetMetadata(ctx context.Context, m Metadata) ([]byte, error
 	return r.get(ctx, m.object())
 }
 
-// PruneMetadata applies a retention policy to a job's copies. It keeps the latest, and those dated in the future.
+// A MetadataCheck verifies the content of a copy. It returns [ErrDamaged] if the copy is corrupt, and another error
+// if it cannot tell.
+type MetadataCheck func(content []byte) error
+
+// VerifyMetadata reads and checks a copy. Like a piece, a copy counts as damaged only after a second read.
+func (r *Repository) VerifyMetadata(ctx context.Context, m Metadata, check MetadataCheck, w *Work) error {
+	attempt := func() error {
+		if err := w.wait(ctx, int(m.Size)); err != nil {
+			return err
+		}
+		content, err := r.getConfirmed(ctx, m.object())
+		if err != nil {
+			return err
+		}
+		if err := check(content); err != nil {
+			return fmt.Errorf("%s: %w", m.object(), err)
+		}
+		return nil
+	}
+
+	w.plan(int(m.Size))
+	defer w.did(int(m.Size), 0)
+	err := attempt()
+	if errors.Is(err, ErrDamaged) {
+		return attempt()
+	}
+	return err
+}
+
+// PruneMetadata is [Repository.PruneVerifiedMetadata] for a caller that trusts all copies.
 func (r *Repository) PruneMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool) error {
-	all, err := r.ListMetadata(ctx)
+	return r.PruneVerifiedMetadata(ctx, j, keep, func(Metadata) error { return nil })
+}
+
+// PruneVerifiedMetadata applies a retention policy to a job's copies. It keeps the latest, and those dated in the future.
+//
+// A copy counts toward the policy only if verify accepts it, so an older copy stays in place of a bad one. A bad copy
+// stays at least as long as it would if it were good, and until there is a newer good one.
+func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool, verify func(Metadata) error) error {
+	own, err := r.metadataOf(ctx, j)
 	if err != nil {
 		return err
 	}
-	var own []Metadata
-	var times []time.Time
-	for _, m := range slices.Backward(all) {
-		if m.Cluster == j.Cluster && (m.writer == r.writer(j.Name) || j.Adopt == "/") && !m.Time.After(time.Now()) {
-			own, times = append(own, m), append(times, m.Time)
-		}
+	current := keptMetadata(own, keep)
+	if len(current) == len(own) {
+		return nil
 	}
-	for i, kept := range keep(times) {
-		if kept || i == 0 {
+
+	good, verdicts := keptAndVerified(own, keep, verify)
+	for _, m := range own {
+		needed := slices.Contains(current, m) || slices.Contains(good, m)
+		superseded := len(good) > 0 && !good[0].Time.Before(m.Time)
+		undecided := verdicts[m] != nil && !errors.Is(verdicts[m], ErrDamaged)
+		if needed || !superseded || undecided {
 			continue
 		}
-		if err := r.backend.Delete(ctx, own[i].object()); err != nil {
+		if err := r.backend.Delete(ctx, m.object()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// metadataOf returns the copies that a job may prune, newest first.
+func (r *Repository) metadataOf(ctx context.Context, j Job) (own []Metadata, err error) {
+	all, err := r.ListMetadata(ctx)
+	for _, m := range slices.Backward(all) {
+		if m.Cluster == j.Cluster && (m.writer == r.writer(j.Name) || j.Adopt == "/") && !m.Time.After(time.Now()) {
+			own = append(own, m)
+		}
+	}
+	return own, err
+}
+
+// keptMetadata returns the first of the copies, which is the newest, and those that a policy keeps.
+func keptMetadata(copies []Metadata, keep func([]time.Time) []bool) (kept []Metadata) {
+	var times []time.Time
+	for _, m := range copies {
+		times = append(times, m.Time)
+	}
+	for i, wanted := range keep(times) {
+		if wanted || i == 0 {
+			kept = append(kept, copies[i])
+		}
+	}
+	return kept
+}
+
+// keptAndVerified is keptMetadata for the copies that verify accepts. It verifies only those that the policy
+// selects, and returns the result for each of them.
+func keptAndVerified(copies []Metadata, keep func([]time.Time) []bool, verify func(Metadata) error) ([]Metadata, map[Metadata]error) {
+	verdicts := make(map[Metadata]error)
+	bad := func(m Metadata) bool { return verdicts[m] != nil }
+	for {
+		kept := keptMetadata(copies, keep)
+		for _, m := range kept {
+			if _, known := verdicts[m]; !known {
+				verdicts[m] = verify(m)
+			}
+		}
+		if !slices.ContainsFunc(kept, bad) {
+			return kept, verdicts
+		}
+		copies = slices.DeleteFunc(slices.Clone(copies), bad)
+	}
 }

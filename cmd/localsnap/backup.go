@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 )
 
@@ -493,17 +494,29 @@ func (c *backupVerify) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	var found backup.Verified
-	err = c.work(ctx, c.err, "verification", func(w *backup.Work) (err error) { found, err = r.Verify(ctx, w); return err })
-	if _, unreadable := errors.AsType[*backup.ManifestError](err); err != nil && !unreadable {
-		return err
+	var found struct {
+		backup.Verified
+		Metadata metafile.Verified
 	}
-	if found.Damaged == 0 && err == nil {
-		return c.say(found, "no damage found in %s with %s", english.Plural(found.Backups, "backup", ""), english.Plural(found.Pieces, "piece", ""))
+	var badMetadata error
+	err = c.work(ctx, c.err, "verification", func(w *backup.Work) (err error) {
+		found.Metadata, badMetadata = metafile.VerifyAll(ctx, r, w)
+		found.Verified, err = r.Verify(ctx, w)
+		return err
+	})
+	if _, unreadable := errors.AsType[*backup.ManifestError](err); err != nil && !unreadable {
+		return errors.Join(err, badMetadata)
+	}
+	if found.Damaged == 0 && err == nil && badMetadata == nil {
+		var copies string
+		if n := found.Metadata.Copies; n > 0 {
+			copies = fmt.Sprintf(", or in %s of the metadata", english.Plural(n, "copy", "copies"))
+		}
+		return c.say(found, "no damage found in %s with %s%s", english.Plural(found.Backups, "backup", ""), english.Plural(found.Pieces, "piece", ""), copies)
 	}
 	return errors.Join(c.say(found, "checked %s: %d of %s %s corrupt or missing",
 		english.Plural(found.Backups, "readable backup", ""), found.Damaged, english.Plural(found.Pieces, "piece", ""), english.PluralWord(found.Damaged, "is", "are")),
-		damagedBackups(found.Touched), c.adviseUnreadable(err))
+		damagedBackups(found.Touched), c.adviseUnreadable(err), badMetadata)
 }
 
 // damagedBackups returns an error that names damaged backups, or nil if there are none.

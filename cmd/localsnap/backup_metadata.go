@@ -70,6 +70,9 @@ func (c *backupMetadata) save(ctx context.Context, r *backup.Repository, m backu
 		return fmt.Errorf("%w; select an earlier copy with --time", err)
 	}
 	found, _, err := metafile.Save(c.File, content)
+	if metafile.IsDamage(err) {
+		return fmt.Errorf("%w; select an earlier copy with --time", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -542,6 +542,7 @@ var imports = map[string][]string{
 		"chunkserver/backup/transfer",
 		"chunkserver/sleep",
 		"cmd/internal/backup/allowlist",
+		"cmd/internal/backup/metafile",
 		"fsm",
 		"internal/advice",
 	},
@@ -595,6 +596,9 @@ var imports = map[string][]string{
 		"internal/flock",
 	},
 	"cmd/internal/backup/metafile": {
+		"chunkserver/backup",
+		"chunkserver/backup/place",
+		"chunkserver/chunk",
 		"cluster/durable",
 		"fsm",
 	},

@@ -1,4 +1,4 @@
-// Package metafile stores a backup of the cluster's metadata in a local file.
+// Package metafile verifies a backup of the cluster's metadata, and stores it in a local file.
 package metafile
 
 import (
@@ -28,7 +28,7 @@ func Save(path string, compressed []byte) (found Summary, retained string, err e
 	defer os.Remove(tmp)
 	found, err = examine(tmp)
 	if errors.Is(err, fsm.ErrNewerFormat) {
-		return found, "", saveUnchecked(path, compressed)
+		return found, "", saveUnchecked(path, tmp)
 	}
 	if err != nil {
 		return found, "", fmt.Errorf("check the backup: %w", err)
@@ -39,13 +39,8 @@ func Save(path string, compressed []byte) (found Summary, retained string, err e
 	return found, retained, durable.Replace(tmp, path)
 }
 
-// saveUnchecked stores a backup as PATH.unchecked. It always returns an error.
-func saveUnchecked(path string, compressed []byte) error {
-	tmp, err := unpackBeside(path, compressed) // again, because examine has modified its file
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp)
+// saveUnchecked renames the file tmp to PATH.unchecked. It always returns an error.
+func saveUnchecked(path, tmp string) error {
 	unchecked := path + ".unchecked"
 	if err := durable.Replace(tmp, unchecked); err != nil {
 		return err
@@ -90,12 +85,7 @@ func retainForeign(path, origin string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	scratch, err := writeBeside(path, f) // examine modifies its file
-	if err != nil {
-		return "", err
-	}
-	previous, err := examine(scratch)
-	_ = os.Remove(scratch)
+	previous, err := summarize(f)
 	switch {
 	case errors.Is(err, fsm.ErrUnsealed), previous.origin == origin: // a restore rejects an unsealed file
 		return "", nil
@@ -121,19 +111,25 @@ type Summary struct {
 }
 
 // examine verifies and summarizes the backup at path.
-func examine(path string) (found Summary, err error) {
-	state, err := fsm.Open(path)
+func examine(path string) (Summary, error) {
+	f, err := os.Open(path)
 	if err != nil {
-		return found, err
+		return Summary{}, err
 	}
-	err = errors.Join(state.Check(), state.View(func(s *fsm.State) error {
-		found = Summary{Cluster: s.Settings().Cluster.String(), Entry: state.Applied(), Volumes: len(s.Roots())}
+	defer f.Close()
+	return summarize(f)
+}
+
+// summarize verifies and summarizes a backup.
+func summarize(r io.Reader) (found Summary, err error) {
+	err = fsm.CheckBackup(r, func(s *fsm.State) error {
+		found = Summary{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Volumes: len(s.Roots())}
 		found.origin = found.Cluster
 		if s.Revived() != 0 {
 			found.origin += fmt.Sprint("-", s.Revived())
 		}
 		_, found.Snapshots, err = s.Snapshots(fsm.SnapshotFilter{}, fsm.Page{})
 		return err
-	}))
-	return found, errors.Join(err, state.Close()) // Close syncs the file
+	})
+	return found, err
 }

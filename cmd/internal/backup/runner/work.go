@@ -143,19 +143,6 @@ func (t *task) checkRestorable(ctx context.Context) error {
 	return err
 }
 
-func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
-	t.enter("it is saving the metadata in the repository")
-	reply, err := ask(ctx, t.cluster.API.GetBackup, client.GetBackupRequest{})
-	if err == nil {
-		err = t.repository.PutMetadata(ctx, job, time.Now(), reply.File)
-	}
-	if err != nil {
-		return fmt.Errorf("save the metadata: %w", err)
-	}
-	t.done = append(t.done, "saved the metadata")
-	return nil
-}
-
 func (t *task) prune(ctx context.Context, job backup.Job) error {
 	o, err := t.allowed.PruneOptions(t.plan, job)
 	if t.plan.Keep != "" && o.Keep == nil {
@@ -169,7 +156,7 @@ func (t *task) prune(ctx context.Context, job backup.Job) error {
 	}
 	t.enter("it is pruning the repository")
 	if o.Keep != nil {
-		if err := t.repository.PruneMetadata(ctx, job, o.Keep); err != nil {
+		if err := t.pruneMetadata(ctx, job, o.Keep); err != nil {
 			return fmt.Errorf("prune the copies of the metadata: %w", err)
 		}
 	}
