@@ -1,6 +1,10 @@
 package fsm
 
-import "io"
+import (
+	"io"
+
+	"go.etcd.io/bbolt"
+)
 
 // Backup verifies the state and writes a sealed copy of it, which Open accepts. The copy includes every
 // entry applied before the call.
@@ -43,6 +47,15 @@ func CheckBackup(r io.Reader, view func(*State) error) error {
 	}
 	defer db.Close() // f.Close would save a file
 
+	err = db.Update(func(tx *bbolt.Tx) error {
+		if s := (&State{tx: tx}); s.Format() < exactSpansFormat {
+			s.recountSpans() // wrong counts are no damage, and the upgrade after a restore corrects them too
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	if err := f.Check(); err != nil {
 		return err
 	}

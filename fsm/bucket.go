@@ -117,7 +117,15 @@ func (b *bucket) cursor() bucketCursor { return bucketCursor{bucket: b, raw: b.r
 
 func (c *bucketCursor) First() (key, value []byte) { return c.verified(c.rawSeek(nil)) }
 func (c *bucketCursor) Next() (key, value []byte)  { return c.verified(c.rawNext()) }
-func (c *bucketCursor) Prev() (key, value []byte)  { return c.verified(c.rawPrev()) }
+
+// Prev stops at an emptied page before format 11, as it does on the servers of older versions. See recountSpans.
+func (c *bucketCursor) Prev() (key, value []byte) {
+	if c.bucket.tx.format < exactSpansFormat {
+		c.guardStep()
+		return c.verified(c.moved(c.raw.Prev()))
+	}
+	return c.verified(c.rawPrev())
+}
 
 func (c *bucketCursor) Seek(from []byte) (key, value []byte) {
 	key, value = c.verified(c.rawSeek(from))

@@ -254,33 +254,38 @@ func TestPanicIsDamageOnlyOnDamagedState(t *testing.T) {
 // The counts of a ranked index depend on Prev, and must not depend on how the log is split into transactions.
 func TestPrevSkipsEmptiedPages(t *testing.T) {
 	t.Parallel()
-	const volumes = 4000
-	f := open(t)
-	entry := func(i int) []indexEntry {
-		return []indexEntry{{index: byName, group: text("/d"), key: fmt.Sprintf("%0200d", i)}}
-	}
-	each := func(from, to int, fn func(*State, []indexEntry)) {
-		v := victim{f, t}
-		v.check(v.update(func(s *State) {
-			for i := from; i < to; i++ {
-				fn(s, entry(i))
-			}
-		}))
-	}
-	insert := func(s *State, e []indexEntry) { s.replaceEntries(nil, e) }
-	drop := func(s *State, e []indexEntry) { s.replaceEntries(e, nil) }
+	f := open(t) // its cleanup checks the counts
+	do(t, f, Upgrade{Format: Format})
+	emptyPages(f)
+}
 
-	each(0, volumes, insert)
-	each(volumes/4, volumes, drop)
-	want := map[string]indexEntry{}
-	each(0, volumes/4, func(_ *State, e []indexEntry) { want[string(e[0].fullKey())] = e[0] })
-	got := dump(f)
-	for span, n := range countAll(want) {
-		if count := got[bucketCounts+" "+span]; count != number(uint64(n)) {
-			t.Errorf("a span counts %x entries, want %d", count, n)
-		}
+// Format 10 miscounts as version 0.7.0 does. Its backups are valid nevertheless, and the upgrade corrects the counts.
+func TestWrongSpansAreNoDamage(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, Upgrade{Format: 10})
+	emptyPages(f)
+	if f.Check() == nil {
+		t.Fatal("the counts are right, so they differ from those of an older server")
 	}
-	each(0, volumes/4, drop)
+
+	var saved bytes.Buffer
+	if err := errors.Join(f.Backup(&saved), CheckBackup(&saved, func(*State) error { return nil })); err != nil {
+		t.Error(err)
+	}
+	do(t, f, Upgrade{Format: Format})
+}
+
+// emptyPages deletes so many directories in one transaction that pages of the counts become empty.
+func emptyPages(f *FSM) {
+	var create, remove []Command
+	for i := range 1000 {
+		path := fmt.Sprintf("/%0250d", i)
+		create = append(create, CreateDir{User: "ann", Path: path})
+		remove = append(remove, Delete{User: "ann", Path: path})
+	}
+	applyAll(f, create...)
+	applyAll(f, remove[200:800]...)
 }
 
 // After one flipped bit, each read and each command gives the right result or reports damage. Format 10 can give
@@ -391,6 +396,8 @@ func TestChecksumMutants(t *testing.T) {
 	edit("TestIndexEntryWithoutRecord", "snapshot.go", "snapshots[i] = indexed[", "snapshots[i], _ = load[")
 	edit("TestIndexEntryWithoutRecord", "index.go", `damagef("%v", err)`, `fmt.Errorf("%w: %w", chunk.ErrDamaged, err)`)
 	skip("TestPanicIsDamageOnlyOnDamagedState", "verify.go", "!errors.Is(found, chunk.ErrDamaged)", "c.Format() < checksumFormat")
+	edit("TestWrongSpansAreNoDamage", "format.go", "s.recountSpans()", "")
+	skip("TestWrongSpansAreNoDamage", "backup.go", "s.Format() < exactSpansFormat")
 	mutants.Hunt{}.Catch(t, all)
 }
 

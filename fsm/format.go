@@ -61,7 +61,7 @@ const (
 	//	   the sums of both (total.go);
 	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go);
 	//	   the deletion of a volume by its ID (trash.go)
-	//	11 checksums of records (checksum.go)
+	//	11 checksums of records (checksum.go); exact counts of spans (rank.go)
 	Format uint64 = 11
 )
 
@@ -129,6 +129,9 @@ func (c Upgrade) apply(s *State) (any, error) {
 		s.buildIndex(byGrace, byMover, byQueue)
 		s.createTotals()
 		s.markLingering()
+	}
+	if before < exactSpansFormat && c.Format >= exactSpansFormat {
+		s.recountSpans()
 	}
 	return nil, nil
 }

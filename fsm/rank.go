@@ -130,6 +130,37 @@ func countAll(index map[string]indexEntry) map[string]int {
 	return counts
 }
 
+// exactSpansFormat is the first format in which the counts of all spans are right. Before, many deletions in one
+// transaction could make enclosingSpan return the wrong span. The counts of entire groups were not affected.
+const exactSpansFormat = 11
+
+// recountSpans corrects the counts of the spans from the index.
+func (s *State) recountSpans() {
+	entries, stored := map[string]indexEntry{}, map[string]int{}
+	must(s.bucket(bucketCounts).ForEach(func(span, n []byte) error {
+		level, i, group := span[0], index(span[1]), string(span[2:])
+		if level != wholeGroup {
+			stored[string(span)] = int(fromNumber(n))
+		} else if ranked[i] {
+			s.scan(i, group, "", func(key, _ []byte) bool {
+				e := indexEntry{index: i, group: group, key: string(key)}
+				entries[string(e.fullKey())] = e
+				return true
+			})
+		}
+		return nil
+	}))
+
+	missing := countAll(entries)
+	for span, n := range stored {
+		missing[span] -= n
+	}
+	maps.DeleteFunc(missing, func(span string, n int) bool { return n == 0 || span[0] == wholeGroup })
+	for _, span := range slices.Sorted(maps.Keys(missing)) {
+		s.add([]byte(span), missing[span])
+	}
+}
+
 // enclosingSpan returns the span of a level that contains e, ignoring a span that starts at e.
 func (s *State) enclosingSpan(level int, e indexEntry) []byte {
 	own := span(level, e.index, e.group, e.key)

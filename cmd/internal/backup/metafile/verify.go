@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
@@ -39,7 +40,8 @@ func Verify(compressed []byte) error {
 	}
 	_, err = summarize(content)
 	if IsDamage(err) {
-		return fmt.Errorf("the copy %w: %.300q", backup.ErrDamaged, err) // the cause can quote many corrupt records
+		first, _, _ := strings.Cut(err.Error(), "\n") // of possibly thousands of violations
+		return fmt.Errorf("the copy %w: %.300s", backup.ErrDamaged, first)
 	}
 	return err
 }

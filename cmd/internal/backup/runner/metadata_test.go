@@ -89,7 +89,7 @@ func TestRunSavesNoBadMetadata(t *testing.T) {
 	samples := sampleCopies(t)
 	for kind, want := range map[rune]int{'g': 1, 'o': 1, 'n': 1, 'd': 0, 'i': 0, 't': 0} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			json.NewEncoder(w).Encode(map[string]any{"Code": "0", "Message": "ok", "Cluster": nightly.Cluster, "Admin": true, "File": samples[kind]})
+			json.NewEncoder(w).Encode(map[string]any{"Code": "0", "Message": "ok", "Cluster": nightly.Cluster, "Pools": []client.Pool{{}}, "File": samples[kind]})
 		}))
 		defer server.Close()
 		task := taskWith(t, samples, "")
