@@ -48,7 +48,7 @@ func listServers(*params) operation {
 }
 
 func renderServer(m cluster.Member, latest uint64) client.Server {
-	s := client.Server{ID: m.ID, Address: m.API, RaftAddress: m.Raft, Role: client.ServerJoining, Fault: m.Fault}
+	s := client.Server{ID: m.ID, Address: m.API, RaftAddress: m.Raft, Role: client.ServerJoining, Fault: m.Fault, Damage: (*client.ServerDamage)(m.Damage)}
 	switch {
 	case m.Leader:
 		s.Role = client.ServerLeader

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A member whose state has diverged detects it and stops.
@@ -55,6 +56,11 @@ func TestDifferentStateEndsMember(t *testing.T) {
 		}
 		if err := c.refusedToOpen(0); !strings.Contains(err.Error(), "differs from that of the majority") {
 			t.Error(err)
+		}
+		for _, d := range []*inventory.ServerDamage{c.node[1].Members(t.Context())[0].Damage, Diagnose(c.config[0], c.refusedToOpen(0))} {
+			if d == nil || d.Dir != c.config[0].Dir || d.File != "" {
+				t.Errorf("the disagreement is reported as %+v", d)
+			}
 		}
 
 		// The others go on, also after another comparison.

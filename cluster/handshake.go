@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -38,8 +37,8 @@ type greeting struct {
 	To        string // ID of the intended member
 	Address   string // the dialer's Raft address; empty from older versions
 	Revived   uint64 // see fsm.State.Revived
-	Ends      string // the error that stopped the dialer, if any
 	Recent    span   `json:",omitzero"` // the entries whose checksum the dialer requests
+	farewell
 }
 
 // reply is the response to a greeting.
@@ -176,35 +175,6 @@ func (n *Node) hello(to string) greeting {
 	}
 }
 
-// announceFailure sends the error that stopped this member to the others, which report it to
-// operators. It dials directly, because the member's stream is already closed.
-func (n *Node) announceFailure(cause error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*n.config.Timeout)
-	defer cancel()
-	var calls sync.WaitGroup
-	for _, s := range n.raftMembers() {
-		if string(s.ID) == n.self.ID {
-			continue
-		}
-		last := n.hello(string(s.ID))
-		last.Ends = fmt.Sprintf("%.1000v", cause)
-		for _, address := range n.candidates(s) {
-			calls.Go(func() {
-				conn, err := n.config.Dial(ctx, address)
-				if err != nil {
-					return
-				}
-				defer conn.Close()
-				defer context.AfterFunc(ctx, func() { conn.Close() })()
-				if send(conn, last) == nil {
-					_ = receive(conn, new(reply)) // wait until the peer has read it
-				}
-			})
-		}
-	}
-	calls.Wait()
-}
-
 // check returns an error if r is a rejection or does not come from the intended member.
 func (n *Node) check(meant string, r reply) error {
 	mine := n.Cluster()
@@ -240,9 +210,13 @@ func (n *Node) answer(conn net.Conn) error {
 	if err := receive(conn, &g); err != nil {
 		return err
 	}
+	if g.isNotice() {
+		n.recordNotice(g)
+		return io.EOF // Raft closes the connection without logging an error
+	}
 	r := n.reply(ctx, g)
 	if r.Refusal == "" {
-		n.lastEnds.Store(g.ID, g.Ends)
+		n.lastEnds.Store(g.ID, g.farewell)
 	}
 	if err := send(conn, r); err != nil {
 		return err

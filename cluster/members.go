@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Member describes a server of the cluster, as seen by another member.
@@ -20,6 +21,8 @@ type Member struct {
 	Leader bool
 	Health *Health // nil if it does not respond
 	Fault  string  // why it has stopped or is faulty, if known
+
+	Damage *inventory.ServerDamage // set if it has stopped, and has reported that its directory is the cause
 }
 
 // Membership lists and changes the members of the cluster. Only the leader can change them. A
@@ -119,7 +122,8 @@ func (n *Node) Members(ctx context.Context) []Member {
 		m := Member{Server: n.locate(s), Voter: s.votes(), Leader: s.ID == leader}
 		if r, ok := replies[s.ID]; !ok {
 			ends, _ := n.lastEnds.Load(m.ID)
-			m.Fault, _ = ends.(string)
+			last, _ := ends.(farewell)
+			m.Fault, m.Damage = last.Ends, last.Damage
 		} else {
 			m.Health, m.Fault = &r.Health, differences[s.ID]
 		}

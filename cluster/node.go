@@ -133,7 +133,7 @@ type Node struct {
 	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
 	// clock of a test, and the holder may be waiting for a timeout.
 	changing chan struct{}
-	lastEnds sync.Map // member ID -> the greeting.Ends that it last sent
+	lastEnds sync.Map // member ID -> the farewell that it last sent
 
 	mu      sync.Mutex
 	term    *term         // nil unless this member is the leader

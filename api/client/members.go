@@ -67,6 +67,20 @@ type Server struct {
 
 	// Fault describes a failure that the server has reported, such as the reason why it stopped.
 	Fault string `json:",omitempty"`
+	// Damage is set if the server has stopped, and has reported that its directory is the cause.
+	Damage *ServerDamage `json:",omitempty"`
+}
+
+// ServerDamage is the reason why a metadata server cannot use its directory.
+type ServerDamage struct {
+	Server  string // its ID
+	Address string // host:port of its API
+	Dir     string // absolute path of its directory
+
+	// File is the absolute path that is corrupt, lost, unreadable, unwritable or hanging. It is empty if the
+	// files are intact, but their metadata differs from that of the other servers.
+	File  string `json:",omitempty"`
+	Fault string // the error
 }
 
 // ServerRole is a metadata server's role in Raft.

@@ -28,10 +28,12 @@ type QuorumReply struct {
 	// The other fields are set only if Leadership is LeaderMissing.
 	Server      string              `json:",omitempty"` // ID of the server that has replied
 	Address     string              `json:",omitempty"` // host:port of its API
+	Dir         string              `json:",omitempty"` // absolute path of its directory
 	OnNode      bool                `json:",omitempty"` // it is part of a node
 	Time        uint64              `json:",omitempty"` // its clock, in microseconds since 1970
 	Leaderless  uint64              `json:",omitempty"` // microseconds since it knew a leader, or started
 	Isolated    bool                `json:",omitempty"` // it does not reach a majority of the voters
+	Reached     int                 `json:",omitempty"` // the number of servers that it reaches, including itself
 	Unreachable []UnreachableServer `json:",omitempty"`
 }
 
@@ -41,6 +43,8 @@ type UnreachableServer struct {
 	Address string // host:port of its API
 	Silent  uint64 // microseconds for which it is known to have been unreachable
 	Fault   string `json:",omitempty"` // the error with which it has exited, if it could report that
+
+	Damage *ServerDamage `json:",omitempty"` // see Server
 
 	// Clock is set if its API replies nonetheless. A wrong clock may then be the reason why it is unreachable.
 	Clock *ServerClock `json:",omitempty"`

@@ -17,7 +17,7 @@ type Verb string
 const (
 	Start   Verb = "start"   // start stopped roles
 	Restart Verb = "restart" // restart running roles
-	Stop    Verb = "stop"    // stop roles permanently
+	Stop    Verb = "stop"    // stop roles, permanently unless a later step starts them
 	Remove  Verb = "remove"  // remove a stopped role from the cluster
 	Drain   Verb = "drain"   // move a chunkserver's replicas to other chunkservers
 	Add     Verb = "add"     // start another chunkserver
@@ -37,11 +37,15 @@ type Case string
 const (
 	Lost     Case = "lost"     // the role and its disk are permanently lost
 	Replaced Case = "replaced" // the role's disk is no longer trusted
+	Alone    Case = "alone"    // the cluster has no other intact metadata server
 )
 
 func (c Case) text() string {
-	if c == Lost {
+	switch c {
+	case Lost:
 		return "if it is permanently lost"
+	case Alone:
+		return "if the cluster has no other intact server"
 	}
 	return "to replace it"
 }

@@ -40,6 +40,8 @@ type Evidence struct {
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
 
+	Damaged []client.ServerDamage // the metadata servers on this machine that cannot use their directories
+
 	Installed   string // the version of the program on this machine, if it is a node
 	OnNode      bool   // this machine runs localsnap node
 	NodeStopped bool   // that process is not running
@@ -70,6 +72,7 @@ type Role struct {
 	Dev        string // directory of the enclosing dev cluster, if any
 	Err        error  // set if the query failed; fs.ErrPermission if access was denied
 	Fault      string // why it has stopped, if its node knows that
+	Damaged    bool   // it is a server in Evidence.Damaged
 	Filesystem int64  // statfs magic number
 	Free, Size uint64 // bytes
 

@@ -95,6 +95,9 @@ func (e *examination) lostLeader(q client.QuorumReply) Finding {
 		}
 		return f
 	}
+	if f, found := e.damagedQuorum(q); found {
+		return f
+	}
 	own := serverInstall(q, q.Server, q.Address)
 	if !q.Isolated {
 		return Finding{
@@ -190,6 +193,8 @@ func checkUnanswered(e *examination) {
 		switch {
 		case e.ended(s.Address), e.devStopped(s.Address): // reported by checkCertificates or checkRoles
 			explained = true
+		case slices.ContainsFunc(e.Damaged, func(d client.ServerDamage) bool { return d.Address == s.Address }): // reported by checkLocalDamage
+			explained = true
 		case s.Err == nil:
 			answered = true
 		default:
@@ -214,6 +219,9 @@ func checkUnanswered(e *examination) {
 		f.What = "no metadata server responds"
 		f.Why = "Either the servers are down, or this machine is cut off from them. If they are down, " + withoutQuorum + "."
 		f.Actions = steps(hand("start the unreachable servers"), hand("if they are running, check this machine's cable and firewall"))
+		if len(e.Roles) == 0 && !e.OnNode {
+			f.Actions = append(f.Actions, run("if a server does not start, find the cause on its machine", "localsnap doctor"))
+		}
 	}
 	e.add(f)
 }
@@ -248,5 +256,5 @@ func short(err error) string {
 
 // DownTitles returns the titles of the findings that report a metadata server, or its node, as down.
 func DownTitles(server string) []string {
-	return []string{serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down"}
+	return []string{serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down", damageTitle(server)}
 }

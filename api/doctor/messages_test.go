@@ -49,6 +49,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a pulled cable":    func(e *Evidence) { e.Nodes.Nodes[0].Paths = []client.Path{{Node: "m2", State: client.PathFailed}} },
 
 	"a filling system disk": func(e *Evidence) { e.Nodes.Nodes[0].SystemDisks = []client.SystemDisk{{Size: 1000, Free: 50}} },
+	"a damaged server":      func(e *Evidence) { e.Servers.Servers[1] = damagedMember("s2") },
 	"a silent node":         func(e *Evidence) { e.Nodes.Nodes[0].Unreported = 60e6 },
 	"a lost address":        func(e *Evidence) { e.Nodes.Nodes[0].LostAddress = true },
 	"a wrong clock":         func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },

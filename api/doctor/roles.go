@@ -40,6 +40,7 @@ func (r *Role) finding(kind string, severity Severity, fault, why string, do ...
 
 func checkRoles(e *examination) {
 	checkOwnSystemDisk(e)
+	checkLocalDamage(e)
 	// A role cannot create its admin socket on an unwritable disk, so it may run although it does not reply.
 	socketless := func(r Role) bool { return r.diskFault().unwritable }
 	if e.NodeStopped && (e.NodeFault != "" || !slices.ContainsFunc(e.Roles, socketless)) {
@@ -67,7 +68,7 @@ func checkRoles(e *examination) {
 					Why: "Its volumes are unavailable.", Actions: steps(run("", fmt.Sprintf("localsnap dev --data %s", quote.Argument(r.Dev)))),
 				})
 			}
-		case r.Err == nil, e.NodeStopped, socketless(*r):
+		case r.Err == nil, r.Damaged, e.NodeStopped, socketless(*r):
 		case r.Fault != "":
 			e.add(r.finding("role", Problem, state, whyStopped(r.Fault), e.here(r.Role).logs("the node retries by itself; follow the advice in that error"))).
 				absorbedBy(e.journalFinding(r))

@@ -25,6 +25,10 @@ func checkServers(e *examination) {
 			continue
 		}
 		e.unknown(key("follower", s.ID))
+		if damage := e.damageOf(s.ID, s.Address, s.Damage); damage != nil {
+			e.add(e.damagedServer(damage, e.atServer(s)))
+			continue
+		}
 		f := Finding{
 			Key: serverKey(s), Severity: Problem, Title: serverKey(s) + " is down", What: serverName(s) + " is unreachable from the leader",
 			Why: MayFail(e.Servers.MayFail), Actions: append(e.startServer(s), removeServer(s.ID)),

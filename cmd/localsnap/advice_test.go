@@ -138,6 +138,8 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	stop["c4"]()
 	o.follow("localsnap chunkserver remove %s", "4")
 
+	o.cover("localsnap cluster restore %s --id %s --server %s --data %s") // TestAdviceReplacesDamagedServer runs it
+
 	// A metadata server is lost.
 	stop["s3"]()
 	o.followAdvised("localsnap cluster remove-dead %s", "s3")

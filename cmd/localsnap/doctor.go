@@ -15,6 +15,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -124,6 +125,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 			examineNode(asking, e, dirs[nodeDir])
 		}
 	})
+	others.Go(func() { e.Damaged = localDamage(asking, dirs) })
 	unexplained := e.Refusal != nil && e.NoCluster == nil && !leaderless
 	if unexplained {
 		others.Go(func() {
@@ -134,6 +136,10 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()
+	for i, r := range e.Roles {
+		dir, _ := filepath.Abs(r.Dir) // an error only causes a second finding
+		e.Roles[i].Damaged = slices.ContainsFunc(e.Damaged, func(d client.ServerDamage) bool { return d.Dir == dir })
+	}
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }
 	if a.hasCertificates() || slices.ContainsFunc(e.Asked, secured) {
 		addresses = append(addresses, e.Addresses()...)
@@ -170,30 +176,76 @@ func (a *access) askCluster(ctx context.Context) (e *doctor.Evidence, servers []
 // marks lists the file that identifies each role's data directory.
 var marks = []struct{ file, role string }{{"raft.db", "server"}, {"format", "chunkserver"}, {"gateway", "gateway"}}
 
-// findRoles returns the roles in dirs and their subdirectories.
-func findRoles(dirs []string) (roles []doctor.Role) {
+// roleDirs returns dirs and their entries.
+func roleDirs(dirs []string) (paths []string) {
 	for _, dir := range dirs {
 		below, _ := filepath.Glob(filepath.Join(dir, "*"))
-		for _, path := range append([]string{dir}, below...) {
-			for _, mark := range marks {
-				if info, err := os.Stat(filepath.Join(path, mark.file)); err == nil && info.Mode().IsRegular() {
-					roles = append(roles, doctor.Role{Role: mark.role, Dir: path})
-				}
-			}
+		paths = slices.Concat(paths, []string{dir}, below)
+	}
+	return paths
+}
+
+// rolesIn returns the roles whose directory is path.
+func rolesIn(path string) (roles []doctor.Role) {
+	for _, mark := range marks {
+		if info, err := os.Stat(filepath.Join(path, mark.file)); err == nil && info.Mode().IsRegular() {
+			roles = append(roles, doctor.Role{Role: mark.role, Dir: path})
 		}
 	}
 	return roles
 }
 
-// localRoles finds the roles in dirs, and queries them concurrently.
+// localRoles finds the roles in dirs and their subdirectories, and queries them concurrently.
 func localRoles(ctx context.Context, dirs []string) []doctor.Role {
-	roles := findRoles(dirs)
-	var all sync.WaitGroup
-	for i := range roles {
-		all.Go(func() { examineRole(ctx, &roles[i]) })
+	return inEachDir(ctx, dirs, func(path string) []doctor.Role {
+		roles := rolesIn(path)
+		for i := range roles {
+			examineRole(ctx, &roles[i])
+		}
+		return roles
+	})
+}
+
+// localDamage returns the damage of the metadata servers in dirs and their subdirectories.
+func localDamage(ctx context.Context, dirs []string) []client.ServerDamage {
+	return inEachDir(ctx, dirs, func(path string) []client.ServerDamage {
+		damage := role.ServerDamage(path)
+		if damage == nil && filepath.Base(path) == "node" {
+			damage = role.NodeDamage(ctx, path)
+		}
+		if damage == nil {
+			return nil
+		}
+		return []client.ServerDamage{*damage}
+	})
+}
+
+// hangTime is how long inEachDir waits beyond the end of its context.
+const hangTime = time.Second
+
+// inEachDir calls examine concurrently for dirs and their entries, and returns the results in order. It
+// abandons a call that outlasts ctx, so that a disk that hangs does not hide all findings.
+func inEachDir[T any](ctx context.Context, dirs []string, examine func(path string) []T) (all []T) {
+	var results []chan []T
+	for _, path := range roleDirs(dirs) {
+		result := make(chan []T, 1)
+		results = append(results, result)
+		go func() { result <- examine(path) }()
 	}
-	all.Wait()
-	return roles
+
+	overdue := make(chan struct{})
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(hangTime, func() { close(overdue) }) })()
+	for _, result := range results {
+		select {
+		case found := <-result:
+			all = append(all, found...)
+		case <-overdue:
+			if len(result) > 0 {
+				all = append(all, <-result...)
+			}
+		}
+	}
+	return all
 }
 
 // examineRole fills in r from the role's metrics and its file system.

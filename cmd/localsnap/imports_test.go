@@ -342,6 +342,7 @@ var imports = map[string][]string{
 		"cluster/internal/raftguard",
 		"fsm",
 		"internal/flock",
+		"internal/inventory",
 		"internal/latency",
 		"internal/poll",
 	},

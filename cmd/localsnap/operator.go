@@ -95,7 +95,7 @@ func (c *nodePod) Run(ctx context.Context) error {
 
 func (c *nodePod) run(ctx context.Context) error {
 	return c.Serve.run(ctx, func(n *role.Node) error {
-		gate := operator.Gate{Dirs: []string{filepath.Join(c.Serve.Data, "server"), filepath.Join(c.Serve.Data, "chunkserver")}, Identity: n.Identity, Log: n.Log}
+		gate := operator.Gate{Dirs: []string{filepath.Join(c.Serve.Data, "chunkserver")}, Identity: n.Identity, Log: n.Log}
 		n.Manager = "kubernetes"
 		n.AllAddresses = true
 		n.KubeletFile = "/etc/hosts" // bind-mounted from the pod's directory
@@ -105,6 +105,8 @@ func (c *nodePod) run(ctx context.Context) error {
 		for _, s := range n.Chunkservers {
 			s.AllAddresses, gate.Dirs = true, append(gate.Dirs, s.Dir)
 		}
+		// The gate stops at the first directory with files, so a server's disk that hangs does not delay the drives.
+		gate.Dirs = append(gate.Dirs, filepath.Join(c.Serve.Data, "server"))
 		// In Kubernetes, deleting the pod takes the place of a reload after a drive has been replaced.
 		reload := make(chan os.Signal, 1)
 		reload <- syscall.SIGHUP

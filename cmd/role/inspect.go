@@ -18,8 +18,9 @@ import (
 
 // The setup commands inspect a running node through these routes of its admin sockets.
 const (
-	pathOwner = "/owner" // of a server: its cluster.Owner
-	pathRoles = "/roles" // of a node: a roleState for each role, by directory
+	pathOwner  = "/owner"  // of a server: its cluster.Owner
+	pathRoles  = "/roles"  // of a node: a roleState for each role, by directory
+	pathDamage = "/damage" // of a node: the inventory.ServerDamage of its server, or null
 )
 
 const (

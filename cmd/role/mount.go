@@ -27,7 +27,13 @@ type serverGuard struct {
 // around returns run with a check before each attempt.
 func (g *serverGuard) around(run func(context.Context, attempt) error) func(context.Context, attempt) error {
 	return func(ctx context.Context, a attempt) error {
-		if err := g.check(a.reloaded); err != nil {
+		damage := &g.node.serverDamage
+		err := damage.watch(g.node.Server, func() error { return g.check(a.reloaded) })
+		if errors.As(err, new(missingError)) { // the damaged files are gone
+			damage.found.Store(nil)
+		}
+		if err != nil {
+			damage.note(g.node.Server, err)
 			return err
 		}
 		ready := a.ready

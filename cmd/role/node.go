@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -38,12 +40,16 @@ const driveWait = 3 * time.Second
 // joinGrace is the same bound for a server that is waiting for a cluster to join.
 const joinGrace = 2 * time.Second
 
+// serverStopWait bounds how long a Node that stops waits for its server, in addition to Server.Linger.
+// It is below the stop timeout of the systemd unit.
+const serverStopWait = 30 * time.Second
+
 // Node runs the roles of one machine in one process. Each role uses the same directory and ports as
 // in a process of its own, and the gateway reads from the node's chunkservers by a direct call.
 //
 // A server or chunkserver that fails is restarted, and does not affect the other roles. Run fails
 // only if the gateway fails, or a server that is the node's only role, and not if the cause is a full or
-// read-only file system. It also fails if at the start a port is in use, or a drive is too full for the
+// read-only file system or a damaged server. It also fails if at the start a port is in use, or a drive is too full for the
 // conversion of an older format.
 //
 // A node records its drives in its directory. It creates no store in the place of one that is missing,
@@ -101,6 +107,8 @@ type Node struct {
 	paths   *netpath.Table
 	drives  driveSet
 	metrics nodeMetrics
+
+	serverDamage damageRecord
 
 	gatewayID   atomic.Pointer[string]   // nil until the gateway has one
 	outdated    atomic.Pointer[[]string] // see inventory.Report
@@ -189,6 +197,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	defer admin.close()
 	server, gateway := n.serverSupervisor(), n.gatewaySupervisor()
 	admin.mux.Handle(pathRoles, serveJSON(func() map[string]roleState { return n.roleStates(server, gateway) }))
+	admin.mux.Handle(pathDamage, serveJSON(n.serverDamage.current))
 	n.serveDrives(admin.mux)
 	admin.mux.Handle(netpath.Route, n.paths)
 	n.loadServers()
@@ -216,7 +225,8 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	var started []<-chan struct{}
 	if server != nil {
 		started = append(started, server.started)
-		g.Go(func() error { return server.supervise(others) })
+		g.Go(func() error { return n.superviseServer(others, server) })
+		g.Go(func() error { n.serverDamage.announcePeriodically(ctx, n.announcer); return nil })
 	}
 	g.Go(func() error {
 		defer stopOthers()
@@ -254,15 +264,27 @@ func (n *Node) serverSupervisor() *supervisor {
 	guard := &serverGuard{node: n}
 	s := newSupervisor(n.log, "server", n.Server.Dir, guard.around(n.runServer))
 	if n.Gateway == nil && len(n.Chunkservers) == 0 && n.NewChunkserver == nil {
-		s.fatal = func(err error, _ bool) bool { return !errors.As(err, new(missingError)) && !unwritable(err) }
+		s.fatal = func(err error, _ bool) bool {
+			damaged := n.serverDamage.current() != nil // the node stays up to report that
+			return !damaged && !errors.As(err, new(missingError)) && !unwritable(err)
+		}
 	}
 	return s
+}
+
+// superviseServer runs the server until ctx ends, and then waits only for a limited time.
+func (n *Node) superviseServer(ctx context.Context, server *supervisor) error {
+	err := unlessStuck(ctx, n.Server.Linger+serverStopWait, server.supervise)
+	if errors.Is(err, errAbandoned) {
+		return fmt.Errorf("the server in %s: %w", n.Server.Dir, err)
+	}
+	return err
 }
 
 func (n *Node) runServer(ctx context.Context, a attempt) error {
 	s := *n.Server
 	s.Identity, s.Log, s.Ready, s.joined = n.Identity, n.Log, a.ready, a.joined
-	s.machine, s.network = n, n.network()
+	s.machine, s.network, s.damage = n, n.network(), &n.serverDamage
 	if n.Gateway != nil {
 		s.gatewaySocket = n.Gateway.socket()
 	}
@@ -272,15 +294,18 @@ func (n *Node) runServer(ctx context.Context, a attempt) error {
 			return err
 		}
 	}
-	return s.Run(ctx)
+	return s.run(ctx)
 }
 
-// awaitCluster delays a server without a Raft log until there is a cluster to join. Its ports stay
+// awaitCluster delays a server without log and state until there is a cluster to join. Its ports stay
 // closed meanwhile: otherwise cluster restore would take it for a surviving member, and clients would
 // wait for it.
 func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
-	if _, err := os.Stat(filepath.Join(s.Dir, "raft.db")); !errors.Is(err, fs.ErrNotExist) {
-		return nil
+	for _, name := range []string{"raft.db", "fsm.db"} { // a state without a log is damage, which the server reports
+		err := s.damage.watch(s, func() error { return syscall.Stat(filepath.Join(s.Dir, name), new(syscall.Stat_t)) })
+		if !errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
 	}
 	if len(s.Join) == 0 {
 		return errNoCluster

@@ -1,14 +1,17 @@
 package role
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -17,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/page"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -60,6 +64,7 @@ type Server struct {
 	machine  *Node                                // nil unless the server is part of one
 	joinOnly bool                                 // never create a cluster, even without Join
 	joined   func()                               // optional; called when the server is a member
+	damage   *damageRecord                        // default: one of its own
 	failures <-chan error                         // treated like those of the member, for fault injection in tests
 
 	gatewaySocket string // where the process's gateway serves NBD; empty if it has none
@@ -97,6 +102,26 @@ func (s *Server) Self() (address.Member, error) {
 // Run serves until ctx ends or the server fails. It returns cluster.ErrExpelled if the server was
 // removed from its cluster.
 func (s *Server) Run(ctx context.Context) error {
+	s.damage = new(damageRecord)
+	config := s.member()
+	config.Dial = orSockets(s.network).dialer(s.Identity, identity.Server)
+	announcer := func() cluster.Config { return config }
+
+	// If the disk hangs, run does not return, so announce in the meantime too.
+	var announcing sync.WaitGroup
+	defer announcing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	announcing.Go(func() { s.damage.announcePeriodically(ctx, announcer) })
+
+	err := s.run(ctx)
+	s.damage.announce(ctx, announcer)
+	s.damage.save()
+	return err
+}
+
+// run is Run for a caller that reports the server's damage itself.
+func (s *Server) run(ctx context.Context) error {
 	if err := s.open(ctx); err != nil {
 		return err
 	}
@@ -110,15 +135,14 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.log = logger(s.Log, "server", s.ID)
 	s.network = orSockets(s.network)
+	s.damage = cmp.Or(s.damage, new(damageRecord))
 	defer func() {
 		if err != nil {
+			s.damage.note(s, err)
 			err = errors.Join(fmt.Errorf("server %s: %w", s.ID, err), s.close())
 		}
 	}()
-	if s.dir, err = Claim(s.Dir); err != nil {
-		return err
-	}
-	if s.admin, err = s.network.openAdmin(s.Dir, s.log); err != nil {
+	if err := s.damage.watch(s, s.claim); err != nil {
 		return err
 	}
 	self, _ := s.Self()
@@ -138,6 +162,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.node, err = cluster.Open(config); err != nil {
 		return err
 	}
+	s.damage.found.Store(nil)
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 		KeepSlowDisks: s.KeepSlowDisks,
@@ -145,12 +170,25 @@ func (s *Server) open(ctx context.Context) (err error) {
 	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}), runsMoves: s.gatewaySocket != ""}
 	s.metadata.recorder = api.NewRecorder(filepath.Join(s.Dir, historyFile), s.log)
 	s.metadata.watcher = &events.Watcher{Server: s.ID, OnNode: s.machine != nil, Page: "http://" + self.At.String(), Metadata: s.metadata, Log: s.log}
+	if s.metadata.watcher.Dir, err = filepath.Abs(s.Dir); err != nil {
+		return err
+	}
 	if s.Identity != nil {
 		s.metadata.watcher.Page = "https://" + self.At.String()
 		s.metadata.watcher.Expiries = scrape.CertificateEnds
 		s.metadata.watcher.ReadClock = peerclock.Read
 	}
 	return nil
+}
+
+// claim locks the server's directory, and opens the admin socket in it.
+func (s *Server) claim() (err error) {
+	if s.dir, err = Claim(s.Dir); err != nil {
+		return err
+	}
+	_ = os.Remove(filepath.Join(s.Dir, damageFile)) // doctor ignores the file of a server that runs
+	s.admin, err = s.network.openAdmin(s.Dir, s.log)
+	return err
 }
 
 // clusterName returns the cluster's name from this server's own state, which needs no leader.
@@ -162,23 +200,27 @@ func (s *Server) clusterName() (name string) {
 	return name
 }
 
-// membership returns the configuration of the cluster member.
-func (s *Server) membership(ctx context.Context) cluster.Config {
-	config := cluster.Config{ID: s.ID, Dir: s.Dir, Locate: s.locate, Version: s.Version, Log: s.log}
+// member returns the cluster member's name, directory and addresses.
+func (s *Server) member() cluster.Config {
+	config := cluster.Config{ID: s.ID, Dir: s.Dir, Locate: s.locate, Version: s.Version, Near: raftAddresses(s.Join)}
 	if config.Locate == nil {
 		config.Locate = address.Locate
 	}
 	for _, m := range s.Members {
 		config.Servers = append(config.Servers, m.Server())
 	}
+	return config
+}
+
+// membership returns the configuration of the cluster member.
+func (s *Server) membership(ctx context.Context) cluster.Config {
+	config := s.member()
+	config.Log = s.log
 	if len(s.Join) == 0 {
 		if s.joinOnly {
 			config.Join = func() (uuid.UUID, error) { return uuid.Nil, errNoCluster }
 		}
 		return config
-	}
-	for _, at := range s.Join {
-		config.Near = append(config.Near, at.Raft().String())
 	}
 	s.others = client.New(address.Texts(s.Join)...)
 	s.others.HTTP.Transport = api.Speak(s.ID, s.Identity)
@@ -189,20 +231,44 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 	return config
 }
 
+// A server gives up after maxRestarts consecutive restarts, none of which has kept it running for stableTime.
+const (
+	maxRestarts = 3
+	stableTime  = time.Minute
+)
+
 // serve serves until ctx ends or the member fails, and closes everything. If a restart ends the member's
 // failure, serve opens the server again by itself, so that it needs no supervisor and the process's other
 // roles continue.
 func (s *Server) serve(ctx context.Context) error {
-	for {
+	for restarts := 0; ; restarts++ {
+		began := time.Now()
 		err := s.serveOnce(ctx)
 		if !errors.Is(err, cluster.ErrRestart) || ctx.Err() != nil {
 			return err
 		}
+		if time.Since(began) >= stableTime {
+			restarts = 0
+		}
+		if restarts == maxRestarts {
+			return s.giveUp(err)
+		}
+
 		s.log.Warn("restarting the server", "err", err)
 		if err := s.open(ctx); err != nil {
 			return err
 		}
 	}
+}
+
+// giveUp returns the error of a server whose restarts do not end its failure.
+func (s *Server) giveUp(failure error) error {
+	err := fmt.Errorf("%d restarts have not helped: %v", maxRestarts, failure) // it must not wrap cluster.ErrRestart
+	if errors.Is(failure, chunk.ErrDamaged) {
+		err = &cluster.DamageError{Path: filepath.Join(s.Dir, "fsm.db"), Err: err}
+	}
+	s.damage.note(s, err)
+	return err
 }
 
 // serveOnce is serve without the restarts.
@@ -264,15 +330,14 @@ func (s *Server) serveOnce(ctx context.Context) error {
 	})
 	g.Go(func() error { s.expectMembers(ctx); return nil })
 	g.Go(func() error { s.finishStartup(ctx); return nil })
-	g.Go(func() error {
+	g.Go(func() (err error) {
 		select {
-		case err := <-s.node.Failed():
-			return err
-		case err := <-s.failures:
-			return err
+		case err = <-s.node.Failed():
+		case err = <-s.failures:
 		case <-ctx.Done():
-			return nil
 		}
+		s.damage.note(s, err) // now, because the other tasks may hang on the same disk
+		return err
 	})
 	return errors.Join(g.Wait(), s.close())
 }
@@ -362,8 +427,8 @@ func (s *Server) requestJoin(ctx context.Context) error {
 
 // close closes what has been opened.
 func (s *Server) close() error {
+	hangUp(s.api, s.control) // first, so that clients turn to another server even if the disk hangs
 	s.admin.close()
-	hangUp(s.api, s.control)
 	var err error
 	if s.node != nil {
 		err = s.node.Close()

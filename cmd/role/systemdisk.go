@@ -17,11 +17,14 @@ import (
 const systemDiskPeriod = 2 * time.Second
 
 // watchSystemDisks keeps n.systemDisks current until ctx ends. It is separate from the reports, so that a
-// slow disk cannot make the node seem dead.
+// slow disk cannot make the node seem dead. A disk that hangs does not delay the node's stop.
 func (n *Node) watchSystemDisks(ctx context.Context) {
-	for pause := time.Duration(0); sleep.For(ctx, pause) == nil; pause = systemDiskPeriod {
-		n.systemDisks.Store(new(n.measureSystemDisks()))
-	}
+	_ = unlessStuck(ctx, systemDiskPeriod, func(ctx context.Context) error {
+		for pause := time.Duration(0); sleep.For(ctx, pause) == nil; pause = systemDiskPeriod {
+			n.systemDisks.Store(new(n.measureSystemDisks()))
+		}
+		return nil
+	})
 }
 
 // measureSystemDisks describes the file system of the node's directory, and that of its server if it is another one.

@@ -9,3 +9,11 @@ type FailingJob struct {
 	Since  time.Time // of the first of its consecutive failures
 	Err    error     // the last one
 }
+
+// ServerDamage is the reason why a metadata server cannot use its directory. client.ServerDamage documents the fields.
+type ServerDamage struct {
+	Server, Address string
+	Dir             string
+	File            string `json:",omitempty"`
+	Fault           string
+}

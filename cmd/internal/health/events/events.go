@@ -32,6 +32,7 @@ type Metadata interface {
 // Watcher records and delivers events while its server is the leader.
 type Watcher struct {
 	Server   string // ID
+	Dir      string // absolute path of its directory
 	OnNode   bool   // the server is part of a node
 	Page     string // URL of its web UI, which ends each message
 	Metadata Metadata

@@ -33,6 +33,7 @@ type isolation struct {
 	since       time.Time
 	self        cluster.Member
 	minority    bool // it does not reach a majority of the voters
+	reached     int  // servers, including itself and nonvoters
 	unreachable []cluster.Member
 	silentSince map[string]time.Time           // by the IDs of unreachable
 	clocks      map[string]*client.ServerClock // likewise, for those whose API replies
@@ -76,6 +77,7 @@ func (w *Watcher) probeServers(ctx context.Context, last isolation) isolation {
 			reached++
 		}
 		if m.Health != nil {
+			next.reached++
 			continue
 		}
 		since, known := last.silentSince[m.ID]
@@ -140,12 +142,14 @@ func (w *Watcher) Quorum() client.QuorumReply {
 		return client.QuorumReply{Leadership: client.LeaderAwaited}
 	}
 	reply := client.QuorumReply{
-		Leadership: client.LeaderMissing, Server: w.Server, Address: last.self.API, OnNode: w.OnNode,
-		Time: uint64(time.Now().UnixMicro()), Leaderless: micros(time.Since(last.since)), Isolated: last.minority,
+		Leadership: client.LeaderMissing, Server: w.Server, Address: last.self.API, Dir: w.Dir, OnNode: w.OnNode,
+		Time: uint64(time.Now().UnixMicro()), Leaderless: micros(time.Since(last.since)), Isolated: last.minority, Reached: last.reached,
 	}
 	for _, m := range last.unreachable {
 		silent := micros(time.Since(last.silentSince[m.ID]))
-		reply.Unreachable = append(reply.Unreachable, client.UnreachableServer{ID: m.ID, Address: m.API, Silent: silent, Fault: m.Fault, Clock: last.clocks[m.ID]})
+		reply.Unreachable = append(reply.Unreachable, client.UnreachableServer{
+			ID: m.ID, Address: m.API, Silent: silent, Fault: m.Fault, Damage: (*client.ServerDamage)(m.Damage), Clock: last.clocks[m.ID],
+		})
 	}
 	return reply
 }

@@ -1,0 +1,225 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
+)
+
+// A server whose directory is damaged, or disagrees with the other servers, stops and waits for the operator.
+// How it is replaced depends on what is left:
+//
+//   - With a leader, the server is removed, and joins again with an empty directory.
+//   - If another server is merely down, that one must start first.
+//   - If the intact servers are a minority, the cluster is restored from one of them.
+//   - Without an intact server, the cluster is restored from a backup.
+//
+// No step deletes a file.
+
+const lostServersPage = "docs/protect/lost-metadata-servers.md"
+
+// damageState continues the name of a damaged server.
+func damageState(d *client.ServerDamage) string {
+	if d.File == "" {
+		return "has stopped, because its metadata in " + quote.Word(d.Dir) + " differs from that of the other servers"
+	}
+	return "is damaged, and cannot use " + quote.Word(d.File)
+}
+
+func damageSummary(d *client.ServerDamage) string {
+	return serverName(client.Server{ID: d.Server, Address: d.Address}) + " " + damageState(d)
+}
+
+func damageError(d *client.ServerDamage) string {
+	return fmt.Sprintf("Server %s reports: %s.", d.Server, d.Fault)
+}
+
+func damageTitle(id string) string { return serverKey(client.Server{ID: id}) + " is damaged" }
+
+// damageOf returns the damage of a server: the one that another server has reported, or else the one that this machine knows.
+func (e *examination) damageOf(id, address string, reported *client.ServerDamage) *client.ServerDamage {
+	for _, local := range e.Damaged {
+		if local.Server == id && local.Address == address {
+			return cmp.Or(reported, &local)
+		}
+	}
+	return reported
+}
+
+// damagedServer returns the finding for a damaged server of a cluster that has a leader.
+func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding {
+	var others []string
+	for _, s := range e.Servers.Servers {
+		if s.Connected {
+			others = append(others, s.Address)
+		}
+	}
+
+	replacement := slices.Concat(steps(at.pause(), removeServer(d.Server), e.setAside(at, d.Dir)), at.rejoin(others))
+	if at.manager == kubernetes { // a pod cannot be stopped, but its server does not start on an emptied directory
+		replacement = steps(removeServer(d.Server), at.hand("move the subdirectory server out of the data directory"), at.restart())
+	}
+	return Finding{
+		Key: serverKey(client.Server{ID: d.Server}), Severity: Problem, Title: damageTitle(d.Server), What: damageSummary(d),
+		Why:     damageError(d) + " The other servers continue, and data drives are not affected. " + MayFail(e.Servers.MayFail),
+		Actions: append(steps(at.inspectDamage(d)), allIn(Replaced, replacement)...),
+	}
+}
+
+// damagedQuorum returns the texts and steps for a cluster that has no leader, if damaged servers are among the causes.
+func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool) {
+	var damaged []*client.ServerDamage
+	var causes, faults []string
+	var start []Action
+	for _, s := range q.Unreachable {
+		at := serverInstall(q, s.ID, s.Address)
+		d := e.damageOf(s.ID, s.Address, s.Damage)
+		if d == nil {
+			causes = append(causes, fmt.Sprintf("server %s has not reached %s (%s) since %s", q.Server, s.ID, machine(s.Address), e.ago(s.Silent)))
+			start = append(start, at.start()...)
+			continue
+		}
+		damaged, causes, faults = append(damaged, d), append(causes, damageSummary(d)), append(faults, damageError(d))
+		f.Actions = append(f.Actions, at.inspectDamage(d))
+	}
+	if len(damaged) == 0 || !q.Isolated {
+		return f, false
+	}
+
+	f.What = noLeader + ": " + strings.Join(causes, "; ")
+	f.Why = strings.Join(faults, " ") + " Without a leader, no volume can be created, opened or deleted, and no server can be removed."
+	if len(start) > 0 {
+		f.Actions = slices.Concat(start, f.Actions, steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor"), restoreLast))
+		return f, true
+	}
+	f.Why += fmt.Sprintf(" A restore continues from the metadata of server %s.", q.Server)
+	if len(damaged) > 1 { // of two servers, each has every acknowledged change
+		f.Why += " That may lack the last changes."
+	}
+	f.Actions = append(f.Actions, allIn(Replaced, e.restoreFromSurvivor(q, damaged))...)
+	return f, true
+}
+
+// restoreFromSurvivor returns the steps that restore the cluster from the server that has sent q. The damaged
+// servers stop first, because they could recover and form a second cluster.
+func (e *examination) restoreFromSurvivor(q client.QuorumReply, damaged []*client.ServerDamage) []Action {
+	survivor := serverInstall(q, q.Server, q.Address)
+	onlySurvivor := q.Reached == 1
+	if survivor.manager == kubernetes || !onlySurvivor {
+		return steps(hand("follow " + lostServersPage))
+	}
+
+	var stop, rejoin []Action
+	for _, d := range damaged {
+		at := serverInstall(q, d.Server, d.Address)
+		stop = append(stop, at.pause())
+		rejoin = slices.Concat(rejoin, steps(e.setAside(at, d.Dir)), at.rejoin([]string{q.Address}))
+	}
+	restore := e.restoreServer(survivor, client.Server{ID: q.Server, Address: q.Address}, q.Dir, e.asideDir(q.Dir))
+	return slices.Concat(stop, restore, rejoin, steps(afterRestore))
+}
+
+var afterRestore = hand(`continue with "After the restore" in ` + lostServersPage)
+
+// restoreServer returns the steps that make s, whose directory is dir, the only server. from has the metadata.
+func (e *examination) restoreServer(at install, s client.Server, dir, from string) []Action {
+	restore := fmt.Sprintf("localsnap cluster restore %s --id %s --server %s --data %s",
+		quote.Argument(from), quote.Argument(s.ID), quote.Argument(s.ID+"="+s.Address), quote.Argument(dir))
+	chown := fmt.Sprintf("chown -R --reference=%s %s", quote.Argument(dir), quote.Argument(dir+"/"))
+	return steps(at.pause(), e.setAside(at, dir), at.run("", restore), at.run("", chown), at.start()[0])
+}
+
+// checkLocalDamage reports the damaged servers of this machine that the findings about the cluster have not named.
+func checkLocalDamage(e *examination) {
+	for _, d := range e.Damaged {
+		named := func(n *entry) bool { return strings.Contains(n.What, damageSummary(&d)) }
+		listed := func(s client.Server) bool { return s.ID == d.Server }
+		at := e.here("server")
+		at.ids = []string{d.Server}
+		switch {
+		case slices.ContainsFunc(e.entries, named), slices.ContainsFunc(e.Servers.Servers, listed):
+		case e.Refusal == nil: // it has been removed, but still has its directory
+			e.add(e.damagedServer(&d, at))
+		default:
+			e.add(e.damagedAlone(&d, at))
+		}
+	}
+}
+
+// damagedAlone returns the finding for a damaged server about which no other server has reported. The list of
+// members is in the damaged directory, so only the operator knows whether there are others.
+func (e *examination) damagedAlone(d *client.ServerDamage, at install) Finding {
+	s := client.Server{ID: d.Server, Address: d.Address}
+	f := Finding{
+		Key: serverKey(s), Severity: Problem, Title: damageTitle(s.ID), What: damageSummary(d),
+		Why:     damageError(d) + " Data drives are not affected.",
+		Actions: steps(at.inspectDamage(d), hand("if the cluster has other servers, start them, and check again with their addresses in --servers")),
+	}
+	if slices.ContainsFunc(e.Asked, func(other Asked) bool { return other.Err == nil || other.Refused }) {
+		return f
+	}
+
+	f.Why += " A restore from a backup loses the changes to the metadata since that backup."
+	fetch := hand(`fetch the newest metadata backup as the file BACKUP; see "Only a backup is left" in ` + lostServersPage)
+	restore := slices.Concat(steps(fetch), e.restoreServer(at, s, d.Dir, "BACKUP"), steps(afterRestore))
+	f.Actions = append(f.Actions, allIn(Alone, restore)...)
+	return f
+}
+
+// inspectDamage returns the step that precedes the replacement of a server.
+func (i install) inspectDamage(d *client.ServerDamage) Action {
+	if d.File == "" {
+		return hand(`choose whose metadata to keep; see "A server disagrees with the others" in ` + lostServersPage)
+	}
+	return i.run("if the kernel reports I/O errors, first repair or replace the disk", "dmesg")
+}
+
+// asideDir returns where setAside keeps the files of dir. A server's directory may be a mount point, and a damaged
+// file cannot be copied, so the files must stay inside it. A directory with only lost+found counts as empty.
+func (e *examination) asideDir(dir string) string {
+	return path.Join(dir, "lost+found", e.Now.UTC().Format("20060102-150405"))
+}
+
+// setAside returns the step that empties a server's directory.
+func (e *examination) setAside(at install, dir string) Action {
+	aside := quote.Argument(e.asideDir(dir))
+	return at.run("set its files aside", fmt.Sprintf("mkdir -p %s && find %s -mindepth 1 -maxdepth 1 -not -name lost+found -exec mv -t %s {} +", aside, quote.Argument(dir+"/"), aside))
+}
+
+// pause returns the step that stops the process until a later step starts it.
+func (i install) pause() Action {
+	if i.manager == byHand {
+		return i.stop()
+	}
+	return i.step(Stop, "", "systemctl stop "+i.unit())
+}
+
+// sedText escapes the replacement of sed's command s.
+var sedText = strings.NewReplacer(`\`, `\\`, `/`, `\/`, `&`, `\&`, "\n", `\n`)
+
+// rejoin returns the steps that start a server with an empty directory. It must join the servers at the given
+// addresses, and not create a cluster.
+func (i install) rejoin(addresses []string) []Action {
+	others := strings.Join(addresses, ",")
+	switch i.manager {
+	case byHand:
+		return steps(i.step(Start, "start its node process without --bootstrap, and with --servers "+quote.Argument(others), ""))
+	case separate:
+		script := "/^[^#]/s/--id/--join=" + sedText.Replace(others) + " &/"
+		return steps(i.run("add --join to its flags", "sed -i "+quote.Argument(script)+" /etc/localsnap/server.conf"), i.start()[0])
+	}
+	return i.start()[:1]
+}
+
+// allIn makes each of the actions conditional on c.
+func allIn(c Case, actions []Action) (conditional []Action) {
+	for _, a := range actions {
+		conditional = append(conditional, a.in(c))
+	}
+	return conditional
+}

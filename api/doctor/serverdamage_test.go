@@ -1,0 +1,49 @@
+package doctor
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+func damagedMember(id string) client.Server {
+	d := &client.ServerDamage{Server: id, Address: id + ":5555", Dir: "/d", File: "/d/raft.db", Fault: "bad checksum"}
+	return client.Server{ID: id, Address: d.Address, Fault: d.Fault, Damage: d}
+}
+
+// TestAdviceReplacesDamagedServer in cmd/localsnap runs the commands. This test checks when they are withheld.
+func TestAdviceForDamageDependsOnWhatIsLeft(t *testing.T) {
+	s2, differing := damagedMember("s2"), damagedMember("s2")
+	differing.Damage.File = ""
+	local := []client.ServerDamage{*s2.Damage}
+	silent := client.UnreachableServer{ID: s2.ID, Address: s2.Address}
+	damaged := client.UnreachableServer{ID: s2.ID, Address: s2.Address, Damage: s2.Damage}
+	without := func(reached int, unreachable ...client.UnreachableServer) error {
+		return &NoLeader{client.QuorumReply{Server: "s1", Address: "s1:5555", Dir: "/d", Isolated: true, Reached: reached, Unreachable: unreachable}}
+	}
+	listing := func(s ...client.Server) client.ServersReply { return client.ServersReply{Servers: s} }
+	const remove, restore, empty = "remove-dead s2", "cluster restore", "set its files aside"
+
+	for name, c := range map[string]struct {
+		Evidence
+		want, never string
+	}{
+		"a leader":                 {Evidence{Servers: listing(s2), Damaged: local}, remove, restore},
+		"a different state":        {Evidence{Servers: listing(differing)}, "choose whose metadata", restore},
+		"already removed":          {Evidence{Damaged: local}, empty, restore},
+		"one survivor":             {Evidence{Refusal: without(1, damaged)}, restore + " /d/lost+found/", remove},
+		"only this machine knows":  {Evidence{Refusal: without(1, silent), Damaged: local}, restore + " /d/lost+found/", remove},
+		"several survivors":        {Evidence{Refusal: without(2, damaged)}, lostServersPage, empty},
+		"another server is down":   {Evidence{Refusal: without(1, damaged, client.UnreachableServer{ID: "s3"})}, "systemctl start", empty},
+		"no server replies":        {Evidence{Refusal: errors.New("refused"), Damaged: local}, restore + " BACKUP", remove},
+		"a server denies a status": {Evidence{Refusal: errors.New("denied"), Damaged: local, Asked: []Asked{{Refused: true}}}, "--servers", empty},
+	} {
+		found := slices.DeleteFunc(Judge(&c.Evidence), func(f Finding) bool { return !strings.Contains(f.What, "server s2 (s2:5555)") })
+		if len(found) != 1 || !strings.Contains(found[0].Do, c.want) || strings.Contains(found[0].Do, c.never) {
+			t.Errorf("%s: want one finding with %q and without %q, got %+v", name, c.want, c.never, found)
+		}
+	}
+}
