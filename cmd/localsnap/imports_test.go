@@ -340,6 +340,8 @@ var imports = map[string][]string{
 		"chunkserver/sleep",
 		"cluster/durable",
 		"cluster/internal/raftguard",
+		"cluster/internal/raftlog",
+		"cluster/internal/snapstore",
 		"fsm",
 		"internal/flock",
 		"internal/inventory",
@@ -392,8 +394,22 @@ var imports = map[string][]string{
 		"internal/hosts",
 		"internal/inventory",
 	},
-	"cluster/internal/raftguard": {},
-	"cluster/keyed":              {},
+	"cluster/internal/raftguard": {
+		"cluster/internal/snapstore",
+	},
+	"cluster/internal/raftlog": {
+		"chunkserver/bolt",
+		"chunkserver/chunk",
+		"cluster/durable",
+		"internal/flock",
+		"internal/memfile",
+		"internal/poll",
+	},
+	"cluster/internal/snapstore": {
+		"chunkserver/chunk",
+		"cluster/durable",
+	},
+	"cluster/keyed": {},
 	// Decides on plain values: no sessions and no clock.
 	"cluster/lease": {
 		"chunkserver/chunk",
@@ -773,10 +789,13 @@ var imports = map[string][]string{
 	"integration/mutants/mutate": {
 		"integration/mutants/internal/overlay",
 	},
-	"integration/nemesis":    {},
-	"internal/advice":        {},
-	"internal/backoff":       {},
-	"internal/copyspace":     {},
+	"integration/nemesis": {},
+	"internal/advice":     {},
+	"internal/backoff":    {},
+	"internal/copyspace":  {},
+	"internal/damagetest": {
+		"internal/memfile",
+	},
 	"internal/envfile":       {},
 	"internal/flock":         {},
 	"internal/hosts":         {},
