@@ -165,14 +165,13 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 			return r.Err
 		}
 	}
-	store, err := openSnapshots(c, 1)
+	store, err := openSnapshots(c)
 	if err != nil {
 		return err
 	}
-	_, transport := raft.NewInmemTransport("") // used only to encode addresses
 	self, _ := find(c.Servers, c.ID)
 	alone := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Raft)}}}
-	sink, err := store.Create(1, state.Applied(), 1, alone, state.Applied(), transport)
+	sink, err := store.Create(1, state.Applied(), 1, alone, state.Applied(), nil)
 	if err != nil {
 		return err
 	}
@@ -209,7 +208,7 @@ func (c Config) salvage(path, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.replay(state), state.Close())
+	return errors.Join(f.replayAll(state), state.Close())
 }
 
 // checkNoMemberReachable returns an error if any other member in the log is reachable.
@@ -234,8 +233,8 @@ func (f *files) checkNoMemberReachable(c Config) error {
 	return nil
 }
 
-// replay applies the entire log to a copy of the state.
-func (f *files) replay(state *fsm.FSM) error {
+// replayAll applies the entire log to a copy of the state.
+func (f *files) replayAll(state *fsm.FSM) error {
 	first, err := f.disk.FirstIndex()
 	if err != nil {
 		return err
@@ -244,15 +243,7 @@ func (f *files) replay(state *fsm.FSM) error {
 	if err != nil {
 		return err
 	}
-	m := machine{state: state, disk: f.disk}
-	for i := max(first, state.Applied()+1); i <= last; i++ {
-		var entry raft.Log
-		if err := f.disk.GetLog(i, &entry); err != nil {
-			return fmt.Errorf("read entry %d of the log: %w", i, err)
-		}
-		m.Apply(&entry)
-	}
-	return f.disk.err() // also reports a failure of the last entry
+	return f.replay(state, max(first, state.Applied()+1), last)
 }
 
 func copyFile(to, from string) error {
@@ -275,7 +266,7 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 	if err := n.barrier(ctx); err != nil {
 		return fmt.Errorf("back up: %w", err)
 	}
-	return n.state.Backup(w)
+	return n.stateError(n.state.Backup(w))
 }
 
 // revived returns the Time of the last revival in this member's state; see [fsm.State.Revived].

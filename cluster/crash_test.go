@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 )
 
 // crashingDisk fails from its nth write on.
@@ -66,7 +68,7 @@ func TestStaleLogIsDroppedAtStart(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.stop(0)
-		db, err := openLog(filepath.Join(c.config[0].Dir, "raft.db"))
+		db, err := raftlog.Open(filepath.Join(c.config[0].Dir, "raft.db"))
 		if err != nil {
 			t.Fatal(err)
 		}

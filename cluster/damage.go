@@ -1,5 +1,16 @@
 package cluster
 
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
 // DamageError means that a file of the member is corrupt or lost, or that its disk fails or hangs.
 // The member cannot repair that by itself. A full disk is not such an error.
 type DamageError struct {
@@ -9,3 +20,50 @@ type DamageError struct {
 
 func (e *DamageError) Error() string { return e.Err.Error() + "; " + logDamaged }
 func (e *DamageError) Unwrap() error { return e.Err }
+
+// logDamaged is the advice of a DamageError.
+const logDamaged = "preserve this directory, run localsnap cluster remove-dead, and rejoin this server with an empty directory"
+
+// diskFaults are the errors with which a disk or a file system reports that it has failed. ext4 and XFS
+// return EBADMSG and EUCLEAN for corrupt metadata, and ENODATA stands for a bad sector.
+var diskFaults = []error{chunk.ErrDamaged, unix.EIO, unix.EBADMSG, unix.EUCLEAN, unix.ENODATA}
+
+func isDiskFault(err error) bool {
+	return slices.ContainsFunc(diskFaults, func(fault error) bool { return errors.Is(err, fault) })
+}
+
+// fileError adds the next step to an error of the member's files. path is the file to name, unless
+// the error names one.
+func fileError(path string, err error) error {
+	if failed, ok := errors.AsType[*fs.PathError](err); ok {
+		path = failed.Path
+	}
+
+	switch {
+	case errors.As(err, new(*DamageError)):
+		return err
+	case isDiskFault(err), errors.Is(err, unix.EROFS): // a file system turns read-only after a failed write
+		return &DamageError{Path: path, Err: err}
+	case errors.Is(err, unix.ENOSPC):
+		return fmt.Errorf("%w; free some disk space and restart this server", err)
+	}
+	return err
+}
+
+// A corruptState is the failure of a member whose state in memory is corrupt. It counts as ErrRestart,
+// because the next start rebuilds the state.
+type corruptState struct{ cause error }
+
+func (e corruptState) Error() string {
+	return fmt.Sprintf("%v; the server must restart to rebuild its state from its snapshot and its log", e.cause)
+}
+
+func (e corruptState) Unwrap() []error { return []error{e.cause, ErrRestart} }
+
+// checkState returns the error of an access to the state, and stops the member if it is corruption.
+func (g *guard) checkState(err error) error {
+	if errors.Is(err, chunk.ErrDamaged) {
+		g.fail(corruptState{err})
+	}
+	return err
+}

@@ -4,30 +4,27 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"github.com/localsnap/localsnap/fsm"
-	"go.etcd.io/bbolt"
-	bbolterrors "go.etcd.io/bbolt/errors"
-	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/internal/raftguard"
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
+	"github.com/localsnap/localsnap/cluster/internal/snapstore"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // files holds the open files of a member's directory.
 type files struct {
 	disk      *guard // raft.db
-	snapshots *raft.FileSnapshotStore
+	snapshots *snapstore.Store
 	state     *fsm.FSM // fsm.db
+	logger    *slog.Logger
 
 	directory uuid.UUID // permanent ID of the directory
 	kept      roster    // the persisted roster at the time of opening
@@ -38,93 +35,47 @@ type files struct {
 // openFiles opens a member's directory, creating it if necessary.
 func openFiles(c Config) (_ *files, err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
-		return nil, err
+		return nil, fileError(c.Dir, err)
 	}
 	if err := checkRestoreComplete(c.Dir); err != nil {
-		return nil, err
+		return nil, fileError(c.Dir, err)
 	}
-	path := filepath.Join(c.Dir, "raft.db")
-	db, err := openLog(path)
-	if errors.Is(err, bbolterrors.ErrTimeout) {
-		return nil, errors.New("another process has it open")
-	} else if err != nil {
-		return nil, fmt.Errorf("open the log: %w", advise(err, logDamaged))
+
+	db, err := raftlog.Open(logPath(c))
+	if err != nil {
+		return nil, fmt.Errorf("open the log: %w", fileError(logPath(c), err))
 	}
-	f := &files{disk: newGuard(c.disk(db), path, c.DiskTimeout)}
+	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), logger: c.Log}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, f.Close())
 		}
 	}()
+
 	if err := f.checkOwner(c); err != nil {
 		return nil, err
 	}
-	if f.snapshots, err = openSnapshots(c, 2); err != nil {
-		return nil, err
-	}
-	if f.state, err = openState(c); err != nil {
-		return nil, err
+	if f.snapshots, err = openSnapshots(c); err != nil {
+		return nil, fileError(snapshotsPath(c), err)
 	}
 	return f, f.reconcile(c)
 }
 
-// openSnapshots opens or creates a snapshot store that retains the given number of snapshots.
-func openSnapshots(c Config, retain int) (*raft.FileSnapshotStore, error) {
-	// Create the directory first, because Raft would make it readable by others.
-	if err := durable.MkdirAll(snapshotsPath(c), 0o700); err != nil {
-		return nil, err
-	}
-	store, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, retain, raftLog(c.Log))
-	if err != nil {
-		return nil, fmt.Errorf("open snapshots: %w", err)
-	}
-	return store, nil
+func openSnapshots(c Config) (*snapstore.Store, error) {
+	return snapstore.Open(snapshotsPath(c), fsm.Verify)
 }
 
 func snapshotsPath(c Config) string { return filepath.Join(c.Dir, "snapshots") }
+func logPath(c Config) string       { return filepath.Join(c.Dir, "raft.db") }
 
-func openLog(path string) (db *raftboltdb.BoltStore, err error) {
-	if err := bolt.Check(path); err != nil {
-		return nil, err
-	}
-	err = bolt.Try(path, func() (err error) {
-		db, err = raftboltdb.New(raftboltdb.Options{
-			Path: path,
-			BoltOptions: &bbolt.Options{
-				Timeout:        time.Second, // wait for another process's lock
-				NoFreelistSync: true,
-				FreelistType:   bbolt.FreelistMapType,
-			},
-		})
-		return err
-	})
-	return db, err
-}
-
-// openState opens the state. After a crash or corruption it starts empty, and reconcile and Raft
-// rebuild it from the newest snapshot and the log.
-func openState(c Config) (*fsm.FSM, error) {
-	path := statePath(c)
-	state, err := fsm.Open(path)
-	if !errors.Is(err, fsm.ErrUnsealed) {
-		return state, err
-	}
-	c.Log.Warn("rebuilding the state from snapshot and log", "err", err)
-	if err := os.Remove(path); err != nil {
-		return nil, err
-	}
-	return fsm.Open(path)
-}
-
-func statePath(c Config) string { return filepath.Join(c.Dir, "fsm.db") }
-
-// Close closes the files that are open.
+// Close closes the files that are open. The log is last, because its lock protects the others.
 func (f *files) Close() error {
-	var err error
 	if f.state != nil {
-		err = f.state.Close()
+		if err := f.state.Close(); err != nil {
+			f.logger.Warn("cluster: cannot save the state; the next start replays the log instead", "err", err)
+		}
 	}
-	return errors.Join(err, f.disk.Close())
+	return f.disk.Close()
 }
 
 // Keys in raft.db other than the log, the term and the vote.
@@ -144,10 +95,7 @@ func (f *files) checkOwner(c Config) error {
 		return ErrExpelled
 	}
 	owner, err := f.getOrInit(keyMember, func() ([]byte, error) {
-		if _, err := os.Stat(statePath(c)); !errors.Is(err, os.ErrNotExist) {
-			return nil, errors.Join(err, errLogLost)
-		}
-		return []byte(c.ID), nil
+		return []byte(c.ID), checkNew(c)
 	})
 	if err != nil {
 		return err
@@ -174,21 +122,16 @@ func (f *files) getOrInit(key []byte, first func() ([]byte, error)) ([]byte, err
 	return value, f.disk.Set(key, value)
 }
 
-// Advice for corrupt files.
-const (
-	logDamaged   = "preserve this directory, run localsnap cluster remove-dead, and rejoin this server with an empty directory"
-	stateDamaged = "restart this server to rebuild the file"
-)
-
-// advise appends the next step to a corruption or disk-full error.
-func advise(err error, damaged string) error {
-	switch {
-	case errors.Is(err, chunk.ErrDamaged):
-		return fmt.Errorf("%w; %s", err, damaged)
-	case err != nil && strings.Contains(err.Error(), unix.ENOSPC.Error()): // bbolt does not wrap some errors
-		return fmt.Errorf("%w; free some disk space and restart this server", err)
+// checkNew returns an error unless a directory whose log has no owner is new.
+func checkNew(c Config) error {
+	_, err := os.Stat(statePath(c))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
 	}
-	return err
+	if err != nil {
+		return fileError(statePath(c), err)
+	}
+	return &DamageError{Path: logPath(c), Err: fmt.Errorf("%s: %w", logPath(c), errLogLost)}
 }
 
 var errLogLost = errors.New("the directory has a state but no log: the log has been lost, and with it this server's votes")
@@ -198,7 +141,7 @@ var errLogLost = errors.New("the directory has a state but no log: the log has b
 func (f *files) reconcile(c Config) error {
 	snapshots, err := f.snapshots.List()
 	if err != nil {
-		return fmt.Errorf("list snapshots: %w", err)
+		return fmt.Errorf("list snapshots: %w", fileError(snapshotsPath(c), err))
 	}
 	var snapshot raft.SnapshotMeta // zero: none
 	if len(snapshots) > 0 {
@@ -216,32 +159,23 @@ func (f *files) reconcile(c Config) error {
 		return fmt.Errorf("read the log: %w", err)
 	}
 	if first > snapshot.Index+1 {
-		return fmt.Errorf("the log begins at entry %d, but the newest snapshot is of entry %d: one has been lost", first, snapshot.Index)
+		lost := fmt.Errorf("the log begins at entry %d, but the newest snapshot is of entry %d: one has been lost from %s", first, snapshot.Index, snapshotsPath(c))
+		return &DamageError{Path: snapshotsPath(c), Err: lost}
 	}
-	if applied := f.state.Applied(); applied > max(last, snapshot.Index) {
-		return fmt.Errorf("the state is at entry %d, but the log ends at %d: it has been lost or replaced", applied, max(last, snapshot.Index))
+
+	if err := f.openState(c, snapshot); err != nil {
+		return fileError(statePath(c), err)
 	}
-	if f.state.Applied() < snapshot.Index {
-		if err := f.restore(c, snapshot.ID); err != nil {
-			return fmt.Errorf("restore the newest snapshot: %w", advise(err, logDamaged))
-		}
+	if applied, end := f.state.Applied(), max(last, snapshot.Index); applied > end {
+		lost := fmt.Errorf("the state is at entry %d, but the log ends at %d: %s has been lost or replaced", applied, end, logPath(c))
+		return &DamageError{Path: logPath(c), Err: lost}
 	}
+
 	f.disk.commits(f.state.Applied())
 	if err := raftguard.DropStaleLog(raftDisk{f.disk}, snapshot); err != nil {
 		return fmt.Errorf("compare the log with the newest snapshot: %w", err)
 	}
 	return f.begin(c, last == 0 && len(snapshots) == 0)
-}
-
-// restore replaces the state with a snapshot. Raft resumes after its newest snapshot, so the state
-// must have reached it. The state can be older or missing if the server stopped between receiving
-// and installing the snapshot, or if fsm.db was lost.
-func (f *files) restore(c Config, snapshot string) error {
-	_, r, err := f.snapshots.Open(snapshot)
-	if err != nil {
-		return fmt.Errorf("%s: %w: %w", filepath.Join(snapshotsPath(c), snapshot), chunk.ErrDamaged, err)
-	}
-	return errors.Join(f.state.Restore(r, nil), r.Close())
 }
 
 // begin loads the roster. If the member has no entries and has not chosen a cluster to join, begin

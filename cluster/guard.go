@@ -63,9 +63,9 @@ func (g *guard) err() error {
 	}
 }
 
-// watch fails the disk unless done is called within the limit. It counts the time in steps, so that
-// a pause of the process or machine costs only one step and is not blamed on the disk.
-func (g *guard) watch(what string) (done func()) {
+// watch fails the disk with the error of late, unless done is called within the limit. It counts the time
+// in steps, so that a pause of the process or machine costs only one step and is not blamed on the disk.
+func (g *guard) watch(late func() error) (done func()) {
 	const pieces = 8
 	var over atomic.Bool
 	var count func(piece int) *time.Timer
@@ -76,7 +76,7 @@ func (g *guard) watch(what string) (done func()) {
 			case piece < pieces:
 				count(piece + 1)
 			default:
-				g.fail(fmt.Errorf("%s: the disk takes longer than %v", what, g.limit))
+				g.fail(late())
 			}
 		})
 	}
@@ -93,11 +93,13 @@ func (g *guard) write(what string, op func() error) error {
 		return err
 	}
 	defer g.writes.Since(time.Now())
-	done := g.watch(what)
+	done := g.watch(func() error {
+		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: the disk takes longer than %v for %s", what, g.limit, g.path)}
+	})
 	err := bolt.Try(g.path, op)
 	done()
 	if err != nil {
-		g.fail(fmt.Errorf("%s: %w", what, advise(err, logDamaged)))
+		g.fail(fmt.Errorf("%s: %w", what, fileError(g.path, err)))
 	}
 	return g.err()
 }
@@ -107,7 +109,7 @@ func (g *guard) read(op func() error) error {
 	if err := g.err(); err != nil {
 		return err
 	}
-	err := advise(bolt.Try(g.path, op), logDamaged)
+	err := fileError(g.path, bolt.Try(g.path, op))
 	if errors.Is(err, chunk.ErrDamaged) {
 		g.fail(err)
 	}

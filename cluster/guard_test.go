@@ -288,14 +288,11 @@ func TestCloseGivesUpOnDisk(t *testing.T) {
 				t.Errorf("Close while a write hangs: %v", err)
 			}
 		})
-		// What Close could not do meanwhile.
+		// The member releases its files once the disk responds, and can then start again.
+		disks[bad].set(nil, nil)
 		close(hang)
-		promptly(t, "Raft", func() { _ = n.guards.Shutdown().Error() })
-		close(n.stopped)
-		n.running.Wait()
-		if err := n.files.Close(); err != nil {
-			t.Error(err)
-		}
+		c.start(bad)
+		c.settled()
 	})
 }
 

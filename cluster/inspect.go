@@ -7,13 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/google/uuid"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 )
 
 // Owner is the member that a directory belongs to. It is zero for an empty directory.
@@ -30,27 +28,29 @@ func (n *Node) Owner() Owner {
 
 // ReadOwner returns the owner of a directory that is not in use. It changes nothing.
 func ReadOwner(dir string) (owner Owner, err error) {
-	path := filepath.Join(dir, "raft.db")
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+	c := Config{Dir: dir}
+	info, err := os.Stat(logPath(c))
+	if errors.Is(err, fs.ErrNotExist) {
 		return owner, nil
 	}
-	if err := bolt.Check(path); err != nil {
-		return owner, err
+	if err == nil && info.Size() == 0 { // the first start was interrupted, or the file was truncated
+		return owner, checkNew(c)
 	}
-	err = bolt.Try(path, func() error {
-		db, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: time.Second, ReadOnly: true}})
-		if err != nil {
-			return err
-		}
-		defer db.Close()
-		owner, err = ownerIn(db)
-		return err
-	})
+
+	db, err := raftlog.OpenReadOnly(logPath(c))
+	if err != nil {
+		return owner, fileError(logPath(c), err)
+	}
+	defer db.Close()
+	owner, err = ownerIn(db)
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return owner, checkNew(c)
+	}
 	if err != nil || owner.Admitted {
 		return owner, err
 	}
 	// The log is empty if a snapshot has replaced it.
-	snapshots, err := os.ReadDir(snapshotsPath(Config{Dir: dir}))
+	snapshots, err := os.ReadDir(snapshotsPath(c))
 	if errors.Is(err, fs.ErrNotExist) {
 		return owner, nil
 	}
@@ -58,7 +58,7 @@ func ReadOwner(dir string) (owner Owner, err error) {
 	return owner, err
 }
 
-func ownerIn(db *raftboltdb.BoltStore) (Owner, error) {
+func ownerIn(db *raftlog.Log) (Owner, error) {
 	id, err := db.Get(keyMember)
 	if err != nil {
 		return Owner{}, err

@@ -1,44 +1,19 @@
 package cluster
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/damagetest"
 )
-
-// flip flips a bit of a text wherever a member's log has it.
-func flip(t *testing.T, c Config, text string) {
-	t.Helper()
-	f, err := os.OpenFile(filepath.Join(c.Dir, "raft.db"), os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	content, err := os.ReadFile(f.Name())
-	if err != nil {
-		t.Fatal(err)
-	}
-	found := false
-	for i := 0; i < len(content); i++ {
-		if bytes.HasPrefix(content[i:], []byte(text)) {
-			if _, err := f.WriteAt([]byte{text[0] ^ 1}, int64(i)); err != nil {
-				t.Fatal(err)
-			}
-			found = true
-		}
-	}
-	if !found {
-		t.Fatalf("the log does not have %q", text)
-	}
-}
 
 // refusedToOpen returns why member i does not start.
 func (c *trio) refusedToOpen(i int) error {
@@ -60,7 +35,7 @@ func TestDamagedLogIsRefused(t *testing.T) {
 		c.put(2, "after")
 		c.settled()
 		c.stop(0)
-		flip(t, c.config[0], "truth")
+		check(t, damagetest.Flip(logPath(c.config[0]), []byte("truth"), 0))
 		for range 2 {
 			if err := c.refusedToOpen(0); !errors.Is(err, chunk.ErrDamaged) || !strings.Contains(err.Error(), "raft.db") || !strings.Contains(err.Error(), "remove-dead") {
 				t.Error(err)
@@ -110,7 +85,8 @@ func TestDamagedEntryIsNotSent(t *testing.T) {
 		behind := (bad + 1) % 3
 		c.stop(behind)
 		c.put(1, "truth")
-		flip(t, c.config[bad], "truth")
+		synctest.Wait()
+		check(t, damagetest.Flip(damagetest.InMemory(logPath(c.config[bad])), []byte("truth"), 0))
 		c.start(behind)
 		if err := recv(t, c.node[bad].Failed()); !errors.Is(err, chunk.ErrDamaged) {
 			t.Errorf("gave up because: %v", err)

@@ -88,7 +88,7 @@ type roster struct {
 
 // view calls fn with this member's current state, unless the member is closed.
 func (n *Node) view(fn func(*fsm.State)) {
-	_ = n.state.View(func(s *fsm.State) error { fn(s); return nil })
+	_ = n.ReadLocal(func(s *fsm.State) error { fn(s); return nil })
 }
 
 func (n *Node) roster() roster {

@@ -9,7 +9,10 @@
 //
 //	raft.db     the log, the term and the vote (locked while open)
 //	snapshots/  the last two Raft snapshots
-//	fsm.db      the state
+//	fsm.db      the state as of the last clean stop
+//
+// A running member maps none of them. Its log and its state are in memory files, so a bad disk can only
+// fail a system call (see packages raftlog and snapstore).
 //
 // The Raft library runs behind package raftguard, which lists its known faults and guards against them.
 //
@@ -39,11 +42,13 @@
 //   - fsm.db may be behind. The log is replayed, skipping the entries up to the index that fsm.db
 //     stores in each transaction. If the log no longer reaches back that far, fsm.db is first
 //     replaced by the newest snapshot.
-//   - fsm.db is reused only if it is byte for byte as it was closed. After a crash, or if it is
-//     corrupt or missing, it is rebuilt from the newest snapshot, which has a checksum, and the
-//     log. So no write waits for an fsync of fsm.db.
+//   - fsm.db is reused only if it is byte for byte as it was closed. If it is corrupt, unreadable or
+//     missing, the state is rebuilt from the newest snapshot and the log (state.go). A member that finds
+//     a corrupt record while it runs fails with [ErrRestart], and its next start rebuilds the state too.
+//   - A corrupt log, or a corrupt snapshot that the member needs, is a [DamageError]. The member never
+//     erases its log, because it would forget its votes and the entries that it has acknowledged.
 //   - The log contains only entries that every member has reported it supports (see [fsm.Upgrade]).
-//   - A snapshot is exactly the state at its index.
+//   - A snapshot is exactly the state at its index. It is verified before the log is cut.
 //   - A Read waits for a quorum to accept a heartbeat or an entry that was sent after the call, so a
 //     leader that was paused serves no stale state (confirm.go).
 //   - A disk write that fails or hangs is the last. The member acknowledges nothing after it,
@@ -168,7 +173,7 @@ func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 	future, err := n.submitChange(ctx, func() raft.Future {
 		known, err := n.state.Admit(c)
 		if err != nil {
-			return unchanged{err}
+			return unchanged{n.stateError(err)}
 		}
 		return n.raft.Apply(fsm.Encode(known), 0)
 	})
@@ -183,7 +188,7 @@ func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 }
 
 // Read calls fn with a state that includes every command acknowledged before the call, and returns
-// fn's error. If it returns ErrNotLeader or the context's error instead, fn was not called.
+// fn's error. If it returns ErrNotLeader or the context's error instead, fn has not completed.
 func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
 	if !n.confirm(ctx) {
 		if err := n.barrier(ctx); err != nil {
@@ -195,9 +200,14 @@ func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
 
 // ReadLocal calls fn with this member's current state, which may be stale.
 func (n *Node) ReadLocal(fn func(*fsm.State) error) error {
-	err := n.state.View(fn)
-	if errors.Is(err, chunk.ErrDamaged) {
-		n.disk.fail(advise(err, stateDamaged))
+	return n.stateError(n.state.View(fn))
+}
+
+// stateError returns the error of an access to the state. Corruption stops this member, so the error
+// then also tells the caller to ask the next leader.
+func (n *Node) stateError(err error) error {
+	if errors.Is(n.disk.checkState(err), chunk.ErrDamaged) {
+		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	return err
 }

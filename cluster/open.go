@@ -83,7 +83,7 @@ func (n *Node) start() (err error) {
 	n.machine = &machine{state: n.state, disk: n.disk}
 	n.guards, err = raftguard.Start(raftguard.Config{
 		Raft: conf, Machine: n.config.machine(n.machine), Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,
-		Snapshots: n.snapshots, SnapshotDir: snapshotsPath(n.config),
+		Snapshots: n.snapshots,
 	})
 	if err != nil {
 		transport.Close()
@@ -147,12 +147,23 @@ func (n *Node) yieldOnce() {
 func (n *Node) closeOnce() error {
 	n.Yield()
 	n.leave()
-	if !within(n.config.DiskTimeout, func() { _ = n.guards.Shutdown().Error() }) {
+
+	// If the disk hangs, this goroutine stays behind. It releases the files once the disk responds, so that
+	// the member can start again in this process.
+	closed := make(chan error, 1)
+	go func() {
+		_ = n.guards.Shutdown().Error()
+		close(n.stopped)
+		n.running.Wait()
+		closed <- n.files.Close()
+	}()
+
+	select {
+	case err := <-closed:
+		return err
+	case <-time.After(n.config.DiskTimeout):
 		return fmt.Errorf("close cluster member %s: a disk write is hanging", n.config.ID)
 	}
-	close(n.stopped)
-	n.running.Wait()
-	return n.files.Close()
 }
 
 // within runs fn and reports whether it returned within limit. If not, fn is abandoned.

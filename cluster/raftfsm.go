@@ -19,7 +19,7 @@ import (
 // captures that it returns from others.
 type machine struct {
 	state   *fsm.FSM
-	disk    *guard   // failed when the state file fails
+	disk    *guard   // failed when the state fails
 	reached uint64   // index of the last entry seen
 	capture *capture // the latest, or nil
 	recent  recentCommands
@@ -54,12 +54,13 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	}
 	// A long command runs on every member, so it must not trip the disk timeout on all of them.
 	if !slices.ContainsFunc(entries, fsm.LogEntry.Long) {
-		defer m.disk.watch("apply commands")()
+		late := func() error { return fmt.Errorf("apply commands: the state takes longer than %v", m.disk.limit) }
+		defer m.disk.watch(late)()
 	}
 	m.changed.Store(new(time.Now()))
 	results := m.state.Apply(entries)
-	if refusal, err := (*fsm.Error)(nil), results[len(results)-1].Err; err != nil && !errors.As(err, &refusal) {
-		m.disk.fail(fmt.Errorf("apply commands: %w", advise(err, stateDamaged)))
+	if err := fatalResult(results); err != nil {
+		m.disk.fail(m.disk.checkState(fmt.Errorf("apply commands: %w", err)))
 		return responses
 	}
 	for i, l := range logs {
@@ -91,7 +92,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		return err // raftguard stops the member once it has removed the snapshot
 	}
 	if err != nil {
-		m.disk.fail(err)
+		m.disk.fail(m.disk.checkState(err))
 		return err
 	}
 	m.changed.Store(new(time.Now()))
@@ -135,7 +136,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	if err == nil {
 		m.capture = c
 	}
-	return c, err
+	return c, m.disk.checkState(err)
 }
 
 // capture is a consistent copy of the state that is streamed on demand.

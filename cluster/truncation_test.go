@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -52,7 +53,7 @@ func backUp(t *testing.T, c Config) (restore func()) {
 // setTerm sets the Raft term of a stopped member.
 func setTerm(t *testing.T, c Config, term uint64) {
 	t.Helper()
-	db, err := openLog(filepath.Join(c.Dir, "raft.db"))
+	db, err := raftlog.Open(filepath.Join(c.Dir, "raft.db"))
 	if err != nil {
 		t.Fatal(err)
 	}

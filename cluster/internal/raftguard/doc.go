@@ -32,7 +32,10 @@
 //   - The main loop reads a snapshot from the network without a deadline. install.go; TestStalledSnapshot.
 //   - A leader that cannot read its snapshot leaves a follower waiting. Issue 522; snapshots.go;
 //     TestUnreadableSnapshot.
-//   - The files of an interrupted snapshot are never removed. snapshots.go; TestInterruptedSnapshot.
+//   - The files of an interrupted snapshot are never removed. Package snapstore; TestInterruptedSnapshot.
+//   - A corrupt snapshot gets a valid checksum, and replaces the log of its taker and of each receiver.
+//     Package snapstore, machine.go and install.go; TestCorruptOwnSnapshot, TestCorruptReceivedSnapshot
+//     and TestRejectedSnapshot.
 //   - A second transfer to a lagging member can block forever, and the leader then rejects all requests,
 //     also in later terms. Issue 696; transfer.go; TestTransferToLaggingMember,
 //     TestTransferWhileReplicationSleeps, TestOneTransferAtATime and TestStuckTransfer.

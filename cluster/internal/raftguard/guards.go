@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
 // Config holds the parts of a member.
 type Config struct {
-	Raft        *raft.Config
-	Machine     raft.BatchingFSM // its Restore may return a Conflict
-	Disk        Disk
-	Snapshots   *raft.FileSnapshotStore
-	SnapshotDir string // the directory that holds one subdirectory for each snapshot
-	Network     *raft.NetworkTransport
-	Log         *slog.Logger
+	Raft      *raft.Config
+	Machine   raft.BatchingFSM // its Restore may return a Conflict
+	Disk      Disk
+	Snapshots *snapstore.Store
+	Network   *raft.NetworkTransport
+	Log       *slog.Logger
 }
 
 // Guards is a running member. It is safe for concurrent use.

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
 // stallTimeouts is the number of election timeouts for which the sender of a snapshot may be silent.
@@ -13,13 +15,22 @@ const stallTimeouts = 5
 
 var errStalled = errors.New("the leader has stopped sending its snapshot")
 
+// errRejected is the response to a corrupt snapshot. The transport sends only an error's text, so this
+// text must not change.
+var errRejected = errors.New("the receiver has discarded a corrupt snapshot")
+
 // InstallSnapshot implements raft.Transport. A deposed leader sends nothing, because its snapshot may be
 // of a later term than the request.
 func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if req.Term != t.guards.currentTerm() {
 		return errDeposed
 	}
-	return t.NetworkTransport.InstallSnapshot(id, to, req, resp, data)
+
+	err := t.NetworkTransport.InstallSnapshot(id, to, req, resp, data)
+	if rejected := err != nil && err.Error() == errRejected.Error(); rejected {
+		t.guards.snapshots.unreadable.raise()
+	}
+	return err
 }
 
 // receiveSnapshot handles an InstallSnapshot request.
@@ -54,7 +65,13 @@ func (g *Guards) install(req *raft.InstallSnapshotRequest, body io.Reader) raft.
 	if resp := matched.Response.(*raft.AppendEntriesResponse); resp.Success {
 		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{RPCHeader: resp.RPCHeader, Term: resp.Term, Success: true}}
 	}
-	return g.deliver(req, body)
+
+	installed := g.deliver(req, body)
+	if errors.Is(installed.Error, snapstore.ErrInvalid) {
+		g.log.Error("cluster: discarding a corrupt Raft snapshot from another server", "sender", string(req.ID), "err", installed.Error)
+		installed.Error = errRejected
+	}
+	return installed
 }
 
 // A timedReader reads from a pipe, and breaks it if one read takes longer than limit.

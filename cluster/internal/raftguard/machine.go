@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
 // Conflict is the error with which a state machine rejects a snapshot that lacks a committed entry.
@@ -48,12 +50,12 @@ func (m *machine) Restore(r io.ReadCloser) error {
 	}
 	received := r.(raft.ReadCloserWrapper).WrappedReadCloser().(source)
 	if received.last.index <= m.snapshots.newest().index {
-		return errors.Join(errSuperseded, m.snapshots.remove(received.id))
+		return errors.Join(errSuperseded, m.snapshots.Remove(received.id))
 	}
 	err := m.BatchingFSM.Restore(r)
 	if conflict, ok := errors.AsType[Conflict](err); ok {
 		// Remove the snapshot first, or the next start would replace the state with it.
-		return errors.Join(m.snapshots.remove(received.id), m.store.Conflict(conflict.Entry))
+		return errors.Join(m.snapshots.Remove(received.id), m.store.Conflict(conflict.Entry))
 	}
 	if err != nil {
 		return err
@@ -86,7 +88,12 @@ func (s *ownSnapshot) Persist(to raft.SnapshotSink) error {
 	if err := s.FSMSnapshot.Persist(to); err != nil {
 		return err
 	}
-	if err := to.Close(); err != nil {
+
+	err := to.Close()
+	if errors.Is(err, snapstore.ErrInvalid) {
+		s.snapshots.disk.CorruptState(err)
+	}
+	if err != nil {
 		return err
 	}
 	s.snapshots.accept(to.(sink).last)

@@ -17,6 +17,8 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -35,6 +37,7 @@ type member struct {
 	dir     string
 	wires   *wires
 	own     *endpoint
+	logged  strings.Builder
 }
 
 // withMember runs a test in virtual time. The member has only the first entry of a new cluster.
@@ -76,6 +79,15 @@ func voters(ids ...string) (c raft.Configuration) {
 
 func (m *member) snapshotDir() string { return filepath.Join(m.dir, "snapshots") }
 
+// verifyWords rejects a snapshot that has the word "corrupt".
+func verifyWords(state io.Reader) error {
+	words, err := io.ReadAll(state)
+	if strings.Contains(string(words), "corrupt") {
+		return chunk.ErrDamaged
+	}
+	return err
+}
+
 // start starts the member with an empty state, as after a crash.
 func (m *member) start() {
 	m.t.Helper()
@@ -84,7 +96,7 @@ func (m *member) start() {
 	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = timeout, timeout, timeout
 	conf.TrailingLogs, conf.MaxAppendEntries = 1, 2
 	conf.NoSnapshotRestoreOnStart = true
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(m.dir, 2, conf.Logger)
+	snapshots, err := snapstore.Open(m.snapshotDir(), verifyWords)
 	must(m.t, err)
 	list, err := snapshots.List()
 	must(m.t, err)
@@ -95,8 +107,8 @@ func (m *member) start() {
 	}
 	m.own, m.machine = m.wires.listen("a"), &wordMachine{disk: m.disk}
 	m.Guards, err = Start(Config{
-		Raft: conf, Machine: m.machine, Disk: m.disk, Snapshots: snapshots, SnapshotDir: m.snapshotDir(),
-		Network: m.own.transport(), Log: slog.New(slog.DiscardHandler),
+		Raft: conf, Machine: m.machine, Disk: m.disk, Snapshots: snapshots,
+		Network: m.own.transport(), Log: slog.New(slog.NewTextHandler(&m.logged, nil)),
 	})
 	must(m.t, err)
 }
@@ -234,6 +246,14 @@ func (d *memoryDisk) SetUint64(key []byte, value uint64) error {
 
 func (d *memoryDisk) Committed() uint64 { return d.committed.Load() }
 func (d *memoryDisk) Fail(cause error)  { d.cause.CompareAndSwap(nil, &cause) }
+
+func (d *memoryDisk) CorruptState(cause error) { d.Fail(cause) }
+
+func (d *memoryDisk) SnapshotFailed(cause error) {
+	if errors.Is(cause, chunk.ErrDamaged) {
+		d.Fail(cause)
+	}
+}
 
 func (d *memoryDisk) Conflict(entry uint64) error {
 	d.Fail(Conflict{entry})

@@ -113,6 +113,10 @@ func (p *peer) answer(rpc raft.RPC) {
 		rpc.Respond(nil, errLost)
 		return
 	}
+	if failed, ok := resp.(failure); ok {
+		rpc.Respond(nil, failed.err)
+		return
+	}
 	rpc.Respond(resp, nil)
 }
 
@@ -188,12 +192,17 @@ func (p *peer) heartbeat(term uint64) bool { return p.offer(term, position{}, ni
 
 // stream sends a snapshot with the initial membership, and reports whether that succeeded.
 func (p *peer) stream(term uint64, last position, size int, data io.Reader) bool {
-	var resp raft.InstallSnapshotResponse
-	err := p.InstallSnapshot("a", "a", &raft.InstallSnapshotRequest{
+	resp, err := p.request(term, last, size, data)
+	return err == nil && resp.Success
+}
+
+// request is like stream, but returns the response.
+func (p *peer) request(term uint64, last position, size int, data io.Reader) (resp raft.InstallSnapshotResponse, err error) {
+	err = p.InstallSnapshot("a", "a", &raft.InstallSnapshotRequest{
 		RPCHeader: p.header(), SnapshotVersion: 1, Term: term, LastLogIndex: last.index, LastLogTerm: last.term,
 		Configuration: raft.EncodeConfiguration(voters("a", "b", "c")), ConfigurationIndex: 1, Size: int64(size),
 	}, &resp, data)
-	return err == nil && resp.Success
+	return resp, err
 }
 
 func (p *peer) install(term uint64, last position, state string) bool {

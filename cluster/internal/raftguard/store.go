@@ -24,6 +24,10 @@ type Disk interface {
 	Fail(cause error)
 	// Conflict stops the member because the leader lacks a committed entry, and returns the cause.
 	Conflict(entry uint64) error
+	// CorruptState stops the member because a snapshot of its own state is invalid.
+	CorruptState(cause error)
+	// SnapshotFailed reports that the files of a snapshot could not be written.
+	SnapshotFailed(cause error)
 }
 
 // The library's keys in the stable store.

@@ -1,0 +1,140 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/damagetest"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startSingle starts a cluster of one member, which has a snapshot and later entries.
+func startSingle(t *testing.T) *trio {
+	c := newMembers(t, "a")
+	c.config[0].SnapshotAfter = 1
+	c.start(0)
+	c.until("the newest format", func() bool { return c.node[0].format() == fsm.Format })
+	c.put(1, "truth")
+	c.snapshots()
+	c.put(2, "later")
+	c.put(3, "last")
+	return c
+}
+
+// A member that finds a corrupt record stops, and rebuilds its state without a peer.
+func TestCorruptStateIsRebuilt(t *testing.T) {
+	t.Parallel()
+	for name, use := range map[string]func(*testing.T, *Node) error{
+		"read":     func(t *testing.T, n *Node) error { _, err := get(t.Context(), n, 1); return err },
+		"command":  func(t *testing.T, n *Node) error { _, err := n.Apply(t.Context(), register(1, "truth")); return err },
+		"snapshot": func(_ *testing.T, n *Node) error { return n.raft.Snapshot().Error() },
+		"backup":   func(t *testing.T, n *Node) error { return n.Backup(t.Context(), io.Discard) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				c := startSingle(t)
+				n := c.node[0]
+				synctest.Wait()
+				check(t, damagetest.Flip(damagetest.InMemory(statePath(n.config)), []byte("truth"), 0))
+
+				if err := use(t, n); err == nil || errors.As(err, new(*fsm.Error)) {
+					t.Errorf("the caller gets %v", err)
+				}
+				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) {
+					t.Errorf("the member fails with %v", err)
+				}
+				check(t, n.Close())
+
+				c.start(0)
+				c.has(1, "truth")
+				c.has(3, "last")
+			})
+		})
+	}
+}
+
+func TestFailedSaveCostsReplay(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := startSingle(t)
+		check(t, os.Symlink("/dev/full", statePath(c.config[0])+".tmp"))
+		check(t, c.node[0].Close())
+		c.start(0)
+		c.has(3, "last")
+	})
+}
+
+func TestFailedRebuildKeepsState(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := startSingle(t)
+		c.stop(0)
+		state := statePath(c.config[0])
+		snapshots, err := filepath.Glob(filepath.Join(snapshotsPath(c.config[0]), "*", "state.bin"))
+		check(t, errors.Join(err, damagetest.Flip(state, []byte("truth"), 0), os.Truncate(snapshots[0], 100)))
+		before, err := os.ReadFile(state)
+		check(t, err)
+
+		err = c.refusedToOpen(0)
+		if damage, ok := errors.AsType[*DamageError](err); !ok || damage.Path != snapshots[0] {
+			t.Errorf("the start fails with %v", err)
+		}
+		if after, err := os.ReadFile(state); !bytes.Equal(before, after) {
+			t.Errorf("fsm.db has changed: %v", err)
+		}
+	})
+}
+
+func TestOnlyDamageCausesRebuild(t *testing.T) {
+	for cause, want := range map[error]bool{
+		fsm.ErrUnsealed: true, syscall.EIO: true,
+		fsm.ErrNewerFormat: false, syscall.EACCES: false, syscall.ENOMEM: false, syscall.EMFILE: false,
+	} {
+		if got := needsRebuild(fmt.Errorf("open: %w", &fs.PathError{Err: cause})); got != want {
+			t.Errorf("%v causes a rebuild: %v", cause, got)
+		}
+	}
+
+	virtual(t, func(t *testing.T) {
+		c := startSingle(t)
+		c.stop(0)
+		check(t, errors.Join(os.Remove(statePath(c.config[0])), os.Mkdir(statePath(c.config[0]), 0o700)))
+		if err := c.refusedToOpen(0); !errors.Is(err, syscall.EISDIR) || errors.As(err, new(*DamageError)) {
+			t.Errorf("the start fails with %v", err)
+		}
+	})
+}
+
+// A member that has never stopped cleanly still notices that its log is lost.
+func TestLostLogAfterFirstCrash(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := startSingle(t)
+		crashed := filepath.Join(t.TempDir(), "crashed")
+		check(t, os.CopyFS(crashed, os.DirFS(c.config[0].Dir)))
+		c.stop(0)
+		c.config[0].Dir = crashed
+		check(t, os.Truncate(logPath(c.config[0]), 0))
+
+		_, before := ReadOwner(crashed)
+		start := c.refusedToOpen(0)
+		_, after := ReadOwner(crashed)
+		for _, err := range []error{before, start, after} {
+			if damage, ok := errors.AsType[*DamageError](err); !ok || damage.Path != logPath(c.config[0]) {
+				t.Errorf("got %v, want a damaged log", err)
+			}
+		}
+	})
+}
