@@ -273,6 +273,12 @@ func (r *rig) reliesOnUnscrubbed() bool {
 	return len(scrubbed) < min(len(all), r.fleet.cfg.Copies)
 }
 
+// scrubPending reports whether a member is being scrubbed after the loss of its journal. That scrub begins only once
+// the member is in sync again.
+func (r *rig) scrubPending() bool {
+	return slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, lostJournal) })
+}
+
 // discardsReplica reports whether a step removes a member, or starts its resync.
 func discardsReplica(config, next chunk.Copyset) bool {
 	return slices.ContainsFunc(config.Members, func(m chunk.Member) bool {
@@ -290,7 +296,7 @@ func (r *rig) checkResumed(c smallCase) error {
 	full := slices.ContainsFunc(InSync(r.config), func(m chunk.Member) bool { return r.has(m.Chunkserver, isFull|isInMargin) })
 	// A full member stays while a member that is down is expected back, or while it has the last copy of a block.
 	// It may also stay while a surplus member waits for the scrub of another.
-	awaitsScrub := len(r.config.Members) > c.pool && c.has(lostJournal)
+	awaitsScrub := len(r.config.Members) > c.pool && r.scrubPending()
 	if c.has(isDown|isUnreadable) || c.has(isAway) && c.has(isInMaintenance) || awaitsScrub {
 		full = false
 	}
