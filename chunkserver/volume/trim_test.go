@@ -107,3 +107,33 @@ func TestTrimWaitsForItsQuery(t *testing.T) {
 		t.Errorf("the trim of a fenced writer returns %v", err)
 	}
 }
+
+// If the queries to several primaries fail, a trim repeats the pieces of all of them.
+func TestTrimRetriesEveryFailedPrimary(t *testing.T) {
+	const chunks, primaries = 32, 3
+	c := newCluster(t, chunks*chunk.Size, chunk.Layout{})
+	v := c.attach()
+	for i := range uint64(chunks) {
+		if err := v.WriteAt(t.Context(), []byte{1}, i*chunk.Size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	queries := 0
+	c.mu.Lock()
+	c.onTrimQuery = func() error {
+		if queries++; queries <= primaries {
+			return chunk.ErrNotReady
+		}
+		return nil
+	}
+	c.mu.Unlock()
+
+	if err := v.Zero(t.Context(), 0, chunks*chunk.Size); err != nil {
+		t.Fatal(err)
+	}
+	for i := range uint64(chunks) {
+		if got, err := v.Read(t.Context(), i*chunk.Size, 1); err != nil || got[0] != 0 {
+			t.Errorf("chunk %d begins with %v, %v", i, got, err)
+		}
+	}
+}
