@@ -388,3 +388,45 @@ func FuzzDecode(f *testing.F) {
 		}
 	})
 }
+
+// An import discards the merged frames that contain a new frame, so the finer tiers must arrive first.
+func TestExportBeginsWithFinestAndNewest(t *testing.T) {
+	t.Parallel()
+	leader := newStore(t)
+	now := record(leader, midnight, 3*day, 10*time.Minute, sampleOf(1, 1))
+
+	var previous interval
+	for n, frame := range leader.Export(now, Digest{}) {
+		i, _ := encoded(frame).interval()
+		older := i.tier == previous.tier && i.number < previous.number
+		if n > 0 && i.tier <= previous.tier && !older {
+			t.Fatalf("frame %+v follows %+v", i, previous)
+		}
+		previous = i
+	}
+	if previous.tier == 0 {
+		t.Error("the export has no merged frame")
+	}
+}
+
+func TestHistoryLeavesSpaceToMetadata(t *testing.T) {
+	t.Parallel()
+	for size, wantFile := range map[int]bool{minFree - 1<<20: false, minFree + 1<<20: true} {
+		dir := t.TempDir()
+		err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("size=", size))
+		if err != nil && os.Getenv("CI") != "true" {
+			t.Skipf("cannot mount a small file system: %v", err)
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		defer syscall.Unmount(dir, syscall.MNT_DETACH)
+
+		s := NewStore(filepath.Join(dir, "history"))
+		s.Add(midnight, sampleOf(1, 1))
+		flushErr := s.Close()
+		_, statErr := os.Stat(s.path)
+		if (flushErr == nil) != wantFile || (statErr == nil) != wantFile {
+			t.Errorf("with %d MiB free, the flush returns %v, and stat %v", size>>20, flushErr, statErr)
+		}
+	}
+}
