@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -90,11 +91,21 @@ func (r *deviceRig) open() {
 
 func (r *deviceRig) expectData() {
 	r.t.Helper()
+	must(r.t, r.checkData())
+}
+
+// checkData returns an error unless each block has the stamp of its last entry.
+func (r *deviceRig) checkData() error {
+	block := make([]byte, chunk.BlockSize)
 	for lsn := r.lsn; lsn > r.lsn-min(r.lsn, deviceBlocks); lsn-- {
-		if got := stampOf(r.mustRead(r.t, head(1), 0, int(lsn%deviceBlocks), 1)); got != uint64(lsn) {
-			r.t.Fatalf("the block of entry %d has stamp %d", lsn, got)
+		if err := r.ReadAt(head(1), ref10, block, uint32(lsn%deviceBlocks)*chunk.BlockSize); err != nil {
+			return fmt.Errorf("read the block of entry %d: %w", lsn, err)
+		}
+		if got := stampOf(block); got != uint64(lsn) {
+			return fmt.Errorf("the block of entry %d has stamp %d", lsn, got)
 		}
 	}
+	return nil
 }
 
 // expectAt checks that the journal is in dir and nowhere else, with all its files.

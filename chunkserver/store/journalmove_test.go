@@ -97,8 +97,11 @@ func TestInterruptedMove(t *testing.T) {
 			t.Parallel()
 			eachStep(t, move[0], func(r *deviceRig, arm func(), rng *rand.Rand) {
 				arm()
-				if r.MoveJournal(t.Context(), move[1], 0) == nil && !r.disks[""].Lost() {
-					r.expectData()
+				if r.MoveJournal(t.Context(), move[1], 0) == nil {
+					// The journal prepares a segment in the background, so the power can still fail during the reads.
+					if err := r.checkData(); !errors.Is(err, vfstest.ErrPowerLoss) {
+						must(r.t, err)
+					}
 				}
 				r.crash(rng)
 				r.open()
@@ -156,6 +159,20 @@ func TestMovesLeaveNoFiles(t *testing.T) {
 	r.crash(seeded(t))
 	r.open()
 	r.expectAt("")
+}
+
+// A store erases the directory that its journal has left only if no other store has taken it over.
+func TestLeftoverOfAnotherStoreIsKept(t *testing.T) {
+	r, other := newDeviceRig(t, ssd), newDeviceRig(t, ssd)
+	must(t, errors.Join(r.Close(), other.Close()))
+	r.disks[ssd] = other.disks[ssd]
+	before := contentOf(r.disks[ssd])
+
+	r.open()
+	r.move("")
+	if !maps.Equal(before, contentOf(r.disks[ssd])) {
+		t.Errorf("the other store's directory now has %q", r.disks[ssd].Names("."))
+	}
 }
 
 // A stopped drive runs without its device, even if it is full. The device's journal is then stale, and never replayed.
@@ -347,13 +364,7 @@ func TestInterruptedStartAfterLoss(t *testing.T) {
 // Earlier versions can open the directory again once it has recovered from a loss.
 func TestFormatAfterLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDeviceRig(t, ssd)
-		r.write(5)
-		must(t, r.Checkpoint(t.Context()))
-		r.crash(seeded(t))
-		r.absent.Store(true)
-		must(t, ConfirmJournalLoss("", r.opts))
-		r.openAfterLoss(r.lsn)
+		r := newLossRig(t)
 		_, err := r.CompleteLoss(t.Context(), nil)
 		must(t, err)
 		must(t, await(func(done func(error)) error { return r.Reset(t.Context(), 0, 1, r.lsn, nil, done) }))
