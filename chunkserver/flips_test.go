@@ -316,11 +316,11 @@ func (r *trial) finish() {
 // TestMutants shows that the tests of stale replicas see the faults that they guard against.
 func TestMutants(t *testing.T) {
 	mutants.Hunt{Test: "TestFlipsWithOutages", Args: []string{"-seeds", "40"}}.Catch(t, []mutants.Mutant{
-		{Name: "trust nothing after a lost journal", File: "store/lostjournal.go", By: "TestLostJournal",
+		{Name: "trust nothing after a lost journal", File: "store/internal/history/gap.go", By: "TestLostJournal",
 			Old: "h.trusted = h.trustedLSN()", New: "h.trusted = 0"},
-		{Name: "trust the uncommitted entries of a lost journal's checkpoint", File: "store/history.go", By: "TestLostJournalAfterUncommittedWrite",
+		{Name: "trust the uncommitted entries of a lost journal's checkpoint", File: "store/internal/history/history.go", By: "TestLostJournalAfterUncommittedWrite",
 			Old: "h.whole != 0 && gap == 0:", New: "h.whole != 0:"},
-		{Name: "forget the copysets that a checkpoint does not know", File: "store/lostjournal.go", By: "TestLostJournal",
+		{Name: "forget the copysets that a checkpoint does not know", File: "store/internal/history/gap.go", By: "TestLostJournal",
 			Old: "h.truncate()\n\t\th.promise(epoch)", New: "h.promise(epoch)"},
 		{Name: "do not scrub after a lost journal", File: "store/lostjournal.go", By: "TestLostJournal",
 			Old: "if len(refs) == 0 {", New: "if len(refs) >= 0 {"},

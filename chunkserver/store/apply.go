@@ -77,12 +77,12 @@ func (s *Store) apply(r *journal.Record) error {
 			return fmt.Errorf("drop copyset %d: %w", r.Copyset, err)
 		}
 	case r.Kind == journal.KindTrust && s.Whole(r.Copyset) == 0:
-		s.index.SetHorizon(r.Copyset, s.histories.end(r.Copyset))
+		s.index.SetHorizon(r.Copyset, s.histories.Last(r.Copyset))
 		if s.journal.OnDevice() { // until the checkpoint, the loss of the device would cost the whole replica
 			s.demandCheckpoint()
 		}
 	}
-	s.histories.record(r)
+	s.histories.Apply(r)
 	s.unsaved.Add(1)
 	s.applied, s.appliedBatch = r.End(), r.Batch
 	return err
@@ -92,7 +92,7 @@ func (s *Store) apply(r *journal.Record) error {
 // the next change. A whole replica only gets back what those operations had given it, so it can still
 // supply the part if it becomes stale before the next one.
 func (s *Store) stampOfCopy(copyset chunk.CopysetID) index.Stamp {
-	by := index.Stamp{Copyset: copyset, LSN: s.histories.end(copyset)}
+	by := index.Stamp{Copyset: copyset, LSN: s.histories.Last(copyset)}
 	if s.Whole(copyset) == 0 {
 		by.LSN++
 	}
@@ -106,7 +106,7 @@ func blocks(off, n uint32) (first, count int) {
 
 // drop empties all layers of a copyset.
 func (s *Store) drop(copyset chunk.CopysetID) error {
-	by := index.Stamp{Copyset: copyset, LSN: s.histories.end(copyset) + 1}
+	by := index.Stamp{Copyset: copyset, LSN: s.histories.Last(copyset) + 1}
 	for after := (chunk.Ref{}); ; {
 		refs, err := s.index.ChunksOf(copyset, after, 1024)
 		if err != nil || len(refs) == 0 {

@@ -5,14 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"math"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
@@ -196,37 +193,17 @@ func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	default:
 	}
 	c := &capture{applied: s.applied, batch: s.appliedBatch, scrub: s.Scrub()}
-	// Find the oldest entry before capturing the commit points. More entries may be committed in
-	// between, and the journal must retain all that the database considers uncommitted.
-	c.first = s.histories.oldest(c.applied).Segment
+	histories := s.histories.Capture()
+	c.first, c.copysets, c.count = histories.FirstSegment(c.applied), histories.Copysets, histories.Count
 	if last {
-		c.end = s.journal.End(s.histories.before(math.MaxUint64))
+		c.end = s.journal.End(histories.Tails)
 	}
-	s.histories.capture(c)
 	changes := s.index.Capture()
-	changes.Pinned = c.sent
+	changes.Pinned = histories.Pinned
 	s.replaced, s.slotWrites, s.smallWrites, s.displaced = 0, 0, 0, 0
 	s.unsaved.Store(0)
 	s.urgent.Store(false)
 	return c, changes, nil
-}
-
-// capture adds the state of each history to c, and the slots that tail entries reference.
-func (hs *histories) capture(c *capture) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	saved := make(map[chunk.CopysetID]savedCopyset, len(hs.byID))
-	for id, h := range hs.byID {
-		tokens := make(map[chunk.VolumeID]chunk.Token, len(h.changed))
-		for volume := range h.changed {
-			tokens[volume] = h.tokens[volume]
-		}
-		saved[id] = savedCopyset{h.promised, h.epoch, h.last, h.commit, h.whole, h.trusted, h.replaced, tokens}
-		c.count += 1 + len(h.tokens)
-		clear(h.changed)
-		h.replaced = false
-	}
-	c.copysets, c.sent = saved, hs.sent()
 }
 
 // considerCheckpoint requests a checkpoint if one is due, and blocks appends while the backlog
@@ -371,16 +348,6 @@ func (s *Store) runCheckpoints() {
 // writes. Small writes release slots continually, and each checkpoint slows them by syncing their
 // data.
 const slotFreeTicks = 12
-
-// restore loads the histories from a checkpoint.
-func (hs *histories) restore(saved map[chunk.CopysetID]savedCopyset) {
-	for id, c := range saved {
-		h := hs.of(id)
-		h.promised, h.epoch, h.last, h.commit = c.promised, c.epoch, c.last, c.commit
-		h.whole, h.trusted = c.whole, c.trusted
-		maps.Copy(h.tokens, c.tokens)
-	}
-}
 
 // freeingSlice is how long freeing runs before it yields, so that it progresses even when
 // checkpoints run back to back.

@@ -9,6 +9,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -90,6 +92,29 @@ func lastOf(s *Store, id chunk.CopysetID) chunk.CopysetState {
 		}
 	}
 	return chunk.CopysetState{}
+}
+
+// tailOf returns the uncommitted entries of a copyset.
+func tailOf(s *Store, id chunk.CopysetID) (tail []history.Entry) {
+	for lsn := range s.histories.Last(id) {
+		if e, found := s.histories.Find(id, lsn+1); found {
+			tail = append(tail, e)
+		}
+	}
+	return tail
+}
+
+// pinnedSlots returns the slots of all uncommitted entries.
+func pinnedSlots(s *Store) map[slots.ID]struct{} {
+	pinned := make(map[slots.ID]struct{})
+	for _, state := range s.histories.States() {
+		for _, e := range tailOf(s, state.Copyset) {
+			for _, slot := range e.Slots {
+				pinned[slot] = struct{}{}
+			}
+		}
+	}
+	return pinned
 }
 
 // await starts an asynchronous operation and waits for its callback.

@@ -172,7 +172,7 @@ func (i *Inspection) replay() error {
 	i.Journal = Journal{First: found.First, Last: found.Last, SegmentBytes: s.format.segments, Spares: found.Spares, Pending: found.Pending}
 	i.Journal.Dir = s.format.journal.assigned
 	i.Used = s.storedBytes()
-	i.Copysets = s.histories.states()
+	i.Copysets = s.histories.States()
 	return nil
 }
 

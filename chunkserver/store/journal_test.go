@@ -33,9 +33,9 @@ func TestDamageAndTornTail(t *testing.T) {
 				for j := range n {
 					c.must(t, writeOp(ref10, 1, j, filled(1, byte(j+1))))
 				}
-				places := s.histories.byID[0].tail
+				places := tailOf(s, 0)
 				d.Kill(s)
-				damaged := places[i-1].at
+				damaged := places[i-1].At
 				d.Corrupt(journal.SegmentName(damaged.Segment), damaged.Off+at)
 				s, err := Open("", onDisk(d))
 				if i == n {
@@ -152,8 +152,8 @@ func TestAcksDoNotWaitForASegment(t *testing.T) {
 	const each = 2 * chunk.BlockSize // that an entry takes
 	for at := (journal.Position{}); at.Segment < 2 || at.Off+3*each <= opts.SegmentBytes; {
 		c.must(t, write) // until the second segment has room for one more
-		tail := c.histories.byID[0].tail
-		at = tail[len(tail)-1].at
+		tail := tailOf(c.Store, 0)
+		at = tail[len(tail)-1].At
 	}
 	g.hold()
 	done := make(chan error, 2)
@@ -357,38 +357,6 @@ func TestUncommittedEntryIsKept(t *testing.T) {
 	}
 }
 
-// The journal retains every entry that the database considers uncommitted, even one that is
-// committed as the checkpoint starts.
-func TestCommitBesideCheckpoint(t *testing.T) {
-	opts := onDisk(vfstest.NewDisk())
-	opts.SegmentBytes = 32 << 10
-	s := mustOpen(t, "", opts)
-	c, other := &client{Store: s}, &client{Store: s, copyset: 1}
-	c.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-	for s.journal.Last() < 3 {
-		other.must(t, writeOp(ref10, 1, 0, filled(1, 1)))
-	}
-	s.Committed(1, other.lsn)
-	for id := range chunk.CopysetID(300) {
-		s.Committed(2+id, 0) // collecting them takes some time
-	}
-	h := s.histories.byID[0]
-	tail := h.tail
-	for range 2000 {
-		s.histories.mu.Lock()
-		h.commit, h.tail = 0, tail
-		s.histories.mu.Unlock()
-		var committing sync.WaitGroup
-		committing.Go(func() { s.Committed(0, 1) })
-		saved, _, err := s.capture(false)
-		committing.Wait()
-		must(t, err)
-		if saved.copysets[0].commit == 0 && saved.first > 1 {
-			t.Fatalf("the journal would begin with segment %d, entry 1 is in the first", saved.first)
-		}
-	}
-}
-
 func TestReset(t *testing.T) {
 	d := vfstest.NewDisk()
 	s := mustOpen(t, "", onDisk(d))
@@ -479,7 +447,7 @@ func TestCleanStopLeavesNothingToReplay(t *testing.T) {
 		c.must(t, writeOp(ref10, 1, i, filled(1, byte(i+1))))
 	}
 	s.Committed(0, 8)
-	needed := s.histories.byID[0].tail[0].at
+	needed := tailOf(s, 0)[0].At
 	must(t, s.Close())
 	for block := int64(1); block < needed.Off/chunk.BlockSize; block++ {
 		d.Corrupt(journal.SegmentName(needed.Segment), block*chunk.BlockSize)

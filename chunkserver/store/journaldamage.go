@@ -60,16 +60,6 @@ func (d *journalDamage) addBlocks(op *chunk.Op) (found bool) {
 	return found
 }
 
-// markGaps records gaps in the histories of some copysets. Call it at the end of a replay, because a resync
-// that the journal has after a lost record has relied on that record.
-func (hs *histories) markGaps(gaps map[chunk.CopysetID]bool) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	for id := range gaps {
-		hs.of(id).addGap(chunk.GapInContent)
-	}
-}
-
 // handleDamage makes the disk suspect after a replay that has found corruption, and starts the repair of
 // the blocks. It takes a checkpoint, so that no later replay finds a gap that a resync has closed.
 func (s *Store) handleDamage(d *journalDamage) error {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -20,7 +22,7 @@ import (
 type wreck struct {
 	t       *testing.T
 	disk    *vfstest.Disk
-	entries [2][]keptEntry
+	entries [2][]history.Entry
 	content [2][]byte
 }
 
@@ -55,7 +57,7 @@ func newWreck(t *testing.T, killed bool) *wreck {
 		}
 	}
 	for id := range w.entries {
-		w.entries[id] = s.histories.byID[chunk.CopysetID(id)].tail
+		w.entries[id] = tailOf(s, chunk.CopysetID(id))
 	}
 	if killed {
 		w.disk.Kill(s)
@@ -78,7 +80,7 @@ func (w *wreck) invert(name string, off int64, bits byte) {
 
 // invertRecord inverts some bits of a byte of an entry's record.
 func (w *wreck) invertRecord(copyset int, lsn chunk.LSN, off int64, bits byte) {
-	at := w.entries[copyset][lsn-1].at
+	at := w.entries[copyset][lsn-1].At
 	w.invert(journal.SegmentName(at.Segment), at.Off+off, bits)
 }
 
@@ -134,11 +136,11 @@ func (w *wreck) unreadable(s *Store, id int) (blocks int) {
 func TestCostOfCorruptJournal(t *testing.T) {
 	t.Parallel()
 	slotOf := func(w *wreck) int64 {
-		return int64(blockspace.First(w.entries[0][0].slots[0])) - chunk.PartBlocks
+		return int64(blockspace.First(w.entries[0][0].Slots[0])) - chunk.PartBlocks
 	}
 	spoil := func(lsn chunk.LSN, block int64) func(*wreck) {
 		return func(w *wreck) {
-			at := w.entries[0][lsn-1].at
+			at := w.entries[0][lsn-1].At
 			w.disk.Spoil(journal.SegmentName(at.Segment), at.Off/chunk.BlockSize+block)
 		}
 	}
@@ -180,7 +182,7 @@ func TestUnknownRecordIsNotSkipped(t *testing.T) {
 	for name, damage := range map[string]func(*wreck){
 		"header": func(w *wreck) { w.invertRecord(0, 5, inHeader, 0xff) },
 		"bad sector in the last record": func(w *wreck) {
-			at := w.entries[1][wreckEntries-1].at
+			at := w.entries[1][wreckEntries-1].At
 			w.disk.Spoil(journal.SegmentName(at.Segment), at.Off/chunk.BlockSize)
 		},
 	} {
@@ -198,7 +200,7 @@ func TestFlippedBitInJournal(t *testing.T) {
 	rng := seeded(t)
 	for n := range weight(*flipCount, min(*flipCount, 7)) {
 		w := newWreck(t, n%5 != 0)
-		at := w.entries[rng.IntN(2)][rng.IntN(wreckEntries)].at
+		at := w.entries[rng.IntN(2)][rng.IntN(wreckEntries)].At
 		name, off := journal.SegmentName(at.Segment), at.Off+rng.Int64N([]int64{64, 128, 64 + chunk.BlockSize}[n%3])
 		switch n % 7 {
 		case 0:
@@ -242,7 +244,7 @@ func TestCorruptEntryIsNotKept(t *testing.T) {
 	}
 	busy.Committed(2, busy.lsn)
 	must(t, busy.Checkpoint(t.Context()))
-	if first := busy.histories.oldest(busy.applied).Segment; first < maxKept {
+	if first := (history.Capture{Tails: busy.histories.Before(math.MaxUint64)}).FirstSegment(busy.applied); first < maxKept {
 		t.Errorf("segment %d is still needed", first)
 	}
 	w.disk.Kill(busy.Store)

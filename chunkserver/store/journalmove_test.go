@@ -560,7 +560,7 @@ func TestRecordsOnDeviceReachCheckpoint(t *testing.T) {
 			time.Sleep(35 * time.Second) // the rest of the minute is for the checkpoint of a busy hard disk
 			saved, err := r.meta.load()
 			must(t, err)
-			if got := saved.copysets[0].promised; got != epoch+1 {
+			if got := saved.copysets[0].Promised; got != epoch+1 {
 				t.Fatalf("the checkpoint has epoch %d, want %d", got, epoch+1)
 			}
 		}

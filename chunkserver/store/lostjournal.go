@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -132,7 +131,7 @@ func (s *Store) RecordRollback() error {
 
 // recordJournalLoss executes step 1 in memory. Call it after the replay, and saveGaps after it. It is idempotent.
 func (s *Store) recordJournalLoss() error {
-	withData := s.histories.truncateAll()
+	withData := s.histories.TruncateAll()
 	s.log.Warn("journal records are lost: all replicas need a resync and a scrub", "replicas", len(withData))
 	return s.changeLoss(func(l *journalLoss) { *l = journalLoss{unmarked: true, unlisted: true, unscrubbed: withData} })
 }
@@ -148,28 +147,6 @@ func (s *Store) saveGaps() error {
 	return s.changeLoss(func(l *journalLoss) { l.unmarked = false })
 }
 
-// truncateAll gives every history a gap at its end, and returns the ascending copysets that are not empty.
-func (hs *histories) truncateAll() (withData []chunk.CopysetID) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	for _, id := range slices.Sorted(maps.Keys(hs.byID)) {
-		h := hs.byID[id]
-		h.truncate()
-		if h.last > 0 {
-			withData = append(withData, id)
-		}
-	}
-	return withData
-}
-
-// truncate records that entries after the end of the history may be lost. A replica with a gap sends no entries, so
-// it needs no tail. Its real commit point is retained as the trusted LSN.
-func (h *history) truncate() {
-	h.trusted = h.trustedLSN()
-	h.commit, h.tail = h.last, nil
-	h.addGap(chunk.GapAtEnd)
-}
-
 // LossIncomplete reports whether the store has lost its journal, and may have replicas that [Store.Copysets] omits.
 // The caller must then append nothing before it has called [Store.CompleteLoss].
 func (s *Store) LossIncomplete() bool { return s.loss.get().unlisted }
@@ -180,20 +157,14 @@ func (s *Store) CompleteLoss(ctx context.Context, epochs map[chunk.CopysetID]chu
 	if !s.LossIncomplete() {
 		return nil, fmt.Errorf("%w: the store has no loss to complete", chunk.ErrInvalid)
 	}
-	s.histories.mu.Lock()
-	for id, epoch := range epochs {
-		h := s.histories.of(id)
-		h.truncate()
-		h.promise(epoch)
-	}
-	s.histories.mu.Unlock()
+	s.histories.Renew(epochs)
 	if err := s.Checkpoint(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.changeLoss(func(l *journalLoss) { l.unlisted = false }); err != nil {
 		return nil, s.failOn(err)
 	}
-	return s.histories.states(), nil
+	return s.histories.States(), nil
 }
 
 // Unscrubbed returns the ascending copysets whose replica has not been read in full since the store lost its journal.
@@ -219,7 +190,7 @@ func (s *Store) recoveryOf(ref chunk.Ref) recoveryStep {
 	switch {
 	case err != nil, !slices.Contains(unscrubbed, c.Copyset):
 		return recovered
-	case s.histories.hasGap(c.Copyset):
+	case s.histories.HasGap(c.Copyset):
 		return awaitsResync
 	}
 	return awaitsScrub
@@ -236,7 +207,7 @@ func (s *Store) runLossScrub() {
 			return
 		}
 		unscrubbed := s.Unscrubbed()
-		next := slices.IndexFunc(unscrubbed, func(id chunk.CopysetID) bool { return !s.histories.hasGap(id) })
+		next := slices.IndexFunc(unscrubbed, func(id chunk.CopysetID) bool { return !s.histories.HasGap(id) })
 		if next < 0 {
 			pause = gapPause
 			continue

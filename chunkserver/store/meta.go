@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -157,7 +158,7 @@ type capture struct {
 	used     int64        // blocks with data; only meta.db has it
 	scrub    Scrub        // only Began and Next are saved
 	damage   savedDamage
-	copysets map[chunk.CopysetID]savedCopyset
+	copysets map[chunk.CopysetID]history.Saved
 	count    int                   // copysets and tokens, including unchanged ones
 	sent     map[slots.ID]struct{} // slots that tail entries reference
 }
@@ -171,19 +172,9 @@ func (c *capture) start() journal.Start {
 func (c *capture) ends() map[chunk.CopysetID]chunk.LSN {
 	ends := make(map[chunk.CopysetID]chunk.LSN)
 	for id, copyset := range c.copysets {
-		ends[id] = copyset.last
+		ends[id] = copyset.Last
 	}
 	return ends
-}
-
-// savedCopyset is the saved form of a history.
-type savedCopyset struct {
-	promised, epoch chunk.Epoch
-	last, commit    chunk.LSN
-	whole           chunk.Epoch
-	trusted         chunk.LSN
-	replaced        bool                           // delete the previously saved tokens
-	tokens          map[chunk.VolumeID]chunk.Token // only the changed ones
 }
 
 // save writes c to the database, in one transaction with saveIndex. Call confirm afterward.
@@ -216,25 +207,25 @@ func (m *meta) save(c *capture, saveIndex func(*bbolt.Tx) error) error {
 	return nil
 }
 
-func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopyset) error {
+func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]history.Saved) error {
 	le := binary.LittleEndian
 	for id, c := range copysets {
 		key := binary.BigEndian.AppendUint32(nil, uint32(id))
-		b := le.AppendUint64(nil, uint64(c.promised))
-		b = le.AppendUint64(b, uint64(c.epoch))
-		b = le.AppendUint64(b, uint64(c.last))
-		b = le.AppendUint64(b, uint64(c.commit))
-		b = le.AppendUint64(b, uint64(c.whole))
-		b = le.AppendUint64(b, uint64(c.trusted))
+		b := le.AppendUint64(nil, uint64(c.Promised))
+		b = le.AppendUint64(b, uint64(c.Epoch))
+		b = le.AppendUint64(b, uint64(c.Last))
+		b = le.AppendUint64(b, uint64(c.Commit))
+		b = le.AppendUint64(b, uint64(c.Whole))
+		b = le.AppendUint64(b, uint64(c.Trusted))
 		if err := bucketCopysets.Put(tx, key, b); err != nil {
 			return err
 		}
-		if c.replaced {
+		if c.Replaced {
 			if err := bucketTokens.DeletePrefix(tx, key[:4]); err != nil {
 				return err
 			}
 		}
-		for volume, token := range c.tokens {
+		for volume, token := range c.Tokens {
 			b := le.AppendUint64(nil, token.Attachment)
 			b = le.AppendUint64(b, uint64(token.Seq))
 			key := binary.BigEndian.AppendUint64(key[:4:4], uint64(volume))
@@ -248,7 +239,7 @@ func (m *meta) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]savedCopy
 
 // load returns the last checkpoint, without the layers.
 func (m *meta) load() (*capture, error) {
-	c := &capture{copysets: make(map[chunk.CopysetID]savedCopyset)}
+	c := &capture{copysets: make(map[chunk.CopysetID]history.Saved)}
 	le, be := binary.LittleEndian, binary.BigEndian
 	foreign := false
 	err := m.db.View(func(tx *bbolt.Tx) error {
@@ -287,14 +278,14 @@ func (m *meta) load() (*capture, error) {
 				return false
 			}
 			c.count++
-			c.copysets[chunk.CopysetID(be.Uint32(k))] = savedCopyset{
-				promised: chunk.Epoch(le.Uint64(v)),
-				epoch:    chunk.Epoch(le.Uint64(v[8:])),
-				last:     chunk.LSN(le.Uint64(v[16:])),
-				commit:   chunk.LSN(le.Uint64(v[24:])),
-				whole:    chunk.Epoch(le.Uint64(v[32:])),
-				trusted:  chunk.LSN(le.Uint64(v[40:])),
-				tokens:   make(map[chunk.VolumeID]chunk.Token),
+			c.copysets[chunk.CopysetID(be.Uint32(k))] = history.Saved{
+				Promised: chunk.Epoch(le.Uint64(v)),
+				Epoch:    chunk.Epoch(le.Uint64(v[8:])),
+				Last:     chunk.LSN(le.Uint64(v[16:])),
+				Commit:   chunk.LSN(le.Uint64(v[24:])),
+				Whole:    chunk.Epoch(le.Uint64(v[32:])),
+				Trusted:  chunk.LSN(le.Uint64(v[40:])),
+				Tokens:   make(map[chunk.VolumeID]chunk.Token),
 			}
 			return true
 		})
@@ -302,12 +293,12 @@ func (m *meta) load() (*capture, error) {
 			return err
 		}
 		return m.each(tx, bucketTokens, func(k, v []byte) bool {
-			if len(k) != 12 || len(v) != 16 || c.copysets[chunk.CopysetID(be.Uint32(k))].tokens == nil {
+			if len(k) != 12 || len(v) != 16 || c.copysets[chunk.CopysetID(be.Uint32(k))].Tokens == nil {
 				return false
 			}
 			c.count++
 			token := chunk.Token{Attachment: le.Uint64(v), Seq: chunk.Seq(le.Uint64(v[8:]))}
-			c.copysets[chunk.CopysetID(be.Uint32(k))].tokens[chunk.VolumeID(be.Uint64(k[4:]))] = token
+			c.copysets[chunk.CopysetID(be.Uint32(k))].Tokens[chunk.VolumeID(be.Uint64(k[4:]))] = token
 			return true
 		})
 	})

@@ -111,9 +111,7 @@ func (r *run) inSomeSlot() (name string, block int64) {
 		r.tolerate(err)
 		return "", 0
 	}
-	r.s.histories.mu.Lock()
-	sent := r.s.histories.sent()
-	r.s.histories.mu.Unlock()
+	sent := pinnedSlots(r.s)
 	pages := r.disk.Unshared()[files.SlotFile]
 	slices.Sort(pages)
 	pages = slices.DeleteFunc(pages, func(page int64) bool {

@@ -65,7 +65,7 @@ func TestMutantsOfMoves(t *testing.T) {
 			Old: "return d.checkVacant(store, p) })", New: "_ = d.checkVacant(store, p); return nil })", By: "TestLeftoverOfAnotherStoreIsKept"},
 		{Name: "give up a journal because of a wrong permission", File: "confirmloss.go",
 			Old: "errors.Is(err, unix.EACCES) || ", New: "", By: "TestFaultOfProcessJustifiesNoLoss"},
-		{Name: "do not renew the lost promises", File: "lostjournal.go",
+		{Name: "do not renew the lost promises", File: "internal/history/gap.go",
 			Old: "h.promise(epoch)", New: "_ = epoch", By: "TestLostPromisesAreRenewed"},
 		{Name: "let the journal outgrow its device", File: "checkpoint.go",
 			Old: "full || load > 2", New: "full && false || load > 2", By: "TestJournalStaysWithinItsFiles"},

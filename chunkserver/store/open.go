@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -205,7 +206,7 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 		syncs:         syncMeter{wanted: make(chan struct{}, 1)},
 		appended:      make(chan struct{}),
 		mover:         journalMover{token: make(chan struct{}, 1), devices: ds},
-		histories:     newHistories(),
+		histories:     history.New(),
 		prefetches:    make(chan prefetch, maxPrefetches),
 		conversion:    conversion{requests: make(chan chan error), complete: make(chan struct{})},
 		readingAhead:  make(chan struct{}, maxReadAheads),

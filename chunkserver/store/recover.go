@@ -38,7 +38,7 @@ func (s *Store) recover(saved *capture) error {
 			return err
 		}
 	}
-	s.found = s.histories.states()
+	s.found = s.histories.States()
 	ends := make(map[chunk.CopysetID]chunk.LSN)
 	for i := range s.found {
 		state := &s.found[i]
@@ -100,9 +100,9 @@ func (s *Store) checkLengths() {
 // records before the failure.
 func (s *Store) replay(saved *capture, pending backlog, damage *journalDamage) (journal.Found, error) {
 	s.applied, s.appliedBatch = saved.applied, saved.batch
-	s.histories.restore(saved.copysets)
-	defer s.histories.trim()
-	defer func() { s.histories.markGaps(damage.gaps) }()
+	s.histories.Restore(saved.copysets)
+	defer s.histories.Trim()
+	defer func() { s.histories.MarkGaps(damage.gaps) }()
 	if err := s.index.Restore(); err != nil {
 		return journal.Found{First: saved.first}, err
 	}
@@ -111,7 +111,7 @@ func (s *Store) replay(saved *capture, pending backlog, damage *journalDamage) (
 	return s.journal.Replay(saved.start(), func(r *journal.Record, executed bool) error {
 		damage.addRecord(r, executed)
 		if executed {
-			s.histories.retained(r)
+			s.histories.Retain(r)
 			return nil
 		}
 		s.opts.Progress()

@@ -42,18 +42,14 @@ func (s *Store) Trust(ctx context.Context, copyset chunk.CopysetID, epoch chunk.
 // Trusted returns the LSN up to which the replica's data is known to be correct, or would be after
 // a Reset now.
 func (s *Store) Trusted(copyset chunk.CopysetID) chunk.LSN {
-	s.histories.mu.Lock()
-	defer s.histories.mu.Unlock()
-	return s.histories.of(copyset).trustedLSN()
+	return s.histories.Trusted(copyset)
 }
 
 // Whole returns 0 if the replica's data does not match its history. Otherwise it returns the last
 // epoch in which the member was in sync, or a lower bound if an older version, which did not record
 // the epoch, wrote the state.
 func (s *Store) Whole(copyset chunk.CopysetID) chunk.Epoch {
-	s.histories.mu.Lock()
-	defer s.histories.mu.Unlock()
-	return s.histories.of(copyset).whole
+	return s.histories.Whole(copyset)
 }
 
 // Copy sets a part to the state that c describes, in order with appended entries, and calls done as

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -110,7 +111,7 @@ type Store struct {
 	*indexed
 	journal    *journal.Journal
 	mover      journalMover
-	histories  *histories
+	histories  *history.Table
 	buffer     *writeback.Buffer
 	batch      int // blocks that are written back together
 	prefetches chan prefetch
@@ -264,9 +265,7 @@ func (s *Store) Promise(ctx context.Context, copyset chunk.CopysetID, epoch chun
 // Committed reports that the copyset's entries up to lsn are durable on every in-sync member, so
 // the store need not retain them.
 func (s *Store) Committed(copyset chunk.CopysetID, lsn chunk.LSN) {
-	s.histories.mu.Lock()
-	defer s.histories.mu.Unlock()
-	s.histories.of(copyset).committed(lsn)
+	s.histories.Commit(copyset, lsn)
 }
 
 // fail stops the store permanently. Nothing more is acknowledged, because after a failed fsync the

@@ -1,13 +1,12 @@
 package store
 
 import (
-	"cmp"
 	"errors"
-	"maps"
-	"slices"
+	"math"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -23,31 +22,15 @@ func (s *Store) Copysets() []chunk.CopysetState {
 	return found
 }
 
-// states returns the state of every copyset, without its tail, in order of ID.
-func (hs *histories) states() []chunk.CopysetState {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	states := make([]chunk.CopysetState, 0, len(hs.byID))
-	for id, h := range hs.byID {
-		states = append(states, chunk.CopysetState{
-			Copyset: id, Promised: h.promised, LastEpoch: h.epoch, Last: h.last, Commit: h.commit,
-			Tokens: maps.Clone(h.tokens),
-		})
-	}
-	slices.SortFunc(states, func(a, b chunk.CopysetState) int { return cmp.Compare(a.Copyset, b.Copyset) })
-	return states
-}
-
 // readTail reads a copyset's tail from the journal into state, and adds its corruption to damage. No record
 // may be applied meanwhile.
 func (s *Store) readTail(state *chunk.CopysetState, damage *journalDamage) error {
-	h := s.histories.byID[state.Copyset]
-	for lsn := h.commit + 1; lsn <= h.last; lsn++ {
-		e, err := s.readKept(h, lsn)
+	for lsn := state.Commit + 1; lsn <= state.Last; lsn++ {
+		e, err := s.readKept(state.Copyset, lsn)
 		if errors.Is(err, ErrDamaged) {
 			damage.add("entry %d of copyset %d is unreadable, but was applied", lsn, state.Copyset)
 			// The protocol needs the entry's epoch to check a member that lacks the next entry.
-			e, state.Corrupt = chunk.Entry{Copyset: state.Copyset, LSN: lsn}, min(lsn+1, h.last)
+			e, state.Corrupt = chunk.Entry{Copyset: state.Copyset, LSN: lsn}, min(lsn+1, state.Last)
 		} else if err != nil {
 			return err
 		}
@@ -62,16 +45,16 @@ func (s *Store) readTail(state *chunk.CopysetState, damage *journalDamage) error
 
 // readKept returns an entry of a history's tail with its data, which may be corrupt. It returns
 // [ErrDamaged] if the journal has lost the entry.
-func (s *Store) readKept(h *history, lsn chunk.LSN) (chunk.Entry, error) {
-	i, found := h.search(lsn)
+func (s *Store) readKept(id chunk.CopysetID, lsn chunk.LSN) (chunk.Entry, error) {
+	kept, found := s.histories.Find(id, lsn)
 	if !found {
 		return chunk.Entry{}, ErrDamaged
 	}
-	e, in, err := s.journal.Entry(h.tail[i].at)
+	e, in, err := s.journal.Entry(kept.At)
 	if err != nil || in == nil {
 		return e, err
 	}
-	h.tail[i].slots = in
+	s.histories.Pin(id, lsn, in)
 	read := func() (err error) {
 		e.Op.Data, err = s.data.ReadSlots(in)
 		return err
@@ -97,23 +80,14 @@ func (s *Store) keepTails() error {
 // keepTailsBefore is keepTails for the entries before a segment.
 func (s *Store) keepTailsBefore(segment uint64) error {
 	var readable []journal.Position
-	for _, at := range s.histories.before(segment) {
+	for _, at := range s.histories.Before(segment) {
 		if _, _, err := s.journal.Entry(at); errors.Is(err, ErrDamaged) {
-			s.histories.forget(at)
+			s.histories.Forget(at)
 		} else {
 			readable = append(readable, at)
 		}
 	}
 	return s.journal.Keep(readable)
-}
-
-// forget removes the entry at a position from its tail, so that the journal can free its segment.
-func (hs *histories) forget(at journal.Position) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	for _, h := range hs.byID {
-		h.tail = slices.DeleteFunc(h.tail, func(k keptEntry) bool { return k.at == at })
-	}
 }
 
 // A keepingFS ignores the requests with which a replay discards unused segments.
@@ -136,11 +110,11 @@ func (keepingFS) Rename(string, string) error { return nil }
 func scanJournal(dir vfs.FS, ds devices, f format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
 	route := ds.route(f.journal)
 	route.Old, route.New = keeping(route.Old), keeping(route.New)
-	j, hs := journal.New(keeping(dir), f.store, journal.Options{SegmentBytes: f.segments, Route: route}), newHistories()
-	hs.restore(saved.copysets)
+	j, hs := journal.New(keeping(dir), f.store, journal.Options{SegmentBytes: f.segments, Route: route}), history.New()
+	hs.Restore(saved.copysets)
 	_, err := j.Replay(saved.start(), func(r *journal.Record, executed bool) error {
 		if executed {
-			hs.retained(r)
+			hs.Retain(r)
 		} else {
 			pending(r)
 		}
@@ -152,13 +126,17 @@ func scanJournal(dir vfs.FS, ds devices, f format, saved *capture, pending func(
 	if err != nil {
 		return nil, err
 	}
-	hs.trim()
-	for _, h := range hs.byID {
-		for i := range h.tail {
-			if _, h.tail[i].slots, err = j.Entry(h.tail[i].at); err != nil && !errors.Is(err, ErrDamaged) {
-				return nil, err
-			}
+	hs.Trim()
+
+	pinned := make(map[slots.ID]struct{})
+	for _, at := range hs.Before(math.MaxUint64) {
+		_, in, err := j.Entry(at)
+		if err != nil && !errors.Is(err, ErrDamaged) {
+			return nil, err
+		}
+		for _, slot := range in {
+			pinned[slot] = struct{}{}
 		}
 	}
-	return hs.sent(), nil
+	return pinned, nil
 }

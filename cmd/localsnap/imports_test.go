@@ -224,6 +224,7 @@ var imports = map[string][]string{
 		"chunkserver/store/files",
 		"chunkserver/store/internal/bitflip",
 		"chunkserver/store/internal/blockspace",
+		"chunkserver/store/internal/history",
 		"chunkserver/store/internal/index",
 		"chunkserver/store/internal/kv",
 		"chunkserver/store/internal/writeback",
@@ -274,6 +275,11 @@ var imports = map[string][]string{
 		"chunkserver/chunk",
 	},
 	"chunkserver/store/internal/hangtest": {},
+	"chunkserver/store/internal/history": {
+		"chunkserver/chunk",
+		"chunkserver/store/journal",
+		"chunkserver/store/slots",
+	},
 	"chunkserver/store/internal/index": {
 		"chunkserver/buffer",
 		"chunkserver/chunk",
