@@ -284,7 +284,7 @@ const (
 // one period in about that time.
 func (s *Store) muchToReplay(idle bool) bool {
 	records := s.unsaved.Load()
-	return s.drive().replayTime(records) > maxReplayTime || idle && records > maxIdleRecords
+	return s.speed.Drive().ReplayTime(records) > maxReplayTime || idle && records > maxIdleRecords
 }
 
 // exposedTicks is the number of periods of Options.FreeEvery after which the records on a journal device are due for
@@ -332,7 +332,7 @@ func (s *Store) runCheckpoints() {
 			if !s.canFreeSpace(ticks) && !s.muchToReplay(idle) && !s.longExposed(began) {
 				continue
 			}
-			s.patient.Store(!idle && s.drive().seeks && !s.data.Tight())
+			s.patient.Store(!idle && s.speed.Drive().Seeks() && !s.data.Tight())
 		case <-s.due:
 			tick.Reset(s.opts.FreeEvery) // or a periodic checkpoint could follow at once
 		}

@@ -121,7 +121,7 @@ func (s *Store) compactSome(ctx context.Context, idle bool, pace func(bytes int)
 		for i := range index.Each(c.Parts) {
 			moved, err := s.compactPart(c.Ref, i, list)
 			if err == nil || isLost(err) { // runSalvage reports it
-				err = pace(s.drive().compactionCost(moved))
+				err = pace(s.speed.Drive().CompactionCost(moved))
 			}
 			if err != nil {
 				return false, err

@@ -55,7 +55,7 @@ func (s *Store) JournalStatus() JournalStatus {
 	status := s.placement.Load().status()
 	status.Moving, status.Waiting = len(s.mover.token) > 0, s.journal.Waiting()
 	status.JournalSync = s.opts.latency(s.journal)
-	_, status.DriveWaiting = s.syncs.read()
+	status.DriveWaiting = s.speed.Waiting()
 	status.Paced = s.buffer.NormalDelays()
 	if fault := s.mover.fault.Load(); fault != nil && status.Dir != "" && !status.OnDevice() {
 		status.Fault = *fault

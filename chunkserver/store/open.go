@@ -202,9 +202,6 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
 		},
 		batch:         int(min(maxBatchBytes, opts.CacheBytes/16) / chunk.BlockSize),
-		gauge:         gauge{medium: opts.Medium},
-		syncs:         syncMeter{wanted: make(chan struct{}, 1)},
-		appended:      make(chan struct{}),
 		mover:         journalMover{token: make(chan struct{}, 1), devices: ds},
 		histories:     history.New(),
 		prefetches:    make(chan prefetch, maxPrefetches),
@@ -235,6 +232,7 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 		Budget:       journalBudget{s},
 		Route:        ds.route(f.journal),
 	})
+	s.speed = s.newMeter()
 	return s, nil
 }
 
@@ -294,12 +292,7 @@ func (s *Store) start() error {
 	if s.opts.CheckpointBytes >= 0 {
 		s.helpers.Go(s.runCompaction)
 	}
-	if s.gauge.measures() {
-		s.helpers.Go(s.runProbes)
-	}
-	if s.opts.driveLatency == 0 {
-		s.helpers.Go(s.runSyncProbes)
-	}
+	s.helpers.Go(func() { s.speed.Run(s.untilClosed()) })
 	if s.scrubber.rate > 0 {
 		s.helpers.Go(s.runScrub)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/speed"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -48,14 +49,14 @@ type slotQueue struct {
 }
 
 // take returns a writer's next batch and its size. If that is empty, the writer must end.
-func (q *slotQueue) take(d drive) (batch []slotWrite, bytes int) {
+func (q *slotQueue) take(d speed.Drive) (batch []slotWrite, bytes int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.waiting) == 0 || q.writers > d.slotWriters() {
+	if len(q.waiting) == 0 || q.writers > d.SlotWriters() {
 		q.writers--
 		return nil, 0
 	}
-	for len(q.waiting) > 0 && bytes < d.slotBatchBytes() {
+	for len(q.waiting) > 0 && bytes < d.SlotBatchBytes() {
 		batch = append(batch, q.waiting[0])
 		bytes += q.waiting[0].bytes()
 		q.waiting[0] = slotWrite{}
@@ -68,7 +69,7 @@ func (q *slotQueue) take(d drive) (batch []slotWrite, bytes int) {
 // their records, which keeps the pipeline from ending.
 func (s *Store) startSlotWrites(applied <-chan struct{}, writes ...slotWrite) {
 	writes[len(writes)-1].applied = applied
-	q, limit := &s.slotQueue, s.drive().slotWriters()
+	q, limit := &s.slotQueue, s.speed.Drive().SlotWriters()
 	q.mu.Lock()
 	defer q.mu.Unlock() // no other writer may complete them before the pipeline counts the new one
 	q.waiting = append(q.waiting, writes...)
@@ -81,12 +82,12 @@ func (s *Store) startSlotWrites(applied <-chan struct{}, writes ...slotWrite) {
 // runSlotWrites writes batches until the queue is empty.
 func (s *Store) runSlotWrites() {
 	for {
-		d := s.drive()
+		d := s.speed.Drive()
 		batch, bytes := s.slotQueue.take(d)
 		if batch == nil {
 			return
 		}
-		inSlots := !d.prefersJournal(bytes) && s.writeSlots(batch)
+		inSlots := !d.PrefersJournal(bytes) && s.writeSlots(batch)
 		s.journal.Together(func() {
 			for _, w := range batch {
 				if !inSlots {
@@ -95,7 +96,7 @@ func (s *Store) runSlotWrites() {
 				w.placed(inSlots)
 			}
 		})
-		if applied := batch[len(batch)-1].applied; applied != nil && d.awaitsRecords() {
+		if applied := batch[len(batch)-1].applied; applied != nil && d.AwaitsRecords() {
 			select {
 			case <-applied:
 			case <-time.After(maxRecordWait):

@@ -95,7 +95,7 @@ func (s *Store) wantsSpares() bool {
 	if s.replaced < maxUnreferencedSlots || s.smallWrites > fewSmallWrites {
 		return false
 	}
-	return s.replaced >= int(s.spares.Load())/4 || s.drive().reusesSlotsEarly()
+	return s.replaced >= int(s.spares.Load())/4 || s.speed.Drive().ReusesSlotsEarly()
 }
 
 // sparesFor returns the number of free slots that may stay allocated.

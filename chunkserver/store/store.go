@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/speed"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -116,9 +117,7 @@ type Store struct {
 	batch      int // blocks that are written back together
 	prefetches chan prefetch
 	slotQueue  slotQueue
-	gauge      gauge
-	syncs      syncMeter
-	appended   chan struct{} // see announceAppend
+	speed      *speed.Meter
 
 	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
 
@@ -246,7 +245,7 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 		s.releaseSlots(slotWrites)
 		return err
 	}
-	s.announceAppend()
+	s.speed.Appended()
 	for i := range entries {
 		s.prefetch(&entries[i].Op)
 	}

@@ -31,9 +31,9 @@ func (s *Store) writeBackIfFull() error {
 // throttle slows the writers while the drive is behind, and reports whether the open batch is complete.
 func (s *Store) throttle() (complete bool) {
 	if s.journal.OnDevice() {
-		if d := s.drive(); !d.replaying {
-			size := d.delayedBatch(s.batch)
-			s.buffer.Delay(size, d.healthyWriteBack())
+		if d := s.speed.Drive(); !d.Replaying() {
+			size := d.DelayedBatch(s.batch)
+			s.buffer.Delay(size, d.HealthyWriteBack())
 			return s.buffer.Len() >= size && !s.buffer.Writing()
 		}
 	}
@@ -57,8 +57,8 @@ func (s *Store) writeBack() error {
 		return err
 	}
 	s.gathering = false
-	pace := s.drive().writeBackPace()
-	pace.Stepped = s.gauge.addStep
+	pace := s.speed.Drive().WriteBackPace()
+	pace.Stepped = s.speed.Stepped
 	s.buffer.Start(pace)
 	return nil
 }

@@ -227,6 +227,7 @@ var imports = map[string][]string{
 		"chunkserver/store/internal/history",
 		"chunkserver/store/internal/index",
 		"chunkserver/store/internal/kv",
+		"chunkserver/store/internal/speed",
 		"chunkserver/store/internal/writeback",
 		"chunkserver/store/journal",
 		"chunkserver/store/layer",
@@ -234,7 +235,6 @@ var imports = map[string][]string{
 		"chunkserver/store/vfs",
 		"chunkserver/turn",
 		"internal/backoff",
-		"internal/inventory",
 	},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {
@@ -293,6 +293,14 @@ var imports = map[string][]string{
 		"chunkserver/bolt",
 		"chunkserver/chunk",
 		"chunkserver/store/internal/bitflip",
+	},
+	"chunkserver/store/internal/speed": {
+		"chunkserver/chunk",
+		"chunkserver/sleep",
+		"chunkserver/store/internal/blockspace",
+		"chunkserver/store/internal/writeback",
+		"chunkserver/store/vfs",
+		"internal/inventory",
 	},
 	"chunkserver/store/internal/writeback": {
 		"chunkserver/buffer",

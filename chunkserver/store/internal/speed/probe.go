@@ -1,4 +1,4 @@
-package store
+package speed
 
 import (
 	"context"
@@ -26,50 +26,35 @@ const (
 )
 
 // runProbes probes the drive when that is due. It does so only after an append, so an idle drive stays idle.
-func (s *Store) runProbes() {
-	ctx := s.untilClosed()
+func (m *Meter) runProbes(ctx context.Context) {
 	seeks := false
 	for sleep.For(ctx, probePause) == nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.appended:
+		case <-m.appended:
 		}
-		if d := s.drive(); d.seeks != seeks {
+		if d := m.Drive(); d.seeks != seeks {
 			seeks = d.seeks
-			s.log.Info("drive measured", "seeks", d.seeks, "flush", d.latency)
+			m.cfg.Log.Info("drive measured", "seeks", d.seeks, "flush", d.latency)
 		}
-		if !s.gauge.wantsProbe(time.Now()) {
+		if !m.gauge.wantsProbe(time.Now()) {
 			continue
 		}
-		if blocks := s.data.Length(); blocks >= minProbeBlocks {
-			reads := s.probe(ctx, blocks)
-			s.gauge.addProbe(time.Now(), reads)
-		}
-	}
-}
-
-// announceAppend wakes runProbes if that is waiting, and runSyncProbes if that is needed.
-func (s *Store) announceAppend() {
-	select {
-	case s.appended <- struct{}{}:
-	default:
-	}
-	if s.journal.OnDevice() {
-		select {
-		case s.syncs.wanted <- struct{}{}:
-		default:
+		if blocks := m.cfg.Data.Length(); blocks >= minProbeBlocks {
+			reads := m.probe(ctx, blocks)
+			m.gauge.addProbe(time.Now(), reads)
 		}
 	}
 }
 
 // probe returns the durations of up to probeReads reads among the first blocks of the data file. It has one
 // read in flight, so a flush waits for at most one. It leaves errors to the scrub.
-func (s *Store) probe(ctx context.Context, blocks int64) (reads []time.Duration) {
+func (m *Meter) probe(ctx context.Context, blocks int64) (reads []time.Duration) {
 	block := vfs.Buffer(chunk.BlockSize)
 	for attempt := 0; attempt < maxProbeAttempts && len(reads) < probeReads && ctx.Err() == nil; attempt++ {
 		began := time.Now()
-		if s.data.ReadDirect(block, blockspace.First(1)+blockspace.Addr(rand.Int64N(blocks))) != nil {
+		if m.cfg.Data.ReadDirect(block, blockspace.First(1)+blockspace.Addr(rand.Int64N(blocks))) != nil {
 			return nil
 		}
 		took := time.Since(began)

@@ -1,6 +1,7 @@
-package store
+package speed
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -64,17 +65,16 @@ func (m *syncMeter) read() (latency, waiting time.Duration) {
 }
 
 // runSyncProbes probes the drive after appends to a journal device.
-func (s *Store) runSyncProbes() {
-	ctx := s.untilClosed()
+func (m *Meter) runSyncProbes(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.syncs.wanted:
+		case <-m.syncs.wanted:
 		}
-		s.syncs.begin()
+		m.syncs.begin()
 		pause := syncProbePeriod
-		if s.syncs.end(s.probeSync() == nil) { // the drive's real writes report a lasting error
+		if m.syncs.end(m.probeSync() == nil) { // the drive's real writes report a lasting error
 			pause = probePause
 		}
 		if sleep.For(ctx, pause) != nil {
@@ -84,11 +84,10 @@ func (s *Store) runSyncProbes() {
 }
 
 // probeSync durably writes one block to the drive.
-func (s *Store) probeSync() error {
-	dir := s.reserve.FS // a probe must not use up the reserve
-	file, err := dir.Open(syncProbeFile)
+func (m *Meter) probeSync() error {
+	file, err := m.cfg.Dir.Open(syncProbeFile)
 	if err != nil {
-		file, err = dir.Create(syncProbeFile)
+		file, err = m.cfg.Dir.Create(syncProbeFile)
 	}
 	if err != nil {
 		return err

@@ -1,16 +1,18 @@
-package store
+package speed
 
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/files"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
-	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// Latencies of a durable write.
+const (
+	fastSSD  = 100 * time.Microsecond
+	hardDisk = 8 * time.Millisecond
 )
 
 // millis converts milliseconds.
@@ -67,13 +69,13 @@ func TestKindsOfDrives(t *testing.T) {
 			g.addStep(1, flush+time.Second) // proves nothing
 		}
 		d := g.update(flush)
-		if d.seeks != test.seeks || d.prefersJournal(chunk.MaxOp) != test.journal {
-			t.Errorf("%s: %+v prefers the journal: %t", test.name, d, d.prefersJournal(chunk.MaxOp))
+		if d.seeks != test.seeks || d.PrefersJournal(chunk.MaxOp) != test.journal {
+			t.Errorf("%s: %+v prefers the journal: %t", test.name, d, d.PrefersJournal(chunk.MaxOp))
 		}
-		if due := d.replayTime(5000) > maxReplayTime; due != test.seeks {
+		if due := d.ReplayTime(5000) > 10*time.Second; due != test.seeks {
 			t.Errorf("%s: 5,000 records call for a checkpoint: %t", test.name, due)
 		}
-		if drains := d.writeBackPace().Requests > 0; drains != (test.seeks || test.medium == unknown && flush > diskAccess) {
+		if drains := d.WriteBackPace().Requests > 0; drains != (test.seeks || test.medium == unknown && flush > diskAccess) {
 			t.Errorf("%s: write-back drains the cache: %t", test.name, drains)
 		}
 	}
@@ -82,9 +84,9 @@ func TestKindsOfDrives(t *testing.T) {
 // A latency that varies around a threshold changes the mode once.
 func TestLatencyHasHysteresis(t *testing.T) {
 	t.Parallel()
-	for threshold, mode := range map[time.Duration]func(drive) bool{
-		slowFlush:  func(d drive) bool { return d.slow },
-		diskAccess: func(d drive) bool { return d.seeks },
+	for threshold, mode := range map[time.Duration]func(Drive) bool{
+		slowFlush:  func(d Drive) bool { return d.slow },
+		diskAccess: func(d Drive) bool { return d.seeks },
 	} {
 		var g gauge
 		var got []bool
@@ -164,124 +166,4 @@ func TestUnclearProbesBackOff(t *testing.T) {
 	if early < 5 || early > 12 || late != 10 {
 		t.Errorf("%d probes in two periods, and %d in the next ten", early, late)
 	}
-}
-
-// seekingFS delays each read of the data file.
-type seekingFS struct {
-	vfs.FS
-	seek time.Duration
-}
-
-type seekingFile struct {
-	vfs.File
-	seek time.Duration
-}
-
-func (fs seekingFS) Open(name string) (vfs.File, error) {
-	file, err := fs.FS.Open(name)
-	if err == nil && name == files.SlotFile {
-		file = seekingFile{file, fs.seek}
-	}
-	return file, err
-}
-
-func (f seekingFile) ReadAt(p []byte, off int64) error {
-	time.Sleep(f.seek)
-	return f.File.ReadAt(p, off)
-}
-
-// newProbedRig returns a store whose data file is long enough for a probe. Each of its bytes is content.
-func newProbedRig(t *testing.T, medium string, flush, seek time.Duration, content byte) *rig {
-	r := newRig(t, func(o *Options) { o.Medium, o.latency, o.FS = medium, fixedLatency(flush), seekingFS{o.FS, seek} })
-	data := filled(mib, content)
-	for i := range minProbeBlocks/mib + 1 {
-		r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i)}, 1, 0, data))
-	}
-	r.save()
-	r.reads.Store(0)
-	return r
-}
-
-// trickle writes a block ten times per second of virtual time.
-func (r *rig) trickle(d time.Duration) {
-	for range d / probePause {
-		time.Sleep(probePause)
-		synctest.Wait()
-		r.apply(writeOp(chunk.Ref{Volume: 2}, 1, 0, filled(1, 1)))
-	}
-}
-
-// A store that only writes finds out within a second whether its drive seeks.
-func TestProbes(t *testing.T) {
-	t.Parallel()
-	const flash = 100 * time.Microsecond
-	for _, test := range []struct {
-		name, medium string
-		flush, seek  time.Duration
-		content      byte
-		seeks        bool
-		probes       int64
-	}{
-		{"SSD with slow flushes", "", hardDisk, flash, 1, false, confirmations},
-		{"hard disk behind a battery", "", fastSSD, hardDisk, 1, true, confirmations},
-		{"hard disk", "", hardDisk, hardDisk, 1, true, 1},
-		{"thin hard disk with zeros", "", hardDisk, flash, 0, true, 3 * maxProbeAttempts / probeReads}, // the retries back off
-		{"known hard disk", inventory.HardDisk, hardDisk, hardDisk, 1, true, 0},
-		{"known SSD", inventory.SSD, hardDisk, flash, 1, false, 0},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			t.Cleanup(turn.Isolate())
-			r := newProbedRig(t, test.medium, test.flush, test.seek, test.content)
-			r.trickle(time.Second)
-			time.Sleep(3 * probePeriod) // an idle drive is not probed
-			if d := r.drive(); d.seeks != test.seeks || r.reads.Load() != test.probes*probeReads {
-				t.Errorf("%s: %+v after %d reads", test.name, d, r.reads.Load())
-			}
-		})
-	}
-}
-
-// The steps of a write-back reveal a hard disk whose reads all hit a cache.
-func TestWriteBackRevealsSeeks(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(turn.Isolate())
-		r := newProbedRig(t, "", hardDisk, 0, 1)
-		r.trickle(time.Second)
-		if r.drive().seeks {
-			t.Fatal("the drive seeks before any scattered write")
-		}
-		r.disk.Interrupt(func(op, name string) {
-			if op == "sync" && name == files.SlotFile {
-				time.Sleep(stepRequests * diskAccess)
-			}
-		})
-		for i := range 4 * confirmations * stepRequests { // the first and the last step of a batch may be too short
-			const perChunk = mib / 2
-			r.apply(writeOp(chunk.Ref{Volume: 1, Index: uint32(i / perChunk)}, 1, i%perChunk*2, filled(1, 2)))
-		}
-		r.save()
-		if !r.drive().seeks {
-			t.Errorf("after slow scattered writes, the verdict is %+v", r.gauge.writes)
-		}
-	})
-}
-
-func TestPowerLossDuringProbe(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(turn.Isolate())
-		r := newProbedRig(t, "", fastSSD, hardDisk, 1)
-		r.trickle(probePause)
-		time.Sleep(probeReads / 2 * hardDisk)
-		if n := r.reads.Load(); n == 0 || n >= probeReads {
-			t.Fatalf("the probe has made %d reads", n)
-		}
-		r.losePower(1)
-		r.trickle(time.Second)
-		if !r.drive().seeks {
-			t.Error("the store has not measured its drive again")
-		}
-		r.expect(head(2), 0, 0, filled(1, 1))
-	})
 }

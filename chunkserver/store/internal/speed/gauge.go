@@ -1,4 +1,4 @@
-package store
+package speed
 
 import (
 	"slices"
@@ -30,7 +30,7 @@ const (
 // or scattered writes are. Both count, because a cache can hide either. A controller absorbs writes
 // until its cache is full, and a hypervisor may serve reads from its memory.
 type gauge struct {
-	medium string // see Options.Medium
+	medium string // see Config.Medium
 
 	mu            sync.Mutex
 	latency       time.Duration
@@ -45,7 +45,7 @@ type gauge struct {
 func (g *gauge) measures() bool { return g.medium != inventory.HardDisk && g.medium != inventory.SSD }
 
 // update records the latency of a flush, and returns the drive.
-func (g *gauge) update(latency time.Duration) drive {
+func (g *gauge) update(latency time.Duration) Drive {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.latency, g.slow = latency, hasReached(latency, slowFlush, g.slow)
@@ -61,7 +61,7 @@ func (g *gauge) update(latency time.Duration) drive {
 			g.probeAfter = 0
 		}
 	}
-	d := drive{latency: latency, slow: g.slow, seeks: g.medium == inventory.HardDisk}
+	d := Drive{latency: latency, slow: g.slow, seeks: g.medium == inventory.HardDisk}
 	if g.measures() {
 		d.seeks, d.mayHideSeeks = g.reads.costly || g.writes.costly, g.likeDisk
 	}
