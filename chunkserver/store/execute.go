@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
@@ -99,7 +100,7 @@ func (s *Store) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 	if in == nil {
 		s.busy.Store(true)
 	}
-	if !writesWholeParts(op) {
+	if !slotwrite.WholeParts(op) {
 		s.smallWrites++
 	}
 	s.slotWrites += len(in)

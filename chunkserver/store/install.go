@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
@@ -49,10 +50,10 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 			pending = new(journal.Placement)
 		}
 	}
-	done, applied := signaling(done)
+	done, applied := slotwrite.Signaling(done)
 	if err := s.journal.Install(ctx, copyset, copies, pending, done); err != nil {
 		if pending != nil {
-			s.unclaim(plan.slots)
+			s.slotWriter.Release(plan.slots)
 		}
 		return err
 	}
@@ -60,10 +61,10 @@ func (s *Store) Install(ctx context.Context, copyset chunk.CopysetID, copies []c
 		s.prefetchParts(copies[i].Ref, 1<<copies[i].Part.Part)
 	}
 	if pending != nil {
-		s.startSlotWrites(applied, slotWrite{
-			slots: plan.slots,
-			fill:  func(to []byte) { plan.fill(to, copies) },
-			placed: func(inSlots bool) {
+		s.slotWriter.Start(applied, slotwrite.Write{
+			Slots: plan.slots,
+			Fill:  func(to []byte) { plan.fill(to, copies) },
+			Placed: func(inSlots bool) {
 				var addrs [][]uint64
 				if inSlots {
 					plan.releaseGaps(s.data)

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -233,7 +234,13 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 		Route:        ds.route(f.journal),
 	})
 	s.speed = s.newMeter()
+	s.slotWriter = s.newSlotWriter(s.pipeline.Go)
 	return s, nil
+}
+
+// newSlotWriter returns a writer for the store's data file, whose goroutines spawn starts.
+func (s *Store) newSlotWriter(spawn func(func())) *slotwrite.Writer {
+	return slotwrite.New(slotwrite.Env{Space: s.data, Journal: s.journal, Drive: s.speed.Drive, Fail: s.fail, Go: spawn})
 }
 
 // start recovers the store and starts its goroutines.

@@ -20,16 +20,15 @@ func onHardDisk(o *Options) {
 
 // together calls accept, and lets no slot write begin before it returns, as if the drive were busy.
 func (s *Store) together(accept func()) {
-	const busy = 100 // writers
-	q := &s.slotQueue
-	q.mu.Lock()
-	q.writers += busy
-	q.mu.Unlock()
+	usual := s.slotWriter
+	defer func() { s.slotWriter = usual }()
+	var postponed []func()
+	s.slotWriter = s.newSlotWriter(func(run func()) { postponed = append(postponed, run) })
+
 	accept()
-	q.mu.Lock()
-	q.writers -= busy - 1
-	q.mu.Unlock()
-	s.runSlotWrites()
+	for _, run := range postponed {
+		run()
+	}
 }
 
 // writeTogether writes content to the start of ref10 in pieces of size bytes, and returns the number

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/speed"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
@@ -116,7 +117,7 @@ type Store struct {
 	buffer     *writeback.Buffer
 	batch      int // blocks that are written back together
 	prefetches chan prefetch
-	slotQueue  slotQueue
+	slotWriter *slotwrite.Writer
 	speed      *speed.Meter
 
 	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
@@ -236,13 +237,13 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 			return err
 		}
 	}
-	slotWrites := s.allocateSlots(entries)
+	slotWrites := s.slotWriter.ClaimEntries(entries)
 	var applied <-chan struct{}
 	if slotWrites != nil {
-		done, applied = signaling(done)
+		done, applied = slotwrite.Signaling(done)
 	}
 	if err := s.journal.Append(ctx, entries, slotWrites, done); err != nil {
-		s.releaseSlots(slotWrites)
+		s.slotWriter.ReleaseEntries(slotWrites)
 		return err
 	}
 	s.speed.Appended()
@@ -250,7 +251,7 @@ func (s *Store) AppendLater(ctx context.Context, entries []chunk.Entry, done fun
 		s.prefetch(&entries[i].Op)
 	}
 	if slotWrites != nil {
-		s.startSlotWrites(applied, s.writesOf(entries, slotWrites)...)
+		s.slotWriter.StartEntries(applied, entries, slotWrites)
 	}
 	return nil
 }

@@ -227,6 +227,7 @@ var imports = map[string][]string{
 		"chunkserver/store/internal/history",
 		"chunkserver/store/internal/index",
 		"chunkserver/store/internal/kv",
+		"chunkserver/store/internal/slotwrite",
 		"chunkserver/store/internal/speed",
 		"chunkserver/store/internal/writeback",
 		"chunkserver/store/journal",
@@ -293,6 +294,15 @@ var imports = map[string][]string{
 		"chunkserver/bolt",
 		"chunkserver/chunk",
 		"chunkserver/store/internal/bitflip",
+	},
+	"chunkserver/store/internal/slotwrite": {
+		"chunkserver/buffer",
+		"chunkserver/chunk",
+		"chunkserver/store/internal/blockspace",
+		"chunkserver/store/internal/speed",
+		"chunkserver/store/journal",
+		"chunkserver/store/slots",
+		"chunkserver/store/vfs",
 	},
 	"chunkserver/store/internal/speed": {
 		"chunkserver/chunk",
