@@ -136,7 +136,7 @@ func (s *suite) try(ctx context.Context, tests []test, m *mutant) error {
 		if !t.affectedBy(m) {
 			continue
 		}
-		_, err := s.execute(ctx, 5*t.took+10*time.Second, only(t.name), fmt.Sprint(activeVariable, "=", m.number))
+		err := s.judge(ctx, t, m)
 		if isVerdict(err) {
 			m.caught = true
 			fmt.Fprintf(s.out, "caught %v (%s %v)\n", m, t.name, err)
@@ -149,6 +149,24 @@ func (s *suite) try(ctx context.Context, tests []test, m *mutant) error {
 	}
 	fmt.Fprintf(s.out, "missed %v\n", m)
 	return nil
+}
+
+// judge runs one test with a mutant. A machine that has become busy can cause a timeout too. So after a timeout, judge
+// times the test again without the mutant, and repeats it with the new limit.
+func (s *suite) judge(ctx context.Context, t test, m *mutant) error {
+	attempt := func(usual time.Duration) error {
+		_, err := s.execute(ctx, 5*usual+10*time.Second, only(t.name), fmt.Sprint(activeVariable, "=", m.number))
+		return err
+	}
+	if err := attempt(t.took); !errors.Is(err, errTimedOut) {
+		return err
+	}
+
+	began := time.Now()
+	if _, err := s.execute(ctx, maxTestTime, only(t.name)); err != nil && !isVerdict(err) {
+		return err
+	}
+	return attempt(max(t.took, time.Since(began)))
 }
 
 func only(test string) string { return "-test.run=^" + test + "$" }
