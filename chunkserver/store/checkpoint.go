@@ -74,7 +74,7 @@ func (s *Store) checkpoint(last bool) error {
 	if err := s.returnSpace(unchanged); err != nil {
 		return err
 	}
-	if err := s.saveDamage(); err != nil {
+	if err := s.scrubber.Save(); err != nil {
 		return err
 	}
 	s.fillReserve()
@@ -192,7 +192,7 @@ func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	case <-s.due: // this checkpoint satisfies all requests so far
 	default:
 	}
-	c := &capture{applied: s.applied, batch: s.appliedBatch, scrub: s.Scrub()}
+	c := &capture{applied: s.applied, batch: s.appliedBatch, scrub: s.scrubber.State().Position()}
 	histories := s.histories.Capture()
 	c.first, c.copysets, c.count = histories.FirstSegment(c.applied), histories.Copysets, histories.Count
 	if last {

@@ -76,7 +76,7 @@ func TestSuspectDisk(t *testing.T) {
 		s.expect(t, true, 3)
 
 		s.away.Store(false)
-		time.Sleep(2 * lastRetry)
+		time.Sleep(2 * time.Hour) // twice the longest pause between repairs
 		s.expect(t, false, 0)
 		must(t, s.ReadAt(head(1), ref10, make([]byte, 8*chunk.BlockSize), 0))
 		s.open(t)

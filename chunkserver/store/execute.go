@@ -95,7 +95,7 @@ func (s *Store) write(op *chunk.Op, in []slots.ID, by index.Stamp) error {
 		if err != nil {
 			return err
 		}
-		s.scrubber.markReplaced(partOf(id, i), blocks)
+		s.scrubber.MarkReplaced(partOf(id, i), blocks)
 	}
 	if in == nil {
 		s.busy.Store(true)
@@ -116,7 +116,7 @@ func (s *Store) zero(op *chunk.Op, by index.Stamp) error {
 		if err := s.setZero(of, blocks, by); err != nil {
 			return err
 		}
-		s.scrubber.markReplaced(of, blocks)
+		s.scrubber.MarkReplaced(of, blocks)
 	}
 	return nil
 }
@@ -239,7 +239,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 			return err
 		}
 	}
-	s.scrubber.markReplaced(c.Part, c.Sent|shared.Data)
+	s.scrubber.MarkReplaced(c.Part, c.Sent|shared.Data)
 	edit := s.index.Edit
 	if shared.Data != 0 {
 		edit = s.index.Inherit
@@ -262,7 +262,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 					entry.Set(j, index.Missing+index.Location(j), sum)
 				}
 				// Repair it when a replica that has it returns.
-				s.scrubber.markMissing(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
+				s.scrubber.MarkMissing(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
 			}
 		}
 		if stale && unknown != 0 {
@@ -273,7 +273,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		entry.Zero = c.Zero | entry.Zero&unknown
 		entry.Lost = entry.Lost && unknown != 0
 		if entry.Lost {
-			s.scrubber.markMissing(chunk.LayerID{Ref: c.Ref}, -1)
+			s.scrubber.MarkMissing(chunk.LayerID{Ref: c.Ref}, -1)
 		}
 		return nil
 	})

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
@@ -21,7 +22,7 @@ import (
 // A journalDamage collects the corruption that a replay has found. The zero value has none.
 type journalDamage struct {
 	findings []Finding
-	blocks   []damagedBlock           // that a write has left corrupt; later ones may have replaced them
+	blocks   []scrub.Block            // that a write has left corrupt; later ones may have replaced them
 	gaps     map[chunk.CopysetID]bool // the copysets that have lost the effect of a record
 }
 
@@ -53,7 +54,8 @@ func (d *journalDamage) addRecord(r *journal.Record, executed bool) {
 func (d *journalDamage) addBlocks(op *chunk.Op) (found bool) {
 	for i, sum := range op.Sums {
 		if chunk.Checksum(blockOf(op.Data, i)) != sum {
-			d.blocks = append(d.blocks, damagedBlock{chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, int(op.Off/chunk.BlockSize) + i})
+			layer := chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}
+			d.blocks = append(d.blocks, scrub.Block{Layer: layer, Index: int(op.Off/chunk.BlockSize) + i})
 			found = true
 		}
 	}
@@ -69,10 +71,10 @@ func (s *Store) handleDamage(d *journalDamage) error {
 	for _, f := range d.findings {
 		s.log.Error("damage found", "where", f)
 	}
-	s.scrubber.damage.suspect = true
+	s.scrubber.MarkSuspect()
 	for _, b := range d.blocks {
 		// Block records the damage, unless the block was replaced or deleted.
-		_, err := s.Block(b.layer.Ref, b.layer.Seq, b.block)
+		_, err := s.Block(b.Layer.Ref, b.Layer.Seq, b.Index)
 		if err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, chunk.ErrInvalid) {
 			return err
 		}

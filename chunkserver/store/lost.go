@@ -56,7 +56,7 @@ func (s *Store) Lost(ref chunk.Ref) (Lost, error) {
 	}
 	lost, err := s.index.Lost(ref)
 	if err == nil && len(lost.Parts) == 0 {
-		s.scrubber.markRepaired(chunk.LayerID{Ref: ref}, -1)
+		s.scrubber.MarkRepaired(chunk.LayerID{Ref: ref}, -1)
 	}
 	return lost, err
 }

@@ -239,7 +239,7 @@ func (s *Store) scrubReplica(ctx context.Context, id chunk.CopysetID) error {
 			break
 		}
 		for _, ref := range refs {
-			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.paceUrgent); err != nil {
+			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.PaceUrgent); err != nil {
 				return err
 			}
 		}

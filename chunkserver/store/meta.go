@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -156,8 +157,8 @@ type capture struct {
 	batch    uint64       // number of the last batch
 	end      *journal.End // nil except at Close
 	used     int64        // blocks with data; only meta.db has it
-	scrub    Scrub        // only Began and Next are saved
-	damage   savedDamage
+	scrub    scrub.Position
+	damage   scrub.Summary
 	copysets map[chunk.CopysetID]history.Saved
 	count    int                   // copysets and tokens, including unchanged ones
 	sent     map[slots.ID]struct{} // slots that tail entries reference
@@ -269,9 +270,9 @@ func (m *meta) load() (*capture, error) {
 			return m.bad(bucketJournal)
 		}
 		if b := values[string(keyDamage)]; len(b) == 8 {
-			c.damage = savedDamage{true, le.Uint64(b)}
+			c.damage = scrub.Summary{Suspect: true, Left: le.Uint64(b)}
 		} else if b := values[string(keyMissing)]; len(b) == 8 {
-			c.damage.left = le.Uint64(b)
+			c.damage.Left = le.Uint64(b)
 		}
 		err = m.each(tx, bucketCopysets, func(k, v []byte) bool {
 			if len(k) != 4 || len(v) != 48 {
@@ -321,7 +322,7 @@ func (m *meta) each(tx *bbolt.Tx, name mirroredBucket, valid func(key, value []b
 	return nil
 }
 
-func encodeScrub(s Scrub) []byte {
+func encodeScrub(s scrub.Position) []byte {
 	var began int64
 	if !s.Began.IsZero() {
 		began = s.Began.Unix()
@@ -331,9 +332,9 @@ func encodeScrub(s Scrub) []byte {
 	return binary.LittleEndian.AppendUint32(b, s.Next.Index)
 }
 
-func decodeScrub(b []byte) (s Scrub, ok bool) {
+func decodeScrub(b []byte) (s scrub.Position, ok bool) {
 	if len(b) != 20 {
-		return Scrub{}, false
+		return scrub.Position{}, false
 	}
 	if began := int64(binary.LittleEndian.Uint64(b)); began != 0 {
 		s.Began = time.Unix(began, 0)
@@ -387,17 +388,17 @@ func (m *meta) forgetEnd() error {
 }
 
 // saveDamage saves the suspect flag and the unrepaired count.
-func (m *meta) saveDamage(d savedDamage) error {
+func (m *meta) saveDamage(d scrub.Summary) error {
 	err := m.db.Update(func(tx *bbolt.Tx) error {
 		err := errors.Join(bucketJournal.DeletePrefix(tx, keyDamage), bucketJournal.DeletePrefix(tx, keyMissing))
-		if err != nil || d == (savedDamage{}) {
+		if err != nil || d == (scrub.Summary{}) {
 			return err
 		}
 		key := keyMissing
-		if d.suspect {
+		if d.Suspect {
 			key = keyDamage
 		}
-		return bucketJournal.Put(tx, key, binary.LittleEndian.AppendUint64(nil, d.left))
+		return bucketJournal.Put(tx, key, binary.LittleEndian.AppendUint64(nil, d.Left))
 	})
 	if err != nil {
 		return fmt.Errorf("save to %s: %w", m.name, err)

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
@@ -197,11 +197,7 @@ func openFiles(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds devices, f form
 func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode openMode) (s *Store, err error) {
 	s = &Store{
 		opts: opts, reserve: reserve, log: opts.Log, format: f,
-		fs: &vfs.Patient{FS: reserve, Patience: patience(opts)},
-		scrubber: scrubber{
-			rate: cmp.Or(opts.ScrubBytes, defaultScrubBytes), adapts: opts.ScrubBytes == 0,
-			period: opts.ScrubPeriod, hurry: opts.Hurry, damaged: opts.Damaged, alarm: make(chan struct{}, 1),
-		},
+		fs:            &vfs.Patient{FS: reserve, Patience: patience(opts)},
 		batch:         int(min(maxBatchBytes, opts.CacheBytes/16) / chunk.BlockSize),
 		mover:         journalMover{token: make(chan struct{}, 1), devices: ds},
 		histories:     history.New(),
@@ -213,6 +209,7 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 		failed:        make(chan struct{}),
 		stop:          make(chan struct{}),
 	}
+	s.scrubber = scrub.New(scrub.Options{Rate: opts.ScrubBytes, Period: opts.ScrubPeriod, Hurry: opts.Hurry, Save: s.saveDamage})
 	s.placement.Store(&f.journal)
 	s.mover.closing, s.mover.cancel = context.WithCancel(context.Background())
 	if mode == inspectFiles {
@@ -255,9 +252,10 @@ func (s *Store) start() error {
 	if err := s.saving(s.meta.updateMirror); err != nil {
 		return err
 	}
-	s.scrubber.state = saved.scrub
-	s.scrubber.damage.restore(saved.damage)
-	s.scrubber.damage.suspect = s.scrubber.damage.suspect || s.format.corrected
+	s.scrubber.Restore(saved.scrub, saved.damage)
+	if s.format.corrected {
+		s.scrubber.MarkSuspect()
+	}
 	lost := s.format.journal.lost
 	if lost {
 		if err := s.replaceLostJournal(saved); err != nil {
@@ -271,9 +269,7 @@ func (s *Store) start() error {
 	if err := s.mover.devices.rewriteCorrected(s.log); err != nil {
 		return err
 	}
-	if s.scrubber.damage.suspect || saved.damage.left > 0 {
-		s.scrubber.state.Next = chunk.Ref{} // restart the pass
-	}
+	s.scrubber.RestartIfDamaged()
 	if lost {
 		if err := s.endLoss(); err != nil {
 			return err
@@ -300,7 +296,7 @@ func (s *Store) start() error {
 		s.helpers.Go(s.runCompaction)
 	}
 	s.helpers.Go(func() { s.speed.Run(s.untilClosed()) })
-	if s.scrubber.rate > 0 {
+	if s.opts.ScrubBytes >= 0 {
 		s.helpers.Go(s.runScrub)
 	}
 	if len(s.Unscrubbed()) > 0 {

@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -136,5 +137,5 @@ func (m *meta) restoreState(old *kv.Remains) (*capture, error) {
 	if err != nil {
 		return nil, err
 	}
-	return saved, m.saveDamage(savedDamage{true, saved.damage.left})
+	return saved, m.saveDamage(scrub.Summary{Suspect: true, Left: saved.damage.Left})
 }

@@ -91,7 +91,7 @@ func (s *Store) checkLengths() {
 	for name, space := range map[string]*blockspace.Space{files.SlotFile: s.data, indexFile: s.pages} {
 		if space.Truncated() {
 			s.log.Error("slot file is truncated; scrubbing to find the lost blocks", "file", name)
-			s.scrubber.damage.suspect = true
+			s.scrubber.MarkSuspect()
 		}
 	}
 }

@@ -14,14 +14,14 @@ func (s *Store) Repair(ref chunk.Ref, seq chunk.Seq, block int, content []byte) 
 	if block < 0 || block >= chunk.Blocks || len(content) != chunk.BlockSize {
 		return fmt.Errorf("%w: repair of block %d with %d bytes", chunk.ErrInvalid, block, len(content))
 	}
-	if err := s.rememberDamage(); err != nil {
+	if err := s.scrubber.SaveSuspicion(); err != nil {
 		s.fail(err)
 		return stopped(err)
 	}
 	id := chunk.LayerID{Ref: ref, Seq: seq}
 	err := s.repair(id, block, content)
 	if err == nil {
-		s.scrubber.markRepaired(id, block)
+		s.scrubber.MarkRepaired(id, block)
 		s.log.Warn("block repaired", "layer", id, "block", block)
 	}
 	return err

@@ -164,15 +164,15 @@ func (s *Store) release(of chunk.Part, copyset chunk.CopysetID) error {
 	if err := errors.Join(s.index.Source(of, &original), s.index.Source(blocks, &older), s.index.Source(mask, &positions)); err != nil {
 		return err
 	}
-	corrupt := s.scrubber.corruptIn(blocks)
+	corrupt := s.scrubber.CorruptIn(blocks)
 	keep := positions.Zero & (original.Unknown() | original.Unstored()) &^ corrupt
 	if older.Lost || positions.Lost {
 		keep = 0
 	}
-	for j := range index.Each(keep & original.Unstored() &^ s.scrubber.corruptIn(of)) { // a restart has forgotten them
-		s.scrubber.markMissing(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+j)
+	for j := range index.Each(keep & original.Unstored() &^ s.scrubber.CorruptIn(of)) { // a restart has forgotten them
+		s.scrubber.MarkMissing(chunk.LayerID{Ref: of.Ref, Seq: of.Seq}, int(of.Part)*chunk.PartBlocks+j)
 	}
-	s.scrubber.markReplaced(blocks, corrupt)
+	s.scrubber.MarkReplaced(blocks, corrupt)
 	if keep != 0 && keep == positions.Zero {
 		return nil
 	}

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
@@ -112,7 +112,7 @@ func TestScrubResumesAfterRestart(t *testing.T) {
 		}
 	}
 	began := time.Now().Add(-time.Minute).Truncate(time.Second)
-	c.scrubber.note(func(at *Scrub) { *at = Scrub{Began: began, Next: chunk.Ref{Volume: 3, Index: 1}} })
+	c.scrubber.Restore(scrub.Position{Began: began, Next: chunk.Ref{Volume: 3, Index: 1}}, scrub.Summary{})
 	must(t, c.Close())
 
 	opts, _ := scrubbing(d)
@@ -150,24 +150,6 @@ func TestScrubBesideWrites(t *testing.T) {
 	}
 }
 
-func TestScrubIsRateLimited(t *testing.T) { // not parallel: the bubble would end the turns of other tests
-	synctest.Test(t, func(t *testing.T) {
-		s := scrubber{rate: 1 << 20}
-		began := time.Now()
-		for range 16 {
-			must(t, s.pace(t.Context(), chunk.PartBlocks))
-		}
-		if took := time.Since(began); took != 4*time.Second {
-			t.Errorf("4 MiB at 1 MiB/s took %v", took)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		if err := s.pace(ctx, chunk.PartBlocks); err == nil {
-			t.Error("pace ignores a canceled context")
-		}
-	})
-}
-
 // The scrub reads a MiB with one direct request, and a repair survives a restart.
 func TestScrubReadsLargeRanges(t *testing.T) {
 	t.Parallel()
@@ -192,14 +174,4 @@ func TestScrubReadsLargeRanges(t *testing.T) {
 	must(t, r.Repair(ref10, 1, 70, stamped(71, 1)))
 	r.reopen()
 	r.expectSound()
-}
-
-// An automatic scrub of 20 TB pauses for no more than half of its period.
-func TestScrubRateFollowsTheData(t *testing.T) {
-	const stored = 20e12
-	s := scrubber{adapts: true, period: 7 * 24 * time.Hour}
-	s.adjust(stored)
-	if stored/float64(s.rate) > s.period.Seconds()/2+1 {
-		t.Errorf("%d bytes per second", s.rate)
-	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/speed"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
@@ -122,7 +123,7 @@ type Store struct {
 
 	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
 
-	scrubber   scrubber
+	scrubber   *scrub.Tracker
 	loss       lossRecord
 	compactor  compactor
 	conversion conversion

@@ -31,7 +31,7 @@ func (s *Store) Gaps(of chunk.Part) (Gaps, error) {
 		return Gaps{}, err
 	}
 	g := Gaps{Part: of, Data: entry.Data, Zero: entry.Zero, Unknown: entry.Unknown()}
-	g.Corrupt = entry.Unstored() | entry.Data&s.scrubber.corruptIn(of)
+	g.Corrupt = entry.Unstored() | entry.Data&s.scrubber.CorruptIn(of)
 	if g.Unreadable() != 0 {
 		g.Retained, g.Trusted, err = s.retained(of)
 		g.Retained &= g.Unreadable()
@@ -73,7 +73,7 @@ func (s *Store) Damaged() (chunks map[chunk.CopysetID][]chunk.Ref, complete bool
 		}
 	}
 	scrubbed := len(s.Unscrubbed()) == 0 // first, so that parts has the findings of that scrub
-	parts, complete := s.scrubber.corrupt()
+	parts, complete := s.scrubber.Corrupt()
 	refs := make(map[chunk.Ref]bool)
 	for of := range parts {
 		refs[of.Ref] = true

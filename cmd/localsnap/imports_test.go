@@ -227,6 +227,7 @@ var imports = map[string][]string{
 		"chunkserver/store/internal/history",
 		"chunkserver/store/internal/index",
 		"chunkserver/store/internal/kv",
+		"chunkserver/store/internal/scrub",
 		"chunkserver/store/internal/slotwrite",
 		"chunkserver/store/internal/speed",
 		"chunkserver/store/internal/writeback",
@@ -235,7 +236,6 @@ var imports = map[string][]string{
 		"chunkserver/store/slots",
 		"chunkserver/store/vfs",
 		"chunkserver/turn",
-		"internal/backoff",
 	},
 	// Knows where blocks are, not what they mean.
 	"chunkserver/store/files": {
@@ -294,6 +294,11 @@ var imports = map[string][]string{
 		"chunkserver/bolt",
 		"chunkserver/chunk",
 		"chunkserver/store/internal/bitflip",
+	},
+	"chunkserver/store/internal/scrub": {
+		"chunkserver/chunk",
+		"chunkserver/sleep",
+		"internal/backoff",
 	},
 	"chunkserver/store/internal/slotwrite": {
 		"chunkserver/buffer",
