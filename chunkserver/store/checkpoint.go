@@ -114,7 +114,7 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 		return false, err
 	}
 	s.journal.Checkpointed(backlog)
-	s.mover.cover(segment)
+	s.mover.Cover(segment)
 	s.log.Debug("checkpoint", "first segment", c.first)
 	return changes.Empty(), nil
 }
@@ -256,7 +256,7 @@ func (s *Store) pressure() (due, full bool) {
 	if s.data.Tight() { // the reserve files alone must suffice for the checkpoint
 		load = max(load, float64(stats.SaveBytes)/float64(max(s.opts.ReserveBytes/reserveShare/4, 1<<20)))
 	}
-	due, full = s.deviceLoad()
+	due, full = s.mover.DeviceLoad()
 	return due || load > 1, full || load > 2
 }
 

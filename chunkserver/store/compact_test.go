@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -160,7 +161,7 @@ func TestAgedStoreIsDense(t *testing.T) {
 	}
 	must(t, r.Compact(t.Context()))
 	usage, err := r.Usage()
-	ratio := float64(r.allocated(files.SlotFile)+r.allocated(indexFile)) * chunk.BlockSize / float64(usage.Used)
+	ratio := float64(r.allocated(files.SlotFile)+r.allocated(layout.IndexFile)) * chunk.BlockSize / float64(usage.Used)
 	t.Logf("%.3f bytes per byte", ratio)
 	if ratio > 1.1 || err != nil {
 		t.Errorf("%.3f bytes per byte of data: %v", ratio, err)
@@ -285,9 +286,9 @@ func TestIdleStoreReturnsIndexHoles(t *testing.T) {
 	write(1, 1)
 	for seq := chunk.Seq(2); seq <= 3; seq++ { // the second round fills punched holes
 		write(seq, 2)
-		busy := r.allocated(indexFile)
+		busy := r.allocated(layout.IndexFile)
 		r.save()
-		if idle := r.allocated(indexFile); idle != chunks || busy <= idle && seq == 2 {
+		if idle := r.allocated(layout.IndexFile); idle != chunks || busy <= idle && seq == 2 {
 			t.Errorf("the index takes %d blocks, and %d once idle", busy, idle)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -24,7 +25,7 @@ func ConfirmJournalLoss(dir string, opts Options) (err error) {
 			err = fmt.Errorf("confirm the loss of the journal of store %s: %w", dir, err)
 		}
 	}()
-	if _, err := parseFormat(opts.withDefaults(dir).FS); err != nil { // before claimDir, which creates files
+	if _, err := layout.ParseFormat(opts.withDefaults(dir).FS); err != nil { // before claimDir, which creates files
 		return err
 	}
 	unlock, err := claimDir(dir, &opts)
@@ -37,11 +38,11 @@ func ConfirmJournalLoss(dir string, opts Options) (err error) {
 	if err != nil {
 		return err
 	}
-	f, _, err := readFormat(reserve)
-	if err != nil || f.journal.lost {
+	f, _, err := layout.ReadFormat(reserve)
+	if err != nil || f.JournalLost() {
 		return err
 	}
-	if len(f.journal.needs()) == 0 {
+	if len(f.Needs()) == 0 {
 		return fmt.Errorf("%w: it is on the drive", ErrJournalIntact)
 	}
 	fault := checkJournal(reserve, f, opts)
@@ -52,8 +53,7 @@ func ConfirmJournalLoss(dir string, opts Options) (err error) {
 		return fault
 	}
 	opts.Log.Warn("the loss of the journal is confirmed", "err", fault)
-	f.journal = placement{moves: f.journal.moves, assigned: f.journal.assigned, lost: true}
-	return f.write(reserve)
+	return f.WithJournalLost().Write(reserve)
 }
 
 // justifiesLoss reports whether an error is the fault of a journal or its device, and not of this process.
@@ -64,12 +64,12 @@ func justifiesLoss(err error) bool {
 }
 
 // checkJournal returns the error, if any, with which Open would reject the journal of a store.
-func checkJournal(dir vfs.FS, f format, opts Options) error {
-	ds, err := openDevices(f, opts)
+func checkJournal(dir vfs.FS, f layout.Format, opts Options) error {
+	ds, err := deviceOpener(opts).Open(f)
 	if err != nil {
 		return err
 	}
-	defer ds.close()
+	defer ds.Close()
 	saved, err := readCheckpoint(dir, f)
 	if err != nil {
 		return err
@@ -79,11 +79,11 @@ func checkJournal(dir vfs.FS, f format, opts Options) error {
 }
 
 // readCheckpoint returns the last checkpoint of a closed store.
-func readCheckpoint(dir vfs.FS, f format) (*capture, error) {
-	if err := requireFile(dir, indexDBFile); err != nil {
+func readCheckpoint(dir vfs.FS, f layout.Format) (*capture, error) {
+	if err := layout.RequireFile(dir, layout.IndexDBFile); err != nil {
 		return nil, err
 	}
-	db, err := openMeta(dir, indexDBFile, f.store, true)
+	db, err := openMeta(dir, layout.IndexDBFile, f.Store, true)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,8 @@ const lostSegments = 1 << 32
 // replaceLostJournal creates a new journal, and makes the checkpoint continue in it.
 // Open repeats that after a crash, until endLoss has succeeded.
 func (s *Store) replaceLostJournal(saved *capture) error {
-	start, err := journal.Restart(s.fs, s.format.store, s.format.segments, saved.applied.Segment+lostSegments)
+	f := s.format.Get()
+	start, err := journal.Restart(s.fs, f.Store, f.SegmentBytes, saved.applied.Segment+lostSegments)
 	saved.first, saved.applied, saved.end = start.Segment, start, nil
 	return err
 }
@@ -108,5 +109,5 @@ func (s *Store) endLoss() error {
 	if err := s.checkpoint(false); err != nil {
 		return err
 	}
-	return s.savePlacement(func(p *placement) { p.assigned, p.lost = "", false })
+	return s.format.ForgetLostJournal()
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 )
 
 // Conversion is the progress of the conversion to format 7.
@@ -68,7 +69,7 @@ func (s *Store) Convert(ctx context.Context) error {
 // resumeConversion finds out whether layer files are left.
 func (s *Store) resumeConversion() error {
 	names, err := s.fs.List(".")
-	if err == nil && !slices.Contains(names, files.Dir) && !slices.Contains(names, metaFile) {
+	if err == nil && !slices.Contains(names, files.Dir) && !slices.Contains(names, layout.MetaFile) {
 		close(s.conversion.complete)
 	}
 	return err

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -37,7 +38,7 @@ func TestReadsZeros(t *testing.T) {
 	expect("a flattened block", head(2), 100, 1, false)
 
 	r.reopen()
-	r.disk.Spoil(indexFile, 1) // the pages are in order of volume
+	r.disk.Spoil(layout.IndexFile, 1) // the pages are in order of volume
 	expect("a part in a corrupt page", head(2), 101, 1, false)
 	r.apply(writeOp(clone, 2, 64, stamped(3, 1)))
 	expect("a part whose record is lost", head(2), 101, 1, false)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -117,14 +118,14 @@ func (r *deviceRig) expectAt(dir string) {
 	}
 	for _, other := range deviceDirs {
 		// A crash can leave the temporary owner file of a move that has not begun.
-		if names := slices.DeleteFunc(r.disks[other].Names("."), func(name string) bool { return name == ownerFile+tmpSuffix }); other != dir && len(names) > 0 {
+		if names := slices.DeleteFunc(r.disks[other].Names("."), func(name string) bool { return name == ownerFile+".tmp" }); other != dir && len(names) > 0 {
 			r.t.Fatalf("%s still has %q", other, names)
 		}
 	}
-	f, err := parseFormat(r.disks[""])
+	f, err := layout.ParseFormat(r.disks[""])
 	must(r.t, err)
-	if (f.fileVersion() == deviceFormat) != (dir != "") {
-		r.t.Fatalf("format %d with the journal in %q", f.fileVersion(), dir)
+	if (f.FileVersion() == deviceFormat) != (dir != "") {
+		r.t.Fatalf("format %d with the journal in %q", f.FileVersion(), dir)
 	}
 	if dir == "" {
 		return

@@ -6,6 +6,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -65,7 +66,7 @@ func TestAnyBlockIsShared(t *testing.T) {
 		r.expectSound()
 	}
 	r.save()
-	if data, index := r.allocated(files.SlotFile), r.allocated(indexFile); data+index > 0 {
+	if data, index := r.allocated(files.SlotFile), r.allocated(layout.IndexFile); data+index > 0 {
 		t.Errorf("%d blocks of data and %d of the index are left", data, index)
 	}
 }
@@ -83,7 +84,7 @@ func TestFlattenOfParentWithLostRecords(t *testing.T) {
 		both := func(op chunk.Op) { r.apply(op); peer.apply(op) }
 		both(writeOp(ref10, 1, 1, stamped(1, 3)))
 		r.reopen()
-		r.disk.Corrupt(indexFile, 0)
+		r.disk.Corrupt(layout.IndexFile, 0)
 		both(writeOp(ref10, 2, 1, stamped(2, 1)))
 		both(last)
 		both(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Off: last.Off, Len: chunk.BlockSize, Views: []*chunk.View{frozen(2, 1, frozen(1, 2, nil))}})

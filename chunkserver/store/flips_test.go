@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
@@ -101,9 +102,9 @@ func (p *specimen) load(t *testing.T, dir string) {
 		}
 		return err
 	}))
-	db := p.files[indexDBFile]
+	db := p.files[layout.IndexDBFile]
 	pages := max(binary.LittleEndian.Uint64(db[56:]), binary.LittleEndian.Uint64(db[os.Getpagesize()+56:]))
-	p.files[indexDBFile] = db[:int(pages)*os.Getpagesize()]
+	p.files[layout.IndexDBFile] = db[:int(pages)*os.Getpagesize()]
 }
 
 func (p *specimen) intactReplica(t *testing.T, changes []chunk.Op) *intactReplica {
@@ -140,9 +141,9 @@ var pageKinds = []string{"meta", "freelist", "root", "branch", "leaf", "leaf", "
 // someBit returns a bit in a page of the given kind: in its header, its elements, or its keys and values.
 func (p *specimen) someBit(rng *rand.Rand, kind string) (file string, bit int) {
 	le, size := binary.LittleEndian, os.Getpagesize()
-	file = indexDBFile
+	file = layout.IndexDBFile
 	if kind == "index" {
-		file = indexFile
+		file = layout.IndexFile
 	}
 	content := p.files[file]
 	newest := content
@@ -381,7 +382,7 @@ func TestFlippedBit(t *testing.T) {
 // buckets, may count as more.
 func TestFlippedBitInRootIsOnePage(t *testing.T) {
 	t.Parallel()
-	content := slices.Clone(newSpecimen(t).files[indexDBFile])
+	content := slices.Clone(newSpecimen(t).files[layout.IndexDBFile])
 	le, size := binary.LittleEndian, os.Getpagesize()
 	newest := content
 	if le.Uint64(content[size+64:]) > le.Uint64(content[64:]) {

@@ -3,7 +3,6 @@ package store
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"hash/crc32"
 	"os"
@@ -11,15 +10,24 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/uuid"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
+
+// Facts of the released formats, for the tests that examine or corrupt files.
+const (
+	formatLen      = 64
+	deviceFormat   = 8
+	ownerFile      = "owner"
+	ownerLen       = 36
+	maxJournalPath = 1024
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func TestForeignDirectoryIsRefused(t *testing.T) {
 	dir := quickDir(t)
@@ -52,7 +60,7 @@ func TestFormatFile(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			dir := quickDir(t)
 			must(t, mustOpen(t, dir, small).Close())
-			name := filepath.Join(dir, formatFile)
+			name := filepath.Join(dir, layout.FormatFile)
 			b, err := os.ReadFile(name)
 			must(t, err)
 			test.change(b)
@@ -73,11 +81,11 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		damaged          bool
 		change           func(t *testing.T, name, other string)
 	}{
-		{"database of another store", indexDBFile, "belongs to another store", true, takeFrom},
-		{"database that is none", indexDBFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
-		{"database of another version", indexDBFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
-		{"empty database", indexDBFile, "state of the copysets", true, truncate},
-		{"no database", indexDBFile, "is missing", true, remove},
+		{"database of another store", layout.IndexDBFile, "belongs to another store", true, takeFrom},
+		{"database that is none", layout.IndexDBFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
+		{"database of another version", layout.IndexDBFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
+		{"empty database", layout.IndexDBFile, "state of the copysets", true, truncate},
+		{"no database", layout.IndexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
 		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("XX"))},
 		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
@@ -167,24 +175,11 @@ func TestCreateSurvivesLossOfPower(t *testing.T) {
 	}
 }
 
-// The encodings must not change unless the format version does.
-func TestFormatsDoNotChange(t *testing.T) {
-	store, cluster := uuid.UUID{1, 2, 3}, uuid.UUID{4, 5, 6}
-	dir := quickDir(t)
-	must(t, format{version: Newest, store: store, cluster: cluster, segments: 1 << 20}.write(vfs.Dir(dir)))
-	formatBytes, err := os.ReadFile(filepath.Join(dir, formatFile))
-	must(t, err)
-
-	for _, test := range []struct {
-		what, want string
-		got        []byte
-	}{
-		{"format", "4c5353544f52450a0700000030237b2c010203000000000000000000000000000405060000000000000000000000000000001000000000000000000000000000", formatBytes},
-		{"name of a layer", "6c61796572732f303030303030303030303030313131312f30303030303032322e30303030303030303030303030303333", []byte(files.Name(layerOf(chunk.Ref{Volume: 0x1111, Index: 0x22}, 0x33)))},
-	} {
-		if got := hex.EncodeToString(test.got); got != test.want {
-			t.Errorf("%s:\n%s, was\n%s", test.what, got, test.want)
-		}
+// A conversion finds the layer files by their names.
+func TestLayerNamesDoNotChange(t *testing.T) {
+	const want = "layers/0000000000001111/00000022.0000000000000033"
+	if got := files.Name(layerOf(chunk.Ref{Volume: 0x1111, Index: 0x22}, 0x33)); got != want {
+		t.Errorf("the name of a layer is %s, and was %s", got, want)
 	}
 }
 
@@ -192,13 +187,13 @@ func TestFormatsDoNotChange(t *testing.T) {
 func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 	t.Parallel()
 	whole := killedStore(t)
-	content, err := os.ReadFile(filepath.Join(whole, indexDBFile))
+	content, err := os.ReadFile(filepath.Join(whole, layout.IndexDBFile))
 	must(t, err)
 	const pages = 56 // where the two meta pages say how many are in use
 	le := binary.LittleEndian
 	used := int(max(le.Uint64(content[pages:]), le.Uint64(content[chunk.BlockSize+pages:]))) * chunk.BlockSize
 	content = content[:used]
-	must(t, os.Truncate(filepath.Join(whole, indexDBFile), int64(used))) // bbolt lets it grow to 16 MiB
+	must(t, os.Truncate(filepath.Join(whole, layout.IndexDBFile), int64(used))) // bbolt lets it grow to 16 MiB
 	found := 0
 	for seed := range testseed.Range(t, 50) {
 		rng := newRand(seed)
@@ -210,11 +205,11 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 		} else {
 			clear(b[at : at+4096])
 		}
-		must(t, os.WriteFile(filepath.Join(dir, indexDBFile), b, 0o600))
+		must(t, os.WriteFile(filepath.Join(dir, layout.IndexDBFile), b, 0o600))
 		s, err := Open(dir, small)
 		if err != nil {
 			found++
-			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), indexDBFile) || !strings.Contains(err.Error(), "do not erase") || seed%2 == 0 {
+			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), layout.IndexDBFile) || !strings.Contains(err.Error(), "do not erase") || seed%2 == 0 {
 				t.Errorf("seed %d: %v", seed, err)
 			}
 			continue

@@ -3,7 +3,6 @@ package store
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 
 	"go.etcd.io/bbolt"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -58,11 +58,11 @@ func (e *SpaceError) Unwrap() error { return ErrNoSpace }
 // [SpaceError]. It changes nothing, and returns nil unless dir has a store of a format before 7.
 func CheckConversion(dir string, opts Options) error {
 	overlay := vfs.NewOverlay(dir)
-	f, found, err := readFormat(overlay)
-	if err != nil || !found || f.version == Newest {
+	f, found, err := layout.ReadFormat(overlay)
+	if err != nil || !found || f.Version == Newest {
 		return nil // Open reports other faults
 	}
-	unlock, err := overlay.Lock(lockFile)
+	unlock, err := overlay.Lock(layout.LockFile)
 	if err != nil {
 		return err
 	}
@@ -83,22 +83,22 @@ func CheckConversion(dir string, opts Options) error {
 // An oldDirectory is a directory in a format before 7, with its last checkpoint.
 type oldDirectory struct {
 	fs     vfs.FS
-	format format
+	format layout.Format
 	db     *meta
 	saved  *capture
 }
 
 // openOld reads the checkpoint of an old directory. The caller must close the database.
-func openOld(dir vfs.FS, f format) (*oldDirectory, error) {
-	if err := requireFile(dir, metaFile); err != nil {
+func openOld(dir vfs.FS, f layout.Format) (*oldDirectory, error) {
+	if err := layout.RequireFile(dir, layout.MetaFile); err != nil {
 		return nil, err
 	}
-	if f.version == slotted {
-		if err := requireFile(dir, files.SlotFile); err != nil {
+	if f.Version == layout.Slotted {
+		if err := layout.RequireFile(dir, files.SlotFile); err != nil {
 			return nil, err
 		}
 	}
-	db, err := openMeta(dir, metaFile, f.store, true)
+	db, err := openMeta(dir, layout.MetaFile, f.Store, true)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func openOld(dir vfs.FS, f format) (*oldDirectory, error) {
 }
 
 // convert runs steps 1 and 2, and returns the new format.
-func convert(dir vfs.FS, reserve *vfs.Reserve, f format, opts Options) (format, error) {
+func convert(dir vfs.FS, reserve *vfs.Reserve, f layout.Format, opts Options) (layout.Format, error) {
 	old, err := openOld(dir, f)
 	if err != nil {
 		return f, err
@@ -119,16 +119,16 @@ func convert(dir vfs.FS, reserve *vfs.Reserve, f format, opts Options) (format, 
 	if old.saved.sent, err = old.prepare(reserve.Room(), opts); err != nil {
 		return f, err
 	}
-	opts.Log.Info("converting to format 7", "from", f.version, "bytes", old.saved.used*chunk.BlockSize)
+	opts.Log.Info("converting to format 7", "from", f.Version, "bytes", old.saved.used*chunk.BlockSize)
 	err = old.writeIndex(opts)
 	if spendReserve(reserve, err) {
 		err = old.writeIndex(opts)
 	}
 	if err != nil {
-		return f, errors.Join(fmt.Errorf("convert from format %d: %w", f.version, err), removeAll(dir, indexDBFile, indexFile))
+		return f, errors.Join(fmt.Errorf("convert from format %d: %w", f.Version, err), layout.RemoveAll(dir, layout.IndexDBFile, layout.IndexFile))
 	}
-	f.version = Newest
-	return f, f.write(dir)
+	f.Version = Newest
+	return f, f.Write(dir)
 }
 
 // prepare runs step 1, and returns the slots of the checkpoint's uncommitted entries. held is the space
@@ -136,7 +136,7 @@ func convert(dir vfs.FS, reserve *vfs.Reserve, f format, opts Options) (format, 
 func (o *oldDirectory) prepare(held chunk.Room, opts Options) (pinned map[slots.ID]struct{}, err error) {
 	// The reserve is for checkpoints. The conversion may take half of it, like the move of a layer file.
 	need := uint64(o.saved.used)*chunk.BlockSize/indexShare + chunk.PartSize + uint64(opts.ReserveBytes/2)
-	pinned, err = scanJournal(o.fs, devices{}, o.format, o.saved, func(r *journal.Record) {
+	pinned, err = scanJournal(o.fs, layout.Devices{}, o.format, o.saved, func(r *journal.Record) {
 		need += replayBytes(r)
 		opts.Progress()
 	})
@@ -148,7 +148,7 @@ func (o *oldDirectory) prepare(held chunk.Room, opts Options) (pinned map[slots.
 		return nil, err
 	}
 	if free := space.Free.With(held).Bytes; free < need {
-		return nil, &SpaceError{Format: int(o.format.version), Need: need, Free: free}
+		return nil, &SpaceError{Format: int(o.format.Version), Need: need, Free: free}
 	}
 	return pinned, nil
 }
@@ -169,10 +169,10 @@ func replayBytes(r *journal.Record) uint64 {
 
 // writeIndex durably copies the checkpoint to a new index, in place of one from an earlier attempt.
 func (o *oldDirectory) writeIndex(opts Options) (err error) {
-	if err := removeAll(o.fs, indexDBFile, indexFile); err != nil {
+	if err := layout.RemoveAll(o.fs, layout.IndexDBFile, layout.IndexFile); err != nil {
 		return err
 	}
-	to, err := openIndexed(o.fs, indexDBFile, o.format.store, createFiles, opts)
+	to, err := openIndexed(o.fs, layout.IndexDBFile, o.format.Store, createFiles, opts)
 	if err != nil {
 		return err
 	}
@@ -260,14 +260,4 @@ func (x *indexed) saveFirst(c *capture) error {
 		return err
 	}
 	return x.meta.saveDamage(c.damage) // also serves as meta.confirm
-}
-
-// removeAll removes those of the files that exist.
-func removeAll(dir vfs.FS, names ...string) error {
-	for _, name := range names {
-		if err := dir.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-	}
-	return nil
 }

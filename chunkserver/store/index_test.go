@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -32,8 +33,8 @@ func changeCounts(t *testing.T, s *Store, changes *blockspace.Changes) {
 func TestCorruptIndexPage(t *testing.T) {
 	t.Parallel()
 	for name, corrupt := range map[string]func(d *vfstest.Disk, page int64){
-		"flipped bit": func(d *vfstest.Disk, page int64) { d.Corrupt(indexFile, page*chunk.BlockSize+9) },
-		"bad sector":  func(d *vfstest.Disk, page int64) { d.Spoil(indexFile, page) },
+		"flipped bit": func(d *vfstest.Disk, page int64) { d.Corrupt(layout.IndexFile, page*chunk.BlockSize+9) },
+		"bad sector":  func(d *vfstest.Disk, page int64) { d.Spoil(layout.IndexFile, page) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, peer, clone := newRig(t), newRig(t), chunk.Ref{Volume: 2}
@@ -93,7 +94,7 @@ func TestSurveyListsEntriesBesideLostOnes(t *testing.T) {
 	r := newRig(t)
 	r.apply(writeOp(ref10, 2, 0, stamped(1, 1)))
 	r.reopen()
-	r.disk.Spoil(indexFile, 0)
+	r.disk.Spoil(layout.IndexFile, 0)
 	r.apply(writeOp(ref10, 1, 0, stamped(2, 2)))
 	r.apply(writeOp(ref10, 1, mib, stamped(4, 1)))
 	r.apply(chunk.Op{Kind: chunk.OpPurge, Ref: ref10, Views: []*chunk.View{frozen(1, 2, nil)}, UpTo: 2})

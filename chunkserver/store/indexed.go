@@ -8,10 +8,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
-
-const indexFile = "index"
 
 // indexed holds the open files of a directory, except for its journal.
 type indexed struct {
@@ -32,7 +31,7 @@ const (
 // openIndexed opens the files of a store, whose database has the given name.
 func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, opts Options) (_ *indexed, err error) {
 	if mode != createFiles {
-		if err := requireFile(dir, database); err != nil {
+		if err := layout.RequireFile(dir, database); err != nil {
 			return nil, err
 		}
 	}
@@ -46,26 +45,15 @@ func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, op
 	if mode == useFiles {
 		x.meta.db.Corrupt = needsRebuild
 	}
-	if x.pages, err = blockspace.Open(dir, indexFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
+	if x.pages, err = blockspace.Open(dir, layout.IndexFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
 		return nil, errors.Join(err, x.meta.close())
 	}
 	if x.data, err = blockspace.Open(dir, files.SlotFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
 		return nil, errors.Join(err, x.pages.Close(), x.meta.close())
 	}
-	probe := func() error { return probeDisk(dir) }
+	probe := func() error { return layout.ProbeDisk(dir) }
 	x.index = index.New(x.meta.db, x.data, x.pages, probe, opts.CacheBytes/2-opts.extraTxBytes()) // the garbage collector needs the rest
 	return x, nil
 }
 
 func (x *indexed) close() error { return errors.Join(x.data.Close(), x.pages.Close(), x.meta.close()) }
-
-// probeDisk reads from the disk, to show whether it is reachable.
-func probeDisk(dir vfs.FS) error {
-	file, err := dir.Open(formatFile)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	file.Uncache(0, 0) // the whole file
-	return file.ReadAt(make([]byte, formatLen), 0)
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -66,7 +67,7 @@ func Inspect(dir string) (*Inspection, error) {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
 	fs := vfs.NewOverlay(dir)
-	unlock, err := fs.Lock(lockFile)
+	unlock, err := fs.Lock(layout.LockFile)
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
@@ -79,36 +80,36 @@ func Inspect(dir string) (*Inspection, error) {
 }
 
 func (i *Inspection) open(dir string, fs vfs.FS) error {
-	f, found, err := readFormat(fs)
+	f, found, err := layout.ReadFormat(fs)
 	if err != nil {
 		return err
 	}
 	if !found {
-		return fmt.Errorf("not a store: it has no file %q", formatFile)
+		return fmt.Errorf("not a store: it has no file %q", layout.FormatFile)
 	}
-	i.ID, i.Version, i.database = f.store.String(), int(f.fileVersion()), filepath.Join(dir, indexDBFile)
-	if f.cluster != uuid.Nil {
-		i.Cluster = f.cluster.String()
+	i.ID, i.Version, i.database = f.Store.String(), int(f.FileVersion()), filepath.Join(dir, layout.IndexDBFile)
+	if f.Cluster != uuid.Nil {
+		i.Cluster = f.Cluster.String()
 	}
-	if f.version < Newest {
-		i.database = filepath.Join(dir, metaFile)
+	if f.Version < Newest {
+		i.database = filepath.Join(dir, layout.MetaFile)
 		if fs, err = i.importOld(fs, f); err != nil {
 			return err
 		}
 	}
 	opts := Options{FS: fs, PinJournal: pinOverlay}.withDefaults("")
-	ds, unusable := openDevices(f, opts)
+	ds, unusable := deviceOpener(opts).Open(f)
 	if _, ofJournal := errors.AsType[*JournalError](unusable); unusable != nil && !ofJournal {
 		return unusable
 	}
 	if i.store, err = newStore(opts, &vfs.Reserve{FS: fs}, ds, f, inspectFiles); err != nil {
-		return errors.Join(err, ds.close())
+		return errors.Join(err, ds.Close())
 	}
 	if err := i.replay(); err != nil {
-		return errors.Join(err, ds.close(), i.store.closeFiles())
+		return errors.Join(err, ds.Close(), i.store.closeFiles())
 	}
-	if f.journal.lost {
-		unusable = fmt.Errorf("%w: the journal in %s is lost", ErrDamaged, f.journal.assigned)
+	if f.JournalLost() {
+		unusable = fmt.Errorf("%w: the journal in %s is lost", ErrDamaged, f.JournalDir())
 	}
 	i.Damage = cmp.Or(unusable, i.Damage) // without its journal, the store shows its last checkpoint
 	return nil
@@ -120,7 +121,7 @@ func pinOverlay(dir string) (vfs.FS, func() error, error) {
 }
 
 // importOld writes the index of an old directory to a temporary one, and returns the two as one.
-func (i *Inspection) importOld(dir vfs.FS, f format) (_ vfs.FS, err error) {
+func (i *Inspection) importOld(dir vfs.FS, f layout.Format) (_ vfs.FS, err error) {
 	if err := bolt.Check(i.database); err != nil {
 		return nil, err
 	}
@@ -142,7 +143,7 @@ type scratchFS struct {
 }
 
 func (s scratchFS) holding(name string) vfs.FS {
-	if name == indexFile || name == indexDBFile {
+	if name == layout.IndexFile || name == layout.IndexDBFile {
 		return s.scratch
 	}
 	return s.FS
@@ -169,8 +170,8 @@ func (i *Inspection) replay() error {
 		return err
 	}
 	i.Damage = err
-	i.Journal = Journal{First: found.First, Last: found.Last, SegmentBytes: s.format.segments, Spares: found.Spares, Pending: found.Pending}
-	i.Journal.Dir = s.format.journal.assigned
+	i.Journal = Journal{First: found.First, Last: found.Last, SegmentBytes: s.format.Get().SegmentBytes, Spares: found.Spares, Pending: found.Pending}
+	i.Journal.Dir = s.format.Get().JournalDir()
 	i.Used = s.storedBytes()
 	i.Copysets = s.histories.States()
 	return nil
@@ -227,11 +228,11 @@ func (i *Inspection) Verify(ctx context.Context, report func(Finding), progress 
 			damaged(err)
 		}
 	}
-	if i.store.format.corrected {
-		report(Finding{Block: -1, Reason: correctedFormat})
+	if i.store.format.Get().Corrected {
+		report(Finding{Block: -1, Reason: layout.CorrectedFormat})
 	}
-	for _, d := range i.store.mover.devices.corrected() {
-		report(Finding{Block: -1, Reason: d.correction()})
+	for _, correction := range i.store.mover.Devices().Corrections() {
+		report(Finding{Block: -1, Reason: correction})
 	}
 	for _, f := range i.salvaged.findings {
 		report(f)
@@ -277,5 +278,5 @@ func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error
 // Close unlocks the directory.
 func (i *Inspection) Close() error {
 	s := i.store
-	return errors.Join(s.closeFiles(), s.mover.devices.close(), os.RemoveAll(i.scratch), s.unlock())
+	return errors.Join(s.closeFiles(), s.mover.Close(), os.RemoveAll(i.scratch), s.unlock())
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -161,11 +162,11 @@ func TestVerifyFindsDamage(t *testing.T) {
 		}, "record at offset 8192 of journal/0000000000000001.seg"},
 		"database": {func(t *testing.T, dir string) {
 			// All pages but the first two, by which the database is opened.
-			name := filepath.Join(dir, indexDBFile)
+			name := filepath.Join(dir, layout.IndexDBFile)
 			info, err := os.Stat(name)
 			must(t, err)
 			change(t, name, 2*4096, make([]byte, info.Size()-2*4096))
-		}, indexDBFile},
+		}, layout.IndexDBFile},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -195,10 +196,10 @@ func TestInspectRefuses(t *testing.T) {
 	t.Parallel()
 	empty, foreign, other := quickDir(t), quickDir(t), killedStore(t)
 	must(t, os.WriteFile(filepath.Join(foreign, "holiday.jpg"), nil, 0o600))
-	f, err := os.ReadFile(filepath.Join(other, formatFile))
+	f, err := os.ReadFile(filepath.Join(other, layout.FormatFile))
 	must(t, err)
 	f[8] = 99
-	must(t, os.WriteFile(filepath.Join(other, formatFile), f, 0o600))
+	must(t, os.WriteFile(filepath.Join(other, layout.FormatFile), f, 0o600))
 	running := quickDir(t)
 	awaitSegment(t, mustOpen(t, running, small), running)
 	for dir, want := range map[string]string{
@@ -235,7 +236,7 @@ func TestInspectRefuses(t *testing.T) {
 // Inspect replays a store without changing it, and Verify finds corruption in each file.
 func TestVerifyFindsCorruptFiles(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"", files.SlotFile, indexFile} {
+	for _, name := range []string{"", files.SlotFile, layout.IndexFile} {
 		dir := quickDir(t)
 		c := &client{Store: mustOpen(t, dir, small)}
 		c.must(t, writeOp(ref10, 1, 0, distinct(1, 3)))

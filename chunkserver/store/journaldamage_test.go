@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -204,7 +205,7 @@ func TestFlippedBitInJournal(t *testing.T) {
 		name, off := journal.SegmentName(at.Segment), at.Off+rng.Int64N([]int64{64, 128, 64 + chunk.BlockSize}[n%3])
 		switch n % 7 {
 		case 0:
-			name, off = formatFile, rng.Int64N(formatLen)
+			name, off = layout.FormatFile, rng.Int64N(formatLen)
 		case 1:
 			off = rng.Int64N(48) // in the segment's header
 		}
@@ -263,8 +264,8 @@ func TestFlippedBitInSmallDatabase(t *testing.T) {
 	for n := range weight(*flipCount, min(*flipCount, 7)) {
 		_, bit := p.someBit(rng, []string{"root", "root", "leaf", "freelist"}[n%4])
 		t.Run(fmt.Sprintf("page %d byte %d bit %d", bit/8/os.Getpagesize(), bit/8%os.Getpagesize(), bit%8), func(t *testing.T) {
-			p.files[indexDBFile][bit/8] ^= 1 << (bit % 8)
-			defer func() { p.files[indexDBFile][bit/8] ^= 1 << (bit % 8) }()
+			p.files[layout.IndexDBFile][bit/8] ^= 1 << (bit % 8)
+			defer func() { p.files[layout.IndexDBFile][bit/8] ^= 1 << (bit % 8) }()
 			must(t, os.WriteFile(filepath.Join(p.copy(t, dir), rebuildRequest), nil, 0o600))
 			if state := lastOf(mustOpen(t, dir, small), 7); state.Last != 8 {
 				t.Errorf("the history ends at %d", state.Last)

@@ -1,9 +1,12 @@
 package store
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -18,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
@@ -298,7 +302,7 @@ func TestWrongJournalIsRefused(t *testing.T) {
 				must(t, ConfirmJournalLoss("", r.opts))
 				must(t, ConfirmJournalLoss("", r.opts))
 				after := all()
-				after[0][formatFile] = before[0][formatFile]
+				after[0][layout.FormatFile] = before[0][layout.FormatFile]
 				if !slices.EqualFunc(before, after, maps.Equal) || !r.saved().Lost {
 					t.Errorf("the confirmation has changed files, or saved %+v", r.saved())
 				}
@@ -320,7 +324,7 @@ func (r *deviceRig) openAfterLoss(checkpointed chunk.LSN) {
 	if status.Lost || status.Dir != "" || status.OnDevice() {
 		r.t.Fatalf("status %+v", status)
 	}
-	if f, err := parseFormat(r.disks[""]); err != nil || f.fileVersion() != deviceFormat {
+	if f, err := layout.ParseFormat(r.disks[""]); err != nil || f.FileVersion() != deviceFormat {
 		r.t.Fatalf("an earlier version could open the store before its recovery: %+v, %v", f, err)
 	}
 	r.lsn = state.Last
@@ -369,7 +373,7 @@ func TestFormatAfterLoss(t *testing.T) {
 		must(t, err)
 		must(t, await(func(done func(error)) error { return r.Reset(t.Context(), 0, 1, r.lsn, nil, done) }))
 		time.Sleep(time.Minute) // for the scrub
-		if f, err := parseFormat(r.disks[""]); err != nil || f.fileVersion() != Newest {
+		if f, err := layout.ParseFormat(r.disks[""]); err != nil || f.FileVersion() != Newest {
 			t.Errorf("format %+v, %v", f, err)
 		}
 	})
@@ -410,16 +414,17 @@ func unsuitableTargets(t *testing.T) {
 		return err
 	}
 	used := vfstest.NewDisk()
-	must(t, touch(used, "holiday.jpg"))
+	must(t, layout.Touch(used, "holiday.jpg"))
 	refused(used, 0, JournalForeign)
 	other := newDeviceRig(t, ssd)
 	must(t, other.Close())
 	refused(other.disks[ssd], 0, JournalForeign)
 	refused(r.image(ssd), 0, JournalForeign) // the same directory under another path
 
-	later := &device{fs: vfstest.NewDisk()} // a copy of the drive has moved its journal here
-	must(t, later.writeOwner(r.format.store, 9))
-	refused(later.fs.(*vfstest.Disk), 0, JournalStale)
+	later := r.image(ssd) // a copy of the drive has moved its journal here, in its move 9
+	owner := binary.LittleEndian.AppendUint64(later.Peek(ownerFile, 0, 24), 9)
+	later.Poke(ownerFile, 0, binary.LittleEndian.AppendUint32(owner, crc32.Checksum(owner, castagnoli)))
+	refused(later, 0, JournalStale)
 
 	size := journal.DeviceSegments * r.opts.SegmentBytes
 	small := vfstest.NewDisk()
@@ -447,7 +452,7 @@ func TestJournalStaysWithinItsFiles(t *testing.T) {
 	// Each checkpoint lasts until the appends wait for it.
 	r.disks[""].Interrupt(func(op, name string) {
 		for began := time.Now(); name == "slots" && time.Since(began) < time.Second; time.Sleep(time.Millisecond) {
-			if _, full := r.deviceLoad(); full {
+			if _, full := r.mover.DeviceLoad(); full {
 				time.Sleep(20 * time.Millisecond) // time for the appends to overrun the limit
 				return
 			}
@@ -572,44 +577,27 @@ func TestRecordsOnDeviceReachCheckpoint(t *testing.T) {
 	})
 }
 
-// Each flipped bit of the files that link a store and its journal is corrected, and reported.
+// Open rewrites the files that link a store and its journal if they have a flipped bit, and rejects worse corruption.
 func TestFlippedBitInPlacement(t *testing.T) {
 	r := newDeviceRig(t, ssd)
 	r.write(5)
 	r.crash(seeded(t))
-	want, err := parseFormat(r.disks[""])
-	must(t, err)
-	want.corrected = true
 	flip := func(d *vfstest.Disk, name string, bit int64) {
 		d.Poke(name, bit/8, []byte{d.Peek(name, bit/8, 1)[0] ^ 1<<(bit%8)})
 	}
-	for bit := range int64(8 * len(seal(want.journal.appendTo(make([]byte, formatLen))))) {
-		flip(r.disks[""], formatFile, bit)
-		if got, err := parseFormat(r.disks[""]); got != want || err != nil {
-			t.Fatalf("bit %d of the format file: %+v, %v", bit, got, err)
-		}
-		flip(r.disks[""], formatFile, bit)
-	}
-	d := &device{fs: r.disks[ssd]}
-	for bit := range int64(8 * ownerLen) {
-		flip(r.disks[ssd], ownerFile, bit)
-		if err := d.readOwner(); d.owner != (owner{want.store, 1, true}) || err != nil {
-			t.Fatalf("bit %d of the owner file: %+v, %v", bit, d.owner, err)
-		}
-		flip(r.disks[ssd], ownerFile, bit)
-	}
+	before := r.disks[ssd].Peek(ownerFile, 0, ownerLen)
 
-	r.disks[""].Corrupt(formatFile, formatLen+3)
+	r.disks[""].Corrupt(layout.FormatFile, formatLen+3)
 	if _, err := Open("", r.opts); !errors.Is(err, ErrDamaged) {
 		t.Errorf("opened with a corrupt placement: %v", err)
 	}
-	r.disks[""].Corrupt(formatFile, formatLen+3)
-	flip(r.disks[""], formatFile, 8*formatLen+9)
+	r.disks[""].Corrupt(layout.FormatFile, formatLen+3)
+	flip(r.disks[""], layout.FormatFile, 8*formatLen+9)
 	flip(r.disks[ssd], ownerFile, 8*24)
 	r.open()
-	f, err := parseFormat(r.disks[""])
-	must(t, errors.Join(err, d.readOwner()))
-	if f.corrected || d.owner.corrected {
+	f, err := layout.ParseFormat(r.disks[""])
+	must(t, err)
+	if f.Corrected || !bytes.Equal(before, r.disks[ssd].Peek(ownerFile, 0, ownerLen)) {
 		t.Error("Open has not rewritten the files")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -39,26 +40,26 @@ type JournalStatus struct {
 // OnDevice reports whether the store depends on a journal device.
 func (j JournalStatus) OnDevice() bool { return len(j.Needs) > 0 }
 
-func (p placement) status() JournalStatus {
-	return JournalStatus{Dir: p.assigned, Needs: p.needs(), Move: p.moves, Lost: p.lost}
+func journalStatusOf(f layout.Format) JournalStatus {
+	return JournalStatus{Dir: f.JournalDir(), Needs: f.Needs(), Move: f.LastMove(), Lost: f.JournalLost()}
 }
 
 // ReadJournalStatus returns the status that the store in a directory has saved. It changes and locks nothing, and
 // does not access the journal.
 func ReadJournalStatus(dir vfs.FS) (JournalStatus, error) {
-	f, err := parseFormat(dir)
-	return f.journal.status(), err
+	f, err := layout.ParseFormat(dir)
+	return journalStatusOf(f), err
 }
 
 // JournalStatus returns the status of the journal. It does not wait for any device.
 func (s *Store) JournalStatus() JournalStatus {
-	status := s.placement.Load().status()
-	status.Moving, status.Waiting = len(s.mover.token) > 0, s.journal.Waiting()
+	status := journalStatusOf(s.format.Get())
+	status.Moving, status.Waiting = s.mover.Moving(), s.journal.Waiting()
 	status.JournalSync = s.opts.latency(s.journal)
 	status.DriveWaiting = s.speed.Waiting()
 	status.Paced = s.buffer.NormalDelays()
-	if fault := s.mover.fault.Load(); fault != nil && status.Dir != "" && !status.OnDevice() {
-		status.Fault = *fault
+	if status.Dir != "" && !status.OnDevice() {
+		status.Fault = s.mover.ResumeErr()
 	}
 	return status
 }
@@ -75,15 +76,15 @@ type JournalFault int
 
 const (
 	// JournalAbsent means that the directory does not exist, has no journal, or does not respond.
-	JournalAbsent JournalFault = iota + 1
+	JournalAbsent = JournalFault(layout.Absent)
 	// JournalForeign means that it has the journal of another store, or other files.
-	JournalForeign
+	JournalForeign = JournalFault(layout.Foreign)
 	// JournalStale means that it has this store's journal, but of another move.
-	JournalStale
+	JournalStale = JournalFault(layout.Stale)
 	// JournalUnfit means that the journal does not continue the store's checkpoint, or is corrupt.
-	JournalUnfit
+	JournalUnfit = JournalFault(layout.Unfit)
 	// JournalFailed means that its device has returned an error, or is full.
-	JournalFailed
+	JournalFailed = JournalFault(layout.Failed)
 )
 
 func (e *JournalError) Error() string {
@@ -103,9 +104,9 @@ func (e *JournalError) Error() string {
 func (e *JournalError) Unwrap() error { return e.Err }
 
 // blame returns err as a [JournalError], unless it is nil or has one.
-func blame(dir string, kind JournalFault, err error) error {
+func blame(dir string, kind layout.Fault, err error) error {
 	if _, blamed := errors.AsType[*JournalError](err); blamed || err == nil {
 		return err
 	}
-	return &JournalError{Dir: dir, Kind: kind, Err: err}
+	return &JournalError{Dir: dir, Kind: JournalFault(kind), Err: err}
 }

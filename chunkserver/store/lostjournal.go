@@ -105,7 +105,7 @@ func (s *Store) changeLoss(change func(*journalLoss)) error {
 	next := s.loss.get()
 	change(&next)
 	if next.incomplete() { // first, so that an earlier version never opens a store that is recovering
-		if err := s.setRecovering(true); err != nil {
+		if err := s.format.SetRecovering(true); err != nil {
 			return err
 		}
 	}
@@ -116,7 +116,7 @@ func (s *Store) changeLoss(change func(*journalLoss)) error {
 	s.loss.mu.Lock()
 	s.loss.saved = next
 	s.loss.mu.Unlock()
-	return s.setRecovering(next.incomplete())
+	return s.format.SetRecovering(next.incomplete())
 }
 
 // RecordRollback durably records that the journal lacked acknowledged records when the store was opened. The store

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -51,7 +52,7 @@ type meta struct {
 
 // all iterates over a bucket. In meta.db, it must exist.
 func (m *meta) all(tx *bbolt.Tx, b mirroredBucket) iter.Seq2[[]byte, []byte] {
-	if m.name != metaFile {
+	if m.name != layout.MetaFile {
 		return b.All(tx, nil, nil)
 	}
 	return plainValues(tx, string(b))
@@ -66,13 +67,6 @@ func plainValues(tx *bbolt.Tx, name string) iter.Seq2[[]byte, []byte] {
 		}
 	}
 }
-
-// The database's name in formats up to 6, and in format 7. meta.db has no checksums and no
-// mirror, and is only read.
-const (
-	metaFile    = "meta.db"
-	indexDBFile = "index.db"
-)
 
 const (
 	bucketCopysets mirroredBucket = "copysets"
@@ -311,7 +305,7 @@ func (m *meta) load() (*capture, error) {
 
 // each calls valid for all keys of a bucket. It returns an error if one is not valid.
 func (m *meta) each(tx *bbolt.Tx, name mirroredBucket, valid func(key, value []byte) bool) error {
-	if tx.Bucket([]byte(name)) == nil && m.name == metaFile {
+	if tx.Bucket([]byte(name)) == nil && m.name == layout.MetaFile {
 		return m.bad(name)
 	}
 	for key, value := range m.all(tx, name) {

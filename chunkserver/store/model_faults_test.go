@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -176,7 +177,7 @@ func (r *run) loseRecords() {
 		r.loseValue()
 		return
 	}
-	pages := r.disk.Unshared()[indexFile]
+	pages := r.disk.Unshared()[layout.IndexFile]
 	if len(pages) == 0 {
 		return
 	}
@@ -184,7 +185,7 @@ func (r *run) loseRecords() {
 	page := pages[r.rng.IntN(len(pages))]
 	r.note("page %d of the index is damaged", page)
 	r.incomplete, r.leaky = true, true
-	r.damage(indexFile, page)
+	r.damage(layout.IndexFile, page)
 	if r.rng.IntN(2) == 0 {
 		r.restart() // empties the cache
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -43,7 +44,7 @@ func (r *run) maintain() {
 	case 6, 7:
 		r.compareQueries()
 	case 8:
-		r.failReads([]string{indexFile, indexFile, files.SlotFile}[r.rng.IntN(3)])
+		r.failReads([]string{layout.IndexFile, layout.IndexFile, files.SlotFile}[r.rng.IntN(3)])
 	case 9:
 		if r.maxParts > 0 && r.rng.IntN(16) == 0 {
 			r.fill()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -211,7 +212,7 @@ func (r *run) restartAfterLoss() {
 	if k := r.rng.IntN(16); k < 4 {
 		r.aim("", 10)
 	} else if k == 4 {
-		r.failReads(indexFile)
+		r.failReads(layout.IndexFile)
 	}
 	r.open()
 	if r.rng.IntN(2) == 0 {

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 )
 
 // verify reads every block of every view, and has each compared with another one.
@@ -172,7 +173,7 @@ func (r *run) finish() {
 			r.errorf("checkpoint: %v", err)
 		}
 	}
-	for _, name := range []string{files.SlotFile, indexFile} {
+	for _, name := range []string{files.SlotFile, layout.IndexFile} {
 		if left := r.disk.Unshared()[name]; len(left) > 0 && !r.leaky {
 			r.errorf("%d blocks of %s are left after everything was deleted", len(left), name)
 		}

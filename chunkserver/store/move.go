@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 )
 
 // The last step of a conversion (import.go) moves the blocks of one layer file at a time, for all its hard links at
@@ -39,7 +40,7 @@ type mover struct {
 
 // moveLayerFiles makes one pass. It returns nil if no file is left.
 func (s *Store) moveLayerFiles(ctx context.Context) error {
-	if err := removeAll(s.fs, metaFile, "layer.tmp", "layer.shared"); err != nil {
+	if err := layout.RemoveAll(s.fs, layout.MetaFile, "layer.tmp", "layer.shared"); err != nil {
 		return err
 	}
 	names := files.New(s.fs, 0, 0, s.log)
@@ -63,9 +64,9 @@ func (s *Store) moveLayerFiles(ctx context.Context) error {
 		return cmp.Or(err, m.left)
 	}
 	for _, volume := range volumes {
-		err = errors.Join(err, removeAll(s.fs, path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
+		err = errors.Join(err, layout.RemoveAll(s.fs, path.Dir(files.Name(chunk.LayerID{Ref: chunk.Ref{Volume: volume}}))))
 	}
-	if err = errors.Join(err, removeAll(s.fs, files.Dir), s.fs.SyncDir(".")); err == nil {
+	if err = errors.Join(err, layout.RemoveAll(s.fs, files.Dir), s.fs.SyncDir(".")); err == nil {
 		s.log.Info("conversion to format 7 is complete")
 	}
 	return err
@@ -182,7 +183,7 @@ func (m *mover) deleteMoved(ctx context.Context) error {
 		return err
 	}
 	for id := range m.moved {
-		if err := cmp.Or(removeAll(m.fs, files.Name(id)), ctx.Err()); err != nil {
+		if err := cmp.Or(layout.RemoveAll(m.fs, files.Name(id)), ctx.Err()); err != nil {
 			return err
 		}
 	}
@@ -219,7 +220,7 @@ func (s *Store) readLayerFile(of chunk.Part, blocks uint64) (content []byte, rea
 	}
 	for j := range index.Each(blocks) {
 		read := func() error { return file.ReadAt(blockOf(content, j), int64(of.Off())+int64(j)*chunk.BlockSize) }
-		if err := blockspace.Diagnose(read, func() error { return probeDisk(s.fs) }); err == nil {
+		if err := blockspace.Diagnose(read, func() error { return layout.ProbeDisk(s.fs) }); err == nil {
 			readable |= 1 << j
 		} else if !errors.Is(err, blockspace.ErrBadSector) {
 			return nil, 0, err

@@ -34,32 +34,32 @@ func TestMutants(t *testing.T) {
 // TestMutantsOfMoves shows that the tests notice a wrong order or a missing check in the use of a journal device.
 func TestMutantsOfMoves(t *testing.T) {
 	const (
-		move    = "journalmove.go"
+		move    = "internal/layout/mover.go"
 		crashes = "TestInterruptedMove"
 		refusal = "TestWrongJournalIsRefused"
 	)
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{
-		{Name: "leave uncommitted entries in the source", File: move,
-			Old: "s.keepTailsBefore(s.placement.Load().from)", New: "s.keepTails()", By: crashes},
+		{Name: "leave uncommitted entries in the source", File: "journalmove.go",
+			Old: "s.keepTailsBefore(before)", New: "s.keepTails()", By: crashes},
 		{Name: "forget the source when a move begins", File: move,
 			Old: "= p.current, to, from", New: "= site{}, to, 0", By: crashes},
 		{Name: "use a target whose directory is not durable", File: "journal/move.go",
 			Old: `err := device.fs.SyncDir(".");`, New: "err := error(nil);", By: crashes},
 		{Name: "resume without completing a move", File: move,
-			Old: "if s.placement.Load().from != 0 {", New: "if false {", By: crashes},
+			Old: "if m.format.placement().from != 0 {", New: "if false {", By: crashes},
 		{Name: "stop without moving to the drive", File: move,
-			Old: "s.failure() != nil || !s.journal.OnDevice()", New: "true", By: "TestInterruptedStopAndStart"},
+			Old: "m.env.Err() != nil || !m.env.Journal.OnDevice()", New: "true", By: "TestInterruptedStopAndStart"},
 		{Name: "create a journal in an empty mount point", File: move,
 			Old: "0, (*device).checkObsolete)", New: "0, (*device).checkVacant)", By: "TestCleanStopNeedsNoDevice"},
-		{Name: "accept the journal of an earlier move", File: "device.go",
+		{Name: "accept the journal of an earlier move", File: "internal/layout/device.go",
 			Old: "d.owner.move == move {", New: "d.owner.move <= move {", By: refusal},
 		{Name: "reuse a move's number", File: move,
 			Old: "		p.moves++\n", New: "", By: "TestJournalMovesUnderLoad"},
 		{Name: "confirm the loss of an intact journal", File: "confirmloss.go",
-			Old: "	if fault == nil {", New: "	if fault = blame(dir, JournalAbsent, errClosed); false {", By: refusal},
+			Old: "	if fault == nil {", New: "	if fault = blame(dir, layout.Absent, errClosed); false {", By: refusal},
 		{Name: "reuse the segment numbers of a lost journal", File: "confirmloss.go",
 			Old: "saved.applied.Segment+lostSegments", New: "saved.applied.Segment+1", By: "TestInterruptedStartAfterLoss"},
-		{Name: "overwrite the journal of a copy of the drive", File: "device.go",
+		{Name: "overwrite the journal of a copy of the drive", File: "internal/layout/device.go",
 			Old: "case move > p.moves:", New: "case false:", By: "TestUnsuitableTargetIsRefused"},
 		{Name: "erase a leftover directory of another store", File: move,
 			Old: "return d.checkVacant(store, p) })", New: "_ = d.checkVacant(store, p); return nil })", By: "TestLeftoverOfAnotherStoreIsKept"},

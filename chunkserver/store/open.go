@@ -1,7 +1,6 @@
 package store
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -13,14 +12,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
-
-const lockFile = "lock"
 
 // Open opens the store in dir and replays its journal. It creates a store if dir is missing or
 // empty, and converts one of an older format, which cannot be undone. It rejects a directory that is
@@ -43,7 +41,7 @@ func Open(dir string, opts Options) (*Store, error) {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), unlock())
 	}
 	s.unlock = unlock
-	if err := s.resumeJournal(); err != nil {
+	if err := s.mover.Resume(); err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", dir, err), s.Close())
 	}
 	return s, nil
@@ -53,7 +51,7 @@ func Open(dir string, opts Options) (*Store, error) {
 // now: the files of a store must not mix with those of a drive that is mounted there later.
 func claimDir(dir string, opts *Options) (unlock func() error, err error) {
 	if opts.FS != nil {
-		return opts.FS.Lock(lockFile)
+		return opts.FS.Lock(layout.LockFile)
 	}
 	if err := makeDir(dir); err != nil {
 		return nil, err
@@ -62,7 +60,7 @@ func claimDir(dir string, opts *Options) (unlock func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	unlockFile, err := pinned.Lock(lockFile)
+	unlockFile, err := pinned.Lock(layout.LockFile)
 	if err != nil {
 		return nil, errors.Join(err, release())
 	}
@@ -94,33 +92,33 @@ func open(opts Options) (*Store, error) {
 		return nil, err
 	}
 	fs := &vfs.Patient{FS: reserve, Patience: waits}
-	f, found, err := readFormat(fs)
+	f, found, err := layout.ReadFormat(fs)
 	switch {
 	case err != nil:
 	case !found:
 		f, err = create(fs, opts)
-	case f.version < Newest:
+	case f.Version < Newest:
 		f, err = convert(fs, reserve, f, opts)
-	case f.corrected:
-		opts.Log.Error("damage found", "where", correctedFormat)
-		err = f.write(fs)
+	case f.Corrected:
+		opts.Log.Error("damage found", "where", layout.CorrectedFormat)
+		err = f.Write(fs)
 	}
 	if err != nil {
 		return nil, err
 	}
-	ds, err := openDevices(f, opts)
+	ds, err := deviceOpener(opts).Open(f)
 	if err != nil {
 		return nil, err
 	}
 	s, err := openOrRebuild(opts, fs, reserve, ds, f)
 	if err != nil {
-		return nil, errors.Join(err, ds.close())
+		return nil, errors.Join(err, ds.Close())
 	}
 	return s, nil
 }
 
 // openOrRebuild calls openFiles, and again after a rebuild if the database is corrupt.
-func openOrRebuild(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds devices, f format) (*Store, error) {
+func openOrRebuild(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds layout.Devices, f layout.Format) (*Store, error) {
 	s, err := openFiles(opts, fs, reserve, ds, f)
 	if !errors.Is(err, ErrReopen) {
 		return s, err
@@ -137,7 +135,7 @@ func patience(opts Options) vfs.Patience { return vfs.Patience{Log: opts.Log, Sh
 
 // create initializes a store. It begins with the temporary format file and ends with the final one, so
 // the next Open recognizes an interrupted creation, and starts over.
-func create(fs vfs.FS, opts Options) (f format, err error) {
+func create(fs vfs.FS, opts Options) (f layout.Format, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("create: %w", err)
@@ -147,18 +145,18 @@ func create(fs vfs.FS, opts Options) (f format, err error) {
 	if err != nil {
 		return f, err
 	}
-	f = format{version: Newest, store: uuid.New(), segments: length}
-	if err := touch(fs, formatFile+tmpSuffix); err != nil {
+	f = layout.Format{Version: Newest, Store: uuid.New(), SegmentBytes: length}
+	if err := layout.BeginCreation(fs); err != nil {
 		return f, err
 	}
-	if err := removeAll(fs, metaFile, files.Dir, indexDBFile); err != nil {
+	if err := layout.RemoveAll(fs, layout.MetaFile, files.Dir, layout.IndexDBFile); err != nil {
 		return f, err
 	}
-	begin, err := journal.Create(fs, f.store, f.segments)
+	begin, err := journal.Create(fs, f.Store, f.SegmentBytes)
 	if err != nil {
 		return f, err
 	}
-	x, err := openIndexed(fs, indexDBFile, f.store, createFiles, opts)
+	x, err := openIndexed(fs, layout.IndexDBFile, f.Store, createFiles, opts)
 	if err != nil {
 		return f, err
 	}
@@ -166,20 +164,11 @@ func create(fs vfs.FS, opts Options) (f format, err error) {
 	if err := errors.Join(err, x.close(), fs.SyncDir(".")); err != nil {
 		return f, err
 	}
-	return f, f.write(fs)
-}
-
-// touch durably creates an empty file in the top directory.
-func touch(dir vfs.FS, name string) error {
-	file, err := dir.Create(name)
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), dir.SyncDir("."))
+	return f, f.Write(fs)
 }
 
 // openFiles opens and starts the store in a directory of the newest format.
-func openFiles(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds devices, f format) (*Store, error) {
+func openFiles(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds layout.Devices, f layout.Format) (*Store, error) {
 	if err := rebuildIfRequested(fs, reserve, ds, f, opts); err != nil {
 		return nil, err
 	}
@@ -194,12 +183,11 @@ func openFiles(opts Options, fs vfs.FS, reserve *vfs.Reserve, ds devices, f form
 }
 
 // newStore opens the files of a directory.
-func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode openMode) (s *Store, err error) {
+func newStore(opts Options, reserve *vfs.Reserve, ds layout.Devices, f layout.Format, mode openMode) (s *Store, err error) {
 	s = &Store{
-		opts: opts, reserve: reserve, log: opts.Log, format: f,
+		opts: opts, reserve: reserve, log: opts.Log,
 		fs:            &vfs.Patient{FS: reserve, Patience: patience(opts)},
 		batch:         int(min(maxBatchBytes, opts.CacheBytes/16) / chunk.BlockSize),
-		mover:         journalMover{token: make(chan struct{}, 1), devices: ds},
 		histories:     history.New(),
 		prefetches:    make(chan prefetch, maxPrefetches),
 		conversion:    conversion{requests: make(chan chan error), complete: make(chan struct{})},
@@ -210,26 +198,26 @@ func newStore(opts Options, reserve *vfs.Reserve, ds devices, f format, mode ope
 		stop:          make(chan struct{}),
 	}
 	s.scrubber = scrub.New(scrub.Options{Rate: opts.ScrubBytes, Period: opts.ScrubPeriod, Hurry: opts.Hurry, Save: s.saveDamage})
-	s.placement.Store(&f.journal)
-	s.mover.closing, s.mover.cancel = context.WithCancel(context.Background())
+	s.format = layout.NewSavedFormat(s.fs, f, s.failOn)
 	if mode == inspectFiles {
 		s.batch = math.MaxInt
 	}
-	if s.indexed, err = openIndexed(s.fs, indexDBFile, f.store, mode, opts); err != nil {
+	if s.indexed, err = openIndexed(s.fs, layout.IndexDBFile, f.Store, mode, opts); err != nil {
 		return nil, err
 	}
 	s.index.Corrupt = func(ref chunk.Ref) { s.record(corruptPage(ref)) }
 	s.buffer = writeback.New(s.data.Files)
 	s.checkpointBytes.Store(opts.CheckpointBytes)
-	s.journal = journal.New(s.fs, f.store, journal.Options{
-		SegmentBytes: f.segments,
+	s.journal = journal.New(s.fs, f.Store, journal.Options{
+		SegmentBytes: f.SegmentBytes,
 		QueueBytes:   opts.QueueBytes,
-		Spared:       sparedSegments(opts.CheckpointBytes, f.segments),
+		Spared:       sparedSegments(opts.CheckpointBytes, f.SegmentBytes),
 		Ahead:        &vfs.Patient{FS: reserve.FS, Patience: s.fs.Patience}, // preallocation must not use up the reserve
 		Drive:        journalDrive{s},
 		Budget:       journalBudget{s},
-		Route:        ds.route(f.journal),
+		Route:        ds.Route(f),
 	})
+	s.mover = s.newMover(ds)
 	s.speed = s.newMeter()
 	s.slotWriter = s.newSlotWriter(s.pipeline.Go)
 	return s, nil
@@ -253,20 +241,20 @@ func (s *Store) start() error {
 		return err
 	}
 	s.scrubber.Restore(saved.scrub, saved.damage)
-	if s.format.corrected {
+	if s.format.Get().Corrected {
 		s.scrubber.MarkSuspect()
 	}
-	lost := s.format.journal.lost
+	lost := s.format.Get().JournalLost()
 	if lost {
 		if err := s.replaceLostJournal(saved); err != nil {
 			return err
 		}
 	}
-	s.mover.covered.Store(max(saved.applied.Segment, s.format.journal.from))
+	s.mover.Cover(saved.applied.Segment)
 	if err := s.recover(saved); err != nil {
 		return err
 	}
-	if err := s.mover.devices.rewriteCorrected(s.log); err != nil {
+	if err := s.mover.Devices().RewriteCorrected(s.log); err != nil {
 		return err
 	}
 	s.scrubber.RestartIfDamaged()
@@ -275,7 +263,7 @@ func (s *Store) start() error {
 			return err
 		}
 	}
-	if err := s.setRecovering(s.loss.get().incomplete()); err != nil { // a crash may have separated the two
+	if err := s.format.SetRecovering(s.loss.get().incomplete()); err != nil { // a crash may have separated the two
 		return err
 	}
 	if err := s.resumeConversion(); err != nil {
@@ -316,7 +304,7 @@ func (s *Store) Close() error {
 }
 
 func (s *Store) close() error {
-	leaving := s.leaveDevice()
+	leaving := s.mover.Leave()
 	s.journal.Refuse(stopped(errClosed))
 	s.pipeline.Wait()
 	close(s.stop)
@@ -324,15 +312,15 @@ func (s *Store) close() error {
 	var err error
 	if s.failure() == nil {
 		err = s.checkpoint(true)
-		if err == nil && s.placement.Load().from != 0 {
-			err = s.endMove()
+		if err == nil {
+			err = s.mover.EndLeave()
 		}
 	}
 	if errors.Is(s.failure(), ErrReopen) {
 		err = errors.Join(err, requestRebuild(s.fs))
 	}
 	s.cause.CompareAndSwap(nil, &errClosed)
-	return errors.Join(leaving, err, s.journal.Close(), s.mover.devices.close(), s.closeFiles(), s.unlock())
+	return errors.Join(leaving, err, s.journal.Close(), s.mover.Close(), s.closeFiles(), s.unlock())
 }
 
 func (s *Store) closeFiles() error {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 )
 
 // When a device is briefly unreachable, reads fail as they do for a bad sector. That may stop the
@@ -19,7 +20,7 @@ func TestReadOutageLeavesNoTrace(t *testing.T) {
 				r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
 				r.apply(writeOp(other, 1, 0, stamped(2, 1)))
 				r.reopen()
-				r.disk.FailReads(indexFile, reads)
+				r.disk.FailReads(layout.IndexFile, reads)
 				if err := errors.Join(r.do(op), r.Checkpoint(t.Context())); err != nil && !errors.Is(err, ErrStopped) {
 					t.Errorf("%d reads fail: %v", reads, err)
 				}

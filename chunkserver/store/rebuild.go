@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -19,7 +20,7 @@ import (
 // replayed as after a crash.
 const (
 	rebuildRequest = "rebuild"
-	rebuiltFile    = indexDBFile + ".new"
+	rebuiltFile    = layout.IndexDBFile + ".new"
 )
 
 // ErrReopen means that a store has stopped because its database is corrupt. The next [Open] rebuilds
@@ -31,33 +32,33 @@ var ErrReopen = errors.New("the database is corrupt and must be rebuilt")
 func needsRebuild(corruption error) error { return fmt.Errorf("%w: %v", ErrReopen, corruption) }
 
 // requestRebuild makes the next Open rebuild the database.
-func requestRebuild(dir vfs.FS) error { return touch(dir, rebuildRequest) }
+func requestRebuild(dir vfs.FS) error { return layout.Touch(dir, rebuildRequest) }
 
 // rebuildIfRequested rebuilds the database after requestRebuild.
-func rebuildIfRequested(dir vfs.FS, reserve *vfs.Reserve, ds devices, f format, opts Options) error {
+func rebuildIfRequested(dir vfs.FS, reserve *vfs.Reserve, ds layout.Devices, f layout.Format, opts Options) error {
 	names, err := dir.List(".")
 	if err != nil || !slices.Contains(names, rebuildRequest) {
 		return err
 	}
-	for _, name := range []string{indexDBFile, indexFile, files.SlotFile} {
-		if err := requireFile(dir, name); err != nil {
+	for _, name := range []string{layout.IndexDBFile, layout.IndexFile, files.SlotFile} {
+		if err := layout.RequireFile(dir, name); err != nil {
 			return err
 		}
 	}
-	opts.Log.Error("rebuilding the corrupt database", "file", indexDBFile)
-	if err := removeAll(dir, rebuiltFile); err != nil {
+	opts.Log.Error("rebuilding the corrupt database", "file", layout.IndexDBFile)
+	if err := layout.RemoveAll(dir, rebuiltFile); err != nil {
 		return err
 	}
 	lost, err := rebuild(dir, ds, f, opts)
 	if spendReserve(reserve, err) {
-		if err = removeAll(dir, rebuiltFile); err == nil {
+		if err = layout.RemoveAll(dir, rebuiltFile); err == nil {
 			lost, err = rebuild(dir, ds, f, opts)
 		}
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("rebuild %s: %w", indexDBFile, err), removeAll(dir, rebuiltFile))
+		return errors.Join(fmt.Errorf("rebuild %s: %w", layout.IndexDBFile, err), layout.RemoveAll(dir, rebuiltFile))
 	}
-	if err := dir.Rename(rebuiltFile, indexDBFile); err != nil {
+	if err := dir.Rename(rebuiltFile, layout.IndexDBFile); err != nil {
 		return err
 	}
 	if err := dir.SyncDir("."); err != nil {
@@ -77,13 +78,13 @@ func spendReserve(reserve *vfs.Reserve, err error) (freed bool) {
 }
 
 // rebuild writes rebuiltFile, and returns the number of chunks that have lost records.
-func rebuild(dir vfs.FS, ds devices, f format, opts Options) (lost int, err error) {
-	corrupt, err := dir.Open(indexDBFile)
+func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost int, err error) {
+	corrupt, err := dir.Open(layout.IndexDBFile)
 	if err != nil {
 		return 0, err
 	}
 	defer corrupt.Close()
-	x, err := openIndexed(dir, rebuiltFile, f.store, createFiles, opts)
+	x, err := openIndexed(dir, rebuiltFile, f.Store, createFiles, opts)
 	if err != nil {
 		return 0, err
 	}
@@ -104,7 +105,7 @@ func rebuild(dir vfs.FS, ds devices, f format, opts Options) (lost int, err erro
 	if err != nil {
 		return 0, err
 	}
-	if f.journal.lost {
+	if f.JournalLost() {
 		return x.index.Rebuild(old, saved.ends(), nil)
 	}
 	pinned, err := scanJournal(dir, ds, f, saved, func(*journal.Record) {})
@@ -116,7 +117,7 @@ func rebuild(dir vfs.FS, ds devices, f format, opts Options) (lost int, err erro
 
 // readSectors reads from a file in dir, and reports a bad sector as ErrDamaged.
 func readSectors(dir vfs.FS, file vfs.File, p []byte, off int64) error {
-	err := blockspace.Diagnose(func() error { return file.ReadAt(p, off) }, func() error { return probeDisk(dir) })
+	err := blockspace.Diagnose(func() error { return file.ReadAt(p, off) }, func() error { return layout.ProbeDisk(dir) })
 	if errors.Is(err, blockspace.ErrBadSector) {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
@@ -33,7 +34,7 @@ func (s *Store) recover(saved *capture) error {
 		return err
 	}
 	s.log.Info("journal replayed", "records", found.Pending, "end", found.End)
-	if s.format.journal.lost || s.loss.get().unmarked {
+	if s.format.Get().JournalLost() || s.loss.get().unmarked {
 		if err := s.recordJournalLoss(); err != nil {
 			return err
 		}
@@ -71,7 +72,7 @@ type backlog struct {
 // data, because replay writes back, and must not allocate those of a later record.
 func (s *Store) scanBacklog(saved *capture) (backlog, error) {
 	b := backlog{written: make(map[chunk.Ref]uint64)}
-	_, err := scanJournal(s.fs, s.mover.devices, s.format, saved, func(r *journal.Record) {
+	_, err := scanJournal(s.fs, s.mover.Devices(), s.format.Get(), saved, func(r *journal.Record) {
 		b.records++
 		if r.Op != nil && r.Op.Kind == chunk.OpWrite {
 			b.written[r.Op.Ref] |= partsOf(r.Op)
@@ -88,7 +89,7 @@ func (s *Store) scanBacklog(saved *capture) (backlog, error) {
 
 // checkLengths makes the disk suspect if a file ends before its last block.
 func (s *Store) checkLengths() {
-	for name, space := range map[string]*blockspace.Space{files.SlotFile: s.data, indexFile: s.pages} {
+	for name, space := range map[string]*blockspace.Space{files.SlotFile: s.data, layout.IndexFile: s.pages} {
 		if space.Truncated() {
 			s.log.Error("slot file is truncated; scrubbing to find the lost blocks", "file", name)
 			s.scrubber.MarkSuspect()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
@@ -102,7 +103,7 @@ func TestTruncatedOrMissingFile(t *testing.T) {
 	}{
 		{files.SlotFile, func(fault string) bool { return fault == "removed" }},
 		{journal.SegmentName(1), func(string) bool { return true }},
-		{formatFile, func(string) bool { return true }},
+		{layout.FormatFile, func(string) bool { return true }},
 	} {
 		for fault, apply := range faults {
 			t.Run(test.file+" "+fault, func(t *testing.T) {

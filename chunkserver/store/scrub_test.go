@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -94,7 +95,7 @@ func TestScrubContinuesPastDamage(t *testing.T) {
 	}
 	d.Spoil(files.SlotFile, c.locate(t, chunk.Ref{Volume: 2}, 1, 0))
 	must(t, c.Close())
-	d.Corrupt(indexFile, 0)
+	d.Corrupt(layout.IndexFile, 0)
 	opts, found := scrubbing(d)
 	at := awaitPass(t, mustOpen(t, "", opts), time.Time{})
 	if got := found(); at.Blocks != 2 || len(got) < 2 || got[0].Ref != ref10 || !slices.ContainsFunc(got, func(f Finding) bool { return f.Ref.Volume == 2 }) {

@@ -105,7 +105,7 @@ func (s *Store) limitBacklog(room uint64) {
 
 // limitSpares sets the number of spare segments that the journal retains on the drive.
 func (s *Store) limitSpares() {
-	spares := sparedSegments(s.checkpointBytes.Load(), s.format.segments)
+	spares := sparedSegments(s.checkpointBytes.Load(), s.format.Get().SegmentBytes)
 	if s.journal.OnDevice() {
 		spares = journal.ReservedSegments
 	}

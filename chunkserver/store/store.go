@@ -10,12 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/speed"
@@ -113,7 +112,8 @@ type Store struct {
 	unlock  func() error // releases the directory
 	*indexed
 	journal    *journal.Journal
-	mover      journalMover
+	format     *layout.SavedFormat
+	mover      *layout.Mover
 	histories  *history.Table
 	buffer     *writeback.Buffer
 	batch      int // blocks that are written back together
@@ -157,10 +157,6 @@ type Store struct {
 	checkpointing chan struct{} // holds a token while a checkpoint runs
 	due           chan struct{} // holds a token when a checkpoint is due
 
-	formatMu  sync.Mutex
-	format    format
-	placement atomic.Pointer[placement] // format.journal, for readers that must not wait for the drive
-
 	foundMu sync.Mutex
 	found   []chunk.CopysetState // state at Open, for Copysets
 
@@ -172,44 +168,6 @@ type Store struct {
 	helpers   sync.WaitGroup // the other goroutines
 	closeOnce sync.Once
 	closeErr  error
-}
-
-// ID returns the UUID that the store was given at creation.
-func (s *Store) ID() string { return s.format.store.String() }
-
-// Cluster returns the UUID of the cluster that the store is bound to, or "".
-func (s *Store) Cluster() string {
-	s.formatMu.Lock()
-	defer s.formatMu.Unlock()
-	if s.format.cluster == uuid.Nil {
-		return ""
-	}
-	return s.format.cluster.String()
-}
-
-// Bind permanently and durably binds the store to a cluster. It is idempotent, and rejects any
-// other cluster afterward.
-func (s *Store) Bind(cluster string) error {
-	id, err := uuid.Parse(cluster)
-	if err != nil {
-		return fmt.Errorf("%w: cluster: %w", chunk.ErrInvalid, err)
-	}
-	s.formatMu.Lock()
-	defer s.formatMu.Unlock()
-	switch s.format.cluster {
-	case id:
-		return nil
-	case uuid.Nil:
-		f := s.format
-		f.cluster = id
-		if err := f.write(s.fs); err != nil {
-			s.fail(err)
-			return stopped(err)
-		}
-		s.format.cluster = id
-		return nil
-	}
-	return fmt.Errorf("%w: store %v belongs to cluster %v, not to %v", chunk.ErrInvalid, s.format.store, s.format.cluster, id)
 }
 
 // Append adds entries to the histories of their copysets. It blocks while the queue is full, and

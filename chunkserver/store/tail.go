@@ -7,6 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -59,7 +60,7 @@ func (s *Store) readKept(id chunk.CopysetID, lsn chunk.LSN) (chunk.Entry, error)
 		e.Op.Data, err = s.data.ReadSlots(in)
 		return err
 	}
-	err = blockspace.Diagnose(read, func() error { return probeDisk(s.fs) })
+	err = blockspace.Diagnose(read, func() error { return layout.ProbeDisk(s.fs) })
 	if errors.Is(err, blockspace.ErrBadSector) {
 		e.Op.Data, err = make([]byte, e.Op.Len), nil
 	}
@@ -107,10 +108,10 @@ func (keepingFS) Rename(string, string) error { return nil }
 // scanJournal reads the journal of a checkpoint without changing anything, and fails if a replay would.
 // It passes the records that a replay would apply to pending, and returns the slots of the entries that
 // were uncommitted at the checkpoint.
-func scanJournal(dir vfs.FS, ds devices, f format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
-	route := ds.route(f.journal)
+func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
+	route := ds.Route(f)
 	route.Old, route.New = keeping(route.Old), keeping(route.New)
-	j, hs := journal.New(keeping(dir), f.store, journal.Options{SegmentBytes: f.segments, Route: route}), history.New()
+	j, hs := journal.New(keeping(dir), f.Store, journal.Options{SegmentBytes: f.SegmentBytes, Route: route}), history.New()
 	hs.Restore(saved.copysets)
 	_, err := j.Replay(saved.start(), func(r *journal.Record, executed bool) error {
 		if executed {
@@ -120,8 +121,8 @@ func scanJournal(dir vfs.FS, ds devices, f format, saved *capture, pending func(
 		}
 		return nil
 	})
-	if needs := f.journal.needs(); len(needs) > 0 && errors.Is(err, ErrDamaged) {
-		return nil, blame(needs[0], JournalUnfit, err)
+	if needs := f.Needs(); len(needs) > 0 && errors.Is(err, ErrDamaged) {
+		return nil, blame(needs[0], layout.Unfit, err)
 	}
 	if err != nil {
 		return nil, err

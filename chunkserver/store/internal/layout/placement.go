@@ -1,4 +1,4 @@
-package store
+package layout
 
 import (
 	"cmp"
@@ -44,9 +44,31 @@ const maxJournalPath = 1024
 // fitsFormat7 reports whether the store has nothing to do with any journal device.
 func (p placement) fitsFormat7() bool { return p == placement{moves: p.moves} }
 
-// needs returns the directories without which the store cannot open.
-func (p placement) needs() []string {
-	return slices.DeleteFunc([]string{p.current.dir, p.previous.dir}, func(dir string) bool { return dir == "" })
+// assign changes the directory in which the journal belongs. The files in the previous one become leftovers.
+func (p *placement) assign(dir string) {
+	if p.assigned != dir {
+		p.assigned, p.leftover = dir, p.assigned
+	}
+}
+
+// Needs returns the directories without which the store cannot open.
+func (f Format) Needs() []string {
+	return slices.DeleteFunc([]string{f.journal.current.dir, f.journal.previous.dir}, func(dir string) bool { return dir == "" })
+}
+
+// JournalDir returns the directory in which the journal belongs, or "" for the drive.
+func (f Format) JournalDir() string { return f.journal.assigned }
+
+// LastMove returns the number of the journal's latest move.
+func (f Format) LastMove() uint64 { return f.journal.moves }
+
+// JournalLost reports whether the loss of the journal is confirmed, and no new one has a checkpoint yet.
+func (f Format) JournalLost() bool { return f.journal.lost }
+
+// WithJournalLost returns the format that confirms the loss of the journal. It needs no device.
+func (f Format) WithJournalLost() Format {
+	f.journal = placement{moves: f.journal.moves, assigned: f.journal.assigned, lost: true}
+	return f
 }
 
 const (
@@ -91,27 +113,4 @@ func (p *placement) decode(b []byte) bool {
 		*dir, b = string(b[2:end]), b[end:]
 	}
 	return len(b) == 0
-}
-
-// savePlacement durably changes the placement. A failure stops the store, because the file may have either content.
-func (s *Store) savePlacement(change func(*placement)) error {
-	s.formatMu.Lock()
-	defer s.formatMu.Unlock()
-	f := s.format
-	change(&f.journal)
-	if err := f.write(s.fs); err != nil {
-		s.fail(err)
-		return stopped(err)
-	}
-	s.format.journal = f.journal
-	s.placement.Store(&f.journal)
-	return nil
-}
-
-// setRecovering saves placement.recovering if that has changed.
-func (s *Store) setRecovering(recovering bool) error {
-	if s.placement.Load().recovering == recovering {
-		return nil
-	}
-	return s.savePlacement(func(p *placement) { p.recovering = recovering })
 }

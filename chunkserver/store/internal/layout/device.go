@@ -1,13 +1,11 @@
-package store
+package layout
 
 import (
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"slices"
-	"time"
 
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
@@ -24,8 +22,9 @@ import (
 //	journal/    segments and spares, as on a drive
 type device struct {
 	dir     string
-	fs      vfs.FS // its errors are of type *JournalError
+	fs      vfs.FS // a deviceFS
 	owner   owner  // zero if the directory is empty
+	blame   Blame
 	release func() error
 }
 
@@ -46,63 +45,7 @@ const (
 	ownerFile  = "owner"
 	ownerMagic = "LSOWNER\n"
 	ownerLen   = 36
-
-	// deviceTimeout is how long a store waits for a device to open.
-	deviceTimeout = 10 * time.Second
 )
-
-// openDevice opens a directory, provided that accept returns nil for it. Otherwise it creates nothing there.
-//
-// A call to a device that hangs cannot be canceled. It continues after the timeout, and then closes the directory.
-func openDevice(dir string, opts Options, accept func(*device) error) (*device, error) {
-	type result struct {
-		device *device
-		err    error
-	}
-	results, abandoned := make(chan result), make(chan struct{})
-	defer close(abandoned)
-	go func() {
-		d, err := pinDevice(dir, opts, accept)
-		select {
-		case results <- result{d, err}:
-		case <-abandoned:
-			_ = d.close()
-		}
-	}()
-	select {
-	case r := <-results:
-		return r.device, r.err
-	case <-time.After(deviceTimeout):
-		return nil, blame(dir, JournalAbsent, fmt.Errorf("its device has not responded for %v", deviceTimeout))
-	}
-}
-
-// pinDevice is openDevice without the timeout.
-func pinDevice(dir string, opts Options, accept func(*device) error) (*device, error) {
-	pinned, unpin, err := opts.PinJournal(dir)
-	if err != nil {
-		return nil, blame(dir, JournalAbsent, err)
-	}
-	d := &device{dir: dir, fs: deviceFS{&vfs.Patient{FS: pinned, Patience: patience(opts)}, dir}}
-	check := func() error {
-		if err := d.readOwner(); err != nil {
-			return err
-		}
-		return accept(d)
-	}
-	if err := check(); err != nil { // before Lock, which creates a file
-		return nil, errors.Join(err, unpin())
-	}
-	unlock, err := pinned.Lock(lockFile)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("lock the journal: %w", err), unpin())
-	}
-	d.release = func() error { return errors.Join(unlock(), unpin()) }
-	if err := check(); err != nil {
-		return nil, errors.Join(err, d.close())
-	}
-	return d, nil
-}
 
 // close releases the directory. d may be nil.
 func (d *device) close() error {
@@ -120,8 +63,8 @@ func (d *device) files() vfs.FS {
 	return d.fs
 }
 
-func (d *device) fault(kind JournalFault, format string, args ...any) error {
-	return blame(d.dir, kind, fmt.Errorf(format, args...))
+func (d *device) fault(kind Fault, format string, args ...any) error {
+	return d.blame(d.dir, kind, fmt.Errorf(format, args...))
 }
 
 // readOwner sets d.owner.
@@ -132,9 +75,9 @@ func (d *device) readOwner() error {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		return blame(d.dir, JournalUnfit, err)
+		return d.blame(d.dir, Unfit, err)
 	case len(b) != ownerLen-sealLen || string(b[:8]) != ownerMagic:
-		return d.fault(JournalForeign, "file %q has an unknown format", ownerFile)
+		return d.fault(Foreign, "file %q has an unknown format", ownerFile)
 	}
 	d.owner = owner{store: uuid.UUID(b[8:24]), move: binary.LittleEndian.Uint64(b[24:]), corrected: corrected}
 	return nil
@@ -179,9 +122,9 @@ func (d *device) checkStore(store uuid.UUID) error {
 	case store:
 		return nil
 	case uuid.Nil:
-		return d.fault(JournalAbsent, "the directory has no file %q", ownerFile)
+		return d.fault(Absent, "the directory has no file %q", ownerFile)
 	}
-	return d.fault(JournalForeign, "it belongs to store %v, not to %v", d.owner.store, store)
+	return d.fault(Foreign, "it belongs to store %v, not to %v", d.owner.store, store)
 }
 
 // checkCurrent returns an error unless the directory has the journal of a store and a move.
@@ -189,7 +132,7 @@ func (d *device) checkCurrent(store uuid.UUID, move uint64) error {
 	if err := d.checkStore(store); err != nil || d.owner.move == move {
 		return err
 	}
-	return d.fault(JournalStale, "it is that of move %d, and the store needs that of move %d", d.owner.move, move)
+	return d.fault(Stale, "it is that of move %d, and the store needs that of move %d", d.owner.move, move)
 }
 
 // A targetCheck returns an error unless a store with some placement may overwrite a directory.
@@ -202,9 +145,9 @@ func (d *device) checkObsolete(store uuid.UUID, p placement) error {
 	}
 	switch move := d.owner.move; {
 	case move > p.moves:
-		return d.fault(JournalStale, "it is that of move %d, and the store has made only %d; a copy of this drive may need it", move, p.moves)
+		return d.fault(Stale, "it is that of move %d, and the store has made only %d; a copy of this drive may need it", move, p.moves)
 	case move == p.current.move, move == p.previous.move:
-		return d.fault(JournalForeign, "the store is using it, or a copy of it, under another path")
+		return d.fault(Foreign, "the store is using it, or a copy of it, under another path")
 	}
 	return nil
 }
@@ -219,8 +162,8 @@ func (d *device) checkVacant(store uuid.UUID, p placement) error {
 		return err
 	}
 	for _, name := range names {
-		if !slices.Contains([]string{lockFile, ownerFile + tmpSuffix, "lost+found"}, name) {
-			return d.fault(JournalForeign, "the directory is not empty: it contains %q", name)
+		if !slices.Contains([]string{LockFile, ownerFile + tmpSuffix, "lost+found"}, name) {
+			return d.fault(Foreign, "the directory is not empty: it contains %q", name)
 		}
 	}
 	return nil
@@ -235,60 +178,14 @@ func (d *device) erase() error {
 	for i := range names {
 		names[i] = journal.Dir + "/" + names[i]
 	}
-	if err := removeAll(d.fs, append(names, journal.Dir)...); err != nil {
+	if err := RemoveAll(d.fs, append(names, journal.Dir)...); err != nil {
 		return err
 	}
 	if err := d.fs.SyncDir("."); err != nil {
 		return err
 	}
-	if err := removeAll(d.fs, ownerFile+tmpSuffix, ownerFile, lockFile); err != nil {
+	if err := RemoveAll(d.fs, ownerFile+tmpSuffix, ownerFile, LockFile); err != nil {
 		return err
 	}
 	return d.fs.SyncDir(".")
-}
-
-// devices holds the directories of a placement's sites. Each is nil for the drive.
-type devices struct{ current, previous *device }
-
-// openDevices opens the directories that a store needs.
-func openDevices(f format, opts Options) (ds devices, err error) {
-	open := func(at site) (*device, error) {
-		if at.dir == "" {
-			return nil, nil
-		}
-		return openDevice(at.dir, opts, func(d *device) error { return d.checkCurrent(f.store, at.move) })
-	}
-	if ds.current, err = open(f.journal.current); err != nil {
-		return devices{}, err
-	}
-	if ds.previous, err = open(f.journal.previous); err != nil {
-		return devices{}, errors.Join(err, ds.current.close())
-	}
-	return ds, nil
-}
-
-func (ds devices) close() error { return errors.Join(ds.current.close(), ds.previous.close()) }
-
-func (ds devices) route(p placement) journal.Route {
-	return journal.Route{Old: ds.previous.files(), New: ds.current.files(), From: p.from}
-}
-
-// corrected returns those of the devices whose owner file has a flipped bit.
-func (ds devices) corrected() []*device {
-	return slices.DeleteFunc([]*device{ds.current, ds.previous}, func(d *device) bool { return d == nil || !d.owner.corrected })
-}
-
-// rewriteCorrected replaces the owner files that have a flipped bit.
-func (ds devices) rewriteCorrected(log *slog.Logger) error {
-	for _, d := range ds.corrected() {
-		log.Error("damage found", "where", d.correction())
-		if err := d.writeOwner(d.owner.store, d.owner.move); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (d *device) correction() string {
-	return fmt.Sprintf("file %q in %s: a flipped bit was corrected", ownerFile, d.dir)
 }

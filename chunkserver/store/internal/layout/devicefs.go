@@ -1,15 +1,16 @@
-package store
+package layout
 
 import "github.com/localsnap/localsnap/chunkserver/store/vfs"
 
-// A deviceFS is the file system of a journal device. The operations that a journal uses return a [JournalError],
+// A deviceFS is the file system of a journal device. The operations that a journal uses blame it for their errors,
 // so that no caller takes their failure for one of the store's drive.
 type deviceFS struct {
 	vfs.FS
-	dir string
+	dir   string
+	blame Blame
 }
 
-func (d deviceFS) failed(err error) error { return blame(d.dir, JournalFailed, err) }
+func (d deviceFS) failed(err error) error { return d.blame(d.dir, Failed, err) }
 
 func (d deviceFS) opened(file vfs.File, err error) (vfs.File, error) {
 	if err != nil {
