@@ -329,7 +329,7 @@ func TestMutants(t *testing.T) {
 		{Name: "report an unscrubbed drive as intact", File: "store/unreadable.go", By: "TestLostJournal",
 			Old: "complete && scrubbed", New: "complete || scrubbed"},
 		{Name: "forget a rollback in the restart", File: "store/recover.go", By: "TestRolledBackJournal",
-			Old: " || s.loss.get().unmarked {", New: " {"},
+			Old: " || s.loss.get().Unmarked {", New: " {"},
 		{Name: "verify a replica that only the journal device has", File: "unreadable.go", By: "TestVerifiedReplicaOutlastsItsJournal",
 			Old: "if s.hasJournalDevice() {", New: "if false {"},
 		{Name: "erase the older blocks", File: "store/execute.go",

@@ -59,7 +59,7 @@ type storedBlock struct {
 }
 
 func (s *Store) check(ctx context.Context, report func(Finding), pace func(context.Context, int) error) error {
-	if err := s.meta.db.Check(ctx.Err); err != nil {
+	if err := s.meta.KV().Check(ctx.Err); err != nil {
 		return err
 	}
 	volumes, err := s.index.Volumes()

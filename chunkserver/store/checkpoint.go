@@ -11,6 +11,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
 // A checkpoint advances the start of the journal. Crash safety depends on the order of its steps:
@@ -103,19 +105,19 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 		return false, err
 	}
 	saveIndex := func(tx *bbolt.Tx) error { return s.index.Save(tx, changes) }
-	if err := s.saving(func() error { return s.meta.save(c, saveIndex) }); err != nil {
+	if err := s.saving(func() error { return s.meta.Save(c, saveIndex) }); err != nil {
 		return false, err
 	}
-	if err := s.saving(s.meta.confirm); err != nil {
+	if err := s.saving(s.meta.Confirm); err != nil {
 		return false, err
 	}
 	s.index.Saved(changes)
-	if err := s.journal.Release(c.first); err != nil {
+	if err := s.journal.Release(c.Journal.First); err != nil {
 		return false, err
 	}
 	s.journal.Checkpointed(backlog)
 	s.mover.Cover(segment)
-	s.log.Debug("checkpoint", "first segment", c.first)
+	s.log.Debug("checkpoint", "first segment", c.Journal.First)
 	return changes.Empty(), nil
 }
 
@@ -160,7 +162,7 @@ func (s *Store) returnSpace(idle bool) error {
 
 // update runs a transaction other than a checkpoint. A failure stops the store.
 func (s *Store) update(fn func(*bbolt.Tx) error) error {
-	return s.failOn(s.saving(func() error { return s.meta.db.Update(fn) }))
+	return s.failOn(s.saving(func() error { return s.meta.KV().Update(fn) }))
 }
 
 // saving runs a database update, and retries it with space from the reserve if the disk is full.
@@ -181,7 +183,7 @@ func unwritten(err error) bool {
 
 // capture starts the write-back of all buffered blocks. It collects the changes of the index, the state
 // of the journal and the histories and, if last is true, the end of the journal.
-func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
+func (s *Store) capture(last bool) (*metadb.Checkpoint, *index.Capture, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	s.capturing.Store(false)
@@ -192,11 +194,15 @@ func (s *Store) capture(last bool) (*capture, *index.Capture, error) {
 	case <-s.due: // this checkpoint satisfies all requests so far
 	default:
 	}
-	c := &capture{applied: s.applied, batch: s.appliedBatch, scrub: s.scrubber.State().Position()}
 	histories := s.histories.Capture()
-	c.first, c.copysets, c.count = histories.FirstSegment(c.applied), histories.Copysets, histories.Count
+	c := &metadb.Checkpoint{
+		Journal:  journal.Start{First: histories.FirstSegment(s.applied), Saved: s.applied, Batch: s.appliedBatch},
+		Copysets: histories.Copysets,
+		Count:    histories.Count,
+		Scrub:    s.scrubber.State().Position(),
+	}
 	if last {
-		c.end = s.journal.End(histories.Tails)
+		c.Journal.End = s.journal.End(histories.Tails)
 	}
 	changes := s.index.Capture()
 	changes.Pinned = histories.Pinned

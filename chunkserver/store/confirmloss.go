@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -79,16 +80,16 @@ func checkJournal(dir vfs.FS, f layout.Format, opts Options) error {
 }
 
 // readCheckpoint returns the last checkpoint of a closed store.
-func readCheckpoint(dir vfs.FS, f layout.Format) (*capture, error) {
+func readCheckpoint(dir vfs.FS, f layout.Format) (*metadb.Checkpoint, error) {
 	if err := layout.RequireFile(dir, layout.IndexDBFile); err != nil {
 		return nil, err
 	}
-	db, err := openMeta(dir, layout.IndexDBFile, f.Store, true)
+	db, err := metadb.Open(dir, layout.IndexDBFile, f.Store, true)
 	if err != nil {
 		return nil, err
 	}
-	defer db.close()
-	return db.load()
+	defer db.Close()
+	return db.Load()
 }
 
 // lostSegments is the distance from the last checkpoint to the first segment after a loss. The lost journal must not have
@@ -97,10 +98,10 @@ const lostSegments = 1 << 32
 
 // replaceLostJournal creates a new journal, and makes the checkpoint continue in it.
 // Open repeats that after a crash, until endLoss has succeeded.
-func (s *Store) replaceLostJournal(saved *capture) error {
+func (s *Store) replaceLostJournal(saved *metadb.Checkpoint) error {
 	f := s.format.Get()
-	start, err := journal.Restart(s.fs, f.Store, f.SegmentBytes, saved.applied.Segment+lostSegments)
-	saved.first, saved.applied, saved.end = start.Segment, start, nil
+	start, err := journal.Restart(s.fs, f.Store, f.SegmentBytes, saved.Journal.Saved.Segment+lostSegments)
+	saved.Journal.First, saved.Journal.Saved, saved.Journal.End = start.Segment, start, nil
 	return err
 }
 

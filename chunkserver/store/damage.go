@@ -30,5 +30,5 @@ func (s *Store) isMissing(id chunk.LayerID, block int) bool {
 
 // saveDamage saves the suspect flag and the unrepaired count.
 func (s *Store) saveDamage(summary scrub.Summary) error {
-	return s.saving(func() error { return s.meta.saveDamage(summary) })
+	return s.saving(func() error { return s.meta.SaveDamage(summary) })
 }

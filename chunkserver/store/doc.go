@@ -64,7 +64,7 @@
 //     copied to the end of the journal. Entries that other members may have missed can therefore
 //     always be resent (tail.go).
 //   - State that a killed process left only in the page cache is synced before recovery relies on
-//     it (layout.ReadFormat, meta.sync, package journal).
+//     it (layout.ReadFormat, meta.Sync, package journal).
 //   - Admission counts the buffered blocks and the unsaved index records. A store can open and
 //     delete data even if other programs have used the disk's last byte and inode (vfs.Reserve,
 //     Store.ready), or its index has used up the reserve (journal/sparse.go). Every hole counts as

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/layer"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
@@ -75,7 +76,7 @@ func CheckConversion(dir string, opts Options) error {
 	if err != nil {
 		return err
 	}
-	defer old.db.close()
+	defer old.db.Close()
 	_, err = old.prepare(reserve.Room(), opts.withDefaults(dir))
 	return err
 }
@@ -84,8 +85,9 @@ func CheckConversion(dir string, opts Options) error {
 type oldDirectory struct {
 	fs     vfs.FS
 	format layout.Format
-	db     *meta
-	saved  *capture
+	db     *metadb.DB
+	saved  *metadb.Checkpoint
+	pinned map[slots.ID]struct{} // the result of prepare
 }
 
 // openOld reads the checkpoint of an old directory. The caller must close the database.
@@ -98,13 +100,13 @@ func openOld(dir vfs.FS, f layout.Format) (*oldDirectory, error) {
 			return nil, err
 		}
 	}
-	db, err := openMeta(dir, layout.MetaFile, f.Store, true)
+	db, err := metadb.Open(dir, layout.MetaFile, f.Store, true)
 	if err != nil {
 		return nil, err
 	}
-	saved, err := db.load()
+	saved, err := db.Load()
 	if err != nil {
-		return nil, errors.Join(err, db.close())
+		return nil, errors.Join(err, db.Close())
 	}
 	return &oldDirectory{fs: dir, format: f, db: db, saved: saved}, nil
 }
@@ -115,11 +117,11 @@ func convert(dir vfs.FS, reserve *vfs.Reserve, f layout.Format, opts Options) (l
 	if err != nil {
 		return f, err
 	}
-	defer old.db.close()
-	if old.saved.sent, err = old.prepare(reserve.Room(), opts); err != nil {
+	defer old.db.Close()
+	if old.pinned, err = old.prepare(reserve.Room(), opts); err != nil {
 		return f, err
 	}
-	opts.Log.Info("converting to format 7", "from", f.Version, "bytes", old.saved.used*chunk.BlockSize)
+	opts.Log.Info("converting to format 7", "from", f.Version, "bytes", old.saved.Used*chunk.BlockSize)
 	err = old.writeIndex(opts)
 	if spendReserve(reserve, err) {
 		err = old.writeIndex(opts)
@@ -135,7 +137,7 @@ func convert(dir vfs.FS, reserve *vfs.Reserve, f layout.Format, opts Options) (l
 // of the reserve files.
 func (o *oldDirectory) prepare(held chunk.Room, opts Options) (pinned map[slots.ID]struct{}, err error) {
 	// The reserve is for checkpoints. The conversion may take half of it, like the move of a layer file.
-	need := uint64(o.saved.used)*chunk.BlockSize/indexShare + chunk.PartSize + uint64(opts.ReserveBytes/2)
+	need := uint64(o.saved.Used)*chunk.BlockSize/indexShare + chunk.PartSize + uint64(opts.ReserveBytes/2)
 	pinned, err = scanJournal(o.fs, layout.Devices{}, o.format, o.saved, func(r *journal.Record) {
 		need += replayBytes(r)
 		opts.Progress()
@@ -177,8 +179,8 @@ func (o *oldDirectory) writeIndex(opts Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, to.close()) }()
-	layers := layer.NewTable(o.db.db.DB, layer.Limits{Bytes: importBytes})
-	if err := layers.Restore(o.saved.used); err != nil {
+	layers := layer.NewTable(o.db.KV().DB, layer.Limits{Bytes: importBytes})
+	if err := layers.Restore(o.saved.Used); err != nil {
 		return err
 	}
 	volumes, err := layers.Volumes()
@@ -197,10 +199,10 @@ func (o *oldDirectory) writeIndex(opts Options) (err error) {
 			opts.Progress()
 		}
 	}
-	for id, last := range o.saved.ends() {
+	for id, last := range o.saved.Ends() {
 		to.index.SetHorizon(id, last) // the old formats have no tombstones
 	}
-	if err := to.saveFirst(o.saved); err != nil {
+	if err := to.saveFirst(o.saved, o.pinned); err != nil {
 		return err
 	}
 	return o.fs.SyncDir(".")
@@ -235,7 +237,7 @@ func (x *indexed) importChunk(layers *layer.Table, ref chunk.Ref) error {
 	if x.index.Stats().DirtyBytes < importBytes {
 		return nil
 	}
-	return x.saveImported(nil, x.meta.db.Update)
+	return x.saveImported(nil, x.meta.KV().Update)
 }
 
 // saveImported saves the imported records in a transaction that update runs.
@@ -253,11 +255,11 @@ func (x *indexed) saveImported(pinned map[slots.ID]struct{}, update func(func(*b
 	return nil
 }
 
-// saveFirst saves the first checkpoint of a new index.
-func (x *indexed) saveFirst(c *capture) error {
-	err := x.saveImported(c.sent, func(saveIndex func(*bbolt.Tx) error) error { return x.meta.save(c, saveIndex) })
+// saveFirst saves the first checkpoint of a new index. pinned has the slots of its uncommitted entries.
+func (x *indexed) saveFirst(c *metadb.Checkpoint, pinned map[slots.ID]struct{}) error {
+	err := x.saveImported(pinned, func(saveIndex func(*bbolt.Tx) error) error { return x.meta.Save(c, saveIndex) })
 	if err != nil {
 		return err
 	}
-	return x.meta.saveDamage(c.damage) // also serves as meta.confirm
+	return x.meta.SaveDamage(c.Damage) // also serves as meta.Confirm
 }

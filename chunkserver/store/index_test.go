@@ -17,14 +17,14 @@ import (
 // dropKey deletes a key from the database, as corruption might.
 func dropKey(t *testing.T, s *Store, bucket string, key []byte) {
 	t.Helper()
-	must(t, s.meta.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte(bucket)).Delete(key) }))
+	must(t, s.meta.KV().Update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte(bucket)).Delete(key) }))
 }
 
 // changeCounts saves reference counts that the index does not justify.
 func changeCounts(t *testing.T, s *Store, changes *blockspace.Changes) {
 	t.Helper()
 	data, update := s.data, &blockspace.Update{Changes: changes}
-	must(t, s.meta.db.Update(func(tx *bbolt.Tx) error { return data.Save(tx, update) }))
+	must(t, s.meta.KV().Update(func(tx *bbolt.Tx) error { return data.Save(tx, update) }))
 	data.Saved(update)
 }
 

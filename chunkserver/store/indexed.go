@@ -9,12 +9,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // indexed holds the open files of a directory, except for its journal.
 type indexed struct {
-	meta        *meta
+	meta        *metadb.DB
 	data, pages *blockspace.Space
 	index       *index.Table
 }
@@ -36,24 +37,24 @@ func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, op
 		}
 	}
 	x := new(indexed)
-	x.meta, err = openMeta(dir, database, store, mode == inspectFiles)
+	x.meta, err = metadb.Open(dir, database, store, mode == inspectFiles)
 	if errors.Is(err, ErrDamaged) && mode == useFiles {
 		return nil, needsRebuild(err)
 	} else if err != nil {
 		return nil, err
 	}
 	if mode == useFiles {
-		x.meta.db.Corrupt = needsRebuild
+		x.meta.KV().Corrupt = needsRebuild
 	}
-	if x.pages, err = blockspace.Open(dir, layout.IndexFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
-		return nil, errors.Join(err, x.meta.close())
+	if x.pages, err = blockspace.Open(dir, layout.IndexFile, x.meta.KV(), mode == createFiles, opts.Log); err != nil {
+		return nil, errors.Join(err, x.meta.Close())
 	}
-	if x.data, err = blockspace.Open(dir, files.SlotFile, x.meta.db, mode == createFiles, opts.Log); err != nil {
-		return nil, errors.Join(err, x.pages.Close(), x.meta.close())
+	if x.data, err = blockspace.Open(dir, files.SlotFile, x.meta.KV(), mode == createFiles, opts.Log); err != nil {
+		return nil, errors.Join(err, x.pages.Close(), x.meta.Close())
 	}
 	probe := func() error { return layout.ProbeDisk(dir) }
-	x.index = index.New(x.meta.db, x.data, x.pages, probe, opts.CacheBytes/2-opts.extraTxBytes()) // the garbage collector needs the rest
+	x.index = index.New(x.meta.KV(), x.data, x.pages, probe, opts.CacheBytes/2-opts.extraTxBytes()) // the garbage collector needs the rest
 	return x, nil
 }
 
-func (x *indexed) close() error { return errors.Join(x.data.Close(), x.pages.Close(), x.meta.close()) }
+func (x *indexed) close() error { return errors.Join(x.data.Close(), x.pages.Close(), x.meta.Close()) }

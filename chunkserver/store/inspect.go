@@ -133,7 +133,7 @@ func (i *Inspection) importOld(dir vfs.FS, f layout.Format) (_ vfs.FS, err error
 	if err != nil {
 		return nil, err
 	}
-	return both, errors.Join(old.writeIndex(Options{FS: both}.withDefaults("")), old.db.close())
+	return both, errors.Join(old.writeIndex(Options{FS: both}.withDefaults("")), old.db.Close())
 }
 
 // A scratchFS keeps the index of a directory in another one.
@@ -156,11 +156,11 @@ func (s scratchFS) Database(name string) (*os.File, error) { return s.holding(na
 // replay replays the journal and fills in the results.
 func (i *Inspection) replay() error {
 	s := i.store
-	saved, err := s.meta.load()
+	saved, err := s.meta.Load()
 	if err != nil {
 		return err
 	}
-	saved.end = nil // read the whole journal, even after a clean shutdown
+	saved.Journal.End = nil // read the whole journal, even after a clean shutdown
 	pending, err := s.scanBacklog(saved)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
@@ -260,17 +260,17 @@ func (i *Inspection) verifyDatabase(damaged func(error)) (intact bool, err error
 		damaged(err)
 		return false, nil
 	} else if err != nil {
-		return false, fmt.Errorf("verify %s: %w", i.store.meta.name, err)
+		return false, fmt.Errorf("verify %s: %w", layout.IndexDBFile, err)
 	}
-	tx, err := i.store.meta.db.Begin(false)
+	tx, err := i.store.meta.KV().Begin(false)
 	if err != nil {
-		return false, fmt.Errorf("verify %s: %w", i.store.meta.name, err)
+		return false, fmt.Errorf("verify %s: %w", layout.IndexDBFile, err)
 	}
 	defer tx.Rollback()
 	intact = true
 	for err := range tx.Check() {
 		intact = false
-		damaged(fmt.Errorf("%w: %s: %w", ErrDamaged, i.store.meta.name, err))
+		damaged(fmt.Errorf("%w: %s: %w", ErrDamaged, layout.IndexDBFile, err))
 	}
 	return intact, nil
 }

@@ -563,9 +563,9 @@ func TestRecordsOnDeviceReachCheckpoint(t *testing.T) {
 		for epoch := range chunk.Epoch(3) {
 			must(t, await(func(done func(error)) error { return r.Promise(t.Context(), 0, epoch+1, done) }))
 			time.Sleep(35 * time.Second) // the rest of the minute is for the checkpoint of a busy hard disk
-			saved, err := r.meta.load()
+			saved, err := r.meta.Load()
 			must(t, err)
-			if got := saved.copysets[0].Promised; got != epoch+1 {
+			if got := saved.Copysets[0].Promised; got != epoch+1 {
 				t.Fatalf("the checkpoint has epoch %d, want %d", got, epoch+1)
 			}
 		}

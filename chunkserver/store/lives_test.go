@@ -208,7 +208,7 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 		r.apply(deletion(chunk.Ref{Volume: 1, Index: i}))
 	}
 	r.save()
-	must(t, r.meta.db.View(func(tx *bbolt.Tx) error {
+	must(t, r.meta.KV().View(func(tx *bbolt.Tx) error {
 		for _, name := range []string{"lives", "corrections", "stale", "turns", "layers"} {
 			for key := range kv.Bucket(name).All(tx, nil, nil) {
 				t.Errorf("bucket %s has key %x after everything was deleted", name, key)

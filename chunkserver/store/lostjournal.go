@@ -2,16 +2,14 @@ package store
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 )
 
 // A store whose journal was lost or rolled back has the index of an earlier moment. That index is intact, and no
@@ -28,95 +26,42 @@ import (
 //  4. The store scrubs each replica whose gap has ended. That finds the blocks of writes that were never
 //     committed, of which no replica has a record. Another replica repairs them.
 
-// journalLoss is the progress of a store's recovery from a lost journal. The zero value has nothing left to do.
-type journalLoss struct {
-	unmarked   bool              // step 1 is not in a checkpoint yet
-	unlisted   bool              // step 2 is not either
-	unscrubbed []chunk.CopysetID // the replicas that await step 4, ascending; replaced, never modified
-}
-
-func (l journalLoss) incomplete() bool { return l.unmarked || l.unlisted || len(l.unscrubbed) > 0 }
-
-// lossRecord holds the saved journalLoss of a store.
+// lossRecord holds the saved progress of that recovery.
 type lossRecord struct {
 	saving sync.Mutex // held during a change; acquired before mu
 
 	mu    sync.Mutex
-	saved journalLoss
+	saved metadb.Loss
 }
 
-func (r *lossRecord) get() journalLoss {
+func (r *lossRecord) get() metadb.Loss {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.saved
 }
 
-// keyLoss is the key of a journalLoss in bucketJournal. Its value is a byte of flags, and a u32 for each unscrubbed
-// copyset. It is absent if the store has never lost a journal.
-var keyLoss = []byte("loss")
-
-const (
-	flagUnmarked = 1 << iota
-	flagUnlisted
-)
-
-func (l journalLoss) encode() []byte {
-	b := []byte{0}
-	if l.unmarked {
-		b[0] |= flagUnmarked
-	}
-	if l.unlisted {
-		b[0] |= flagUnlisted
-	}
-	for _, id := range l.unscrubbed {
-		b = binary.LittleEndian.AppendUint32(b, uint32(id))
-	}
-	return b
-}
-
-func decodeLoss(b []byte) (l journalLoss, ok bool) {
-	if len(b)%4 != 1 {
-		return l, false
-	}
-	l.unmarked, l.unlisted = b[0]&flagUnmarked != 0, b[0]&flagUnlisted != 0
-	for id := range slices.Chunk(b[1:], 4) {
-		l.unscrubbed = append(l.unscrubbed, chunk.CopysetID(binary.LittleEndian.Uint32(id)))
-	}
-	return l, true
-}
-
-// loadLoss reads the progress of a recovery from the database.
-func (s *Store) loadLoss() error {
-	return s.meta.db.View(func(tx *bbolt.Tx) error {
-		for _, value := range bucketJournal.All(tx, keyLoss, keyLoss) {
-			var ok bool
-			if s.loss.saved, ok = decodeLoss(value); !ok {
-				return s.meta.bad(bucketJournal)
-			}
-		}
-		return nil
-	})
+func (r *lossRecord) set(saved metadb.Loss) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.saved = saved
 }
 
 // changeLoss durably changes the progress of the recovery.
-func (s *Store) changeLoss(change func(*journalLoss)) error {
+func (s *Store) changeLoss(change func(*metadb.Loss)) error {
 	s.loss.saving.Lock()
 	defer s.loss.saving.Unlock()
 	next := s.loss.get()
 	change(&next)
-	if next.incomplete() { // first, so that an earlier version never opens a store that is recovering
+	if next.Incomplete() { // first, so that an earlier version never opens a store that is recovering
 		if err := s.format.SetRecovering(true); err != nil {
 			return err
 		}
 	}
-	put := func(tx *bbolt.Tx) error { return bucketJournal.Put(tx, keyLoss, next.encode()) }
-	if err := s.saving(func() error { return s.meta.commit(put) }); err != nil {
-		return fmt.Errorf("save to %s: %w", s.meta.name, err)
+	if err := s.saving(func() error { return s.meta.SaveLoss(next) }); err != nil {
+		return err
 	}
-	s.loss.mu.Lock()
-	s.loss.saved = next
-	s.loss.mu.Unlock()
-	return s.format.SetRecovering(next.incomplete())
+	s.loss.set(next)
+	return s.format.SetRecovering(next.Incomplete())
 }
 
 // RecordRollback durably records that the journal lacked acknowledged records when the store was opened. The store
@@ -126,30 +71,30 @@ func (s *Store) RecordRollback() error {
 	if err := s.Err(); err != nil {
 		return err
 	}
-	return s.failOn(s.changeLoss(func(l *journalLoss) { l.unmarked = true }))
+	return s.failOn(s.changeLoss(func(l *metadb.Loss) { l.Unmarked = true }))
 }
 
 // recordJournalLoss executes step 1 in memory. Call it after the replay, and saveGaps after it. It is idempotent.
 func (s *Store) recordJournalLoss() error {
 	withData := s.histories.TruncateAll()
 	s.log.Warn("journal records are lost: all replicas need a resync and a scrub", "replicas", len(withData))
-	return s.changeLoss(func(l *journalLoss) { *l = journalLoss{unmarked: true, unlisted: true, unscrubbed: withData} })
+	return s.changeLoss(func(l *metadb.Loss) { *l = metadb.Loss{Unmarked: true, Unlisted: true, Unscrubbed: withData} })
 }
 
 // saveGaps completes step 1, if that is in progress. No other goroutine may be running.
 func (s *Store) saveGaps() error {
-	if !s.loss.get().unmarked {
+	if !s.loss.get().Unmarked {
 		return nil
 	}
 	if err := s.checkpoint(false); err != nil {
 		return err
 	}
-	return s.changeLoss(func(l *journalLoss) { l.unmarked = false })
+	return s.changeLoss(func(l *metadb.Loss) { l.Unmarked = false })
 }
 
 // LossIncomplete reports whether the store has lost its journal, and may have replicas that [Store.Copysets] omits.
 // The caller must then append nothing before it has called [Store.CompleteLoss].
-func (s *Store) LossIncomplete() bool { return s.loss.get().unlisted }
+func (s *Store) LossIncomplete() bool { return s.loss.get().Unlisted }
 
 // CompleteLoss gives a gap to each copyset of which the store may have been a member when it lost its journal. It
 // also promises the given epochs, in place of the lost promises. Its result replaces that of [Store.Copysets].
@@ -161,7 +106,7 @@ func (s *Store) CompleteLoss(ctx context.Context, epochs map[chunk.CopysetID]chu
 	if err := s.Checkpoint(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.changeLoss(func(l *journalLoss) { l.unlisted = false }); err != nil {
+	if err := s.changeLoss(func(l *metadb.Loss) { l.Unlisted = false }); err != nil {
 		return nil, s.failOn(err)
 	}
 	return s.histories.States(), nil
@@ -169,7 +114,7 @@ func (s *Store) CompleteLoss(ctx context.Context, epochs map[chunk.CopysetID]chu
 
 // Unscrubbed returns the ascending copysets whose replica has not been read in full since the store lost its journal.
 // Any of their blocks may be unreadable. The caller must not modify the result.
-func (s *Store) Unscrubbed() []chunk.CopysetID { return s.loss.get().unscrubbed }
+func (s *Store) Unscrubbed() []chunk.CopysetID { return s.loss.get().Unscrubbed }
 
 // A recoveryStep is what a replica waits for after the loss of the journal.
 type recoveryStep uint8
@@ -248,7 +193,7 @@ func (s *Store) scrubReplica(ctx context.Context, id chunk.CopysetID) error {
 	if err := s.Checkpoint(ctx); err != nil { // saves the repairs, and the count of the blocks that are left
 		return err
 	}
-	return s.failOn(s.changeLoss(func(l *journalLoss) {
-		l.unscrubbed = slices.DeleteFunc(slices.Clone(l.unscrubbed), func(other chunk.CopysetID) bool { return other == id })
+	return s.failOn(s.changeLoss(func(l *metadb.Loss) {
+		l.Unscrubbed = slices.DeleteFunc(slices.Clone(l.Unscrubbed), func(other chunk.CopysetID) bool { return other == id })
 	}))
 }

@@ -196,7 +196,7 @@ func (r *run) loseRecords() {
 func (r *run) loseValue() {
 	nth, which, bit := r.rng.Int(), r.rng.Int(), r.rng.Int()
 	r.incomplete, r.leaky = true, true
-	err := r.s.meta.db.Update(func(tx *bbolt.Tx) error {
+	err := r.s.meta.KV().Update(func(tx *bbolt.Tx) error {
 		names := append(bolt.GuardOf(tx).Buckets(), "chunks", "chunks", "chunks", "chunks")
 		name := names[which%len(names)]
 		bucket := tx.Bucket([]byte(name))
@@ -204,7 +204,8 @@ func (r *run) loseValue() {
 			return nil
 		}
 		var keys [][]byte
-		for key := range plainValues(tx, name) {
+		cursor := bucket.Cursor()
+		for key, _ := cursor.First(); key != nil; key, _ = cursor.Next() {
 			keys = append(keys, key)
 		}
 		key := keys[nth%len(keys)]
@@ -215,7 +216,7 @@ func (r *run) loseValue() {
 		return bucket.Put(key, value)
 	})
 	if err == nil {
-		err = r.s.meta.db.Check(func() error { return nil })
+		err = r.s.meta.KV().Check(func() error { return nil })
 	}
 	if errors.Is(err, ErrReopen) || errors.Is(r.s.Err(), ErrReopen) {
 		r.s.Close()

@@ -58,7 +58,7 @@ func TestMutantsOfMoves(t *testing.T) {
 		{Name: "confirm the loss of an intact journal", File: "confirmloss.go",
 			Old: "	if fault == nil {", New: "	if fault = blame(dir, layout.Absent, errClosed); false {", By: refusal},
 		{Name: "reuse the segment numbers of a lost journal", File: "confirmloss.go",
-			Old: "saved.applied.Segment+lostSegments", New: "saved.applied.Segment+1", By: "TestInterruptedStartAfterLoss"},
+			Old: "saved.Journal.Saved.Segment+lostSegments", New: "saved.Journal.Saved.Segment+1", By: "TestInterruptedStartAfterLoss"},
 		{Name: "overwrite the journal of a copy of the drive", File: "internal/layout/device.go",
 			Old: "case move > p.moves:", New: "case false:", By: "TestUnsuitableTargetIsRefused"},
 		{Name: "erase a leftover directory of another store", File: move,

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/writeback"
@@ -160,7 +161,8 @@ func create(fs vfs.FS, opts Options) (f layout.Format, err error) {
 	if err != nil {
 		return f, err
 	}
-	err = x.saveFirst(&capture{first: begin.Segment, applied: begin, end: &journal.End{Position: begin}})
+	start := journal.Start{First: begin.Segment, Saved: begin, End: &journal.End{Position: begin}}
+	err = x.saveFirst(&metadb.Checkpoint{Journal: start}, nil)
 	if err := errors.Join(err, x.close(), fs.SyncDir(".")); err != nil {
 		return f, err
 	}
@@ -230,17 +232,17 @@ func (s *Store) newSlotWriter(spawn func(func())) *slotwrite.Writer {
 
 // start recovers the store and starts its goroutines.
 func (s *Store) start() error {
-	if err := s.meta.sync(s.fs); err != nil {
+	if err := s.meta.Sync(s.fs); err != nil {
 		return err
 	}
-	saved, err := s.meta.load()
+	saved, err := s.meta.Load()
 	if err != nil {
 		return err
 	}
-	if err := s.saving(s.meta.updateMirror); err != nil {
+	if err := s.saving(s.meta.UpdateMirror); err != nil {
 		return err
 	}
-	s.scrubber.Restore(saved.scrub, saved.damage)
+	s.scrubber.Restore(saved.Scrub, saved.Damage)
 	if s.format.Get().Corrected {
 		s.scrubber.MarkSuspect()
 	}
@@ -250,7 +252,7 @@ func (s *Store) start() error {
 			return err
 		}
 	}
-	s.mover.Cover(saved.applied.Segment)
+	s.mover.Cover(saved.Journal.Saved.Segment)
 	if err := s.recover(saved); err != nil {
 		return err
 	}
@@ -263,14 +265,14 @@ func (s *Store) start() error {
 			return err
 		}
 	}
-	if err := s.format.SetRecovering(s.loss.get().incomplete()); err != nil { // a crash may have separated the two
+	if err := s.format.SetRecovering(s.loss.get().Incomplete()); err != nil { // a crash may have separated the two
 		return err
 	}
 	if err := s.resumeConversion(); err != nil {
 		return err
 	}
 	s.fillReserve()
-	s.meta.db.Corrupt = func(err error) error { return s.failOn(needsRebuild(err)) }
+	s.meta.KV().Corrupt = func(err error) error { return s.failOn(needsRebuild(err)) }
 	s.pipeline.Go(s.process)
 	s.helpers.Go(s.runCheckpoints)
 	s.helpers.Go(s.runSalvage)

@@ -9,7 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
@@ -93,26 +93,22 @@ func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost
 		opts.Progress()
 		return readSectors(dir, corrupt, p, off)
 	}
-	buckets := append(x.index.Sources(), bucketMirror)
-	for _, b := range mirroredBuckets {
-		buckets = append(buckets, kv.Bucket(b))
-	}
-	old, err := kv.Salvage(read, buckets)
+	old, err := kv.Salvage(read, append(x.index.Sources(), metadb.Sources()...))
 	if err != nil {
 		return 0, err
 	}
-	saved, err := x.meta.restoreState(old)
+	saved, err := x.meta.RestoreState(old)
 	if err != nil {
 		return 0, err
 	}
 	if f.JournalLost() {
-		return x.index.Rebuild(old, saved.ends(), nil)
+		return x.index.Rebuild(old, saved.Ends(), nil)
 	}
 	pinned, err := scanJournal(dir, ds, f, saved, func(*journal.Record) {})
 	if err != nil {
 		return 0, err
 	}
-	return x.index.Rebuild(old, saved.ends(), pinned)
+	return x.index.Rebuild(old, saved.Ends(), pinned)
 }
 
 // readSectors reads from a file in dir, and reports a bad sector as ErrDamaged.
@@ -122,21 +118,4 @@ func readSectors(dir vfs.FS, file vfs.File, p []byte, off int64) error {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return err
-}
-
-// restoreState saves the state of the journal and the copysets from a corrupt database, and marks the
-// disk as suspect. It returns that state.
-func (m *meta) restoreState(old *kv.Remains) (*capture, error) {
-	records, err := salvageState(old)
-	if err != nil {
-		return nil, err
-	}
-	if err := m.commit(records.save); err != nil {
-		return nil, err
-	}
-	saved, err := m.load()
-	if err != nil {
-		return nil, err
-	}
-	return saved, m.saveDamage(scrub.Summary{Suspect: true, Left: saved.damage.Left})
 }

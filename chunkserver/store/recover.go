@@ -7,14 +7,17 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
 // recover replays the journal on top of the last checkpoint, and prepares the journal for writing.
-func (s *Store) recover(saved *capture) error {
-	if err := s.loadLoss(); err != nil {
+func (s *Store) recover(saved *metadb.Checkpoint) error {
+	loss, err := s.meta.LoadLoss()
+	if err != nil {
 		return err
 	}
+	s.loss.set(loss)
 	pending, err := s.scanBacklog(saved)
 	if err != nil {
 		return err
@@ -34,7 +37,7 @@ func (s *Store) recover(saved *capture) error {
 		return err
 	}
 	s.log.Info("journal replayed", "records", found.Pending, "end", found.End)
-	if s.format.Get().JournalLost() || s.loss.get().unmarked {
+	if s.format.Get().JournalLost() || s.loss.get().Unmarked {
 		if err := s.recordJournalLoss(); err != nil {
 			return err
 		}
@@ -48,8 +51,8 @@ func (s *Store) recover(saved *capture) error {
 		}
 		ends[state.Copyset] = state.Last
 	}
-	if saved.end != nil {
-		if err := s.saving(s.meta.forgetEnd); err != nil {
+	if saved.Journal.End != nil {
+		if err := s.saving(s.meta.ForgetEnd); err != nil {
 			return err
 		}
 	}
@@ -70,7 +73,7 @@ type backlog struct {
 
 // scanBacklog reads the journal before its replay. It holds the blocks in which records have their
 // data, because replay writes back, and must not allocate those of a later record.
-func (s *Store) scanBacklog(saved *capture) (backlog, error) {
+func (s *Store) scanBacklog(saved *metadb.Checkpoint) (backlog, error) {
 	b := backlog{written: make(map[chunk.Ref]uint64)}
 	_, err := scanJournal(s.fs, s.mover.Devices(), s.format.Get(), saved, func(r *journal.Record) {
 		b.records++
@@ -99,17 +102,17 @@ func (s *Store) checkLengths() {
 
 // replay applies the journal, and adds its corruption to damage. After an error, the state reflects the
 // records before the failure.
-func (s *Store) replay(saved *capture, pending backlog, damage *journalDamage) (journal.Found, error) {
-	s.applied, s.appliedBatch = saved.applied, saved.batch
-	s.histories.Restore(saved.copysets)
+func (s *Store) replay(saved *metadb.Checkpoint, pending backlog, damage *journalDamage) (journal.Found, error) {
+	s.applied, s.appliedBatch = saved.Journal.Saved, saved.Journal.Batch
+	s.histories.Restore(saved.Copysets)
 	defer s.histories.Trim()
 	defer func() { s.histories.MarkGaps(damage.gaps) }()
 	if err := s.index.Restore(); err != nil {
-		return journal.Found{First: saved.first}, err
+		return journal.Found{First: saved.Journal.First}, err
 	}
 	s.prefetchAll(pending.written)
 	applied, reported := 0, 0
-	return s.journal.Replay(saved.start(), func(r *journal.Record, executed bool) error {
+	return s.journal.Replay(saved.Journal, func(r *journal.Record, executed bool) error {
 		damage.addRecord(r, executed)
 		if executed {
 			s.histories.Retain(r)

@@ -60,7 +60,7 @@ func (s *Store) runScrub() {
 
 // scrub runs the current pass to its end. Volumes created meanwhile wait for the next pass.
 func (s *Store) scrub(ctx context.Context) error {
-	if err := s.meta.db.Check(ctx.Err); err != nil {
+	if err := s.meta.KV().Check(ctx.Err); err != nil {
 		return err
 	}
 	volumes, err := s.index.Volumes()

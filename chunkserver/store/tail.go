@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
@@ -108,12 +109,12 @@ func (keepingFS) Rename(string, string) error { return nil }
 // scanJournal reads the journal of a checkpoint without changing anything, and fails if a replay would.
 // It passes the records that a replay would apply to pending, and returns the slots of the entries that
 // were uncommitted at the checkpoint.
-func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *capture, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
+func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.Checkpoint, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
 	route := ds.Route(f)
 	route.Old, route.New = keeping(route.Old), keeping(route.New)
 	j, hs := journal.New(keeping(dir), f.Store, journal.Options{SegmentBytes: f.SegmentBytes, Route: route}), history.New()
-	hs.Restore(saved.copysets)
-	_, err := j.Replay(saved.start(), func(r *journal.Record, executed bool) error {
+	hs.Restore(saved.Copysets)
+	_, err := j.Replay(saved.Journal, func(r *journal.Record, executed bool) error {
 		if executed {
 			hs.Retain(r)
 		} else {

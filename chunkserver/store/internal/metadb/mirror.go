@@ -1,4 +1,4 @@
-package store
+package metadb
 
 import (
 	"bytes"
@@ -11,7 +11,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 )
 
 // The state of the journal and of the copysets cannot be derived from anything else, and the store
@@ -72,8 +74,8 @@ func (r stateRecords) save(tx *bbolt.Tx) error {
 	return nil
 }
 
-// updateMirror rewrites the mirror if it differs, because version 0.3.0 has used the directory.
-func (m *meta) updateMirror() error {
+// UpdateMirror rewrites the mirror if it differs, because version 0.3.0 has used the directory.
+func (m *DB) UpdateMirror() error {
 	records, mirror := make(stateRecords), make(stateRecords)
 	err := m.db.View(func(tx *bbolt.Tx) error {
 		for _, b := range mirroredBuckets {
@@ -99,7 +101,7 @@ func salvageState(old *kv.Remains) (stateRecords, error) {
 	records := make(stateRecords)
 	add := func(key, value []byte) error {
 		if other, known := records[string(key)]; known && other != string(value) {
-			return fmt.Errorf("%w: the two copies of key %x differ", ErrDamaged, key)
+			return fmt.Errorf("%w: the two copies of key %x differ", chunk.ErrDamaged, key)
 		}
 		records[string(key)] = string(value)
 		return nil
@@ -109,7 +111,33 @@ func salvageState(old *kv.Remains) (stateRecords, error) {
 		err = errors.Join(err, old.Each(kv.Bucket(b), func(key, value []byte) error { return add(b.mirrorKey(key), value) }))
 	}
 	if err == nil && records[mirroredCount] != records.count() {
-		err = fmt.Errorf("%w: both copies of the state of the copysets", ErrDamaged)
+		err = fmt.Errorf("%w: both copies of the state of the copysets", chunk.ErrDamaged)
 	}
 	return records, err
+}
+
+// Sources returns the buckets that [DB.RestoreState] needs from a corrupt database.
+func Sources() []kv.Bucket {
+	buckets := []kv.Bucket{bucketMirror}
+	for _, b := range mirroredBuckets {
+		buckets = append(buckets, kv.Bucket(b))
+	}
+	return buckets
+}
+
+// RestoreState saves the state of the journal and the copysets from a corrupt database, and marks the
+// disk as suspect. It returns that state.
+func (m *DB) RestoreState(old *kv.Remains) (*Checkpoint, error) {
+	records, err := salvageState(old)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.commit(records.save); err != nil {
+		return nil, err
+	}
+	saved, err := m.Load()
+	if err != nil {
+		return nil, err
+	}
+	return saved, m.SaveDamage(scrub.Summary{Suspect: true, Left: saved.Damage.Left})
 }
