@@ -1,17 +1,30 @@
 // Package store keeps one chunkserver's chunks in one directory. It applies the operations of
 // copysets and serves reads; networking and replication are the caller's concern.
 //
-// It builds on these packages, each of which documents its own invariants:
+// # Parts
 //
-//   - journal: the write-ahead log
-//   - internal/index: the layers of each chunk, and the location and checksum of each block. Its
-//     package comment compares the designs that were measured for it.
-//   - internal/blockspace: the files that hold blocks, and their allocator
-//   - internal/writeback: the buffer for small writes
-//   - vfs: the file system interface, and the handling of a full disk
+// Each part owns its state and its locks, and its package comment states its invariants. The store calls all of them.
+// Within this table, a part may use only those in its last column.
 //
-// This package applies operations in journal order, takes checkpoints, compacts and scrubs. Open
-// converts a directory of formats 4 to 6 (import.go), which it reads with packages layer and files.
+//	Part                 Job                                                     Uses
+//	internal/metadb      the last checkpoint, in index.db                        layout, history, scrub, journal
+//	internal/layout      the format file, journal devices, the journal's moves   journal
+//	internal/history     each copyset's promise, commit point, trust and tail    journal
+//	internal/scrub       the known corrupt blocks, and the scrub's schedule
+//	internal/slotwrite   batches of large writes, which go directly to slots     speed, journal, blockspace
+//	internal/speed       the drive's costs, and the decisions based on them      writeback, blockspace
+//	internal/index       the layers, and each block's location and checksum      blockspace
+//	internal/writeback   the buffer for small writes                             blockspace
+//	journal              the write-ahead log                                     blockspace
+//	internal/blockspace  the files that hold blocks, and their allocator
+//
+// Below them are vfs, which is the file system interface and handles a full disk, and internal/kv, which adds checksums
+// to bbolt. No part imports the store. A part that must call it, for example to stop it, gets functions for that from
+// its caller; see layout.Env.
+//
+// This package applies operations in journal order, takes checkpoints, compacts, and runs the scrub's passes. Those
+// share their state, so they stay together. Open converts a directory of formats 4 to 6 (import.go), which it reads with
+// packages layer and files.
 //
 // # Writes
 //
@@ -22,14 +35,14 @@
 // place instead.
 //
 // Whole parts and the bulk copies of a resync are the exception: their data is written once, to
-// free slots and with O_DIRECT, before their record (slotwrite.go, install.go). Those that arrive
-// while the drive is busy form a batch with one sync (slotbatch.go).
+// free slots and with O_DIRECT, before their record (package slotwrite, install.go). Those that arrive
+// while the drive is busy form a batch with one sync.
 //
 // A checkpoint syncs the data, saves the index, and advances the start of the journal. Open replays
 // the journal from there. A checkpoint is due when that would take about ten seconds.
 //
-// The costs of a flush and of a seek (gauge.go) decide the size of the batches, the steps of write-back
-// and the estimate of a replay (drive.go).
+// The costs of a flush and of a seek decide the size of the batches, the steps of write-back
+// and the estimate of a replay (package speed).
 //
 // A flatten copies only locations, so any block can be shared. Compaction gathers the scattered
 // blocks of a part (compact.go), in the holes of its own slot if it can (relocate.go). Replicas agree
@@ -37,13 +50,13 @@
 //
 // # A journal device
 //
-// The journal can be in a directory on another file system, where it has a fixed number of preallocated segments
-// (device.go). It moves there and back while the store serves (journalmove.go). Close moves it to the drive, and
+// The journal can be in a directory on another file system, where it has a fixed number of preallocated segments.
+// It moves there and back while the store serves (package layout). Close moves it to the drive, and
 // Open moves it to the device again, so the store depends on the device only while it is open and after a crash.
 // If the device is then lost, the operator confirms that (confirmloss.go), and the store continues from its last
 // checkpoint (lostjournal.go). To bound that loss, each record reaches a checkpoint within a minute.
 //
-// The store then measures its drive with probes (syncprobe.go). Small writes no longer wait for the drive, so a delay
+// The store then measures its drive with probes (package speed). Small writes no longer wait for the drive, so a delay
 // that grows with the unwritten blocks holds them to its rate (package writeback).
 //
 // # Invariants
@@ -64,15 +77,13 @@
 //     copied to the end of the journal. Entries that other members may have missed can therefore
 //     always be resent (tail.go).
 //   - State that a killed process left only in the page cache is synced before recovery relies on
-//     it (layout.ReadFormat, meta.Sync, package journal).
+//     it (layout.ReadFormat, metadb.DB.Sync, package journal).
 //   - Admission counts the buffered blocks and the unsaved index records. A store can open and
 //     delete data even if other programs have used the disk's last byte and inode (vfs.Reserve,
 //     Store.ready), or its index has used up the reserve (journal/sparse.go). Every hole counts as
 //     free space and can take any write.
 //   - An open store stays on its file system, whatever is mounted at its path (vfs.Pin).
-//   - The format file records the place of each segment before that gets a record (placement.go). A directory on a
-//     device is replayed only if its owner file has the store and the move number in the format file. No number is
-//     used twice, so a journal that the store has left is never replayed.
+//   - A journal that the store has left is never replayed (package layout).
 //   - Open creates no journal on a device, and replaces a needed one only after ConfirmJournalLoss.
 //   - After a failed write or fsync nothing is acknowledged, because the kernel may have dropped
 //     the dirty pages (Store.fail).
@@ -88,7 +99,7 @@
 //   - After the loss of the journal, each replica has a gap until it is resynced, and is then scrubbed
 //     (lostjournal.go).
 //   - Corruption in index.db stops the store before any call uses it, and the next Open rebuilds
-//     the file (rebuild.go). No transaction that matters is the file's last (meta.commit).
+//     the file (rebuild.go). No transaction that matters is the file's last (package metadb).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
 //     is intact (scrub.go, repair.go).
 //   - Data copied by a resync is journaled in order with the operations, and counts as changed by
@@ -96,15 +107,15 @@
 //
 // # Directory
 //
-//	format                  identity, version, journal device format.go, placement.go
+//	format                  identity, version, journal device internal/layout
 //	lock                    flocked while the store is open
 //	journal/<number>.seg    journal segments                  journal/segment.go, record.go
 //	journal/<number>.free   spare segments
 //	slots, slots.<number>   data, up to 16 TiB each           internal/blockspace
 //	index                   index pages                       internal/index
-//	index.db                the last checkpoint               meta.go, internal/index/save.go
+//	index.db                the last checkpoint               internal/metadb, internal/index/save.go
 //	rebuild                 present while index.db is corrupt rebuild.go
-//	probe                   times a sync of the drive         syncprobe.go
+//	probe                   times a sync of the drive         internal/speed
 //	reserve/<number>        ballast, deleted on ENOSPC        vfs.Reserve
 //
 // While the journal is on a device, journal/ has two spare segments, which are the space for its return. The format is
@@ -128,7 +139,7 @@
 //   - A store does not open if a record after the checkpoint has lost more than one bit of its header. Any
 //     copyset may then have lost a change.
 //   - A rebuild of index.db reads the whole index. It fails if both copies of a copyset's state are
-//     corrupt (mirror.go), or both lists of chunks. That takes two corrupt pages, unless the store
+//     corrupt (package metadb), or both lists of chunks. That takes two corrupt pages, unless the store
 //     has so few chunks that one page holds both. It then takes more than one bit.
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
 //     of that entry before it is restored, the replica's digest differs until the chunk's next purge.

@@ -110,20 +110,22 @@ type Store struct {
 	reserve *vfs.Reserve
 	log     *slog.Logger
 	unlock  func() error // releases the directory
+
+	// The parts; see the package comment.
 	*indexed
 	journal    *journal.Journal
 	format     *layout.SavedFormat
 	mover      *layout.Mover
 	histories  *history.Table
 	buffer     *writeback.Buffer
-	batch      int // blocks that are written back together
-	prefetches chan prefetch
 	slotWriter *slotwrite.Writer
 	speed      *speed.Meter
+	scrubber   *scrub.Tracker
 
+	batch        int // blocks that are written back together
+	prefetches   chan prefetch
 	readingAhead chan struct{} // holds a token for each ReadAhead that is using the disk
 
-	scrubber   *scrub.Tracker
 	loss       lossRecord
 	compactor  compactor
 	conversion conversion

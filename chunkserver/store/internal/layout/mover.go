@@ -313,7 +313,7 @@ func (m *Mover) EndLeave() error {
 	return m.endMove()
 }
 
-// A journal on a device has a fixed number of segments. Those of the last checkpoint can be 5 (store.maxKept+1).
+// A journal on a device has a fixed number of segments. The last checkpoint can need 5 of them (store.maxKept+1).
 // The queue, the preallocated segment and the copies of uncommitted entries take one each.
 // The other 8 hold the backlog.
 const deviceBacklog = 8
