@@ -6,8 +6,11 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -131,9 +134,35 @@ func TestTrimRetriesEveryFailedPrimary(t *testing.T) {
 	if err := v.Zero(t.Context(), 0, chunks*chunk.Size); err != nil {
 		t.Fatal(err)
 	}
+	c.mu.Lock()
+	if queries != 2*primaries {
+		t.Errorf("%d queries, want two for each of %d primaries", queries, primaries)
+	}
+	c.mu.Unlock()
 	for i := range uint64(chunks) {
 		if got, err := v.Read(t.Context(), i*chunk.Size, 1); err != nil || got[0] != 0 {
 			t.Errorf("chunk %d begins with %v, %v", i, got, err)
 		}
 	}
+}
+
+// A trim does not flood a primary that is not ready.
+func TestTrimPausesBetweenQueries(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(turn.Isolate())
+		c := newClusterOn(inMemory, t, chunk.Size, chunk.Layout{})
+		ready, queries := time.Now().Add(time.Second), 0
+		c.onTrimQuery = func() error {
+			if queries++; queries > 100 {
+				t.Error("more than 100 queries in a second")
+			} else if time.Now().Before(ready) {
+				return chunk.ErrNotReady
+			}
+			return nil
+		}
+		if err := c.attach().Discard(t.Context(), 0, chunk.Size); err != nil {
+			t.Error(err)
+		}
+	})
 }
