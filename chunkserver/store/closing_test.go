@@ -1,10 +1,17 @@
 package store
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // closings is a disk that counts how often each log is closed, which fails when it is broken.
@@ -50,5 +57,38 @@ func TestLogsAreClosedOnce(t *testing.T) {
 		if n > 1 {
 			t.Errorf("a log was closed %d times", n)
 		}
+	}
+}
+
+func TestCloseReportsFailedCheckpoint(t *testing.T) {
+	for _, dir := range []string{"", ssd} {
+		r := newDeviceRig(t, dir)
+		r.write(5)
+		r.disks[""].Fail("sync slots")
+		if err := r.Close(); !errors.Is(err, vfstest.ErrFault) || r.saved().OnDevice() != (dir != "") {
+			t.Errorf("with the journal in %q, Close returns %v and saves %+v", dir, err, r.saved())
+		}
+	}
+}
+
+// An open file would keep the drive from being unmounted.
+func TestCloseLeavesNoFileOpen(t *testing.T) {
+	dir := quickDir(t)
+	openFiles := func() (names []string) {
+		descriptors, _ := filepath.Glob("/proc/self/fd/*") // the pattern is valid
+		for _, fd := range descriptors {
+			if name, _ := os.Readlink(fd); strings.HasPrefix(name, dir+"/") {
+				names = append(names, name)
+			}
+		}
+		return names
+	}
+	s := mustOpen(t, dir, small)
+	next := filepath.Join(dir, journal.SegmentName(2))
+	polltest.Await(t, "the journal to open its next segment", func() bool { return slices.Contains(openFiles(), next) })
+
+	must(t, s.Close())
+	if names := openFiles(); len(names) > 0 {
+		t.Errorf("%q are still open", names)
 	}
 }

@@ -643,4 +643,9 @@ func TestInspectWithDevice(t *testing.T) {
 	must(t, inspect(5))
 	must(t, os.Remove(filepath.Join(external, ownerFile)))
 	expectFault(t, inspect(2), external, JournalAbsent)
+
+	must(t, ConfirmJournalLoss(dir, small))
+	if err := inspect(2); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), external+" is lost") {
+		t.Errorf("after the confirmation of the loss, the damage is %v", err)
+	}
 }

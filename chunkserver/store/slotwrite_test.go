@@ -345,3 +345,19 @@ func TestReplayKeepsSlotsOfLaterRecords(t *testing.T) {
 	r.expectSound()
 	r.expect(head(1), 0, mib, distinct(100, chunk.PartBlocks))
 }
+
+// A rebuilt database must not free a slot that only an uncommitted entry refers to, because that may have to be resent.
+func TestRebuildKeepsSlotsOfTail(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.must(t, writeOp(ref10, 1, 0, filled(part, 1)))
+	r.must(t, writeOp(ref10, 1, 0, filled(part, 2)))
+	must(t, requestRebuild(r.disk))
+	r.reopen()
+
+	r.must(t, writeOp(ref10, 1, 0, filled(part, 3)))
+	r.reopen()
+	if state := lastOf(r.Store, 0); state.Corrupt != 0 || !bytes.Equal(state.Tail[0].Op.Data, filled(part, 1)) {
+		t.Errorf("the first entry has lost its data; the tail is corrupt up to entry %d", state.Corrupt)
+	}
+}

@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
@@ -69,4 +70,24 @@ func TestOverwritesKeepTheSpaceForData(t *testing.T) {
 	if left := free(); left < room-3*segment || left > room-2*segment {
 		t.Errorf("%d bytes are free, want %d less two segments and a little data", left, room)
 	}
+}
+
+// The unsaved index records count with an estimate, so a store that seems starved saves them at once. Any other waits.
+func TestStarvedStoreTakesCheckpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, func(o *Options) { o.CheckpointBytes = 0 })
+		for index := range uint32(32) {
+			r.apply(writeOp(chunk.Ref{Volume: 1, Index: index}, 1, 0, filled(1, 1)))
+		}
+		for _, starved := range []bool{false, true} {
+			r.disk.Occupy(starved)
+			r.disk.Interrupt(func(string, string) { r.disk.Occupy(false) }) // the checkpoint itself has space
+			usage, err := r.Usage()
+			must(t, err)
+			synctest.Wait()
+			if n := r.checkpoints.Seen().Count; usage.Starved != starved || (n > 0) != starved {
+				t.Errorf("%d checkpoints after the usage %+v", n, usage)
+			}
+		}
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/google/uuid"
@@ -81,5 +82,17 @@ func TestFailedSaveStopsTheStore(t *testing.T) {
 	must(t, r.format.SetRecovering(false)) // no change, so no write
 	if err := r.format.SetRecovering(true); err == nil || r.stopped == nil || r.format.Get() != example {
 		t.Errorf("the save returns %v, stops the store with %v, and leaves %+v", err, r.stopped, r.format.Get())
+	}
+}
+
+func TestPlacementNeedsItsExactLength(t *testing.T) {
+	want := placement{assigned: "/a", current: site{"/b", 1}, previous: site{"/c", 2}, from: 3, leftover: "/d", lost: true, recovering: true}
+	exact := want.appendTo(nil)
+	longer := append(slices.Clone(exact), 0)
+	for n := range len(longer) + 1 {
+		var got placement
+		if valid := got.decode(longer[:n]); valid != (n == len(exact)) || valid && got != want {
+			t.Errorf("%d of %d bytes decode to %+v, valid: %t", n, len(exact), got, valid)
+		}
 	}
 }
