@@ -165,6 +165,16 @@ func TestMovesLeaveNoFiles(t *testing.T) {
 	r.expectAt("")
 }
 
+// While the journal is on a device, the drive keeps only the segments for its return.
+func TestMoveFreesSparesOnDrive(t *testing.T) {
+	r := newDeviceRig(t, "", func(o *Options) { o.CheckpointBytes = 1 << 20 })
+	r.write(30)
+	r.move(ssd)
+	if names := r.disks[""].Names(journal.Dir); len(names) != journal.ReservedSegments {
+		t.Errorf("the drive still has %q", names)
+	}
+}
+
 // A store erases the directory that its journal has left only if no other store has taken it over.
 func TestLeftoverOfAnotherStoreIsKept(t *testing.T) {
 	r, other := newDeviceRig(t, ssd), newDeviceRig(t, ssd)

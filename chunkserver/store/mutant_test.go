@@ -67,6 +67,8 @@ func TestMutantsOfMoves(t *testing.T) {
 			Old: "errors.Is(err, unix.EACCES) || ", New: "", By: "TestFaultOfProcessJustifiesNoLoss"},
 		{Name: "do not renew the lost promises", File: "internal/history/gap.go",
 			Old: "h.promise(epoch)", New: "_ = epoch", By: "TestLostPromisesAreRenewed"},
+		{Name: "keep all spare segments on the drive", File: "space.go",
+			Old: "s.journal.SetSpared(spares)", New: "_ = spares", By: "TestMoveFreesSparesOnDrive"},
 		{Name: "let the journal outgrow its device", File: "checkpoint.go",
 			Old: "full || load > 2", New: "full && false || load > 2", By: "TestJournalStaysWithinItsFiles"},
 		{Name: "leave records on a device indefinitely", File: "checkpoint.go",
