@@ -13,7 +13,8 @@ import (
 //
 //   - a checksum of the commands that both have applied recently (recent.go), which finds a different
 //     command within seconds;
-//   - a digest of the whole state, which all compute at the same log entry every ten minutes.
+//   - a digest of the whole state, which all compute at the same log entry every ten minutes, and
+//     after a disputed purge (purge.go).
 //
 // Neither writes anything. A member stops only if a majority of the voters gives one answer and its own
 // differs. A member that cannot answer, because it lags, has restarted or runs an older version, counts

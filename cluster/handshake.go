@@ -37,7 +37,8 @@ type greeting struct {
 	To        string // ID of the intended member
 	Address   string // the dialer's Raft address; empty from older versions
 	Revived   uint64 // see fsm.State.Revived
-	Recent    span   `json:",omitzero"` // the entries whose checksum the dialer requests
+	Recent    span   `json:",omitzero"`  // the entries whose checksum the dialer requests
+	Purges    bool   `json:",omitempty"` // the connection is not for Raft; see purgeconn.go
 	farewell
 }
 
@@ -125,8 +126,14 @@ type caller struct {
 
 func (c *caller) Read(p []byte) (int, error) {
 	if !c.met {
-		if err := c.node.answer(c.Conn); err != nil {
+		g, err := c.node.answer(c.Conn)
+		if err != nil {
 			return 0, err
+		}
+		if g.Purges {
+			err := c.node.servePurges(c.Conn)
+			c.node.config.Log.Debug("cluster: a connection for purges has ended", "err", err)
+			return 0, io.EOF
 		}
 		c.met = true
 	}
@@ -202,29 +209,29 @@ func foreign(a, b uuid.UUID) bool { return a != uuid.Nil && b != uuid.Nil && a !
 var errDirectory = errors.New("has a different data directory than the member with that ID: if the directory was lost, remove the member first, or use another ID")
 
 // answer performs the listener's side of the handshake. After an error the connection is unusable.
-func (n *Node) answer(conn net.Conn) error {
+func (n *Node) answer(conn net.Conn) (greeting, error) {
 	ctx, cancel := context.WithTimeout(n.stream.ctx, 5*n.config.Timeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var g greeting
 	if err := receive(conn, &g); err != nil {
-		return err
+		return g, err
 	}
 	if g.isNotice() {
 		n.recordNotice(g)
-		return io.EOF // Raft closes the connection without logging an error
+		return g, io.EOF // Raft closes the connection without logging an error
 	}
 	r := n.reply(ctx, g)
 	if r.Refusal == "" {
 		n.lastEnds.Store(g.ID, g.farewell)
 	}
 	if err := send(conn, r); err != nil {
-		return err
+		return g, err
 	}
 	if r.Refusal != "" {
-		return fmt.Errorf("refused server %s: %s", g.ID, r.Refusal)
+		return g, fmt.Errorf("refused server %s: %s", g.ID, r.Refusal)
 	}
-	return nil
+	return g, nil
 }
 
 // reply returns the response to a greeting.

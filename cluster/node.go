@@ -129,6 +129,7 @@ type Node struct {
 	running sync.WaitGroup        // watch, watchRemoval, compare, maintain and announceFailure
 
 	addressBook addressBook
+	purges      purgeChecks
 
 	// For reads without a log entry; see confirm.go.
 	changes     atomic.Int32                  // commands and membership changes in flight

@@ -139,6 +139,7 @@ var commands = [...]struct {
 	114: {SetCluster{}, 9, 1},
 	115: {RecordUse{}, 9, 1},
 	116: {SetPersistentVolume{}, 9, 1},
+	117: {CompareStates{}, 11, 1},
 }
 
 // types is the inverse of commands.

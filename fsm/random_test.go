@@ -411,6 +411,9 @@ func (p *player) purge() {
 	if len(p.purges) == 0 {
 		return
 	}
+	if err := p.f.View(p.checkOrders); err != nil {
+		p.t.Fatal(err)
+	}
 	i := p.intn(len(p.purges))
 	work := p.purges[i]
 	p.purges = slices.Delete(p.purges, i, i+1)

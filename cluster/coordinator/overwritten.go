@@ -40,7 +40,10 @@ func (m *maintenance) purgeOverwritten(ctx context.Context, req wire.Overwritten
 		chunks[copyset] = append(chunks[copyset], index)
 	}
 	ids := slices.Collect(maps.Keys(chunks))
-	p := m.newPurging(ctx, job, copysets)
+	p, err := m.beginPurging(ctx, job, copysets)
+	if err != nil {
+		return wire.VolumeViews{}, err
+	}
 	err = parallel(ctx, len(ids), jobWidth, func(ctx context.Context, i int) error {
 		return p.purgeCopyset(ctx, ids[i], chunks[ids[i]])
 	})

@@ -26,6 +26,10 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 	if err := m.chunkservers.reachable(copysets); err != nil {
 		return err
 	}
+	p, err := m.beginPurging(ctx, job, copysets)
+	if err != nil {
+		return err
+	}
 	work := m.purged.begin(copysets.Count, func(percent int) error {
 		if len(job.Snapshots) == 0 {
 			return nil
@@ -34,7 +38,6 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	})
 	defer work.end()
-	p := m.newPurging(ctx, job, copysets)
 	err = parallel(ctx, copysets.Count, jobWidth, func(ctx context.Context, i int) error {
 		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i), nil); err != nil {
 			return err
@@ -61,12 +64,18 @@ type purging struct {
 	chunks    atomic.Int64             // purged so far
 }
 
-func (m *maintenance) newPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) *purging {
-	p := &purging{maintenance: m, job: job, copysets: copysets, views: viewKeys(job.Views)}
+// beginPurging returns a job that another server has confirmed. Only a purging frees blocks, and only this function creates one.
+func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) (*purging, error) {
+	order := job.Order(copysets)
+	if err := m.node.ConfirmPurge(ctx, order); err != nil {
+		return nil, err
+	}
+
+	p := &purging{maintenance: m, job: job, copysets: copysets, views: order.Views}
 	p.allChunks = sync.OnceValues(func() ([]uint32, error) {
 		return m.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{job.Volume.ID})
 	})
-	return p
+	return p, nil
 }
 
 // purgeCopyset purges some chunks of a copyset. If chunks is empty, the primary selects them.

@@ -58,9 +58,13 @@ func newRig(t *testing.T) *rig {
 			t.Error(err)
 		}
 	})
-	return &rig{t: t, node: node, pool: &fakePool{
+	return &rig{t: t, node: node, pool: newFakePool()}
+}
+
+func newFakePool() *fakePool {
+	return &fakePool{
 		chunks: make(map[chunk.VolumeID]map[uint32]bool), fences: make(map[fencing]int), waits: make(map[chunk.CopysetID]bool),
-	}}
+	}
 }
 
 // lead has a new coordinator lead, with chunkservers of its own, until the
