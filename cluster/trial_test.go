@@ -54,7 +54,7 @@ func TestRandomFaults(t *testing.T) {
 // expectedEvents must all occur in a series of runs, or the faults no longer reach what they are meant for.
 var expectedEvents = []string{
 	"writes", "reads", "elections", "lost requests", "lost replies", "duplicates", "pauses", "crashes", "restarts",
-	"truncations", "installed snapshots", "transfers", "joins", "removals", "moves",
+	"truncations", "installed snapshots", "transfers", "joins", "removals", "moves", "rebuilds", "refused files",
 }
 
 const (
@@ -203,6 +203,8 @@ func (tr *trial) startFaults(r *rand.Rand) {
 		{2 * time.Second, (*trialMember).pause},
 		{2 * time.Second, (*trialMember).planCrash},
 		{3 * time.Second, (*trialMember).planRestart},
+		{3 * time.Second, (*trialMember).planFlip},
+		{3 * time.Second, (*trialMember).planDamage},
 	} {
 		if r.IntN(2) == 0 {
 			tr.every(r, fault.mean, func(r *rand.Rand) { fault.strike(pick(r, tr.all()...), r) })
@@ -317,11 +319,12 @@ func (tr *trial) repeatJoins(ctx context.Context, leader *Node) error {
 	return nil
 }
 
-// compareStates returns an error unless all members run, and have the leader's state.
+// compareStates returns an error unless all members run, and have the leader's state. Like the periodic
+// digest, it stops a member whose state is corrupt.
 func (tr *trial) compareStates(leader *Node, members []raftMember) error {
 	want, err := leader.state.Digest()
 	if err != nil {
-		return err
+		return leader.stateError(err)
 	}
 	nodes := tr.nodes()
 	for _, m := range members {
@@ -333,7 +336,7 @@ func (tr *trial) compareStates(leader *Node, members []raftMember) error {
 			return fmt.Errorf("%s is at entry %d of %d", m.ID, nodes[i].state.Applied(), want.Index)
 		}
 		if got, err := nodes[i].state.Digest(); got != want {
-			return fmt.Errorf("%s has the digest %v, %v, and the leader %v", m.ID, got, err, want)
+			return fmt.Errorf("%s has the digest %v, %v, and the leader %v", m.ID, got, nodes[i].stateError(err), want)
 		}
 	}
 	return nil

@@ -29,6 +29,10 @@ type trialMember struct {
 	restarts chan plannedRestart
 	writing  chan struct{} // full during a write, of which bbolt too runs one at a time
 
+	damage  trialDamage               // used only by run
+	flip    atomic.Pointer[rand.Rand] // set while a flip is planned
+	flipped atomic.Bool               // the open state has a flipped bit
+
 	mu        sync.Mutex
 	random    *rand.Rand
 	writeTime time.Duration // the longest
@@ -39,6 +43,8 @@ type plannedRestart struct {
 	clean bool // the member yields and closes its files
 	moves bool // it returns at another address
 	down  time.Duration
+
+	damage *rand.Rand // if not nil, chooses a file to damage
 }
 
 var errPlannedCrash = errors.New("planned crash")
@@ -51,6 +57,7 @@ func (tr *trial) newMember(joins bool) *trialMember {
 		trial: tr, id: fmt.Sprint("m", number), dir: filepath.Join(tr.t.TempDir(), "member"), joins: joins,
 		restarts: make(chan plannedRestart), writing: make(chan struct{}, 1), random: rand.New(rand.NewPCG(tr.seed, uint64(100+number))),
 	}
+	m.damage = trialDamage{older: make(map[string][]byte), intact: make(map[string][]byte)}
 	tr.members = append(tr.members, m)
 	return m
 }
@@ -122,18 +129,30 @@ func omitTime(_ []string, a slog.Attr) slog.Attr {
 func (m *trialMember) run() {
 	tr := m.trial
 	for tr.life.Err() == nil {
+		state := filepath.Join(m.dir, "fsm.db")
+		saved, _ := os.ReadFile(state) // nil before the first start
 		next, err := m.runOnce()
+		flipped := m.flipped.Swap(false)
 		switch {
 		case errors.Is(err, ErrExpelled):
 			return
 		case errors.Is(err, errPlannedCrash):
 			tr.count("crashes")
+		case flipped && errors.As(err, new(corruptState)):
+			tr.count("rebuilds")
+			continue
+		case m.repairFile(err):
+			tr.count("refused files")
+			continue
 		case err != nil:
 			tr.violated("%s stops: %v", m.id, err)
 			return
 		}
-		if !next.clean {
-			os.Remove(filepath.Join(m.dir, "fsm.db")) // a member discards the file after a real crash
+		if !next.clean && saved != nil {
+			os.WriteFile(state, saved, 0o600) // a real crash saves no state
+		}
+		if next.damage != nil {
+			m.damageFile(next.damage)
 		}
 		if next.moves {
 			tr.count("moves")
@@ -150,6 +169,7 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 	if err != nil {
 		return next, err
 	}
+	delete(m.damage.intact, logPath(n.config)) // the start has rewritten a bad meta page
 	tr.event("%s starts at %s", m.id, n.self.Raft)
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if o.Data == raft.Leader {
@@ -273,6 +293,7 @@ func (m *trialMachine) ApplyBatch(logs []*raft.Log) []any {
 		tr.applied(m.member.id, l)
 		m.reached = l.Index
 	}
+	m.member.flipIfPlanned()
 	return m.BatchingFSM.ApplyBatch(logs)
 }
 
