@@ -30,6 +30,14 @@ func TestWayBack(t *testing.T) {
 	runOnNodes(t, "way-back.sh", "qemu-io", "jq", "curl")
 }
 
+// TestServerDowngrade upgrades, downgrades and upgrades metadata servers, with writes in between.
+func TestServerDowngrade(t *testing.T) {
+	if *previous == "" {
+		t.Skip("runs with make chaos")
+	}
+	runOnNodes(t, "downgrade.sh", "jq", "curl")
+}
+
 // runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
 func runOnNodes(t *testing.T, story string, tools ...string) {
 	if testing.Short() {

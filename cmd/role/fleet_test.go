@@ -1,6 +1,7 @@
 package role
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -32,7 +33,7 @@ const patience = 2 * time.Minute
 type fleet struct {
 	t            testing.TB
 	dir          string
-	times        Server // of which only the times count
+	times        Server // a template with the times, and optionally the parent of the directories
 	members      []address.Member
 	addresses    []address.Server
 	first        address.HostPort // of the chunkservers
@@ -190,7 +191,10 @@ func (f *fleet) awaitRegistered(id chunk.ChunkserverID) {
 	})
 }
 
-func (f *fleet) serverDir(i int) string { return filepath.Join(f.dir, fmt.Sprint("server", i)) }
+func (f *fleet) serverDir(i int) string {
+	return filepath.Join(cmp.Or(f.times.Dir, f.dir), fmt.Sprint("server", i))
+}
+
 func (f *fleet) chunkserverDir(i int) string {
 	return filepath.Join(f.dir, fmt.Sprint("chunkserver", i))
 }

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/http"
 	"syscall"
 
+	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -22,6 +24,7 @@ type network interface {
 	listenForPeers(at address.HostPort, allAddresses bool, id *identity.Identity, log *slog.Logger) ([]net.Listener, error)
 	openAdmin(dir string, log *slog.Logger) (*admin, error)
 	dialer(id *identity.Identity, roles ...identity.Role) wire.Dialer
+	transport(server string, id *identity.Identity) http.RoundTripper // for a server's requests to the API of others
 }
 
 // sockets is the machine's network. In a node, it listens and dials on all paths.
@@ -69,6 +72,10 @@ func (sockets) openAdmin(dir string, log *slog.Logger) (*admin, error) { return 
 func (s sockets) dialer(id *identity.Identity, roles ...identity.Role) wire.Dialer {
 	dial := id.Dialer(roles...)
 	return func(ctx context.Context, address string) (net.Conn, error) { return dial(s.onPaths(ctx), address) }
+}
+
+func (sockets) transport(server string, id *identity.Identity) http.RoundTripper {
+	return api.Speak(server, id)
 }
 
 // onPaths returns a context in which connections to other nodes use the chosen paths.

@@ -68,6 +68,7 @@ type Server struct {
 	failures <-chan error                         // treated like those of the member, for fault injection in tests
 
 	gatewaySocket string // where the process's gateway serves NBD; empty if it has none
+	snapshotAfter uint64 // see cluster.Config; tests lower it
 
 	log          *slog.Logger
 	dir          *Directory
@@ -215,7 +216,7 @@ func (s *Server) member() cluster.Config {
 // membership returns the configuration of the cluster member.
 func (s *Server) membership(ctx context.Context) cluster.Config {
 	config := s.member()
-	config.Log = s.log
+	config.Log, config.SnapshotAfter = s.log, s.snapshotAfter
 	if len(s.Join) == 0 {
 		if s.joinOnly {
 			config.Join = func() (uuid.UUID, error) { return uuid.Nil, errNoCluster }
@@ -223,7 +224,7 @@ func (s *Server) membership(ctx context.Context) cluster.Config {
 		return config
 	}
 	s.others = client.New(address.Texts(s.Join)...)
-	s.others.HTTP.Transport = api.Speak(s.ID, s.Identity)
+	s.others.HTTP.Transport = s.network.transport(s.ID, s.Identity)
 	config.Join = func() (uuid.UUID, error) {
 		s.log.Info("looking for the cluster to join", "at", address.Texts(s.Join))
 		return findCluster(ctx, s.others, s.log)

@@ -28,6 +28,10 @@ var virtualTests sync.Map
 // goroutine is busy, so a test whose writer never pauses cannot use it. Neither can one that needs sockets.
 func virtual(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
+	inVirtualTime(t, test)
+}
+
+func inVirtualTime(t *testing.T, test func(*testing.T)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(turn.Isolate())
 		virtualTests.Store(t, true)
@@ -61,8 +65,7 @@ func dialerOf(t testing.TB) wire.Dialer {
 func clientOf(t testing.TB, servers []address.Server) *client.Client {
 	c := client.New(address.Texts(servers)...)
 	if isVirtual(t) {
-		dial := func(ctx context.Context, _, address string) (net.Conn, error) { return memnet.Dial(ctx, address) }
-		c.HTTP.Transport = &http.Transport{DialContext: dial}
+		c.HTTP.Transport = memory{}.transport("", nil)
 	}
 	return c
 }
@@ -106,3 +109,8 @@ func (memory) openAdmin(_ string, log *slog.Logger) (*admin, error) {
 }
 
 func (memory) dialer(*identity.Identity, ...identity.Role) wire.Dialer { return memnet.Dial }
+
+func (memory) transport(string, *identity.Identity) http.RoundTripper {
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return memnet.Dial(ctx, address) }
+	return &http.Transport{DialContext: dial}
+}

@@ -44,7 +44,7 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		if release == lastRelease {
-			tests += " TestWayBack"
+			tests += " TestWayBack TestServerDowngrade"
 		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
@@ -65,6 +65,9 @@ func targets(releases []string) []target {
 		fixed("packets", 5, goTest(nemesis, "TestMetadataUnderPacketFaults", "-long"),
 			goTest(nemesis, "TestMetadataUnderPacketFaults", "-long -previous %s", lastRelease)),
 		fixed("raft-mutants", 7, goTest("cluster/internal/raftguard", "TestMutants", "-mutants"), goTest("cluster", "TestMutants", "-mutants")),
+		fixed("file-mutants", 2, goTest("cluster/internal/raftlog", "TestMutants", "-mutants"), goTest("cluster/internal/snapstore", "TestMutants", "-mutants"),
+			goTest("fsm", "TestFileMutants", "-mutants")),
+		fixed("damage", 15, goTest("cmd/role", "TestDamageMatrix", "-damage-trials 2000")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
