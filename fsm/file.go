@@ -38,7 +38,7 @@ func Open(path string) (*FSM, error) {
 
 // create atomically creates a file with the initial state.
 func create(path string) (*FSM, error) {
-	f, err := Rebuild(path, (*FSM).save)
+	f, err := build(path, (*FSM).save)
 	if err != nil {
 		return nil, fmt.Errorf("create metadata: %w", err)
 	}
@@ -46,8 +46,19 @@ func create(path string) (*FSM, error) {
 }
 
 // Rebuild is like Open, but does not read the file at path. It passes the initial state to fill, which
-// restores a copy and applies the log. The file stays as it is until Close, so it survives if fill fails.
+// restores a copy and applies the log. It replaces the file only if fill succeeds.
 func Rebuild(path string, fill func(*FSM) error) (*FSM, error) {
+	f, err := build(path, fill)
+	if err != nil {
+		return nil, err
+	}
+
+	_ = f.save() // a failure only costs another rebuild, and Close tries again
+	return f, nil
+}
+
+// build returns the initial state after fill has changed it.
+func build(path string, fill func(*FSM) error) (*FSM, error) {
 	db, err := newDatabase(path)
 	if err != nil {
 		return nil, err

@@ -86,6 +86,20 @@ func TestCorruptStateIsNotCopied(t *testing.T) {
 	}
 }
 
+func TestRebuildReplacesFile(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "state")
+	must(os.WriteFile(path, []byte("corrupt"), 0o600))
+	f, err := Rebuild(path, func(f *FSM) error {
+		_, err := apply(t, f, CreateVolume{User: "ann", Path: "/replayed", Size: gib})
+		return err
+	})
+	must(err)
+	defer f.Close()
+
+	volume(t, openAt(t, path), "/replayed") // as after a crash
+}
+
 func TestFailedDigestStopsTheState(t *testing.T) {
 	t.Parallel()
 	f := openSaved(t)
