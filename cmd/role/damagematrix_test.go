@@ -59,6 +59,8 @@ type damageCell struct {
 	leader, running bool
 }
 
+func (c damageCell) ofSnapshot() bool { return strings.HasPrefix(c.target, "snapshots/") }
+
 func damageCells() (cells []damageCell) {
 	for _, leader := range []bool{true, false} {
 		cells = append(cells, damageCell{memoryTarget, damagetest.FlippedBit, leader, true})
@@ -116,7 +118,8 @@ type damageSite struct {
 	*views
 	disk   *faultyFS
 	random *rand.Rand
-	rounds int // of work
+	rounds int               // of work
+	intact map[string][]byte // the intact content of damaged snapshot files
 	runs   [devServers]*serverRun
 }
 
@@ -130,7 +133,7 @@ func startDamageSite(t *testing.T, disk *faultyFS, r *rand.Rand) *damageSite {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
 	f := startFleetWith(t, Server{Dir: disk.mount, snapshotAfter: 2}, nil)
-	s := &damageSite{views: f.views(ctx, 0, chunk.BlockSize, chunk.Size), disk: disk, random: r}
+	s := &damageSite{views: f.views(ctx, 0, chunk.BlockSize, chunk.Size), disk: disk, random: r, intact: make(map[string][]byte)}
 
 	for i := range 20 { // so that the state has branch pages
 		s.must(s.users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: fmt.Sprint("/other", i), Size: 1}), "create")
@@ -175,8 +178,7 @@ func (s *damageSite) try(cell damageCell) (outcome string) {
 	older, _ := os.ReadFile(s.newestFile(victim, cell.target)) // none for the memory
 
 	// A leader uses its snapshot only for a follower that is far behind.
-	ofSnapshot := strings.HasPrefix(cell.target, "snapshots/")
-	sendsSnapshot := ofSnapshot && cell.leader && cell.running
+	sendsSnapshot := cell.ofSnapshot() && cell.leader && cell.running
 	if sendsSnapshot {
 		s.stop(&s.servers[other])
 	}
@@ -195,7 +197,7 @@ func (s *damageSite) try(cell damageCell) (outcome string) {
 		s.await("the follower to catch up", func() bool { return s.status(other).Healthy })
 	}
 	s.work()
-	if ofSnapshot && cell.kind == writeError {
+	if cell.ofSnapshot() && cell.kind == writeError {
 		s.awaitSnapshot(victim)
 	}
 
@@ -206,6 +208,12 @@ func (s *damageSite) try(cell damageCell) (outcome string) {
 		s.followDoctor(victim, cell)
 	}
 	s.checkRecovery(victim)
+
+	// A snapshot that the victim has not needed is still damaged, and would be the next trial's second fault.
+	for path, intact := range s.intact {
+		_ = os.WriteFile(path, intact, 0o600) // fails if the snapshot is gone
+	}
+	clear(s.intact)
 	return outcome
 }
 
@@ -267,7 +275,13 @@ func (s *damageSite) strike(victim int, cell damageCell, older []byte) {
 	case cell.kind == writeError:
 		s.disk.writes.Store(&pattern)
 	default:
-		_, err := damagetest.Strike(s.random, path, cell.kind, older)
+		intact, err := os.ReadFile(path)
+		s.must(err, "read %s", path)
+		if cell.ofSnapshot() {
+			s.intact[path] = intact
+		}
+
+		_, err = damagetest.Strike(s.random, path, cell.kind, older)
 		if errors.Is(err, damagetest.ErrNoTarget) { // the file has not changed, so use the blocks of another one
 			older, _ = os.ReadFile(s.newestFile(victim, logTarget))
 			_, err = damagetest.Strike(s.random, path, cell.kind, older)

@@ -6,6 +6,7 @@ import (
 	"hash/crc64"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/hashicorp/raft"
 
@@ -57,7 +58,7 @@ func readDescription(dir string) (d description, err error) {
 		return d, damage(path, "it does not match its checksum")
 	}
 
-	n, _ := parseName(filepath.Base(dir))
+	n, _ := parseName(strings.TrimSuffix(filepath.Base(dir), tmpSuffix))
 	samePosition := d.Term == n.term && d.Index == n.index
 	if d.ID != n.String() || !samePosition {
 		return d, damage(path, "it describes another snapshot")

@@ -82,7 +82,7 @@ func (s *sink) Close() error {
 	return errors.Join(s.store.publish(s.dir, s.ID()), s.state.Close())
 }
 
-// complete makes both files durable, and verifies the state as the disk has stored it.
+// complete makes both files durable, and reads them back.
 func (s *sink) complete() error {
 	if err := s.state.Sync(); err != nil {
 		return err
@@ -96,7 +96,12 @@ func (s *sink) complete() error {
 	if err := s.store.verifyContent(s.state, s.description); err != nil {
 		return err
 	}
-	return s.description.write(s.dir)
+
+	if err := s.description.write(s.dir); err != nil {
+		return err
+	}
+	_, err := readDescription(s.dir)
+	return err
 }
 
 // publish renames a complete snapshot, which is the commit point, and removes the oldest ones.
