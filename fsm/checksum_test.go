@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -28,7 +29,7 @@ type victim struct {
 
 // newVictim returns a state with the volumes /v00 to /v39, which have one snapshot each.
 func newVictim(t *testing.T, format uint64) victim {
-	f, err := Rebuild("victim", func(*FSM) error { return nil })
+	f, err := Rebuild(filepath.Join(t.TempDir(), "state"), func(*FSM) error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
