@@ -24,18 +24,9 @@ func Verify(r io.Reader) error {
 	return db.Close()
 }
 
-// VerifyBackup is Verify for a copy that Backup has written. It returns ErrUnsealed if the copy has
-// changed since.
-func VerifyBackup(r io.Reader) error {
-	db, err := loadSealed("the metadata backup", r)
-	if err != nil {
-		return err
-	}
-	return db.Close()
-}
-
-// CheckBackup is VerifyBackup followed by [FSM.Check], which also finds much of the damage in formats without
-// checksums. If the backup passes, CheckBackup calls view with its state.
+// CheckBackup is Verify for a copy that Backup has written. It returns ErrUnsealed if the copy has changed
+// since. It also runs [FSM.Check], which finds much of the damage in formats without checksums. If the
+// backup passes, CheckBackup calls view with its state.
 func CheckBackup(r io.Reader, view func(*State) error) error {
 	db, err := loadSealed("the metadata backup", r)
 	if err != nil {

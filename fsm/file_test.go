@@ -70,9 +70,9 @@ func TestCorruptStateIsNotCopied(t *testing.T) {
 	sealed := sealUnverified(t, f)
 
 	for name, err := range map[string]error{
-		"Backup":       f.Backup(io.Discard),
-		"VerifyBackup": VerifyBackup(bytes.NewReader(sealed)),
-		"Restore":      open(t).Restore(bytes.NewReader(sealed), nil),
+		"Backup":      f.Backup(io.Discard),
+		"CheckBackup": CheckBackup(bytes.NewReader(sealed), nil),
+		"Restore":     open(t).Restore(bytes.NewReader(sealed), nil),
 	} {
 		if !errors.Is(err, chunk.ErrDamaged) {
 			t.Errorf("%s returns %v", name, err)
