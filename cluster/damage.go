@@ -67,3 +67,12 @@ func (g *guard) checkState(err error) error {
 	}
 	return err
 }
+
+// forCaller hides chunk.ErrDamaged from the caller of a request. A gateway would take it for damage to a
+// volume's data, and would fail instead of asking the next leader.
+func forCaller(err error) error {
+	if errors.Is(err, chunk.ErrDamaged) {
+		return errors.New(err.Error())
+	}
+	return err
+}

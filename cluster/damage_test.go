@@ -12,6 +12,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/damagetest"
 )
@@ -52,7 +53,8 @@ func TestCorruptStateIsRebuilt(t *testing.T) {
 				synctest.Wait()
 				check(t, damagetest.Flip(damagetest.InMemory(statePath(n.config)), []byte("truth"), 0))
 
-				if err := use(t, n); err == nil || errors.As(err, new(*fsm.Error)) {
+				err := use(t, n)
+				if final := errors.As(err, new(*fsm.Error)) || errors.Is(err, chunk.ErrDamaged); err == nil || final {
 					t.Errorf("the caller gets %v", err)
 				}
 				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) {

@@ -208,7 +208,7 @@ func (n *Node) ReadLocal(fn func(*fsm.State) error) error {
 // then also tells the caller to ask the next leader.
 func (n *Node) stateError(err error) error {
 	if errors.Is(n.disk.checkState(err), chunk.ErrDamaged) {
-		return fmt.Errorf("%w: %w", ErrNotLeader, err)
+		return fmt.Errorf("%w: %w", ErrNotLeader, forCaller(err))
 	}
 	return err
 }
@@ -286,7 +286,7 @@ func (n *Node) refusing() error {
 	case <-n.closing:
 		return errClosed
 	case <-n.disk.broken:
-		return fmt.Errorf("%w: %w", ErrNotLeader, n.disk.err())
+		return fmt.Errorf("%w: %w", ErrNotLeader, forCaller(n.disk.err()))
 	default:
 		return nil
 	}
@@ -297,7 +297,7 @@ func (n *Node) refusing() error {
 func (n *Node) outcome(future raft.Future) error {
 	err := future.Error()
 	if err == nil {
-		err = n.disk.err()
+		err = forCaller(n.disk.err())
 	}
 	return outcome(err)
 }

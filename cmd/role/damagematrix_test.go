@@ -1,6 +1,7 @@
 package role
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -221,7 +222,9 @@ func (s *damageSite) try(cell damageCell) (outcome string) {
 func (s *damageSite) chooseVictim(target string) (victim int) {
 	s.await("a server with "+target, func() bool {
 		victim = s.random.IntN(devServers)
-		return target == memoryTarget || s.newestFile(victim, target) != ""
+		content, _ := os.ReadFile(s.newestFile(victim, target))
+		blank := len(bytes.TrimRight(content, "\x00")) == 0 // an earlier trial may have zeroed the history
+		return target == memoryTarget || !blank
 	})
 	return victim
 }
@@ -284,7 +287,8 @@ func (s *damageSite) strike(victim int, cell damageCell, older []byte) {
 		_, err = damagetest.Strike(s.random, path, cell.kind, older)
 		if errors.Is(err, damagetest.ErrNoTarget) { // the file has not changed, so use the blocks of another one
 			older, _ = os.ReadFile(s.newestFile(victim, logTarget))
-			_, err = damagetest.Strike(s.random, path, cell.kind, older)
+			withoutMetaPages := older[2*os.Getpagesize():] // with them, a later Strike would take the file for a database
+			_, err = damagetest.Strike(s.random, path, cell.kind, withoutMetaPages)
 		}
 		s.must(err, "damage %s", path)
 	}
