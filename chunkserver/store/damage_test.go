@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -130,5 +131,30 @@ func TestUnrepairableBlocksSlowTheScrub(t *testing.T) {
 		s.must(t, writeOp(ref10, 1, 3, filled(1, 1)))
 		time.Sleep(2 * time.Hour)
 		s.expect(t, false, 0)
+	})
+}
+
+// A known corrupt block is a gap, and its repair is retried. That of a shadow is not, because no other replica has it.
+// A chunk whose records are complete again is forgotten.
+func TestRetryOfRepairs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var retried []chunk.Ref
+		r := newRig(t, func(o *Options) { o.Damaged = func(f Finding) { retried = append(retried, f.Ref) } })
+		for _, ref := range []chunk.Ref{ref10, {Volume: 2 | shadowBit}} {
+			r.apply(writeOp(ref, 1, 0, filled(8, 1)))
+			r.save()
+			r.corrupt(t, r.disk, ref, 1, 3)
+			r.scrubber.MarkDamaged(layerOf(ref, 1), 3)
+		}
+		r.scrubber.MarkMissing(chunk.LayerID{Ref: ref10}, -1)
+		if gaps, err := r.Gaps(partOf(layerOf(ref10, 1), 0)); gaps.Corrupt != 1<<3 || err != nil {
+			t.Errorf("gaps %+v, %v", gaps, err)
+		}
+
+		time.Sleep(time.Minute)
+		must(t, r.retry(t.Context()))
+		if left := r.Scrub().Left; left != 2 || !slices.Equal(retried, []chunk.Ref{ref10}) {
+			t.Errorf("retried the repair of %v, and %d blocks are left", retried, left)
+		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
@@ -173,6 +174,13 @@ func TestCreateSurvivesLossOfPower(t *testing.T) {
 			t.Errorf("seed %d: no store was created", seed)
 		}
 	}
+}
+
+func TestCreateReplacesTornDatabase(t *testing.T) {
+	dir := quickDir(t)
+	must(t, layout.BeginCreation(vfs.Dir(dir)))
+	must(t, os.WriteFile(filepath.Join(dir, layout.IndexDBFile), filled(4, 1), 0o600))
+	mustOpen(t, dir, small)
 }
 
 // A conversion finds the layer files by their names.

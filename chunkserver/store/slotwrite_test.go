@@ -361,3 +361,17 @@ func TestRebuildKeepsSlotsOfTail(t *testing.T) {
 		t.Errorf("the first entry has lost its data; the tail is corrupt up to entry %d", state.Corrupt)
 	}
 }
+
+func TestRejectedAppendFreesItsSlots(t *testing.T) {
+	t.Parallel()
+	r, write := newRig(t), writeOp(ref10, 1, 0, filled(part, 1))
+	if err := appendLent(r.Store, chunk.Entry{Epoch: 1, LSN: 7, Op: write}, func(error) {}); !errors.Is(err, chunk.ErrInvalid) {
+		t.Fatalf("an entry that skips LSNs returns %v", err)
+	}
+	r.save()
+
+	r.apply(write)
+	if at := r.locate(t, ref10, 1, 0); at != 0 {
+		t.Errorf("the next write begins at block %d, so the first slot is still claimed", at)
+	}
+}

@@ -151,3 +151,12 @@ func TestDriveIsMeasuredBehindDevice(t *testing.T) {
 		drive.Interrupt(nil)
 	})
 }
+
+// A journal device is of no use if each small write still causes a write to the drive.
+func TestWritesAreBatchedBehindDevice(t *testing.T) {
+	r := newDeviceRig(t, ssd)
+	r.write(10)
+	if n := r.buffer.Len(); n != 10 {
+		t.Errorf("the open batch has %d of 10 blocks", n)
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
 func must(t *testing.T, err error) {
@@ -173,5 +174,18 @@ func TestRestoreState(t *testing.T) {
 				expectCheckpoint(t, rebuilt, want)
 			}
 		})
+	}
+}
+
+// After a failed fsync, the kernel may consider the meta pages clean. Another fsync alone would then not write them.
+func TestSyncRewritesMetaPages(t *testing.T) {
+	db, _ := withExample(t)
+	for _, op := range []string{"write", "sync"} {
+		disk := vfstest.NewDisk()
+		must(t, layout.Touch(disk, layout.IndexDBFile))
+		disk.Fail(op)
+		if err := db.Sync(disk); !errors.Is(err, vfstest.ErrFault) {
+			t.Errorf("Sync returns %v although each %s fails", err, op)
+		}
 	}
 }
