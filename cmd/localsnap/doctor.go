@@ -119,13 +119,12 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	asking, done := context.WithTimeout(ctx, phase)
 	var others sync.WaitGroup
 	others.Go(func() {
-		e.Roles = localRoles(asking, dirs)
+		examineLocal(asking, e, dirs)
 		if nodeDir >= 0 {
 			e.OnNode, e.Installed = true, version
 			examineNode(asking, e, dirs[nodeDir])
 		}
 	})
-	others.Go(func() { e.Damaged = localDamage(asking, dirs) })
 	unexplained := e.Refusal != nil && e.NoCluster == nil && !leaderless
 	if unexplained {
 		others.Go(func() {
@@ -136,10 +135,6 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()
-	for i, r := range e.Roles {
-		dir, _ := filepath.Abs(r.Dir) // an error only causes a second finding
-		e.Roles[i].Damaged = slices.ContainsFunc(e.Damaged, func(d client.ServerDamage) bool { return d.Dir == dir })
-	}
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }
 	if a.hasCertificates() || slices.ContainsFunc(e.Asked, secured) {
 		addresses = append(addresses, e.Addresses()...)
@@ -195,7 +190,7 @@ func rolesIn(path string) (roles []doctor.Role) {
 	return roles
 }
 
-// localRoles finds the roles in dirs and their subdirectories, and queries them concurrently.
+// localRoles finds the roles whose directories are dirs, and queries them concurrently.
 func localRoles(ctx context.Context, dirs []string) []doctor.Role {
 	return inEachDir(ctx, dirs, func(path string) []doctor.Role {
 		roles := rolesIn(path)
@@ -206,28 +201,47 @@ func localRoles(ctx context.Context, dirs []string) []doctor.Role {
 	})
 }
 
-// localDamage returns the damage of the metadata servers in dirs and their subdirectories.
-func localDamage(ctx context.Context, dirs []string) []client.ServerDamage {
-	return inEachDir(ctx, dirs, func(path string) []client.ServerDamage {
-		damage := role.ServerDamage(path)
-		if damage == nil && filepath.Base(path) == "node" {
-			damage = role.NodeDamage(ctx, path)
+// examineLocal adds the roles and the damaged servers in dirs and their subdirectories to e. It asks the nodes
+// first, and leaves their damaged directories alone: a process that waits for a hanging disk cannot even exit.
+func examineLocal(ctx context.Context, e *doctor.Evidence, dirs []string) {
+	asking, done := context.WithTimeout(ctx, hangTime)
+	defer done()
+	for _, dir := range dirs {
+		if damage := role.NodeDamage(asking, filepath.Join(dir, "node")); damage != nil {
+			e.Damaged = append(e.Damaged, *damage)
 		}
-		if damage == nil {
-			return nil
-		}
-		return []client.ServerDamage{*damage}
-	})
+	}
+	damaged := func(path string) bool {
+		dir, _ := filepath.Abs(path) // an error only causes a second finding
+		return slices.ContainsFunc(e.Damaged, func(d client.ServerDamage) bool { return d.Dir == dir })
+	}
+
+	paths := slices.DeleteFunc(roleDirs(dirs), damaged)
+	var querying sync.WaitGroup
+	querying.Go(func() { e.Roles = localRoles(ctx, paths) })
+	e.Damaged = append(e.Damaged, inEachDir(ctx, paths, exitDamage)...)
+	querying.Wait()
+	for i, r := range e.Roles {
+		e.Roles[i].Damaged = damaged(r.Dir)
+	}
 }
 
-// hangTime is how long inEachDir waits beyond the end of its context.
+// exitDamage returns the damage, if any, with which a separate server in dir has exited.
+func exitDamage(dir string) []client.ServerDamage {
+	if damage := role.ServerDamage(dir); damage != nil {
+		return []client.ServerDamage{*damage}
+	}
+	return nil
+}
+
+// hangTime is the time after which a local query that needs no work counts as hanging.
 const hangTime = time.Second
 
-// inEachDir calls examine concurrently for dirs and their entries, and returns the results in order. It
-// abandons a call that outlasts ctx, so that a disk that hangs does not hide all findings.
+// inEachDir calls examine concurrently for each of dirs, and returns the results in order. It
+// abandons a call that outlasts ctx by hangTime, so that a disk that hangs does not hide all findings.
 func inEachDir[T any](ctx context.Context, dirs []string, examine func(path string) []T) (all []T) {
 	var results []chan []T
-	for _, path := range roleDirs(dirs) {
+	for _, path := range dirs {
 		result := make(chan []T, 1)
 		results = append(results, result)
 		go func() { result <- examine(path) }()

@@ -39,7 +39,7 @@ func (c *doctorCmd) writeBundle(ctx context.Context, a *access) error {
 		}
 	}
 	local := func() (roles []bundle.Role) {
-		for _, r := range inEachDir(ctx, c.Data, rolesIn) {
+		for _, r := range inEachDir(ctx, roleDirs(c.Data), rolesIn) {
 			roles = append(roles, bundle.Role{Name: r.Dir, Client: role.AdminClient(r.Dir), URL: "http://admin"})
 		}
 		return roles

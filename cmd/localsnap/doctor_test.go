@@ -76,7 +76,7 @@ func TestRolesAreAskedAtOnce(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	found := localRoles(ctx, []string{dir})
+	found := localRoles(ctx, roleDirs([]string{dir}))
 	if len(found) != roles {
 		t.Errorf("found roles %+v, want %d", found, roles)
 	}
