@@ -68,7 +68,7 @@ func TestTargetOfMoveIsNotPurged(t *testing.T) {
 
 func TestPurgeMutants(t *testing.T) {
 	const wrong, file = "TestWrongPurgeOrdersFail", "purgeorder.go"
-	mutants.Hunt{}.Catch(t, []mutants.Mutant{
+	mutants.Hunt{Args: []string{"-rapid.nofailfile", "-rapid.shrinktime=0"}}.Catch(t, []mutants.Mutant{
 		{Name: "any copysets", By: wrong, File: file, Old: "o.Copysets != s.RangeOf(v)", New: "false"},
 		{Name: "any UpTo", By: wrong, File: file, Old: "o.UpTo > own.UpTo", New: "false"},
 		{Name: "any tombstone", By: wrong, File: file, Old: "case buries &&", New: "case false && buries &&"},
