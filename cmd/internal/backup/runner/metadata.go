@@ -45,7 +45,7 @@ func (t *task) pruneMetadata(ctx context.Context, job backup.Job, keep func([]ti
 	err := t.repository.PruneVerifiedMetadata(ctx, job, keep, func(m backup.Metadata) error {
 		err := t.repository.VerifyMetadata(ctx, m, metafile.Verify, t.work)
 		if err != nil {
-			t.log.Warn("a copy of the metadata does not count toward the retention", "error", err)
+			t.log.Warn("a copy of the metadata does not count toward the retention", "err", err)
 			rejected++
 		}
 		return err
