@@ -241,6 +241,24 @@ func TestBadMetaPageLosesNothing(t *testing.T) {
 	}
 }
 
+func TestOpenRepairsMetaPage(t *testing.T) {
+	path := newPath(t)
+	l := mustOpen(t, path)
+	must(t, l.StoreLog(&raft.Log{Index: 1}))
+	want := summary(l)
+
+	for page := range 2 {
+		must(t, l.Close())
+		image := read(t, path)
+		clear(image[page*os.Getpagesize():][:os.Getpagesize()])
+		must(t, os.WriteFile(path, image, 0o600))
+		l = mustOpen(t, path)
+	}
+	if got := summary(l); got != want {
+		t.Errorf("the log has %s, want %s", got, want)
+	}
+}
+
 // bbolt itself flushes twice for a commit.
 func TestEntriesNeedTwoFlushes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
