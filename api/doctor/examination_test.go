@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,9 +26,8 @@ func TestFreshEvidenceAdvisesToWait(t *testing.T) {
 		"corruption": func(e *Evidence) { e.Fleet.Chunkservers[0].Search = &client.Search{Left: 9} },
 		"lost-data":  func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/a", Retained: true}} },
 		"rolled-back": func(e *Evidence) {
-			for i := range e.Fleet.Chunkservers {
-				e.Fleet.Chunkservers[i].Behind = []uint64{0}
-			}
+			e.Fleet.Chunkservers[0].Behind, e.Fleet.Chunkservers[1].Behind = []uint64{0}, []uint64{0}
+			e.Fleet.Chunkservers[2].Connected = false
 		},
 	} {
 		e := onNodes(systemd)
@@ -39,6 +39,17 @@ func TestFreshEvidenceAdvisesToWait(t *testing.T) {
 		if found := judgeBy(check, e); !advises(found, waits) || advises(found, givesUp) {
 			t.Errorf("%s, under an old leader: %+v", check, found)
 		}
+	}
+}
+
+func TestWaitingIsNotEnoughIfAllMembersLackWrites(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	for i := range e.Fleet.Chunkservers {
+		e.Fleet.Chunkservers[i].Behind = []uint64{0}
+	}
+	if found := aged("rolled-back", e, time.Second); len(found) != 1 || strings.Contains(found[0].Why, "waiting is enough") {
+		t.Errorf("after one second: %+v", found)
 	}
 }
 
