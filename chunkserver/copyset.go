@@ -75,6 +75,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 		waiting:   make(map[replica.Ticket]func(replica.Reply)),
 		links:     make(map[chunk.ChunkserverID]*wire.Conn),
 	}
+	c.core.MarkTerms()
 	c.durable.Store(uint64(state.Last))
 	c.standing.update(c.core)
 	c.durableTask.Do = c.tryMadeDurable

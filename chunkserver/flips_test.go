@@ -341,7 +341,7 @@ func TestMutants(t *testing.T) {
 		{Name: "supply an entry that has changed", File: "store/unreadable.go",
 			Old: "if !unchanged {", New: "if !unchanged && err != nil {", By: "TestAbandonedWriteIsNotSupplied"},
 		{Name: "free a parent before the rescue", File: "rescue.go",
-			Old: "more := trusted != 0; more;", New: "more := false; more;", By: "TestBlockIsRescuedFromDeletedParent"},
+			Old: "more := true; more;", New: "more := false; more;", By: "TestBlockIsRescuedFromDeletedParent"},
 		{Name: "accept older blocks without a change of the history", File: "older.go",
 			Old: "if err := c.advanceHistory(ctx); err != nil {", New: "if err := ctx.Err(); err != nil {", By: "TestAcceptanceReachesStaleReplica"},
 		{Name: "date a loss by the resync", File: "restore.go",

@@ -47,10 +47,11 @@ func (s *Server) completeLoss(ctx context.Context, listed *map[chunk.CopysetID]c
 
 // handleLostWrites handles the leader's finding that this process has started without acknowledged writes. If the
 // journal was on another device, it may have been rolled back alone, while the drive has blocks of the lost writes.
-// The result is then an error that ends the process, and the next one treats the journal as lost.
+// The result is then an error that ends the process, and the next one treats the journal as lost. Any other
+// store only needs a scrub.
 func (s *Server) handleLostWrites() error {
 	if !s.openedOnDevice {
-		return nil
+		return s.scrubAfterLoss()
 	}
 	if err := s.store.RecordRollback(); err != nil {
 		return err

@@ -170,7 +170,7 @@ func testLostJournal(t *testing.T, interruption string) {
 	}
 	polltest.Await(t, "the uncommitted writes", func() bool {
 		last, durable := j.server.end(0)
-		return durable && last == 1+2*overwritten
+		return durable && last == 2+2*overwritten
 	})
 	j.failDevice()
 	uncommitted.Wait()
@@ -262,7 +262,7 @@ func TestLostJournalAfterUncommittedWrite(t *testing.T) {
 		j.unheard.Store(true)
 		var uncommitted sync.WaitGroup
 		uncommitted.Go(func() { _ = client.submit(0, 1, write(0, 2)) })
-		polltest.Await(t, "the uncommitted write", func() bool { last, durable := j.server.end(0); return durable && last == 2 })
+		polltest.Await(t, "the uncommitted write", func() bool { last, durable := j.server.end(0); return durable && last == 3 })
 		j.must(j.server.store.Checkpoint(t.Context()))
 		j.failDevice()
 		uncommitted.Wait()
@@ -353,7 +353,7 @@ func TestRolledBackJournal(t *testing.T) {
 				rollBack()
 
 				cell.reply(wire.Registered{LostWrites: atRegistration})
-				if s := j.restart(); s.Recorded()[0].Gap || s.Recorded()[0].End.LSN != 2 {
+				if s := j.restart(); s.Recorded()[0].Gap || s.Recorded()[0].End.LSN != 3 {
 					t.Fatalf("the chunkserver registers with %+v", s.Recorded())
 				}
 				cell.reportLostWrites(!atRegistration)
@@ -388,7 +388,7 @@ func (j *journaled) copyJournal() (rollBack func()) {
 	}
 }
 
-// reportLostWrites sets wire.Heard.LostWrites for all chunkservers. Those without a journal device ignore it.
+// reportLostWrites sets wire.Heard.LostWrites for all chunkservers.
 func (l *leader) reportLostWrites(lost bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -61,7 +61,7 @@ func (s *Server) peekOlder(r *wire.Request) {
 func outsideChunk(of chunk.Part) bool { return of.Part >= chunk.Parts }
 
 // unchangedParts returns the first few parts of req as they were at the trusted LSN. The replica must be
-// on the primary's stream: it has then dropped any content from another branch of the history.
+// on the primary's stream: its trusted LSN is then in the primary's history.
 func (c *copyset) unchangedParts(ctx context.Context, req *wire.PeekOlder) (reply wire.PeekedParts, err error) {
 	if err := cmp.Or(c.checkPulling(req.Epoch), c.awaitVisible(ctx, req.Epoch)); err != nil {
 		return reply, err

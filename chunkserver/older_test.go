@@ -124,6 +124,7 @@ func content(version uint32) []byte {
 func (s *story) write(at spot, version uint32) {
 	s.t.Helper()
 	op := writeTo(at.index, at.block*chunk.BlockSize, 0)
+	op.Token.Attachment += s.current.Loss.Attachment
 	op.Token.Seq, op.Data = s.seq, content(version)
 	op.Sums = chunk.Checksums(nil, op.Data)
 	s.primary.retry(func() error { return s.primary.submit(0, s.current.Epoch, op) })
@@ -169,7 +170,7 @@ func (s *story) read(view *chunk.View, at spot) uint32 {
 	)
 	polltest.Await(s.t, "the end of a read", func() bool {
 		r := wire.Read{Epoch: s.current.Epoch, Index: at.index, Off: at.block * chunk.BlockSize, Len: chunk.BlockSize, View: []byte(view.Key())}
-		r.Token = chunk.Token{Attachment: 1, Seq: s.seq}
+		r.Token = chunk.Token{Attachment: 1 + s.current.Loss.Attachment, Seq: s.seq}
 		block, err = s.primary.call(wire.KindRead, r.Append(nil), nil)
 		return !errors.Is(err, chunk.ErrNotReady)
 	})
@@ -471,24 +472,29 @@ func TestAbandonedWriteIsNotSupplied(t *testing.T) {
 
 // The only intact copy of a clone's block is in its deleted parent, on a replica that missed the flatten.
 func TestBlockIsRescuedFromDeletedParent(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		s := newStory(t, 3, 3)
-		const chunks = 16 // so many that the first is deleted before the clone is copied
-		for index := range uint32(chunks) {
-			s.write(spot{index, 0}, 1+index)
-		}
-		clone := chunk.Ref{Volume: volume + 1}
-		view := chunk.NewView(clone.Volume, chunk.NewLineage(), s.snapshot())
-		s.down(3)
-		s.order(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Len: chunk.PartSize, Views: []*chunk.View{view}})
-		for index := range uint32(chunks) {
-			s.order(chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: volume, Index: index}, UpTo: chunk.MaxSeq})
-		}
-		s.down(2)
-		s.mustCorrupt(1, flipData, first, 1)
-		s.resync(3)
-		s.expect(chunk.NewView(clone.Volume, chunk.NewLineage(), nil), first, 1)
-	})
+	for name, loss := range map[string]chunk.Loss{"outage": {}, "accepted loss": {Attachment: 2}} {
+		t.Run(name, func(t *testing.T) { virtual(t, func(t *testing.T) { testRescueFromParent(t, loss) }) })
+	}
+}
+
+func testRescueFromParent(t *testing.T, loss chunk.Loss) {
+	s := newStory(t, 3, 3)
+	const chunks = 16 // so many that the first is deleted before the clone is copied
+	for index := range uint32(chunks) {
+		s.write(spot{index, 0}, 1+index)
+	}
+	clone := chunk.Ref{Volume: volume + 1}
+	view := chunk.NewView(clone.Volume, chunk.NewLineage(), s.snapshot())
+	s.down(3)
+	s.order(chunk.Op{Kind: chunk.OpFlatten, Ref: clone, Len: chunk.PartSize, Views: []*chunk.View{view}})
+	for index := range uint32(chunks) {
+		s.order(chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: volume, Index: index}, UpTo: chunk.MaxSeq})
+	}
+	s.down(2)
+	s.mustCorrupt(1, flipData, first, 1)
+	s.current.Loss = loss
+	s.resync(3)
+	s.expect(chunk.NewView(clone.Volume, chunk.NewLineage(), nil), first, 1)
 }
 
 // A member that cannot retain blocks gets no copy that would erase them.

@@ -17,9 +17,9 @@ import (
 // it needs for its repairs.
 
 // awaitRescue waits until the primary has made its repairs.
-func (p *pull) awaitRescue(ctx context.Context, trusted chunk.LSN) error {
-	req := wire.Rescue{Stream: p.stream, Trusted: trusted}
-	for more := trusted != 0; more; {
+func (p *pull) awaitRescue(ctx context.Context) error {
+	req := wire.Rescue{Stream: p.stream, Trusted: p.copyset.server.store.Trusted(p.stream.Copyset)}
+	for more := true; more; {
 		var next wire.Continued
 		err := p.copyset.server.callPeer(ctx, p.primary, wire.KindRescue, req, &next)
 		if errors.Is(err, chunk.ErrInvalid) {

@@ -33,7 +33,7 @@ func filledCell(t *testing.T, n int) *cell {
 		client.retry(func() error { return client.submit(0, 1, writeTo(index, 0, byte(1+index))) })
 	}
 	for _, h := range cell.hosts {
-		polltest.Await(t, "the commit point", func() bool { return h.server.store.Trusted(0) >= 3 })
+		polltest.Await(t, "the commit point", func() bool { return h.server.store.Trusted(0) >= 4 })
 	}
 	return cell
 }

@@ -66,6 +66,10 @@ func (c *copyset) follow() {
 // that one blocked copyset does not starve the others.
 func (p *pull) run(ctx context.Context) {
 	s := p.copyset.server
+	if _, distrusted := s.store.Baseline(p.stream.Copyset); distrusted {
+		s.log.Info("the replica may differ in more than the writes that it missed: comparing all digests", "copyset", p.stream.Copyset)
+	}
+
 	slots := s.pulling[p.urgency]
 	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
 	for {
@@ -95,11 +99,14 @@ func (p *pull) try(ctx context.Context, out bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make(chan resync.Answer)
-	trusted := p.copyset.server.store.Trusted(p.stream.Copyset)
-	if err := p.awaitRescue(ctx, trusted); err != nil {
-		return fmt.Errorf("offer blocks to the primary: %w", err)
+	baseline, distrusted := p.copyset.server.store.Baseline(p.stream.Copyset)
+	if baseline != 0 {
+		if err := p.awaitRescue(ctx); err != nil {
+			return fmt.Errorf("offer blocks to the primary: %w", err)
+		}
 	}
-	attempt, tasks := resync.Start(resync.Options{Trusted: trusted, Out: out, Sharing: true})
+
+	attempt, tasks := resync.Start(resync.Options{Trusted: baseline, Distrusted: distrusted, Out: out, Sharing: true})
 	for inFlight := 0; ; inFlight-- {
 		inFlight += len(tasks)
 		for _, task := range tasks {
@@ -155,7 +162,8 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 func (p *pull) finish(ctx context.Context) error {
 	s := p.copyset.server
 	s.room.Release(p.stream.Copyset)
-	if err := p.copyset.reportResync(ctx, s.store.Trusted(p.stream.Copyset) == 0); err != nil {
+	baseline, _ := s.store.Baseline(p.stream.Copyset)
+	if err := p.copyset.reportResync(ctx, baseline == 0); err != nil {
 		return err
 	}
 	err := p.copyset.decide(func(t replica.Ticket) replica.Event {

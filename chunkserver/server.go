@@ -150,7 +150,8 @@ type Server struct {
 	incomplete   atomic.Pointer[[]chunk.CopysetID] // see wire.Heartbeat
 	heartbeatDue chan struct{}                     // signals that a heartbeat is due immediately
 
-	openedOnDevice bool // the store had a journal device when it was opened
+	openedOnDevice bool         // the store had a journal device when it was opened
+	scrubAfterLoss func() error // acts only once, although the leader repeats its finding with each heartbeat
 
 	// For the admission of writes; see admit.go.
 	margins  atomic.Bool                                   // see wire.Heard
@@ -228,6 +229,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.cfg, s.store, s.found, s.cluster = cfg, st, st.Copysets(), st.Cluster()
 	s.openedOnDevice = s.hasJournalDevice()
+	s.scrubAfterLoss = sync.OnceValue(st.ScrubAfterLoss)
 	s.opened.Store(true)
 	if _, err := s.usage(); err != nil {
 		return nil, errors.Join(err, st.Close())

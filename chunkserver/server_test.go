@@ -104,7 +104,7 @@ func TestSealAfterLossAndLeaving(t *testing.T) {
 		cell.configure(recreated, cell.config(1, 1, 2))
 		cell.configure(left)
 		sealed, err := cell.seal(1, map[chunk.CopysetID]chunk.Epoch{0: 9, 1: 9})
-		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 1, Whole: true, InSync: 1, Loss: recreated.Loss}, {Copyset: 1}}
+		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Whole: true, InSync: 1, Loss: recreated.Loss}, {Copyset: 1}}
 		if err != nil || !slices.Equal(sealed, want) {
 			t.Errorf("seal: %v, %v, want %v", sealed, err, want)
 		}
@@ -119,7 +119,7 @@ func TestSeal(t *testing.T) {
 		client := cell.client(1)
 		client.mustWrite(0, 1, 0, 1)
 		sealed, err := cell.seal(1, map[chunk.CopysetID]chunk.Epoch{0: 2, 1: 5, 9: 3})
-		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 1, Whole: true, InSync: 1}, {Copyset: 1, Whole: true, InSync: 4}, {Copyset: 9}}
+		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Whole: true, InSync: 1}, {Copyset: 1, Whole: true, InSync: 4}, {Copyset: 9}}
 		if err != nil || !slices.Equal(sealed, want) {
 			t.Fatalf("seal: %v, %v, want %v", sealed, err, want)
 		}

@@ -18,6 +18,9 @@ type cluster struct {
 	// noSpace, unless nil, reports whether a store rejects the next copy.
 	noSpace func() bool
 
+	// marks means that primaries mark their terms, unless they are old.
+	marks bool
+
 	// restored is the first epoch after the latest metadata restore, or 0.
 	restored chunk.Epoch
 
@@ -39,6 +42,7 @@ type chunkserver struct {
 	pending []pending
 	shelf   *disk // what an earlier disk had, or nil
 
+	bootsAt int       // the simulator does not start it until so many entries are committed, or the faults end
 	corrupt chunk.LSN // of the entry that each process finds corrupt, if it is in the tail; or 0
 }
 
@@ -101,6 +105,9 @@ func (c *cluster) start(cs *chunkserver) {
 		state.Tail[cs.corrupt-state.Commit-1].Op = chunk.Op{}
 	}
 	cs.core = New(cs.id, cs.run, state)
+	if c.marks && !cs.old {
+		cs.core.MarkTerms()
+	}
 	for _, peer := range c.chunkservers {
 		if peer != cs && peer.core != nil {
 			c.connect(cs.id, peer.id)

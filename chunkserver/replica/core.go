@@ -1,6 +1,9 @@
 package replica
 
-import "github.com/localsnap/localsnap/chunkserver/chunk"
+import (
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+)
 
 // Core is the protocol state of one copyset on one chunkserver. It is not safe for concurrent use.
 type Core struct {
@@ -13,6 +16,7 @@ type Core struct {
 	primary     *primary          // nil unless this is the primary of config
 	round       uint64            // of the last probe received under config
 
+	marks   bool // see MarkTerms
 	suspect bool // see Doubt
 	trusted bool // the store may have a record of Effects.Trust
 
@@ -74,6 +78,10 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 // end of the resync. Only the other members can distinguish these, so the store is not trusted
 // until they continue the history with it.
 func (c *Core) Doubt() { c.suspect, c.trusted = c.tail.last() > 0, false }
+
+// MarkTerms tells a new core to order a mark before its first entry of each epoch. Without marks, no stale member can
+// prove that its history is a prefix of this one. See "Forks" in the package comment.
+func (c *Core) MarkTerms() { c.marks = true }
 
 // confirm clears the doubt about an in-sync member once the others have accepted its history.
 func (c *Core) confirm() {
@@ -333,6 +341,9 @@ func (c *Core) accept(s slot) {
 		c.attachment = max(c.attachment, e.Op.Token.Attachment)
 		if e.Op.CompletesTombstone() {
 			c.tombstones = chunk.Tombstones(c.tokens)
+		}
+		if ancestry.IsMark(e.Op.Ref.Volume) {
+			ancestry.Prune(c.tokens)
 		}
 	}
 	c.effects.Journal = append(c.effects.Journal, *e)

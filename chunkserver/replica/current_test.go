@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 )
 
 // This file has the simulated leader's rules for current members, and the checks that go with them.
@@ -76,7 +77,7 @@ func (s *sim) markCurrent(next *chunk.Copyset, r *report) {
 // tallyEntry counts the entries that a primary journals for a current member's sake.
 func (w *world) tallyEntry(cs *chunkserver, e *chunk.Entry) {
 	switch config := &cs.core.config; {
-	case cs.core.primary == nil:
+	case cs.core.primary == nil, ancestry.IsMark(e.Op.Ref.Volume):
 	case e.Epoch < config.Epoch && config.HasCurrent():
 		w.tally.inherited++
 	case e.Epoch == config.Epoch && len(e.Op.Data) == 0 && e.Op.Ref != milestone.Ref:

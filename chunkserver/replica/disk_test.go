@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 )
 
 // A disk is what a chunkserver has durably, and shows to readers.
@@ -21,6 +22,7 @@ type disk struct {
 	content  contents
 	whole    bool        // the content is what the history says
 	trusted  chunk.LSN   // if it isn't: what neither side changed since is
+	presumed chunk.LSN   // see ancestry.Trust
 	inSyncIn chunk.Epoch // the last epoch in which it was in sync
 	undone   bool        // a restore may have lost entries that it has committed
 
@@ -122,7 +124,7 @@ func (d *disk) apply(p pending) {
 	case p.drop:
 		d.drop()
 	case p.trust != 0:
-		d.whole, d.inSyncIn, d.undone = true, p.trust, false
+		d.whole, d.inSyncIn, d.undone, d.presumed = true, p.trust, false, 0
 	case p.copied != nil:
 		d.copy(p.copied)
 	default:
@@ -157,9 +159,12 @@ func (d *disk) reset(h *History) {
 		d.whole, d.trusted = false, d.commit
 	}
 	d.whole = false
-	if d.undone || h.LSN < d.trusted {
+	if d.undone {
 		d.trusted, d.undone = 0, false
 	}
+	own := ancestry.History{End: chunk.Position{Epoch: d.state().LastEpoch, LSN: chunk.LSN(len(d.entries))}, Tokens: d.tokens}
+	trust := d.trust().After(own, ancestry.History{End: chunk.Position{Epoch: h.LastEpoch, LSN: h.LSN}, Tokens: h.Tokens})
+	d.trusted, d.presumed = trust.Proven, trust.Presumed
 	d.entries = make([]chunk.Entry, h.LSN)
 	for i := range d.entries {
 		d.entries[i].LSN = chunk.LSN(i + 1)
@@ -173,9 +178,11 @@ func (d *disk) reset(h *History) {
 	d.copies = [simParts]int{}
 }
 
+func (d *disk) trust() ancestry.Trust { return ancestry.Trust{Proven: d.trusted, Presumed: d.presumed} }
+
 // restored applies the store's rules for what it still trusts after a metadata restore.
 func (d *disk) restored() {
-	d.trusted, d.undone = 0, d.state().LastEpoch < d.inSyncIn
+	d.trusted, d.presumed, d.undone = 0, 0, d.state().LastEpoch < d.inSyncIn
 }
 
 // drop forgets the copyset, but not what was promised.

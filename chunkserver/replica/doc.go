@@ -161,8 +161,17 @@
 // replica. The history then forks, and the invariants below hold for the new branch. The configuration's
 // [chunk.Loss] fences all earlier writers, and makes the data of an empty replica unreadable instead
 // of zero. The new primary records the loss in the history before it serves, so that it survives a
-// metadata restore. A member from the abandoned branch discards its replica when it is resynced,
-// because its LSNs now denote other operations (loss.go).
+// metadata restore. The other members keep their replicas, which may have the last intact copy of a block, and are
+// resynced as after any fork. They discard them only if the copyset was recreated empty (loss.go).
+//
+// # Forks
+//
+// The history also forks if the drives of all in-sync members lose their last flushed writes, and no one notices. A
+// member that returns later then has committed entries whose LSNs denote other operations on the primary.
+//
+// Each primary therefore begins its entries with a mark ([Core.MarkTerms], package ancestry). When a store applies a
+// [Reset], it compares the marks of both histories. Unless they prove that its commit point is in the primary's history,
+// it distrusts the replica until that is in sync again, and the resync compares the digests of all layers.
 //
 // # Corrupt entries
 //
@@ -174,8 +183,7 @@
 // entry then disqualifies itself. It is reported as a suspect, the copyset continues without it, and a resync
 // replaces the blocks. So the corruption does not spread to replicas that have an intact older version.
 // This assumes that the other member's disk has kept what it acknowledged. If it has not, and no third member is
-// in sync, only the leader's record of positions can reveal the loss. Otherwise the history forks unnoticed. A
-// stale member whose commit point is beyond the fork may then trust content that differs from the primary's.
+// in sync, only the leader's record of positions can reveal the loss. Otherwise the history forks.
 //
 // # Gaps
 //

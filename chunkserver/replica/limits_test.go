@@ -8,13 +8,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// In two states, no protocol can keep all committed entries (see the package comment). The simulator enters both.
+// In three states, no protocol can keep all committed entries (see the package comment). The simulator enters all of them.
 // It checks the weaker promise of docs/reference/guarantees.md, removes the lost entries from its record, and
 // then requires all invariants of the shorter history.
 
 // approachLimit may combine the faults that lead to one of those states. Independent faults would take
-// about a million schedules to do so.
-func (s *sim) approachLimit() {
+// about a million schedules to do so. forgetful selects the state in which several disks lose flushed writes.
+func (s *sim) approachLimit(forgetful bool) {
 	healthy := s.forgetful == 0 && len(s.adoptions) == 0 && len(s.fences)+len(s.config.Fences) == 0
 	if !healthy || inSync(&s.config) < 2 || s.rng.IntN(16) > 0 {
 		return
@@ -23,11 +23,41 @@ func (s *sim) approachLimit() {
 	if a == b || !s.alive(a) || !s.alive(b) {
 		return
 	}
-	if s.rng.IntN(2) == 0 {
+	switch {
+	case forgetful:
+		s.loseFlushedWrites(a, b)
+	case s.rng.IntN(2) == 0:
 		s.rollBackBesideCorruption(a, b)
-	} else {
+	default:
 		s.restoreDiverged(a, b)
 	}
+}
+
+// loseFlushedWrites is a power failure in which two disks forget some committed entries. The copyset continues from
+// those two, because all further members boot late.
+func (s *sim) loseFlushedWrites(a, b *chunkserver) {
+	const minCommitted = 12 // the first entries are marks and fences
+	if len(s.committed) < minCommitted || a.disk.joined+b.disk.joined > 0 {
+		return
+	}
+	kept := 1 + s.rng.IntN(len(s.committed)-1)
+	for _, cs := range s.chunkservers {
+		cs.bootsAt = kept + s.rng.IntN(2*(len(s.committed)-kept))
+		if cs.core != nil {
+			s.crash(cs, 0)
+			s.disconnect(cs)
+		}
+	}
+
+	for _, cs := range []*chunkserver{a, b} {
+		cs.disk.forget(kept)
+		cs.corrupt, cs.bootsAt = 0, 0
+		s.start(cs)
+	}
+	s.tally.forgotten++
+	next := s.onlyInSync(a, b)
+	s.loseAcknowledged(next.Epoch, chunk.LSN(kept))
+	s.reconfigured(next)
 }
 
 // rollBackBesideCorruption makes one disk forget a committed entry that is corrupt on the other. All further members
@@ -122,30 +152,28 @@ func (w *world) acceptRollback(next chunk.Copyset) {
 	}
 	w.tally.rolledBack++
 	w.forgetful = 0
+	w.loseAcknowledged(next.Epoch, kept)
+}
+
+// loseAcknowledged is like fork, but the lost entries may include acknowledged fences.
+func (w *world) loseAcknowledged(epoch chunk.Epoch, kept chunk.LSN) {
 	tokens := maps.Clone(w.tokens)
-	w.fork(next.Epoch, kept)
+	w.fork(epoch, kept)
 	for volume, token := range tokens {
 		if token.Attachment > w.tokens[volume].Attachment {
 			w.unfenced = append(w.unfenced, volume)
 		}
 	}
-	for _, cs := range w.chunkservers {
-		excuse(&cs.disk, kept)
-		if cs.shelf != nil {
-			excuse(cs.shelf, kept)
-		}
-	}
 	maps.DeleteFunc(w.promised, func(volume chunk.VolumeID, token chunk.Token) bool { return token.Compare(w.tokens[volume]) > 0 })
 }
 
-// excuse makes the next resync compare all of a replica that knows that lost entries were committed. A real one may
-// skip their blocks, so the manual does not promise that such a replica becomes identical.
-func excuse(d *disk, kept chunk.LSN) {
-	d.undone = d.undone || d.commit > kept || d.trusted > kept
-	if d.undone {
-		d.trusted = 0
+// checkDistrust checks that a resync compares all digests only after a fault that calls for it.
+func (s *sim) checkDistrust(cs *chunkserver) {
+	unmarked := s.lateReset || slices.ContainsFunc(s.chunkservers, func(o *chunkserver) bool { return o.old })
+	justified := unmarked || s.losesJournals || len(s.forks) > 0
+	if cs.disk.trust().Distrusted() && !justified {
+		s.fail("chunkserver %d has only missed writes, but its trust is %+v", cs.id, cs.disk.trust())
 	}
-	d.checkpoint = nil
 }
 
 // acceptRestore handles the configuration after a metadata restore. Its primary may have the diverged history of a

@@ -20,7 +20,7 @@ func (c *Core) loss() chunk.Loss {
 	}
 }
 
-// recordLoss makes a new loss the first entry of a new primary. That primary is the only in-sync
+// recordLoss makes a new loss the first operation of a new primary. That primary is the only in-sync
 // member, so it has no entries to inherit first.
 func (c *Core) recordLoss() {
 	token := lossToken(c.primary.loss)
@@ -43,9 +43,8 @@ func checkLoss(loss chunk.Loss, volume chunk.VolumeID, token chunk.Token, writer
 	return nil
 }
 
-// forked reports whether a member that is about to join the primary's stream has a replica from the
-// other side of an accepted loss. A resync skips parts that neither side has changed since an LSN,
-// which is valid only within one history.
-func (c *Core) forked() bool {
-	return c.tail.last() > 0 && c.tokens[lossVolume] != c.arrived[lossVolume]
+// predatesRecreation reports whether a member that is about to join the primary's stream has a replica from before the
+// copyset was recreated empty. No volume can read that data any more.
+func (c *Core) predatesRecreation() bool {
+	return c.tail.last() > 0 && c.tokens[lossVolume].Seq != c.arrived[lossVolume].Seq
 }

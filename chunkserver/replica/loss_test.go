@@ -137,3 +137,15 @@ func TestCommitPointOfAnotherEpoch(t *testing.T) {
 		t.Errorf("the commit point is %d, want 1", got)
 	}
 }
+
+func TestAcceptedLossKeepsReplica(t *testing.T) {
+	t.Parallel()
+	config := configuration(chunk.InSync, chunk.Syncing)
+	c := New(2, config.Members[1].Incarnation, chunk.CopysetState{LastEpoch: 3, Last: 20, Commit: 20})
+	accepted := map[chunk.VolumeID]chunk.Token{lossVolume: lossToken(chunk.Loss{Attachment: 10})}
+	c.Step(Receive{1, Message{Kind: Probe, Epoch: config.Epoch, Round: 1, Config: &config}})
+	c.Step(Receive{1, Message{Kind: Tokens, Epoch: config.Epoch, Round: 1, Tokens: accepted}})
+	if e := c.Step(Receive{1, Message{Kind: Reset, Epoch: config.Epoch, Round: 1, LSN: 8}}); e.Drop || e.Reset == nil {
+		t.Errorf("the member joins the stream with %+v", e)
+	}
+}

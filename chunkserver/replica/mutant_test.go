@@ -135,8 +135,8 @@ var protocolMutants = []mutants.Mutant{
 		Old: "volume <= loss.Volume", New: "false", By: "TestLoss"},
 	{Name: "keep an accepted loss only in the configuration", File: "primary.go",
 		Old: "c.recordLoss()\n", New: "", By: "TestLoss"},
-	{Name: "resync a replica of an abandoned history in place", File: "secondary.go",
-		Old: "c.effects.Drop = c.forked()\n", New: "", By: "TestLoss"},
+	{Name: "keep a replica of a recreated copyset", File: "secondary.go",
+		Old: "c.effects.Drop = c.predatesRecreation()\n", New: "", By: "TestLoss"},
 
 	// Bringing members up to date.
 	{Name: "take a member that is syncing for one in sync", File: "core.go",
@@ -150,7 +150,7 @@ var protocolMutants = []mutants.Mutant{
 	{Name: "call a member synced before what it pulled is committed", File: "sync.go",
 		Old: "&& c.primary.agreed >= p.joined", New: ""},
 	{Name: "call a member synced that lacks what is committed", File: "sync.go",
-		Old: "p.needed, p.joined = true, c.tail.next", New: "p.needed = true"},
+		Old: "p.needed, p.joined = true, c.tail.last()", New: "p.needed = true"},
 	{Name: "release a member that is synced when it fails", File: "sync.go",
 		Old: "p.needed && !c.synced(p) {", New: "p.needed {"},
 	{Name: "need a member that starts over", File: "sync.go",
@@ -251,6 +251,16 @@ var protocolMutants = []mutants.Mutant{
 		Old: "if !p.suspect && c.cannotSupply(m.Last) {", New: "if false {"},
 	{Name: "corrupt: offer the entry", File: "secondary.go",
 		Old: "if !longer || corrupt || c.gap {", New: "if !longer {"},
+
+	// Forks.
+	{Name: "fork: mark no term", File: "primary.go",
+		Old: "!c.marks || c.primary.marked", New: "true"},
+	{Name: "fork: trust reused LSNs", File: "../internal/ancestry/trust.go",
+		Old: "min(t.Proven, common(own, adopted))", New: "min(t.Proven, adopted.End.LSN)"},
+	{Name: "fork: overlook a term without a mark", File: "../internal/ancestry/mark.go",
+		Old: "if lastEpoch != m.epoch() {", New: "if lastEpoch != m.epoch() && false {"},
+	{Name: "fork: drop a replica after an accepted loss", File: "loss.go", By: "TestAcceptedLossKeepsReplica",
+		Old: "c.tokens[lossVolume].Seq != c.arrived[lossVolume].Seq", New: "c.tokens[lossVolume] != c.arrived[lossVolume]"},
 
 	// Lost journals.
 	{Name: "gap: end it when the resync begins", File: "secondary.go",

@@ -1,6 +1,9 @@
 package replica
 
-import "github.com/localsnap/localsnap/chunkserver/chunk"
+import (
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+)
 
 // maxIdle is the number of ticks for which a member may stall operations without progress before it
 // is reported as lagging. The shell detects an unresponsive member sooner.
@@ -13,6 +16,7 @@ type primary struct {
 	loss         chunk.Loss // see loss.go
 	start        chunk.LSN  // known end of the history of earlier epochs
 	active       bool       // entries up to start are durable on all in-sync members
+	marked       bool       // the mark of this term is ordered
 	agreed       chunk.LSN  // entries up to it are durable on all required members
 	provisional  bool       // members are current, so entries up to agreed are not committed
 	missingEntry bool       // a committed entry is missing locally
@@ -239,8 +243,23 @@ func (c *Core) submit(e Submit) {
 		c.primary.deferred = append(c.primary.deferred, e)
 		return
 	}
-	entry := chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: e.Op}
-	c.order(slot{entry: entry, awaited: true, ticket: e.Ticket})
+	c.markTerm()
+	c.order(slot{entry: c.nextEntry(e.Op), awaited: true, ticket: e.Ticket})
+}
+
+// nextEntry returns the entry that continues the history with op.
+func (c *Core) nextEntry(op chunk.Op) chunk.Entry {
+	return chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: op}
+}
+
+// markTerm orders the primary's mark, if it is about to order its first entry of the epoch.
+func (c *Core) markTerm() {
+	if !c.marks || c.primary.marked {
+		return
+	}
+	c.primary.marked = true
+	end := chunk.Position{Epoch: c.lastEpoch, LSN: c.tail.last()}
+	c.order(slot{entry: c.nextEntry(ancestry.Mark(end, c.config.Epoch, c.self, c.run))})
 }
 
 // order appends an entry to the history and sends it to the streaming peers.
@@ -256,7 +275,8 @@ func (c *Core) order(s slot) {
 
 // orderOwn orders an operation for which no client waits.
 func (c *Core) orderOwn(op chunk.Op) {
-	c.order(slot{entry: chunk.Entry{Copyset: c.config.ID, Epoch: c.config.Epoch, LSN: c.tail.next, Commit: c.commit, Op: op}})
+	c.markTerm()
+	c.order(slot{entry: c.nextEntry(op)})
 }
 
 // inherit appends an entry of an earlier epoch that an in-sync member has and the primary is

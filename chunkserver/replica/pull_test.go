@@ -93,14 +93,21 @@ func (s *sim) survey(p *pull, cs, from *chunkserver) {
 		return
 	}
 	p.surveyed = true
-	trusted := cs.disk.trusted
+	trusted := cs.disk.trust().Baseline()
+	digests := cs.disk.trust().Distrusted() || trusted < from.disk.joined // the primary cannot list older changes
+	s.checkDistrust(cs)
 	for part := range simParts {
 		if p.open != nil && !p.open[chunkOf(part)] {
 			continue
 		}
 		theirs, ours := from.disk.outline(part), cs.disk.outline(part)
 		for i := range partBlocks {
-			if theirs[i].changed > trusted || ours[i].changed > trusted {
+			changed := theirs[i].changed > trusted || ours[i].changed > trusted
+			forked := !changed && digests && !theirs[i].equal(&ours[i])
+			if forked {
+				s.tally.forked++
+			}
+			if changed || forked {
 				p.todo = append(p.todo, part)
 				break
 			}

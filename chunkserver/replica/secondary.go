@@ -118,7 +118,7 @@ func (c *Core) receiveSyncing(m *Message) {
 // join abandons the local history for the primary's. Content up to the message's LSN must be
 // pulled.
 func (c *Core) join(m *Message) {
-	c.effects.Drop = c.forked()
+	c.effects.Drop = c.predatesRecreation()
 	c.jump(m.LSN, m.LastEpoch)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
 	maps.Copy(c.tokens, c.arrived)

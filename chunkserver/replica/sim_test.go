@@ -41,7 +41,7 @@ func TestSim(t *testing.T) {
 	t.Logf("%d schedules: %+v", count, r.tally)
 	if n := int(count); n >= 1000 && (r.committed < 15*n || r.epochs < 3*n || r.suspects == 0 || r.disqualified < n/100 || r.joins < n/2 || r.copies < n/2 || r.waited < n/20 || r.replaced < n/50 || r.left < n/20 || r.adopted < n/20 || r.alone < n || r.recounted < n/20 || r.local < n || r.dropped < n/100 ||
 		r.continued < n/20 || r.caughtUp < n/20 || r.inherited < n/1000 || r.diverged < n/200 || r.reissued < n/500 ||
-		r.rolledBack < n/200 || r.undone < n/1000 || r.recovered < n/20) {
+		r.rolledBack < n/200 || r.undone < n/1000 || r.recovered < n/20 || r.forgotten < n/100 || r.forked < n/200) {
 		t.Errorf("that is too little to mean something")
 	}
 }
@@ -95,6 +95,7 @@ type sim struct {
 	reports   [2]report // that leaders have heard
 
 	losesJournals bool
+	lateReset     bool // a Reset may have overtaken the tokens with its marks
 }
 
 // rates are the chances of faults, per mille of the actions. They differ from
@@ -104,10 +105,10 @@ type rates struct {
 }
 
 const (
-	simSteps   = 3000 // with faults
+	simSteps   = 3500 // with faults
 	calmSteps  = 100000
 	maxWriters = 3
-	limitShare = 8 // one of so many schedules seeks the states of limits_test.go
+	limitShare = 8 // three of so many schedules seek the states of limits_test.go
 )
 
 // someNodes are the sizes of copysets to try.
@@ -158,8 +159,8 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 	}
 	for range simSteps {
 		s.act()
-		if seed%limitShare == 0 {
-			s.approachLimit()
+		if kind := seed % limitShare; kind <= 2 {
+			s.approachLimit(kind > 0)
 		}
 	}
 	s.calm()
@@ -308,7 +309,7 @@ func (s *sim) counted(cs *chunkserver) bool {
 }
 
 func (s *sim) restartOrResume(cs *chunkserver) {
-	if cs.core == nil {
+	if cs.core == nil && len(s.committed) >= cs.bootsAt {
 		s.start(cs)
 		s.logf("chunkserver %d starts as %d", cs.id, cs.run)
 	}
@@ -368,6 +369,7 @@ func (s *sim) deliverOne() {
 		m := l.late[i]
 		l.late = slices.Delete(l.late, i, i+1)
 		s.logf("%d -> %d, late: %v", from.id, to.id, shownMessage(m))
+		s.lateReset = s.lateReset || m.Kind == Reset
 		s.receive(from.id, to.id, m)
 		return
 	}

@@ -249,8 +249,8 @@ func (c *Core) need(e Need) {
 
 // require makes acknowledgments wait for a syncing peer from now on, and orders its milestone.
 func (c *Core) require(p *peer) {
-	p.needed, p.joined = true, c.tail.next
 	c.orderOwn(milestone)
+	p.needed, p.joined = true, c.tail.last()
 }
 
 // Report is a primary's assessment of the members, for the metadata leader.

@@ -61,7 +61,7 @@ type world struct {
 }
 
 // A tally tells whether enough happens.
-type tally struct{ committed, epochs, suspects, disqualified, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued, rolledBack, undone, recovered int }
+type tally struct{ committed, epochs, suspects, disqualified, joins, copies, waited, replaced, left, adopted, alone, recounted, local, dropped, continued, caughtUp, inherited, diverged, reissued, rolledBack, undone, recovered, forgotten, forked int }
 
 func (t *tally) add(o *tally) {
 	t.committed += o.committed
@@ -84,6 +84,8 @@ func (t *tally) add(o *tally) {
 	t.diverged += o.diverged
 	t.reissued += o.reissued
 	t.rolledBack += o.rolledBack
+	t.forgotten += o.forgotten
+	t.forked += o.forked
 	t.undone += o.undone
 	t.recovered += o.recovered
 }
@@ -137,7 +139,7 @@ func newWorld(chunkservers, members int, story *strings.Builder) *world {
 	for _, cs := range w.chunkservers[:members] {
 		w.config.Members = append(w.config.Members, chunk.Member{Chunkserver: cs.id, State: chunk.InSync})
 	}
-	w.cluster.stepped = w.check
+	w.cluster.stepped, w.marks = w.check, true
 	return w
 }
 

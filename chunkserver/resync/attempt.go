@@ -13,12 +13,25 @@
 // backoff.
 //
 //  1. It lists the chunks that either replica has changed or deleted since they were last known to
-//     be identical. Only those can differ. If a replica cannot list them, all chunks can.
+//     be identical. Only those can differ. If a replica cannot list them, or is distrusted, all chunks can.
 //  2. It computes how much space these chunks need, and reserves it.
 //  3. It copies every part that may differ, and then tells the primary that it is complete.
 //
 // Before an attempt, the chunkserver lets the primary repair corrupt blocks from the stale replica. The
 // store retains its version of any block that the primary then still reports as lost.
+//
+// # Digests
+//
+// A distrusted replica may differ in parts that neither side lists as changed. So an attempt that visits all chunks
+// also compares the digest of each layer, which it gets from the index. If the digests differ, it first copies the
+// changed parts, which are the usual reason. It compares the digests again in the next pass, and then copies each
+// layer that still differs. A copy reads both sides, but sends only the blocks that differ.
+//
+// Writes continue meanwhile, so the two digests may be of different LSNs. Equal digests still prove that the layers are
+// equal at the later LSN: both sides apply each write in between, which gives its blocks the same content on both. If a
+// write makes the digests unequal, the copy compares the layer at one LSN, because the primary blocks writes to the parts that it reads.
+// No chunk is therefore skipped for being busy. No digest is compared after that copy, so unreadable blocks cannot
+// prolong the attempt.
 //
 // # Lost journals
 //
@@ -73,6 +86,9 @@ type Options struct {
 	// Trusted is the LSN up to which the replica is correct. Parts that neither side has changed
 	// since are assumed to be identical.
 	Trusted chunk.LSN
+
+	// Distrusted means that only the digests of the layers can confirm that assumption.
+	Distrusted bool
 
 	// Out means that the attempt does not resync: it sheds stale blocks and checks whether the
 	// missing data would fit.
@@ -177,6 +193,8 @@ func (a *Attempt) list(t Changes, done Answer) (more bool, err error) {
 		return false, nil
 	case done.Err != nil:
 		return false, done.Err
+	case a.opts.Distrusted: // the reply only shows which requests the primary supports
+		return false, nil
 	case len(done.Changed) > 0:
 		a.changed = append(a.changed, done.Changed...)
 		t.After = done.Changed[len(done.Changed)-1]

@@ -37,7 +37,18 @@ type comparison struct {
 type progress struct {
 	settled  uint64 // bitmap of columns
 	unshared bool   // sharing has failed, so the primary must send all blocks
+	paced    bool   // the parts are new to this pass, so the rate limit applies to reading them
+	check    digestCheck
 }
+
+// A digestCheck is the state of the second comparison of a chunk's digests. See "Digests" in the package comment.
+type digestCheck uint8
+
+const (
+	checkUnneeded digestCheck = iota
+	checkPending              // it follows once the changed parts are copied
+	checkRunning              // the layers whose digests differ are being copied
+)
 
 // A job copies the differing parts of one chunk.
 type job struct {
@@ -96,7 +107,7 @@ func (a *Attempt) interrupt(j *job) {
 			}
 		}
 	}
-	j.interrupted, j.waiting = true, nil
+	j.interrupted, j.waiting, j.paced = true, nil, false
 	a.postpone(j.ref, j.progress)
 }
 
@@ -152,7 +163,7 @@ func (a *Attempt) plan(their, our chunk.Survey) {
 		blocks[l.Seq] = &sizes
 		j.shares = j.shares || len(l.Shared) > 0 && a.opts.Sharing && !j.unshared
 	}
-	for _, part := range differing(their, our) {
+	for _, part := range a.partsToCopy(j, their, our) {
 		if j.settled&(1<<part.Part) != 0 {
 			continue
 		}
@@ -165,6 +176,18 @@ func (a *Attempt) plan(their, our chunk.Survey) {
 	}
 	slices.SortStableFunc(j.waiting, func(a, b sizedPart) int { return cmp.Compare(a.Part.Part, b.Part.Part) })
 	a.current, a.active[j.ref] = j, j
+}
+
+// partsToCopy returns the parts of a job's chunk that may differ. If a difference of the digests may remain after their
+// copy, it schedules another comparison.
+func (a *Attempt) partsToCopy(j *job, their, our chunk.Survey) []chunk.Part {
+	if j.check == checkRunning {
+		return selectParts(their, our, unequalParts)
+	}
+	if !a.listed && len(selectParts(their, our, unconfirmedParts)) > 0 {
+		j.check = checkPending
+	}
+	return selectParts(their, our, changedParts)
 }
 
 // relativeActive reports whether another chunk at j's index is still being copied.
@@ -186,7 +209,7 @@ func (a *Attempt) issue(j *job) {
 		j.waiting = j.waiting[1:]
 		return
 	}
-	pull := Pull{Share: j.shares, Again: a.repeating}
+	pull := Pull{Share: j.shares, Again: a.repeating && !j.paced}
 	for bytes := 0; len(j.waiting) > 0 && len(pull.Parts) < MaxPullParts && bytes < MaxPullBytes; j.waiting = j.waiting[1:] {
 		pull.Parts, bytes = append(pull.Parts, j.waiting[0].Part), bytes+j.waiting[0].bytes
 	}
@@ -220,7 +243,12 @@ func (a *Attempt) copied(t Pull, err error) error {
 
 // retire forgets a job that has nothing left to do in this pass.
 func (a *Attempt) retire(j *job) {
-	if j.inFlight == 0 && len(j.waiting) == 0 {
-		delete(a.active, j.ref)
+	if j.inFlight > 0 || len(j.waiting) > 0 {
+		return
+	}
+	delete(a.active, j.ref)
+
+	if _, postponed := a.redo[j.ref]; j.check == checkPending && !postponed {
+		a.postpone(j.ref, progress{unshared: j.unshared, paced: true, check: checkRunning}) // any column may still differ
 	}
 }

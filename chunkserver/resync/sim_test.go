@@ -208,6 +208,7 @@ type sim struct {
 	values       int
 	oldPrimary   bool
 	diverged     bool // the member has executed operations that the primary has not
+	forked       bool // some of those are before its commit point
 
 	attempt   *Attempt
 	stream    []message
@@ -427,10 +428,55 @@ func (s *sim) diverge() (trusted chunk.LSN) {
 		s.order(s.operation(true))
 	}
 	if trusted > 0 && s.IntN(3) == 0 {
+		trusted = s.fork(trusted)
+	}
+	if trusted > 0 && s.IntN(3) == 0 {
 		s.loseJournal(trusted)
 	}
 	s.stream, s.received = nil, s.lsn
 	return trusted
+}
+
+// fork lets the member commit operations after LSN common that the primary's drive has lost, and returns the baseline of
+// its resync. The member's own drive may also lose single writes of its index, which leaves no trace in any LSN.
+func (s *sim) fork(common chunk.LSN) (baseline chunk.LSN) {
+	s.ours.digests, s.theirs.digests, s.diverged, s.forked = true, true, true, true
+	commit := common
+	for range s.IntN(40) {
+		commit++
+		op := s.operation(true)
+		op.lsn = commit
+		s.ours.execute(op)
+	}
+
+	for _, part := range slices.SortedFunc(maps.Keys(s.ours.parts), comparePart) {
+		if s.IntN(16) == 0 {
+			older := s.unique() * s.IntN(2) // or absent
+			s.ours.put(part, simPart{value: older, location: older})
+		}
+	}
+	return min(commit, s.lsn)
+}
+
+// partsToRead counts the parts that have changed after the baseline, or are in a layer that differs.
+func (s *sim) partsToRead(baseline chunk.LSN) (changed, inUnequalLayers int) {
+	all := maps.Clone(s.theirs.parts)
+	maps.Copy(all, s.ours.parts)
+	unequal := make(map[chunk.LayerID]bool)
+	for part := range all {
+		theirs, ours := s.theirs.parts[part], s.ours.parts[part]
+		if max(theirs.changed, ours.changed) > baseline || min(theirs.value, ours.value) == 0 {
+			changed++
+		} else if theirs.value != ours.value {
+			unequal[chunk.LayerID{Ref: part.Ref, Seq: part.Seq}] = true
+		}
+	}
+	for part := range all {
+		if unequal[chunk.LayerID{Ref: part.Ref, Seq: part.Seq}] {
+			inUnequalLayers++
+		}
+	}
+	return changed, inUnequalLayers
 }
 
 // loseJournal lets the member overwrite parts in place after its checkpoint at trusted. The primary then gives some of
@@ -508,7 +554,11 @@ func simulate(seed uint64) error {
 			changed[ref] = changed[ref] || lsn > trusted
 		}
 	}
-	s.attempt, s.tasks = Start(Options{Trusted: trusted, Sharing: sharing})
+	if s.forked {
+		changedParts, inUnequalLayers := s.partsToRead(trusted)
+		differing = changedParts + inUnequalLayers
+	}
+	s.attempt, s.tasks = Start(Options{Trusted: trusted, Distrusted: s.forked, Sharing: sharing})
 	if err := s.run(busy); err != nil {
 		return err
 	}
@@ -543,8 +593,9 @@ func simulate(seed uint64) error {
 	if s.pulled > differing {
 		return fmt.Errorf("%d parts were pulled, and %d differed", s.pulled, differing)
 	}
+	listable := s.theirs.tracks && s.ours.tracks && !s.oldPrimary
 	for ref := range s.surveyed {
-		if !changed[ref] && s.theirs.tracks && s.ours.tracks && !s.oldPrimary {
+		if !changed[ref] && listable && !s.forked {
 			return fmt.Errorf("chunk %v was surveyed although neither side had changed it", ref)
 		}
 	}

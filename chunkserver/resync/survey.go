@@ -1,32 +1,48 @@
 package resync
 
 import (
+	"cmp"
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// differing returns the parts of a chunk that may differ: those that either side changed after the
-// trusted LSN, and those that only one side has because the other freed them.
-func differing(their, our chunk.Survey) (parts []chunk.Part) {
+// changedParts returns the parts of a layer that either side changed after the trusted LSN, and those that only one
+// side has because the other freed them. If there are none, any part can be the reason for unequal digests.
+func changedParts(t, o chunk.LayerSurvey) uint64 {
+	changed := t.Fresh | o.Fresh | (t.Parts ^ o.Parts)
+	return cmp.Or(changed, unequalParts(t, o))
+}
+
+// unequalParts returns all parts of a layer, unless it has the same parts and digest on both sides.
+func unequalParts(t, o chunk.LayerSurvey) uint64 {
+	if t.Digest == o.Digest && t.Parts == o.Parts {
+		return 0
+	}
+	return t.Parts | o.Parts
+}
+
+// unconfirmedParts returns the parts of a layer that may still differ after the changed ones are copied.
+func unconfirmedParts(t, o chunk.LayerSurvey) uint64 { return unequalParts(t, o) &^ changedParts(t, o) }
+
+// selectParts returns the parts that choose selects from each layer of a chunk. It passes an empty survey for a side
+// that does not have the layer.
+func selectParts(their, our chunk.Survey, choose func(t, o chunk.LayerSurvey) uint64) (parts []chunk.Part) {
+	var absent chunk.LayerSurvey
 	ours := our.Layers
 	for _, t := range their.Layers {
 		for len(ours) > 0 && ours[0].Seq < t.Seq {
-			parts = appendParts(parts, our.Ref, ours[0].Seq, ours[0].Parts)
+			parts = appendParts(parts, our.Ref, ours[0].Seq, choose(absent, ours[0]))
 			ours = ours[1:]
 		}
-		var o chunk.LayerSurvey
+		o := absent
 		if len(ours) > 0 && ours[0].Seq == t.Seq {
 			o, ours = ours[0], ours[1:]
 		}
-		differ := t.Fresh | o.Fresh | (t.Parts ^ o.Parts)
-		if differ == 0 && t.Digest != o.Digest {
-			differ = t.Parts // happens only if the trusted LSN is wrong
-		}
-		parts = appendParts(parts, their.Ref, t.Seq, differ)
+		parts = appendParts(parts, their.Ref, t.Seq, choose(t, o))
 	}
 	for _, o := range ours {
-		parts = appendParts(parts, our.Ref, o.Seq, o.Parts)
+		parts = appendParts(parts, our.Ref, o.Seq, choose(absent, o))
 	}
 	return parts
 }

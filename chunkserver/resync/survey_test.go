@@ -17,10 +17,10 @@ func TestDiffering(t *testing.T) {
 	theirs := chunk.Survey{Ref: ref, Layers: []chunk.LayerSurvey{layer(2, 0, 3, 1), layer(3, 1, 3, 1), layer(4, 0, 6, 1), layer(5, 0, 5, 1), layer(7, 0, 1, 1)}}
 	ours := chunk.Survey{Ref: ref, Layers: []chunk.LayerSurvey{layer(1, 0, 1, 1), layer(2, 0, 3, 1), layer(3, 0, 3, 1), layer(4, 0, 3, 2), layer(5, 0, 5, 2), layer(8, 0, 8, 1)}}
 	want := []chunk.Part{part(2, 1, 0), part(2, 3, 0), part(2, 4, 0), part(2, 4, 2), part(2, 5, 0), part(2, 5, 2), part(2, 7, 0), part(2, 8, 3)}
-	if diff := cmp.Diff(want, differing(theirs, ours)); diff != "" {
+	if diff := cmp.Diff(want, selectParts(theirs, ours, changedParts)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if got := differing(chunk.Survey{Ref: ref}, ours); len(got) != 10 {
+	if got := selectParts(chunk.Survey{Ref: ref}, ours, changedParts); len(got) != 10 {
 		t.Errorf("nothing there: %v", got)
 	}
 }

@@ -32,6 +32,8 @@ type lossRecord struct {
 
 	mu    sync.Mutex
 	saved metadb.Loss
+
+	scrubDue chan struct{} // signals that saved has new unscrubbed replicas
 }
 
 func (r *lossRecord) get() metadb.Loss {
@@ -72,6 +74,29 @@ func (s *Store) RecordRollback() error {
 		return err
 	}
 	return s.failOn(s.changeLoss(func(l *metadb.Loss) { l.Unmarked = true }))
+}
+
+// ScrubAfterLoss starts step 4 for all replicas, because the drive that also holds the journal has lost flushed writes.
+// It may have lost them out of order, so any block may fail its checksum. A resync reads only the parts that have changed.
+func (s *Store) ScrubAfterLoss() error {
+	if err := s.Err(); err != nil {
+		return err
+	}
+	var withData []chunk.CopysetID
+	for _, state := range s.histories.States() {
+		if state.Last > 0 {
+			withData = append(withData, state.Copyset)
+		}
+	}
+	if err := s.changeLoss(func(l *metadb.Loss) { l.Unscrubbed = withData }); err != nil {
+		return s.failOn(err)
+	}
+
+	select {
+	case s.loss.scrubDue <- struct{}{}:
+	default:
+	}
+	return nil
 }
 
 // recordJournalLoss executes step 1 in memory. Call it after the replay, and saveGaps after it. It is idempotent.
@@ -144,9 +169,23 @@ func (s *Store) recoveryOf(ref chunk.Ref) recoveryStep {
 // gapPause is the interval at which the store checks whether the gap of an unscrubbed replica has ended.
 const gapPause = 250 * time.Millisecond
 
-// runLossScrub executes step 4, until all replicas are scrubbed or the store stops.
+// runLossScrub executes step 4 whenever it is due, until the store stops.
 func (s *Store) runLossScrub() {
 	ctx := s.untilClosed()
+	for {
+		if len(s.Unscrubbed()) > 0 {
+			s.scrubReplicas(ctx)
+		}
+		select {
+		case <-s.loss.scrubDue:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// scrubReplicas returns when all replicas are scrubbed or the store stops.
+func (s *Store) scrubReplicas(ctx context.Context) {
 	for pause := time.Duration(0); len(s.Unscrubbed()) > 0; {
 		if sleep.For(ctx, pause) != nil {
 			return

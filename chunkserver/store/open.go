@@ -289,9 +289,8 @@ func (s *Store) start() error {
 	if s.opts.ScrubBytes >= 0 {
 		s.helpers.Go(s.runScrub)
 	}
-	if len(s.Unscrubbed()) > 0 {
-		s.helpers.Go(s.runLossScrub)
-	}
+	s.loss.scrubDue = make(chan struct{}, 1)
+	s.helpers.Go(s.runLossScrub)
 	return nil
 }
 

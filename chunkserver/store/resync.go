@@ -21,6 +21,9 @@ import (
 // previous trusted LSN. Copied parts count as changed at the time of the copy, because a third
 // member that returns later may have missed their content.
 //
+// All this holds only within one history. Reset therefore lowers the trusted LSN to the point up to which the two
+// histories are provably equal, and distrusts the replica if it may have forked (package ancestry).
+//
 // After a metadata restore, a copyset continues from the most advanced whole replica. A replica
 // that is not whole may hold later entries of an abandoned history, whose LSNs will be reused, so
 // none of its data is trusted. The same goes for a whole replica that has no entry of the last epoch in which
@@ -39,10 +42,16 @@ func (s *Store) Trust(ctx context.Context, copyset chunk.CopysetID, epoch chunk.
 	return s.journal.Trust(ctx, copyset, epoch, done)
 }
 
-// Trusted returns the LSN up to which the replica's data is known to be correct, or would be after
-// a Reset now.
+// Trusted returns the LSN up to which the replica's data is known to be correct. A Reset can only lower it.
 func (s *Store) Trusted(copyset chunk.CopysetID) chunk.LSN {
 	return s.histories.Trusted(copyset)
+}
+
+// Baseline returns the LSN after which a resync must read the parts that either side has changed. If the replica is
+// distrusted, other parts may differ too, so the resync must also compare the digests of all layers.
+func (s *Store) Baseline(copyset chunk.CopysetID) (lsn chunk.LSN, distrusted bool) {
+	trust := s.histories.Trust(copyset)
+	return trust.Baseline(), trust.Distrusted()
 }
 
 // Whole returns 0 if the replica's data does not match its history. Otherwise it returns the last

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -46,7 +47,7 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 		p := &pair{
 			t: t, rng: newRand(seed),
 			seqs:   map[chunk.VolumeID]chunk.Seq{1: 1, 2: 1, 3: 1, 4: 1},
-			tokens: make(map[chunk.VolumeID]chunk.Token),
+			tokens: firstTerm(),
 		}
 		p.run()
 		if t.Failed() {
@@ -58,7 +59,13 @@ func TestMembersAreBroughtTogether(t *testing.T) {
 	}
 }
 
-// A replica whose committed entries the primary may lack trusts none of its data. A resync would otherwise skip
+// firstTerm returns the tokens of a history that one process has ordered in epoch 1.
+func firstTerm() map[chunk.VolumeID]chunk.Token {
+	mark := ancestry.Mark(chunk.Position{}, 1, 1, 1)
+	return map[chunk.VolumeID]chunk.Token{mark.Ref.Volume: mark.Token}
+}
+
+// A replica does not trust committed entries that the primary may lack. A resync would otherwise skip
 // the parts that those entries have changed, and those that the primary has changed under the same LSNs.
 func TestTrustAfterFork(t *testing.T) {
 	t.Parallel()
@@ -69,18 +76,18 @@ func TestTrustAfterFork(t *testing.T) {
 		primaryEnd, want   chunk.LSN
 	}{
 		{"the member was out", 3, 4, commit, commit},
-		{"the primary ends before the commit point", 3, 4, commit - 1, 0},
+		{"the primary ends before the commit point", 3, 4, commit - 1, commit - 1},
 		{"a restore, and an entry of its last epoch", 1, 2 * chunk.Generation, 9, commit},
 		{"a restore, and only older entries", 3, 2 * chunk.Generation, 9, 0},
 		{"it was in sync after the restore", 2 * chunk.Generation, 2*chunk.Generation + 1, 9, commit},
 	} {
 		p, m := &pair{t: t, rng: newRand(1)}, &member{disk: vfstest.NewDisk()}
 		p.open(m)
-		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, commit, nil, done) }))
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, commit, firstTerm(), done) }))
 		must(t, await(func(done func(error)) error { return m.Trust(t.Context(), 0, tt.inSyncIn, done) }))
 		must(t, await(func(done func(error)) error { return m.Promise(t.Context(), 0, tt.promised, done) }))
 		p.crash(m)
-		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, tt.promised, tt.primaryEnd, nil, done) }))
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, tt.primaryEnd, firstTerm(), done) }))
 		p.crash(m)
 		if got := m.Trusted(0); got != tt.want {
 			t.Errorf("%s: it is trusted up to %d, want %d", tt.name, got, tt.want)
@@ -97,7 +104,7 @@ func TestTrustAcrossRestores(t *testing.T) {
 	p.open(m)
 	defer func() { m.Close() }()
 	reset := func() {
-		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, 7, nil, done) }))
+		must(t, await(func(done func(error)) error { return m.Reset(t.Context(), 0, 1, 7, firstTerm(), done) }))
 	}
 	trusted := func(promised chunk.Epoch, want chunk.LSN) {
 		t.Helper()
@@ -122,6 +129,9 @@ func (p *pair) run() {
 		p.members[i] = &member{disk: vfstest.NewDisk()}
 		p.open(p.members[i])
 		defer func() { p.members[i].Close() }()
+		must(p.t, await(func(done func(error)) error {
+			return p.members[i].Reset(context.Background(), 0, 1, 0, firstTerm(), done)
+		}))
 		must(p.t, await(func(done func(error)) error { return p.members[i].Trust(context.Background(), 0, 1, done) }))
 	}
 	for range 1 + p.rng.IntN(3) {

@@ -461,6 +461,9 @@ func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 		d := cs.disks[id]
 		s := &shell{cs: cs, id: id, disk: d, core: replica.New(cs.self, cs.run, d.state(id))}
 		s.onSync, s.onReply = s.sync, s.answer
+		if !cs.old {
+			s.core.MarkTerms()
+		}
 		if d.whole == 0 {
 			s.core.Doubt()
 		}

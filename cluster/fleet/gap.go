@@ -14,7 +14,7 @@ import (
 //   - A replica with a gap is behind, whatever positions are recorded (position.go). So the leader never names its
 //     process as in sync, unless the replica was resynced or an operator has accepted the loss.
 //   - A process that lacks acknowledged writes without a gap is told so. If its journal is on another device, it
-//     restarts with a gap in every replica.
+//     restarts with a gap in every replica. Otherwise it scrubs them.
 //   - After a lost journal, a replica may have unreadable blocks until it is scrubbed. Meanwhile it does not count
 //     toward the replicas that permit the removal of another.
 //   - After a metadata restore, a copyset waits for an operator if replicas with gaps may have had writes that the

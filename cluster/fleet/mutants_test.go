@@ -148,7 +148,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "compare only what the primary has changed", File: "../../chunkserver/resync/survey.go",
 		Old: "t.Fresh | o.Fresh | (t.Parts ^ o.Parts)", New: "t.Fresh"},
 	{Name: "keep layers that the primary has not", File: "../../chunkserver/resync/survey.go",
-		Old: "appendParts(parts, our.Ref, o.Seq, o.Parts)", New: "appendParts(parts, our.Ref, o.Seq, 0)"},
+		Old: "appendParts(parts, our.Ref, o.Seq, choose(absent, o))", New: "appendParts(parts, our.Ref, o.Seq, 0)"},
 
 	// What outlasts a leader, a disk that was full, and a restore.
 	{Name: "have the last copy free no space", File: "../../chunkserver/replica/primary.go",

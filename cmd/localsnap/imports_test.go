@@ -177,6 +177,10 @@ var imports = map[string][]string{
 		"chunkserver/wire",
 		"internal/hosts",
 	},
+	// Pure, like replica.
+	"chunkserver/internal/ancestry": {
+		"chunkserver/chunk",
+	},
 	// Sees only when requests begin and end, and the reports of other volumes.
 	"chunkserver/internal/fairshare": {
 		"chunkserver/wire",
@@ -205,6 +209,7 @@ var imports = map[string][]string{
 	// Pure, so that the simulator runs the production code.
 	"chunkserver/replica": {
 		"chunkserver/chunk",
+		"chunkserver/internal/ancestry",
 	},
 	// Pure, like replica.
 	"chunkserver/resync": {
@@ -279,6 +284,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/hangtest": {},
 	"chunkserver/store/internal/history": {
 		"chunkserver/chunk",
+		"chunkserver/internal/ancestry",
 		"chunkserver/store/journal",
 		"chunkserver/store/slots",
 	},

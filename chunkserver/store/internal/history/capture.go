@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
@@ -66,6 +67,9 @@ func (h *history) capture() Saved {
 	for volume := range h.changed {
 		saved.Tokens[volume] = h.tokens[volume]
 	}
+	if h.presumed != 0 {
+		saved.Tokens[ancestry.PresumedVolume] = chunk.Token{Seq: chunk.Seq(h.presumed)}
+	}
 
 	clear(h.changed)
 	h.replaced = false
@@ -81,5 +85,9 @@ func (t *Table) Restore(saved map[chunk.CopysetID]Saved) {
 		h.promised, h.epoch, h.last, h.commit = c.Promised, c.Epoch, c.Last, c.Commit
 		h.whole, h.trusted = c.Whole, c.Trusted
 		maps.Copy(h.tokens, c.Tokens)
+		delete(h.tokens, ancestry.PresumedVolume)
+		if h.whole == 0 { // otherwise the token is left from a completed resync
+			h.presumed = chunk.LSN(c.Tokens[ancestry.PresumedVolume].Seq)
+		}
 	}
 }

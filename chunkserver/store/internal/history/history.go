@@ -1,6 +1,9 @@
 package history
 
-import "github.com/localsnap/localsnap/chunkserver/chunk"
+import (
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+)
 
 // A history is the state of one copyset.
 type history struct {
@@ -12,8 +15,9 @@ type history struct {
 	changed  map[chunk.VolumeID]struct{} // tokens not yet saved
 	replaced bool                        // the saved tokens are obsolete
 
-	whole   chunk.Epoch // see Table.Whole
-	trusted chunk.LSN   // see Table.Trusted; used while whole is 0 or the replica has a gap
+	whole    chunk.Epoch // see Table.Whole
+	trusted  chunk.LSN   // see Table.Trusted; used while whole is 0 or the replica has a gap
+	presumed chunk.LSN   // see ancestry.Trust; 0 while the replica is whole
 
 	// tail locates the entries after commit, in order. Invariant: the journal retains their
 	// segments.
@@ -24,17 +28,32 @@ type history struct {
 // promise raises the promised epoch.
 func (h *history) promise(epoch chunk.Epoch) {
 	if epoch.RestoredSince(h.promised) {
-		h.trusted = 0
+		h.trusted, h.presumed = 0, 0
+		h.resaveTokens()
 	}
 	h.promised = max(h.promised, epoch)
 }
 
-// leave abandons the history. The data stays trusted up to the commit point, unless a resync was in
-// progress.
-func (h *history) leave() {
-	h.whole, h.trusted = 0, h.trustedLSN()
-	h.tokens, h.replaced = make(map[chunk.VolumeID]chunk.Token), true
-	clear(h.changed)
+// adopt abandons the history for another one. The data stays trusted as far as both are provably equal.
+func (h *history) adopt(next ancestry.History) {
+	own := ancestry.History{End: chunk.Position{Epoch: h.epoch, LSN: h.last}, Tokens: h.tokens}
+	trust := h.trust().After(own, next)
+	h.whole, h.trusted, h.presumed = 0, trust.Proven, trust.Presumed
+	h.epoch, h.last, h.commit = next.End.Epoch, next.End.LSN, next.End.LSN
+
+	h.tokens = make(map[chunk.VolumeID]chunk.Token)
+	h.resaveTokens()
+	for volume, token := range next.Tokens {
+		h.take(volume, token)
+	}
+}
+
+// trust implements [Table.Trust].
+func (h *history) trust() ancestry.Trust {
+	if chunk.GapOf(h.tokens)&chunk.GapInContent != 0 {
+		return ancestry.Trust{}
+	}
+	return ancestry.Trust{Proven: h.trustedLSN(), Presumed: h.presumed}
 }
 
 // trustedLSN implements [Table.Trusted].
@@ -55,6 +74,23 @@ func (h *history) mayBeUndone() bool { return h.epoch < h.whole && h.promised.Re
 func (h *history) take(volume chunk.VolumeID, token chunk.Token) {
 	if token.Compare(h.tokens[volume]) > 0 {
 		h.tokens[volume] = token
+		h.changed[volume] = struct{}{}
+	}
+}
+
+// takeFrom records the token of an entry's operation.
+func (h *history) takeFrom(op *chunk.Op) {
+	h.take(op.Ref.Volume, op.Token)
+	if ancestry.IsMark(op.Ref.Volume) && ancestry.Prune(h.tokens) {
+		h.resaveTokens()
+	}
+}
+
+// resaveTokens makes the next checkpoint replace all saved tokens. It has no other way to delete one.
+func (h *history) resaveTokens() {
+	h.replaced = true
+	clear(h.changed)
+	for volume := range h.tokens {
 		h.changed[volume] = struct{}{}
 	}
 }

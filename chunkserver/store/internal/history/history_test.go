@@ -2,12 +2,14 @@ package history
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"reflect"
 	"sync"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
@@ -45,10 +47,83 @@ func expect[T any](t *testing.T, what string, got, want T) {
 	}
 }
 
+// firstMark is the mark of epoch 2.
+var firstMark = ancestry.Mark(chunk.Position{}, 2, 1, 1)
+
+// marked is like inSync, but the history begins with firstMark.
+func marked() *Table {
+	table := inSync()
+	table.of(0).takeFrom(&firstMark)
+	return table
+}
+
+// resetAfter returns a reset to a history that has the entries of epoch 2 up to an LSN, and ends at LSN 9 of epoch 3.
+func resetAfter(lsn chunk.LSN) func(*Table) {
+	second := ancestry.Mark(chunk.Position{Epoch: 2, LSN: lsn}, 3, 2, 1)
+	tokens := map[chunk.VolumeID]chunk.Token{firstMark.Ref.Volume: firstMark.Token, second.Ref.Volume: second.Token}
+	return func(table *Table) {
+		table.Apply(&journal.Record{Kind: journal.KindReset, Epoch: 3, LSN: 9, Tokens: tokens})
+	}
+}
+
+// checkpoints accumulates the captures of copyset 0, as the store's database does.
+type checkpoints struct {
+	tokens map[chunk.VolumeID]chunk.Token
+}
+
+// restart takes a checkpoint of a table, and returns the table that a restart would load.
+func (c *checkpoints) restart(table *Table) *Table {
+	saved := table.Capture().Copysets[0]
+	if saved.Replaced || c.tokens == nil {
+		c.tokens = make(map[chunk.VolumeID]chunk.Token)
+	}
+	maps.Copy(c.tokens, saved.Tokens)
+	saved.Tokens = c.tokens
+
+	restarted := New()
+	restarted.Restore(map[chunk.CopysetID]Saved{0: saved})
+	return restarted
+}
+
+func TestDistrust(t *testing.T) {
+	for name, test := range map[string]struct {
+		next func(*Table)
+		want ancestry.Trust
+	}{
+		"another stream":        {resetAfter(2), ancestry.Trust{Proven: 2, Presumed: 3}},
+		"the end of the resync": {control(journal.KindTrust, 3, 0), ancestry.Trust{Proven: 9}},
+		"a drop":                {control(journal.KindDrop, 0, 0), ancestry.Trust{}},
+		"a metadata restore":    {control(journal.KindPromise, 3+chunk.Generation, 0), ancestry.Trust{}},
+		"a lost record":         {func(table *Table) { table.MarkGaps(map[chunk.CopysetID]bool{0: true}) }, ancestry.Trust{}},
+	} {
+		var saved checkpoints
+		table := marked()
+		resetAfter(2)(table)
+		table = saved.restart(table)
+		test.next(table)
+		expect(t, "trust after "+name, table.Trust(0), test.want)
+		expect(t, "trust after a restart and "+name, saved.restart(table).Trust(0), test.want)
+	}
+}
+
+func TestOldMarksAreDeleted(t *testing.T) {
+	var saved checkpoints
+	table := inSync()
+	for lsn := chunk.LSN(6); lsn < 300; lsn++ {
+		r := entry(lsn)
+		r.Op = new(ancestry.Mark(chunk.Position{LSN: lsn - 1}, chunk.Epoch(lsn), 1, 1))
+		table.Apply(r)
+		table = saved.restart(table)
+	}
+	if len(saved.tokens) > 128 || saved.tokens[1] != token {
+		t.Errorf("%d tokens are saved, and the volume's is %v", len(saved.tokens), saved.tokens[1])
+	}
+}
+
 func TestTrust(t *testing.T) {
 	type steps []func(*Table)
 	var (
-		reset      = control(journal.KindReset, 3, 9)
+		reset      = resetAfter(4)
 		trust      = control(journal.KindTrust, 3, 0)
 		restore    = control(journal.KindPromise, 3+chunk.Generation, 0)
 		commitAll  = func(table *Table) { table.Commit(0, 99) }
@@ -75,7 +150,7 @@ func TestTrust(t *testing.T) {
 		"a restore during a resync":       {steps{reset, restore}, 0, 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			live, restarted := inSync(), New()
+			live, restarted := marked(), New()
 			for _, step := range test.steps {
 				step(live)
 			}

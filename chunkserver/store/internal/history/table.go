@@ -9,6 +9,7 @@
 //   - The tail locates the entries after the commit point. A [Capture] has the tails and the commit points of one
 //     moment, so the journal can retain every entry that a checkpoint considers uncommitted.
 //   - The trusted LSN does not advance during a resync, or while the replica has a gap.
+//   - Distrust follows from the record of a reset, so no crash separates the two. It lasts until the replica is whole.
 package history
 
 import (
@@ -18,6 +19,7 @@ import (
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
 
@@ -54,23 +56,16 @@ func (t *Table) Apply(r *journal.Record) {
 	case r.Kind == journal.KindPromise:
 		h.promise(r.Epoch)
 	case r.Kind == journal.KindReset:
-		h.leave()
-		if r.LSN < h.trusted { // the primary has lost committed entries, and will reuse their LSNs
-			h.trusted = 0
-		}
-		h.epoch, h.last, h.commit = r.Epoch, r.LSN, r.LSN
-		for volume, token := range r.Tokens {
-			h.take(volume, token)
-		}
+		h.adopt(ancestry.History{End: chunk.Position{Epoch: r.Epoch, LSN: r.LSN}, Tokens: r.Tokens})
 	case r.Kind == journal.KindTrust:
 		h.whole = max(h.whole, r.Epoch, 1) // older versions record no epoch
+		h.presumed = 0
 	case r.Kind == journal.KindDrop:
-		h.leave()
-		h.epoch, h.last, h.commit, h.trusted = 0, 0, 0, 0
+		h.adopt(ancestry.History{})
 	case r.Kind == journal.KindEntry && !r.Kept():
 		h.epoch, h.last = r.Epoch, r.LSN
 		if r.Op != nil { // otherwise its payload is corrupt
-			h.take(r.Op.Ref.Volume, r.Op.Token)
+			h.takeFrom(r.Op)
 		}
 	}
 	h.retain(r)
@@ -84,11 +79,18 @@ func (t *Table) Commit(id chunk.CopysetID, lsn chunk.LSN) {
 	t.of(id).committed(lsn)
 }
 
-// Trusted returns the LSN up to which a replica's data is known to be correct, or would be after a reset now.
+// Trusted returns the LSN up to which a replica's data is known to be correct. A reset can only lower it.
 func (t *Table) Trusted(id chunk.CopysetID) chunk.LSN {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.of(id).trustedLSN()
+}
+
+// Trust returns how much of a replica a resync may skip.
+func (t *Table) Trust(id chunk.CopysetID) ancestry.Trust {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.of(id).trust()
 }
 
 // Whole returns the last epoch in which a replica is known to have been in sync, or 0 if its data does not match its
