@@ -49,6 +49,7 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 	}
 	answer.Promised, answer.LossAccepted = s.Provisioned(), s.LossAccepted()
 	answer.Unreadable, answer.MoreUnreadable = renderUnreadable(s, presences, func(fsm.Volume) bool { return true })
+	answer.Differing, answer.MoreDiffering = renderDiffering(s, presences)
 	answer.Rebuild, answer.RebuildLimits = renderRebuild(plannedCopysets(s), known, presences), client.RebuildLimits(s.RebuildLimits())
 	seeking := slices.ContainsFunc(s.AllPools(), func(p fsm.Pool) bool {
 		copysets, _ := s.Seeking(p.Name)

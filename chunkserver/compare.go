@@ -1,7 +1,6 @@
 package chunkserver
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -18,10 +17,6 @@ import (
 // those of other members, chunk by chunk.
 
 const (
-	defaultScrubPeriod = 7 * 24 * time.Hour
-	// comparisonsPerScrub is the number of times per scrub period at which due comparisons run. One is
-	// due after a scrub has begun, after a restart, after an interruption and while replicas differ.
-	comparisonsPerScrub = 168
 	// compareRetries is the number of further attempts at a chunk that changed during its comparison.
 	compareRetries = 5
 	// maxChanging bounds the chunks of a copyset that await those attempts.
@@ -39,56 +34,24 @@ type verdict struct {
 	changing  uint64 // not compared, because they changed during every attempt
 }
 
-// compareReplicas runs the comparisons that are due, until the server stops.
-func (s *Server) compareReplicas() {
-	pause := cmp.Or(s.cfg.Store.ScrubPeriod, defaultScrubPeriod) / comparisonsPerScrub
-	results := make(map[chunk.CopysetID]verdict)
-	current := make(map[chunk.CopysetID]time.Time) // the scrub during which a copyset was found identical
-	for sleep.For(s.ctx, pause) == nil {
-		scrub := s.store.Scrub().Began
-		var total verdict
-		for _, c := range s.all() {
-			if members := c.members.Load(); members == nil || len(*members) < 2 || scrub.IsZero() {
-				delete(results, c.id)
-				continue
-			}
-			if !current[c.id].Equal(scrub) {
-				result, err := c.compare(s.ctx, min(pause, time.Second))
-				if err != nil {
-					s.log.Debug("cannot compare replicas, retrying", "copyset", c.id, "err", err)
-				} else {
-					results[c.id] = result
-				}
-				if err == nil && result.differing == 0 {
-					current[c.id] = scrub
-				}
-			}
-			total.chunks += results[c.id].chunks
-			total.differing += results[c.id].differing
-			total.changing += results[c.id].changing
-		}
-		s.compared.Store(&total)
-	}
-}
-
 // compare compares the local replica with the primary's or, on the primary, with all others that are in
-// sync. It waits for pause before each attempt at the chunks that have changed.
-func (c *copyset) compare(ctx context.Context, pause time.Duration) (result verdict, err error) {
+// sync, and returns the chunks that differ. It waits for pause before each attempt at the chunks that have changed.
+func (c *copyset) compare(ctx context.Context, pause time.Duration) (result verdict, refs []chunk.Ref, err error) {
 	partners := c.partners(chunk.InSync)
 	if len(partners) == 0 {
-		return result, errors.New("no other member is in sync")
+		return result, nil, errors.New("no other member is in sync")
 	}
 	differing := make(map[chunk.Ref]bool)
 	for _, id := range partners {
 		with := comparison{copyset: c, peer: id, differing: differing}
 		if err := with.run(ctx, pause); err != nil {
-			return result, err
+			return result, nil, err
 		}
 		result.chunks = max(result.chunks, with.chunks)
 		result.changing = max(result.changing, with.skipped+uint64(len(with.changing)))
 	}
 	result.differing = uint64(len(differing))
-	return result, nil
+	return result, slices.SortedFunc(maps.Keys(differing), chunk.Ref.Compare), nil
 }
 
 // A comparison is one pass over a copyset with one peer.
@@ -177,9 +140,8 @@ func pairSurveys(ours, theirs []chunk.Survey) map[chunk.Ref][2][]chunk.LayerSurv
 // judge records the result for one chunk. One with lost records is about to change.
 func (p *comparison) judge(ref chunk.Ref, pair [2][]chunk.LayerSurvey, changed bool) {
 	lost := slices.ContainsFunc(slices.Concat(pair[:]...), func(l chunk.LayerSurvey) bool { return l.Fresh != 0 })
-	same := slices.EqualFunc(pair[0], pair[1], func(a, b chunk.LayerSurvey) bool { return a.Seq == b.Seq && a.Digest == b.Digest })
 	switch {
-	case same && !lost:
+	case sameDigests(pair[0], pair[1]) && !lost:
 		p.chunks++
 	case (changed || lost) && len(p.changing) < maxChanging:
 		p.changing = append(p.changing, ref)
@@ -192,4 +154,9 @@ func (p *comparison) judge(ref chunk.Ref, pair [2][]chunk.LayerSurvey, changed b
 			p.server.log.Error("replicas differ", "copyset", p.id, "chunk", ref, "chunkserver", p.peer)
 		}
 	}
+}
+
+// sameDigests reports whether two replicas of a chunk have the same layers.
+func sameDigests(ours, theirs []chunk.LayerSurvey) bool {
+	return slices.EqualFunc(ours, theirs, func(a, b chunk.LayerSurvey) bool { return a.Seq == b.Seq && a.Digest == b.Digest })
 }

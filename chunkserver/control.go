@@ -169,6 +169,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	if incomplete := s.incomplete.Load(); incomplete != nil {
 		sign.Incomplete = *incomplete
 	}
+	sign.Differences = s.compared.Load().differences
 	var report uint64
 	sign.Unreadable, report = s.unreadable.next()
 	var ack wire.Heard
@@ -233,6 +234,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		h.s.diff(r)
 	case wire.KindDigest:
 		wire.Answer(r, h.s.digest)
+	case wire.KindCompare:
+		wire.Answer(r, h.s.requestComparison)
 	case wire.KindFlatten:
 		h.s.answerFlatten(r)
 	case wire.KindPurge:

@@ -45,6 +45,8 @@ type copyset struct {
 	restoredBytes atomic.Uint64
 	oldPeers      atomic.Bool // a member was too old to supply index records
 
+	compareRequested atomic.Bool // see requestComparison
+
 	mu      sync.Mutex
 	epoch   chunk.Epoch // of members
 	core    *replica.Core

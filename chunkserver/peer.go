@@ -254,6 +254,10 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		p.s.peekOlder(r)
 	case wire.KindRescue:
 		wire.Answer(r, p.s.rescue)
+	case wire.KindCompare:
+		wire.Answer(r, p.s.requestComparison)
+	case wire.KindCheckChunk:
+		wire.Answer(r, p.s.checkChunk)
 	case wire.KindBlock:
 		wire.Answer(r, p.s.block)
 	default:

@@ -24,7 +24,8 @@
 //   - A stale replica supplies the blocks that are provably current before it frees anything (older.go,
 //     rescue.go). It retains its version of the other lost blocks, which an operator can accept.
 //     Heartbeats report both (unreadable.go).
-//   - With each scrub, the members compare the digests of their chunks (compare.go).
+//   - With each scrub, the members compare the digests of their chunks (compare.go, differences.go). If one
+//     differs from all others, the primary asks the leader to resync it (outvote.go).
 //   - The chunkserver finds the metadata leader, sends it heartbeats and executes its requests
 //     (control.go). Heartbeats include the speed of the disk (latency.go), and how far each replica
 //     is durable (position.go). A directory that was rejected as a copy stays unused (duplicate.go).
@@ -136,7 +137,7 @@ type Server struct {
 	repairs      atomic.Uint64 // corrupt blocks repaired
 	failures     atomic.Uint64 // failed repairs
 	restored     atomic.Uint64 // chunks whose index records were restored
-	compared     atomic.Pointer[verdict]
+	compared     atomic.Pointer[comparisons]
 	unreadable   *damageReports
 	recordsLost  chan struct{} // signals that the store has lost index records
 	configureSeq atomic.Uint64 // numbers the Configure requests received
@@ -216,7 +217,7 @@ func New(cfg Config) (*Server, error) {
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.router = relay.NewRouter(s.incarnation)
 	s.ownSpace.Drive = ownDrive{s}
-	s.compared.Store(new(verdict))
+	s.compared.Store(new(comparisons))
 	s.wire = &wire.Server{Accept: s.accept, Log: s.log}
 	cfg.Store.Damaged, cfg.Store.Hurry = s.repairFinding, s.pace.wait
 	cfg.Store.Medium = cfg.Medium

@@ -78,6 +78,8 @@ type Presence struct {
 	Unreadable     []UnreadableRange
 	MoreUnreadable bool
 
+	Differences []Difference // between its replicas and others
+
 	// Corrupt lists the copysets, in order, in which its own replica has unreadable blocks. Unlocated means
 	// that any other may have some too, because it has not reported them since it started or connected.
 	Corrupt   []chunk.CopysetID
@@ -118,6 +120,14 @@ type UnreadableRange struct {
 	Seq      chunk.Seq // of the layer
 	Off, Len uint32    // bytes
 	Retained bool      // a replica has an older version
+}
+
+// Difference lists chunks in which the in-sync replicas of a copyset differ.
+type Difference struct {
+	Copyset  chunk.CopysetID
+	Chunks   []chunk.Ref // the first few
+	More     bool        // further chunks differ
+	Outvoted bool        // all replicas but one agree
 }
 
 // LastCopy is a replica that may have the last intact or older copy of unreadable ranges.

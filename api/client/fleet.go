@@ -76,6 +76,11 @@ type ChunkserversReply struct {
 	Unreadable     []UnreadableRange `json:",omitempty"`
 	MoreUnreadable bool              `json:",omitempty"`
 
+	// Differing lists the ranges in which in-sync replicas differ, by volume and offset. MoreDiffering means that the
+	// list is cut off.
+	Differing     []DifferingRange `json:",omitempty"`
+	MoreDiffering bool             `json:",omitempty"`
+
 	LossAccepted bool `json:",omitempty"` // an operator has accepted a loss of data at some time
 
 	// Vetoes lists some of the steps that the leader has dropped in the last hour.
@@ -90,6 +95,16 @@ type UnreadableRange struct {
 	Copyset        uint64
 	Retained       bool   `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
 	CopyOf         string `json:",omitempty"` // path of the volume, if the range is in the copy of its unfinished move
+}
+
+// DifferingRange is a range in which the in-sync replicas of a volume, or of its snapshots, have some different blocks.
+type DifferingRange struct {
+	File, User     string
+	Offset, Length uint64 // bytes
+	Copyset        uint64
+
+	// Outvoted means that all replicas but one agree, so the cluster resyncs that one. The range stays listed for a minute.
+	Outvoted bool `json:",omitempty"`
 }
 
 // Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.

@@ -83,28 +83,3 @@ func checkBlocks(e *examination, c client.Chunkserver) {
 		e.sound(k, e.label(c)+" has passed a scrub").immediately()
 	}
 }
-
-// checkComparisons reports replicas whose digests differ. A difference has two sides, so all
-// chunkservers share one finding.
-func checkComparisons(e *examination) {
-	k := key("comparisons", "")
-	differing := e.filter(func(c client.Chunkserver) bool { return c.Search != nil && c.Search.Differing > 0 })
-	if len(differing) == 0 {
-		if len(e.filter(func(c client.Chunkserver) bool { return !c.Connected && c.Copysets > 0 })) > 0 {
-			e.unknown(k)
-		}
-		return
-	}
-	var counts []string
-	table := &Table{Lead: "replicas differ", Columns: []string{"Drive", "Chunks that differ from another replica"}}
-	for _, c := range differing {
-		table.add(e.name(c), fmt.Sprint(c.Search.Differing))
-		counts = append(counts, e.name(c)+" has "+english.Plural(int(c.Search.Differing), "chunk that differs", "chunks that differ"))
-	}
-	e.add(Finding{
-		Key: k, Severity: Problem, Title: "replicas differ", What: firstFew(counts) + " from another replica", Table: table,
-		Why: "Both replicas match their own checksums, so one has missed or altered a write, and reads may return either version.",
-		Actions: steps(e.at(differing[0]).search("find the drive that differs from both others", "replicas differ"),
-			hand("test the memory of its machine, and remove that drive")),
-	})
-}

@@ -208,6 +208,11 @@ func faults() []fault {
 			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2, Changing: 1}
 		},
 			[]string{"problem: chunkserver 2 (c2) has 2 chunks that differ from another replica"}},
+		{"replicas differ in known ranges", func(e *Evidence) {
+			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2}
+			e.Fleet.Differing = []client.DifferingRange{{File: "/a", Length: 16 << 20}, {File: "/b", Offset: 1 << 30, Length: 16 << 20, Outvoted: true}}
+		}, []string{"problem: replicas of volume /a differ within 16.0 MiB at offset 0",
+			"warning: replicas of volume /b have differed within 16.0 MiB at offset 1073741824"}},
 		{"inodes", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Full, e.Fleet.Chunkservers[0].Files = true, 65536
 			e.Fleet.Chunkservers[1].FreeFiles, e.Fleet.Chunkservers[1].Files = 5000, 65536

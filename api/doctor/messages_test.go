@@ -89,8 +89,12 @@ var faultsOfNodes = map[string]func(*Evidence){
 			c.Behind, c.Gaps, c.Unscrubbed = []uint64{0}, 1, 1
 		}
 	},
-	"a veto":    func(e *Evidence) { e.Fleet.Vetoes = []client.Veto{{Copyset: 7, Rule: "a replica would be removed"}} },
-	"lost data": func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/db", Length: 4096}} },
+	"a veto":       func(e *Evidence) { e.Fleet.Vetoes = []client.Veto{{Copyset: 7, Rule: "a replica would be removed"}} },
+	"lost data":    func(e *Evidence) { e.Fleet.Unreadable = []client.UnreadableRange{{File: "/db", Length: 4096}} },
+	"a difference": func(e *Evidence) { e.Fleet.Differing = []client.DifferingRange{{File: "/db", Length: 4096}} },
+	"an outvoted replica": func(e *Evidence) {
+		e.Fleet.Differing = []client.DifferingRange{{File: "/db", Length: 4096, Outvoted: true}}
+	},
 	"a last copy": func(e *Evidence) {
 		e.Fleet.Chunkservers[0].Draining, e.Fleet.Chunkservers[0].LastCopies = true, []string{"/db"}
 	},

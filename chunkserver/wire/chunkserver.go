@@ -128,7 +128,8 @@ type Heartbeat struct {
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
 
-	Unreadable *Unreadable `json:",omitempty"` // nil before version 0.5.0
+	Unreadable  *Unreadable  `json:",omitempty"` // nil before version 0.5.0
+	Differences []Difference `json:",omitempty"` // nil before version 0.8.0
 
 	// Margin is the value of Free below which volumes grow only by small portions. The leader
 	// ignores it until it sends Heard.Margins.

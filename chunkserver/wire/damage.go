@@ -34,6 +34,18 @@ type Continued struct {
 	After chunk.Ref // for the next request; zero if the work is done
 }
 
+// Difference is a member's report that the in-sync replicas of a copyset differ, although each matches its own checksums.
+type Difference struct {
+	Copyset chunk.CopysetID
+	Epoch   chunk.Epoch // of the comparison
+	Chunks  []chunk.Ref // the first few
+	More    bool        `json:",omitempty"` // further chunks differ
+
+	// Outvoted, unless 0, is the only member that differs from the others, which can read those chunks. Only the primary
+	// sets it. If the configuration after Epoch takes that member out, its resync removes the difference.
+	Outvoted chunk.ChunkserverID `json:",omitempty"`
+}
+
 // Unreadable is a chunkserver's report of the blocks that it cannot read.
 type Unreadable struct {
 	Copysets []DamagedCopyset  `json:",omitempty"` // all that have such blocks, ascending

@@ -48,8 +48,12 @@ const (
 	KindPeekParts  Kind = 66 // PeekParts; the reply is a PeekedParts; unknown to older chunkservers
 	KindPeekOlder  Kind = 67 // PeekOlder; the reply is a PeekedParts; unknown to older chunkservers
 	KindRescue     Kind = 68 // Rescue -> Continued; unknown to older chunkservers
+	KindCheckChunk Kind = 86 // chunk.Ref -> whether all its blocks are intact; unknown to older chunkservers
 	KindGrow       Kind = 75 // Grow -> Grant; only to chunkservers that report a margin
 	KindPing       Kind = 10 // ignored payload -> Alive; empty from older versions
+
+	// From a secondary, or from the metadata leader, to the primary of replicas that differ.
+	KindCompare Kind = 87 // chunk.CopysetID -> empty, at once; older chunkservers don't know it
 
 	// From chunkservers to the metadata leader.
 	KindRegister  Kind = 16 // Register -> Registered

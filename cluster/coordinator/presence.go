@@ -52,6 +52,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, ReadLatency: seen.ReadLatency, Hung: seen.Hung, Behind: seen.Behind,
 			Corrupt: corrupt, Unlocated: unlocated, ResyncDelay: seen.ResyncDelay, ResyncIn: seen.ResyncIn,
 			JournalDevice: sign.JournalDevice, Gaps: sign.Gaps, Unscrubbed: len(sign.Unscrubbed),
+			Differences: differencesOf(seen.Session),
 		}
 	}
 	addLosses(presences, f)
@@ -62,6 +63,14 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 		presences[primary] = p
 	}
 	return presences
+}
+
+// differencesOf returns the differences between replicas that a chunkserver reports.
+func differencesOf(s *fleet.Session) (all []cluster.Difference) {
+	for _, d := range s.Sign.Differences {
+		all = append(all, cluster.Difference{Copyset: d.Copyset, Chunks: d.Chunks, More: d.More, Outvoted: d.Outvoted != 0})
+	}
+	return all
 }
 
 // corruptionOf returns the fields Corrupt and Unlocated of a presence.

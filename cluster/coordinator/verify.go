@@ -23,7 +23,7 @@ const (
 	verifyPause = 100 * time.Millisecond
 )
 
-// Verify compares the in-sync replicas of every copyset.
+// Verify compares the in-sync replicas of every copyset, and starts the repair of those that differ.
 func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
 	l, err := c.current()
 	if err != nil {
@@ -31,15 +31,42 @@ func (c *Coordinator) Verify(ctx context.Context) (map[chunk.CopysetID]cluster.V
 	}
 	ctx, done := l.within(ctx)
 	defer done()
+	verdicts, err := l.chunkservers.verify(ctx)
+	l.chunkservers.requestComparisons(ctx, verdicts)
+	return verdicts, err
+}
+
+// requestComparisons makes the primaries of the differing copysets locate the chunks, and look for a majority. A
+// primary that misses the request does so with its next scrub.
+func (cs *chunkservers) requestComparisons(ctx context.Context, verdicts map[chunk.CopysetID]cluster.Verdict) {
+	cs.mu.Lock()
+	configs, sessions := cs.fleet.Copysets(), cs.connected()
+	cs.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, verifyTime)
+	defer cancel()
+	for _, config := range configs {
+		primary := sessions[config.Primary]
+		if verdicts[config.ID] != cluster.Differing || primary == nil {
+			continue
+		}
+		if err := wire.Ask(ctx, primary.conn, wire.KindCompare, config.ID, nil); err != nil {
+			cs.log.Debug("cannot request a comparison", "copyset", config.ID, "err", err)
+		}
+	}
+}
+
+// verify repeats the comparison until all replicas are identical, or verifyTime has passed.
+func (cs *chunkservers) verify(ctx context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
 	ctx, cancel := context.WithTimeout(ctx, verifyTime)
 	defer cancel()
 	verdicts := make(map[chunk.CopysetID]cluster.Verdict)
 	for {
-		configs, request, err := l.chunkservers.toVerify(ctx)
+		configs, request, err := cs.toVerify(ctx)
 		if err != nil {
 			return nil, err
 		}
-		copies := l.chunkservers.digests(ctx, request)
+		copies := cs.digests(ctx, request)
 		if ctx.Err() != nil && len(verdicts) > 0 {
 			return verdicts, nil // this round timed out
 		}

@@ -62,6 +62,8 @@ type chunkserver struct {
 
 	verified []chunk.CopysetID // the replicas that it has read in full, because the leader asked for that
 
+	differences []wire.Difference // only scenarios set them
+
 	pacedUntil time.Duration // when the rebuild limit allows its next pull
 }
 
@@ -374,7 +376,7 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 		sign.Margin, sign.NeedMargin = uint64(cs.w.margin)*blockBytes, cs.room.NeedMargin()
 		sign.Isolated = cs.isolated()
 		sign.Positions = cs.positions()
-		sign.Disk = cs.load
+		sign.Disk, sign.Differences = cs.load, cs.differences
 		sign.JournalDevice, sign.Gaps, sign.Unscrubbed = cs.journalDevice(), cs.countGaps(), cs.recovery.unscrubbed
 		sign.Unreadable, sign.Incomplete = cs.unreadable(), cs.incomplete()
 		if cs.littered {

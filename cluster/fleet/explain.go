@@ -171,6 +171,8 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return "has a slow disk"
 	case slices.Contains(m.incomplete, before.ID):
 		return "has lost index records to corruption"
+	case o.outvoted[before.ID] == id:
+		return "differs from the other replicas"
 	case m.draining:
 		return "is draining"
 	}

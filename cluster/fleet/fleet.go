@@ -62,6 +62,8 @@
 // until one returns or an operator accepts the loss. The same holds for a replica whose store knows that it has lost
 // journal records (gap.go).
 //
+// An in-sync member whose content differs from that of two others is taken out and resynced (outvoted.go).
+//
 // # Placement
 //
 // A pool's replicas are on the chunkservers of its class (pool.go). When nothing is failing,
@@ -290,6 +292,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	if len(next) == 0 {
 		next = f.takeOutIncomplete(now)
 	}
+	next = f.takeOutOutvoted(next)
 	if len(next) == 0 {
 		return nil, f.waiting
 	}

@@ -218,6 +218,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "return !v.inMaintenance(n) && !v.restarting(n)", New: "return !v.restarting(n)"},
 	{Name: "stop a drive that has replicas", File: "../internal/nodes/steps.go", By: "TestJobs", Old: "d.cs.Draining && d.cs.replicas == 0", New: "d.cs.Draining"},
 	{Name: "remove the last copy of a block", File: "lastcopy.go", By: "TestLastCopyStaysListed", Old: "if f.damage(before.ID, m).MayBeLastCopy(", New: "if false && f.damage(before.ID, m).MayBeLastCopy("},
+	{Name: "act on a difference of an earlier epoch", File: "outvoted.go", Old: "d.Epoch == config.Epoch", New: "true", By: "TestOutvotedReplicaIsResynced"},
+	{Name: "take an outvoted replica out beside a fault", File: "outvoted.go", Old: "!m.sound() || ", New: "", By: "TestOutvotedReplicaNeedsTwoOthers"},
 	{Name: "never resync an incomplete replica", File: "incomplete.go", Old: "if len(reported) == 0 {", New: "if true {"},
 	{Name: "leave the only replica on a disk that hangs", File: "lastcopy.go", By: "TestLowerCountBesideHangingDisk", Old: "sole.disk.advancing ||", New: "true ||"},
 

@@ -38,6 +38,9 @@ type outlook struct {
 	// It follows from the other fields and the configurations.
 	precedence map[chunk.ChunkserverID]int
 
+	// outvoted has the members that the last decision takes out for their content. It only explains that decision.
+	outvoted map[chunk.CopysetID]chunk.ChunkserverID
+
 	scratch placement // reused by each plan
 }
 

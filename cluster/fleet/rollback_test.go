@@ -157,6 +157,11 @@ func (w *world) followAdvice() {
 		w.fail(truthful, "the loss is not accepted: %v", err)
 	}
 	w.run(w.now+resumed, nil)
+	w.writeAfterLoss()
+}
+
+// writeAfterLoss lets new writers continue from what the primaries have.
+func (w *world) writeAfterLoss() {
 	for _, v := range w.volumes {
 		var shown [blocks]uint64
 		for i, c := range v.clients {

@@ -91,6 +91,7 @@ var imports = map[string][]string{
 	"chunkserver": {
 		"chunkserver/buffer",
 		"chunkserver/chunk",
+		"chunkserver/internal/ancestry",
 		"chunkserver/internal/diskload",
 		"chunkserver/internal/fairshare",
 		"chunkserver/internal/margin",

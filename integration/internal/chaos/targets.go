@@ -98,12 +98,15 @@ func targets(releases []string) []target {
 				goTest("chunkserver", "TestFlipsWithOutages", "-seed %d -seeds 15", seed),
 			}
 		}),
+		repeated("forgetful-drives", 1, time.Minute, func(seed uint64) []step {
+			return []step{goTest("cmd/role", "TestForgetfulDrives", "-forget-seed %d -forget-seeds 24", seed)}
+		}),
 		repeated("lease", 1, 15*time.Second, func(seed uint64) []step {
 			return []step{goTest("cluster/lease", "TestRandomFailures TestPairs", "-seed %d -seeds 1000", seed)}
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
 		repeated("fleet", 2, 100*time.Second, func(seed uint64) []step {
-			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll", "-schedule %d -schedules 20000", seed)
+			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll TestForgetfulDrives", "-schedule %d -schedules 20000", seed)
 			s.env = []string{"GOGC=800"}
 			return []step{s}
 		}),

@@ -1,0 +1,86 @@
+package doctor
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// The findings in this file blame no drive. If two drives have lost the same write, the third one differs.
+
+// checkComparisons reports, for each volume, the ranges in which in-sync replicas differ.
+func checkComparisons(e *examination) {
+	const kind = "comparisons"
+	byVolume := make(map[string][]client.DifferingRange)
+	for _, r := range e.Fleet.Differing {
+		byVolume[r.File] = append(byVolume[r.File], r)
+	}
+	for _, volume := range slices.Sorted(maps.Keys(byVolume)) {
+		reportDifference(e, key(kind, volume), volume, byVolume[volume])
+	}
+	if len(byVolume) == 0 {
+		reportUnlocatedDifference(e, key(kind, ""))
+	}
+
+	silent := e.filter(func(c client.Chunkserver) bool { return !c.Connected && c.Copysets > 0 })
+	incomplete := len(silent) > 0 || e.Fleet.MoreDiffering
+	for _, k := range slices.Sorted(maps.Keys(e.open)) {
+		if incomplete && strings.HasPrefix(k, key(kind, "")) && e.byKey[k] == nil {
+			e.unknown(k)
+		}
+	}
+}
+
+func reportDifference(e *examination, k, volume string, ranges []client.DifferingRange) {
+	var places []string
+	outvoted := true
+	for _, r := range ranges {
+		places = append(places, fmt.Sprintf("%s at offset %d", bytesize.About(r.Length), r.Offset))
+		outvoted = outvoted && r.Outvoted
+	}
+	where := " within " + firstFew(places)
+	if e.Fleet.MoreDiffering {
+		where += ", and possibly elsewhere"
+	}
+
+	f := Finding{
+		Key: k, Severity: Problem, Title: "replicas of volume " + abridge(volume) + " differ",
+		Why: "Reads may return either version. The cluster repairs that only if two other in-sync replicas agree and can read the data.",
+		Actions: append(e.start(e.away(func(c client.Chunkserver) bool { return c.Copysets > 0 })...),
+			run("if this finding stays, restore the volume from a backup, or overwrite the ranges", "localsnap backup restore --help")),
+	}
+	if outvoted {
+		f.Severity, f.Title = Warning, "replicas of volume "+abridge(volume)+" have differed"
+		f.Why = "Two replicas agree, and a resync gives the third their version. That can be the older one, and reads may have returned either."
+		f.Actions = steps(hand("check the file system or the data in that volume"))
+	}
+	f.What = f.Title + where
+	e.add(f).immediately()
+}
+
+// reportUnlocatedDifference reports the differences that chunkservers up to version 0.7.0 have found. They only count
+// the chunks. A difference has two sides, so all chunkservers share one finding.
+func reportUnlocatedDifference(e *examination, k string) {
+	differing := e.filter(func(c client.Chunkserver) bool { return c.Search != nil && c.Search.Differing > 0 })
+	if len(differing) == 0 {
+		return
+	}
+	var counts []string
+	table := &Table{Lead: "replicas differ", Columns: []string{"Drive", "Chunks that differ from another replica"}}
+	for _, c := range differing {
+		table.add(e.name(c), fmt.Sprint(c.Search.Differing))
+		counts = append(counts, e.name(c)+" has "+english.Plural(int(c.Search.Differing), "chunk that differs", "chunks that differ"))
+	}
+	e.add(Finding{
+		Key: k, Severity: Problem, Title: "replicas differ", What: firstFew(counts) + " from another replica", Table: table,
+		Why: "Both replicas match their own checksums, so one has missed or altered a write, and reads may return either version.",
+		Actions: steps(e.at(differing[0]).search("list the chunks", "replicas differ"),
+			hand("upgrade all nodes, so that they repair a replica that differs from both others")),
+	})
+}
