@@ -170,7 +170,7 @@ func (w *world) loseAcknowledged(epoch chunk.Epoch, kept chunk.LSN) {
 // checkDistrust checks that a resync compares all digests only after a fault that calls for it.
 func (s *sim) checkDistrust(cs *chunkserver) {
 	unmarked := s.lateReset || slices.ContainsFunc(s.chunkservers, func(o *chunkserver) bool { return o.old })
-	justified := unmarked || s.losesJournals || len(s.forks) > 0
+	justified := unmarked || s.lostWrites || len(s.forks) > 0
 	if cs.disk.trust().Distrusted() && !justified {
 		s.fail("chunkserver %d has only missed writes, but its trust is %+v", cs.id, cs.disk.trust())
 	}

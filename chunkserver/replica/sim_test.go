@@ -95,6 +95,7 @@ type sim struct {
 	reports   [2]report // that leaders have heard
 
 	losesJournals bool
+	lostWrites    bool // some disk has been forgetful
 	lateReset     bool // a Reset may have overtaken the tokens with its marks
 }
 
@@ -162,6 +163,7 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 		if kind := seed % limitShare; kind <= 2 {
 			s.approachLimit(kind > 0)
 		}
+		s.lostWrites = s.lostWrites || s.forgetful != 0
 	}
 	s.calm()
 	return s.world, nil
