@@ -311,7 +311,9 @@ func (s *Server) seal(ctx context.Context, req wire.Seal) ([]wire.Sealed, error)
 					return
 				}
 				inSync := s.store.Whole(id)
-				sealed = append(sealed, wire.Sealed{Copyset: id, Epoch: r.LastEpoch, LSN: r.Last, Whole: inSync != 0, InSync: inSync, Loss: r.Loss, Gap: r.Gap})
+				sealed = append(sealed, wire.Sealed{
+					Copyset: id, Epoch: r.LastEpoch, LSN: r.Last, Term: r.Term, Whole: inSync != 0, InSync: inSync, Loss: r.Loss, Gap: r.Gap,
+				})
 			})
 		})
 	}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -104,11 +105,16 @@ func TestSealAfterLossAndLeaving(t *testing.T) {
 		cell.configure(recreated, cell.config(1, 1, 2))
 		cell.configure(left)
 		sealed, err := cell.seal(1, map[chunk.CopysetID]chunk.Epoch{0: 9, 1: 9})
-		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Whole: true, InSync: 1, Loss: recreated.Loss}, {Copyset: 1}}
+		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Term: cell.firstTerm(), Whole: true, InSync: 1, Loss: recreated.Loss}, {Copyset: 1}}
 		if err != nil || !slices.Equal(sealed, want) {
 			t.Errorf("seal: %v, %v, want %v", sealed, err, want)
 		}
 	})
+}
+
+// firstTerm returns the ID of the term of chunkserver 1 in epoch 1.
+func (c *cell) firstTerm() uint64 {
+	return uint64(ancestry.Mark(chunk.Position{}, 1, 1, c.session(1).Incarnation).Ref.Volume)
 }
 
 // A seal shuts the primary up, and one that comes too late is refused.
@@ -119,7 +125,7 @@ func TestSeal(t *testing.T) {
 		client := cell.client(1)
 		client.mustWrite(0, 1, 0, 1)
 		sealed, err := cell.seal(1, map[chunk.CopysetID]chunk.Epoch{0: 2, 1: 5, 9: 3})
-		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Whole: true, InSync: 1}, {Copyset: 1, Whole: true, InSync: 4}, {Copyset: 9}}
+		want := []wire.Sealed{{Copyset: 0, Epoch: 1, LSN: 2, Term: cell.firstTerm(), Whole: true, InSync: 1}, {Copyset: 1, Whole: true, InSync: 4}, {Copyset: 9}}
 		if err != nil || !slices.Equal(sealed, want) {
 			t.Fatalf("seal: %v, %v, want %v", sealed, err, want)
 		}

@@ -254,7 +254,7 @@ func (c *Core) seal(e Seal) {
 		return
 	}
 	c.promise(e.Epoch)
-	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last(), Loss: c.loss(), Gap: c.Gap()})
+	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last(), Term: ancestry.LastTerm(c.tokens), Loss: c.loss(), Gap: c.Gap()})
 }
 
 // promise rejects all pending and future requests of smaller epochs.

@@ -74,11 +74,13 @@ type Reply struct {
 	Ticket Ticket
 	Err    error // nil, or a bare chunk.ErrX
 
-	// In the reply to a [Seal], the epoch and LSN of the last entry, the accepted loss, and the replica's gap.
+	// In the reply to a [Seal], the epoch and LSN of the last entry, the accepted loss, the replica's gap, and an ID of
+	// the last marked term.
 	LastEpoch chunk.Epoch
 	Last      chunk.LSN
 	Loss      chunk.Loss
 	Gap       chunk.Gap
+	Term      uint64
 }
 
 // clear empties the effects. It keeps the slices' capacity, but no references.

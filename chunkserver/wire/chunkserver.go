@@ -334,6 +334,10 @@ type Sealed struct {
 	// Gap is not 0 if the replica has lost journal records. Whole then means only that an operator can continue
 	// from it. Chunkservers up to version 0.6.0 omit it.
 	Gap chunk.Gap `json:",omitempty"`
+
+	// Term identifies the primary's process that has ordered the last operations. It tells two histories apart if
+	// metadata that has lost writes has assigned their epoch twice. Chunkservers up to version 0.7.0 omit it.
+	Term uint64 `json:",omitempty"`
 }
 
 // Through returns the last epoch whose acknowledged writes a Whole replica is known to have.

@@ -258,7 +258,7 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 	for i := range members {
 		m := &members[i]
 		switch end := found[*m]; {
-		case i == 0, end.Whole && end.Epoch == latest.Epoch && end.LSN == latest.LSN:
+		case i == 0, end.Whole && sameHistory(end, latest):
 			m.State = chunk.InSync
 			inSync++
 		case end.Epoch > through && !lost:
@@ -273,6 +273,12 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 	config.SetReplicaCount(copies)
 	config.Loss = laterLoss(config.Loss, latest.Loss)
 	return config, nil
+}
+
+// sameHistory reports whether two sealed replicas end with the same operation.
+func sameHistory(a, b wire.Sealed) bool {
+	forked := a.Term != b.Term && min(a.Term, b.Term) != 0
+	return a.Epoch == b.Epoch && a.LSN == b.LSN && !forked
 }
 
 // bestFirst returns the members that have sealed replicas, from the best replica to the worst.

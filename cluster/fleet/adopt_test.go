@@ -22,6 +22,7 @@ func TestAssemble(t *testing.T) {
 	through := func(inSync, epoch chunk.Epoch, lsn chunk.LSN) wire.Sealed {
 		return wire.Sealed{Epoch: epoch, LSN: lsn, Whole: true, InSync: inSync}
 	}
+	inTerm := func(term uint64) wire.Sealed { return wire.Sealed{Epoch: 3, LSN: 9, Whole: true, Term: term} }
 	for name, c := range map[string]struct {
 		found            []wire.Sealed // of chunkservers 1, 2, ...
 		inSync, syncing  []chunk.ChunkserverID
@@ -29,6 +30,8 @@ func TestAssemble(t *testing.T) {
 		why              string // it can't be, unless chunkservers were given up: in the error
 	}{
 		"all equal":                                {[]wire.Sealed{full(3, 9), full(3, 9), full(3, 9)}, []chunk.ChunkserverID{1, 2, 3}, nil, 2, ""},
+		"an epoch was assigned twice":              {[]wire.Sealed{inTerm(5), inTerm(5), inTerm(6)}, []chunk.ChunkserverID{1, 2}, []chunk.ChunkserverID{3}, 2, ""},
+		"one is too old to name its term":          {[]wire.Sealed{inTerm(5), inTerm(5), inTerm(0)}, []chunk.ChunkserverID{1, 2, 3}, nil, 2, ""},
 		"never written":                            {[]wire.Sealed{full(0, 0), full(0, 0), full(0, 0)}, []chunk.ChunkserverID{1, 2, 3}, nil, 2, ""},
 		"one is behind":                            {[]wire.Sealed{full(3, 8), full(3, 9), full(3, 9)}, []chunk.ChunkserverID{2, 3}, []chunk.ChunkserverID{1}, 3, ""},
 		"longer, but of an older epoch":            {[]wire.Sealed{full(2, 90), full(3, 9)}, []chunk.ChunkserverID{2}, []chunk.ChunkserverID{1}, 2, ""},

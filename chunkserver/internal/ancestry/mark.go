@@ -83,6 +83,15 @@ func marksIn(tokens map[chunk.VolumeID]chunk.Token) (marks []mark) {
 	return marks
 }
 
+// LastTerm identifies the last marked term of the history with some tokens. It returns 0 if there is none.
+func LastTerm(tokens map[chunk.VolumeID]chunk.Token) uint64 {
+	marks := marksIn(tokens)
+	if len(marks) == 0 {
+		return 0
+	}
+	return uint64(marks[0].id)
+}
+
 // Prune deletes the oldest marks if there are many, and reports whether it has. It deletes them in batches, because a
 // store must then save all other tokens again.
 func Prune(tokens map[chunk.VolumeID]chunk.Token) bool {
