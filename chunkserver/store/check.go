@@ -135,9 +135,6 @@ func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBl
 		for _, b := range batch[:n] {
 			if !read || chunk.Checksum(blockOf(content, int(b.at-first))) != b.sum {
 				doubts[chunk.Part{Ref: ref, Seq: b.seq, Part: uint8(b.block / chunk.PartBlocks)}] |= 1 << (b.block % chunk.PartBlocks)
-				if a, stored := b.at.Addr(); stored {
-					s.data.Uncache(a) // the page cache may hide the corruption
-				}
 			}
 		}
 		if err := pace(ctx, n); err != nil {
@@ -145,13 +142,51 @@ func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBl
 		}
 	}
 	for _, of := range slices.SortedFunc(maps.Keys(doubts), func(a, b chunk.Part) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Part, b.Part)) }) {
-		_, _, wrong, err := s.readPart(of)
+		wrong, err := s.confirmCorrupt(of, doubts[of], aligned.Bytes[:chunk.PartSize])
 		if err != nil && !isLost(err) {
 			return err
 		}
-		for j := range index.Each(wrong & doubts[of]) {
+		for j := range index.Each(wrong) {
 			report(Finding{ref, of.Seq, int(of.Part)*chunk.PartBlocks + j, "content does not match the checksum"})
 		}
 	}
 	return s.Err()
+}
+
+// confirmCorrupt returns those of some blocks of a part that are corrupt at their current location. scratch is an
+// aligned buffer for one part.
+func (s *Store) confirmCorrupt(of chunk.Part, some uint64, scratch []byte) (wrong uint64, err error) {
+	s.stable.RLock()
+	defer s.stable.RUnlock()
+	for {
+		epoch := s.data.Epoch()
+		entry, err := s.entry(of)
+		if err != nil || some&entry.Data == 0 {
+			return 0, err
+		}
+
+		wrong, current := s.readEntry(of, &entry, some, scratch)
+		for j := range index.Each(some & entry.Data &^ wrong) {
+			if s.cacheHidesCorruption(entry.Locations[j], entry.Sums[j], blockOf(scratch, 0)) {
+				wrong |= 1 << j
+			}
+		}
+		if current && s.data.Epoch() == epoch {
+			return wrong, nil
+		}
+	}
+}
+
+// cacheHidesCorruption reports whether the drive lacks a block that an ordinary read has returned intact. It then drops the
+// cached copy, so that the block does not count as repaired.
+func (s *Store) cacheHidesCorruption(at index.Location, sum uint32, scratch []byte) bool {
+	a, stored := at.Addr()
+	if !stored || s.buffer.ReadPlaced(scratch, a) {
+		return false
+	}
+	if s.data.ReadDirect(scratch, a) == nil && chunk.Checksum(scratch) == sum {
+		return false
+	}
+	s.data.Uncache(a)
+	return true
 }

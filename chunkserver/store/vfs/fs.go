@@ -117,7 +117,8 @@ type File interface {
 	WriteBack(off, n int64)
 	// Sync makes content and length durable (fdatasync).
 	Sync() error
-	// Uncache drops a synced range from the page cache, so that the next ReadAt reads the disk.
+	// Uncache drops a synced range from the page cache, so that the next ReadAt reads the disk. It may drop more.
+	// If n is 0, the range ends with the file. The kernel keeps pages that are in use, so only PassCache is certain.
 	Uncache(off, n int64)
 	// Size returns the length of the file.
 	Size() (int64, error)

@@ -390,9 +390,16 @@ func (o osFile) failed(op string, err error) error {
 	return &os.PathError{Op: op, Path: o.f.Name(), Err: err}
 }
 
+// maxFolio is the size of the largest unit of the page cache: the memory that one page of 8-byte entries maps.
+var maxFolio = int64(os.Getpagesize()) * int64(os.Getpagesize()/8)
+
+// Uncache widens the range, because Linux drops only the folios that lie entirely within it.
 func (o osFile) Uncache(off, n int64) {
-	// This is only advice. If the kernel keeps the pages, a scrub verifies the cache instead of the
-	// disk.
+	end := (off + n + maxFolio - 1) / maxFolio * maxFolio
+	off -= off % maxFolio
+	if n != 0 {
+		n = end - off
+	}
 	_ = unix.Fadvise(int(o.f.Fd()), off, n, unix.FADV_DONTNEED)
 }
 
