@@ -94,12 +94,13 @@
 //     records, so that a stale replica can prove that it has the current ones (unreadable.go).
 //   - A resync never erases a block in favor of a lost one. The replica retains its older version,
 //     unreadable, until the block is restored, overwritten or purged (retain.go).
-//   - Corruption in the journal costs the blocks or the copyset that it belongs to, and no record is dropped
-//     because of it (journaldamage.go).
-//   - After the loss of the journal, each replica has a gap until it is resynced, and is then scrubbed
+//   - Corruption in the journal costs the blocks or the copyset that it belongs to (journaldamage.go). If
+//     that is unknown, the journal has a hole, and no later record is ever replayed (journal/hole.go).
+//   - After a hole or the loss of the journal, each replica has a gap until it is resynced, and is then scrubbed
 //     (lostjournal.go).
 //   - Corruption in index.db stops the store before any call uses it, and the next Open rebuilds
 //     the file (rebuild.go). No transaction that matters is the file's last (package metadb).
+//   - One lost page write in index.db never makes a read return old data (metadb/number.go, index/crosscheck.go).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
 //     is intact (scrub.go, repair.go).
 //   - Data copied by a resync is journaled in order with the operations, and counts as changed by
@@ -136,11 +137,14 @@
 //   - The loss of a journal device during a move also costs the later records on the other side of the move.
 //   - A store whose journal device fails stops as in a crash, although its memory has all acknowledged records.
 //   - A journal outgrows its files on a device if the uncommitted entries alone exceed a segment.
-//   - A store does not open if a record after the checkpoint has lost more than one bit of its header. Any
-//     copyset may then have lost a change.
-//   - A rebuild of index.db reads the whole index. It fails if both copies of a copyset's state are
-//     corrupt (package metadb), or both lists of chunks. That takes two corrupt pages, unless the store
-//     has so few chunks that one page holds both. It then takes more than one bit.
+//   - A record after the checkpoint that has lost more than one bit of its header is a hole, and costs all later
+//     records. If its sector is unreadable, the store does not open.
+//   - The segments that a hole has left on a journal device are freed when the journal moves, as it does at Close.
+//   - A rebuild of index.db reads the whole index. It fails if no page, not even a free one, has the journal's
+//     position or a list of chunks.
+//   - If the drive loses the writes of both a chunk's directory and its member, the store returns the chunk's older
+//     data. Only a comparison with another replica shows that.
+//   - The scrub reads the index and index.db through the page cache, so it finds their corruption only after an eviction.
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
 //     of that entry before it is restored, the replica's digest differs until the chunk's next purge.
 //     No view reads those blocks.

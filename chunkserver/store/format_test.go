@@ -85,7 +85,7 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		{"database of another store", layout.IndexDBFile, "belongs to another store", true, takeFrom},
 		{"database that is none", layout.IndexDBFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
 		{"database of another version", layout.IndexDBFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
-		{"empty database", layout.IndexDBFile, "state of the copysets", true, truncate},
+		{"empty database", layout.IndexDBFile, "state of the journal", true, truncate},
 		{"no database", layout.IndexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
 		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("XX"))},
@@ -210,6 +210,8 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 		b := bytes.Clone(content)
 		if at := rng.IntN(used) &^ 4095; seed%2 == 0 {
 			b[at+rng.IntN(128)] ^= 1 << rng.IntN(8)
+		} else if seed%10 == 1 {
+			clear(b[2*4096:])
 		} else {
 			clear(b[at : at+4096])
 		}
@@ -217,7 +219,7 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 		s, err := Open(dir, small)
 		if err != nil {
 			found++
-			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), layout.IndexDBFile) || !strings.Contains(err.Error(), "do not erase") || seed%2 == 0 {
+			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), layout.IndexDBFile) || !strings.Contains(err.Error(), "do not erase") || seed%10 != 1 {
 				t.Errorf("seed %d: %v", seed, err)
 			}
 			continue

@@ -20,7 +20,7 @@ import (
 )
 
 // A byte of each record is inverted in turn. The last record counts as torn and is dropped. The corrupt header
-// of any other is reported with its file and offset.
+// of any other is a hole.
 func TestDamageAndTornTail(t *testing.T) {
 	const n = 6
 	for i := 1; i <= n; i++ {
@@ -37,28 +37,14 @@ func TestDamageAndTornTail(t *testing.T) {
 				d.Kill(s)
 				damaged := places[i-1].At
 				d.Corrupt(journal.SegmentName(damaged.Segment), damaged.Off+at)
-				s, err := Open("", onDisk(d))
-				if i == n {
-					if err != nil {
-						t.Fatal(err)
-					}
-					defer s.Close()
-					if got := lastOf(s, 0).Last; got != n-1 {
-						t.Errorf("history ends at %d, want %d", got, n-1)
-					}
-					return
+
+				last, gap := i-1, i < n
+				if what == "payload" && i < n { // see TestCostOfCorruptJournal
+					last, gap = n, false
 				}
-				if what == "payload" { // see TestCostOfCorruptJournal
-					must(t, err)
-					must(t, s.Close())
-					return
-				}
-				if !errors.Is(err, ErrDamaged) {
-					t.Fatalf("error %v, want damage", err)
-				}
-				want := damaged.String()
-				if !strings.Contains(err.Error(), want) {
-					t.Errorf("error %q does not name %q", err, want)
+				s = mustOpen(t, "", onDisk(d))
+				if got := lastOf(s, 0); int(got.Last) != last || s.LossIncomplete() != gap {
+					t.Errorf("history ends at %d with tokens %v, want %d and a gap: %t", got.Last, got.Tokens, last, gap)
 				}
 			})
 		}

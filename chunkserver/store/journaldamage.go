@@ -10,12 +10,13 @@ import (
 )
 
 // A store opens despite corruption in its journal, or in the slots of a write that the journal refers to. It
-// never drops a corrupt record or a later one, because they may have been acknowledged. The cost depends on
+// keeps a corrupt record and the later ones if it can, because they may have been acknowledged. The cost depends on
 // what is corrupt:
 //
 //   - The data of a write: its corrupt blocks are unreadable until they are repaired, like any others.
 //   - A record that the checkpoint covers: nothing, because its effects are saved.
 //   - The payload of any other record: its copyset has a gap ([chunk.GapInContent]), and needs a resync.
+//   - The header of any other record: the journal has a hole, and all copysets have a gap (lostjournal.go).
 //
 // In the first two cases, an uncommitted entry cannot be resent (see chunk.CopysetState.Corrupt).
 

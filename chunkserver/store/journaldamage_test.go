@@ -177,11 +177,12 @@ func TestCostOfCorruptJournal(t *testing.T) {
 	}
 }
 
-// A store does not open if it cannot tell which copysets have lost records.
+// A store does not open without records that the operator may be able to bring back.
 func TestUnknownRecordIsNotSkipped(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(*wreck){
-		"header": func(w *wreck) { w.invertRecord(0, 5, inHeader, 0xff) },
+		"bad sector":      func(w *wreck) { w.disk.Spoil(journal.SegmentName(1), w.entries[0][4].At.Off/chunk.BlockSize) },
+		"missing segment": func(w *wreck) { must(t, w.disk.Remove(journal.SegmentName(1))) },
 		"bad sector in the last record": func(w *wreck) {
 			at := w.entries[1][wreckEntries-1].At
 			w.disk.Spoil(journal.SegmentName(at.Segment), at.Off/chunk.BlockSize)

@@ -255,11 +255,6 @@ func TestWrongJournalIsRefused(t *testing.T) {
 			r.open()
 			return earlier
 		}},
-		"older than the checkpoint": {JournalUnfit, func(r *deviceRig) *vfstest.Disk {
-			earlier := r.image(ssd)
-			r.write(1)
-			return earlier
-		}},
 		"without the checkpoint's segment": {JournalUnfit, func(r *deviceRig) *vfstest.Disk {
 			earlier := r.image(ssd)
 			r.write(30)

@@ -16,6 +16,9 @@ import (
 // block of it was reused, because a block is freed only after a checkpoint has saved its last reference's removal.
 // But the lost writes may have overwritten blocks in place, and those no longer match their checksums.
 //
+// A hole in the journal counts as a rollback to the last record before it. So does a rebuild of index.db that cannot
+// restore the last checkpoint exactly, but then no replica stays trusted (rebuild.go).
+//
 // The store recovers in four steps. Each is recorded in index.db, so a restart continues the recovery.
 //
 //  1. Open gives every replica a gap ([chunk.GapAtEnd]). The replica stays trusted up to its commit point.
@@ -28,10 +31,13 @@ import (
 
 // lossRecord holds the saved progress of that recovery.
 type lossRecord struct {
+	replayed metadb.Devices // the device that had the journal at Open
+
 	saving sync.Mutex // held during a change; acquired before mu
 
-	mu    sync.Mutex
-	saved metadb.Loss
+	mu        sync.Mutex
+	saved     metadb.Loss
+	forgetful metadb.Devices // those that any record has named since Open
 
 	scrubDue chan struct{} // signals that saved has new unscrubbed replicas
 }
@@ -48,12 +54,22 @@ func (r *lossRecord) set(saved metadb.Loss) {
 	r.saved = saved
 }
 
+func (r *lossRecord) blame(devices metadb.Devices) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forgetful |= devices
+}
+
 // changeLoss durably changes the progress of the recovery.
 func (s *Store) changeLoss(change func(*metadb.Loss)) error {
 	s.loss.saving.Lock()
 	defer s.loss.saving.Unlock()
 	next := s.loss.get()
 	change(&next)
+	s.loss.blame(next.Forgetful)
+	if !next.Incomplete() {
+		next = metadb.Loss{} // the next process must not blame a device again
+	}
 	if next.Incomplete() { // first, so that an earlier version never opens a store that is recovering
 		if err := s.format.SetRecovering(true); err != nil {
 			return err
@@ -63,7 +79,32 @@ func (s *Store) changeLoss(change func(*metadb.Loss)) error {
 		return err
 	}
 	s.loss.set(next)
-	return s.format.SetRecovering(next.Incomplete())
+	return s.applyLoss()
+}
+
+// applyLoss makes the format file and the journal follow the saved progress.
+func (s *Store) applyLoss() error {
+	incomplete := s.loss.get().Incomplete()
+	if err := s.format.SetRecovering(incomplete); err != nil || incomplete {
+		return err
+	}
+	return s.journal.FreeAbandoned()
+}
+
+// resumeLoss completes a call of changeLoss that a crash has interrupted, or a change that a rebuild has saved.
+func (s *Store) resumeLoss() error {
+	if s.loss.get().Forgetful != 0 {
+		return s.changeLoss(func(*metadb.Loss) {})
+	}
+	return s.applyLoss()
+}
+
+// Forgetful reports whether the store's drive and its journal device are known to have lost flushed writes. The store
+// remembers that until its first restart after the recovery.
+func (s *Store) Forgetful() (drive, journalDevice bool) {
+	s.loss.mu.Lock()
+	defer s.loss.mu.Unlock()
+	return s.loss.forgetful&metadb.Drive != 0, s.loss.forgetful&metadb.JournalDevice != 0
 }
 
 // RecordRollback durably records that the journal lacked acknowledged records when the store was opened. The store
@@ -73,7 +114,15 @@ func (s *Store) RecordRollback() error {
 	if err := s.Err(); err != nil {
 		return err
 	}
-	return s.failOn(s.changeLoss(func(l *metadb.Loss) { l.Unmarked = true }))
+	return s.failOn(s.markRollback())
+}
+
+// markRollback durably records that the journal has lost records, and blames the device from which it was replayed.
+func (s *Store) markRollback() error {
+	return s.changeLoss(func(l *metadb.Loss) {
+		l.Unmarked = true
+		l.Forgetful |= s.loss.replayed
+	})
 }
 
 // ScrubAfterLoss starts step 4 for all replicas, because the drive that also holds the journal has lost flushed writes.
@@ -88,7 +137,7 @@ func (s *Store) ScrubAfterLoss() error {
 			withData = append(withData, state.Copyset)
 		}
 	}
-	if err := s.changeLoss(func(l *metadb.Loss) { l.Unscrubbed = withData }); err != nil {
+	if err := s.changeLoss(func(l *metadb.Loss) { l.Unscrubbed, l.Forgetful = withData, l.Forgetful|metadb.Drive }); err != nil {
 		return s.failOn(err)
 	}
 
@@ -101,9 +150,17 @@ func (s *Store) ScrubAfterLoss() error {
 
 // recordJournalLoss executes step 1 in memory. Call it after the replay, and saveGaps after it. It is idempotent.
 func (s *Store) recordJournalLoss() error {
+	if s.loss.get().Inexact {
+		all := make(map[chunk.CopysetID]bool)
+		for _, state := range s.histories.States() {
+			all[state.Copyset] = true
+		}
+		s.histories.MarkGaps(all)
+	}
+
 	withData := s.histories.TruncateAll()
 	s.log.Warn("journal records are lost: all replicas need a resync and a scrub", "replicas", len(withData))
-	return s.changeLoss(func(l *metadb.Loss) { *l = metadb.Loss{Unmarked: true, Unlisted: true, Unscrubbed: withData} })
+	return s.changeLoss(func(l *metadb.Loss) { l.Unmarked, l.Unlisted, l.Unscrubbed = true, true, withData })
 }
 
 // saveGaps completes step 1, if that is in progress. No other goroutine may be running.
@@ -114,7 +171,7 @@ func (s *Store) saveGaps() error {
 	if err := s.checkpoint(false); err != nil {
 		return err
 	}
-	return s.changeLoss(func(l *metadb.Loss) { l.Unmarked = false })
+	return s.changeLoss(func(l *metadb.Loss) { l.Unmarked, l.Inexact = false, false })
 }
 
 // LossIncomplete reports whether the store has lost its journal, and may have replicas that [Store.Copysets] omits.

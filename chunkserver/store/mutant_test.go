@@ -75,3 +75,22 @@ func TestMutantsOfMoves(t *testing.T) {
 			Old: " && !s.longExposed(began)", New: " && !began.IsZero()", By: "TestRecordsOnDeviceReachCheckpoint"},
 	})
 }
+
+// TestMutantsOfLostWrites shows that the tests notice a missing step in the recovery of a drive that has lost writes.
+func TestMutantsOfLostWrites(t *testing.T) {
+	const hole = "TestHoleInJournal"
+	mutants.Hunt{}.Catch(t, []mutants.Mutant{
+		{Name: "continue after a hole without a gap", File: "recover.go",
+			Old: "err = s.markRollback()", New: "err = nil", By: hole},
+		{Name: "continue in the segment that has the hole", File: "recover.go",
+			Old: "if !hole {", New: "if true {", By: hole},
+		{Name: "free the abandoned segments before the gap ends", File: "lostjournal.go",
+			Old: "err != nil || incomplete {", New: "err != nil {", By: hole},
+		{Name: "take a bad sector for a hole", File: "journal/replay.go",
+			Old: "if r.obscured {", New: "if false {", By: "TestUnknownRecordIsNotSkipped"},
+		{Name: "load a directory that its member does not confirm", File: "internal/index/table.go",
+			Old: "confirmedDirectory(tx, ref)", New: "savedDirectory(tx, ref)", By: "TestLostDatabasePage"},
+		{Name: "confirm corruption from the page cache", File: "check.go",
+			Old: "s.data.ReadDirect(scratch, a)", New: "s.data.Read(scratch, a)", By: "TestScrubDistrustsPageCache"},
+	})
+}

@@ -24,7 +24,8 @@ import (
 // Open opens the store in dir and replays its journal. It creates a store if dir is missing or
 // empty, and converts one of an older format, which cannot be undone. It rejects a directory that is
 // in use, is not a store, or has a newer format. Corruption that belongs to one block or one copyset
-// costs only that (journaldamage.go). For any other, the error is [ErrDamaged] and names the file.
+// costs only that (journaldamage.go). If the drive has lost flushed writes, all replicas get a gap (lostjournal.go).
+// For any other corruption, the error is [ErrDamaged] and names the file.
 //
 // If the store needs a journal on another file system and cannot use it, the error is a [JournalError]. A store that
 // was closed needs none; see [JournalStatus].
@@ -265,7 +266,7 @@ func (s *Store) start() error {
 			return err
 		}
 	}
-	if err := s.format.SetRecovering(s.loss.get().Incomplete()); err != nil { // a crash may have separated the two
+	if err := s.resumeLoss(); err != nil {
 		return err
 	}
 	if err := s.resumeConversion(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -18,6 +19,9 @@ import (
 // creates rebuildRequest. Open then writes the intact parts of the last checkpoint to rebuiltFile, and
 // renames that to index.db. That is the commit point; no other file changes before it. The journal is
 // replayed as after a crash.
+//
+// If several pages are corrupt or outdated, the result may mix checkpoints. The store then opens with a gap in the content
+// of each replica, so that it can still supply its blocks (lostjournal.go).
 const (
 	rebuildRequest = "rebuild"
 	rebuiltFile    = layout.IndexDBFile + ".new"
@@ -101,14 +105,32 @@ func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost
 	if err != nil {
 		return 0, err
 	}
-	if f.JournalLost() {
-		return x.index.Rebuild(old, saved.Ends(), nil)
+	var pinned map[slots.ID]struct{}
+	if !f.JournalLost() {
+		if pinned, err = scanJournal(dir, ds, f, saved, func(*journal.Record) {}); err != nil {
+			return 0, err
+		}
 	}
-	pinned, err := scanJournal(dir, ds, f, saved, func(*journal.Record) {})
-	if err != nil {
+	if lost, err = x.index.Rebuild(old, saved.Ends(), pinned); err != nil {
 		return 0, err
 	}
-	return x.index.Rebuild(old, saved.Ends(), pinned)
+	return lost, saveDoubts(x.meta, old.Doubts)
+}
+
+// saveDoubts adds the doubts of a rebuild to the new database, where the recovery from a loss finds them.
+func saveDoubts(db *metadb.DB, doubts kv.Doubts) error {
+	loss, err := db.LoadLoss()
+	if err != nil || doubts == (kv.Doubts{}) {
+		return err
+	}
+
+	if doubts.Stale {
+		loss.Forgetful |= metadb.Drive
+	}
+	if doubts.Inexact {
+		loss.Unmarked, loss.Inexact = true, true
+	}
+	return db.SaveLoss(loss)
 }
 
 // readSectors reads from a file in dir, and reports a bad sector as ErrDamaged.

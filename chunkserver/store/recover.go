@@ -18,6 +18,11 @@ func (s *Store) recover(saved *metadb.Checkpoint) error {
 		return err
 	}
 	s.loss.set(loss)
+	s.loss.replayed = metadb.Drive
+	if len(s.format.Get().Needs()) > 0 {
+		s.loss.replayed = metadb.JournalDevice
+	}
+
 	pending, err := s.scanBacklog(saved)
 	if err != nil {
 		return err
@@ -33,6 +38,11 @@ func (s *Store) recover(saved *metadb.Checkpoint) error {
 	}
 	var damage journalDamage
 	found, err := s.replay(saved, pending, &damage)
+	hole := errors.Is(err, journal.ErrHole)
+	if hole {
+		s.log.Error("the journal has a hole: continuing from the last record before it", "err", err)
+		err = s.markRollback()
+	}
 	if err != nil {
 		return err
 	}
@@ -56,13 +66,22 @@ func (s *Store) recover(saved *metadb.Checkpoint) error {
 			return err
 		}
 	}
-	if err := s.journal.Resume(ends); err != nil {
+	if err := s.resumeJournal(ends, hole); err != nil {
 		return err
 	}
 	if err := s.saveGaps(); err != nil {
 		return err
 	}
 	return s.handleDamage(&damage)
+}
+
+// resumeJournal prepares the journal for writing. After a hole, the next checkpoint makes the store leave the old segments.
+func (s *Store) resumeJournal(ends map[chunk.CopysetID]chunk.LSN, hole bool) (err error) {
+	if !hole {
+		return s.journal.Resume(ends)
+	}
+	s.applied, err = s.journal.ResumeAfterHole(ends)
+	return err
 }
 
 // A backlog describes the records that a replay will apply.

@@ -106,7 +106,7 @@ func keeping(dir vfs.FS) vfs.FS {
 func (keepingFS) Remove(string) error         { return nil }
 func (keepingFS) Rename(string, string) error { return nil }
 
-// scanJournal reads the journal of a checkpoint without changing anything, and fails if a replay would.
+// scanJournal reads the journal of a checkpoint without changing anything, and fails if Open would.
 // It passes the records that a replay would apply to pending, and returns the slots of the entries that
 // were uncommitted at the checkpoint.
 func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.Checkpoint, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
@@ -122,6 +122,9 @@ func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.C
 		}
 		return nil
 	})
+	if errors.Is(err, journal.ErrHole) { // the store opens with the records before it
+		err = nil
+	}
 	if needs := f.Needs(); len(needs) > 0 && errors.Is(err, ErrDamaged) {
 		return nil, blame(needs[0], layout.Unfit, err)
 	}

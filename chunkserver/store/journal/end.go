@@ -64,7 +64,7 @@ func (r *replay) endsAt(end *End) (bool, error) {
 
 // continues reports whether a batch numbered above last starts within probeBytes of from.
 func (r *replay) continues(from Position, last uint64) (bool, error) {
-	file, size, err := openForReading(r.journal.homeOf(from.Segment).fs, r.journal.store, from.Segment)
+	file, size, err := r.journal.openForReading(from.Segment)
 	if err != nil {
 		return false, err
 	}

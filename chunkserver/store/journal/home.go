@@ -23,8 +23,9 @@ type home struct {
 	spared    atomic.Int64 // maximum number of spare files
 	allocated atomic.Int64 // bytes of all files
 
-	mu   sync.Mutex
-	free []string // spare files that can become segments
+	mu        sync.Mutex
+	free      []string // spare files that can become segments
+	abandoned []uint64 // see hole.go
 }
 
 // DeviceSegments is the number of files that a journal preallocates on a device. It creates more only while
@@ -127,8 +128,16 @@ func (h *home) remove(name string) error {
 	return nil
 }
 
-// reusable removes and returns the name of a spare file, or "" if there is none.
+// reusable returns a file that can become a segment, or "" if there is none.
 func (h *home) reusable() string {
+	if name := h.takeSpare(); name != "" {
+		return name
+	}
+	return h.sacrifice()
+}
+
+// takeSpare removes and returns the name of a spare file, or "" if there is none.
+func (h *home) takeSpare() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.free) == 0 {

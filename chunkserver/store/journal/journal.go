@@ -18,11 +18,13 @@
 //   - The end position saved at a clean shutdown is deleted before anything is written after it
 //     ([End]).
 //   - Each segment has one place, which the store records before the segment gets a record (move.go).
+//   - No record after a hole is ever replayed (hole.go).
 package journal
 
 import (
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -526,9 +528,11 @@ func (j *Journal) Release(number uint64) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for len(j.live) > 1 && j.live[0] < number {
-		// A device that the journal is leaving may have failed, and its files are no longer needed.
-		h := j.homeOf(j.live[0])
-		if leaving := h.device && h != j.route.Load().new; !leaving {
+		switch h := j.homeOf(j.live[0]); {
+		case h.device && h != j.route.Load().new: // the journal is leaving this device, which may have failed
+		case seriesOf(j.live[0]) != seriesOf(number):
+			h.keepAbandoned(j.live[0])
+		default:
 			if err := h.discard(j.live[0]); err != nil {
 				return err
 			}
@@ -536,6 +540,19 @@ func (j *Journal) Release(number uint64) error {
 		j.live = j.live[1:]
 	}
 	return errors.Join(j.own.trim(), j.route.Load().new.trim())
+}
+
+// MissingSegment returns a segment in use whose file another program has deleted, or "".
+func (j *Journal) MissingSegment() (name string, onDevice bool) {
+	j.mu.Lock() // so that no segment is freed meanwhile
+	defer j.mu.Unlock()
+	for _, number := range j.live {
+		h := j.homeOf(number)
+		if _, err := h.fs.Links(SegmentName(number)); errors.Is(err, os.ErrNotExist) {
+			return SegmentName(number), h.device
+		}
+	}
+	return "", false
 }
 
 // read returns the record and payload at a position that is known to hold an entry. The data of a write

@@ -155,12 +155,12 @@ func (j *Journal) ReserveOnDrive(ctx context.Context) error {
 	return j.own.stock(ctx, ReservedSegments, 0)
 }
 
-// Restart begins an empty journal in fs with the given segment, and returns its start position. It frees all earlier
+// Restart begins an empty journal in fs with the given segment, and returns its start position. It frees all other
 // segments. It changes nothing else if that segment exists.
 func Restart(fs vfs.FS, store uuid.UUID, segmentBytes int64, number uint64) (Position, error) {
 	h := New(fs, store, Options{SegmentBytes: segmentBytes, Spared: ReservedSegments}).own
 	start := Position{number, segmentHeader}
-	existing, err := h.list(func(n uint64) bool { return n >= number })
+	existing, err := h.list(func(n uint64) bool { return n == number })
 	if err != nil {
 		return Position{}, err
 	}

@@ -7,15 +7,25 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// list returns the numbers of the segments from first on. It frees all other files.
+// list returns the numbers of the segments from first on. It frees all other files, except abandoned segments.
 func (j *Journal) list(first uint64) ([]uint64, error) {
 	var numbers []uint64
+	isAbandoned := func(number uint64) bool { return seriesOf(number) != seriesOf(first) }
 	for _, h := range j.homes() {
-		some, err := h.list(func(number uint64) bool { return number >= first && j.homeOf(number) == h })
+		some, err := h.list(func(number uint64) bool {
+			inUse := number >= first && j.homeOf(number) == h
+			return inUse || isAbandoned(number)
+		})
 		if err != nil {
 			return nil, err
 		}
-		numbers = append(numbers, some...)
+		for _, number := range some {
+			if isAbandoned(number) {
+				h.keepAbandoned(number)
+			} else {
+				numbers = append(numbers, number)
+			}
+		}
 	}
 	slices.Sort(numbers)
 	for i, number := range numbers {
@@ -39,19 +49,21 @@ type Start struct {
 
 // replay is the state of one pass over the journal.
 type replay struct {
-	journal *Journal
-	from    Position // the checkpoint; later records are applied
-	take    func(r *Record, executed bool) error
-	pending int // records after from
+	journal    *Journal
+	from       Position // the checkpoint; later records are applied
+	savedBatch uint64   // the last batch that the checkpoint covers
+	take       func(r *Record, executed bool) error
+	pending    int // records after from
 
-	any       bool     // a record was read
-	chain     uint32   // header checksum of the last record
-	lastBatch uint64   // its batch
-	ended     bool     // whether it was the last of its batch
-	end       Position // its end; when done, the end of the journal
-	done      bool     // the journal has ended
-	obscured  bool     // a bad sector shortly after end may hide another batch
-	numbers   []uint64 // of the segments
+	any         bool     // a record was read
+	chain       uint32   // header checksum of the last record
+	lastBatch   uint64   // its batch
+	ended       bool     // whether it was the last of its batch
+	end         Position // its end; when done, the end of the journal
+	done        bool     // the journal has ended
+	obscured    bool     // a bad sector shortly after end may hide another batch
+	staleHeader bool     // the write of a segment's header was lost
+	numbers     []uint64 // of the segments
 }
 
 // Found summarizes a replayed journal.
@@ -65,10 +77,11 @@ type Found struct {
 // Replay reads the journal and calls take for each record; executed is true if the checkpoint
 // already covers the record. If start.End is still valid, it reads only the tail records. It passes on
 // corrupt records with their [Damage]. If it cannot tell what corruption has destroyed, it returns
-// [chunk.ErrDamaged] with the position. After any error, Found describes the part that was read.
+// [chunk.ErrDamaged] with the position, which may also be [ErrHole].
+// After any error, Found describes the part that was read.
 func (j *Journal) Replay(start Start, take func(r *Record, executed bool) error) (Found, error) {
 	j.found = replay{
-		journal: j, from: start.Saved, take: take,
+		journal: j, from: start.Saved, savedBatch: start.Batch, take: take,
 		lastBatch: start.Batch, ended: true, end: Position{start.First, segmentHeader},
 	}
 	r := &j.found
@@ -84,7 +97,9 @@ func (j *Journal) Replay(start Start, take func(r *Record, executed bool) error)
 }
 
 func (r *replay) read(start Start) error {
-	if start.End != nil {
+	// A later series means that an earlier replay has found a hole, and that the checkpoint after it is not saved.
+	hadHole := r.journal.lastAbandoned() > start.First
+	if start.End != nil && !hadHole {
 		if still, err := r.endsAt(start.End); still || err != nil {
 			return err
 		}
@@ -94,7 +109,12 @@ func (r *replay) read(start Start) error {
 			return err
 		}
 	}
-	if r.end.Before(start.Saved) || r.obscured {
+
+	if r.numbers[len(r.numbers)-1] < start.Saved.Segment {
+		return fmt.Errorf("%w: %s is missing", chunk.ErrDamaged, SegmentName(start.Saved.Segment))
+	}
+	lostWrites := hadHole || r.staleHeader || r.end.Before(start.Saved)
+	if lostWrites || r.obscured {
 		return r.damage()
 	}
 	return nil
@@ -103,10 +123,11 @@ func (r *replay) read(start Start) error {
 // segment replays one segment. Past the end of the journal, it checks that the segment holds no
 // later batch.
 func (r *replay) segment(number uint64) error {
-	content, bad, err := readSegment(r.journal.homeOf(number).fs, r.journal.store, number)
+	content, bad, err := r.journal.readSegment(number)
 	if err != nil {
 		return err
 	}
+	r.staleHeader = r.staleHeader || r.journal.isStaleHeader(content, number)
 	segment := &segment{number: number, seed: segmentSeed(r.journal.store, number)}
 	if !r.done {
 		if err := r.records(segment, content); err != nil {
@@ -118,15 +139,20 @@ func (r *replay) segment(number uint64) error {
 	if !r.done {
 		rest = align(r.end.Off, chunk.BlockSize)
 	}
+	r.obscured = r.obscured || slices.ContainsFunc(bad, func(off int64) bool { return rest <= off && off < rest+maxBatch })
 	if r.lost(segment, content, rest) {
 		return r.damage()
 	}
-	r.obscured = r.obscured || slices.ContainsFunc(bad, func(off int64) bool { return rest <= off && off < rest+maxBatch })
 	return nil
 }
 
 // damage returns the error for a missing or corrupt record after r.end.
-func (r *replay) damage() error { return damagedAt(r.following()) }
+func (r *replay) damage() error {
+	if r.obscured { // the drive may return the record at another attempt
+		return damagedAt(r.following())
+	}
+	return fmt.Errorf("%w: %w", damagedAt(r.following()), ErrHole)
+}
 
 // following returns the position of the record after r.end, if that is in the same segment.
 func (r *replay) following() Position {
@@ -243,7 +269,6 @@ func (r *replay) execute(rec *found) error {
 // last LSN of each copyset.
 func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 	r, w := &j.found, &j.writer
-	j.queue.ends = ends
 	w.chain, w.batch, w.off = r.chain, r.lastBatch, align(r.end.Off, chunk.BlockSize)
 	var err error
 	if w.segment, err = openForWriting(j.homeOf(r.end.Segment).fs, j.store, r.end.Segment); err != nil {
@@ -261,10 +286,16 @@ func (j *Journal) Resume(ends map[chunk.CopysetID]chunk.LSN) error {
 		}
 		j.live = append(j.live, number)
 	}
+	return j.beginWriting(ends)
+}
+
+// beginWriting ends the replay, and writes a mark record to the writer's segment.
+func (j *Journal) beginWriting(ends map[chunk.CopysetID]chunk.LSN) error {
 	if err := j.yieldSpares(); err != nil {
 		return err
 	}
-	j.last.Store(r.end.Segment)
+	j.queue.ends = ends
+	j.last.Store(j.writer.segment.number)
 	j.found = replay{}
 	j.startMaking(upcoming{number: j.Last() + 1})
 	return j.write([]*item{controlItem(Record{Kind: KindMark})})

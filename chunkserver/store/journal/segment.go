@@ -43,6 +43,7 @@ const (
 	segmentMagic   = "LSJOURNL"
 	segmentVersion = 1
 	segmentHeader  = chunk.BlockSize // bytes, including padding
+	headerFields   = 48              // bytes, without padding
 )
 
 // SegmentName returns the path of a segment, relative to the store.
@@ -164,8 +165,8 @@ func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest fun
 }
 
 // readSegment returns the content of a segment, and the offsets of its bad sectors.
-func readSegment(fs vfs.FS, store uuid.UUID, number uint64) (content []byte, bad []int64, err error) {
-	file, size, err := openForReading(fs, store, number)
+func (j *Journal) readSegment(number uint64) (content []byte, bad []int64, err error) {
+	file, size, err := j.openForReading(number)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -183,26 +184,37 @@ func readSegment(fs vfs.FS, store uuid.UUID, number uint64) (content []byte, bad
 }
 
 // openForReading opens and validates a segment, and returns its length.
-func openForReading(fs vfs.FS, store uuid.UUID, number uint64) (file vfs.File, size int64, err error) {
+func (j *Journal) openForReading(number uint64) (file vfs.File, size int64, err error) {
 	name := SegmentName(number)
-	if file, err = fs.Open(name); err != nil {
+	if file, err = j.homeOf(number).fs.Open(name); err != nil {
 		return nil, 0, fmt.Errorf("open journal segment: %w", err)
 	}
-	header := make([]byte, 48)
+	header := make([]byte, headerFields)
 	size, err = file.Size()
 	if err == nil {
 		err = file.ReadAt(header, 0)
 	}
 	if err != nil {
 		err = fmt.Errorf("read journal segment: %w", err)
-	} else {
-		err = checkSegment(name, size, header, store, number)
+	} else if size != j.length || !j.isStaleHeader(header, number) {
+		err = checkSegment(name, size, header, j.store, number)
 	}
 	if err != nil {
 		file.Close()
 		return nil, 0, err
 	}
 	return file, size, nil
+}
+
+// isStaleHeader reports whether a file still begins as it did before it became the given segment: with zeros, or with
+// the header of another of this journal's segments.
+func (j *Journal) isStaleHeader(content []byte, number uint64) bool {
+	header := content[:headerFields]
+	if isZero(header) {
+		return true
+	}
+	named := binary.LittleEndian.Uint64(header[32:])
+	return named != number && differingBytes(header, encodeHeader(j.store, named, j.length)) == 0
 }
 
 // checkSegment validates a segment's length and header. The header has nothing that the caller does not know,
@@ -221,7 +233,7 @@ func checkSegment(name string, size int64, header []byte, store uuid.UUID, numbe
 	case le.Uint32(header[12:]) != crc32.Checksum(header[16:48], castagnoli):
 		return fmt.Errorf("%w: header of %s", chunk.ErrDamaged, name)
 	case uuid.UUID(header[16:32]) != store || le.Uint64(header[32:]) != number:
-		return fmt.Errorf("%w: %s belongs to another store or was renamed", chunk.ErrDamaged, name)
+		return fmt.Errorf("%w: %s belongs to another store", chunk.ErrDamaged, name)
 	case le.Uint64(header[40:]) != uint64(size):
 		return fmt.Errorf("%w: %s is %d bytes long, want %d", chunk.ErrDamaged, name, size, le.Uint64(header[40:]))
 	}

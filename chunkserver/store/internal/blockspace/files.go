@@ -52,6 +52,16 @@ func (f *Files) fileName(n int) string {
 	return fmt.Sprintf("%s.%d", f.name, n)
 }
 
+// Names returns the names of the open files.
+func (f *Files) Names() (names []string) {
+	for n := range f.open {
+		if f.open[n].Load() != nil {
+			names = append(names, f.fileName(n))
+		}
+	}
+	return names
+}
+
 // position returns the number of the file that stores a, and the byte offset in it.
 func position(a Addr) (n int, off int64) {
 	const fileBlocks = fileSlots * chunk.PartBlocks

@@ -18,6 +18,7 @@
 //   - A changed chunk stays in memory until a checkpoint has saved it.
 //   - A directory holds the checksum of each of its pages, so a lost or misdirected write of a page
 //     is detected like a flipped bit. Values in bbolt have checksums too (package kv).
+//   - A directory is loaded only if a second bucket confirms that it is current (crosscheck.go).
 //   - The entries of a corrupt page become lost (lost.go). A view cannot read through a lost entry,
 //     and surveys report it as fresh. Its blocks stay allocated until a [Reclaim].
 //   - The LSN of each layer's last change outlasts the loss of a page or of the directory (stamps.go).

@@ -1,7 +1,6 @@
 package index
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -17,7 +16,7 @@ import (
 
 // A corrupt database is rebuilt from the directories that are intact and from the pages that they
 // list. Everything else in it is derived from those. The secondary keys tell which layers a chunk
-// without a directory had, and all their parts become lost.
+// without a directory had, and all their parts become lost (remnants.go).
 
 // Sources returns the buckets that [Table.Rebuild] reads.
 func (t *Table) Sources() []kv.Bucket {
@@ -30,104 +29,72 @@ const rebuildBatch = 1024
 // A rebuild is the state of one call of Rebuild.
 type rebuild struct {
 	*Table
-	listed      map[chunk.Ref][]byte // encoded members
-	adopted     map[chunk.Ref]bool
 	data, pages blockspace.Audit
 	batch       int
 }
 
 // Rebuild fills the database of a new Table from the remains of another, and returns the number of
 // chunks that have lost records. ends has the last LSN of each copyset; for pinned, see [Capture].
-// Rebuild writes only to the database, and the Table cannot be used afterward.
+// Rebuild writes only to the database, and the Table cannot be used afterward. It adds its doubts to old.
 func (t *Table) Rebuild(old *kv.Remains, ends map[chunk.CopysetID]chunk.LSN, pinned map[slots.ID]struct{}) (lost int, err error) {
-	onePage := old.Damaged == 1 && (old.Paged(bucketChunks) || old.Paged(bucketLayers))
-	if !old.Complete(bucketChunks) && !old.Complete(bucketLayers) && !onePage {
-		return 0, fmt.Errorf("%w: both lists of chunks", chunk.ErrDamaged)
+	found, err := findRemnants(old)
+	if err != nil {
+		return 0, err
 	}
-	r := &rebuild{Table: t, listed: make(map[chunk.Ref][]byte), adopted: make(map[chunk.Ref]bool)}
+
+	r := &rebuild{Table: t}
 	t.horizons = ends // the tombstones are not copied
 	t.leaks.add()
 	t.Corrupt = func(chunk.Ref) { lost++ }
-	err = old.Each(bucketMembers, func(key, value []byte) error {
-		if decodeMember(value).deleted == 0 {
-			r.listed[parseChunkKey(key[4:])] = bytes.Clone(value)
+	for _, ref := range slices.SortedFunc(maps.Keys(found), chunk.Ref.Compare) {
+		if err := r.restore(ref, found[ref], ends[found[ref].copyset]); err != nil {
+			return 0, err
 		}
-		return nil
-	})
-	if err == nil {
-		err = old.Each(bucketChunks, r.adoptSaved)
 	}
-	if err == nil {
-		err = r.adoptMissing(old, ends)
+
+	if err := r.save(); err != nil {
+		return 0, err
 	}
-	if err == nil {
-		err = r.save()
+	if err := t.pages.Rebuild(&r.pages, nil, nil); err != nil {
+		return 0, err
 	}
-	if err == nil {
-		err = t.pages.Rebuild(&r.pages, nil, nil)
-	}
-	if err == nil {
-		err = t.data.Rebuild(&r.data, old, pinned)
-	}
-	return lost, err
+	return lost, t.data.Rebuild(&r.data, old, pinned)
 }
 
-// adoptSaved adopts a directory, unless the chunk's membership shows that it is an older version.
-func (r *rebuild) adoptSaved(key, value []byte) error {
-	v := version{ref: parseChunkKey(key), directory: decodeDirectory(value)}
-	if m, known := r.listed[v.ref]; known && decodeMember(m).lsn != v.lsn || r.adopted[v.ref] {
-		return nil
+// restore adopts a chunk. Without a current directory, all its layers become lost. end is the last LSN of its copyset.
+func (r *rebuild) restore(ref chunk.Ref, left *remnant, end chunk.LSN) error {
+	v := version{ref: ref}
+	member, encoded := left.current()
+	if encoded != nil {
+		v.directory = decodeDirectory(encoded)
+		v.restoreStamps(member)
+		return r.adopt(v)
 	}
-	r.restoreStamps(&v)
+
+	v.directory = directory{copyset: left.copyset, inherits: true, lsn: end + 1} // a copy counts as the next change
+	if member != nil {
+		v.lsn = decodeMember(member).lsn
+	}
+	for _, seq := range left.allLayers() {
+		v.layers = append(v.layers, layerParts{seq: seq, parts: all})
+	}
+	if len(v.layers) == 0 {
+		return fmt.Errorf("%w: the directory and the list of layers of chunk %v", chunk.ErrDamaged, ref)
+	}
+
+	v.restoreStamps(member)
+	v.markLost(all)
+	r.Corrupt(ref)
 	return r.adopt(v)
 }
 
-// restoreStamps gives v the stamps of its membership, or bounds them by its last change if that is lost.
-func (r *rebuild) restoreStamps(v *version) {
-	if m, known := r.listed[v.ref]; known {
-		v.addStamps(m)
+// restoreStamps gives d the stamps of its encoded member, or bounds them by its last change if that is nil.
+func (d *directory) restoreStamps(member []byte) {
+	if member != nil {
+		d.addStamps(member)
 	} else {
-		v.raiseStamps(v.lsn)
+		d.raiseStamps(d.lsn)
 	}
-}
-
-// adoptMissing adopts the chunks that have layers but no directory.
-func (r *rebuild) adoptMissing(old *kv.Remains, ends map[chunk.CopysetID]chunk.LSN) error {
-	missing := make(map[chunk.Ref]directory)
-	err := old.Each(bucketLayers, func(key, value []byte) error {
-		g := parseLayerGroup(key)
-		for index := range g.chunks(value) {
-			if ref := (chunk.Ref{Volume: g.volume, Index: index}); !r.adopted[ref] {
-				missing[ref] = directory{copyset: g.copyset, inherits: true, layers: append(missing[ref].layers, layerParts{seq: g.seq, parts: all})}
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	for _, ref := range slices.SortedFunc(maps.Keys(missing), chunk.Ref.Compare) {
-		d := missing[ref]
-		slices.SortFunc(d.layers, func(a, b layerParts) int { return cmp.Compare(a.seq, b.seq) })
-		d.layers = slices.Compact(d.layers)
-		d.lsn = ends[d.copyset] + 1 // a copy counts as the next change
-		if m, known := r.listed[ref]; known {
-			d.lsn = decodeMember(m).lsn
-		}
-		v := version{ref: ref, directory: d}
-		r.restoreStamps(&v)
-		v.markLost(all)
-		r.Corrupt(ref)
-		if err := r.adopt(v); err != nil {
-			return err
-		}
-	}
-	for ref := range r.listed {
-		if !r.adopted[ref] {
-			return fmt.Errorf("%w: the directory and the list of layers of chunk %v", chunk.ErrDamaged, ref)
-		}
-	}
-	return nil
 }
 
 // adopt adds a chunk, and counts its references and its space. It drops corrupt pages.
@@ -152,7 +119,6 @@ func (r *rebuild) adopt(v version) error {
 			r.pages.Add(a)
 		}
 	}
-	r.adopted[v.ref] = true
 	r.blocks.Add(v.blocks)
 	r.mu.Lock()
 	r.touch(&state{version: v})

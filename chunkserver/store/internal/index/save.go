@@ -23,7 +23,7 @@ import (
 const (
 	bucketChunks     kv.Bucket = "chunks"     // chunk -> its directory
 	bucketRelatives  kv.Bucket = "relatives"  // u32 index, u64 volume -> u32 copyset
-	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost, stamps (stamps.go)
+	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost, stamps (stamps.go), checksum (crosscheck.go)
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
 	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon; "leaks" -> u8 see leaks
@@ -323,6 +323,10 @@ func (w *pageWriter) flush() error {
 // Save adds u to a transaction. If the transaction fails, Save may be called again.
 func (t *Table) Save(tx *bbolt.Tx, u *Capture) error {
 	t.measure(tx)
+	if err := errors.Join(bucketChunks.Isolate(tx), bucketMembers.Isolate(tx), bucketLayers.Isolate(tx)); err != nil {
+		return err
+	}
+
 	var batch batch
 	layers := make(layerChanges)
 	for i := range u.chunks {
@@ -407,11 +411,12 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
 	c.addStamps(bucketMembers.Get(tx, inCopyset))
-	b.set(bucketMembers, inCopyset, c.appendStamps(m.encode()))
+	member := c.appendStamps(m.encode())
 	if was := old.member(now); was.lost != m.lost {
 		b.mark(bucketLost, inCopyset, m.lost)
 	}
 	if !exists {
+		b.set(bucketMembers, inCopyset, member)
 		b.set(bucketChunks, key, nil)
 		b.set(bucketRelatives, relativeKey(c.ref), nil)
 		for _, bucket := range listBuckets {
@@ -420,7 +425,9 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		b.mark(bucketTombstones, append(be.AppendUint64(nil, uint64(now)), inCopyset...), true)
 		return
 	}
-	b.set(bucketChunks, key, c.encode())
+	encoded := c.encode()
+	b.set(bucketMembers, inCopyset, appendChecksum(member, encoded))
+	b.set(bucketChunks, key, encoded)
 	if value == nil || moved {
 		b.set(bucketRelatives, relativeKey(c.ref), le.AppendUint32(nil, uint32(c.copyset)))
 	}

@@ -13,8 +13,8 @@ import (
 // which show whether a stale replica still has the content of a lost entry. They are saved with the
 // chunk's membership, where they also outlast a corrupt directory.
 //
-// Each stamp is an upper bound. A chunk in memory has only those that were set since it was loaded, so that
-// loading it takes one lookup. The others are 0.
+// Each stamp is an upper bound. A chunk in memory has only those that were set since it was loaded.
+// The others are 0.
 
 // layerStamps are the stamps of one layer.
 type layerStamps struct {
@@ -74,18 +74,35 @@ func (d *directory) addStamps(value []byte) {
 		d.raiseStamps(decodeMember(value).lsn)
 		return
 	}
-	pruned, b := uvarint(value[memberLen:])
+	pruned, _ := uvarint(value[memberLen:])
 	d.pruned = max(d.pruned, chunk.LSN(pruned))
-	for seq := chunk.Seq(0); len(b) > 0; {
+	eachStamp(value, func(seq chunk.Seq, saved layerStamps) {
+		if n, found := d.find(seq); found {
+			d.layers[n].layerStamps = d.layers[n].with(saved)
+		}
+	})
+}
+
+// eachStamp calls fn for each layer in an encoded member. The layers ascend, so a repeated sequence number ends the
+// list. eachStamp returns the bytes after that; see crosscheck.go.
+func eachStamp(member []byte, fn func(chunk.Seq, layerStamps)) (rest []byte) {
+	if len(member) == memberLen {
+		return nil
+	}
+
+	_, rest = uvarint(member[memberLen:])
+	for seq, first := chunk.Seq(0), true; len(rest) > 0; first = false {
 		var x [3]uint64
 		for i := range x {
-			x[i], b = uvarint(b)
+			x[i], rest = uvarint(rest)
+		}
+		if x[0] == 0 && !first {
+			break
 		}
 		seq += chunk.Seq(x[0])
-		if n, found := d.find(seq); found {
-			d.layers[n].layerStamps = d.layers[n].with(layerStamps{chunk.LSN(x[1]), chunk.LSN(x[2])})
-		}
+		fn(seq, layerStamps{chunk.LSN(x[1]), chunk.LSN(x[2])})
 	}
+	return rest
 }
 
 // raiseStamps assumes that everything in d has changed at lsn.

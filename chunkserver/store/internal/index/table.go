@@ -226,7 +226,7 @@ func (t *Table) unlock() {
 func (t *Table) load(ref chunk.Ref) (*state, error) {
 	c := &state{version: version{ref: ref}}
 	err := t.db.View(func(tx *bbolt.Tx) error {
-		if value := savedDirectory(tx, ref); value != nil {
+		if value := confirmedDirectory(tx, ref); value != nil {
 			c.directory = decodeDirectory(value)
 		}
 		return nil

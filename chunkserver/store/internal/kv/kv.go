@@ -165,6 +165,15 @@ func (b Bucket) Put(tx *bbolt.Tx, key, value []byte) error {
 	return errors.Join(bucket.SetSequence(b.sequence()), put(bucket, firstKey, nil), put(bucket, lastKey, nil), put(bucket, key, value))
 }
 
+// Isolate creates the bucket if necessary, and gives it a page of its own. bbolt otherwise stores a small bucket in the
+// page that lists the buckets, where it can be lost together with its second copy.
+func (b Bucket) Isolate(tx *bbolt.Tx) error {
+	if len(b.Get(tx, lastKey)) > 0 {
+		return nil
+	}
+	return b.Put(tx, lastKey, make([]byte, tx.DB().Info().PageSize/4)) // the limit for a small bucket
+}
+
 func put(bucket *bbolt.Bucket, key, value []byte) error {
 	return bucket.Put(key, binary.LittleEndian.AppendUint32(value, checksum(bucket.Sequence(), key, value)))
 }

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -18,7 +19,10 @@ import (
 // A checksum shows that a value is intact and which bucket it belongs to, but not that it is
 // current: free pages hold older versions. A page is therefore used only if it is not on the
 // freelist. It must also be reachable from the root, unless corruption has cut off part of the tree.
+// Even such a page is outdated if the drive has lost its last write. Only the callers can detect that, by comparing buckets.
 type Remains struct {
+	Doubts
+
 	// Damaged is the number of corrupt pages.
 	Damaged int
 
@@ -29,63 +33,122 @@ type Remains struct {
 	visited  map[uint64]Bucket // the tree in which a page was last reached; a corrupt root may lead into another
 	broken   []uint64          // reachable pages whose structure is corrupt
 	damaged  map[uint64]bool   // the pages that Damaged counts
+	listed   bool              // the freelist is usable
 	conflict bool              // a reachable page is on the freelist
 
 	corrected map[uint64]page // see correctList
 
 	buckets  []Bucket
 	leaves   map[Bucket][]uint64 // the pages that have values of each bucket
+	strays   map[Bucket][]uint64 // the same for pages outside the bucket's tree
 	complete map[Bucket]bool
 	paged    map[Bucket]bool
+}
+
+// Doubts collects what the readers of a [Remains] have found out about it.
+type Doubts struct {
+	Stale   bool // a page in use has outdated values, so the drive has lost a write
+	Inexact bool // the salvaged values may not be those of one transaction
 }
 
 // Salvage finds the given buckets in a database. read reads its file, and returns
 // [chunk.ErrDamaged] for a bad sector.
 func Salvage(read func(p []byte, off int64) error, buckets []Bucket) (*Remains, error) {
+	metas, err := readMetas(read)
+	if err != nil {
+		return nil, err
+	}
+	r, err := salvageFrom(metas[0], read, buckets)
+	if err != nil || r.fitsFreelist() {
+		return r, err
+	}
+
+	// Either the tree or the freelist is wrong. After an empty transaction, the same tree has a second freelist.
+	if len(metas) == 1 || metas[1].root != metas[0].root {
+		return r, nil
+	}
+	second, err := salvageFrom(metas[1], read, buckets)
+	if err != nil || second.fitsFreelist() {
+		return second, err
+	}
+	return r, nil
+}
+
+func (r *Remains) fitsFreelist() bool { return r.listed && !r.conflict }
+
+// salvageFrom is Salvage for one meta page.
+func salvageFrom(m meta, read func(p []byte, off int64) error, buckets []Bucket) (_ *Remains, err error) {
 	r := &Remains{
-		read: read, pageSize: os.Getpagesize(), buckets: buckets, damaged: make(map[uint64]bool),
-		leaves: make(map[Bucket][]uint64), complete: make(map[Bucket]bool), paged: make(map[Bucket]bool),
+		read: read, pageSize: m.pageSize, pages: m.pages, buckets: buckets,
+		visited: make(map[uint64]Bucket), damaged: make(map[uint64]bool),
+		leaves: make(map[Bucket][]uint64), strays: make(map[Bucket][]uint64), complete: make(map[Bucket]bool), paged: make(map[Bucket]bool),
 	}
-	root, freelist, err := r.readMeta()
-	if err != nil {
+	if r.listed, err = r.readFreelist(m.freelist); err != nil {
 		return nil, err
 	}
-	r.visited = make(map[uint64]Bucket)
-	listed, err := r.readFreelist(freelist)
-	if err != nil {
-		return nil, err
+	if r.isFree(m.root) { // the freelist is wrong, because the meta page has a checksum
+		r.free, r.listed = nil, false
 	}
-	if r.isFree(root) { // the freelist is wrong, because the meta page has a checksum
-		r.free, r.conflict = slices.DeleteFunc(r.free, func(id uint64) bool { return id == root }), true
-	}
-	if err := r.correctList(root); err != nil {
+	if err := r.correctList(m.root); err != nil {
 		return nil, err
 	}
 	for _, b := range buckets {
 		r.complete[b] = true
 	}
-	intact, err := r.walk(root, nil, "")
+	intact, err := r.walk(m.root, nil, "")
 	if err != nil {
 		return nil, err
 	}
 	if !intact {
 		clear(r.complete)
 	}
-	if listed && r.Damaged > 0 {
+	if err := r.checkBounds(); err != nil {
+		return nil, err
+	}
+	if r.listed { // even an intact tree has orphans if an outdated page has replaced their parent
 		err = r.adoptOrphans()
+	}
+	for b := range r.strays {
+		if len(r.leaves[b]) == 0 { // the list of buckets is outdated
+			delete(r.complete, b)
+		}
 	}
 	return r, err
 }
 
+// checkBounds takes a bucket for incomplete if it lacks its first or its last key. After a lost write, the root of its
+// tree can be an older leaf.
+func (r *Remains) checkBounds() error {
+	for b, leaves := range r.leaves {
+		bounds := 0
+		for _, id := range slices.Compact([]uint64{leaves[0], leaves[len(leaves)-1]}) {
+			p, err := r.page(id)
+			if err != nil {
+				return err
+			}
+			for _, e := range p.values() {
+				if _, intact := decode(b.sequence(), e.key, e.value); intact && isBound(e.key) {
+					bounds++
+				}
+			}
+		}
+		if bounds < 2 && r.complete[b] {
+			delete(r.complete, b)
+			r.countDamaged(leaves[0])
+		}
+	}
+	return nil
+}
+
 // Complete reports whether all values of a bucket are known to be intact.
-func (r *Remains) Complete(b Bucket) bool { return r.complete[b] }
+func (r *Remains) Complete(b Bucket) bool { return r.complete[b] && !r.Inexact }
 
 // Paged reports whether a bucket has pages of its own. A small bucket shares the root's page.
 func (r *Remains) Paged(b Bucket) bool { return r.paged[b] }
 
 // Each calls fn for the intact values of a bucket, in no particular order, until it fails.
 func (r *Remains) Each(b Bucket, fn func(key, value []byte) error) error {
-	for _, id := range r.leaves[b] {
+	for _, id := range r.pagesOf(b) {
 		p, err := r.page(id)
 		if err != nil {
 			return err
@@ -93,18 +156,56 @@ func (r *Remains) Each(b Bucket, fn func(key, value []byte) error) error {
 		if p == nil {
 			return fmt.Errorf("%w: page %d has become unreadable", chunk.ErrDamaged, id)
 		}
-		for _, e := range p.values() {
-			value, intact := decode(b.sequence(), e.key, e.value)
-			if !intact || bytes.Equal(e.key, firstKey) || bytes.Equal(e.key, lastKey) {
-				continue
-			}
-			if err := fn(e.key, value); err != nil {
-				return err
-			}
+		if err := p.each(b, fn); err != nil {
+			return err
 		}
 	}
 	return nil
 }
+
+// pagesOf returns the ascending pages with current values of a bucket. If its tree is complete, any other page is outdated.
+func (r *Remains) pagesOf(b Bucket) []uint64 {
+	ids := slices.Clone(r.leaves[b])
+	if !r.Complete(b) {
+		ids = append(ids, r.strays[b]...)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// EachUnused is like Each for all pages that Each omits. Their values can be of any earlier transaction.
+func (r *Remains) EachUnused(b Bucket, fn func(key, value []byte) error) error {
+	used := r.pagesOf(b)
+	for id := range r.pages {
+		if _, found := slices.BinarySearch(used, id); found {
+			continue
+		}
+		p, err := r.page(id)
+		if err == nil && p != nil && le.Uint64(p) == id { // not an overflow page
+			err = p.each(b, fn)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// each calls fn for the intact values that p has of a bucket.
+func (p page) each(b Bucket, fn func(key, value []byte) error) error {
+	for _, e := range p.values() {
+		value, intact := decode(b.sequence(), e.key, e.value)
+		if !intact || isBound(e.key) {
+			continue
+		}
+		if err := fn(e.key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isBound(key []byte) bool { return bytes.Equal(key, firstKey) || bytes.Equal(key, lastKey) }
 
 var le = binary.LittleEndian
 
@@ -119,27 +220,33 @@ const (
 	maxPageBytes = 64 << 20
 )
 
-// readMeta reads the newest valid meta page, and returns the pages of the root and the freelist.
-func (r *Remains) readMeta() (root, freelist uint64, err error) {
-	var newest []byte
+// A meta is the content of a meta page.
+type meta struct {
+	pageSize                           int
+	root, freelist, pages, transaction uint64
+}
+
+// readMetas returns the valid meta pages, the newest first.
+func readMetas(read func(p []byte, off int64) error) (metas []meta, err error) {
 	for i := range 2 {
-		meta := make([]byte, 80)
-		if err := r.read(meta, int64(i*r.pageSize)); errors.Is(err, chunk.ErrDamaged) {
+		b := make([]byte, 80)
+		if err := read(b, int64(i*os.Getpagesize())); errors.Is(err, chunk.ErrDamaged) {
 			continue
 		} else if err != nil {
-			return 0, 0, err
+			return nil, err
 		}
 		sum := fnv.New64a()
-		sum.Write(meta[headerLen:72])
-		if le.Uint64(meta[72:]) == sum.Sum64() && (newest == nil || le.Uint64(meta[64:]) > le.Uint64(newest[64:])) {
-			newest = meta
+		sum.Write(b[headerLen:72])
+		if le.Uint64(b[72:]) == sum.Sum64() {
+			metas = append(metas, meta{int(le.Uint32(b[24:])), le.Uint64(b[32:]), le.Uint64(b[48:]), le.Uint64(b[56:]), le.Uint64(b[64:])})
 		}
 	}
-	if newest == nil {
-		return 0, 0, fmt.Errorf("%w: both meta pages", chunk.ErrDamaged)
+
+	if len(metas) == 0 {
+		return nil, fmt.Errorf("%w: both meta pages", chunk.ErrDamaged)
 	}
-	r.pageSize, r.pages = int(le.Uint32(newest[24:])), le.Uint64(newest[56:])
-	return le.Uint64(newest[32:]), le.Uint64(newest[48:]), nil
+	slices.SortFunc(metas, func(a, b meta) int { return cmp.Compare(b.transaction, a.transaction) })
+	return metas, nil
 }
 
 // readFreelist sets r.free, and reports whether the list is well-formed.
@@ -256,24 +363,20 @@ func (r *Remains) addLeaf(id uint64, p page, of Bucket) (intact bool) {
 	intact = true
 	for _, e := range p.values() {
 		want := of
-		if e.inlineIn != "" {
+		if of == "" {
 			want = e.inlineIn
 		}
 		if _, ok := decode(want.sequence(), e.key, e.value); ok {
-			r.addValue(id, want, e)
+			r.addValue(r.leaves, id, want, e)
 			continue
 		}
-		if e.inlineIn == "" {
+		if e.inlineIn == "" || of != "" {
 			intact = false
 		} else if r.complete[want] {
 			delete(r.complete, want)
 			r.countDamaged(id)
 		}
-		for _, b := range r.buckets {
-			if _, ok := decode(b.sequence(), e.key, e.value); ok {
-				r.addValue(id, b, e)
-			}
-		}
+		r.addStray(id, e)
 	}
 	elements, _ := p.elements()
 	for _, e := range elements {
@@ -284,9 +387,18 @@ func (r *Remains) addLeaf(id uint64, p page, of Bucket) (intact bool) {
 	return intact
 }
 
-func (r *Remains) addValue(id uint64, b Bucket, e element) {
-	if list := r.leaves[b]; len(list) == 0 || list[len(list)-1] != id {
-		r.leaves[b] = append(list, id)
+// addStray records a value whose page is not in the tree of its bucket.
+func (r *Remains) addStray(id uint64, e element) {
+	for _, b := range r.buckets {
+		if _, ok := decode(b.sequence(), e.key, e.value); ok {
+			r.addValue(r.strays, id, b, e)
+		}
+	}
+}
+
+func (r *Remains) addValue(to map[Bucket][]uint64, id uint64, b Bucket, e element) {
+	if list := to[b]; len(list) == 0 || list[len(list)-1] != id {
+		to[b] = append(list, id)
 	}
 	r.paged[b] = r.paged[b] || e.inlineIn == ""
 }
@@ -316,7 +428,9 @@ func (r *Remains) adoptOrphans() error {
 		if err != nil {
 			return err
 		}
-		r.addLeaf(id, p, "")
+		for _, e := range p.values() {
+			r.addStray(id, e)
+		}
 	}
 	return nil
 }

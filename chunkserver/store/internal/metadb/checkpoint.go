@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 )
@@ -41,11 +42,12 @@ func (m *DB) Save(c *Checkpoint, saveIndex func(*bbolt.Tx) error) error {
 		if err := saveIndex(tx); err != nil {
 			return err
 		}
-		if err := m.saveCopysets(tx, c.Copysets); err != nil {
+		next := nextRevision(tx)
+		if err := saveCopysets(tx, next, c.Copysets); err != nil {
 			return err
 		}
 		var b []byte
-		for _, x := range []uint64{c.Journal.First, c.Journal.Saved.Segment, uint64(c.Journal.Saved.Off), c.Journal.Batch, 0} {
+		for _, x := range []uint64{c.Journal.First, c.Journal.Saved.Segment, uint64(c.Journal.Saved.Off), c.Journal.Batch} {
 			b = binary.LittleEndian.AppendUint64(b, x)
 		}
 		if c.Journal.End != nil {
@@ -54,8 +56,9 @@ func (m *DB) Save(c *Checkpoint, saveIndex func(*bbolt.Tx) error) error {
 			}
 		}
 		return errors.Join(
+			bucketMirror.Isolate(tx),
 			bucketJournal.Put(tx, keyStore, m.store[:]),
-			bucketJournal.Put(tx, keyState, b),
+			bucketJournal.Put(tx, keyState, next.in(b)),
 			bucketJournal.Put(tx, keyCount, encodeCount(c.Count)),
 			bucketJournal.Put(tx, keyScrub, encodeScrub(c.Scrub)))
 	})
@@ -65,7 +68,7 @@ func (m *DB) Save(c *Checkpoint, saveIndex func(*bbolt.Tx) error) error {
 	return nil
 }
 
-func (m *DB) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]history.Saved) error {
+func saveCopysets(tx *bbolt.Tx, next *revision, copysets map[chunk.CopysetID]history.Saved) error {
 	le := binary.LittleEndian
 	for id, c := range copysets {
 		key := binary.BigEndian.AppendUint32(nil, uint32(id))
@@ -75,11 +78,11 @@ func (m *DB) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]history.Sav
 		b = le.AppendUint64(b, uint64(c.Commit))
 		b = le.AppendUint64(b, uint64(c.Whole))
 		b = le.AppendUint64(b, uint64(c.Trusted))
-		if err := bucketCopysets.Put(tx, key, b); err != nil {
+		if err := next.put(tx, bucketCopysets, key, b); err != nil {
 			return err
 		}
 		if c.Replaced {
-			if err := bucketTokens.DeletePrefix(tx, key[:4]); err != nil {
+			if err := next.deletePrefix(tx, bucketTokens, key[:4]); err != nil {
 				return err
 			}
 		}
@@ -87,7 +90,7 @@ func (m *DB) saveCopysets(tx *bbolt.Tx, copysets map[chunk.CopysetID]history.Sav
 			b := le.AppendUint64(nil, token.Attachment)
 			b = le.AppendUint64(b, uint64(token.Seq))
 			key := binary.BigEndian.AppendUint64(key[:4:4], uint64(volume))
-			if err := bucketTokens.Put(tx, key, b); err != nil {
+			if err := next.put(tx, bucketTokens, key, b); err != nil {
 				return err
 			}
 		}
@@ -114,10 +117,13 @@ func (m *DB) Load() (*Checkpoint, error) {
 		}
 		foreign = !bytes.Equal(values[string(keyStore)], m.store[:])
 		b := values[string(keyState)]
-		if len(b) != 40 {
+		if len(b) != stateLen {
 			return m.bad(bucketJournal)
 		}
-		c.Journal.First, c.Journal.Batch, c.Used = le.Uint64(b), le.Uint64(b[24:]), int64(le.Uint64(b[32:]))
+		c.Journal.First, c.Journal.Batch = le.Uint64(b), le.Uint64(b[24:])
+		if m.name == layout.MetaFile {
+			c.Used = int64(le.Uint64(b[32:]))
+		}
 		c.Journal.Saved = parsePosition(b[8:])
 		var ok bool
 		if c.Scrub, ok = decodeScrub(values[string(keyScrub)]); !ok {

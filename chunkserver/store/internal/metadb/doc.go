@@ -6,8 +6,9 @@
 //   - A checkpoint is one transaction, together with the changes of the index.
 //   - No transaction that matters is the file's last, because bbolt silently undoes the last one if its meta page is
 //     corrupt ([DB.Confirm]).
-//   - Each key of this package is stored twice, and one transaction changes both copies. A rebuild needs one intact
-//     copy of each (mirror.go).
+//   - Each key of this package is stored twice, and one transaction changes both copies. An exact rebuild needs one
+//     intact copy of each (mirror.go, salvage.go).
+//   - If a lost write leaves one copy outdated, the newer copy wins (number.go).
 //   - The checkpoint of another store is never loaded.
 //
 // # Buckets
@@ -20,7 +21,7 @@
 //	tokens    u32 copyset, u64 volume -> u64 attachment, u64 sequence number
 //	journal   "store" -> UUID of the store
 //	          "state" -> u64 first segment, u64 segment and u64 offset of the
-//	            checkpoint, u64 batch, u64 blocks with data (0 in format 7)
+//	            checkpoint, u64 batch, u32 digest, u32 number (in meta.db, u64 blocks with data)
 //	          "scrub" -> i64 start of the pass in Unix seconds, or 0,
 //	            u64 volume and u32 chunk at which it resumes (volume 0 between passes)
 //	          "end" -> end of the journal after a clean shutdown: u64 segment, u64 offset,

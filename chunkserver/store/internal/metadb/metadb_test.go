@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/history"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
@@ -132,48 +131,6 @@ func TestCorruptMetaPageUndoesNothing(t *testing.T) {
 				t.Errorf("without meta page %d, the loss is %+v, %v; want %+v", page, got, err, loss)
 			}
 		}
-	}
-}
-
-func TestRestoreState(t *testing.T) {
-	type steps []func(*DB) error
-	lose := func(b kv.Bucket, prefix string) func(*DB) error {
-		return func(db *DB) error {
-			return db.commit(func(tx *bbolt.Tx) error { return b.DeletePrefix(tx, []byte(prefix)) })
-		}
-	}
-	loseTokens, loseMirror := lose(kv.Bucket(bucketTokens), ""), lose(bucketMirror, "t")
-	contradict := func(db *DB) error {
-		return db.commit(func(tx *bbolt.Tx) error { return kv.Bucket(bucketJournal).Put(tx, keyState, make([]byte, 40)) })
-	}
-	for name, test := range map[string]struct {
-		steps steps
-		want  error
-	}{
-		"without the first copy":  {steps{loseTokens}, nil},
-		"without the mirror":      {steps{loseMirror}, nil},
-		"from an updated mirror":  {steps{loseMirror, (*DB).UpdateMirror, loseTokens}, nil},
-		"without both":            {steps{loseMirror, loseTokens}, chunk.ErrDamaged},
-		"with copies that differ": {steps{contradict}, chunk.ErrDamaged},
-	} {
-		t.Run(name, func(t *testing.T) {
-			corrupt, dir := withExample(t)
-			for _, step := range test.steps {
-				must(t, step(corrupt))
-			}
-			remains, err := kv.Salvage(openFile(t, dir).ReadAt, Sources())
-			must(t, err)
-
-			rebuilt := open(t, t.TempDir(), storeID)
-			if _, err := rebuilt.RestoreState(remains); !errors.Is(err, test.want) {
-				t.Fatalf("error %v, want %v", err, test.want)
-			}
-			if test.want == nil {
-				want := example()
-				want.Damage.Suspect = true
-				expectCheckpoint(t, rebuilt, want)
-			}
-		})
 	}
 }
 

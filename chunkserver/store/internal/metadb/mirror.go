@@ -13,7 +13,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 )
 
 // The state of the journal and of the copysets cannot be derived from anything else, and the store
@@ -56,7 +55,10 @@ func (r stateRecords) count() string {
 
 func encodeCount(n int) []byte { return binary.LittleEndian.AppendUint64(nil, uint64(n)) }
 
-var mirroredCount = string(bucketJournal.mirrorKey(keyCount))
+var (
+	mirroredCount = string(bucketJournal.mirrorKey(keyCount))
+	mirroredState = string(bucketJournal.mirrorKey(keyState))
+)
 
 // save replaces the content of the mirrored buckets and of the mirror.
 func (r stateRecords) save(tx *bbolt.Tx) error {
@@ -74,70 +76,49 @@ func (r stateRecords) save(tx *bbolt.Tx) error {
 	return nil
 }
 
-// UpdateMirror rewrites the mirror if it differs, because version 0.3.0 has used the directory.
-func (m *DB) UpdateMirror() error {
-	records, mirror := make(stateRecords), make(stateRecords)
-	err := m.db.View(func(tx *bbolt.Tx) error {
-		for _, b := range mirroredBuckets {
-			for key, value := range b.All(tx, nil, nil) {
-				records[string(b.mirrorKey(key))] = string(value)
-			}
+// readOriginal returns the content of the mirrored buckets.
+func readOriginal(tx *bbolt.Tx) stateRecords {
+	records := make(stateRecords)
+	for _, b := range mirroredBuckets {
+		for key, value := range b.All(tx, nil, nil) {
+			records[string(b.mirrorKey(key))] = string(value)
 		}
+	}
+	return records
+}
+
+// UpdateMirror compares the two copies. If the drive has lost a write to either, it reports corruption. If they
+// differ because version 0.3.0 has used the directory, it rewrites the mirror.
+func (m *DB) UpdateMirror() error {
+	var original stateRecords
+	mirror := make(stateRecords)
+	err := m.db.View(func(tx *bbolt.Tx) error {
+		original = readOriginal(tx)
 		for key, value := range bucketMirror.All(tx, nil, nil) {
 			mirror[string(key)] = string(value)
 		}
+		if showLostWrite(original, mirror) {
+			return fmt.Errorf("%w: %s has an outdated page", chunk.ErrDamaged, m.name)
+		}
 		return nil
 	})
-	records[mirroredCount] = records.count()
-	if err != nil || maps.Equal(records, mirror) {
+	if err != nil {
 		return err
 	}
-	return m.commit(records.save)
-}
 
-// salvageState returns the state of the journal and the copysets from a corrupt database. Each key
-// must be intact in one of its two places, and must not have two values.
-func salvageState(old *kv.Remains) (stateRecords, error) {
-	records := make(stateRecords)
-	add := func(key, value []byte) error {
-		if other, known := records[string(key)]; known && other != string(value) {
-			return fmt.Errorf("%w: the two copies of key %x differ", chunk.ErrDamaged, key)
-		}
-		records[string(key)] = string(value)
+	original[mirroredCount] = original.count()
+	if maps.Equal(original, mirror) {
 		return nil
 	}
-	err := old.Each(bucketMirror, add)
-	for _, b := range mirroredBuckets {
-		err = errors.Join(err, old.Each(kv.Bucket(b), func(key, value []byte) error { return add(b.mirrorKey(key), value) }))
-	}
-	if err == nil && records[mirroredCount] != records.count() {
-		err = fmt.Errorf("%w: both copies of the state of the copysets", chunk.ErrDamaged)
-	}
-	return records, err
+	return m.commit(original.save)
 }
 
-// Sources returns the buckets that [DB.RestoreState] needs from a corrupt database.
-func Sources() []kv.Bucket {
-	buckets := []kv.Bucket{bucketMirror}
-	for _, b := range mirroredBuckets {
-		buckets = append(buckets, kv.Bucket(b))
+// showLostWrite reports whether the two copies are in a state that no version leaves on an honest drive.
+func showLostWrite(original, mirror stateRecords) bool {
+	if original.revision().number == 0 { // version 0.3.0 may have left the mirror behind, but never ahead
+		position := func(r stateRecords) string { return r[mirroredState][:min(digestOffset, len(r[mirroredState]))] }
+		return isNewer(position(mirror), position(original))
 	}
-	return buckets
-}
-
-// RestoreState saves the state of the journal and the copysets from a corrupt database, and marks the
-// disk as suspect. It returns that state.
-func (m *DB) RestoreState(old *kv.Remains) (*Checkpoint, error) {
-	records, err := salvageState(old)
-	if err != nil {
-		return nil, err
-	}
-	if err := m.commit(records.save); err != nil {
-		return nil, err
-	}
-	saved, err := m.Load()
-	if err != nil {
-		return nil, err
-	}
-	return saved, m.SaveDamage(scrub.Summary{Suspect: true, Left: saved.Damage.Left})
+	sameState := original[mirroredState] == mirror[mirroredState]
+	return !sameState || !original.matchesDigest() || !mirror.matchesDigest()
 }
