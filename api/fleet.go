@@ -86,13 +86,14 @@ func Chunkservers(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presen
 			Away: uint64(p.Away / time.Microsecond), ReplacedIn: uint64(p.Replaced / time.Microsecond),
 			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
 			Full: p.Full, Margin: p.Margin, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
-			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful,
+			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful || p.ForgetfulDrive || p.ForgetfulJournal,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(s, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
 			ReadLatency: uint64(p.ReadLatency.Microseconds()), ResyncDelay: client.ResyncDelay(p.ResyncDelay), ResyncIn: uint64(p.ResyncIn.Microseconds()),
 			JournalDevice: p.JournalDevice, Gaps: p.Gaps, Unscrubbed: p.Unscrubbed,
+			ForgetfulDrive: p.ForgetfulDrive, ForgetfulJournal: p.ForgetfulJournal, MissingFile: p.MissingFile,
 		})
 	}
 	return answer

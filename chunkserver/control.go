@@ -163,6 +163,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	sign.Crowded, sign.Cramped = s.room.Crowded()
 	sign.Margin, sign.NeedMargin = marginOf(usage), s.room.NeedMargin()
 	sign.JournalDevice, sign.Gaps, sign.Unscrubbed = s.journalDevice(), s.countGaps(), s.store.Unscrubbed()
+	s.addStoreFaults(&sign)
 	conversion := s.store.Conversion()
 	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
 	sign.Rebuild = s.progress.report(s.room.Claimed())

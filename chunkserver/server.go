@@ -154,6 +154,8 @@ type Server struct {
 	openedOnDevice bool         // the store had a journal device when it was opened
 	scrubAfterLoss func() error // acts only once, although the leader repeats its finding with each heartbeat
 
+	missingFile atomic.Pointer[string] // see wire.Heartbeat
+
 	// For the admission of writes; see admit.go.
 	margins  atomic.Bool                                   // see wire.Heard
 	measured atomic.Pointer[wire.Alive]                    // the last measurement of the store
@@ -268,6 +270,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.running.Go(s.restoreRecords)
 	s.running.Go(s.reclaimSpace)
 	s.running.Go(s.watchDamage)
+	s.running.Go(s.watchFiles)
 	s.running.Go(s.verifyReplicas)
 	s.running.Go(s.compareReplicas)
 	s.running.Go(s.freeSpace)

@@ -71,6 +71,9 @@ type Health struct {
 	Version string        // see Config
 	Format  uint64        // newest supported format (see fsm.Format); 0 from the first release
 	Digest  fsm.Digest    // digest of its state at the last entry at which members compare
+
+	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
+	MissingFile string `json:",omitempty"`
 }
 
 // handshakeLayer is the raft.StreamLayer: a stream whose connections start with a handshake.
@@ -286,6 +289,9 @@ func (n *Node) health() Health {
 	h := Health{Applied: n.raft.AppliedIndex(), Version: n.config.Version, Format: n.config.format, Digest: n.state.Taken()}
 	if n.raft.State() != raft.Leader {
 		h.Silent = min(time.Since(n.raft.LastContact()), time.Since(n.began))
+	}
+	if missing := n.missingFile.Load(); missing != nil {
+		h.MissingFile = *missing
 	}
 	return h
 }

@@ -141,6 +141,8 @@ type Node struct {
 	changing chan struct{}
 	lastEnds sync.Map // member ID -> the farewell that it last sent
 
+	missingFile atomic.Pointer[string] // see Health
+
 	mu      sync.Mutex
 	term    *term         // nil unless this member is the leader
 	changed chan struct{} // closed, and replaced, when term changes

@@ -73,6 +73,12 @@ type Presence struct {
 	// that it has not read in full since it lost its journal.
 	Gaps, Unscrubbed int
 
+	// ForgetfulDrive and ForgetfulJournal mean that its drive or its journal device is known to have lost flushed writes.
+	ForgetfulDrive   bool
+	ForgetfulJournal bool
+	// MissingFile names a file that was deleted while it runs, and that it needs for its next start.
+	MissingFile string
+
 	// Unreadable lists the ranges that no in-sync replica can read, in the copysets of which it is the
 	// primary. MoreUnreadable means that the list is cut off.
 	Unreadable     []UnreadableRange

@@ -204,6 +204,12 @@ type Chunkserver struct {
 	Gaps       int `json:",omitempty"`
 	Unscrubbed int `json:",omitempty"`
 
+	// ForgetfulDrive and ForgetfulJournal mean that its drive or its journal device is known to have lost flushed writes.
+	ForgetfulDrive   bool `json:",omitempty"`
+	ForgetfulJournal bool `json:",omitempty"`
+	// MissingFile names a file that was deleted while it runs, and that it needs for its next start.
+	MissingFile string `json:",omitempty"`
+
 	// LastCopies lists the volumes with unreadable ranges of which it may have the last intact or older
 	// copy. The cluster does not remove those replicas until an administrator confirms that.
 	LastCopies []string `json:",omitempty"`

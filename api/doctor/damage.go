@@ -17,11 +17,20 @@ const (
 	maxRepairPause = 30 * time.Second
 )
 
-// checkLostWrites reports the drives that have lost writes which they had acknowledged.
+// checkLostWrites reports the drives and journal devices that have lost writes which they had acknowledged.
 func checkLostWrites(e *examination) {
 	for _, c := range e.Fleet.Chunkservers {
-		k := keyOf("lost-writes", c)
-		if event, open := e.open[k]; c.Forgetful || open && micros(event.Age) < lostWritesMemory {
+		k, journalKey := keyOf("lost-writes", c), keyOf("lost-journal-writes", c)
+		drive := c.ForgetfulDrive || e.remembersLostWrites(k)
+		journal := c.ForgetfulJournal || e.remembersLostWrites(journalKey)
+		if c.Forgetful && !drive && !journal { // the latest writes are where the journal is
+			drive, journal = c.JournalDevice == "", c.JournalDevice != ""
+		}
+
+		if journal {
+			reportForgetfulJournal(e, journalKey, c)
+		}
+		if drive {
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: e.label(c) + " has lost acknowledged writes", What: e.name(c) + " has lost acknowledged writes",
 				Why:     "Its drive does not honor fsync or has corrupted its journal, or its directory was restored from an old copy; a power failure of all replicas can then lose data.",
@@ -29,6 +38,27 @@ func checkLostWrites(e *examination) {
 			}).immediately()
 		}
 	}
+}
+
+func (e *examination) remembersLostWrites(key string) bool {
+	event, open := e.open[key]
+	return open && micros(event.Age) < lostWritesMemory
+}
+
+func reportForgetfulJournal(e *examination, k string, c client.Chunkserver) {
+	const fault = " has lost acknowledged writes"
+	f := Finding{
+		Key: k, Severity: Problem, Title: "the journal device of " + e.label(c) + fault,
+		Why:     "That device does not honor fsync or has corrupted the journal, or it was restored from an old copy; a power failure of all replicas can then lose data.",
+		Actions: steps(e.at(c).hand("check that the journal device's write cache survives power loss")),
+	}
+	f.What = f.Title
+	if n, d, _ := e.driveOf(c.ID); d.Journal != nil {
+		g := journalGroup{DriveJournal: *d.Journal, node: n, drives: []client.Drive{d}}
+		f.What = g.name() + fault + " of " + e.label(c)
+		f.Actions = append(f.Actions, g.smart(), g.command("", "--remove").in(Replaced))
+	}
+	e.add(f).immediately()
 }
 
 // checkDamage reports corrupt blocks.

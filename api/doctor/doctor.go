@@ -32,6 +32,7 @@ var checks = []check{
 	{"journals", checkJournals},
 	{"drives", checkDrives},
 	{"servers", checkServers},
+	{"deleted-files", checkDeletedFiles},
 	{"versions", checkVersions},
 	{"empty-restore", checkDataLoss},
 	{"chunkservers", checkChunkservers},

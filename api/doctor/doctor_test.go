@@ -220,6 +220,16 @@ func faults() []fault {
 		}, []string{"problem: chunkserver 1 (c1) is full: its file system has no inodes left", "warning: chunkserver 2 (c2) has only 5,000 free inodes"}},
 		{"a disk loses writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful = true },
 			[]string{"problem: chunkserver 2 (c2) has lost acknowledged writes"}},
+		{"a journal device loses writes", func(e *Evidence) { c := &e.Fleet.Chunkservers[1]; c.Forgetful, c.JournalDevice = true, "nvme0n1" },
+			[]string{"problem: the journal device of chunkserver 2 has lost acknowledged writes"}},
+		{"a disk behind a journal device loses writes", func(e *Evidence) {
+			c := &e.Fleet.Chunkservers[1]
+			c.Forgetful, c.ForgetfulDrive, c.JournalDevice = true, true, "nvme0n1"
+		}, []string{"problem: chunkserver 2 (c2) has lost acknowledged writes"}},
+		{"files are deleted", func(e *Evidence) {
+			e.Fleet.Chunkservers[1].MissingFile, e.Servers.Servers[1].MissingFile = "slots", "/raft.db"
+		},
+			[]string{"problem: files of chunkserver 2 (c2) were deleted, such as slots", "problem: files of server s2 (m2) were deleted, such as /raft.db"}},
 		{"two disks lose writes", func(e *Evidence) { e.Fleet.Chunkservers[1].Forgetful, e.Fleet.Chunkservers[2].Forgetful = true, true },
 			[]string{"problem: chunkserver 2 (c2) has lost acknowledged writes", "problem: chunkserver 3 (c3) has lost acknowledged writes"}},
 		{"a chunkserver lags", func(e *Evidence) {

@@ -324,7 +324,8 @@ func (e *examination) replace(c client.Chunkserver) (do []Action) {
 		return nil // already being replaced; its removal is advised once it is empty
 	}
 	for _, o := range e.Fleet.Chunkservers {
-		if o.Draining && o.Copysets > 0 || o.Forgetful && o.ID < c.ID {
+		forgetful := o.ForgetfulDrive || o.Forgetful && !o.ForgetfulJournal
+		if o.Draining && o.Copysets > 0 || forgetful && o.ID < c.ID {
 			return steps(wait("first replace "+e.brief(o), "").in(Replaced))
 		}
 	}

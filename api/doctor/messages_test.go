@@ -61,6 +61,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a missing journal device": func(e *Evidence) { e.breakJournal(client.JournalMissing) },
 	"a stalled journal device": func(e *Evidence) { e.breakJournal(client.JournalStalled) },
 	"an unused journal device": func(e *Evidence) { e.breakJournal(client.JournalUnused) },
+	"a lossy journal device":   func(e *Evidence) { e.breakJournal(client.JournalOK); e.Fleet.Chunkservers[0].ForgetfulJournal = true },
 	"a worn journal device":    func(e *Evidence) { e.breakJournal(client.JournalOK).Health = &client.DriveHealth{Wear: new(95)} },
 
 	"a blocked pool":   func(e *Evidence) { e.Pools.Pools[0].Health = client.PoolUnavailable },

@@ -152,6 +152,12 @@ type Heartbeat struct {
 	// Unscrubbed lists, in ascending order, the copysets whose replica has not been read in full since the store lost
 	// its journal. Any of their blocks may be unreadable.
 	Unscrubbed []chunk.CopysetID `json:",omitempty"`
+
+	// ForgetfulDrive and ForgetfulJournal mean that its drive or its journal device is known to have lost flushed writes.
+	ForgetfulDrive   bool `json:",omitempty"`
+	ForgetfulJournal bool `json:",omitempty"`
+	// MissingFile names a file that was deleted while it runs, and that it needs for its next start.
+	MissingFile string `json:",omitempty"`
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

@@ -52,7 +52,8 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, ReadLatency: seen.ReadLatency, Hung: seen.Hung, Behind: seen.Behind,
 			Corrupt: corrupt, Unlocated: unlocated, ResyncDelay: seen.ResyncDelay, ResyncIn: seen.ResyncIn,
 			JournalDevice: sign.JournalDevice, Gaps: sign.Gaps, Unscrubbed: len(sign.Unscrubbed),
-			Differences: differencesOf(seen.Session),
+			Differences:    differencesOf(seen.Session),
+			ForgetfulDrive: sign.ForgetfulDrive, ForgetfulJournal: sign.ForgetfulJournal, MissingFile: sign.MissingFile,
 		}
 	}
 	addLosses(presences, f)

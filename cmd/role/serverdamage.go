@@ -132,6 +132,14 @@ func ServerDamage(dir string) *client.ServerDamage {
 	return &damage
 }
 
+// watchFiles lets a member report its deleted files until ctx ends. A disk that hangs does not keep the server from stopping.
+func watchFiles(ctx context.Context, member *cluster.Node) {
+	_ = unlessStuck(ctx, time.Second, func(ctx context.Context) error {
+		member.WatchFiles(ctx)
+		return nil
+	})
+}
+
 // errAbandoned means that a task was left behind, because a system call cannot be canceled.
 var errAbandoned = errors.New("it has not stopped in time, probably because its disk hangs")
 

@@ -126,6 +126,25 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	return []*raft.SnapshotMeta{&d.SnapshotMeta}, nil
 }
 
+// Lacks reports whether the newest snapshot is known to be absent, incomplete, or older than a log entry. It does not
+// verify the state.
+func (s *Store) Lacks(entry uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	names, err := s.names()
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist)
+	}
+	if len(names) == 0 || names[0].index < entry {
+		return true
+	}
+	return slices.ContainsFunc([]string{stateFile, descriptionFile}, func(file string) bool {
+		_, err := os.Stat(filepath.Join(s.dir, names[0].String(), file))
+		return errors.Is(err, os.ErrNotExist)
+	})
+}
+
 // Open implements raft.SnapshotStore. It verifies the snapshot first.
 func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	d, err := readDescription(filepath.Join(s.dir, id))
