@@ -38,6 +38,14 @@ func TestServerDowngrade(t *testing.T) {
 	runOnNodes(t, "downgrade.sh", "jq", "curl")
 }
 
+// The previous version opens a drive of this one, and what it writes there does not look like a lost write.
+func TestDriveDowngrade(t *testing.T) {
+	if *previous == "" {
+		t.Skip("runs with make chaos")
+	}
+	runOnNodes(t, "drive-downgrade.sh", "qemu-io")
+}
+
 // runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
 func runOnNodes(t *testing.T, story string, tools ...string) {
 	if testing.Short() {

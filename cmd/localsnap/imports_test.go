@@ -822,7 +822,9 @@ var imports = map[string][]string{
 		"internal/poll/polltest",
 	},
 	// Plays the leader and the gateway for real chunkservers.
-	"integration/internal/modeldrive": {},
+	"integration/internal/modeldrive": {
+		"internal/poll",
+	},
 
 	"integration/internal/scale": {
 		"api/bytesize",

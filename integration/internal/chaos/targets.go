@@ -44,7 +44,7 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		if release == lastRelease {
-			tests += " TestWayBack TestServerDowngrade"
+			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade"
 		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
@@ -72,7 +72,7 @@ func targets(releases []string) []target {
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
 		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
-		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
+		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
@@ -80,7 +80,7 @@ func targets(releases []string) []target {
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
-		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
+		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
 		repeated("raft", 3, 2*time.Minute, func(seed uint64) []step {
@@ -115,7 +115,12 @@ func targets(releases []string) []target {
 			return []step{goTest(store, "TestRandomHistories", "-seed %d -histories 500 -length 50", seed)}
 		}),
 		repeated("store-faults", 2, time.Minute, func(seed uint64) []step {
-			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit", "-seed %d -kills 5 -pairs 100 -flips 250", seed)}
+			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit TestLostDatabasePage TestForgetfulDrive",
+				"-seed %d -kills 5 -pairs 100 -flips 250 -forgets 60", seed)}
+		}),
+		// Each round has 40 power failures.
+		repeated("forgetful-drives", 15, 8*time.Minute, func(seed uint64) []step {
+			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 5 -seed %d", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",

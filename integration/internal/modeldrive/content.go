@@ -13,11 +13,16 @@ type content struct {
 	mu    sync.Mutex
 	pages []unique.Handle[string]
 	last  unique.Handle[string] // the page that was stored last; comparing is cheaper than hashing
+
+	// See forget.go.
+	recording bool
+	recent    []pageWrite
+	formatted []bool // by page
 }
 
 func newContent(size int64) *content {
 	zeros := unique.Make(string(make([]byte, pageSize)))
-	return &content{pages: slices.Repeat([]unique.Handle[string]{zeros}, int(size/pageSize)), last: zeros}
+	return &content{pages: slices.Repeat([]unique.Handle[string]{zeros}, int(size/pageSize)), last: zeros, formatted: make([]bool, size/pageSize)}
 }
 
 func (c *content) size() int64 { return int64(len(c.pages)) * pageSize }
@@ -44,6 +49,7 @@ func (c *content) writeAt(p []byte, off int64) {
 		if string(page) != c.last.Value() {
 			c.last = unique.Make(string(page))
 		}
+		c.recordLocked(off/pageSize, c.last)
 		c.pages[off/pageSize] = c.last
 		p, off = p[n:], off+int64(n)
 	}

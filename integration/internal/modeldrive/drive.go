@@ -23,6 +23,8 @@ var mkfsOptions = map[string][]string{
 
 // Drive is a mounted model drive. It is not safe for concurrent use.
 type Drive struct {
+	dir, loop, fileSystem string
+
 	requests io.Writer
 	replies  *json.Decoder
 	undo     []func() error // in the order of the steps that they undo
@@ -67,11 +69,16 @@ func (d *Drive) mount(ctx context.Context, dir, fileSystem string, size int64) e
 	if _, err := run(ctx, "mkfs."+fileSystem, slices.Concat(mkfsOptions[fileSystem], []string{loop})...); err != nil {
 		return err
 	}
-	if err := syscall.Mount(loop, dir, fileSystem, syscall.MS_NOATIME, ""); err != nil {
+	d.dir, d.loop, d.fileSystem = dir, loop, fileSystem
+	if err := d.mountFileSystem(); err != nil {
 		return err
 	}
 	d.undo = append(d.undo, func() error { return errors.Join(d.Use(Model{}), syscall.Unmount(dir, syscall.MNT_DETACH)) })
 	return nil
+}
+
+func (d *Drive) mountFileSystem() error {
+	return syscall.Mount(d.loop, d.dir, d.fileSystem, syscall.MS_NOATIME, "")
 }
 
 // startServer starts the child process, and waits until it has mounted its file system at dir.
@@ -116,15 +123,15 @@ func (d *Drive) setQueue(loop, attribute, value string) error {
 
 // Use changes the drive's timing. The new model begins with empty caches.
 func (d *Drive) Use(m Model) error {
-	_, err := d.control(&m)
+	_, err := d.control(order{Model: &m})
 	return err
 }
 
 // Counters returns the drive's work so far.
-func (d *Drive) Counters() (Counters, error) { return d.control(nil) }
+func (d *Drive) Counters() (Counters, error) { return d.control(order{}) }
 
-func (d *Drive) control(m *Model) (c Counters, err error) {
-	if err = json.NewEncoder(d.requests).Encode(m); err == nil {
+func (d *Drive) control(o order) (c Counters, err error) {
+	if err = json.NewEncoder(d.requests).Encode(o); err == nil {
 		err = d.replies.Decode(&c)
 	}
 	if err != nil {

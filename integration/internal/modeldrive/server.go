@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -41,8 +42,15 @@ func ServeIfChild() {
 	os.Exit(0)
 }
 
-// serve mounts a directory with the device at path, until standard input ends. For each *Model that it reads
-// there as JSON, it switches to that model unless it is nil, and prints the counters.
+// An order is a request to the process that serves a drive. The zero value changes nothing.
+type order struct {
+	Model  *Model // to switch to
+	Settle bool   // see content.settle
+	Loss   *Loss  // to suffer
+}
+
+// serve mounts a directory with the device at path, until standard input ends. It executes each order that it reads
+// there as JSON, and prints the counters.
 func serve(path string, size int64) error {
 	timer, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK)
 	if err != nil {
@@ -67,13 +75,21 @@ func serve(path string, size int64) error {
 	}
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
-		var model *Model
-		if err := in.Decode(&model); errors.Is(err, io.EOF) {
+		var o order
+		if err := in.Decode(&o); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		if err := out.Encode(d.control(model)); err != nil {
+
+		if o.Settle {
+			d.content.settle()
+			runtime.GOMAXPROCS(4) // a test of power failures needs no exact timing, and idle processors cost CPU time
+		}
+		if o.Loss != nil {
+			d.content.forget(*o.Loss)
+		}
+		if err := out.Encode(d.control(o.Model)); err != nil {
 			return err
 		}
 	}
