@@ -14,7 +14,7 @@ import (
 func TestDeletedFiles(t *testing.T) {
 	t.Parallel()
 	for pattern, want := range map[string]string{
-		"fsm.db": "", "raft.db": "raft.db", ".": "raft.db",
+		"fsm.db": "", "raft.db": "raft.db", "*": "raft.db",
 		"snapshots": "snapshots", "snapshots/*": "snapshots", "snapshots/*/state.bin": "snapshots",
 	} {
 		t.Run(pattern, func(t *testing.T) {

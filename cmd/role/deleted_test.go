@@ -16,7 +16,7 @@ func TestDeletedFilesAreReported(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		f.awaitWhole()
-		if err := errors.Join(os.RemoveAll(f.chunkserverDir(1)), os.RemoveAll(f.servers[f.leader()].server.Dir)); err != nil {
+		if err := errors.Join(os.Remove(f.chunkserverDir(1)+"/slots"), os.RemoveAll(f.servers[f.leader()].server.Dir)); err != nil {
 			t.Fatal(err)
 		}
 

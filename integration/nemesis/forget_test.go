@@ -20,8 +20,8 @@ import (
 )
 
 var (
-	forgetClusters = flag.Int("forget-clusters", 5, "number of clusters in TestForgetfulDrives; -parallel runs them side by side")
-	forgetFailures = flag.Int("forget-failures", 8, "number of power failures of each of those clusters")
+	forgetClusters = flag.Int("forget-clusters", 4, "number of clusters in TestForgetfulDrives; -parallel runs them side by side")
+	forgetFailures = flag.Int("forget-failures", 10, "number of power failures of each of those clusters")
 )
 
 // All three machines lose power, and the drives of some lose their last flushed writes. After at most the commands that

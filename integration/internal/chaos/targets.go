@@ -120,7 +120,7 @@ func targets(releases []string) []target {
 		}),
 		// Each round has 40 power failures.
 		repeated("forgetful-drives", 15, 8*time.Minute, func(seed uint64) []step {
-			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 5 -seed %d", seed)}
+			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 4 -seed %d", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",
