@@ -15,6 +15,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
+const indexDBFile = layout.IndexDBFile
+
 var forgetCount = flag.Int("forgets", 8, "number of power failures in TestForgetfulDrive, and twice that of checkpoints in TestLostDatabasePage")
 
 // A forgetRig is a store with one block in each of its chunks. Each write is in a new layer, so that an outdated
@@ -83,7 +85,7 @@ func (r *forgetRig) recall(durable chunk.LSN) recollection {
 
 // database returns the start of index.db, which covers the pages in use.
 func (r *forgetRig) database() []byte {
-	file, err := r.disk.Open(layout.IndexDBFile)
+	file, err := r.disk.Open(indexDBFile)
 	must(r.t, err)
 	content := make([]byte, 128*os.Getpagesize())
 	must(r.t, file.ReadAt(content, 0))
@@ -111,7 +113,7 @@ func loseEachPage(t *testing.T, r *forgetRig) {
 				continue
 			}
 			r.restore(rng, intact)
-			file, err := r.disk.Open(layout.IndexDBFile)
+			file, err := r.disk.Open(indexDBFile)
 			must(t, errors.Join(err, file.WriteAt(before[at:at+size], int64(at))))
 
 			got := r.recall(r.lsn)

@@ -13,13 +13,14 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // awaitRecovery follows doctor's advice until all servers and replicas work.
 func (f *forgetfulFleet) awaitRecovery() {
 	f.t.Helper()
-	const consultEvery = 6 * time.Second
+	const consultEvery = 4 * time.Second
 	var findings []doctor.Finding
 	defer func() {
 		for _, finding := range findings {
@@ -69,6 +70,9 @@ func (f *forgetfulFleet) consultDoctor() (findings []doctor.Finding) {
 
 // follow executes the steps of a finding that needs an operator, and reports whether it is such a one.
 func (f *forgetfulFleet) follow(finding doctor.Finding) bool {
+	if finding.Check == "rolled-back" {
+		finding = f.afterAMinute(finding)
+	}
 	for _, remedy := range []string{"copyset accept-loss", "cluster restore BACKUP", "cluster restore /", "cluster remove-dead"} {
 		needed := finding.Check == "rolled-back" || strings.Contains(finding.Do, "set its files aside")
 		if !needed || !strings.Contains(finding.Do, remedy) {
@@ -85,6 +89,26 @@ func (f *forgetfulFleet) follow(finding doctor.Finding) bool {
 		return true
 	}
 	return false
+}
+
+// afterAMinute returns a finding about the drives as doctor prints it once it has lasted a minute. Until then, doctor
+// withholds the steps that give up data. The wait would double the time of the test.
+func (f *forgetfulFleet) afterAMinute(finding doctor.Finding) doctor.Finding {
+	ctx, cancel := context.WithTimeout(f.t.Context(), 3*time.Second)
+	defer cancel()
+	drives := f.listDrives()
+	copysets, err := f.api.ListCopysets(ctx, client.ListCopysetsRequest{})
+	booting := slices.ContainsFunc(drives.Chunkservers, func(c client.Chunkserver) bool { return !c.Connected })
+	if err != nil || booting {
+		return finding
+	}
+
+	for _, aged := range doctor.Judge(&doctor.Evidence{Now: time.Now(), Fleet: drives, Pool: copysets}) { // no finding is recent without Watch
+		if aged.Key == finding.Key {
+			return aged
+		}
+	}
+	return finding
 }
 
 func (f *forgetfulFleet) execute(step doctor.Action) {
@@ -131,6 +155,41 @@ func (f *forgetfulFleet) awaitReportOf(blocks []int) {
 	if !slices.ContainsFunc(f.consultDoctor(), func(finding doctor.Finding) bool { return finding.Check == "lost-data" }) {
 		f.t.Fatalf("doctor does not report the unreadable blocks %v", blocks)
 	}
+}
+
+// acceptOlderBlocks fills unreadable ranges with the older blocks that a replica retains, and reports whether there were
+// any. doctor prints this command on the same condition, but only after a minute.
+func (f *forgetfulFleet) acceptOlderBlocks() bool {
+	if !slices.ContainsFunc(f.listDrives().Unreadable, func(r client.UnreadableRange) bool { return r.Retained }) {
+		return false
+	}
+	f.remedies["accept-loss --volume"] = true
+	must(f.t, f.shell("localsnap copyset accept-loss --confirm --volume "+stampsVolume))
+	return true
+}
+
+// discardUnreadable rewrites each chunk with an unreadable range, as doctor advises. Replicas that lack an index record
+// cannot be compared.
+func (f *forgetfulFleet) discardUnreadable() {
+	chunks := make(map[uint64]bool)
+	for _, r := range f.listDrives().Unreadable {
+		for index := r.Offset / chunk.Size; index*chunk.Size < r.Offset+r.Length; index++ {
+			chunks[index] = true
+		}
+	}
+	if len(chunks) == 0 {
+		return
+	}
+
+	name := fmt.Sprint("discard", time.Now().Unix())
+	f.withDisk(0, func(d *disk) {
+		f.snapshot(stampsVolume, name) // its deletion purges the older layers
+		for index := range chunks {
+			must(f.t, d.clear(nbdZero, index*chunk.Size, chunk.Size))
+		}
+		must(f.t, f.blocks.writeAll(d, func(block int) bool { return chunks[offsetOfBlock(block)/chunk.Size] }))
+	})
+	f.removeSnapshot(stampsVolume, name)
 }
 
 // checkBlame checks that the cluster accuses no honest drive.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -21,7 +22,7 @@ import (
 
 var (
 	forgetClusters = flag.Int("forget-clusters", 4, "number of clusters in TestForgetfulDrives; -parallel runs them side by side")
-	forgetFailures = flag.Int("forget-failures", 10, "number of power failures of each of those clusters")
+	forgetFailures = flag.Int("forget-failures", 40, "total number of power failures of those clusters")
 )
 
 // All three machines lose power, and the drives of some lose their last flushed writes. After at most the commands that
@@ -32,13 +33,14 @@ func TestForgetfulDrives(t *testing.T) {
 	needNamespaces(t)
 	results := &outcomes{counts: make(map[string]int)}
 	t.Cleanup(func() { t.Log(results) })
+	var begun atomic.Int64
 	for n := range *forgetClusters {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			t.Parallel()
 			kind := *seed + uint64(n)
 			f := startForgetfulFleet(t, []int{3, 3, 2}[kind%3], kind%4 == 3)
 			rng := rand.New(rand.NewPCG(*seed, uint64(n)))
-			for range *forgetFailures {
+			for int(begun.Add(1)) <= *forgetFailures {
 				f.play(randomBlackout(rng), rng, results)
 			}
 		})
@@ -152,6 +154,7 @@ func (f *forgetfulFleet) play(b blackout, rng *rand.Rand, results *outcomes) {
 	f.awaitRecovery()
 
 	cost := f.checkOldBlocks(b)
+	f.discardUnreadable()
 	f.checkNewWrites(cost.unreadable, rng)
 	f.awaitRecovery()
 	f.verify()
@@ -212,7 +215,7 @@ func (f *forgetfulFleet) boot(late int) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(f.t.Context(), 15*time.Second)
+	ctx, cancel := context.WithTimeout(f.t.Context(), 10*time.Second)
 	defer cancel()
 	for written := false; !written && ctx.Err() == nil; time.Sleep(time.Second / 4) {
 		if d, err := openDisk(socket(f.servers[(late+1)%3]), stampsVolume); err == nil {
@@ -234,11 +237,12 @@ func (f *forgetfulFleet) withDisk(node int, use func(*disk)) {
 
 // checkOldBlocks reads all blocks after a blackout.
 func (f *forgetfulFleet) checkOldBlocks(b blackout) (cost blockLoss) {
-	f.withDisk(0, func(d *disk) {
+	read := func(d *disk) {
 		var err error
 		cost, err = f.blocks.readAll(d)
 		must(f.t, err)
-	})
+	}
+	f.withDisk(0, read)
 	if len(cost.unreadable) == 0 {
 		return cost
 	}
@@ -247,6 +251,11 @@ func (f *forgetfulFleet) checkOldBlocks(b blackout) (cost blockLoss) {
 		f.t.Fatalf("blocks %v are unreadable, although a replica had them intact", cost.unreadable)
 	}
 	f.awaitReportOf(cost.unreadable)
+	if f.acceptOlderBlocks() {
+		forgotten := cost.forgotten
+		f.withDisk(0, read)
+		cost.forgotten = cost.forgotten || forgotten
+	}
 	return cost
 }
 
