@@ -89,7 +89,7 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		{"no database", layout.IndexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
 		{"segment that is none", segment, "is not a journal segment", true, overwrite(0, []byte("XX"))},
-		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1})},
+		{"segment of another version", segment, "version 9, this program supports up to 1", false, overwrite(8, []byte{9, 0, 0, 0, 1, 2, 3, 4})},
 		{"segment with a damaged header", segment, "header of", true, overwrite(20, []byte{1, 2, 3})},
 		{"empty segment", segment, "0 bytes long", true, truncate},
 		{"no segment", segment, "is missing", true, remove},
