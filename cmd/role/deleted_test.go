@@ -1,7 +1,6 @@
 package role
 
 import (
-	"errors"
 	"os"
 	"slices"
 	"testing"
@@ -16,8 +15,11 @@ func TestDeletedFilesAreReported(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		f.awaitWhole()
-		if err := errors.Join(os.Remove(f.chunkserverDir(1)+"/slots"), os.RemoveAll(f.servers[f.leader()].server.Dir)); err != nil {
-			t.Fatal(err)
+		for _, path := range []string{f.chunkserverDir(1) + "/slots", f.servers[f.leader()].server.Dir + "/raft.db"} {
+			if err := os.Rename(path, path+".gone"); err != nil {
+				t.Fatal(err)
+			}
+			defer os.Rename(path+".gone", path) // for the fleet's final checks
 		}
 
 		polltest.AwaitWithin(t, time.Minute, "both reports", func() bool {

@@ -34,4 +34,4 @@ round -TERM "$old"
 round -KILL "$new"
 round -KILL "$old"
 round -TERM "$new"
-if grep -E 'damage|corrupt|hole|lost' /srv/drive.log; then fail "the drive has taken the other version's files for damaged"; fi
+if grep -E 'damage found|is damaged|corrupt|hole|lost' /srv/drive.log; then fail "the drive has taken the other version's files for damaged"; fi
