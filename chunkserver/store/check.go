@@ -80,11 +80,15 @@ func (s *Store) check(ctx context.Context, report func(Finding), pace func(conte
 	return nil
 }
 
-// checkChunk also confirms that the allocator counts each block.
+// checkChunk also confirms that the allocator counts each block, and that the index lists each layer.
 func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
+	if err := s.index.CheckLists(ref); err != nil {
+		return err
+	}
+
 	var batch []storedBlock
 	counter := s.data.Counter()
 	unreadable := s.index.Walk(ref, func(i int, entry *index.Entry) (err error) {

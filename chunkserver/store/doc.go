@@ -144,6 +144,7 @@
 //     position or a list of chunks.
 //   - If the drive loses the writes of both a chunk's directory and its member, the store returns the chunk's older
 //     data. Only a comparison with another replica shows that.
+//   - Only the scrub finds an outdated page with reference counts or lists of layers.
 //   - The scrub reads the index and index.db through the page cache, so it finds their corruption only after an eviction.
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all
 //     of that entry before it is restored, the replica's digest differs until the chunk's next purge.

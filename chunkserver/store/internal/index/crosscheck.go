@@ -3,6 +3,7 @@ package index
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -61,4 +62,27 @@ func confirmedDirectory(tx *bbolt.Tx, ref chunk.Ref) []byte {
 		bucketChunks.Abort(chunkKey(ref))
 	}
 	return value
+}
+
+// CheckLists reports the database as corrupt if its lists of chunks and layers omit a saved layer of a chunk. A diff
+// or a purge would then skip that layer.
+func (t *Table) CheckLists(ref chunk.Ref) error {
+	return t.db.View(func(tx *bbolt.Tx) error {
+		value := confirmedDirectory(tx, ref)
+		if value == nil {
+			return nil
+		}
+		if !bucketRelatives.Has(tx, relativeKey(ref)) {
+			bucketRelatives.Abort(relativeKey(ref))
+		}
+
+		d, _ := decodeLayers(value)
+		for _, l := range d.layers {
+			g := layerGroup{shard{ref.Volume, d.copyset}, l.seq, ref.Index - ref.Index%groupChunks}
+			if listed := slices.Collect(g.chunks(bucketLayers.Get(tx, g.key()))); !slices.Contains(listed, ref.Index) {
+				bucketLayers.Abort(g.key())
+			}
+		}
+		return nil
+	})
 }
