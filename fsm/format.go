@@ -61,7 +61,7 @@ const (
 	//	   the sums of both (total.go);
 	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go);
 	//	   the deletion of a volume by its ID (trash.go)
-	//	11 checksums of records (checksum.go); exact counts of spans (rank.go);
+	//	11 checksums of records (checksum.go); exact counts of spans (rank.go); the oldest undo snapshot stays (undo.go);
 	//	   purges that a second server confirms, and CompareStates (purgeorder.go)
 	Format uint64 = 11
 )

@@ -125,8 +125,7 @@ func undoTime(given *uint64) uint64 {
 func (s *State) freezeUndo(v Volume, n Snapshot) {
 	n.MadeBy = ByRollback
 	s.freeze(v, n)
-	had := s.madeBy(v, ByRollback)
-	for _, older := range had[min(maxUndo, len(had)):] {
+	for _, older := range s.surplusUndo(v) {
 		if s.unused(older) {
 			s.deleteSnapshot(older)
 		}

@@ -109,7 +109,8 @@ func (m *model) keepUndo(c Recover, v *mVolume, name string) {
 	_, _, made := m.snapshotsOf(v)
 	made = slices.DeleteFunc(made, func(n *mSnapshot) bool { return n.maker != ByRollback || n.deleting })
 	slices.SortFunc(made, func(a, b *mSnapshot) int { return b.order - a.order })
-	for _, n := range made[min(maxUndo, len(made)):] {
+	made = made[:len(made)-1] // the oldest stays
+	for _, n := range made[min(maxUndo-1, len(made)):] {
 		n.deleting = !m.needed(n)
 	}
 }
