@@ -118,6 +118,12 @@ func ageRepository(b *testing.B, dir, keyFile string) {
 		})
 	}
 	check(group.Wait())
+
+	manifests, err := filepath.Glob(filepath.Join(dir, "backups", "*", "*"))
+	check(err)
+	for _, file := range manifests { // a job prunes no upload of the last 24 hours
+		check(os.Chtimes(file, time.Time{}, time.Now().AddDate(0, 0, -2)))
+	}
 }
 
 // unchangedSource is a snapshot that equals the volume's latest backup. A backup does not read it.

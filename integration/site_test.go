@@ -302,6 +302,8 @@ func TestBackupTimers(t *testing.T) {
 	}
 	m.on(siteA, "localsnap volume create /db 1G; localsnap backup create --all s3://bucket/localsnap --init")
 	m.on(siteA, service("localsnap-backup-all"), `/db +backed up`, `deleted \d backups? and`)
+	m.on(siteA, "localsnap backup create --all s3://bucket/localsnap; localsnap backup create --all s3://bucket/localsnap")
+	m.on(siteA, "touch -d '2 days ago' s3://bucket/localsnap/backups/*/*") // the minimum keeps recent uploads, and a day's first and last
 	m.on(siteA, "localsnap backup job set nightly s3://bucket/localsnap; localsnap backup job run nightly", `pruned 0 backups`)
 	m.on(siteA, "localsnap backup job set nightly s3://bucket/localsnap --adopt; localsnap backup job run nightly", `pruned (1 backup|2 backups),`)
 	m.on(siteB, service("localsnap-follow"), `/db +restored`)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -63,6 +64,14 @@ func checkPause(e *examination, j client.BackupJob) {
 
 func checkLastRun(e *examination, j client.BackupJob) {
 	switch k := jobKey(j); {
+	case j.Fault == client.JobFailed && strings.Contains(j.Trouble, advice.Vanished):
+		e.add(Finding{
+			Key: k, Severity: Problem, Title: "backups have vanished from the repository of " + k, What: fmt.Sprintf("%s failed on %s: %s", k, j.Last.Runner, j.Trouble),
+			Why: "These backups cannot be restored until their manifests are back. Nothing is pruned meanwhile, so their data stays and the repository grows.",
+			Actions: steps(hand("check that "+j.Repository+" is complete and fully mounted, and bring the missing files back"),
+				run("give these backups up", "localsnap backup prune REPOSITORY --accept-vanished").or(),
+				run("", "localsnap backup job run "+quote.Argument(j.Name))),
+		}).immediately()
 	case j.Fault == client.JobFailed:
 		e.add(Finding{
 			Key: k, Severity: Problem, Title: k + " has failed", What: fmt.Sprintf("%s failed on %s: %s", k, j.Last.Runner, j.Trouble),

@@ -30,3 +30,12 @@ func TestBackupJobFindings(t *testing.T) {
 		}
 	}
 }
+
+func TestVanishedBackups(t *testing.T) {
+	t.Parallel()
+	j := client.BackupJob{Name: "n", Runners: []string{"a", "b"}, Fault: client.JobFailed, Trouble: "prune: manifests of backups have vanished", Last: new(client.BackupRun)}
+	found := judgeBy("backup-jobs", &Evidence{BackupJobs: client.BackupJobsReply{Jobs: []client.BackupJob{j}}})
+	if len(found) != 1 || found[0].Title != "backups have vanished from the repository of backup job n" {
+		t.Errorf("found %+v", found)
+	}
+}

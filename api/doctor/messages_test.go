@@ -111,9 +111,12 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.Watch.FailingJobs = []client.FailingJob{{Job: "flatten", File: "/db", Age: twoDays}}
 	},
 
-	"no runner":        func(e *Evidence) { e.BackupJobs.Jobs[0].Runners = nil },
-	"a missed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobMissed },
-	"a failed run":     func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobFailed },
+	"no runner":    func(e *Evidence) { e.BackupJobs.Jobs[0].Runners = nil },
+	"a missed run": func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobMissed },
+	"a failed run": func(e *Evidence) { e.BackupJobs.Jobs[0].Fault = client.JobFailed },
+	"vanished backups": func(e *Evidence) {
+		e.BackupJobs.Jobs[0].Fault, e.BackupJobs.Jobs[0].Trouble = client.JobFailed, "manifests of backups have vanished"
+	},
 	"a hung run":       func(e *Evidence) { e.BackupJobs.Jobs[0].Current = &client.BackupRun{State: client.RunRunning} },
 	"a long run":       func(e *Evidence) { e.BackupJobs.Jobs[0].Current = &client.BackupRun{Began: 1} },
 	"a lagging follow": func(e *Evidence) { e.BackupJobs.Jobs[0].Last.Lag = "a set is incomplete" },

@@ -20,3 +20,9 @@ func (r *Repository) CheckReadable(ctx context.Context) error {
 func (r *Repository) CheckDelete(ctx context.Context) error {
 	return r.backend.Delete(ctx, path.Join(locks, "absent"))
 }
+
+// HasDefaultRetention is [place.HasDefaultRetention] for the repository's backend. Such a retention runs from the first
+// upload of a piece, so it can end while new backups still reference that piece.
+func (r *Repository) HasDefaultRetention(ctx context.Context) bool {
+	return place.HasDefaultRetention(ctx, r.backend)
+}

@@ -47,6 +47,10 @@ type Backup struct {
 	// Job is the name of the backup job that made the backup, if one did.
 	Job string `json:",omitempty"`
 
+	// Settings describes the volume at that time, in a form that package transfer defines. Versions before
+	// 0.8.0 did not record it.
+	Settings []byte `json:",omitempty"`
+
 	// Healed is the Time of the volume's last backup that found wrong blocks in its predecessor.
 	// List and Find mark the backups before that as Doubtful.
 	Healed   time.Time `json:",omitzero"`
@@ -104,6 +108,10 @@ func formatManifest(b Backup) ([]byte, error) {
 	text, err := json.Marshal(manifestHeader{b, b.avoids})
 	if err != nil {
 		return nil, err
+	}
+	if len(exactPrefix)+len(text) > maxHeader && b.Settings != nil { // no version could read the manifest
+		b.Settings = nil
+		return formatManifest(b)
 	}
 	if needsFormat2(b.Size) {
 		text = append([]byte(exactPrefix), text...)

@@ -19,7 +19,7 @@ import (
 )
 
 // After any sequence of writes, backups, deletions and prunes, every remaining backup restores
-// correctly and the repository holds no unreferenced object.
+// correctly and the repository holds no unreferenced object. Some prunes get empty, partial or stale listings.
 func TestHistories(t *testing.T) {
 	t.Parallel()
 	testseed.Check(t, func(rt *rapid.T) {
@@ -28,12 +28,15 @@ func TestHistories(t *testing.T) {
 		volumes := []*volume{newVolume("db", 2), newVolume("log", 1)}
 		made := make(map[*volume][]Backup)
 		number := func(name string, most int) int { return rapid.IntRange(0, most).Draw(rt, name) }
+		made[volumes[1]] = []Backup{rewrite(t, r, volumes[1])}
+		listed := []string{backups, ledger, pieces, unfinished, locks, damages}
+		outdated := stale(t, r, backups, ledger)
 		for range number("steps", scaled(25, 8)) {
 			v := volumes[number("volume", len(volumes)-1)]
 			begin := []int{0, regionBlocks - 1500, 5000}[number("region", 2)] + number("at", 3000)
 			end := min(begin+number("length", 1300), int(v.size/blockSize))
 			begin = min(begin, end)
-			switch number("step", 9) {
+			switch number("step", 12) {
 			case 0, 1:
 				v.write(begin, end-begin)
 			case 2:
@@ -81,14 +84,22 @@ func TestHistories(t *testing.T) {
 				}
 			case 9:
 				volumes = append(volumes, v.clone(fmt.Sprint("clone-", len(volumes))))
+			case 10:
+				outdated = stale(t, r, backups, ledger)
+			case 11:
+				pruneMisled(t, outdated)
+			case 12:
+				prefixes := slices.Concat(listed, objectsUnder(at, backups), objectsUnder(at, ledger))
+				pruneMisled(t, omitting(r, rapid.SliceOfN(rapid.SampledFrom(prefixes), 1, 4).Draw(rt, "omitted")...))
 			}
 		}
-		total := 0
+		total, folders := 0, 0
 		for v, all := range made {
 			for _, b := range all {
 				wantRestored(t, r, v, b)
 			}
 			total += len(all)
+			folders += min(len(all), 1)
 		}
 		all := func(times []time.Time) []bool { return slices.Repeat([]bool{true}, len(times)) }
 		if done, err := r.Prune(t.Context(), all); err != nil || done.Kept != total || len(done.Deleted) > 0 {
@@ -96,10 +107,17 @@ func TestHistories(t *testing.T) {
 		}
 		if found, err := r.Verify(t.Context(), new(Work)); err != nil || found.Damaged > 0 || found.Backups != total {
 			rt.Fatalf("verify: %+v, %v; want %d", found, err, total)
-		} else if objects := at.Objects(); len(objects) != 2+total+found.Pieces {
+		} else if objects := at.Objects(); len(objects) != 2+total+ledgerSize(folders, total)+found.Pieces {
 			rt.Fatalf("there are %d objects for %d backups and %d pieces", len(objects), total, found.Pieces)
 		}
 	})
+}
+
+// pruneMisled frees unreferenced pieces through a view with wrong listings. It may refuse, but only for that reason.
+func pruneMisled(t *testing.T, view *Repository) {
+	if _, err := view.Prune(t.Context(), nil); err != nil && !errors.Is(err, errListing) {
+		t.Errorf("prune with wrong listings: %v", err)
+	}
 }
 
 // Changing 1% of a volume each day, scattered or contiguous, costs about 1% in reads and uploads.
@@ -269,7 +287,7 @@ func TestKeys(t *testing.T) {
 	create(t, plain, v)
 	names := plain.backend.(*placetest.Memory).Objects()
 	for name, data := range at.Objects() {
-		if _, ok := names[name]; ok && name != marker && name != checked {
+		if _, ok := names[name]; ok && name != marker && name != checked && name != ledgerIndex {
 			t.Errorf("%s has the same name as in a plain repository", name)
 		}
 		if bytes.Contains(data, []byte("secret")) || strings.Contains(name, "secret") || name != marker && !bytes.HasPrefix(data, []byte("age-encryption.org/")) {

@@ -37,7 +37,20 @@ func (r *Repository) PutCatalog(ctx context.Context, cluster, scope string, cont
 	if len(content) > maxContent {
 		return fmt.Errorf("the catalog has %d MiB, and the limit is %d: back up the directories separately", len(content)>>20, maxContent>>20)
 	}
-	return r.put(ctx, path.Join(catalogs, cluster, r.key.name([]byte("catalog " + scope))[:folderLength]), content)
+	return r.put(ctx, r.catalogObject(cluster, scope), content)
+}
+
+func (r *Repository) catalogObject(cluster, scope string) string {
+	return path.Join(catalogs, cluster, r.key.name([]byte("catalog " + scope))[:folderLength])
+}
+
+// Catalog returns the content that PutCatalog has stored, or nil if there is none. It reads it by name.
+func (r *Repository) Catalog(ctx context.Context, cluster, scope string) ([]byte, error) {
+	content, err := r.getConfirmed(ctx, r.catalogObject(cluster, scope))
+	if errors.Is(err, place.ErrNotExist) {
+		return nil, nil
+	}
+	return content, err
 }
 
 // Catalogs returns the contents of a cluster's catalogs, or of all catalogs if cluster is empty. It
@@ -69,6 +82,13 @@ func (r *Repository) Catalogs(ctx context.Context, cluster string) (contents [][
 	return contents, nil
 }
 
+// Until returns a view of the repository in which Latest and LatestInSet ignore the backups after t.
+func (r *Repository) Until(t time.Time) *Repository {
+	view := *r
+	view.until = t
+	return &view
+}
+
 // Latest returns the latest backup of the volume with an ID, or [ErrNoBackup]. Like
 // [Repository.Find] it never substitutes an older backup, but it reads only one manifest.
 func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
@@ -83,7 +103,9 @@ func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
 func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup, error) {
 	var all []*entry
 	for _, o := range found {
-		if t, ok := manifestTime(o.Name); ok {
+		t, ok := manifestTime(o.Name)
+		hidden := !r.until.IsZero() && t.After(r.until)
+		if ok && !hidden {
 			all = append(all, &entry{Backup: Backup{Time: t}, object: o})
 		}
 	}
@@ -110,6 +132,25 @@ func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup
 // IDs nor recorded as deleted. It also returns an error for each such volume whose latest backup cannot be
 // determined or read. Of that error's Backup, only Time is set.
 func (r *Repository) LatestOfOthers(ctx context.Context, ids []string) (latest []Backup, unreadable []*ManifestError, err error) {
+	others, unreadable, err := r.others(ctx, ids, false)
+	for _, other := range others {
+		latest = append(latest, other.Latest)
+	}
+	return latest, unreadable, err
+}
+
+// Other is a volume that [Repository.Others] has found.
+type Other struct {
+	Latest  Backup
+	Deleted time.Time // when its deletion was recorded, by the backend's clock; zero if it was not
+}
+
+// Others is like [Repository.LatestOfOthers], but includes the volumes that are recorded as deleted.
+func (r *Repository) Others(ctx context.Context, ids []string) ([]Other, []*ManifestError, error) {
+	return r.others(ctx, ids, true)
+}
+
+func (r *Repository) others(ctx context.Context, ids []string, withDeleted bool) (others []Other, unreadable []*ManifestError, err error) {
 	found, err := r.backend.List(ctx, backups)
 	if err != nil {
 		return nil, nil, err
@@ -135,15 +176,19 @@ func (r *Repository) LatestOfOthers(ctx context.Context, ids []string) (latest [
 	}
 	var mu sync.Mutex
 	err = inParallel(ctx, slices.Collect(maps.Keys(objects)), func(ctx context.Context, folder string) error {
-		if !newest[folder].After(deletions[folder].latest) {
-			return nil
+		var deletedAt time.Time
+		if d := deletions[folder]; !newest[folder].After(d.latest) {
+			if !withDeleted {
+				return nil
+			}
+			deletedAt = d.recorded
 		}
 		b, err := r.latestOf(ctx, objects[folder])
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
 		case err == nil:
-			latest = append(latest, b)
+			others = append(others, Other{b, deletedAt})
 		case errors.Is(err, ErrDamaged) || errors.Is(err, place.ErrDenied) || errors.Is(err, errMisdated):
 			unreadable = append(unreadable, &ManifestError{Backup{Time: newest[folder]}, err})
 		case !errors.Is(err, place.ErrNotExist):
@@ -151,8 +196,8 @@ func (r *Repository) LatestOfOthers(ctx context.Context, ids []string) (latest [
 		}
 		return nil
 	})
-	slices.SortFunc(latest, func(a, b Backup) int { return b.Time.Compare(a.Time) })
-	return latest, unreadable, err
+	slices.SortFunc(others, func(a, b Other) int { return b.Latest.Time.Compare(a.Latest.Time) })
+	return others, unreadable, err
 }
 
 // At returns the backup that the volume with an ID has for an exact time, or [ErrNoBackup].

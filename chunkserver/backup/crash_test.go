@@ -105,7 +105,7 @@ func TestKilledAnywhere(t *testing.T) {
 						t.Fatalf("killed at %d: %+v, %v", point, found, err)
 					}
 					time.Sleep(abandoned)
-					if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(at.Objects()) != 2+2+found.Pieces {
+					if _, err := r.Prune(t.Context(), keepLast(1)); err != nil || len(at.Objects()) != 2+2+ledgerSize(2, 2)+found.Pieces {
 						t.Fatalf("killed at %d: %d objects are left for %d pieces, %v", point, len(at.Objects()), found.Pieces, err)
 					}
 				})

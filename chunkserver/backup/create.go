@@ -82,8 +82,15 @@ func (r *Repository) create(ctx context.Context, c *creation) (Backup, error) {
 	}
 	defer l.release(ctx)
 	c.damaged, c.repaired = make(map[string]bool), make(map[string]bool)
+	listed, err := r.listVolume(ctx, b.ID)
+	if err != nil {
+		return b, err
+	}
+	if err := r.enterListed(ctx, r.folder(b.ID), listed); err != nil && ctx.Err() == nil {
+		r.log.Warn("cannot update the record of the manifests; continuing", "volume", b.Volume, "err", err)
+	}
 	var exists bool
-	c.base, exists, err = r.base(ctx, b, from)
+	c.base, exists, err = r.base(ctx, b, listed, from)
 	if err == nil {
 		err = c.findDamage(ctx, l.now())
 	}
@@ -141,6 +148,10 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 	if err := r.backend.Put(ctx, r.object(backups, b), sealed); err != nil {
 		return err
 	}
+	if err := r.enterPublished(ctx, b); err != nil { // the draft stays, and protects the pieces instead
+		r.log.Warn("the backup is complete, but not in the record of the manifests; the next prune adds it", "backup", b, "err", err)
+		return nil
+	}
 	if err := r.cleanUp(ctx, draft); err != nil { // the backup is complete regardless
 		r.log.Warn("cannot delete the unfinished manifest; prune deletes it after a week", "object", draft, "err", err)
 	}
@@ -149,11 +160,7 @@ func (r *Repository) publish(ctx context.Context, l *lock, b Backup) error {
 
 // base returns the backup to which the new one is incremental: b itself if it exists, the volume's latest
 // usable backup, or else that of its closest clone ancestor. It returns the zero Backup if there is none.
-func (r *Repository) base(ctx context.Context, b Backup, from Source) (found Backup, exists bool, err error) {
-	listed, err := r.listVolume(ctx, b.ID)
-	if err != nil {
-		return found, false, err
-	}
+func (r *Repository) base(ctx context.Context, b Backup, listed []place.Object, from Source) (found Backup, exists bool, err error) {
 	own := r.object(backups, b)
 	if slices.ContainsFunc(listed, func(o place.Object) bool { return o.Name == own }) {
 		if found, err = r.load(ctx, own); !isDamage(err) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"strings"
 
 	"github.com/klauspost/compress/zstd"
 )
@@ -17,6 +18,8 @@ const (
 	maxContent = 64 << 20
 	// maxHeader holds the JSON of a manifest, pin, lock or deletion record, with every character escaped.
 	maxHeader = 64 << 10
+	// maxRecord holds a departure, or an object of the ledger with 400,000 entries.
+	maxRecord = 8 << 20
 	// maxRatio bounds the rest of a manifest or pin. That consists of distinct hashes, which compress to
 	// a third at best. A command that holds all manifests thus needs memory in proportion to their files.
 	maxRatio = 8
@@ -29,6 +32,9 @@ func contentLimit(object string, size int) int {
 		return maxPiece
 	case catalogs:
 		return maxContent
+	}
+	if top, _, _ := strings.Cut(object, "/"); top == ledger || top == departures {
+		return maxRecord
 	}
 	return min(maxHeader+maxRatio*size, maxContent)
 }

@@ -8,9 +8,11 @@
 //	localsnap-backups          the marker: format (format.go), repository ID and key fingerprint
 //	pieces/3f/3f2a...          up to 4 MiB of blocks, or a block list; named by its SHA-256
 //	backups/VOLUME/TIME        a manifest: a line of JSON, then the block list of each GiB with data
+//	ledger/...                 the record of the manifests that must exist (ledger.go)
 //	unfinished/VOLUME/TIME     a manifest that is about to be published
 //	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
 //	catalogs/CLUSTER/SCOPE     the volumes, directories and settings of a cluster (catalog.go)
+//	departed/VOLUME            the last catalog entry of a deleted volume (departure.go)
 //	metadata/CLUSTER/TIME.JOB  a copy of a cluster's metadata (metadata.go)
 //	deleted/VOLUME             the volume's cluster has deleted it (deletion.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
@@ -45,6 +47,8 @@
 //     its lock starts over. full.go describes how Prune gets its lock on a full backend.
 //   - Nothing is deleted because something could not be read. Prune stops if it cannot determine
 //     which pieces are referenced, and a damaged backup never displaces an intact one.
+//   - Nothing is deleted because a listing omits a recorded manifest. Prune stops unless each manifest
+//     in the ledger is listed or was deleted on purpose.
 //   - A piece's name determines its content, so concurrent uploads of a piece are harmless, and
 //     uploading a damaged piece again repairs every backup that references it.
 //   - A backup references no piece that had a damage record when the backup started, unless it has

@@ -35,7 +35,7 @@ func (d deletion) precedes(e *entry) bool {
 // spentDeletions returns the objects of the deletion records whose volumes have no backups left.
 func (p *pruner) spentDeletions() (objects []string) {
 	for folder := range p.deletions {
-		if !p.selection.folders[folder] {
+		if p.selection.remaining[folder] == nil {
 			objects = append(objects, deletionObject(folder))
 		}
 	}

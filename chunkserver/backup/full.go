@@ -37,6 +37,10 @@ func (p *pruner) lock(ctx context.Context) (*lock, error) {
 	if err != nil {
 		return nil, err
 	}
+	if !l.listed { // the listing may omit the lock of a running backup too
+		l.release(ctx)
+		return nil, fmt.Errorf("nothing was pruned: its own lock is not listed, so %w", errListing)
+	}
 	if err := l.held(ctx); err != nil {
 		l.release(ctx)
 		return nil, err
@@ -93,6 +97,7 @@ func (p *pruner) dropPiecesForLock(ctx context.Context, s *solitude) (l *lock, e
 		return nil, err
 	}
 	plan := &pruner{r: p.r} // without a policy, so that it spares the pieces of every manifest that still exists
+	plan.AcceptVanished = p.AcceptVanished
 	doomed, err := plan.rehearse(ctx, s.now())
 	if err != nil {
 		return nil, err

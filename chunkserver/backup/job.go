@@ -18,6 +18,33 @@ type Job struct {
 	// Minimum, if it is not nil, is a policy that retains further backups, by the times of their uploads.
 	// A cluster's administrator can choose the time of a snapshot, but not that of an upload.
 	Minimum func(times []time.Time) []bool
+
+	// GuardDays extends Minimum, so that further runs cannot displace the good backup of a day. It retains each
+	// backup for 24 hours after its upload, and the first upload of each UTC day of which Minimum retains any.
+	GuardDays bool
+}
+
+// retains applies Minimum and GuardDays to the times of some uploads, newest first.
+func (j Job) retains(uploads []time.Time, now time.Time) []bool {
+	kept := j.Minimum(uploads)
+	if !j.GuardDays {
+		return kept
+	}
+
+	const day = 24 * time.Hour
+	dayOf := func(i int) int64 { return uploads[i].Truncate(day).Unix() }
+	counted := make(map[int64]bool)
+	for i, uploaded := range uploads {
+		if kept[i] {
+			counted[dayOf(i)] = true
+		}
+		firstOfDay := i == len(uploads)-1 || dayOf(i+1) != dayOf(i)
+		recent := now.Sub(uploaded) < day
+		if recent || firstOfDay && counted[dayOf(i)] {
+			kept[i] = true
+		}
+	}
+	return kept
 }
 
 // findForeign sets p.foreign.
@@ -50,7 +77,7 @@ func (p *policy) minimum() map[*entry]bool {
 		for i, e := range own {
 			uploads[i] = e.object.Time
 		}
-		for i, keep := range p.Job.Minimum(uploads) {
+		for i, keep := range p.Job.retains(uploads, p.now) {
 			retained[own[i]] = keep
 		}
 	}

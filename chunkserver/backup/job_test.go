@@ -80,3 +80,42 @@ func TestJobPrunesOnlyItsOwnMetadata(t *testing.T) {
 		t.Errorf("the copies %v remain", left)
 	}
 }
+
+// A job runs every six hours for four days. Its minimum counts three days.
+func TestFurtherRunsDisplaceNoGoodBackup(t *testing.T) {
+	t.Parallel()
+	threeDays := func(times []time.Time) (kept []bool) {
+		for i, at := range times {
+			newestOfDay := i == 0 || at.UTC().Day() != times[i-1].UTC().Day()
+			kept = append(kept, newestOfDay && times[0].UTC().Day()-at.UTC().Day() < 3)
+		}
+		return kept
+	}
+	synctest.Test(t, func(t *testing.T) {
+		r, db := open(t, new(placetest.Memory), nil), newVolume("db", 1)
+		j := Job{Cluster: "00000000-0000-0000-0000-00000000000a", Name: "j", Minimum: threeDays, GuardDays: true}
+		for range 14 {
+			backUpAs(t, r, db, j.Cluster, j.Name)
+			check(t, r.PutMetadata(t.Context(), j, time.Now(), []byte("copy")))
+			check(t, omitting(r, metadata+"/"+j.Cluster+"/2000-01-02t19").PruneMetadata(t.Context(), j, keepLast(1)))
+			check(t, r.PruneMetadata(t.Context(), j, keepLast(1)))
+			_, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), Job: &j})
+			check(t, err)
+			time.Sleep(5 * time.Hour)
+		}
+
+		want := []string{"02 01h", "02 19h", "03 01h", "03 13h", "03 19h", "04 01h", "04 07h"}
+		for _, folder := range []string{backups, metadata} {
+			found, err := r.backend.List(t.Context(), folder)
+			check(t, err)
+			var got []string
+			for _, o := range found {
+				got = append(got, o.Time.UTC().Format("02 15h"))
+			}
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
+				t.Errorf("%s/ has the uploads %q, want %q", folder, got, want)
+			}
+		}
+	})
+}

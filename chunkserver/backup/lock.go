@@ -46,13 +46,22 @@ const (
 // purpose is the operation that holds a lock. It is the prefix of the lock's name.
 type purpose string
 
-const pruning purpose = "prune"
+const (
+	pruning purpose = "prune"
+	// indexing is the purpose of a backup's second lock, under which it changes the ledger's index.
+	indexing purpose = "backup-index"
+)
 
 // backingUp returns the purpose of a backup of the volume with this folder.
 func backingUp(folder string) purpose { return purpose("backup-" + folder) }
 
-// conflicts reports whether two operations exclude each other.
-func (p purpose) conflicts(other purpose) bool { return p == pruning || other == pruning || p == other }
+// conflicts reports whether an operation must wait for another one.
+func (p purpose) conflicts(other purpose) bool {
+	if p == indexing { // a prune is waiting for this backup's first lock, so waiting for the prune would deadlock
+		return other == indexing
+	}
+	return p == pruning || other == pruning || p == other
+}
 
 // owner identifies the process that holds a lock or pin. Its fields are JSON keys.
 type owner struct {
@@ -104,6 +113,7 @@ type lock struct {
 	lost    bool      // the lock may have expired at some point; guarded by mu
 
 	stop         func() // ends the renewal
+	listed       bool   // the last listing of the locks included this one
 	cannotDelete bool   // the backend has refused to delete another lock
 }
 
@@ -164,6 +174,7 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 	if err != nil {
 		return nil, err
 	}
+	l.listed = slices.ContainsFunc(found, func(o place.Object) bool { return o.Name == l.object })
 	now := l.now()
 	for _, o := range found {
 		name := path.Base(o.Name)
@@ -173,10 +184,16 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		}
 		theirs := other{purpose: purpose(name[:cut-1])}
 		expired := now.Sub(o.Time) > lockTime
-		if !expired && !l.purpose.conflicts(theirs.purpose) {
+		if expired && l.cannotDelete {
 			continue
 		}
-		if expired && l.cannotDelete {
+		if expired {
+			if o, err = l.r.refresh(ctx, o); err != nil {
+				return nil, err
+			}
+			expired = now.Sub(o.Time) > lockTime
+		}
+		if !expired && !l.purpose.conflicts(theirs.purpose) {
 			continue
 		}
 		text, err := l.r.getConfirmed(ctx, o.Name)
@@ -201,6 +218,15 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		}
 	}
 	return conflicting, nil
+}
+
+// refresh requests the time of a listed lock or pin by name. A stale listing would hide its renewals.
+func (r *Repository) refresh(ctx context.Context, listed place.Object) (place.Object, error) {
+	current, err := r.backend.Stat(ctx, listed.Name)
+	if errors.Is(err, place.ErrNotExist) || errors.Is(err, place.ErrDenied) {
+		return listed, nil
+	}
+	return current, err
 }
 
 // now estimates the current time by the backend's clock.

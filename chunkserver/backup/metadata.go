@@ -104,7 +104,8 @@ func (r *Repository) PruneMetadata(ctx context.Context, j Job, keep func(times [
 	return r.PruneVerifiedMetadata(ctx, j, keep, func(Metadata) error { return nil })
 }
 
-// PruneVerifiedMetadata applies a retention policy to a job's copies. It keeps the latest, and those dated in the future.
+// PruneVerifiedMetadata applies a retention policy to a job's copies. It keeps the latest, those dated in the future,
+// and those that the job's minimum retains.
 //
 // A copy counts toward the policy only if verify accepts it, so an older copy stays in place of a bad one. A bad copy
 // stays at least as long as it would if it were good, and until there is a newer good one.
@@ -114,7 +115,10 @@ func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func
 		return err
 	}
 	current := keptMetadata(own, keep)
-	if len(current) == len(own) {
+	if j.Minimum != nil {
+		current = append(current, keptMetadata(own, func(times []time.Time) []bool { return j.retains(times, time.Now()) })...)
+	}
+	if !slices.ContainsFunc(own, func(m Metadata) bool { return !slices.Contains(current, m) }) {
 		return nil
 	}
 

@@ -133,7 +133,8 @@ type storedPin struct {
 }
 
 // eachPin calls visit for all pins, including expired ones, and stops at the first error.
-func (r *Repository) eachPin(ctx context.Context, visit func(storedPin) error) error {
+// Now is the backend's time.
+func (r *Repository) eachPin(ctx context.Context, now time.Time, visit func(storedPin) error) error {
 	found, err := r.backend.List(ctx, pins)
 	if err != nil {
 		return err
@@ -159,6 +160,11 @@ func (r *Repository) eachPin(ctx context.Context, visit func(storedPin) error) e
 		p.err = err
 		if err != nil {
 			p.pinHeader = pinHeader{Seconds: int64(pinLifetime.Seconds())}
+		}
+		if p.expired(now) {
+			if p.object, err = r.refresh(ctx, o); err != nil {
+				return err
+			}
 		}
 		if err := visit(p); err != nil {
 			return err

@@ -21,6 +21,8 @@ type Pruned struct {
 	Touched []string // remaining backups that reference a missing or corrupt piece
 	Expired []string `json:",omitempty"` // those of Deleted that expired because their volume is deleted
 	Pinned  []string `json:",omitempty"` // backups that remain only because they are pinned
+
+	Vanished []string `json:",omitempty"` // recorded files that are missing or unreadable; see ErrVanished
 }
 
 const (
@@ -42,6 +44,8 @@ type PruneOptions struct {
 	ExpireDeleted *time.Duration
 	// Job, if set, limits the deletions to the backups of that job.
 	Job *Job
+	// AcceptVanished gives up the backups whose manifests have vanished, and frees their pieces.
+	AcceptVanished bool
 	// DryRun computes the result without a lock and without changing the repository.
 	DryRun bool
 }
@@ -57,7 +61,8 @@ func (r *Repository) Prune(ctx context.Context, keep func(times []time.Time) []b
 // Regardless of the policy, it retains each volume's latest backup, pinned backups, and backups dated in
 // the future. If some backups are damaged, it also retains those that the policy selects from the intact
 // ones, and likewise from the complete sets of a group. It deletes a set only as a whole. It deletes
-// nothing if a manifest, or a block list of a retained backup, is unreadable.
+// nothing if a manifest, or a block list of a retained backup, is unreadable, or if the listing omits a recorded
+// manifest.
 func (r *Repository) PruneWith(ctx context.Context, o PruneOptions) (Pruned, error) {
 	p := &pruner{r: r, PruneOptions: o}
 	if o.DryRun {
@@ -117,7 +122,12 @@ func (noLock) during(ctx context.Context, do func(context.Context) error) error 
 // Delete deletes one backup, even a pinned one. The next Prune frees its pieces, unless a restore
 // is still reading them.
 func (r *Repository) Delete(ctx context.Context, b Backup) error {
-	return r.backend.Delete(ctx, r.object(backups, b))
+	manifest := r.object(backups, b)
+	if err := r.deleteManifest(ctx, manifest); err != nil {
+		return err
+	}
+	// Delete holds no lock, so a backup or prune may have found the manifest without a receipt, and added one.
+	return r.backend.Delete(ctx, receiptObject(manifest))
 }
 
 // pruner holds the state of one call to Prune.
@@ -126,7 +136,9 @@ type pruner struct {
 	r    *Repository
 	done Pruned
 
-	// Set by deleteManifests.
+	// Set by applyPolicy and deleteManifests.
+	audit     *audit
+	vanished  []string            // manifests
 	deletions map[string]deletion // by folder; read only for ExpireDeleted
 	records   damageRecords
 	selection *selection
@@ -139,6 +151,15 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	drafts, err := p.readDrafts(ctx, l.now())
 	if err != nil {
 		return err
+	}
+	if err := p.applyPolicy(ctx, l.now()); err != nil {
+		return err
+	}
+	if p.blind() {
+		if len(p.retained.inventory.garbage) == 0 {
+			return nil
+		}
+		return fmt.Errorf("nothing was pruned: %w", vanishedError("the repository has data, but lists no manifest and has no record of any"))
 	}
 	if err := p.deleteManifests(ctx, l.now()); err != nil {
 		return err
@@ -157,7 +178,8 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	if err := firstError(unreadable); err != nil {
 		return fmt.Errorf("no space was freed: cannot read a block list of a pinned or unfinished backup: %w", err)
 	}
-	if err := p.protectStrays(ctx, &referenced); err != nil {
+	// The block lists of a renamed manifest may have been pruned long ago, so an unreadable one is no error.
+	if _, err := p.r.addReferences(ctx, &referenced, listsOf(p.selection.renamed...)); err != nil {
 		return err
 	}
 	if err := p.sweep(ctx, l, &referenced); err != nil {
@@ -166,7 +188,14 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	p.r.clearDamageRecords(ctx, p.records, func(piece string) bool {
 		return !referenced.has(piece) || p.retained.intact(piece)
 	})
-	return inParallel(ctx, append(obsolete, p.spentDeletions()...), p.r.backend.Delete)
+	if err := p.updateLedger(ctx, l); err != nil {
+		return err
+	}
+	departed, err := p.spentDepartures(ctx)
+	if err != nil {
+		return err
+	}
+	return inParallel(ctx, slices.Concat(obsolete, departed, p.spentDeletions()), p.r.backend.Delete)
 }
 
 // readDrafts returns the unfinished backups, after deleting the abandoned ones.
@@ -190,23 +219,15 @@ func (p *pruner) readDrafts(ctx context.Context, now time.Time) (drafts []Backup
 	return drafts, nil
 }
 
-// deleteManifests applies the retention policy. Now is the backend's time.
+// deleteManifests deletes the backups that are neither retained nor pinned. Now is the backend's time.
 func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error) {
-	if p.ExpireDeleted != nil {
-		if p.deletions, err = p.r.readDeletions(ctx); err != nil {
-			return err
-		}
-	}
-	if err := p.applyPolicy(ctx, now); err != nil {
-		return err
-	}
 	p.done.Touched = p.r.recordCheck(ctx, p.retained, p.selection.damaged, now)
 	if err := firstError(p.retained.unreadable); err != nil {
 		return fmt.Errorf("nothing was pruned: cannot read a block list: %w; back up the volume again to repair it, or delete the damaged backups: %v",
 			err, p.done.Touched)
 	}
 	pinned := make(map[string]bool) // by object name
-	err = p.r.eachPin(ctx, func(pin storedPin) error {
+	err = p.r.eachPin(ctx, now, func(pin storedPin) error {
 		if !pin.expired(now) {
 			pinned[pin.manifest] = true
 		}
@@ -239,14 +260,14 @@ func (p *pruner) spare(ctx context.Context, s surplus) error {
 		return err
 	}
 	p.protected.add(b)
-	p.selection.folders[folderOf(s.object)] = true
+	p.selection.remaining.add(s.object)
 	p.done.Pinned = append(p.done.Pinned, s.name)
 	p.done.Kept++
 	return nil
 }
 
 func (p *pruner) delete(ctx context.Context, s surplus) error {
-	if err := p.r.backend.Delete(ctx, s.object); err != nil {
+	if err := p.r.deleteManifest(ctx, s.object); err != nil {
 		return err
 	}
 	p.done.Deleted = append(p.done.Deleted, s.name)
@@ -256,9 +277,17 @@ func (p *pruner) delete(ctx context.Context, s surplus) error {
 	return nil
 }
 
-// applyPolicy sets p.records, p.selection and p.retained. It surveys the other backups, and reads the
+// applyPolicy selects and surveys the backups to retain. It surveys the other backups, and reads the
 // manifests again, only if a retained one is damaged.
 func (p *pruner) applyPolicy(ctx context.Context, now time.Time) (err error) {
+	if p.audit, err = p.r.readLedger(ctx); err != nil {
+		return err
+	}
+	if p.ExpireDeleted != nil {
+		if p.deletions, err = p.r.readDeletions(ctx); err != nil {
+			return err
+		}
+	}
 	if p.selection, err = p.selectBackups(ctx, new(survey), now); err != nil {
 		return err
 	}
@@ -289,7 +318,7 @@ func (p *pruner) applyPolicy(ctx context.Context, now time.Time) (err error) {
 // they protect to p.protected, and returns the names of the pins that no longer protect anything. A pin of a
 // deleted backup counts only while its holder runs, because a restore of that backup cannot be resumed.
 func (p *pruner) recheckPins(ctx context.Context, now time.Time) (obsolete []string, err error) {
-	err = p.r.eachPin(ctx, func(pin storedPin) error {
+	err = p.r.eachPin(ctx, now, func(pin storedPin) error {
 		if pin.expired(now) {
 			obsolete = append(obsolete, pin.object.Name)
 			return nil
@@ -311,28 +340,26 @@ func (p *pruner) recheckPins(ctx context.Context, now time.Time) (obsolete []str
 	return obsolete, err
 }
 
-// protectStrays adds the pieces of stray files that are manifests, such as one that a user or a file
+// readStrays returns the stray files that are manifests, such as one that a user or a file
 // synchronization tool has renamed. Other stray files are ignored.
-func (p *pruner) protectStrays(ctx context.Context, referenced *pieceSet) error {
-	var found []Backup
-	for _, o := range p.selection.strays {
+func (r *Repository) readStrays(ctx context.Context, strays []place.Object) (found []Backup, err error) {
+	for _, o := range strays {
 		if o.Size == 0 || o.Size > maxStray {
 			continue
 		}
-		text, err := p.r.getConfirmed(ctx, o.Name)
+		text, err := r.getConfirmed(ctx, o.Name)
 		if isDamage(err) || errors.Is(err, place.ErrDenied) {
 			continue
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if b, err := parseManifest(text); err == nil && len(b.lists) > 0 {
-			p.r.log.Warn("keeping the data of a manifest with the wrong name; rename or remove the file", "file", o.Name, "want", p.r.object(backups, b))
+			r.log.Warn("keeping the data of a manifest with the wrong name; rename or remove the file", "file", o.Name, "want", r.object(backups, b))
 			found = append(found, b)
 		}
 	}
-	_, err := p.r.addReferences(ctx, referenced, listsOf(found...)) // its block lists may have been pruned long ago
-	return err
+	return found, nil
 }
 
 // sweep deletes the pieces that are not referenced.

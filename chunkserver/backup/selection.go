@@ -13,10 +13,9 @@ import (
 // A selection is the outcome of a prune's options for the entire repository. It holds no manifest of an
 // ordinary backup. Each backup that it has seen is either in surplus or has its block lists in lists.
 type selection struct {
-	retained int             // number of retained backups
-	lists    listSet         // their block lists
-	folders  map[string]bool // their folders
-	damaged  []Backup        // those that the survey affects
+	retained int      // number of retained backups
+	lists    listSet  // their block lists
+	damaged  []Backup // those that the survey affects
 	misdated []*entry
 
 	surplus      []surplus // the other backups, sorted by volume and time
@@ -24,6 +23,10 @@ type selection struct {
 
 	covered bool // the options allow deleting some backup
 	strays  []place.Object
+	renamed []Backup // the strays that are manifests
+
+	seen      manifestSet // all manifests, including the renamed ones
+	remaining manifestSet // those that the prune does not delete
 }
 
 // surplus identifies a backup that the policy does not retain.
@@ -36,14 +39,14 @@ type surplus struct {
 
 // selectBackups applies the options to all backups, given the damage that a survey has found.
 func (p *pruner) selectBackups(ctx context.Context, known *survey, now time.Time) (*selection, error) {
-	s := &selection{lists: make(listSet), surplusLists: make(listSet), folders: make(map[string]bool)}
+	s := &selection{lists: make(listSet), surplusLists: make(listSet), seen: make(manifestSet), remaining: make(manifestSet)}
 	var unreadable manifests
 	err := p.r.eachBatch(ctx, func(batch *manifests) {
 		if batch.err() != nil {
 			unreadable.volumes = append(unreadable.volumes, slices.DeleteFunc(batch.entries(), func(e *entry) bool { return e.err == nil }))
 			return
 		}
-		o := &policy{PruneOptions: p.PruneOptions, manifests: batch}
+		o := &policy{PruneOptions: p.PruneOptions, manifests: batch, now: now}
 		o.findForeign()
 		o.findExpired(p.deletions, now, p.r.log)
 		s.add(o, known)
@@ -54,6 +57,18 @@ func (p *pruner) selectBackups(ctx context.Context, known *survey, now time.Time
 	if err := unreadable.err(); err != nil {
 		return nil, fmt.Errorf("nothing was pruned: %w", err)
 	}
+
+	if s.renamed, err = p.r.readStrays(ctx, s.strays); err != nil {
+		return nil, err
+	}
+	for _, b := range s.renamed {
+		s.seen.add(p.r.object(backups, b))
+		s.remaining.add(p.r.object(backups, b))
+	}
+	if err := p.checkListing(ctx, s.seen); err != nil {
+		return nil, fmt.Errorf("nothing was pruned: %w", err)
+	}
+
 	slices.SortStableFunc(s.surplus, func(a, b surplus) int { return cmp.Compare(a.volume, b.volume) })
 	return s, nil
 }
@@ -63,6 +78,7 @@ func (s *selection) add(p *policy, known *survey) {
 	retained := p.selectRetained(func(b Backup) bool { return !known.affects(b) })
 	s.strays = append(s.strays, p.manifests.strays...)
 	for _, e := range slices.Concat(p.manifests.volumes...) {
+		s.seen.add(e.object.Name)
 		s.covered = s.covered || p.covers(e)
 		if e.misdated {
 			s.misdated = append(s.misdated, e)
@@ -74,7 +90,7 @@ func (s *selection) add(p *policy, known *survey) {
 		}
 		s.retained++
 		s.lists.add(e.Backup)
-		s.folders[folderOf(e.object.Name)] = true
+		s.remaining.add(e.object.Name)
 		if known.affects(e.Backup) {
 			s.damaged = append(s.damaged, e.Backup)
 		}
@@ -85,6 +101,7 @@ func (s *selection) add(p *policy, known *survey) {
 type policy struct {
 	PruneOptions
 	manifests *manifests
+	now       time.Time       // by the backend's clock
 	foreign   map[*entry]bool // not of the Job
 	expired   map[*entry]bool
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 type backupCmd struct {
@@ -175,7 +176,8 @@ interruption, the next backup reuses the data that was already uploaded. For exa
 With --all or a directory, a volume that fails does not stop the others, and the exit code is 1. Administrators back up the volumes of all users.
 
 S3 uses the standard settings: AWS_ENDPOINT_URL, AWS_REGION, and credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, ~/.aws/credentials, or an IAM
-role. For nightly backups, use localsnap backup job set. To save the cluster's metadata, use localsnap cluster backup.`
+role. AWS_S3_ADDRESSING_STYLE=virtual puts the bucket into the host name. For nightly backups, use localsnap backup job set.
+To save the cluster's metadata, use localsnap cluster backup.`
 }
 
 // maxCheck is the limit of --check.
@@ -246,7 +248,7 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.transferError(err)
 	}
-	a.warnOfArchive(ctx, to)
+	a.warnOfBucket(ctx, to)
 	others := ""
 	if len(made.Members) > 1 {
 		others = "; also the other volumes of group " + made.Group
@@ -254,8 +256,16 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent%s", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent), others)
 }
 
-// warnOfArchive warns if a restore could not read the repository's data.
-func (a *access) warnOfArchive(ctx context.Context, r *backup.Repository) {
+// warnOfObjectLock warns if the repository's bucket has a default retention.
+func (a *access) warnOfObjectLock(ctx context.Context, r *backup.Repository) {
+	if r.HasDefaultRetention(ctx) {
+		fmt.Fprintln(a.err, "warning:", advice.ObjectLock)
+	}
+}
+
+// warnOfBucket warns of the settings of a bucket that put a later restore at risk.
+func (a *access) warnOfBucket(ctx context.Context, r *backup.Repository) {
+	a.warnOfObjectLock(ctx, r)
 	if err := r.CheckReadable(ctx); errors.Is(err, place.ErrArchived) {
 		fmt.Fprintln(a.err, "warning: a restore would fail:", plain(err.Error()))
 	}
@@ -314,7 +324,7 @@ type existing struct {
 
 	Timeout time.Duration `placeholder:"DURATION" help:"Same as --patience."` // create and restore get this flag from access
 
-	Place string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	Place string `arg:"" nonempty:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 }
 
 func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Repository, error) {
@@ -364,7 +374,7 @@ type backupRestore struct {
 	filling    `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" optional:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
+	Backup string `arg:"" optional:"" nonempty:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
 	Volume string `arg:"" optional:"" help:"Path of the new volume."`
 
 	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk, .vhd or .vhdx. Use - for standard output."`
@@ -373,10 +383,11 @@ type backupRestore struct {
 
 	Pool []string `aliases:"poolset" placeholder:"NAME" help:"Pool of the new volumes. With --all, OLD=NEW maps one pool, and may be repeated. Default: the default pool; with --all, the original ones."`
 
-	All       bool   `help:"Restore all volumes, directories and settings from the catalog that backup create --all wrote."`
-	From      string `placeholder:"CLUSTER" help:"With --all: the UUID of the cluster to restore, if the repository has several."`
-	Follow    bool   `help:"With --all: keep the volumes on standby, for repeated updates, until backup failover."`
-	Overwrite bool   `help:"With --all: snapshot and overwrite volumes that were written in this cluster."`
+	All       bool        `help:"Restore all volumes, directories and settings from the catalog that backup create --all wrote."`
+	From      string      `placeholder:"CLUSTER" help:"With --all: the UUID of the cluster to restore, if the repository has several."`
+	At        pointInTime `placeholder:"TIME" help:"With --all: restore the volumes that were not deleted by this time, each from its newest backup up to then. Existing volumes stay as they are."`
+	Follow    bool        `help:"With --all: keep the volumes on standby, for repeated updates, until backup failover."`
+	Overwrite bool        `help:"With --all: snapshot and overwrite volumes that were written in this cluster."`
 }
 
 func (*backupRestore) Help() string {
@@ -391,7 +402,12 @@ An administrator's restore keeps the owner, unless --user names another one. Wit
 never deletes a volume. See docs/protect/lost-cluster.md.
 
   localsnap backup restore --all /mnt/backup --pool fast=default
-  localsnap backup restore --all --follow /mnt/backup`
+  localsnap backup restore --all --follow /mnt/backup
+
+--at goes back to before a mistake. TIME is in UTC, unless it has an offset, or a space that makes it local. A date alone means the end of that day. See
+docs/protect/undo.md.
+
+  localsnap backup restore --all /mnt/backup --at 2026-12-20T09:00:00Z`
 }
 
 func (c *backupRestore) Validate() error {
@@ -403,6 +419,10 @@ func (c *backupRestore) Validate() error {
 		return errors.New("--all takes only the repository and optionally a directory, and neither --to-file nor --partial")
 	case c.All && c.Backup != "" && !path.IsAbs(c.Backup):
 		return fmt.Errorf("directory %q is not absolute", c.Backup)
+	case !c.At.IsZero() && !c.All:
+		return errors.New("--at requires --all: select the backup of one volume as VOLUME@TIME")
+	case !c.At.IsZero() && (c.Follow || c.Overwrite):
+		return errors.New("--at changes no existing volume, so it excludes --follow and --overwrite")
 	case c.All:
 	case c.From != "" || c.Follow || c.Overwrite || len(pools) > 0 && pools[""] == "" || len(pools) > 1:
 		return errors.New("--from, --follow, --overwrite and --pool OLD=NEW require --all")
@@ -507,6 +527,7 @@ func (c *backupVerify) Run(ctx context.Context, k *kong.Context) error {
 	if _, unreadable := errors.AsType[*backup.ManifestError](err); err != nil && !unreadable {
 		return errors.Join(err, badMetadata)
 	}
+	err = errors.Join(err, r.CheckManifests(ctx))
 	if found.Damaged == 0 && err == nil && badMetadata == nil {
 		var copies string
 		if n := found.Metadata.Copies; n > 0 {

@@ -56,7 +56,7 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 		return err
 	})
 	if err == nil {
-		a.warnOfArchive(ctx, to)
+		a.warnOfBucket(ctx, to)
 	}
 	return a.showResults(results, err, "; "+bytesize.About(sent)+" sent to "+to.String())
 }
@@ -68,7 +68,7 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 			return err
 		}
 	}
-	options := transfer.RestoreAllOptions{From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite}
+	options := transfer.RestoreAllOptions{From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite, At: c.At.Time}
 	var results []transfer.Result
 	var done uint64
 	err := c.work(ctx, a.err, "restore from "+from.String(), func(w *backup.Work) (err error) {
@@ -77,6 +77,29 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 		return err
 	})
 	return a.showResults(results, err, "; "+bytesize.About(done)+" processed")
+}
+
+// pointInTime is the value of --at. It takes the forms of TIME in VOLUME@TIME.
+type pointInTime struct{ time.Time }
+
+func (p *pointInTime) UnmarshalText(text []byte) error {
+	zone := time.UTC
+	if strings.Contains(string(text), " ") {
+		zone = time.Local
+	}
+
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, "2006-01-02 15:04", time.DateOnly} {
+		t, err := time.ParseInLocation(layout, string(text), zone)
+		if err != nil || t.IsZero() {
+			continue
+		}
+		if layout == time.DateOnly {
+			t = t.Add(day - time.Second)
+		}
+		p.Time = t
+		return nil
+	}
+	return fmt.Errorf("%.64q is not a time such as 2026-12-20T09:00:00Z, or '2026-12-20 10:00' in this machine's zone", text)
 }
 
 // pools returns the --pool flags as a map from old to new names. A plain name has the key "".
@@ -106,7 +129,7 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 type backupFailover struct {
 	access `embed:""`
 
-	Directory string `arg:"" default:"/" help:"Fail over only the volumes below this directory. Default: all."`
+	Directory string `arg:"" default:"/" nonempty:"" help:"Fail over only the volumes below this directory. Default: all."`
 }
 
 func (*backupFailover) Help() string {

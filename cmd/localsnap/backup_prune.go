@@ -19,11 +19,13 @@ import (
 
 type backupPrune struct {
 	existing
-	Volume string `arg:"" optional:"" help:"Delete only backups of this volume."`
+	Volume string `arg:"" optional:"" nonempty:"" help:"Delete only backups of this volume."`
 
 	DryRun        bool       `help:"List the backups that would be deleted, and change nothing."`
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
 	ExpireDeleted expiryFlag `placeholder:"DURATION" help:"Also delete all backups of volumes whose deletion was recorded at least this long ago, such as 30d. localsnap backup create --all records deletions."`
+
+	AcceptVanished bool `help:"Give up the backups whose manifests have vanished from the repository, and free their data. This cannot be undone."`
 }
 
 // expiryFlag is an optional duration. It rejects a value such as 6m, which --keep reads as months.
@@ -51,8 +53,11 @@ the whole repository for lost files, which the next backup uploads again. For ex
 }
 
 func (c *backupPrune) Validate() error {
-	if c.Keep.Policy == nil && c.ExpireDeleted.after == nil {
+	if c.Keep.Policy == nil && c.ExpireDeleted.after == nil && !c.AcceptVanished {
 		return errors.New("give --keep, --expire-deleted or both")
+	}
+	if c.AcceptVanished && c.Volume != "" {
+		return errors.New("--accept-vanished applies to the whole repository: omit the volume")
 	}
 	return nil
 }
@@ -63,7 +68,7 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 		return err
 	}
 	c.Keep.warn(c.err)
-	options := backup.PruneOptions{Volume: c.Volume, ExpireDeleted: c.ExpireDeleted.after, DryRun: c.DryRun}
+	options := backup.PruneOptions{Volume: c.Volume, ExpireDeleted: c.ExpireDeleted.after, AcceptVanished: c.AcceptVanished, DryRun: c.DryRun}
 	if c.Keep.Policy != nil {
 		options.Keep = c.Keep.Keep
 	}
@@ -82,6 +87,9 @@ func (c *backupPrune) summary(done backup.Pruned) string {
 	format, deleted, kept := "deleted %s and kept %d, which freed %s", "deleted", "kept"
 	if c.DryRun {
 		format, deleted, kept = "would delete %s and keep %d, which would free %s", "would delete", "would keep"
+	}
+	for _, file := range done.Vanished {
+		lines = append(lines, fmt.Sprintf("%s the record of %s, which has vanished", deleted, file))
 	}
 	expired := slices.Sorted(slices.Values(done.Expired))
 	for _, name := range done.Deleted {

@@ -265,7 +265,7 @@ type chunkserverRemove struct {
 
 	ID   uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list, or 0 with --lost for all unknown chunkservers."`
 	Lost bool   `help:"After a cluster restore, declare the chunkserver permanently lost. Writes that only it holds are lost."`
-	Pool string `placeholder:"NAME" help:"With ID 0 and --lost, let only this pool continue."`
+	Pool string `placeholder:"NAME" nonempty:"" help:"With ID 0 and --lost, let only this pool continue."`
 }
 
 func (*chunkserverRemove) Help() string {

@@ -58,6 +58,7 @@ var imports = map[string][]string{
 	"api/doctor": {
 		"api/bytesize",
 		"api/client",
+		"internal/advice",
 		"internal/inventory",
 		"internal/paths",
 		"internal/percent",
@@ -114,6 +115,7 @@ var imports = map[string][]string{
 		"chunkserver/backup/place",
 		"chunkserver/buffer",
 		"chunkserver/sleep",
+		"internal/advice",
 	},
 	"chunkserver/backup/place": {
 		"chunkserver/sleep",
@@ -127,6 +129,7 @@ var imports = map[string][]string{
 	"chunkserver/backup/transfer": {
 		"api/client",
 		"chunkserver/backup",
+		"chunkserver/backup/place",
 		"chunkserver/buffer",
 		"chunkserver/nbd",
 		"chunkserver/sleep",
@@ -733,6 +736,7 @@ var imports = map[string][]string{
 		"cmd/role/scrape",
 		"deploy/prometheus",
 		"fsm",
+		"internal/advice",
 		"internal/hosts",
 		"internal/latency",
 		"internal/paths",

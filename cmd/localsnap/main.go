@@ -145,6 +145,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
 	}
+	if err := checkNonEmpty(command); err != nil {
+		return err
+	}
 	return withCode(command.Run(), command)
 }
 

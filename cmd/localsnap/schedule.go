@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,32 +20,92 @@ import (
 type scheduleCmd struct {
 	access `embed:""`
 
-	Set    scheduleSet    `cmd:"" help:"Set or replace the snapshot schedule of a volume and its group."`
+	Set    scheduleSet    `cmd:"" help:"Set or change the snapshot schedule of a volume and its group."`
 	List   scheduleList   `cmd:"" help:"List the schedules of your volumes."`
 	Remove scheduleRemove `cmd:"" help:"Remove the schedule of a volume and its group."`
 }
 
 type scheduleSet struct {
 	Volume string   `arg:"" help:"Volume path."`
-	Every  interval `default:"1h" placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: ${default}."`
-	Keep   keepFlag `default:"24h,7d,4w" placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: ${default}."`
+	Every  interval `placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: the current one, or 1h."`
+	Keep   keepFlag `placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: the current one, or 24h,7d,4w."`
 }
 
 func (*scheduleSet) Help() string {
 	return `The first snapshot is taken immediately. Later runs are skipped unless the volume has been open for writing, and only periods that have a snapshot count.
-The schedule deletes only its own snapshots, and none that is cloned, open or held. For example:
+The schedule deletes only its own snapshots, and none that is cloned, open or held. An existing schedule retains the settings that you omit. For example:
 
   localsnap schedule set /db --every 1h --keep 24h,7d,4w
   localsnap snapshot list /db`
 }
 
+// defaultSchedule has the settings that a new schedule gets for omitted flags.
+var defaultSchedule = client.SnapshotSchedule{Every: 3600, Keep: "24h,7d,4w"}
+
 func (c *scheduleSet) Run(ctx context.Context, a *access) error {
 	c.Keep.warn(a.err)
-	err := tell(ctx, a, a.api.SetSchedule, client.SetScheduleRequest{User: a.User, File: c.Volume, Every: uint64(c.Every), Keep: c.Keep.String()})
+	f, err := a.volume(ctx, c.Volume)
+	if err != nil {
+		return err
+	}
+	former := cmp.Or(f.Schedule, &defaultSchedule)
+	next := client.SnapshotSchedule{Every: cmp.Or(uint64(c.Every), former.Every), Keep: cmp.Or(c.Keep.String(), former.Keep)}
+	effect, err := retentionEffect(ctx, a, f, next.Keep)
 	if err != nil {
 		return advise(err, c.Volume)
 	}
-	return a.sayVolume(ctx, c.Volume, "%s%s: %s", c.Volume, a.groupNote(ctx, c.Volume, " and its group "), scheduleWords(&client.SnapshotSchedule{Every: uint64(c.Every), Keep: c.Keep.String()}))
+
+	err = tell(ctx, a, a.api.SetSchedule, client.SetScheduleRequest{User: a.User, File: c.Volume, Every: next.Every, Keep: next.Keep})
+	if err != nil {
+		return advise(err, c.Volume)
+	}
+	if effect != "" {
+		fmt.Fprintln(a.err, "note:", effect)
+	}
+	return a.sayVolume(ctx, c.Volume, "%s%s: %s", c.Volume, a.groupNote(ctx, c.Volume, " and its group "), scheduleWords(&next))
+}
+
+// retentionEffect says how many snapshots of a volume a new policy will delete. It returns "" if there are
+// none, or if the policy is not new.
+func retentionEffect(ctx context.Context, a *access, f client.FileInfo, keep string) (string, error) {
+	if f.Schedule != nil && f.Schedule.Keep == keep {
+		return "", nil
+	}
+	policy, err := retention.Parse(keep)
+	if err != nil {
+		return "", err
+	}
+	snapshots, err := collect(window{}, func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, a, a.api.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: a.User, File: f.File, Made: true, Page: p})
+		return reply.Snapshots, err
+	})
+	surplus := countSurplus(snapshots, policy, time.Now())
+	if err != nil || surplus == 0 {
+		return "", err
+	}
+
+	what := english.Plural(surplus, "snapshot", "") + " of " + plain(f.File)
+	if f.Group != "" {
+		what += ", and the matching ones of its group,"
+	}
+	return "this policy will delete " + what + " when it takes the next one; snapshots that are in use stay", nil
+}
+
+// countSurplus returns how many of a volume's snapshots, oldest first, a policy drops at a snapshot that is taken now.
+func countSurplus(snapshots []client.Snapshot, policy retention.Policy, now time.Time) (surplus int) {
+	times := []time.Time{now}
+	for _, s := range slices.Backward(snapshots) {
+		if s.MadeBy == client.BySchedule && s.Status == client.SnapshotDone {
+			times = append(times, time.UnixMicro(int64(s.Time)))
+		}
+	}
+
+	for _, kept := range policy.Keep(times) {
+		if !kept {
+			surplus++
+		}
+	}
+	return surplus
 }
 
 // keepFlag is the value of a --keep flag.

@@ -1,5 +1,6 @@
 // Package advice holds the parts of error messages that recommend a flag of a command. Backup jobs and the Proxmox
-// plugin get the same errors, but have no such flags, so they remove or replace these parts.
+// plugin get the same errors, but have no such flags, so they remove or replace these parts. It also holds
+// the messages about repositories that commands, jobs and doctor share.
 package advice
 
 const (
@@ -9,4 +10,13 @@ const (
 	Gateway = ", or name another one with --gateway"
 	// Overwrite ends the refusal to update a volume that has changed or is in service.
 	Overwrite = "add --overwrite"
+)
+
+const (
+	// Vanished is part of the error of a backup run that misses recorded manifests. Doctor recognizes that fault by
+	// this text, also from runners of other versions, so it cannot change.
+	Vanished = "manifests of backups have vanished"
+	// ObjectLock is the warning about a bucket with a default retention.
+	ObjectLock = "the bucket's Object Lock does not protect recent backups, because they reuse objects whose locks end earlier: " +
+		"rely on versioning, with credentials that cannot delete versions"
 )

@@ -28,6 +28,13 @@ type bucket struct {
 	prefix string // empty, or ends with a slash
 }
 
+// addressingStyles maps the values of AWS_S3_ADDRESSING_STYLE to the position of the bucket's name in a URL.
+var addressingStyles = map[string]minio.BucketLookupType{
+	"auto":    minio.BucketLookupAuto,
+	"path":    minio.BucketLookupPath,
+	"virtual": minio.BucketLookupDNS,
+}
+
 // openBucket opens BUCKET or BUCKET/FOLDER.
 func openBucket(where string, getenv func(string) string) (Backend, error) {
 	name, prefix, _ := strings.Cut(where, "/")
@@ -38,6 +45,10 @@ func openBucket(where string, getenv func(string) string) (Backend, error) {
 	endpoint, err := url.Parse(at)
 	if err != nil || endpoint.Host == "" || strings.Trim(endpoint.Path, "/") != "" {
 		return nil, errors.New("invalid AWS_ENDPOINT_URL: want a URL such as https://s3.example.com")
+	}
+	style, known := addressingStyles[cmp.Or(getenv("AWS_S3_ADDRESSING_STYLE"), "auto")]
+	if !known {
+		return nil, errors.New("invalid AWS_S3_ADDRESSING_STYLE: want virtual for the bucket in the host name, path, or auto")
 	}
 	transport, err := newTransport()
 	if err != nil {
@@ -52,7 +63,7 @@ func openBucket(where string, getenv func(string) string) (Backend, error) {
 	}
 	keys := newKeyChain(getenv, &http.Client{Transport: transport, Timeout: credentialTimeout})
 	api, err := minio.New(endpoint.Host, &minio.Options{
-		Creds: credentials.New(keys), Secure: endpoint.Scheme != "http", Transport: replyChecker{transport},
+		Creds: credentials.New(keys), Secure: endpoint.Scheme != "http", Transport: replyChecker{transport}, BucketLookup: style,
 		Region: cmp.Or(getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION")), MaxRetries: 1, // retries are left to Patient
 	})
 	if err != nil {

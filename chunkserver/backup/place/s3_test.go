@@ -169,3 +169,18 @@ func TestPermanentRejections(t *testing.T) {
 		}
 	}
 }
+
+func TestHasDefaultRetention(t *testing.T) {
+	t.Parallel()
+	const enabled = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%s</ObjectLockConfiguration>"
+	for reply, want := range map[string]bool{
+		fmt.Sprintf(enabled, "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>30</Days></DefaultRetention></Rule>"): true,
+		fmt.Sprintf(enabled, ""): false,
+		"<ListBucketResult/>":    false,
+	} {
+		p := openS3(t, serve(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, reply) }), nil)
+		if got := place.HasDefaultRetention(t.Context(), place.Patient(p, time.Minute, nil)); got != want {
+			t.Errorf("got %v for %s", got, reply)
+		}
+	}
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/internal/paths"
 )
 
@@ -37,6 +38,7 @@ type clusterBackup struct {
 	results results
 	catalog *catalog
 	files   map[string]client.FileInfo // the volumes of the catalog, by ID
+	listed  time.Time                  // when their listing ended
 
 	mu       sync.Mutex
 	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
@@ -49,7 +51,11 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	if err := job.describe(ctx, dir); err != nil {
 		return err
 	}
-	previous := job.previous(ctx)
+	job.listed = time.Now().UTC()
+	previous, err := job.previous(ctx)
+	if err != nil {
+		return err
+	}
 	if previous == nil { // the first run may take days, and its backups are useful before it ends
 		fitted, _ := job.catalog.fit(maxEntries)
 		if err := fitted.write(ctx, job.to); err != nil {
@@ -61,13 +67,18 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	}
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
 	fitted, omitted := job.catalog.fit(maxEntries)
+	if previous != nil {
+		if err := job.recordDepartures(ctx, previous, fitted); err != nil {
+			return err
+		}
+	}
 	if err := fitted.write(ctx, job.to); err != nil {
 		return err
 	}
 	if previous != nil {
 		job.releaseBases(ctx, previous)
 	}
-	err := job.recordDeletions(ctx)
+	err = job.recordDeletions(ctx)
 	if len(omitted) > 0 {
 		err = errors.Join(err, fmt.Errorf("the volumes were backed up, but not the settings and directories of %s, which exceed the catalog's limit of %d MiB: "+
 			"delete some, or back up the directories separately", strings.Join(omitted, ", "), maxEntries>>20))
@@ -75,18 +86,22 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	return err
 }
 
-// previous returns the catalog that this run replaces, or nil if there is no readable one.
-func (job *clusterBackup) previous(ctx context.Context) *catalog {
-	all, err := readCatalogs(ctx, job.to, job.catalog.Cluster)
+// previous returns the catalog that this run replaces, or nil if there is no readable one. It fails if the backend
+// does, because replacing an intact catalog unread would lose the settings of deleted volumes.
+func (job *clusterBackup) previous(ctx context.Context) (c *catalog, err error) {
+	content, err := job.to.Catalog(ctx, job.catalog.Cluster, job.catalog.scope())
+	unreadable := errors.Is(err, backup.ErrDamaged) || errors.Is(err, place.ErrDenied)
+	if err != nil && !unreadable {
+		return nil, fmt.Errorf("read the catalog: %w", err)
+	}
+
+	if content != nil {
+		c, err = parseCatalog(content, job.to)
+	}
 	if err != nil {
-		job.Log.Warn("cannot read this cluster's catalogs", "err", err)
+		job.Log.Warn("replacing this cluster's unreadable catalog", "err", err)
 	}
-	for _, c := range all {
-		if c.scope() == job.catalog.scope() {
-			return c
-		}
-	}
-	return nil
+	return c, nil
 }
 
 // describe builds the catalog of dir.

@@ -129,6 +129,14 @@ type baseEntry struct {
 // scope identifies the catalog among those of its cluster.
 func (c *catalog) scope() string { return c.User + "\n" + c.Directory }
 
+// ids returns the IDs of the catalog's volumes.
+func (c *catalog) ids() (ids []string) {
+	for _, v := range c.Volumes {
+		ids = append(ids, v.ID)
+	}
+	return ids
+}
+
 // covers reports whether the catalog would list an entry with this path and owner.
 func (c *catalog) covers(path, owner string) bool {
 	return paths.Within(path, c.Directory) && (c.User == root || c.User == owner) && !slices.Contains(c.Partial, owner)
@@ -187,6 +195,17 @@ func (c *catalog) write(ctx context.Context, to *backup.Repository) error {
 	return nil
 }
 
+func parseCatalog(content []byte, from *backup.Repository) (*catalog, error) {
+	c := new(catalog)
+	if err := json.Unmarshal(content, c); err != nil {
+		return nil, fmt.Errorf("a catalog in %v %w: %w", from, backup.ErrDamaged, err)
+	}
+	if c.Format != catalogFormat {
+		return nil, fmt.Errorf("a catalog in %v has format %d: use a newer version of localsnap", from, c.Format)
+	}
+	return c, nil
+}
+
 // readCatalogs returns the catalogs of a cluster, or all if cluster is empty, newest first.
 func readCatalogs(ctx context.Context, from *backup.Repository, cluster string) ([]*catalog, error) {
 	contents, err := from.Catalogs(ctx, cluster)
@@ -195,12 +214,8 @@ func readCatalogs(ctx context.Context, from *backup.Repository, cluster string) 
 	}
 	all := make([]*catalog, len(contents))
 	for i, content := range contents {
-		all[i] = new(catalog)
-		if err := json.Unmarshal(content, all[i]); err != nil {
-			return nil, fmt.Errorf("a catalog in %v %w: %w", from, backup.ErrDamaged, err)
-		}
-		if all[i].Format != catalogFormat {
-			return nil, fmt.Errorf("a catalog in %v has format %d: use a newer version of localsnap", from, all[i].Format)
+		if all[i], err = parseCatalog(content, from); err != nil {
+			return nil, err
 		}
 	}
 	slices.SortFunc(all, func(a, b *catalog) int { return b.Time.Compare(a.Time) })
@@ -248,9 +263,10 @@ func mergeCatalogs(all []*catalog) *catalog {
 	return merged
 }
 
-// chooseCatalog returns the merged catalog of a cluster. If cluster is empty, exactly one cluster
-// other than except must have volumes in its catalogs.
-func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except string) (*catalog, error) {
+// chooseCatalog returns the merged catalog of the cluster to restore. Without job.From, there must be exactly
+// one candidate.
+func (job *clusterRestore) chooseCatalog(ctx context.Context) (*catalog, error) {
+	from, cluster := job.from, job.From
 	all, err := readCatalogs(ctx, from, cluster)
 	if errors.Is(err, backup.ErrDamaged) {
 		err = fmt.Errorf("%w; if that catalog is of another cluster, select one with --from. Otherwise remove the file, or restore the volumes one by one", err)
@@ -262,25 +278,52 @@ func chooseCatalog(ctx context.Context, from *backup.Repository, cluster, except
 	for _, c := range all {
 		byCluster[c.Cluster] = append(byCluster[c.Cluster], c)
 	}
-	var candidates []*catalog
+	candidates, err := job.candidates(ctx, byCluster)
+	if err != nil {
+		return nil, err
+	}
 	var names []string
-	for _, id := range slices.Sorted(maps.Keys(byCluster)) {
-		if c := mergeCatalogs(byCluster[id]); id != except && (len(c.Volumes)+len(c.Partial) > 0 || cluster != "") {
-			candidates = append(candidates, c)
-			names = append(names, fmt.Sprintf("%s (%s, backed up at %s)", id, english.Plural(len(c.Volumes), "volume", ""), c.Time.UTC().Format(time.RFC3339)))
-		}
+	for _, c := range candidates {
+		names = append(names, fmt.Sprintf("%s (%s, backed up at %s)", c.Cluster, english.Plural(len(c.Volumes), "volume", ""), timeText(c.Time)))
 	}
 	switch {
 	case len(candidates) == 1:
 		return candidates[0], nil
 	case len(candidates) > 1:
 		return nil, fmt.Errorf("%v has catalogs of several clusters: select one with --from: %s", from, strings.Join(names, ", "))
-	case byCluster[except] != nil:
+	case job.Follow && byCluster[job.cluster] != nil:
 		return nil, fmt.Errorf("%v has no catalog to follow except this cluster's own: check --servers", from)
 	case cluster != "":
 		return nil, fmt.Errorf("%v has no catalog of cluster %s", from, cluster)
 	}
 	return nil, fmt.Errorf("%v has no catalog with volumes, which localsnap backup create --all writes: restore the volumes one by one", from)
+}
+
+// candidates returns the merged catalogs of the clusters that have something to restore. A cluster that has
+// deleted all its volumes counts for a restore to an earlier time, or if there is no other cluster.
+func (job *clusterRestore) candidates(ctx context.Context, byCluster map[string][]*catalog) (found []*catalog, err error) {
+	var empty []*catalog
+	for _, id := range slices.Sorted(maps.Keys(byCluster)) {
+		switch c := mergeCatalogs(byCluster[id]); {
+		case job.Follow && id == job.cluster:
+		case len(c.Volumes)+len(c.Partial) > 0 || job.From != "":
+			found = append(found, c)
+		case !job.Follow:
+			empty = append(empty, c)
+		}
+	}
+	emptyCounts := job.rewinds() || len(found) == 0
+	if len(empty) == 0 || !emptyCounts {
+		return found, nil
+	}
+
+	volumes, _, err := job.from.Others(ctx, nil)
+	for _, c := range empty {
+		if slices.ContainsFunc(volumes, func(v backup.Other) bool { return v.Latest.Cluster == c.Cluster }) {
+			found = append(found, c)
+		}
+	}
+	return found, err
 }
 
 // maxDepth is the length of the longest chain of clones.

@@ -17,7 +17,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/backoff"
@@ -271,14 +270,14 @@ func (c *Cluster) checkGateway(ctx context.Context, d *device, r client.Reservat
 }
 
 // checkGatewayOf is checkGateway with a brief reservation of a snapshot. If the process is killed
-// meanwhile, the next call ends that reservation.
-func (c *Cluster) checkGatewayOf(ctx context.Context, s client.Snapshot, to *backup.Repository) error {
+// meanwhile, the next call with the same key ends that reservation.
+func (c *Cluster) checkGatewayOf(ctx context.Context, s client.Snapshot, key string) error {
 	machine, err := os.Hostname()
 	if err != nil {
 		return err
 	}
 	r, err := get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
-		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: purpose.BackupDevice + to.ID(), Purpose: "a check of the gateway",
+		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: purpose.BackupDevice + key, Purpose: "a check of the gateway",
 	})
 	if unsupported(err) {
 		return nil

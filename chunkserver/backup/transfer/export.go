@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
@@ -80,6 +81,9 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 	if err == nil && len(reply.Snapshots) != 1 {
 		err = fmt.Errorf("%s has no snapshot %s", volume, name)
 	}
+	if err == nil {
+		err = c.checkGatewayKnows(ctx, reply.Snapshots[0])
+	}
 	h := hold{Cluster: c, owner: "export " + uuid.NewString()[:8]}
 	if err == nil {
 		h.uuid = reply.Snapshots[0].UUID
@@ -107,6 +111,18 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 	defer cancel()
 	if err := h.release(ctx); err != nil {
 		c.Log.Warn("cannot release the hold on the snapshot; it expires in ten minutes", "snapshot", volume+"@"+name, "err", err)
+	}
+	return err
+}
+
+// checkGatewayKnows verifies that the gateway serves a snapshot. The gateway of another cluster may have one
+// with the same name, but not with the same UUID.
+func (c *Cluster) checkGatewayKnows(ctx context.Context, s client.Snapshot) error {
+	d := c.open("backup:" + s.UUID)
+	err := d.do(ctx, func(*nbd.Remote) error { return nil })
+	d.close(true)
+	if errors.Is(err, nbd.ErrUnknownExport) { // gateways before version 0.5.0 know no snapshot by its UUID
+		return c.checkGatewayOf(ctx, s, "export")
 	}
 	return err
 }

@@ -223,6 +223,7 @@ func TestRecovery(t *testing.T) {
 		{"pools", testPools}, {"sites", testFailoverAndBack}, {"uncataloged", testUncataloged}, {"unlisted", testUnlisted},
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
 		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet}, {"space", testLackOfSpace},
+		{"deletion", testMassDeletion}, {"rewind", testRewoundGroup}, {"listings", testStandbyListings},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently
@@ -547,6 +548,7 @@ func testSingleRestore(t *testing.T, a, b *site) {
 	mixed.Gateway = a.Gateway
 	for what, err := range map[string]error{
 		"backup of a snapshot": failed(mixed.Backup(ctx, db, "s", a.repo, new(backup.Work))),
+		"export":               mixed.Export(ctx, db, "s", func(*Disk) error { return nil }),
 		"backup":               failed(mixed.BackupAll(ctx, "/single", a.repo, new(backup.Work))),
 		"restore":              mixed.Restore(ctx, made, a.repo, "/single/copy", new(backup.Work)),
 		"overwrite":            failed(mixed.RestoreAll(ctx, a.repo, RestoreAllOptions{Follow: true, Overwrite: true}, new(backup.Work))),

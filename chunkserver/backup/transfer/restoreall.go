@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
@@ -25,17 +26,24 @@ type RestoreAllOptions struct {
 	Pools     map[string]string // maps pools of the catalog to pools of this cluster; the key "" maps all others
 	Follow    bool              // leave the volumes on standby, and pin their backups for the next call
 	Overwrite bool              // snapshot and overwrite volumes that have content of their own
+
+	// At, if set, restores the volumes that were not deleted by then, from their newest backups up to that time.
+	// It changes no existing volume, and so excludes Follow and Overwrite.
+	At time.Time
 }
 
 // RestoreAll makes the cluster match a catalog and the latest backups of its volumes. It applies only
 // what is missing, so repeating it resumes an interrupted call or follows newer backups. It never
-// deletes a volume. It also restores, with default settings, the volumes that have a backup but are
-// missing from the catalog. A volume that fails does not stop the others, but causes an error.
+// deletes a volume. It also restores the volumes that have a backup but are missing from the catalog,
+// and names the deleted ones. A volume that fails does not stop the others, but causes an error.
 // The members of a group get their latest complete set; see restoregroup.go.
 //
 // Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
 // Any other user gets only their own volumes.
 func (c *Cluster) RestoreAll(ctx context.Context, from *backup.Repository, o RestoreAllOptions, w *backup.Work) ([]Result, error) {
+	if o.rewinds() && (o.Follow || o.Overwrite) {
+		return nil, errors.New("a restore to an earlier time can neither follow nor overwrite")
+	}
 	o.Directory = cmp.Or(o.Directory, "/")
 	job := &clusterRestore{Cluster: c, RestoreAllOptions: o, from: from, work: w, paths: make(map[string]string)}
 	return job.results.end(job.run(ctx))
@@ -72,20 +80,23 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err := job.checkReplicas(ctx); err != nil {
 		return err
 	}
-	except := ""
-	if job.Follow {
-		except = job.cluster
-	}
-	if job.catalog, err = chooseCatalog(ctx, job.from, job.From, except); err != nil {
+	if job.catalog, err = job.chooseCatalog(ctx); err != nil {
 		return err
 	}
-	unreadable, err := job.addUncataloged(ctx)
+	completeCatalog := job.addUncataloged
+	if job.rewinds() {
+		completeCatalog = job.rewind
+	}
+	unreadable, err := completeCatalog(ctx)
 	if err != nil {
 		return err
 	}
 	files, err := job.walk(ctx, "/", job.results.unlisted)
 	if err != nil {
 		return err
+	}
+	if job.rewinds() {
+		job.catalog.keepGroupSchedules(files)
 	}
 	tree := newTree(files)
 	matches := tree.match(job.catalog) // before entries are dropped, so that their volumes do not count as deleted
@@ -350,6 +361,9 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 
 // movable reports whether the restore may rename f.
 func (job *clusterRestore) movable(t *tree, f client.FileInfo) bool {
+	if job.rewinds() {
+		return false
+	}
 	standby := stateOf(f) == client.Standby
 	return t.matched[f.ID] && (standby || job.Overwrite || f.Readonly && job.mirrors(f.User)) || standby && f.Restored.Cluster == job.catalog.Cluster
 }

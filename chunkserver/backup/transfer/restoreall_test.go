@@ -14,7 +14,7 @@ import (
 
 // These are scenarios of TestRecovery.
 
-// A volume that has a backup, but is not in the catalog, is restored or named unless it was deleted.
+// A volume that has a backup, but is not in the catalog, is restored or named.
 func testUncataloged(t *testing.T, a, b *site) {
 	ctx, options := t.Context(), RestoreAllOptions{Directory: "/uncataloged"}
 	alone := func(volume string) {
@@ -31,12 +31,12 @@ func testUncataloged(t *testing.T, a, b *site) {
 	alone("/uncataloged/dir/new")
 	old := backup.Backup{Volume: "/uncataloged/old", ID: "1", User: "ann", Time: time.Now().Truncate(time.Microsecond)} // as earlier versions write it
 	a.must(failed(a.repo.Create(ctx, old, emptySource{}, new(backup.Work))))
-	b.restore(options, map[string]Outcome{"/uncataloged/listed": Restored, "/uncataloged/dir/new": Restored, old.Volume: Skipped})
+	b.restore(options, map[string]Outcome{"/uncataloged/listed": Restored, "/uncataloged/dir/new": Restored, old.Volume: Skipped, "/uncataloged/deleted": Skipped})
 	wantSame(a, b, "/uncataloged")
 
 	a.remove("/uncataloged/listed")
 	alone("/uncataloged/listed")
-	b.restore(options, map[string]Outcome{"/uncataloged/listed": Failed, old.Volume: Skipped})
+	b.restore(options, map[string]Outcome{"/uncataloged/listed": Failed, old.Volume: Skipped, "/uncataloged/deleted": Skipped})
 }
 
 // emptySource is the snapshot of a volume of no size.

@@ -65,6 +65,9 @@ func (job *clusterRestore) planGroup(ctx context.Context, g *groupRestore) {
 	if len(g.set.Members) > 0 {
 		g.err = nil // only the volume that caused it fails
 	}
+	if job.rewinds() { // which updates no volume
+		return
+	}
 	for _, v := range g.entries {
 		r := &volumeRestore{clusterRestore: job, entry: v, latest: g.set}
 		if !g.includes(v) || r.lookUp(ctx) != nil || r.file.ID == "" || r.inServiceAndCurrent() || r.frozen() {
@@ -129,8 +132,13 @@ func (job *clusterRestore) endGroupMember(ctx context.Context, r *volumeRestore)
 			r.err = r.finish(ctx)
 		}
 	}
+	someSkipped := slices.ContainsFunc(g.done, func(r *volumeRestore) bool { return r.outcome == Skipped })
 	for _, r := range g.done {
-		if r.err == nil && !g.includes(r.entry) && len(g.entries) > 1 {
+		applied := r.err == nil && r.outcome != Skipped
+		if applied && someSkipped {
+			r.notes = append(r.notes, "other volumes of its group keep their present content, so it may not match them")
+		}
+		if applied && !g.includes(r.entry) && len(g.entries) > 1 {
 			r.err = fmt.Errorf("it has its backup of %s, but no complete set of group %s includes it, so it may not match the other volumes: check the application's data",
 				timeText(r.latest.Time), r.entry.Group)
 		}
@@ -143,7 +151,7 @@ func (job *clusterRestore) endGroupMember(ctx context.Context, r *volumeRestore)
 func (job *clusterRestore) commitGroup(ctx context.Context, g *groupRestore) (staged []*volumeRestore, err error) {
 	request := client.CommitStagedRequest{User: job.User}
 	for _, r := range g.done {
-		if r.err == nil && r.staged() {
+		if r.err == nil && r.outcome != Skipped && r.staged() {
 			staged, request.Snapshot = append(staged, r), append(request.Snapshot, r.file.Restored.Staged)
 		}
 	}
@@ -152,7 +160,7 @@ func (job *clusterRestore) commitGroup(ctx context.Context, g *groupRestore) (st
 	}
 	failed := slices.IndexFunc(g.done, func(r *volumeRestore) bool { return r.err != nil && g.includes(r.entry) })
 	updated := slices.ContainsFunc(g.done, func(r *volumeRestore) bool { return r.before.Restored != nil && r.before.Restored.Snapshot != "" })
-	if failed >= 0 && updated {
+	if failed >= 0 && updated && !job.rewinds() {
 		return staged, fmt.Errorf("its update waits for %s of its group, which has failed: repeat the command, or return to the last complete set with localsnap backup failover",
 			g.done[failed].entry.Path)
 	}

@@ -103,16 +103,57 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 	if err := r.choose(ctx); err != nil {
 		return "", fmt.Errorf("find its latest backup: %w", err)
 	}
+	if r.rewinds() {
+		if skip, err := r.checkRewind(); skip || err != nil {
+			return Skipped, err
+		}
+	}
 	switch {
 	case r.inServiceAndCurrent(), r.frozen() && !r.mirrors(r.file.User):
 		return Unchanged, nil
 	case r.frozen():
 		return Unchanged, r.restoreSettings(ctx, r.entry, r.file)
 	}
+	if err := r.checkStepBack(ctx); err != nil {
+		return "", fmt.Errorf("it stays at its backup of %s: %w", timeText(micros(r.file.Restored.Time)), err)
+	}
 	if outcome, err = r.restoreData(ctx); err != nil || r.staged() {
 		return outcome, err
 	}
 	return outcome, r.finish(ctx)
+}
+
+// checkStepBack fails if the volume would return to an older backup only because a listing omits the backup
+// that the volume has. The volume may be the last copy of that content.
+func (r *volumeRestore) checkStepBack(ctx context.Context) error {
+	had := r.file.Restored
+	if had == nil || had.Source != r.entry.ID || r.Overwrite {
+		return nil
+	}
+	applied := backup.Backup{ID: had.Source, Time: micros(had.Time)}
+	misdated := applied.Time.After(time.Now())
+	if misdated || !applied.Time.After(r.latest.Time) {
+		return nil
+	}
+
+	if b, err := r.from.At(ctx, applied.ID, applied.Time); err == nil && r.lags {
+		return r.checkSetDeleted(ctx, b)
+	}
+	return r.from.CheckDeleted(ctx, applied)
+}
+
+// checkSetDeleted fails unless b was never in a set, or another backup of its set was deleted on purpose.
+func (r *volumeRestore) checkSetDeleted(ctx context.Context, b backup.Backup) (reason error) {
+	for _, id := range b.Members {
+		err := r.from.CheckDeleted(ctx, backup.Backup{ID: id, Time: b.Time})
+		if err == nil {
+			return nil
+		}
+		if !errors.Is(reason, backup.ErrVanished) {
+			reason = err
+		}
+	}
+	return reason
 }
 
 // inServiceAndCurrent reports whether an earlier call has completed the restore of the volume.
@@ -154,7 +195,7 @@ func (r *volumeRestore) restoreData(ctx context.Context) (Outcome, error) {
 	}
 	outcome := Updated
 	switch {
-	case r.file.ID == "" || stateOf(r.file) == client.Standby && r.file.Restored.Snapshot == "":
+	case r.file.ID == "" || r.unfinished():
 		outcome = Restored
 	case len(steps) == 0 && r.current() && stateOf(r.file) == client.Standby:
 		if written, err := r.written(ctx, r.file); err != nil || !written {
@@ -314,11 +355,16 @@ func (c *Cluster) written(ctx context.Context, f client.FileInfo) (bool, error) 
 	}
 }
 
+// related reports whether the volume is that of the catalog entry or its source, or was restored from either.
+func (r *volumeRestore) related() bool {
+	matches := func(id string) bool { return id == r.entry.ID || id == r.entry.Source }
+	return matches(r.file.ID) || stateOf(r.file) != "" && matches(r.file.Restored.Source)
+}
+
 // needsSaving reports whether the volume has content of its own. That is an error without Overwrite.
 func (r *volumeRestore) needsSaving(ctx context.Context) (bool, error) {
 	f, state := r.file, stateOf(r.file)
-	related := f.ID == r.entry.ID || f.ID == r.entry.Source ||
-		state != "" && (f.Restored.Source == r.entry.ID || f.Restored.Source == r.entry.Source)
+	related := r.related()
 	var why string
 	switch {
 	case !related && f.User != r.entry.Owner:

@@ -115,7 +115,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	}
 	s := reply.Snapshots[0]
 	if !own { // another cluster may have a snapshot of the same name
-		if err := c.checkGatewayOf(ctx, s, to); err != nil {
+		if err := c.checkGatewayOf(ctx, s, to.ID()); err != nil {
 			return made, err
 		}
 	}
@@ -147,9 +147,12 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
 	}
+	if b.Settings, err = encode(describeVolume(v)); err != nil {
+		return made, err
+	}
 	made, err = to.Create(ctx, b, from, w)
 	if errors.Is(err, nbd.ErrUnknownExport) {
-		err = cmp.Or(c.checkGatewayOf(ctx, s, to), err)
+		err = cmp.Or(c.checkGatewayOf(ctx, s, to.ID()), err)
 	}
 	if err != nil {
 		return made, err
@@ -281,13 +284,14 @@ func (c *Cluster) finishSnapshot(ctx context.Context, h hold, v client.FileInfo,
 }
 
 // deleteOrphans deletes the snapshots that were taken for a repository but belong to none of its backups.
+// It requests each backup by name, because a listing may omit some.
 func (c *Cluster) deleteOrphans(ctx context.Context, volume string, to *backup.Repository) error {
-	all, err := to.List(ctx)
+	v, err := c.volume(ctx, volume)
 	if err != nil {
 		return err
 	}
 	return c.deleteSnapshots(ctx, volume, to, func(s client.Snapshot) bool {
-		return !slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Snapshot == s.UUID })
+		return to.CheckDeleted(ctx, backup.Backup{ID: v.ID, Time: micros(s.Time)}) == nil
 	})
 }
 

@@ -67,6 +67,9 @@ func TestNoJobGoesBelowTheMinimum(t *testing.T) {
 		times = append(times, noon.Add(-time.Duration(i)*time.Second))
 	}
 	times = append(times, noon.Add(-day), noon.Add(-2*day), noon.Add(-30*day))
+	if !o.Job.GuardDays {
+		t.Error("a second run can displace the backup of its day")
+	}
 	for _, kept := range [][]bool{o.Keep(times), o.Job.Minimum(times)} {
 		if !kept[1000] || !kept[1001] || !kept[1002] || kept[1] {
 			t.Errorf("after a flood of runs, the earlier days' backups are kept as %v", kept[1000:])

@@ -18,6 +18,7 @@ import (
 var s3Variables = []string{
 	"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN",
 	"AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_DEFAULT_REGION", "AWS_EC2_METADATA_DISABLED", "SSL_CERT_FILE",
+	"AWS_S3_ADDRESSING_STYLE",
 }
 
 var ageKey = regexp.MustCompile(`(?m)^\s*(AGE-SECRET-KEY-1\w+)`)
@@ -94,5 +95,6 @@ func (a Entry) PruneOptions(plan client.BackupPlan, job backup.Job) (o backup.Pr
 	}
 	keep, err := retention.Parse(plan.Keep)
 	o.Keep, o.Job.Minimum = slices.Concat(keep, a.MinKeep).Keep, a.MinKeep.Keep
+	o.Job.GuardDays = true
 	return o, err
 }

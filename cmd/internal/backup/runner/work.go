@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 // patience is how long a task retries a request. It exceeds maxOutage, so that an outage of this machine
@@ -131,7 +132,16 @@ func (t *task) backUp(ctx context.Context) error {
 	t.enter(transferring)
 	results, err := t.cluster.BackupAll(ctx, t.plan.Directory, t.repository, t.work)
 	t.done = slices.Insert(t.done, 0, transfer.Summary(results))
-	return errors.Join(err, t.checkRestorable(ctx), unsaved, t.prune(ctx, job))
+	err = errors.Join(err, t.checkRestorable(ctx), unsaved)
+
+	unpruned := t.prune(ctx, job)
+	if t.repository.HasDefaultRetention(ctx) {
+		t.done = append(t.done, "warning: "+advice.ObjectLock)
+	}
+	if errors.Is(unpruned, backup.ErrVanished) { // first, because doctor looks for it in a summary of limited length
+		return errors.Join(unpruned, err)
+	}
+	return errors.Join(err, unpruned)
 }
 
 func (t *task) checkRestorable(ctx context.Context) error {
@@ -148,15 +158,18 @@ func (t *task) prune(ctx context.Context, job backup.Job) error {
 	if t.plan.Keep != "" && o.Keep == nil {
 		t.done = append(t.done, "the retention was not applied, because the runner's allow-list has no "+allowlist.VarMinKeep)
 	}
-	if err != nil || o.Keep == nil && o.ExpireDeleted == nil {
+	if err != nil {
 		return err
+	}
+	if o.Keep == nil && o.ExpireDeleted == nil {
+		return t.repository.CheckManifests(ctx)
 	}
 	if err := t.confirm(ctx); err != nil { // the job may have been paused
 		return err
 	}
 	t.enter("it is pruning the repository")
 	if o.Keep != nil {
-		if err := t.pruneMetadata(ctx, job, o.Keep); err != nil {
+		if err := t.pruneMetadata(ctx, *o.Job, o.Keep); err != nil {
 			return fmt.Errorf("prune the copies of the metadata: %w", err)
 		}
 	}

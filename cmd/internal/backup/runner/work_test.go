@@ -1,11 +1,14 @@
 package runner
 
 import (
+	"errors"
 	"log/slog"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 )
 
@@ -25,5 +28,16 @@ func TestRunChecksRepository(t *testing.T) {
 		if got := r.newTask(claim, allowed).execute(t.Context()); got.state != client.RunFailed || !strings.Contains(got.summary, want) {
 			t.Errorf("repository %s: got %+v, want a failure with %q", id, got, want)
 		}
+	}
+}
+
+func TestJobWithoutRetentionChecksManifests(t *testing.T) {
+	t.Parallel()
+	task := taskWith(t, nil, "")
+	receipts := task.allowed.Location + "/ledger/0123456789abcdef"
+	must(t, os.MkdirAll(receipts, 0o700))
+	must(t, os.WriteFile(receipts+"/2026-12-20t02-00-00.000000z", nil, 0o600))
+	if err := task.prune(t.Context(), nightly); !errors.Is(err, backup.ErrVanished) {
+		t.Errorf("got %v, want ErrVanished", err)
 	}
 }
