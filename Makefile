@@ -187,8 +187,9 @@ test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI
 	$(GO) test -v -count=1 -timeout 3h ./integration -kubernetes-suite
 
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
+	$(MAKE) deps PACKAGES='/usr/lib/python3/dist-packages/boto3/__init__.py:python3-boto3'
 	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
-	$(GO) test -count=1 -timeout 20m -v -run TestSiteDrill ./integration -versitygw $(VERSITYGW)
+	$(GO) test -count=1 -timeout 20m -v -run 'TestSiteDrill|TestVersionedBucket' ./integration -versitygw $(VERSITYGW)
 
 # The releases of Debian on which README's commands and the package are tested.
 DEBIAN ?= bookworm trixie

@@ -35,7 +35,7 @@ func TestTaskPages(t *testing.T) {
 		for volume in /db /log /vm1; do localsnap volume create $volume 1G; done`)
 
 	m.check(ctx, "operate/capacity.md", "Space usage")
-	m.check(ctx, "operate/capacity.md", "The recycle bin")
+	m.check(ctx, "protect/undo.md", "Restore a deleted volume")
 	m.check(ctx, "operate/monitoring.md", "Webhook")
 	m.check(ctx, "operate/monitoring.md", "Heartbeat")
 	m.check(ctx, "use/images.md", "Import")
@@ -44,7 +44,8 @@ func TestTaskPages(t *testing.T) {
 
 	m.on(ctx, yours, "localsnap snapshot create /db@monday")
 	m.check(ctx, "protect/schedules.md", "Set a schedule")
-	m.check(ctx, "protect/schedules.md", "Roll back")
+	m.on(ctx, yours, "localsnap schedule set /db --keep 1 2>&1 | grep 'will delete 1 snapshot of /db'; localsnap schedule set /db --keep 24h,7d,4w")
+	m.check(ctx, "protect/undo.md", "Roll back")
 	m.check(ctx, "protect/groups.md", "Create a group")
 	m.check(ctx, "protect/groups.md", "Snapshot and roll back")
 	m.check(ctx, "protect/groups.md", "Backups")
@@ -62,6 +63,18 @@ func TestTaskPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.check(ctx, "operate/operations.md", "Check a drive")
+}
+
+// TestUndoPage goes back to before a deletion that a later run has recorded.
+func TestUndoPage(t *testing.T) {
+	needTools(t)
+	t.Parallel()
+	ctx, dir := testContext(t, time.Minute), t.TempDir()
+	m := &manual{t, &oneMachine{dir, start(t, dir), strings.NewReplacer("/mnt/", dir+"/", "2026-12-20T09:00:00Z", "$(cat before)")}}
+	m.on(ctx, yours, `mkdir /mnt/backup; localsnap volume create /db 1G; localsnap backup create --all /mnt/backup --init
+		date -u +%FT%T.%NZ >before
+		localsnap volume delete /db --now; localsnap backup create --all /mnt/backup`)
+	m.check(ctx, "protect/undo.md", "Go back to before the mistake")
 }
 
 // oneMachine is a site on which every host is the machine of one localsnap dev.
