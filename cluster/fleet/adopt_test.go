@@ -119,3 +119,16 @@ func TestAdmit(t *testing.T) {
 		t.Error("one of another cluster is taken in, as its store has an id that is known")
 	}
 }
+
+func TestSuccessorHasAnExactIndex(t *testing.T) {
+	t.Parallel()
+	for gap, want := range map[chunk.Gap]chunk.ChunkserverID{chunk.GapAtEnd: 1, chunk.GapInContent: 1, chunk.GapInContent | chunk.GapAtEnd: 2} {
+		found := map[chunk.Member]wire.Sealed{
+			{Chunkserver: 1}: {Epoch: 3, LSN: 9, Whole: true, Gap: gap},
+			{Chunkserver: 2}: {Epoch: 3, LSN: 5, Whole: true, Gap: chunk.GapAtEnd},
+		}
+		if best, _, err := bestStale(chunk.Copyset{}, []chunk.ChunkserverID{1, 2}, found); err != nil || best.Chunkserver != want {
+			t.Errorf("the longer history has gap %d: the successor is %d, want %d (%v)", gap, best.Chunkserver, want, err)
+		}
+	}
+}

@@ -125,7 +125,7 @@ func (f *Fleet) Successors(now time.Time, state *fsm.State, c fsm.AcceptLoss, st
 	return nil, badStatus("none of the %d waiting copysets has a stale replica: give up their data with localsnap copyset recreate", len(stranded))
 }
 
-// bestStale returns the most recent complete replica on the given chunkservers, if there is one. It
+// bestStale returns the best complete replica on the given chunkservers, if there is one. It
 // returns an error if any of them has not been sealed.
 func bestStale(config chunk.Copyset, stale []chunk.ChunkserverID, found map[chunk.Member]wire.Sealed) (best chunk.Member, complete bool, err error) {
 	sealed := slices.Collect(maps.Keys(found))
@@ -134,11 +134,18 @@ func bestStale(config chunk.Copyset, stale []chunk.ChunkserverID, found map[chun
 		if i < 0 {
 			return best, false, badStatus("chunkserver %d may have a stale replica of copyset %d, but is down: start it, or name it as lost too", id, config.ID)
 		}
-		if end := found[sealed[i]]; end.Whole && (!complete || compareCopies(end, found[best]) > 0) {
+		if end := found[sealed[i]]; end.Whole && (!complete || compareSuccessors(end, found[best]) > 0) {
 			best, complete = sealed[i], true
 		}
 	}
 	return best, complete, nil
+}
+
+// compareSuccessors orders complete replicas from worst to best. A store that could not rebuild its index exactly has
+// both kinds of gap, and may lack old chunks. The resyncs would erase those everywhere, so any other replica is better.
+func compareSuccessors(a, b wire.Sealed) int {
+	const inexact = chunk.GapInContent | chunk.GapAtEnd
+	return cmp.Or(count(a.Gap&inexact != inexact)-count(b.Gap&inexact != inexact), compareCopies(a, b))
 }
 
 // emptyMember chooses the chunkserver on which a copyset is recreated: the one of the pool's class
