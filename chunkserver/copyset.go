@@ -59,6 +59,7 @@ type copyset struct {
 
 	pull    *pull // resync in progress, or nil
 	watches map[*watch]struct{}
+	futile  map[chunk.ChunkserverID]futileRestore // the last one for each member that pulls
 
 	// links holds the connections to peers. A copyset switches to a new connection in the same step
 	// that sends PeerUp to its core, so nothing is sent on it earlier.
@@ -74,6 +75,7 @@ func newCopyset(s *Server, state chunk.CopysetState) *copyset {
 		core:      replica.New(s.id, s.incarnation, state),
 		restoring: semaphore.NewWeighted(1),
 		watches:   make(map[*watch]struct{}),
+		futile:    make(map[chunk.ChunkserverID]futileRestore),
 		waiting:   make(map[replica.Ticket]func(replica.Reply)),
 		links:     make(map[chunk.ChunkserverID]*wire.Conn),
 	}

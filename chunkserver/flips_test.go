@@ -350,6 +350,8 @@ func TestMutants(t *testing.T) {
 			Old: "ancestry.Dispute(epoch)", New: "ancestry.Dispute(0)", By: "TestOutvotedMemberIsRepaired"},
 		{Name: "fork: trust a majority that cannot read", File: "outvote.go",
 			Old: "if id != odd {", New: "if false {", By: "TestDifferenceWithoutMajority"},
+		{Name: "fork: restore a lost chunk for each pull", File: "supply.go",
+			Old: "if last.stream == stream &&", New: "if false &&", By: "TestLostChunkIsNotRestoredForEachPull"},
 		{Name: "accept older blocks without a change of the history", File: "older.go",
 			Old: "if err := c.advanceHistory(ctx); err != nil {", New: "if err := ctx.Err(); err != nil {", By: "TestAcceptanceReachesStaleReplica"},
 		{Name: "date a loss by the resync", File: "restore.go",

@@ -213,3 +213,28 @@ func TestLostWritesStartScrub(t *testing.T) {
 		}
 	})
 }
+
+// The primary asks for the lost records of a chunk only a few times, however many pulls the chunk takes.
+func TestLostChunkIsNotRestoredForEachPull(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const layers = 8
+		s := newStory(t, 3, 1)
+		for version := range uint32(layers) {
+			s.write(first, 1+version)
+			s.snapshot()
+		}
+		s.mustCorrupt(1, flipDirectory, first, 1)
+		s.resync(2)
+
+		primary := s.hosts[0]
+		primary.mu.Lock()
+		toSecondary := primary.links[s.session(2).Address]
+		primary.mu.Unlock()
+		before := toSecondary.sent.Load()
+		s.resync(3)
+		const attemptBytes = layers * chunk.Parts * 50 // the request names each lost part
+		if attempts := (toSecondary.sent.Load() - before) / attemptBytes; attempts > 20 {
+			t.Errorf("the primary has made about %d attempts", attempts)
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"math/bits"
 	"time"
@@ -170,14 +171,9 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 		off := req.Parts[i].Part.Off()
 		from, until = min(from, off), max(until, off+chunk.PartSize)
 	}
-	repairs := make(repairOutcomes)
-	if len(c.inSyncPeers()) == 0 {
-		// The member may have records that are lost here. Restoring them now blocks no writes.
-		err := c.restore(ctx, first.Ref)
-		if failed(err) {
-			return reply, err
-		}
-		repairs[lostRecordsOf(first.Ref)] = err
+	repairs, err := c.restoreForPull(ctx, to, req.Parts[0].Stream, first.Ref)
+	if err != nil {
+		return reply, err
 	}
 	ahead := s.store.ReadAhead(ctx, parts) // before the hold, so that writes do not wait for the disk
 	defer ahead.Close()
@@ -212,6 +208,39 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	s.supplied.Add(uint64(reply.Bytes))
 	reply.Parts, reply.Load, reply.Pause = len(copies), s.pace.clientLoad(), c.networkPause(to, reply.Bytes, 0)
 	return reply, nil
+}
+
+// A futileRestore records that no member could supply the lost records of a chunk during a stream.
+type futileRestore struct {
+	stream wire.Stream
+	ref    chunk.Ref
+	lost   map[chunk.Seq]uint64 // see store.Lost
+	err    error
+}
+
+// restoreForPull restores the lost records of a chunk before a member pulls it, which blocks no writes yet. That member
+// may have them. An attempt asks for all lost parts, and a chunk can take hundreds of pulls. So an attempt that has found
+// nothing is not repeated for the next pull.
+func (c *copyset) restoreForPull(ctx context.Context, to chunk.ChunkserverID, stream wire.Stream, ref chunk.Ref) (repairOutcomes, error) {
+	lost, err := c.server.store.Lost(ref)
+	if err != nil || len(lost.Parts) == 0 {
+		return make(repairOutcomes), err
+	}
+	c.mu.Lock()
+	last := c.futile[to]
+	c.mu.Unlock()
+	if last.stream == stream && last.ref == ref && maps.Equal(last.lost, lost.Parts) {
+		return repairOutcomes{lostRecordsOf(ref): last.err}, nil
+	}
+
+	err = c.restore(ctx, ref)
+	if !errors.Is(err, chunk.ErrDamaged) {
+		return make(repairOutcomes), err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.futile[to] = futileRestore{stream, ref, lost.Parts, err}
+	return repairOutcomes{lostRecordsOf(ref): err}, nil
 }
 
 // readCopy returns the copy that makes a member's part identical to the local one.
