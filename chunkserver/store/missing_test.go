@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 func TestMissingFile(t *testing.T) {
@@ -28,4 +29,19 @@ func TestMissingFile(t *testing.T) {
 	must(t, s.MoveJournal(t.Context(), device, 0))
 	segment := filepath.Join(device, journal.SegmentName(s.journal.Last()))
 	expect(segment, segment)
+}
+
+// A backup causes checkpoints, because it deletes its snapshots. Those must not stop a store that has no files.
+func TestCheckpointWithoutFiles(t *testing.T) {
+	t.Parallel()
+	dir := quickDir(t)
+	c := &client{Store: mustOpen(t, dir, specimenOptions())}
+	for c.journal.Last() < 5 {
+		c.must(t, writeOp(ref10, 1, 0, filled(8, 1)))
+	}
+	c.Committed(0, c.lsn)
+	polltest.Await(t, "the deletion of all files", func() bool { return os.RemoveAll(dir) == nil }) // a segment may appear meanwhile
+
+	must(t, c.Checkpoint(t.Context()))
+	c.mustRead(t, head(1), 0, 0, 8)
 }

@@ -64,10 +64,11 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		"localsnap chunkserver list", "localsnap reservation list", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top",
 		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
-		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help",
+		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help", "localsnap backup create --help",
 	} {
 		o.follow(command)
 	}
+	o.run(append(o.cover("localsnap cluster backup FILE")[:2], filepath.Join(dir, "metadata"))...)
 	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
 	o.run(append(o.cover("localsnap doctor --bundle report")[:2], filepath.Join(dir, "report.tar.gz"), o.noRoles)...)
 

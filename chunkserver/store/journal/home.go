@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -79,8 +80,16 @@ func (h *home) adopt(name, free string) error {
 	return h.recycle(name, free)
 }
 
-// discard turns a segment into a spare, or deletes it.
-func (h *home) discard(number uint64) error { return h.recycle(SegmentName(number), freeName(number)) }
+// discard turns a segment into a spare, or deletes it. If another program has deleted it, the store must continue, so
+// that the operator can still make a backup.
+func (h *home) discard(number uint64) error {
+	err := h.recycle(SegmentName(number), freeName(number))
+	if errors.Is(err, os.ErrNotExist) {
+		h.allocated.Add(-h.length)
+		return nil
+	}
+	return err
+}
 
 // recycle turns a file into a spare with the name free, or deletes it if there are enough.
 func (h *home) recycle(name, free string) error {
@@ -121,7 +130,7 @@ func (h *home) trim() error {
 
 // remove deletes a segment or a spare.
 func (h *home) remove(name string) error {
-	if err := h.fs.Remove(name); err != nil {
+	if err := h.fs.Remove(name); err != nil && !errors.Is(err, os.ErrNotExist) { // see discard
 		return fmt.Errorf("free journal segment: %w", err)
 	}
 	h.allocated.Add(-h.length)
