@@ -79,14 +79,25 @@ func (l *blockLog) mayLoseSince(moment time.Time) {
 	}
 }
 
+// mayBeZero permits zeros in the blocks that accept-loss --volume has filled. The manual warns of those: the older
+// version can be in a snapshot that was deleted meanwhile.
+func (l *blockLog) mayBeZero(blocks []int) {
+	for _, block := range blocks {
+		l[block].writes = append(l[block].writes, loggedWrite{})
+	}
+}
+
 // A blockLoss is what a blackout has cost.
 type blockLoss struct {
 	forgotten  bool // a block lacks an acknowledged write
+	zeroed     bool // see mayBeZero
 	unreadable []int
 }
 
 func (c blockLoss) String() string {
 	switch {
+	case c.zeroed:
+		return "accepted blocks are zeros"
 	case slices.ContainsFunc(c.unreadable, func(block int) bool { return !isHot(block) }):
 		return "old blocks are unreadable"
 	case len(c.unreadable) > 0:
@@ -112,9 +123,13 @@ func (l *blockLog) readAll(d *disk) (cost blockLoss, faults error) {
 
 		forgotten, err := l.settle(block, p)
 		cost.forgotten, faults = cost.forgotten || forgotten, errors.Join(faults, err)
+		cost.zeroed = cost.zeroed || l.isZero(block)
 	}
 	return cost, faults
 }
+
+// isZero reports whether the last read of a block has returned zeros.
+func (l *blockLog) isZero(block int) bool { return l[block].writes[0].op == 0 }
 
 // settle checks the content of a block, and reports whether it lacks an acknowledged write.
 func (l *blockLog) settle(block int, content []byte) (forgotten bool, err error) {

@@ -252,6 +252,7 @@ func (f *forgetfulFleet) checkOldBlocks(b blackout) (cost blockLoss) {
 	}
 	f.awaitReportOf(cost.unreadable)
 	if f.acceptOlderBlocks() {
+		f.blocks.mayBeZero(cost.unreadable)
 		forgotten := cost.forgotten
 		f.withDisk(0, read)
 		cost.forgotten = cost.forgotten || forgotten
@@ -261,7 +262,10 @@ func (f *forgetfulFleet) checkOldBlocks(b blackout) (cost blockLoss) {
 
 // checkNewWrites overwrites the unreadable blocks and some others, and reads all blocks through each node.
 func (f *forgetfulFleet) checkNewWrites(unreadable []int, rng *rand.Rand) {
-	selected := func(block int) bool { return slices.Contains(unreadable, block) || isHot(block) && rng.IntN(2) == 0 }
+	selected := func(block int) bool {
+		lost := slices.Contains(unreadable, block) || f.blocks.isZero(block)
+		return lost || isHot(block) && rng.IntN(2) == 0
+	}
 	for node := range f.servers {
 		f.withDisk(node, func(d *disk) {
 			if node == 0 {
