@@ -57,12 +57,12 @@ func (cs *chunkservers) requestComparisons(ctx context.Context, verdicts map[chu
 }
 
 // verify repeats the comparison until all replicas are identical, or verifyTime has passed.
-func (cs *chunkservers) verify(ctx context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
-	ctx, cancel := context.WithTimeout(ctx, verifyTime)
+func (cs *chunkservers) verify(parent context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
+	ctx, cancel := context.WithTimeout(parent, verifyTime)
 	defer cancel()
 	verdicts := make(map[chunk.CopysetID]cluster.Verdict)
 	for {
-		configs, request, err := cs.toVerify(ctx)
+		configs, request, err := cs.toVerify(parent) // the end of verifyTime must not discard the verdicts
 		if err != nil {
 			return nil, err
 		}
