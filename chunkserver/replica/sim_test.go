@@ -291,7 +291,8 @@ func (s *sim) crashOne() {
 // mayForget reports whether a disk becomes what it once was: that of one chunkserver
 // at a time, while there are two others to tell.
 func (s *sim) mayForget(cs *chunkserver) bool {
-	if s.forgetful != 0 || cs.disk.joined > 0 || len(s.config.Members) < 3 || s.rng.IntN(2) > 0 {
+	replayable := cs.disk.joined == 0 && !cs.disk.lost // forget rebuilds the disk from its entries
+	if s.forgetful != 0 || !replayable || len(s.config.Members) < 3 || s.rng.IntN(2) > 0 {
 		return false
 	}
 	for _, m := range s.config.Members {

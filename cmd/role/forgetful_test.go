@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
@@ -33,7 +34,7 @@ var (
 type powerFailure struct {
 	*views
 	rng    *rand.Rand
-	drives []*smallDrive
+	drives []*vfstest.Disk
 
 	replicas   int
 	forgetful  int  // the first few drives
@@ -57,16 +58,33 @@ func TestForgetfulDrives(t *testing.T) {
 				p.restart()
 				p.checkOlderBlocks(safe)
 				p.compare()
+
+				// The final check of the stores accepts no lost block, not even in a layer that newer writes hide.
+				p.delete("/hot")
+				p.purgeTrash()
+				time.Sleep(scrubTime)
+				p.expectReadable()
 			})
 		})
 	}
 }
 
 func (p *powerFailure) begin(t *testing.T) {
-	p.views, p.drives = startSmall(t, 4096, 4096, 4096)
-	ctx, cancel := context.WithTimeout(p.ctx, 5*patience)
+	f := startServers(t, Server{}, nil)
+	f.chunkservers, f.stores = make([]*running, devChunkservers), make(map[int]store.Options)
+	for i := range f.chunkservers {
+		p.drives = append(p.drives, vfstest.NewDisk())
+		// One segment holds all writes. A drive that keeps the removal of a segment, but loses the checkpoint before it,
+		// needs an operator.
+		f.stores[i] = store.Options{FS: p.drives[i], SegmentBytes: 16 * mib, CheckpointBytes: 2 * mib, ReserveBytes: mib, ScrubBytes: -1}
+		f.startChunkserver(i)
+		f.awaitRegistered(chunk.ChunkserverID(i + 1))
+	}
+	f.session = connectGateway(t, address.Controls(f.addresses), "gateway", nil)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	t.Cleanup(cancel)
-	p.ctx = ctx
+	p.views = f.views(ctx)
+	p.awaitWhole()
 	p.must(p.users.SetPool(ctx, client.SetPoolRequest{Name: fsm.DefaultPool, Replicas: uint64(p.replicas), Confirm: true}), "set the replica count")
 	p.awaitReplicas()
 
