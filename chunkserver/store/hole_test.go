@@ -55,6 +55,11 @@ var holes = map[string]struct {
 	"header of a reused file": {func(w *wreck) {
 		w.disk.Poke(journal.SegmentName(2), 0, w.disk.Peek(journal.SegmentName(1), 0, chunk.BlockSize))
 	}, wreckEntries},
+	"data before a hole": {func(w *wreck) {
+		at := w.entries[0][3].At
+		w.forget(journal.Position{Segment: at.Segment, Off: at.Off + chunk.BlockSize})
+		w.forget(w.entries[1][4].At)
+	}, 3},
 	"all records": {func(w *wreck) {
 		for segment := range uint64(2) {
 			w.disk.Poke(journal.SegmentName(segment+1), chunk.BlockSize, make([]byte, wreckSegment-chunk.BlockSize))

@@ -138,7 +138,7 @@ func convert(dir vfs.FS, reserve *vfs.Reserve, f layout.Format, opts Options) (l
 func (o *oldDirectory) prepare(held chunk.Room, opts Options) (pinned map[slots.ID]struct{}, err error) {
 	// The reserve is for checkpoints. The conversion may take half of it, like the move of a layer file.
 	need := uint64(o.saved.Used)*chunk.BlockSize/indexShare + chunk.PartSize + uint64(opts.ReserveBytes/2)
-	pinned, err = scanJournal(o.fs, layout.Devices{}, o.format, o.saved, func(r *journal.Record) {
+	scan, err := scanJournal(o.fs, layout.Devices{}, o.format, o.saved, func(r *journal.Record) {
 		need += replayBytes(r)
 		opts.Progress()
 	})
@@ -152,7 +152,7 @@ func (o *oldDirectory) prepare(held chunk.Room, opts Options) (pinned map[slots.
 	if free := space.Free.With(held).Bytes; free < need {
 		return nil, &SpaceError{Format: int(o.format.Version), Need: need, Free: free}
 	}
-	return pinned, nil
+	return scan.pinned, nil
 }
 
 // replayBytes returns an upper bound on the space that the replay of a record takes. A flatten moves

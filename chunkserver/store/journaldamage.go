@@ -16,7 +16,8 @@ import (
 //   - The data of a write: its corrupt blocks are unreadable until they are repaired, like any others.
 //   - A record that the checkpoint covers: nothing, because its effects are saved.
 //   - The payload of any other record: its copyset has a gap ([chunk.GapInContent]), and needs a resync.
-//   - The header of any other record: the journal has a hole, and all copysets have a gap (lostjournal.go).
+//   - The header of any other record: the journal has a hole, and all copysets have a gap (lostjournal.go). The
+//     replay then ends at the first corrupt record after the checkpoint.
 //
 // In the first two cases, an uncommitted entry cannot be resent (see chunk.CopysetState.Corrupt).
 

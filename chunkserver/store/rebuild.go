@@ -11,7 +11,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -105,13 +104,13 @@ func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost
 	if err != nil {
 		return 0, err
 	}
-	var pinned map[slots.ID]struct{}
+	var scan journalScan
 	if !f.JournalLost() {
-		if pinned, err = scanJournal(dir, ds, f, saved, func(*journal.Record) {}); err != nil {
+		if scan, err = scanJournal(dir, ds, f, saved, func(*journal.Record) {}); err != nil {
 			return 0, err
 		}
 	}
-	if lost, err = x.index.Rebuild(old, saved.Ends(), pinned); err != nil {
+	if lost, err = x.index.Rebuild(old, saved.Ends(), scan.pinned); err != nil {
 		return 0, err
 	}
 	return lost, saveDoubts(x.meta, old.Doubts)

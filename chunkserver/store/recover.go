@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
@@ -88,13 +89,22 @@ func (s *Store) resumeJournal(ends map[chunk.CopysetID]chunk.LSN, hole bool) (er
 type backlog struct {
 	records int
 	written map[chunk.Ref]uint64 // the parts that they write
+	hole    bool                 // later records are lost
+}
+
+// endsBefore reports whether the replay must end before a record. A drive that has left a hole has probably also lost the
+// pages of the corrupt records before it. The replicas need a resync anyway, and such a record would only replace an
+// intact block with an unreadable one.
+func (b backlog) endsBefore(r *journal.Record) bool {
+	corrupt := r.Damage == journal.CorruptData || r.Damage == journal.CorruptPayload
+	return b.hole && corrupt && !r.Kept()
 }
 
 // scanBacklog reads the journal before its replay. It holds the blocks in which records have their
 // data, because replay writes back, and must not allocate those of a later record.
 func (s *Store) scanBacklog(saved *metadb.Checkpoint) (backlog, error) {
 	b := backlog{written: make(map[chunk.Ref]uint64)}
-	_, err := scanJournal(s.fs, s.mover.Devices(), s.format.Get(), saved, func(r *journal.Record) {
+	scan, err := scanJournal(s.fs, s.mover.Devices(), s.format.Get(), saved, func(r *journal.Record) {
 		b.records++
 		if r.Op != nil && r.Op.Kind == chunk.OpWrite {
 			b.written[r.Op.Ref] |= partsOf(r.Op)
@@ -106,6 +116,7 @@ func (s *Store) scanBacklog(saved *metadb.Checkpoint) (backlog, error) {
 			s.data.Hold(blockspace.Addr(a).Slot(), 1<<(a%chunk.PartBlocks))
 		}
 	})
+	b.hole = scan.hole
 	return b, err
 }
 
@@ -132,6 +143,9 @@ func (s *Store) replay(saved *metadb.Checkpoint, pending backlog, damage *journa
 	s.prefetchAll(pending.written)
 	applied, reported := 0, 0
 	return s.journal.Replay(saved.Journal, func(r *journal.Record, executed bool) error {
+		if !executed && pending.endsBefore(r) {
+			return fmt.Errorf("%w: %w", ErrDamaged, journal.ErrHole)
+		}
 		damage.addRecord(r, executed)
 		if executed {
 			s.histories.Retain(r)

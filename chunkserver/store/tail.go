@@ -106,10 +106,15 @@ func keeping(dir vfs.FS) vfs.FS {
 func (keepingFS) Remove(string) error         { return nil }
 func (keepingFS) Rename(string, string) error { return nil }
 
+// A journalScan is the result of scanJournal.
+type journalScan struct {
+	pinned map[slots.ID]struct{} // the slots of the entries that were uncommitted at the checkpoint
+	hole   bool
+}
+
 // scanJournal reads the journal of a checkpoint without changing anything, and fails if Open would.
-// It passes the records that a replay would apply to pending, and returns the slots of the entries that
-// were uncommitted at the checkpoint.
-func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.Checkpoint, pending func(*journal.Record)) (map[slots.ID]struct{}, error) {
+// It passes the records that a replay would apply to pending.
+func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.Checkpoint, pending func(*journal.Record)) (journalScan, error) {
 	route := ds.Route(f)
 	route.Old, route.New = keeping(route.Old), keeping(route.New)
 	j, hs := journal.New(keeping(dir), f.Store, journal.Options{SegmentBytes: f.SegmentBytes, Route: route}), history.New()
@@ -122,14 +127,15 @@ func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.C
 		}
 		return nil
 	})
-	if errors.Is(err, journal.ErrHole) { // the store opens with the records before it
+	hole := errors.Is(err, journal.ErrHole)
+	if hole { // the store opens with the records before it
 		err = nil
 	}
 	if needs := f.Needs(); len(needs) > 0 && errors.Is(err, ErrDamaged) {
-		return nil, blame(needs[0], layout.Unfit, err)
+		return journalScan{}, blame(needs[0], layout.Unfit, err)
 	}
 	if err != nil {
-		return nil, err
+		return journalScan{}, err
 	}
 	hs.Trim()
 
@@ -137,11 +143,11 @@ func scanJournal(dir vfs.FS, ds layout.Devices, f layout.Format, saved *metadb.C
 	for _, at := range hs.Before(math.MaxUint64) {
 		_, in, err := j.Entry(at)
 		if err != nil && !errors.Is(err, ErrDamaged) {
-			return nil, err
+			return journalScan{}, err
 		}
 		for _, slot := range in {
 			pinned[slot] = struct{}{}
 		}
 	}
-	return pinned, nil
+	return journalScan{pinned, hole}, nil
 }
