@@ -57,6 +57,8 @@ func reportForgetfulJournal(e *examination, k string, c client.Chunkserver) {
 		g := journalGroup{DriveJournal: *d.Journal, node: n, drives: []client.Drive{d}}
 		f.What = g.name() + fault + " of " + e.label(c)
 		f.Actions = append(f.Actions, g.smart(), g.command("", "--remove").in(Replaced))
+	} else { // only a node can move a journal
+		f.Actions = e.suspect(c, f.Actions...)
 	}
 	e.add(f).immediately()
 }
