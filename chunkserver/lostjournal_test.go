@@ -268,6 +268,9 @@ func TestLostJournalAfterUncommittedWrite(t *testing.T) {
 		uncommitted.Wait()
 		j.unheard.Store(false)
 		j.loseJournal()
+		if trusted := j.server.store.Trusted(0); trusted != 2 {
+			t.Errorf("the replica is trusted up to %d, want its commit point 2", trusted)
+		}
 		cell.configure(cell.without(0, 2, 1, 3, chunk.Out))
 		cell.client(1).mustWrite(0, 2, 0, 3)
 		cell.configure(cell.without(0, 3, 1, 3, chunk.Syncing))

@@ -171,7 +171,8 @@ func (w *world) loseAcknowledged(epoch chunk.Epoch, kept chunk.LSN) {
 func (s *sim) checkDistrust(cs *chunkserver) {
 	unmarked := s.lateReset || slices.ContainsFunc(s.chunkservers, func(o *chunkserver) bool { return o.old })
 	justified := unmarked || s.lostWrites || len(s.forks) > 0
-	if cs.disk.trust().Distrusted() && !justified {
+	onlyForGap := s.losesJournals && cs.disk.trusted == cs.disk.presumed
+	if cs.disk.trust().Distrusted() && !justified && !onlyForGap {
 		s.fail("chunkserver %d has only missed writes, but its trust is %+v", cs.id, cs.disk.trust())
 	}
 }

@@ -95,7 +95,7 @@ type sim struct {
 	reports   [2]report // that leaders have heard
 
 	losesJournals bool
-	lostWrites    bool // some disk has been forgetful
+	lostWrites    bool // some disk has forgotten entries without a gap
 	lateReset     bool // a Reset may have overtaken the tokens with its marks
 }
 
@@ -163,7 +163,7 @@ func simulate(seed uint64, story *strings.Builder) (w *world, err error) {
 		if kind := seed % limitShare; kind <= 2 {
 			s.approachLimit(kind > 0)
 		}
-		s.lostWrites = s.lostWrites || s.forgetful != 0
+		s.lostWrites = s.lostWrites || s.forgetful != 0 && !s.chunkserver(s.forgetful).disk.lost
 	}
 	s.calm()
 	return s.world, nil

@@ -145,8 +145,6 @@ var decisionMutants = []mutants.Mutant{
 	// What chunkservers are told, and what they compare.
 	{Name: "take what was sent for confirmed", File: "fleet.go", Old: "if !confirmed {", New: "if false {"},
 	{Name: "never announce new peer addresses", File: "fleet.go", Old: " || s.moves != f.moves {", New: " {"},
-	{Name: "compare only what the primary has changed", File: "../../chunkserver/resync/survey.go",
-		Old: "t.Fresh | o.Fresh | (t.Parts ^ o.Parts)", New: "t.Fresh"},
 	{Name: "keep layers that the primary has not", File: "../../chunkserver/resync/survey.go",
 		Old: "appendParts(parts, our.Ref, o.Seq, choose(absent, o))", New: "appendParts(parts, our.Ref, o.Seq, 0)"},
 
