@@ -104,6 +104,7 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 	if err := s.index.WritePages(changes); err != nil {
 		return false, err
 	}
+	c.Witnesses = s.index.Witnesses(changes)
 	saveIndex := func(tx *bbolt.Tx) error { return s.index.Save(tx, changes) }
 	if err := s.saving(func() error { return s.meta.Save(c, saveIndex) }); err != nil {
 		return false, err

@@ -142,8 +142,8 @@
 //   - The segments that a hole has left on a journal device are freed when the journal moves, as it does at Close.
 //   - A rebuild of index.db reads the whole index. It fails if no page, not even a free one, has the journal's
 //     position or a list of chunks.
-//   - If the drive loses the writes of both a chunk's directory and its member, the store returns the chunk's older
-//     data. Only a comparison with another replica shows that.
+//   - If the drive loses the writes of both a chunk's directory and its member, only a sample of the changed chunks
+//     can show that (index/witness.go). Otherwise the store returns older data until another replica is compared with it.
 //   - Only the scrub finds an outdated page with reference counts or lists of layers.
 //   - The scrub reads the index and index.db through the page cache, so it finds their corruption only after an eviction.
 //   - A purge keeps the blocks of intact entries that only a lost entry hides. If writes replace all

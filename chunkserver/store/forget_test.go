@@ -51,10 +51,10 @@ type recollection struct {
 	last       chunk.LSN
 	gap        chunk.Gap
 	unreadable int
-	outdated   int // blocks that are older than the history claims
 }
 
-// recall opens the store, and reads all blocks. None may be older than it was after the entry durable.
+// recall opens the store, and reads all blocks. None may be older than the history claims, or than the entry durable,
+// unless the store distrusts its content.
 func (r *forgetRig) recall(durable chunk.LSN) recollection {
 	r.t.Helper()
 	r.Store = mustOpen(r.t, "", r.opts)
@@ -64,9 +64,10 @@ func (r *forgetRig) recall(durable chunk.LSN) recollection {
 	block := make([]byte, chunk.BlockSize)
 	for i, versions := range r.versions {
 		err := r.ReadAt(head(1), chunk.Ref{Volume: 1, Index: uint32(i)}, block, 0)
-		isCurrentAt := func(lsn chunk.LSN) bool {
-			later, _ := slices.BinarySearch(versions, lsn+1)
-			return slices.Contains(versions[max(1, later)-1:], chunk.LSN(stampOf(block)))
+		later, _ := slices.BinarySearch(versions, max(durable, got.last)+1)
+		permitted := versions[later-1:]
+		if got.gap&chunk.GapInContent != 0 {
+			permitted = versions
 		}
 		switch {
 		case errors.Is(err, ErrReopen):
@@ -74,10 +75,8 @@ func (r *forgetRig) recall(durable chunk.LSN) recollection {
 			return r.recall(durable)
 		case errors.Is(err, ErrDamaged):
 			got.unreadable++
-		case err != nil || !isCurrentAt(durable):
+		case err != nil || !slices.Contains(permitted, chunk.LSN(stampOf(block))):
 			r.t.Errorf("chunk %d has write %d of %v, although the store has %+v: %v", i, stampOf(block), versions, got, err)
-		case !isCurrentAt(got.last):
-			got.outdated++
 		}
 	}
 	return got
@@ -134,8 +133,7 @@ func (r *forgetRig) restore(rng *rand.Rand, to *vfstest.Moment) {
 	r.disk.ForgetAll(rng, to)
 }
 
-// A store opens after its drive has lost any of its latest writes, and returns nothing older than those. If a chunk has
-// lost both its directory and its member, only a comparison with another replica shows that it is outdated.
+// A store opens after its drive has lost any of its latest writes, and claims no more than it has.
 func TestForgetfulDrive(t *testing.T) {
 	t.Parallel()
 	rng, outcomes := seeded(t), make(counts)
@@ -160,7 +158,7 @@ func TestForgetfulDrive(t *testing.T) {
 			if n%4 == 0 && got != (recollection{last: durable}) {
 				t.Errorf("after a rollback to entry %d, the store has %+v", durable, got)
 			}
-			outcomes[fmt.Sprintf("gap: %d, outdated blocks: %t, most chunks readable: %t", got.gap, got.outdated > 0, 2*got.unreadable <= len(r.versions))]++
+			outcomes[fmt.Sprintf("gap: %d, most chunks readable: %t", got.gap, 2*got.unreadable <= len(r.versions))]++
 		})
 	}
 	t.Log(outcomes)

@@ -121,6 +121,7 @@ func TestLostDirectoryIsDetected(t *testing.T) {
 	r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
 	r.apply(writeOp(clone, 1, 0, stamped(2, 1)))
 	r.save()
+	must(t, r.index.RestoreWitnesses(nil)) // or Open would already notice it
 	dropKey(t, r.Store, "chunks", []byte{0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0})
 	r.reopen()
 	for _, want := range []error{ErrReopen, ErrDamaged} {

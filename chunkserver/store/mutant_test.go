@@ -89,7 +89,7 @@ func TestMutantsOfLostWrites(t *testing.T) {
 		{Name: "take a bad sector for a hole", File: "journal/replay.go",
 			Old: "if r.obscured {", New: "if false {", By: "TestUnknownRecordIsNotSkipped"},
 		{Name: "load a directory that its member does not confirm", File: "internal/index/table.go",
-			Old: "confirmedDirectory(tx, ref)", New: "savedDirectory(tx, ref)", By: "TestLostDatabasePage"},
+			Old: "confirmedDirectory(tx, ref)", New: "savedDirectory(tx, ref)", By: "TestOutdatedDirectoryIsNotRead"},
 		{Name: "confirm corruption from the page cache", File: "check.go",
 			Old: "s.data.ReadDirect(scratch, a)", New: "s.data.Read(scratch, a)", By: "TestScrubDistrustsPageCache"},
 	})

@@ -243,6 +243,9 @@ func (s *Store) start() error {
 	if err := s.saving(s.meta.UpdateMirror); err != nil {
 		return err
 	}
+	if err := s.index.RestoreWitnesses(saved.Witnesses); err != nil {
+		return err
+	}
 	s.scrubber.Restore(saved.Scrub, saved.Damage)
 	if s.format.Get().Corrected {
 		s.scrubber.MarkSuspect()

@@ -110,7 +110,7 @@ func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost
 			return 0, err
 		}
 	}
-	if lost, err = x.index.Rebuild(old, saved.Ends(), scan.pinned); err != nil {
+	if lost, err = x.index.Rebuild(old, saved.Witnesses, saved.Ends(), scan.pinned); err != nil {
 		return 0, err
 	}
 	return lost, saveDoubts(x.meta, old.Doubts)

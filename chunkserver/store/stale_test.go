@@ -69,6 +69,38 @@ func TestOutdatedBucket(t *testing.T) {
 	}
 }
 
+// The witnesses expose a directory and a member that are both outdated, also after later checkpoints.
+func TestOutdatedPair(t *testing.T) {
+	t.Parallel()
+	r := newForgetRig(t, 4)
+	directories, members := r.remember("chunks"), r.remember("members")
+	r.write(0)
+	r.reopen()
+	r.save()
+	must(t, errors.Join(r.update(directories), r.update(members)))
+	r.disk.Kill(r.Store)
+
+	want := recollection{last: r.lsn, gap: chunk.GapAtEnd | chunk.GapInContent, unreadable: 1}
+	if got := r.recall(r.lsn); got != want {
+		t.Errorf("the store has %+v, want %+v", got, want)
+	}
+}
+
+// Without a witness, a read itself must notice that its directory is outdated.
+func TestOutdatedDirectoryIsNotRead(t *testing.T) {
+	t.Parallel()
+	r := newForgetRig(t, 4)
+	revert := r.remember("chunks")
+	r.write(0)
+	r.save()
+	must(t, r.index.RestoreWitnesses(nil))
+	must(t, r.update(revert))
+	r.reopen()
+	if err := r.ReadAt(head(1), ref10, filled(1, 0), 0); !errors.Is(err, ErrReopen) {
+		t.Errorf("the read returns %v", err)
+	}
+}
+
 // closeIfFailed lets a store that has stopped request its rebuild.
 func closeIfFailed(s *Store) *Store {
 	if s.Err() != nil {

@@ -36,8 +36,8 @@ type rebuild struct {
 // Rebuild fills the database of a new Table from the remains of another, and returns the number of
 // chunks that have lost records. ends has the last LSN of each copyset; for pinned, see [Capture].
 // Rebuild writes only to the database, and the Table cannot be used afterward. It adds its doubts to old.
-func (t *Table) Rebuild(old *kv.Remains, ends map[chunk.CopysetID]chunk.LSN, pinned map[slots.ID]struct{}) (lost int, err error) {
-	found, err := findRemnants(old)
+func (t *Table) Rebuild(old *kv.Remains, witnesses Witnesses, ends map[chunk.CopysetID]chunk.LSN, pinned map[slots.ID]struct{}) (lost int, err error) {
+	found, err := findRemnants(old, witnesses)
 	if err != nil {
 		return 0, err
 	}

@@ -29,7 +29,7 @@ func (rs remnants) of(ref chunk.Ref, copyset chunk.CopysetID) *remnant {
 }
 
 // findRemnants returns the chunks of a corrupt database, and adds its doubts to old.
-func findRemnants(old *kv.Remains) (remnants, error) {
+func findRemnants(old *kv.Remains, witnesses Witnesses) (remnants, error) {
 	found, err := collectRemnants(old.Each)
 	if err != nil {
 		return nil, err
@@ -40,6 +40,9 @@ func findRemnants(old *kv.Remains) (remnants, error) {
 			old.Stale = true
 		}
 		old.Stale = old.Stale || r.isDisputed()
+	}
+	if witnesses.refute(found) {
+		old.Inexact = true
 	}
 	if old.Complete(bucketChunks) {
 		return found, nil

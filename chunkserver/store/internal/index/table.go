@@ -30,6 +30,8 @@ type Table struct {
 	suspects    chan chunk.Ref // see Suspects
 	cacheBytes  int64
 
+	witnesses Witnesses // of the last checkpoint; only checkpoints use it
+
 	// Only writers use these.
 	references blockspace.Changes // to the data space, since the last Capture
 	buffered   []chunk.Part       // the entries that may have Buffered locations

@@ -17,10 +17,11 @@ import (
 
 // A Checkpoint is the state of a store at one journal position, without its layers.
 type Checkpoint struct {
-	Journal  journal.Start // where a replay begins; it has an End only after a clean stop
-	Copysets map[chunk.CopysetID]history.Saved
-	Count    int // copysets and tokens, including unchanged ones
-	Scrub    scrub.Position
+	Journal   journal.Start // where a replay begins; it has an End only after a clean stop
+	Copysets  map[chunk.CopysetID]history.Saved
+	Count     int // copysets and tokens, including unchanged ones
+	Scrub     scrub.Position
+	Witnesses []byte // see index.Witnesses
 
 	// Save ignores these fields.
 	Damage scrub.Summary // see SaveDamage
@@ -59,6 +60,7 @@ func (m *DB) Save(c *Checkpoint, saveIndex func(*bbolt.Tx) error) error {
 			bucketMirror.Isolate(tx),
 			bucketJournal.Put(tx, keyStore, m.store[:]),
 			bucketJournal.Put(tx, keyState, next.in(b)),
+			bucketJournal.Put(tx, keyWitnesses, bytes.Clone(c.Witnesses)),
 			bucketJournal.Put(tx, keyCount, encodeCount(c.Count)),
 			bucketJournal.Put(tx, keyScrub, encodeScrub(c.Scrub)))
 	})
@@ -125,6 +127,9 @@ func (m *DB) Load() (*Checkpoint, error) {
 			c.Used = int64(le.Uint64(b[32:]))
 		}
 		c.Journal.Saved = parsePosition(b[8:])
+		if revisionOf(b).number != 0 {
+			c.Witnesses = append(c.Witnesses, values[string(keyWitnesses)]...)
+		}
 		var ok bool
 		if c.Scrub, ok = decodeScrub(values[string(keyScrub)]); !ok {
 			return m.bad(bucketJournal)

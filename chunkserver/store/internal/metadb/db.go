@@ -48,13 +48,14 @@ const (
 )
 
 var (
-	keyStore   = []byte("store")
-	keyState   = []byte("state")
-	keyScrub   = []byte("scrub")
-	keyDamage  = []byte("damage")
-	keyMissing = []byte("missing")
-	keyEnd     = []byte("end")
-	keyCount   = []byte("count")
+	keyStore     = []byte("store")
+	keyState     = []byte("state")
+	keyScrub     = []byte("scrub")
+	keyDamage    = []byte("damage")
+	keyMissing   = []byte("missing")
+	keyEnd       = []byte("end")
+	keyWitnesses = []byte("witnesses")
+	keyCount     = []byte("count")
 )
 
 // metaMap is the initial size of the database's mapping. Remapping blocks until all read

@@ -30,6 +30,7 @@
 //	          "damage" -> u64 unrepaired blocks; absent unless the disk is suspect
 //	          "missing" -> the same, if the disk is not suspect and the number is not 0
 //	          "loss" -> the recovery from a lost journal (loss.go)
+//	          "witnesses" -> see index.Witnesses; valid only if the state has a number
 //	          "count" -> u64 number of copysets and tokens
 //	mirror    a copy of those three (mirror.go)
 package metadb

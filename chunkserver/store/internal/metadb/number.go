@@ -81,7 +81,7 @@ func (r *revision) deletePrefix(tx *bbolt.Tx, b mirroredBucket, prefix []byte) e
 // renumber gives the state a new number, in a transaction that is no checkpoint.
 func renumber(tx *bbolt.Tx) error {
 	state := kv.Bucket(bucketJournal).Get(tx, keyState)
-	if state == nil {
+	if revisionOf(state).number == 0 { // a number would make the witnesses from before an older version valid again
 		return nil
 	}
 	return bucketJournal.Put(tx, keyState, nextRevision(tx).in(state))

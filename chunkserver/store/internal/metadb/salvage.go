@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
@@ -32,6 +34,11 @@ func (m *DB) RestoreState(old *kv.Remains) (*Checkpoint, error) {
 
 	saved, err := m.Load()
 	if err != nil {
+		return nil, err
+	}
+
+	// The rebuild changes the directories of the chunks that have lost records.
+	if err := m.commit(func(tx *bbolt.Tx) error { return bucketJournal.DeletePrefix(tx, keyWitnesses) }); err != nil {
 		return nil, err
 	}
 	return saved, m.SaveDamage(scrub.Summary{Suspect: true, Left: saved.Damage.Left})
@@ -97,7 +104,8 @@ func approximateState(old *kv.Remains, current stateRecords) (stateRecords, erro
 	if len(records[mirroredState]) != stateLen {
 		return nil, fmt.Errorf("%w: both copies of the state of the journal", chunk.ErrDamaged)
 	}
-	delete(records, string(bucketJournal.mirrorKey(keyEnd))) // it may belong to another checkpoint
+	delete(records, string(bucketJournal.mirrorKey(keyEnd)))       // it may belong to another checkpoint
+	delete(records, string(bucketJournal.mirrorKey(keyWitnesses))) // likewise
 	maps.DeleteFunc(records, func(key, _ string) bool { return records.isOrphanedToken(key) })
 
 	next := revision{records.revision().number + 1, records.digest()}

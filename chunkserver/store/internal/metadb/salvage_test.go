@@ -115,11 +115,16 @@ func TestNewerLossWins(t *testing.T) {
 // Version 0.3.0 neither numbers its checkpoints nor mirrors them.
 func TestOlderVersionIsNoDamage(t *testing.T) {
 	db, dir := withExample(t)
+	witnessed := example()
+	witnessed.Witnesses = []byte("outdated by the older version")
+	must(t, db.Save(witnessed, noIndex))
 	must(t, db.commit(func(tx *bbolt.Tx) error {
 		original := kv.Bucket(bucketJournal)
 		return errors.Join(original.Put(tx, keyState, revision{}.in(original.Get(tx, keyState))), page{"mirror", "t"}.erase(tx))
 	}))
-	must(t, errors.Join(db.UpdateMirror(), db.Save(example(), noIndex), db.UpdateMirror()))
+	must(t, errors.Join(db.UpdateMirror(), db.SaveLoss(Loss{})))
+	expectCheckpoint(t, db, example())
+	must(t, errors.Join(db.Save(example(), noIndex), db.UpdateMirror()))
 
 	must(t, db.commit(page{"tokens", ""}.erase))
 	if _, doubts := rebuildFrom(t, dir); doubts != (kv.Doubts{}) {
