@@ -3,6 +3,7 @@ package chunkserver
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -107,4 +108,34 @@ func TestDifferenceWithoutMajority(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A request for a comparison is not lost if a member is unreachable at first.
+func TestDifferenceIsFoundAfterOutage(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		s := votingStory(t, 3)
+		s.alter(3, 0, 9)
+		s.hosts[2].stop()
+		if err := s.ask(1, wire.KindCompare, 0, nil); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(3 * urgentComparePause) // in virtual time
+		s.start(3)
+		s.reconfigure()
+		if d := s.awaitDifference(); d.Outvoted != 3 {
+			t.Errorf("the primary reports %+v", d)
+		}
+	})
+}
+
+// A comparison reads the whole index, so a new epoch alone starts none.
+func TestNoComparisonWithoutDifference(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		s := votingStory(t, 2)
+		s.reconfigure()
+		time.Sleep(3 * urgentComparePause) // in virtual time
+		if n := s.hosts[0].server.damage().Search.Compared; n > 0 {
+			t.Errorf("%d chunks were compared", n)
+		}
+	})
 }
