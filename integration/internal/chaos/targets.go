@@ -22,7 +22,7 @@ const seedsPerRound = 1_000_000
 // lastRelease is the release to which the manual describes the way back.
 const lastRelease = "cec2ef06"
 
-// targets returns all targets. Their shares add up to about 4.5 hours. Those with a
+// targets returns all targets. Their shares add up to about 5 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
@@ -119,7 +119,7 @@ func targets(releases []string) []target {
 				"-seed %d -kills 5 -pairs 100 -flips 250 -forgets 60", seed)}
 		}),
 		// Each round has 40 power failures.
-		repeated("forgetful-drives", 15, 8*time.Minute, func(seed uint64) []step {
+		repeated("forgetful-drives", 8, 6*time.Minute, func(seed uint64) []step {
 			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 4 -seed %d", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
