@@ -119,7 +119,7 @@ func targets(releases []string) []target {
 				"-seed %d -kills 5 -pairs 100 -flips 250 -forgets 60", seed)}
 		}),
 		// Each round has 40 power failures.
-		repeated("forgetful-drives", 8, 6*time.Minute, func(seed uint64) []step {
+		repeated("forgetful-nodes", 8, 6*time.Minute, func(seed uint64) []step {
 			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 4 -seed %d", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
