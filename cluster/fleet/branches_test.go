@@ -83,7 +83,6 @@ var untried = map[string]string{
 	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
 	"room.go: if claim, ok := r.claims[id]; ok {":                      "hardly any schedule delivers a part after its resync has ended; see TestLatePartReservesNothing",
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,
-	"survey.go: if differ == 0 && t.Digest != o.Digest {":              "what is trusted is never wrong",
 
 	"chunkservers.go: if e.byKey[f.Key] == nil { // several directories may have been tried at one address": "no schedule has two rejected directories at one address",
 	"space.go: case percent >= fullPercent, percent >= spaciousPercent && e.isOpen(k):":                     unmeasured,
