@@ -109,3 +109,18 @@ func TestKilledExpiry(t *testing.T) {
 		})
 	}
 }
+
+func TestBackupsOfDeletedVolumeAreFound(t *testing.T) {
+	t.Parallel()
+	w := newTwoVolumes(t)
+	check(t, w.r.RecordDeletions(t.Context(), "cluster", []string{"db"}))
+	if live, _, err := w.r.LatestOfOthers(t.Context(), nil); err != nil || len(live) != 1 || live[0].ID != "log" {
+		t.Errorf("LatestOfOthers = %v, %v", live, err)
+	}
+	if all, _, err := w.r.Others(t.Context(), []string{"log"}); err != nil || len(all) != 1 || all[0].Deleted.IsZero() {
+		t.Errorf("Others = %v, %v", all, err)
+	}
+	if b, err := w.r.Until(w.old.Time).Latest(t.Context(), "db"); err != nil || !b.Time.Equal(w.old.Time) {
+		t.Errorf("the latest up to %v is %v, %v", w.old, b, err)
+	}
+}

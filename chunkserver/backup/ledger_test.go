@@ -398,3 +398,21 @@ func TestOversizedSettingsLeaveTheManifestReadable(t *testing.T) {
 	_, err = parseManifest(text)
 	check(t, err)
 }
+
+// The first prune in a repository of an older version frees pieces, even if the new ledger does not fit.
+func TestFirstPruneCannotWriteLedger(t *testing.T) {
+	t.Parallel()
+	for failure, want := range map[error]error{place.ErrFull: nil, place.ErrDenied: place.ErrDenied} {
+		w := newTwoVolumes(t)
+		takeAway(t, w.at, ledger)
+		w.at.On = func(operation, name string, _ func()) error {
+			if operation == "put" && strings.HasPrefix(name, ledger) {
+				return failure
+			}
+			return nil
+		}
+		if done, err := w.r.Prune(t.Context(), keepLast(1)); !errors.Is(err, want) || done.Freed == 0 {
+			t.Errorf("with %v: Prune = %+v, %v", failure, done, err)
+		}
+	}
+}

@@ -194,6 +194,35 @@ func testStandbyListings(t *testing.T, a, b *site) {
 	b.remove(db)
 }
 
+// A standby group returns to an older set only if a backup of the newer set was deleted on purpose.
+func testStandbySetListings(t *testing.T, a, b *site) {
+	const db, log = "/setlistings/db", "/setlistings/log"
+	ctx, at, follow := t.Context(), useOmitting(a, b), RestoreAllOptions{Follow: true, Directory: "/setlistings"}
+	for _, volume := range []string{db, log} {
+		a.newVolume(volume, 1)
+		a.must(a.API.GroupFile(ctx, client.GroupFileRequest{User: "ann", File: volume, Group: "setlistings"}))
+	}
+	a.backUp("/setlistings")
+	a.backUp("/setlistings")
+	b.restore(follow, map[string]Outcome{db: Restored, log: Restored})
+
+	newest := a.latest(log)
+	before := at.Objects()
+	a.must(a.repo.Delete(ctx, newest))
+	for name, data := range before {
+		if strings.HasPrefix(name, "ledger/") { // so the deletion is not recorded
+			a.must(at.Put(ctx, name, data))
+		}
+	}
+	b.restore(follow, map[string]Outcome{db: Failed, log: Failed})
+	if f := b.info(db); f.Mark != "" {
+		t.Errorf("an update of the other member has begun: %+v", f)
+	}
+
+	a.must(a.repo.Delete(ctx, newest))
+	b.restore(follow, map[string]Outcome{db: Updated, log: Updated})
+}
+
 // The manifests of versions before 0.8.0 have no settings, so those come from the last catalog entry.
 func TestEntryOfOlderManifest(t *testing.T) {
 	t.Parallel()
@@ -204,7 +233,8 @@ func TestEntryOfOlderManifest(t *testing.T) {
 	if diff := cmp.Diff(want, new(catalog).entryOf(b, last), cmp.AllowUnexported(volumeEntry{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if got := new(catalog).entryOf(b, volumeEntry{}); !got.implied || got.Pool != defaultPool {
+	c := &catalog{Pools: entries[poolEntry]{{Name: "other"}}}
+	if got := c.entryOf(b, volumeEntry{}); !got.implied || got.Pool != defaultPool {
 		t.Errorf("without an entry: %+v", got)
 	}
 }
@@ -215,6 +245,26 @@ func TestCutoff(t *testing.T) {
 	for at, want := range map[time.Time]time.Time{time.Unix(5, 0): time.Unix(6, -1), time.Unix(5, 7): time.Unix(5, 7)} {
 		if got := (RestoreAllOptions{At: at}).cutoff(); !got.Equal(want) {
 			t.Errorf("the cutoff of %v is %v, want %v", at, got, want)
+		}
+	}
+}
+
+// A volume whose last backup is from second 2 counts as gone at second 5 only if a run has missed it in between.
+func TestWasGone(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		directory                    string
+		cataloged, departed, deleted int64
+		want                         bool
+	}{
+		{"/", 4, 0, 0, true}, {"/other", 4, 0, 0, false}, {"/", 9, 4, 0, true}, {"/", 9, 0, 4, true}, {"/", 9, 6, 4, false}, {"/", 9, 1, 0, false},
+	} {
+		second := func(n int64) time.Time { return time.Time{}.Add(time.Duration(n) * time.Second) }
+		job := &clusterRestore{catalog: mergeCatalogs([]*catalog{{Directory: tt.directory, User: root, Time: second(tt.cataloged)}})}
+		job.At = second(5)
+		v := backup.Other{Latest: backup.Backup{Volume: "/db", Time: second(2)}, Deleted: second(tt.deleted)}
+		if got := job.wasGone(v, departure{Gone: second(tt.departed)}); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
 		}
 	}
 }
