@@ -131,3 +131,15 @@ func TestOlderVersionIsNoDamage(t *testing.T) {
 		t.Errorf("the updated mirror leaves the doubts %+v", doubts)
 	}
 }
+
+// Without a digest, nothing shows which of two copies is current.
+func TestOlderVersionLeavesDoubt(t *testing.T) {
+	db, dir := withExample(t)
+	must(t, db.commit(func(tx *bbolt.Tx) error {
+		unnumbered := revision{}.in(kv.Bucket(bucketJournal).Get(tx, keyState))
+		return errors.Join(bucketJournal.Put(tx, keyState, unnumbered), kv.Bucket(bucketCopysets).Put(tx, []byte{0, 0, 0, 1}, make([]byte, 48)))
+	}))
+	if _, doubts := rebuildFrom(t, dir); !doubts.Inexact {
+		t.Errorf("doubts %+v", doubts)
+	}
+}
