@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"os"
 	"testing"
@@ -117,8 +118,9 @@ func TestRebuildUsesFreePages(t *testing.T) {
 		lost []string
 		want recollection
 	}{
-		"directories": {[]string{"chunks"}, recollection{unreadable: 1}},
-		"all lists":   {[]string{"chunks", "members", "layers"}, recollection{unreadable: 4, gap: chunk.GapAtEnd | chunk.GapInContent}},
+		"directories":     {[]string{"chunks"}, recollection{unreadable: 1}},
+		"list of buckets": {[]string{""}, recollection{}},
+		"all lists":       {[]string{"chunks", "members", "layers"}, recollection{unreadable: 4, gap: chunk.GapAtEnd | chunk.GapInContent}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newForgetRig(t, 4)
@@ -131,7 +133,8 @@ func TestRebuildUsesFreePages(t *testing.T) {
 			var pages []int64
 			must(t, r.meta.KV().View(func(tx *bbolt.Tx) error {
 				for _, bucket := range test.lost {
-					pages = append(pages, int64(tx.Bucket([]byte(bucket)).RootPage()))
+					b := cmp.Or(tx.Bucket([]byte(bucket)), tx.Cursor().Bucket())
+					pages = append(pages, int64(b.RootPage()))
 				}
 				return nil
 			}))
