@@ -2,6 +2,7 @@ package store
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -117,6 +118,29 @@ func TestInterruptedStartAfterHole(t *testing.T) {
 			}
 			w.disk.Crash(rng)
 			w.disk.Kill(w.openWithGaps(holes[name].last))
+		}
+	}
+}
+
+// A drive can lose a checkpoint, but keep the release of the segments before it. Those are then replayed again, also
+// after a rebuild, and after a crash in the first steps.
+func TestReleasedSegmentIsRevived(t *testing.T) {
+	t.Parallel()
+	for n := range 16 {
+		w, name := newWreck(t, true), journal.SegmentName(1)
+		must(t, w.disk.Rename(name, strings.Replace(name, ".seg", ".free", 1)))
+		must(t, w.disk.SyncDir(journal.Dir))
+		if n%2 == 1 {
+			must(t, requestRebuild(w.disk))
+		}
+
+		w.disk.CutAfter(n / 2)
+		if s, err := Open("", w.options()); err == nil {
+			w.disk.Kill(s)
+		}
+		w.disk.Lose(newRand(uint64(n)))
+		if got := w.open(); got != [2]cost{} {
+			t.Errorf("case %d costs %+v", n, got)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // bbolt cannot repair or skip a page, so a store stops at the first corruption in index.db, and
 // creates rebuildRequest. Open then writes the intact parts of the last checkpoint to rebuiltFile, and
-// renames that to index.db. That is the commit point; no other file changes before it. The journal is
+// renames that to index.db. That is the commit point; no other content changes before it. The journal is
 // replayed as after a crash.
 //
 // If several pages are corrupt or outdated, the result may mix checkpoints. The store then opens with a gap in the content
@@ -102,6 +102,9 @@ func rebuild(dir vfs.FS, ds layout.Devices, f layout.Format, opts Options) (lost
 	}
 	saved, err := x.meta.RestoreState(old)
 	if err != nil {
+		return 0, err
+	}
+	if err := reviveSegments(dir, f, saved); err != nil {
 		return 0, err
 	}
 	var scan journalScan

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
 // recover replays the journal on top of the last checkpoint, and prepares the journal for writing.
@@ -24,6 +25,9 @@ func (s *Store) recover(saved *metadb.Checkpoint) error {
 		s.loss.replayed = metadb.JournalDevice
 	}
 
+	if err := reviveSegments(s.fs, s.format.Get(), saved); err != nil {
+		return err
+	}
 	pending, err := s.scanBacklog(saved)
 	if err != nil {
 		return err
@@ -74,6 +78,14 @@ func (s *Store) recover(saved *metadb.Checkpoint) error {
 		return err
 	}
 	return s.handleDamage(&damage)
+}
+
+// reviveSegments calls [journal.Revive] for a checkpoint whose journal is on the drive.
+func reviveSegments(dir vfs.FS, f layout.Format, saved *metadb.Checkpoint) error {
+	if f.JournalLost() || len(f.Needs()) > 0 {
+		return nil
+	}
+	return journal.Revive(dir, saved.Journal.First)
 }
 
 // resumeJournal prepares the journal for writing. After a hole, the next checkpoint makes the store leave the old segments.
