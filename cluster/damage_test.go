@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,7 +13,10 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/damagetest"
 )
@@ -138,5 +142,35 @@ func TestLostLogAfterFirstCrash(t *testing.T) {
 				t.Errorf("got %v, want a damaged log", err)
 			}
 		}
+	})
+}
+
+// A member crashes before it has saved the roster with a replaced member, and that one becomes the leader.
+func TestCrashAfterReplacement(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := startTrio(t)
+		_, err := c.node[c.leader()].Apply(t.Context(), fsm.InitCluster{Settings: fsm.DefaultSettings(key(9))})
+		check(t, err)
+		c.until("the roster", func() bool { return len(c.node[0].roster().Directories) == 3 })
+		outdated, err := json.Marshal(c.node[0].roster())
+		check(t, err)
+		state, err := os.ReadFile(statePath(c.config[0]))
+		check(t, err)
+
+		c.stop(2)
+		check(t, errors.Join(c.node[c.leader()].Remove(t.Context(), "c", true), os.RemoveAll(c.config[2].Dir)))
+		c.config[2].Join = func() (uuid.UUID, error) { return key(9), nil }
+		c.start(2)
+		check(t, c.node[c.leader()].Join(t.Context(), server("c")))
+		c.until("c to lead", func() bool { return c.node[c.leader()].Transfer(t.Context(), "c") == nil })
+		c.settled()
+
+		c.stop(0)
+		log, err := raftlog.Open(logPath(c.config[0]))
+		check(t, err)
+		check(t, errors.Join(log.Set(keyRoster, outdated), log.Close(), os.WriteFile(statePath(c.config[0]), state, 0o600)))
+		c.start(0)
+		c.put(1, "one")
+		c.settled()
 	})
 }

@@ -70,11 +70,7 @@ func logPath(c Config) string       { return filepath.Join(c.Dir, "raft.db") }
 
 // Close closes the files that are open. The log is last, because its lock protects the others.
 func (f *files) Close() error {
-	if f.state != nil {
-		if err := f.state.Close(); err != nil {
-			f.logger.Warn("cluster: cannot save the state; the next start replays the log instead", "err", err)
-		}
-	}
+	f.closeState()
 	return f.disk.Close()
 }
 

@@ -30,6 +30,7 @@ func TestMutants(t *testing.T) {
 			Old: `c.Log.Warn("rebuilding the state from snapshot and log", "err", err)`, New: "os.Remove(statePath(c))"},
 		{Name: "first start creates no state file", By: "TestLostLogAfterFirstCrash", File: "../fsm/file.go",
 			Old: "(*FSM).save", New: "func(*FSM) error { return nil }"},
+		{Name: "replay waits for a leader", By: "TestCrashAfterReplacement", File: "state.go", Old: "err = f.replayCommitted(state, snapshot)", New: ""},
 		{Name: "first barrier is not repeated", By: "TestLeadOutlastsFailedTransfer", File: "term.go",
 			Old: "if sleep.For(leading, n.config.Timeout/10) != nil {", New: "if sleep.For(leading, 0) == nil || true {"},
 		{Name: "commands are not compared", By: "TestMemberWithOtherCommandStops", File: "raftfsm.go", Old: "m.recent.add(logs)", New: ""},

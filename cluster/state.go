@@ -21,10 +21,14 @@ func statePath(c Config) string { return filepath.Join(c.Dir, "fsm.db") }
 func needsRebuild(err error) bool { return errors.Is(err, fsm.ErrUnsealed) || isDiskFault(err) }
 
 // openState opens the state, or rebuilds it from the newest snapshot and the log.
-func (f *files) openState(c Config, snapshot raft.SnapshotMeta) (err error) {
-	f.state, err = fsm.Open(statePath(c))
+func (f *files) openState(c Config, snapshot raft.SnapshotMeta) error {
+	state, err := fsm.Open(statePath(c))
 	if err == nil {
-		return f.reachSnapshot(f.state, snapshot)
+		f.state = state
+		if err := f.reachSnapshot(state, snapshot); err != nil {
+			return err
+		}
+		err = f.replayCommitted(state, snapshot)
 	}
 
 	_, statErr := os.Stat(statePath(c))
@@ -34,13 +38,30 @@ func (f *files) openState(c Config, snapshot raft.SnapshotMeta) (err error) {
 	}
 
 	c.Log.Warn("rebuilding the state from snapshot and log", "err", err)
+	f.closeState()
 	f.state, err = fsm.Rebuild(statePath(c), func(state *fsm.FSM) error {
 		if err := f.reachSnapshot(state, snapshot); err != nil {
 			return err
 		}
-		return f.replay(state, snapshot.Index+1, f.disk.committed.Load())
+		return f.replayCommitted(state, snapshot)
 	})
 	return err
+}
+
+// closeState closes the state, if it is open.
+func (f *files) closeState() {
+	if f.state == nil {
+		return
+	}
+	if err := f.state.Close(); err != nil {
+		f.logger.Warn("cluster: cannot save the state; the next start replays the log instead", "err", err)
+	}
+}
+
+// replayCommitted applies the entries that the log knows to be committed. Raft would wait for a leader first.
+// But an outdated state rejects a leader that has rejoined with a new directory since.
+func (f *files) replayCommitted(state *fsm.FSM, snapshot raft.SnapshotMeta) error {
+	return f.replay(state, max(state.Applied(), snapshot.Index)+1, f.disk.committed.Load())
 }
 
 // reachSnapshot replaces a state that is older than the newest snapshot, because Raft resumes after
