@@ -154,6 +154,7 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	}
 	err := state.View(func(s *fsm.State) error {
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
+		revival.Now = uint64(time.Now().UnixMicro())
 		revival.Time = s.Renewal(revival.Time, rand.Uint64())
 		return nil
 	})

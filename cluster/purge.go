@@ -30,6 +30,7 @@ const (
 
 var (
 	errPurgeDisputed = errors.New("the servers disagree, and are comparing their states: run localsnap doctor")
+	errOrderOutdated = errors.New("the volume was rolled back meanwhile")
 	errVoterLags     = errors.New("has not applied the latest changes yet")
 )
 
@@ -43,6 +44,7 @@ type purgeQuestion struct {
 type purgeAnswer struct {
 	Confirmed bool
 	Objection string `json:",omitempty"` // why it is not Confirmed
+	Outdated  bool   `json:",omitempty"` // the order is too old to be checked, which is no disagreement
 	Applied   uint64 // the last entry of the state that was used
 }
 
@@ -77,7 +79,7 @@ func (n *Node) ConfirmPurge(ctx context.Context, order fsm.PurgeOrder) error {
 			return nil
 		}
 		refused := errors.Is(err, errPurgeDisputed) && !errors.Is(err, errVoterLags)
-		if refused || sleep.For(ctx, n.config.Timeout/4) != nil {
+		if refused || err == errOrderOutdated || sleep.For(ctx, n.config.Timeout/4) != nil {
 			return fmt.Errorf("no other server has confirmed the purge of volume %d: %w", order.Volume, err)
 		}
 	}
@@ -102,6 +104,8 @@ func (n *Node) askVoters(ctx context.Context, q purgeQuestion) error {
 		case answer.Confirmed:
 			n.purges.confirmer.Store(&voter.ID)
 			return nil
+		case answer.Outdated:
+			return errOrderOutdated
 		case answer.Applied < q.Entry:
 			errs = append(errs, fmt.Errorf("server %s %w", voter.ID, errVoterLags))
 		default:
@@ -145,6 +149,9 @@ func (n *Node) checkPurge(order fsm.PurgeOrder) (answer purgeAnswer, err error) 
 		answer = purgeAnswer{Confirmed: objection == nil, Applied: s.Last().Index}
 		if objection != nil {
 			answer.Objection = faultText(objection)
+		}
+		if refusal, ok := errors.AsType[*fsm.Error](objection); ok {
+			answer.Outdated = refusal.Kind == fsm.Stale
 		}
 		return nil
 	})

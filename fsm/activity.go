@@ -25,6 +25,26 @@ func (s *State) activity(group string) (numbers []uint64) {
 
 // dropOldActivity applies the limits after an event of actor.
 func (s *State) dropOldActivity(actor string) {
-	s.keepNewestEvents(s.activity(text(actor)), maxActorActivity)
-	s.keepNewestEvents(s.activity(allUsers), maxActivity)
+	s.limitActivity(text(actor), maxActorActivity)
+	s.limitActivity(allUsers, maxActivity)
+}
+
+// limitActivity removes the oldest events of a group of the index byActor beyond limit.
+func (s *State) limitActivity(group string, limit int) {
+	for range s.count(byActor, group) - limit {
+		var oldest Event
+		s.scan(byActor, group, "", func(key, _ []byte) bool {
+			oldest.Number = fromNumber(key)
+			return false
+		})
+		remove(s, oldest)
+	}
+}
+
+// noteSuccess returns the error of a command, and records the command's note if there is none.
+func (s *State) noteSuccess(note *RecordEvents, err error) error {
+	if err == nil && note != nil {
+		s.recordEvents(note.Actor, note.Events...)
+	}
+	return err
 }

@@ -110,7 +110,7 @@ func (c *checker) indexes() {
 			c.fail("index entry %q is missing", k)
 		}
 	}
-	counts := countAll(index)
+	counts := c.countAll(index)
 	must(c.bucket(bucketCounts).ForEach(func(k, v []byte) error {
 		if n := int(fromNumber(v)); n != counts[string(k)] {
 			c.fail("count of %q is %d, want %d", k, n, counts[string(k)])
@@ -380,6 +380,9 @@ func (c *checker) tasks() {
 	for _, t := range all[Task](c.State) {
 		if t.Number == 0 || t.Number > c.last(counterTask) {
 			c.fail("task %s has the number %d", t.UUID, t.Number)
+		}
+		if want := c.staged(t).Stage; t.Stage != want {
+			c.fail("task %s is indexed with status %d, but has %d", t.UUID, t.Stage, want)
 		}
 		p := taskKey{t.Destination, t.Type}
 		if other, ok := held[p]; ok {

@@ -53,11 +53,11 @@ func (c Tick) recordOutage(s *State) {
 // Clock returns the cluster clock as of the last Tick, in microseconds, or 0 before format 3.
 func (s *State) Clock() uint64 { return s.meta(metaClock) }
 
-// TickDeadline returns the earliest cluster clock at which a Tick ends a hold or expires a snapshot.
+// TickDeadline returns the earliest cluster clock at which a Tick ends a hold, or expires a snapshot or a clone.
 // If there is none, the result is math.MaxUint64.
 func (s *State) TickDeadline() uint64 {
 	deadline := uint64(math.MaxUint64)
-	for _, timers := range []index{byHold, byEnd} {
+	for _, timers := range []index{byHold, byEnd, byExpiry} {
 		s.scan(timers, "", "", func(key, _ []byte) bool {
 			deadline = min(deadline, fromNumber(key))
 			return false
@@ -111,6 +111,7 @@ func (c Tick) apply(s *State) (any, error) {
 	}
 	s.endHolds()
 	s.endUndo()
+	s.expireClones(c.Time)
 	s.finishDeletes()
 	s.markLingering()
 	return nil, nil

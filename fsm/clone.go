@@ -35,6 +35,11 @@ type Clone struct {
 	UUID        uuid.UUID // for the task
 	Hidden      uuid.UUID // for the hidden snapshot
 	Writer      chunk.Token
+
+	// A repeated command changes neither the label nor the expiry.
+	Label     string `json:",omitempty" since:"11"` // see LabelVolume
+	ExpiresIn uint64 `json:",omitempty" since:"11"` // see SetExpiry
+	Clock     uint64 `json:",omitempty" since:"11"` // the leader's reading of the cluster clock
 }
 
 // Flatten starts making a clone independent of its parent. The clone is identified by the UUID of
@@ -68,50 +73,6 @@ func (s *State) FlattenViews(id chunk.VolumeID) ([]*chunk.View, error) {
 		return nil, err
 	}
 	return s.views(v, s.below(v)), nil
-}
-
-// Children returns the live, unflattened clones of the snapshot name of the volume at path, or of
-// all its snapshots if name is empty. The volume must belong to user.
-func (s *State) Children(user, path, name string) ([]Volume, error) {
-	return s.clones(user, path, name, true)
-}
-
-// TrashedChildren is like Children, but returns the clones in /RecycleBin. Deleting the snapshot
-// that such a clone depends on, or that snapshot's volume, purges the clone.
-func (s *State) TrashedChildren(user, path, name string) ([]Volume, error) {
-	return s.clones(user, path, name, false)
-}
-
-func (s *State) clones(user, path, name string, live bool) ([]Volume, error) {
-	var snapshots []Snapshot
-	if name != "" {
-		n, err := s.Snapshot(user, path, name)
-		if err != nil {
-			return nil, err
-		}
-		snapshots = []Snapshot{n}
-	} else {
-		v, err := s.Volume(user, path)
-		if err != nil {
-			return nil, err
-		}
-		snapshots = s.snapshotsOf(v)
-	}
-	clones := []Volume{}
-	for _, n := range snapshots {
-		for _, id := range s.ids(byParent, children(n.UUID, live)) {
-			clones = append(clones, s.volume(id))
-		}
-	}
-	return clones, nil
-}
-
-// children returns the byParent group of a snapshot's live clones, or of those in /RecycleBin.
-func children(snapshot uuid.UUID, live bool) string {
-	if live {
-		return string(snapshot[:]) + "l"
-	}
-	return string(snapshot[:]) + "t"
 }
 
 // depth returns the number of volumes that a read of v can traverse.
@@ -161,7 +122,7 @@ func (c Clone) create(s *State, checkQuota quotaCheck) (any, error) {
 }
 
 func (c Clone) check() error {
-	err := cmp.Or(checkUser(c.User), checkNew(c.Destination), checkUUID(c.UUID))
+	err := cmp.Or(checkUser(c.User), checkNew(c.Destination), checkUUID(c.UUID), checkLabel(c.Label))
 	switch {
 	case c.Snapshot != uuid.Nil:
 		return err
@@ -283,6 +244,7 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 		Range: source.Range, Root: source.Root, Seq: 1, Lineage: chunk.NewLineage(),
 		Origin: &Origin{Task: c.UUID, Source: t.Source, Lazy: c.Lazy, ReadOnly: c.ReadOnly},
 		Parent: snap.UUID, Flattening: !c.Lazy,
+		Label: c.Label, Expiry: s.newExpiry(c.Clock, c.ExpiresIn),
 	}
 	if s.Format() >= 6 {
 		v.Limit, v.Headroom = source.Limit, source.Headroom
@@ -298,6 +260,7 @@ func (c Flatten) apply(s *State) (any, error) {
 	}
 	v.Flattening = true
 	put(s, v)
+	s.restage(v)
 	s.erode(v.ID)
 	return nil, nil
 }
@@ -345,6 +308,7 @@ func (c FlattenDone) apply(s *State) (any, error) {
 		s.addGarbage(&v, chunk.Range{From: 0, To: 1})
 	}
 	put(s, v)
+	s.restage(v)
 	s.release(parent)
 	return nil, nil
 }

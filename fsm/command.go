@@ -140,6 +140,7 @@ var commands = [...]struct {
 	115: {RecordUse{}, 9, 1},
 	116: {SetPersistentVolume{}, 9, 1},
 	117: {CompareStates{}, 11, 1},
+	118: {SetExpiry{}, 11, 1},
 }
 
 // types is the inverse of commands.

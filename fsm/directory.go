@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -101,6 +102,29 @@ func (s *State) List(user, path string, p Page) (files []File, total int, err er
 		files, total = page(s, byName, text(path), p, s.file, nil)
 	}
 	return files, total, nil
+}
+
+// ListAfter is like List, but the page's offset counts from the first entry that follows the path after. That
+// path must be empty or in the directory, but need not exist.
+func (s *State) ListAfter(user, path, after string, p Page) (files []File, total int, err error) {
+	if after == "" {
+		return s.List(user, path, p)
+	}
+
+	if err := cmp.Or(checkUser(user), checkPath(path), checkPath(after)); err != nil {
+		return nil, 0, err
+	}
+	dir, name := split(after)
+	if dir != path {
+		return nil, 0, refuse(InvalidArgument, "%s is not in directory %s", after, path)
+	}
+
+	next := text(name) // the least key that is greater than name
+	if user == Root || !s.hasIndex(byPossession) {
+		return s.List(user, path, p.skip(s.rank(byName, text(path), next)))
+	}
+	foreign, _ := slices.BinarySearch(s.foreignDirs(user, path), next)
+	return s.List(user, path, p.skip(foreign+s.rank(byPossession, ownerGroup(user, path), next)))
 }
 
 // makeDirectories creates the built-in directories.

@@ -62,6 +62,9 @@ const (
 	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go);
 	//	   the deletion of a volume by its ID (trash.go)
 	//	11 checksums of records (checksum.go); exact counts of spans (rank.go); the oldest undo snapshot stays (undo.go);
+	//	   clones that expire (expiry.go); deleted snapshots with clones (hidden.go); merged gaps (lineage.go);
+	//	   the indexes of labels (label.go) and of tasks (taskfilter.go), and pages of clones (children.go);
+	//	   permanent deletions, and deletions with their note (trash.go); commands that are bound to a volume (obstacle.go);
 	//	   purges that a second server confirms, and CompareStates (purgeorder.go)
 	Format uint64 = 11
 )
@@ -134,6 +137,10 @@ func (c Upgrade) apply(s *State) (any, error) {
 	if before < exactSpansFormat && c.Format >= exactSpansFormat {
 		s.recountSpans()
 	}
+	if before < 11 && c.Format >= 11 {
+		s.buildIndex(byLabel)
+		s.stageAllTasks()
+	}
 	return nil, nil
 }
 
@@ -175,7 +182,23 @@ func admit(c Command, format uint64) (Command, error) {
 	if l, ok := c.(CreateLogin); ok && format < 8 && l.Token.restricted() {
 		return nil, errNotUpgraded
 	}
+	if format < 11 && needsFormat11(c) {
+		return nil, errNotUpgraded
+	}
 	return withoutNewer(c, format), nil
+}
+
+// needsFormat11 reports whether c would do something else than its user has asked, without its fields of format 11.
+func needsFormat11(c Command) bool {
+	switch c := c.(type) {
+	case Clone:
+		return c.Label != "" || c.ExpiresIn != 0
+	case Delete:
+		return c.Permanent
+	case DeleteSnapshot:
+		return c.Deferred
+	}
+	return false
 }
 
 // withoutNewer returns a copy of c in which the fields that are newer than format are zero.

@@ -29,6 +29,8 @@ type Member struct {
 	UUID   uuid.UUID
 	Writer chunk.Token // as in CreateSnapshot
 	Left   uint64      // Volume.Left before the first writer advanced
+
+	Volume chunk.VolumeID `json:",omitempty"` // as in Delete; only State.Obstructed sets it, from format 11 on
 }
 
 // maxGroupSize is the maximum number of members of a CreateSnapshots command, and of a group.
@@ -64,7 +66,7 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 	seen := make(map[chunk.VolumeID]bool)
 	for _, m := range c.Members {
 		v, err := s.liveVolume(c.User, m.Path)
-		if err != nil {
+		if err := cmp.Or(err, v.checkExpected(m.Volume)); err != nil {
 			return nil, nil, err
 		}
 		if seen[v.ID] {

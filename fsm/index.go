@@ -49,6 +49,8 @@ const (
 	byGrace       index = 'y' // deleted volumes that will linger; key: time of the deletion, id
 	byLingering   index = 'L' // lingering volumes; group: owner; key: complement of the size, id
 	byDeferred    index = 'X' // volumes whose deletion is deferred; key: id
+	byExpiry      index = 'Z' // clones that expire; key: time of the next attempt, id
+	byLabel       index = 'b' // live volumes with a label; group: owner or Root, label; key: path; value: a fileRef
 	byGarbage     index = 'g' // volumes with garbage; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
 	bySeq         index = 's' // snapshots; group: visible, hidden or system, volume; key: sequence number; value: UUID
@@ -64,6 +66,7 @@ const (
 	byNumber      index = 't' // tasks; key: number; value: UUID
 	byUser        index = 'o' // tasks; group: user; key: number; value: UUID
 	byDestination index = 'w' // tasks; group: path; key: number; value: UUID
+	byStage       index = 'S' // tasks; group: see taskfilter.go; key: number; value: UUID
 	byHead        index = 'h' // attachments of heads; group: volume, writer or reader; key: id
 	byReader      index = 'r' // attachments of snapshots; group: UUID; key: id
 	byReservation index = 'R' // reservations; group: volume, mode; key: snapshot, UUID; value: UUID
@@ -259,12 +262,13 @@ func (s *State) hasIndex(i index) bool {
 		return s.Format() >= 6
 	case byGrace, byLingering, byMover, byQueue:
 		return s.Format() >= 10
+	case byLabel, byStage:
+		return s.Format() >= 11
 	}
 	return true
 }
 
-// buildIndex builds indexes of volumes and directories that a new format adds. It inserts in key
-// order, because there may be very many entries.
+// buildIndex builds indexes of volumes and directories that a new format adds.
 func (s *State) buildIndex(added ...index) {
 	index := map[string]indexEntry{}
 	collect := func(entries []indexEntry) {
@@ -280,10 +284,16 @@ func (s *State) buildIndex(added ...index) {
 	for _, d := range all[Directory](s) {
 		collect(d.entries())
 	}
+	s.addEntries(index)
+}
+
+// addEntries stores all entries of a new index, keyed by fullKey. It inserts in key order, because there
+// may be very many.
+func (s *State) addEntries(index map[string]indexEntry) {
 	for _, key := range slices.Sorted(maps.Keys(index)) {
 		must(s.bucket(bucketIndex).Put([]byte(key), []byte(index[key].value)))
 	}
-	counts := countAll(index)
+	counts := s.countAll(index)
 	for _, span := range slices.Sorted(maps.Keys(counts)) {
 		s.add([]byte(span), counts[span])
 	}

@@ -33,6 +33,8 @@ type RecoverGroup struct {
 	UUID  uuid.UUID
 	Undo  *uint64 `json:",omitempty"`
 	Clock uint64
+
+	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
 }
 
 // grouped reports whether v is a member of a group.
@@ -179,7 +181,7 @@ func (c RecoverGroup) apply(s *State) (any, error) {
 		return nil, err
 	}
 	named, err := s.member(c.User, c.Path)
-	if err != nil {
+	if err := cmp.Or(err, named.checkExpected(c.Volume)); err != nil {
 		return nil, err
 	}
 	members := s.Members(named)

@@ -130,6 +130,7 @@ func (s *State) replace(v, to Volume) {
 	v.dropParent()
 	s.addGarbage(&v, allLayers)
 	put(s, v)
+	s.restage(v)
 	s.pruneMoveSnapshots(v.ID)
 }
 

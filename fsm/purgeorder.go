@@ -33,7 +33,8 @@ func (p Purge) Order(copysets chunk.CopysetRange) PurgeOrder {
 //
 // The order need not equal this state's own job, because the job of a busy volume changes faster than two
 // servers can compare it. Every new view continues an existing one, so below UpTo it sees the same layers as that
-// one. An order that passes therefore passes in all later states too, until the volume is gone.
+// one. An order that passes therefore passes in all later states too, until the volume is gone, or until a
+// rollback merges gaps. In that last case the error is Stale, and the leader needs a new order.
 func (s *State) CheckPurge(o PurgeOrder) error {
 	own, err := s.Purge(o.Volume)
 	if err != nil {
@@ -49,6 +50,8 @@ func (s *State) CheckPurge(o PurgeOrder) error {
 		return fmt.Errorf("the volume is in use, and its views are complete only up to layer %d, not %d", own.UpTo, o.UpTo)
 	case buries && (o.Tombstone != v.Tombstone || o.FirstID != v.FirstID()):
 		return fmt.Errorf("volume %d has not moved to volume %d", o.FirstID, o.Tombstone.Successor)
+	case o.UpTo < v.Merged && !v.Purging:
+		return refuse(Stale, "the volume was rolled back since, and its views have fewer gaps now")
 	case v.IsTarget() && !v.Purging: // its views arrive with the end of the move
 		return fmt.Errorf("the volume is the target of the move of volume %d", v.TargetOf)
 	}

@@ -29,12 +29,15 @@ const (
 // ranked marks the indexes that support paging. The others count only entire groups.
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
-	bySchedule: true, byGroup: true,
+	bySchedule: true, byGroup: true, byLabel: true, byStage: true,
 }
 
+// isRanked reports whether the state's format keeps the spans of an index.
+func (s *State) isRanked(i index) bool { return ranked[i] || i == byParent && s.Format() >= 11 }
+
 // fence returns the highest level on which the entry's key is a fence, or 0.
-func (e indexEntry) fence() int {
-	if !ranked[e.index] {
+func (s *State) fence(e indexEntry) int {
+	if !s.isRanked(e.index) {
 		return 0
 	}
 	hash := sha256.Sum256([]byte(e.key)) // uniform for any distribution of keys
@@ -42,8 +45,8 @@ func (e indexEntry) fence() int {
 }
 
 // lowest returns the lowest level on which the entry's index keeps counts.
-func (e indexEntry) lowest() int {
-	if ranked[e.index] {
+func (s *State) lowest(e indexEntry) int {
+	if s.isRanked(e.index) {
 		return 1
 	}
 	return wholeGroup
@@ -82,8 +85,8 @@ func (s *State) add(span []byte, n int) {
 
 // countIn updates the counts after e was added to the index.
 func (s *State) countIn(e indexEntry) {
-	fence := e.fence()
-	for level := e.lowest(); level <= wholeGroup; level++ {
+	fence := s.fence(e)
+	for level := s.lowest(e); level <= wholeGroup; level++ {
 		around, n := s.enclosingSpan(level, e), 1
 		if level <= fence { // e splits the span
 			behind := s.countToFence(level, e)
@@ -96,8 +99,8 @@ func (s *State) countIn(e indexEntry) {
 
 // countOut updates the counts after e was removed from the index.
 func (s *State) countOut(e indexEntry) {
-	fence := e.fence()
-	for level := e.lowest(); level <= wholeGroup; level++ {
+	fence := s.fence(e)
+	for level := s.lowest(e); level <= wholeGroup; level++ {
 		n := -1
 		if level <= fence { // merge e's span into the previous one
 			own := span(level, e.index, e.group, e.key)
@@ -111,17 +114,17 @@ func (s *State) countOut(e indexEntry) {
 
 // countAll computes the counts of all spans from scratch. index must contain complete groups, keyed
 // by fullKey.
-func countAll(index map[string]indexEntry) map[string]int {
+func (s *State) countAll(index map[string]indexEntry) map[string]int {
 	counts := map[string]int{}
 	spans := map[string]string{} // the current span of each level and group
 	for _, k := range slices.Sorted(maps.Keys(index)) {
 		e := index[k]
-		for level := e.lowest(); level <= wholeGroup; level++ {
+		for level := s.lowest(e); level <= wholeGroup; level++ {
 			group := string(span(level, e.index, e.group, ""))
 			if _, begun := spans[group]; !begun {
 				spans[group] = group
 			}
-			if level <= e.fence() {
+			if level <= s.fence(e) {
 				spans[group] = group + e.key
 			}
 			counts[spans[group]]++
@@ -141,7 +144,7 @@ func (s *State) recountSpans() {
 		level, i, group := span[0], index(span[1]), string(span[2:])
 		if level != wholeGroup {
 			stored[string(span)] = int(fromNumber(n))
-		} else if ranked[i] {
+		} else if s.isRanked(i) {
 			s.scan(i, group, "", func(key, _ []byte) bool {
 				e := indexEntry{index: i, group: group, key: string(key)}
 				entries[string(e.fullKey())] = e
@@ -151,7 +154,7 @@ func (s *State) recountSpans() {
 		return nil
 	}))
 
-	missing := countAll(entries)
+	missing := s.countAll(entries)
 	for span, n := range stored {
 		missing[span] -= n
 	}
@@ -215,7 +218,8 @@ func (s *State) spans(level int, i index, group, from string, fn func(first []by
 	}
 }
 
-// seek returns the key at an offset in a ranked group. The offset must be in range.
+// seek returns the key at an offset in a group. The offset must be in range. If the index is not ranked,
+// seek scans the entries before it.
 func (s *State) seek(i index, group string, offset int) (key string) {
 	for level := fenceLevels; level >= 0; level-- {
 		s.spans(level, i, group, key, func(first []byte, n int) bool {

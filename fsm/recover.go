@@ -4,10 +4,12 @@ import (
 	"cmp"
 
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // maxRanges is the maximum number of ranges in a lineage, which every chunk operation carries. Each
-// rollback to a snapshot that was taken after a rollback adds one range.
+// rollback to a snapshot that was taken after a rollback adds one range, until lineage.go merges it.
 const maxRanges = 256
 
 // Recover rolls a volume back to the snapshot identified by Snapshot, or else by Path and Name. Its
@@ -26,6 +28,8 @@ type Recover struct {
 	// none, and nil means one day.
 	Undo  *uint64 `json:",omitempty" since:"5"`
 	Clock uint64  `json:",omitempty" since:"5"` // the leader's reading of the cluster clock
+
+	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
 }
 
 const (
@@ -49,6 +53,9 @@ func (c Recover) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v := s.volume(n.Volume)
+	if err := v.checkExpected(c.Volume); err != nil {
+		return nil, err
+	}
 	if t, ok := s.recovered(c, v, n); ok {
 		return t, nil
 	}
@@ -69,11 +76,15 @@ func (s *State) recovered(c Recover, v Volume, n Snapshot) (Task, bool) {
 
 // rollBack executes a rollback that canRecover has allowed.
 func (s *State) rollBack(c Recover, v Volume, n Snapshot) Task {
+	base := s.mergeGaps(v, n.Lineage) // first, so that it is what canRecover has checked
 	undo := s.keepUndo(c, v, n)
 	v = s.volume(v.ID)
 	abandoned := v.Lineage.Freeze(v.Seq)
 	v.Seq++
-	v.Lineage, v.Size, v.Encrypted = n.Lineage.Rollback(v.Seq), n.Size, n.Encrypted
+	v.Lineage, v.Size, v.Encrypted = base.Rollback(v.Seq), n.Size, n.Encrypted
+	if len(base) < len(n.Lineage) {
+		v.Merged = v.Seq
+	}
 	v.Recovered, v.Mark = c.UUID, ""
 	s.addGarbage(&v, difference(abandoned, n.Lineage)...)
 	s.markChanged(&v)
@@ -209,8 +220,9 @@ func (s *State) canRecover(c Recover, v Volume, n Snapshot, checkIdle func(Volum
 	if err := checkIdle(v); err != nil {
 		return err
 	}
-	if len(n.Lineage) >= maxRanges {
-		return refuse(Unsupported, "snapshot %s of %s descends from %d rollbacks, which is the limit: copy the volume instead", n.Name, v.Path, len(n.Lineage)-1)
+	if len(n.Lineage) >= maxRanges && len(s.mergeGaps(v, n.Lineage)) >= maxRanges {
+		return refuse(Unsupported, "snapshot %s of %s descends from %d rollbacks, which is the limit: "+
+			"delete the old snapshots that were taken on abandoned branches and wait for their purge, or copy the volume", n.Name, v.Path, len(n.Lineage)-1)
 	}
 	if _, ok := load[Task](s, c.UUID[:]); ok {
 		return refuse(Exists, "another task has the UUID %s", c.UUID)

@@ -28,6 +28,7 @@ import (
 //   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
 //     [Reservation]).
 //   - A volume in the recycle bin may have been restored, so its retention period restarts.
+//   - The expiry of a clone may have been renewed or removed, so no clone expires any more.
 //   - A join token may have been used or revoked, so all are deleted.
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
@@ -43,6 +44,8 @@ type Revive struct {
 	// Chunkservers is the total number of chunkservers. Copysets wait for that many, so that the
 	// newest replicas are certain to be found.
 	Chunkservers int
+
+	Now uint64 `json:",omitempty" since:"11"` // the wall clock in microseconds since the epoch, for events
 }
 
 // Beyond returns a revival Time that exceeds every number of the same generation as number. random
@@ -97,6 +100,7 @@ func (c Revive) apply(s *State) (any, error) {
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	s.dropNodeJobs()
 	s.pauseAllJobs()
+	s.dropExpiries(c.Now)
 	s.suspendHeartbeat()
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))

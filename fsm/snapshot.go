@@ -29,7 +29,7 @@ type Snapshot struct {
 	Size     uint64 // bytes
 	Seq      chunk.Seq
 	Lineage  chunk.Lineage
-	Hidden   bool // created by a Clone of a volume; has no name and is removed with its last clone
+	Hidden   bool // has no name, and is removed with its last clone; see hidden.go
 	Status   SnapshotStatus
 	Progress int // percent of creation (always 100), or of deletion
 
@@ -115,6 +115,8 @@ type CreateSnapshot struct {
 	Writer chunk.Token // zero if there is none
 
 	MadeBy Maker `json:",omitempty" since:"5"` // ByUser or ByBackup
+
+	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
 }
 
 // DeleteSnapshot deletes the snapshot identified by UUID, or else by Path and Name. Deleting a
@@ -126,6 +128,11 @@ type DeleteSnapshot struct {
 	Name string
 
 	Held bool `json:",omitempty" since:"5"` // delete even if the snapshot is held
+
+	// Deferred accepts a snapshot that has clones. It loses its name at once, and its data with the last clone.
+	Deferred bool `json:",omitempty" since:"11"`
+
+	Note *RecordEvents `json:",omitempty" since:"11"` // as in Delete
 }
 
 // SnapshotFilter selects snapshots. Zero fields match all.
@@ -277,7 +284,7 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v, err := s.liveVolume(c.User, c.Path)
-	if err != nil {
+	if err := cmp.Or(err, v.checkExpected(c.Volume)); err != nil {
 		return nil, err
 	}
 	if id := s.find(bySnapshot, number(v.ID), c.Name); id != nil {
@@ -336,7 +343,11 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 		had, limit = others, maxSystemSnapshots
 	}
 	if had >= limit || users+others >= maxSnapshotLimit {
-		return refuse(SnapshotLimit, "%s has %s, which is the limit: delete some first", v.Path, english.Plural(had, "snapshot", ""))
+		advice := "delete some first"
+		if by == ByUser {
+			advice = s.adviseAtLimit(v)
+		}
+		return refuse(SnapshotLimit, "%s has %s, which is the limit: %s", v.Path, english.Plural(had, "snapshot", ""), advice)
 	}
 	return nil
 }
@@ -365,22 +376,28 @@ func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	return n
 }
 
-func (c DeleteSnapshot) apply(s *State) (any, error) {
+func (c DeleteSnapshot) apply(s *State) (any, error) { return nil, s.noteSuccess(c.Note, c.delete(s)) }
+
+func (c DeleteSnapshot) delete(s *State) error {
 	n, ok, err := s.named(c)
 	if !ok || err != nil || n.Status == SnapshotDeleting {
-		return nil, err
+		return err
 	}
-	if clones := s.count(byParent, children(n.UUID, true)); clones > 0 {
-		return nil, refuse(SnapshotInUse, "snapshot %s of %s has %s not flattened", n.Name, n.Path, english.Plural(clones, "clone that is", "clones that are"))
+	if clones := s.count(byParent, children(n.UUID, true)); clones > 0 && !c.Deferred {
+		return refuse(SnapshotInUse, "snapshot %s of %s has %s not flattened", n.Name, n.Path, english.Plural(clones, "clone that is", "clones that are"))
 	}
 	if r, ok := s.snapshotReserved(n); ok {
-		return nil, refuse(SnapshotInUse, "%v", s.reservedError("snapshot "+n.Name+" of "+n.Path, r))
+		return refuse(SnapshotInUse, "%v", s.reservedError("snapshot "+n.Name+" of "+n.Path, r))
 	}
 	if holds := s.held(n); len(holds) > 0 && !c.Held {
-		return nil, refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, n.Path, holds[0].Owner)
+		return refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, n.Path, holds[0].Owner)
+	}
+
+	if c.Deferred && s.hasClones(n.UUID) {
+		return s.hide(n)
 	}
 	s.deleteSnapshot(n)
-	return nil, nil
+	return nil
 }
 
 // deleteSnapshot starts the deletion of a snapshot. The caller has checked that it is not in use.
@@ -402,8 +419,7 @@ func (s *State) unused(n Snapshot) bool {
 // unclaimed is like unused, but ignores readers.
 func (s *State) unclaimed(n Snapshot) bool {
 	_, reserved := s.snapshotReserved(n)
-	clones := s.count(byParent, children(n.UUID, true)) + s.count(byParent, children(n.UUID, false))
-	return n.Status == SnapshotDone && clones == 0 && !reserved && len(s.held(n)) == 0
+	return n.Status == SnapshotDone && !s.hasClones(n.UUID) && !reserved && len(s.held(n)) == 0
 }
 
 // named returns the snapshot that c deletes, if it exists.
@@ -427,15 +443,4 @@ func (s *State) namedSnapshot(user string, id uuid.UUID, path, name string) (Sna
 // purgeable reports whether a snapshot is deleted and has no readers left.
 func (s *State) purgeable(n Snapshot) bool {
 	return n.Status == SnapshotDeleting && s.count(byReader, string(n.UUID[:])) == 0
-}
-
-// release removes a hidden snapshot if its last clone no longer depends on it.
-func (s *State) release(id uuid.UUID) {
-	n, ok := load[Snapshot](s, id[:])
-	if !ok || !n.Hidden || s.count(byParent, children(id, true))+s.count(byParent, children(id, false)) > 0 {
-		return
-	}
-	remove(s, n)
-	s.removeView(n)
-	s.erode(n.Volume)
 }

@@ -219,7 +219,7 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 
 // dropUpdate deletes the snapshot of an obsolete update, if that exists, as soon as it is unused.
 func (s *State) dropUpdate(id uuid.UUID) {
-	if n, ok := load[Snapshot](s, id[:]); ok && n.Status == SnapshotDone {
+	if n, ok := load[Snapshot](s, id[:]); ok && !n.Hidden && n.Status == SnapshotDone {
 		s.expireUpdate(n, 0)
 	}
 }
@@ -227,7 +227,7 @@ func (s *State) dropUpdate(id uuid.UUID) {
 // lastUpdate returns the snapshot of the last completed update, unless it is deleted.
 func (s *State) lastUpdate(r Restored) (Snapshot, bool) {
 	n, ok := load[Snapshot](s, r.Snapshot[:])
-	return n, ok && n.Status == SnapshotDone
+	return n, ok && !n.Hidden && n.Status == SnapshotDone
 }
 
 // holdUpdate protects the snapshot of an update from deletion.

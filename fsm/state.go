@@ -1,6 +1,10 @@
 package fsm
 
-import "go.etcd.io/bbolt"
+import (
+	"math"
+
+	"go.etcd.io/bbolt"
+)
 
 // State is a consistent view of the metadata. Its methods are the queries, which are defined beside
 // the records that they return and fail with an *Error. A State must not be used after the function
@@ -28,6 +32,12 @@ const Root = "root"
 // Page selects a range of a list.
 type Page struct {
 	Offset, Limit int
+}
+
+// skip returns the page that begins n entries later.
+func (p Page) skip(n int) Page {
+	p.Offset = min(p.Offset, math.MaxInt-n) + n
+	return p
 }
 
 // owns reports whether user has the rights of owner.

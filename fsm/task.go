@@ -19,7 +19,8 @@ type Task struct {
 	Volume       chunk.VolumeID
 	Time         uint64 // creation time in microseconds since the epoch
 	Lazy         bool
-	Undo         string `json:",omitempty"` // name of the snapshot that holds the content before the rollback
+	Undo         string     `json:",omitempty"` // name of the snapshot that holds the content before the rollback
+	Stage        TaskStatus `json:",omitempty"` // the stored copy of Status, from format 11 on; see taskfilter.go
 
 	Status   TaskStatus `json:"-"` // derived from the volume; set by queries
 	Progress int        `json:"-"` // percent; set by queries
@@ -31,11 +32,11 @@ func (t Task) key() []byte { return t.UUID[:] }
 
 func (t Task) entries() []indexEntry {
 	n, id := number(t.Number), string(t.UUID[:])
-	return []indexEntry{
+	return append([]indexEntry{
 		{byNumber, "", n, id},
 		{byUser, text(t.User), n, id},
 		{byDestination, text(t.Destination), n, id},
-	}
+	}, t.stageEntries()...)
 }
 
 // TaskType is the type of a task in the API.
@@ -111,6 +112,8 @@ func (s *State) tasks(f TaskFilter, p Page) (tasks []Task, total int) {
 		return single(t, p), 1
 	case f.Destination != "":
 		index, group = byDestination, text(f.Destination)
+	case f != TaskFilter{User: f.User} && s.hasIndex(byStage):
+		return s.filteredTasks(f, p)
 	case f.User != "":
 		index, group = byUser, text(f.User)
 	}
@@ -162,6 +165,7 @@ func (s *State) record(t Task) Task {
 		}
 	}
 	t.Number = s.next(counterTask)
+	t = s.staged(t)
 	put(s, t)
 	return s.withStatus(t)
 }

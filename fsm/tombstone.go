@@ -198,6 +198,7 @@ func (s *State) isolate(v Volume) {
 		parent := clone.Parent
 		clone.dropParent()
 		put(s, clone)
+		s.restage(clone)
 		s.erode(id)
 		s.release(parent)
 	}

@@ -47,13 +47,20 @@ type Delete struct {
 
 	// Volume, if set, is the FirstID of the volume that the caller expects at Path. Delete rejects any other.
 	Volume chunk.VolumeID `json:",omitempty" since:"10"`
+
+	// Permanent bypasses /RecycleBin. It requires Volume, so that a repeated command cannot destroy another one.
+	Permanent bool `json:",omitempty" since:"11"`
+
+	// Note is recorded if the command succeeds, which saves a second log entry.
+	Note *RecordEvents `json:",omitempty" since:"11"`
 }
 
 // RestoreFile moves a volume from /RecycleBin back to its original path, or cancels a deferred
-// deletion. Its value is the Volume.
+// deletion. It removes the volume's expiry. Its value is the Volume.
 type RestoreFile struct {
 	User string
 	Path string // in /RecycleBin
+	Time uint64 `json:",omitempty" since:"11"` // microseconds since the epoch, for an event
 }
 
 // ExpireTrash starts purging up to 1,000 volumes whose deletion time plus Trash.Extra is at or before
@@ -85,29 +92,68 @@ func (s *State) Trashed() (ids []chunk.VolumeID) {
 	return ids
 }
 
-func (c Delete) apply(s *State) (any, error) {
-	if err := cmp.Or(checkUser(c.User), checkPath(c.Path)); err != nil {
-		return nil, err
+func (c Delete) apply(s *State) (any, error) { return nil, s.noteSuccess(c.Note, c.delete(s)) }
+
+func (c Delete) check() error {
+	switch {
+	case c.Permanent && c.Volume == 0:
+		return refuse(InvalidArgument, "a permanent deletion requires the ID of the volume")
+	case c.Permanent && c.Deferred:
+		return refuse(InvalidArgument, "a deletion cannot be both permanent and deferred")
+	}
+	return cmp.Or(checkUser(c.User), checkPath(c.Path))
+}
+
+func (c Delete) delete(s *State) error {
+	if err := c.check(); err != nil {
+		return err
 	}
 	if _, ok := s.lookup(c.Path); !ok {
-		return nil, nil
+		return nil
 	}
 	f, err := s.File(c.User, c.Path)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	expected := c.Volume == 0 || f.Volume != nil && f.Volume.FirstID() == c.Volume
 	if !expected {
-		return nil, refuse(BadStatus, "%s is no longer the volume that was selected: check it, and select it again", c.Path)
+		return errReplaced(c.Path)
 	}
 	if f.Directory != nil {
-		return nil, f.Directory.delete(s)
+		return f.Directory.delete(s)
 	}
+
 	err = s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
 	if e, ok := err.(*Error); ok && e.Kind == UnderSnapshot && c.Deferred {
-		return nil, s.deferDelete(*f.Volume)
+		return s.deferDelete(*f.Volume)
 	}
-	return nil, err
+	if err != nil || !c.Permanent {
+		return err
+	}
+
+	if v := s.volume(f.Volume.ID); !v.Purging {
+		s.startPurge(v)
+	}
+	return nil
+}
+
+// unlisted returns the hidden and system snapshots of v, which do not prevent its deletion by themselves.
+func (s *State) unlisted(v Volume) []uuid.UUID {
+	return append(s.uuids(bySeq, hidden(v.ID)), s.uuids(bySeq, made(v.ID))...)
+}
+
+// checkDiscard returns the reason why a live volume cannot be deleted, or nil.
+func (s *State) checkDiscard(v Volume) error {
+	if s.count(bySeq, visible(v.ID)) > 0 {
+		return refuse(UnderSnapshot, "%s has snapshots", v.Path)
+	}
+	others := s.unlisted(v)
+	for _, id := range others {
+		if s.count(byParent, children(id, true)) > 0 {
+			return refuse(UnderSnapshot, "%s has clones that are not flattened", v.Path)
+		}
+	}
+	return cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, others))
 }
 
 // discard moves a volume to /RecycleBin, or starts purging it.
@@ -116,22 +162,10 @@ func (s *State) discard(v Volume, time uint64) error {
 		s.startPurge(v)
 		return nil
 	}
-	if s.count(bySeq, visible(v.ID)) > 0 {
-		return refuse(UnderSnapshot, "%s has snapshots", v.Path)
-	}
-	others := append(s.uuids(bySeq, hidden(v.ID)), s.uuids(bySeq, made(v.ID))...)
-	for _, id := range others {
-		if s.count(byParent, children(id, true)) > 0 {
-			return refuse(UnderSnapshot, "%s has clones that are not flattened", v.Path)
-		}
-	}
-	if err := s.checkIdle(v); err != nil {
+	if err := s.checkDiscard(v); err != nil {
 		return err
 	}
-	if err := s.checkSnapshotsIdle(v, others); err != nil {
-		return err
-	}
-	for _, id := range others {
+	for _, id := range s.unlisted(v) {
 		s.purgeTrashed(id)
 	}
 	v = s.volume(v.ID) // reload: removing hidden snapshots changed its Garbage
@@ -231,6 +265,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	if v.Deleting {
 		v.Deleting = false
+		s.keepRestored(&v, v.Path, c.Time)
 		s.rejoin(&v)
 		put(s, v)
 		return v, nil
@@ -258,10 +293,11 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	trash := *v.Trash
 	v.Trash = nil
+	s.keepRestored(&v, trash.Path, c.Time)
 	s.rejoin(&v)
 	v = s.move(v, trash.Path)
 	if trash.Task != nil {
-		put(s, *trash.Task)
+		put(s, s.staged(*trash.Task))
 	}
 	return v, nil
 }

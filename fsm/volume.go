@@ -33,6 +33,7 @@ type Volume struct {
 	Root    chunk.VolumeID // determines chunk placement: the volume's own ID, or the Root of its clone source
 	Seq     chunk.Seq      // sequence number of new writes
 	Lineage chunk.Lineage  // sequence numbers that the head sees
+	Merged  chunk.Seq      `json:",omitempty"` // Seq after the last rollback that has merged gaps; see lineage.go
 
 	Origin     *Origin   // how a clone was created; kept after flattening
 	Parent     uuid.UUID // snapshot that reads fall through to; uuid.Nil unless this is an unflattened clone
@@ -52,7 +53,8 @@ type Volume struct {
 
 	PersistentVolume *PersistentVolume `json:",omitempty"`
 
-	Deleting bool `json:",omitempty"` // deletion is deferred; see deferred.go
+	Deleting bool   `json:",omitempty"` // deletion is deferred; see deferred.go
+	Expiry   Expiry `json:",omitzero"`
 
 	Trash   *Trash // set while the volume is in /RecycleBin
 	Purging bool
@@ -120,6 +122,8 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
 	entries = append(entries, v.groupEntries()...)
+	entries = append(entries, v.labelEntries()...)
+	entries = append(entries, v.expiryEntries()...)
 	entries = append(entries, v.lingerEntries()...)
 	entries = append(entries, v.moveEntries()...)
 	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)

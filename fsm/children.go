@@ -1,0 +1,74 @@
+package fsm
+
+import (
+	"math"
+	"slices"
+
+	"github.com/google/uuid"
+)
+
+// Children returns the live, unflattened clones of the snapshot name of the volume at path, or of
+// all its snapshots if name is empty. The volume must belong to user.
+func (s *State) Children(user, path, name string) ([]Volume, error) {
+	clones, _, err := s.ChildrenPage(ChildFilter{User: user, Path: path, Name: name}, Page{Limit: math.MaxInt})
+	return clones, err
+}
+
+// TrashedChildren is like Children, but returns the clones in /RecycleBin. Deleting the snapshot
+// that such a clone depends on, or that snapshot's volume, purges the clone.
+func (s *State) TrashedChildren(user, path, name string) ([]Volume, error) {
+	clones, _, err := s.ChildrenPage(ChildFilter{User: user, Path: path, Name: name, Trashed: true}, Page{Limit: math.MaxInt})
+	return clones, err
+}
+
+// ChildFilter has the arguments of Children or, with Trashed, of TrashedChildren.
+type ChildFilter struct {
+	User, Path, Name string
+	Trashed          bool
+}
+
+// ChildrenPage returns one page of the matching clones, and their total number.
+func (s *State) ChildrenPage(f ChildFilter, p Page) (clones []Volume, total int, err error) {
+	parents, err := s.parents(f)
+	if err != nil {
+		return nil, 0, err
+	}
+
+	clones = []Volume{}
+	for _, parent := range parents {
+		group := children(parent, !f.Trashed)
+		count, offset := s.count(byParent, group), max(0, p.Offset-total)
+		total += count
+		if offset >= count || len(clones) == p.Limit {
+			continue
+		}
+
+		s.scan(byParent, group, s.seek(byParent, group, offset), func(id, _ []byte) bool {
+			clones = append(clones, indexed[Volume](s, id))
+			return len(clones) < p.Limit
+		})
+	}
+	return clones, total, nil
+}
+
+// parents returns the snapshots that a filter selects.
+func (s *State) parents(f ChildFilter) ([]uuid.UUID, error) {
+	if f.Name != "" {
+		n, err := s.Snapshot(f.User, f.Path, f.Name)
+		return []uuid.UUID{n.UUID}, err
+	}
+
+	v, err := s.Volume(f.User, f.Path)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID)), s.uuids(bySeq, hidden(v.ID))), nil
+}
+
+// children returns the byParent group of a snapshot's live clones, or of those in /RecycleBin.
+func children(snapshot uuid.UUID, live bool) string {
+	if live {
+		return string(snapshot[:]) + "l"
+	}
+	return string(snapshot[:]) + "t"
+}

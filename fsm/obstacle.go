@@ -1,0 +1,109 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// A program sends its next request as soon as the previous step has returned. By then, a snapshot that it has
+// deleted may not be purged yet, and the gateway may not have reported its disconnect. The leader waits briefly
+// for such obstacles. Another volume can take the path meanwhile, so the command is first bound to its volume.
+
+// Obstructed reports whether c would be refused now, for a reason that may end by itself within moments. If
+// so, it also returns c in a form that rejects any other volume than the one that c names now.
+func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
+	if s.Format() < 11 {
+		return c, false
+	}
+
+	switch c := c.(type) {
+	case Delete:
+		v, ok := s.bind(c.User, c.Path, &c.Volume)
+		return c, ok && s.deletionObstructed(v, c.Deferred)
+	case CreateSnapshot:
+		v, ok := s.bind(c.User, c.Path, &c.Volume)
+		return c, ok && s.nameBeingFreed(v, c.Name)
+	case CreateSnapshots:
+		c.Members = slices.Clone(c.Members)
+		for i, m := range c.Members {
+			v, ok := s.bind(c.User, m.Path, &c.Members[i].Volume)
+			if !ok {
+				return c, false
+			}
+			obstructed = obstructed || s.nameBeingFreed(v, m.Name)
+		}
+		return c, obstructed
+	case Recover:
+		v, ok := s.bind(c.User, cmp.Or(c.Path, c.Destination), &c.Volume)
+		return c, ok && s.mayBeClosing(v)
+	case RecoverGroup:
+		v, ok := s.bind(c.User, c.Path, &c.Volume)
+		return c, ok && slices.ContainsFunc(s.Members(v), s.mayBeClosing)
+	case DeleteSnapshot:
+		if !c.Deferred {
+			return c, false
+		}
+		n, ok, _ := s.named(c)
+		c.UUID = n.UUID
+		return c, ok && s.hasClones(n.UUID) && s.readerMayBeClosing(n)
+	}
+	return c, false
+}
+
+// bind returns the volume at path, and stores its first ID in expected. It fails if expected names another one.
+func (s *State) bind(user, path string, expected *chunk.VolumeID) (v Volume, ok bool) {
+	v, err := s.liveVolume(user, path)
+	if err != nil || v.checkExpected(*expected) != nil {
+		return v, false
+	}
+	*expected = v.FirstID()
+	return v, true
+}
+
+// checkExpected returns an error if first is set, and is not the first ID of v.
+func (v Volume) checkExpected(first chunk.VolumeID) error {
+	if first != 0 && first != v.FirstID() {
+		return errReplaced(v.Path)
+	}
+	return nil
+}
+
+func errReplaced(path string) error {
+	return refuse(BadStatus, "%s is no longer the volume that was selected: check it, and select it again", path)
+}
+
+// mayBeClosing reports whether only plain NBD clients keep v from being idle. The leader cannot know whether
+// such a client has just disconnected. A disk keeps its reservation after that, so it is a lasting obstacle.
+func (s *State) mayBeClosing(v Volume) bool {
+	return len(s.Holders(v.ID)) > 0 && v.checkNotFlattening() == nil && s.checkUnreserved(v, false) == nil
+}
+
+func (s *State) readerMayBeClosing(n Snapshot) bool {
+	_, reserved := s.snapshotReserved(n)
+	return !reserved && s.count(byReader, string(n.UUID[:])) > 0
+}
+
+// nameBeingFreed reports whether a deleted snapshot of v still has a name.
+func (s *State) nameBeingFreed(v Volume, name string) bool {
+	id := s.find(bySnapshot, number(v.ID), name)
+	return id != nil && s.snapshot(uuid.UUID(id)).Status == SnapshotDeleting
+}
+
+// deletionObstructed reports whether deleted snapshots or plain NBD clients keep v from being deleted.
+func (s *State) deletionObstructed(v Volume, deferred bool) bool {
+	if deferred { // snapshots and clones do not refuse it
+		return s.mayBeClosing(v)
+	}
+
+	if snapshots := s.count(bySeq, visible(v.ID)); snapshots > 0 {
+		live := func(id uuid.UUID) bool { return indexed[Snapshot](s, id[:]).Status == SnapshotDone }
+		return !slices.ContainsFunc(s.uuids(bySeq, visible(v.ID)), live)
+	}
+
+	refusal, refused := s.checkDiscard(v).(*Error)
+	return refused && refusal.Kind == Occupied && !v.Flattening
+}
