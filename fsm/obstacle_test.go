@@ -1,0 +1,60 @@
+package fsm
+
+import (
+	"testing"
+
+	"github.com/google/uuid"
+)
+
+func TestObstacles(t *testing.T) {
+	var (
+		attach   = Attach{Path: "/gold", Gateway: "g"}
+		reserve  = Reserve{User: "ann", Path: "/gold", UUID: id(2), Machine: "m", Device: "d"}
+		group    = GroupVolume{User: "ann", Path: "/gold", Group: "g"}
+		dropV1   = DeleteSnapshot{User: "ann", UUID: id(1)}
+		purged   = PurgeDone{Volume: 3, Snapshots: []uuid.UUID{id(1)}}
+		remove   = Delete{User: "ann", Path: "/gold"}
+		snapshot = CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(3)}
+		rollback = Recover{User: "ann", Path: "/gold", Name: "v1", UUID: id(3)}
+	)
+	for name, test := range map[string]struct {
+		before []Command
+		next   Command
+		waits  bool
+	}{
+		"last snapshot is deleted": {[]Command{dropV1}, remove, true},
+		"name is deleted":          {[]Command{dropV1}, snapshot, true},
+		"name of a member":         {[]Command{dropV1}, CreateSnapshots{User: "ann", Group: id(4), Members: []Member{{Path: "/gold", Name: "v1", UUID: id(3)}}}, true},
+		"client, deletion":         {[]Command{dropV1, purged, attach}, remove, true},
+		"client, deferred":         {[]Command{attach}, Delete{User: "ann", Path: "/gold", Deferred: true}, true},
+		"client, rollback":         {[]Command{attach}, rollback, true},
+		"client, group":            {[]Command{group, attach}, RecoverGroup{User: "ann", Path: "/gold", Name: "v1", UUID: id(3)}, true},
+
+		"idle":          {[]Command{dropV1, purged}, remove, false},
+		"live snapshot": {[]Command{attach}, remove, false},
+		"live name":     {nil, snapshot, false},
+		"disk":          {[]Command{reserve, Claim{Reservation: id(2), Gateway: "g"}}, rollback, false},
+		"other user":    {[]Command{dropV1}, Delete{User: "bob", Path: "/gold"}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := openGolden(t)
+			do(t, f, test.before...)
+			var bound Command
+			var waits bool
+			f.View(func(s *State) error { bound, waits = s.Obstructed(test.next); return nil })
+			if waits != test.waits {
+				t.Fatalf("the command waits: %v", waits)
+			}
+			if !waits {
+				return
+			}
+
+			// Another volume takes the path while the command waits.
+			do(t, f, Rename{User: "ann", Path: "/gold", Destination: "/old"}, CreateVolume{User: "ann", Path: "/gold", Size: gib},
+				CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(9)}, group)
+			if _, err := apply(t, f, bound); err == nil || err.Error() != errReplaced("/gold").Error() {
+				t.Error(err)
+			}
+		})
+	}
+}
