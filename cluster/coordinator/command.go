@@ -26,13 +26,24 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 			return nil, err
 		}
 	}
+
+	command, err := l.awaitObstacles(ctx, command)
+	if err != nil {
+		return nil, err
+	}
+
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
 		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 	case fsm.Clone:
+		c.Clock = l.chunkservers.clock()
 		if c.Snapshot == uuid.Nil && c.Name == "" {
 			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 		}
+		return l.node.Apply(ctx, c)
+	case fsm.SetExpiry:
+		c.Clock = l.chunkservers.clock()
+		return l.node.Apply(ctx, c)
 	case fsm.CreateSnapshots:
 		return l.writers.snapshotGroup(ctx, c, func(c fsm.CreateSnapshots) fsm.Command { return c })
 	case fsm.Delete:
