@@ -6,8 +6,9 @@ type action struct {
 	rights rights
 	audit  auditor // nil if the action leaves no note among the events
 
-	frequent bool // it is a heartbeat, which is logged at debug level like a query
-	secret   bool // its parameters contain a credential, and are not logged
+	carriesNote bool // its command can record the note of audit; see noting
+	frequent    bool // it is a heartbeat, which is logged at debug level like a query
+	secret      bool // its parameters contain a credential, and are not logged
 }
 
 // rights is the set of callers that may use an action. It always includes the administrators.
@@ -36,7 +37,8 @@ func (r rights) include(callers rights) bool { return r&callers != 0 }
 var actions = map[string]action{
 	"CreateDir":   {handle: createDir, rights: owners},
 	"ListFile":    {handle: listFile, rights: owners | readers},
-	"DeleteFile":  {handle: deleteFile, rights: owners, audit: notes("%.400s was deleted", "File")},
+	"ListLabeled": {handle: listLabeled, rights: owners | readers},
+	"DeleteFile":  {handle: deleteFile, rights: owners, audit: notes("%.400s was deleted", "File"), carriesNote: true},
 	"Rename":      {handle: rename, rights: owners},
 	"RestoreFile": {handle: restoreFile, rights: owners},
 
@@ -49,7 +51,7 @@ var actions = map[string]action{
 
 	"CreateSnapshot":      {handle: createSnapshot, rights: owners},
 	"CreateSnapshots":     {handle: createSnapshots, rights: owners},
-	"DeleteSnapshot":      {handle: deleteSnapshot, rights: owners, audit: notesDeletedSnapshot},
+	"DeleteSnapshot":      {handle: deleteSnapshot, rights: owners, audit: notesDeletedSnapshot, carriesNote: true},
 	"CancelSnapshot":      {handle: cancelSnapshot, rights: owners},
 	"HoldSnapshot":        {handle: holdSnapshot, rights: owners},
 	"ReleaseSnapshot":     {handle: releaseSnapshot, rights: owners},
@@ -67,6 +69,8 @@ var actions = map[string]action{
 
 	"Clone":             {handle: clone, rights: owners},
 	"Flatten":           {handle: flatten, rights: owners},
+	"SetExpiry":         {handle: setExpiry, rights: owners},
+	"RemoveExpiry":      {handle: removeExpiry, rights: owners},
 	"Children":          {handle: children, rights: owners | readers},
 	"GetCloneRefStatus": {handle: getCloneRefStatus, rights: owners | readers},
 	"GetFamily":         {handle: getFamily, rights: owners | readers},

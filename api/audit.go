@@ -30,7 +30,9 @@ func audited(action string, p *params, do operation) operation {
 	}
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		var what string
+		var inCommand bool
 		err := m.ReadLocal(func(s *fsm.State) error {
+			inCommand = row.carriesNote && s.Format() >= 11
 			if !row.rights.include(owners) || s.Format() >= 8 { // before, users' notes would displace failures
 				what = describe(s)
 			}
@@ -39,17 +41,43 @@ func audited(action string, p *params, do operation) operation {
 		if err != nil {
 			return nil, err
 		}
-		answer, err := do(ctx, m)
-		if err != nil || what == "" {
-			return answer, err
+		if what == "" {
+			return do(ctx, m)
 		}
+
 		who, _ := ctx.Value(callerKey{}).(caller)
 		actor := cmp.Or(who.user, who.node, "an unauthenticated client")
 		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + actor, Time: p.now}
-		// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
-		_, _ = m.Do(ctx, fsm.RecordEvents{Events: []fsm.Event{event}, Actor: actor})
-		return answer, nil
+		note := fsm.RecordEvents{Events: []fsm.Event{event}, Actor: actor}
+		if inCommand {
+			return do(ctx, noting{m, &note})
+		}
+
+		answer, err := do(ctx, m)
+		if err == nil {
+			// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
+			_, _ = m.Do(ctx, note)
+		}
+		return answer, err
 	}
+}
+
+// noting adds a note to the command of a deletion, so that both take one log entry.
+type noting struct {
+	Metadata
+	note *fsm.RecordEvents
+}
+
+func (n noting) Do(ctx context.Context, command fsm.Command) (any, error) {
+	switch c := command.(type) {
+	case fsm.Delete:
+		c.Note = n.note
+		command = c
+	case fsm.DeleteSnapshot:
+		c.Note = n.note
+		command = c
+	}
+	return n.Metadata.Do(ctx, command)
 }
 
 // notes returns an auditor that fills a format with the values of some parameters. A request that cancels an earlier

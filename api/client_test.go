@@ -147,6 +147,9 @@ func TestClientSendsZeros(t *testing.T) {
 				continue
 			}
 			value := request.FieldByIndex(field.Index)
+			if name == "SetExpiry" && field.Name == "ExpiresIn" { // zero would delete the clone at once
+				value.Set(reflect.ValueOf(1).Convert(value.Type()))
+			}
 			switch value.Kind() {
 			case reflect.String:
 				text, ok := texts[field.Name]

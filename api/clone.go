@@ -1,7 +1,9 @@
 package api
 
 import (
+	"context"
 	"errors"
+	"math"
 	"strings"
 
 	"github.com/google/uuid"
@@ -13,7 +15,7 @@ import (
 func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
-		UUID: uuid.New(), Hidden: uuid.New(),
+		UUID: uuid.New(), Hidden: uuid.New(), Label: p.optional("Label"), ExpiresIn: expiresIn(p),
 	}
 	if bySource(p) {
 		c.Snapshot, c.Path = source(p)
@@ -23,7 +25,24 @@ func clone(p *params) operation {
 		c.Path, c.Name = p.required("File"), p.required("Name")
 		c.Lazy, c.ReadOnly = true, p.flag("Readonly")
 	}
-	return namingFile(c.Destination, change(c, renderTaskUUID))
+	return namingFile(c.Destination, createClone(c))
+}
+
+// createClone returns the operation that executes c, and replies with the task and the volume's ID.
+func createClone(c fsm.Clone) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		return change(c, func(t fsm.Task) reply {
+			v := fsm.Volume{ID: t.Volume, Time: t.Time}
+			if repeated := t.UUID != c.UUID; repeated { // a move may have changed t.Volume since
+				_ = m.ReadLocal(func(s *fsm.State) error { // an outdated ID selects no other volume
+					moved, err := s.VolumeByID(t.Volume)
+					v.First = moved.First
+					return err
+				})
+			}
+			return &client.CloneReply{UUID: t.UUID.String(), ID: fileID(v)}
+		})(ctx, m)
+	}
 }
 
 // bySource reports whether a snapshot is named by Source rather than by File
@@ -57,15 +76,23 @@ func flatten(p *params) operation {
 	return just(c)
 }
 
+// children is paged only on request, because older clients expect the whole list.
 func children(p *params) operation {
-	user, file, name := p.required("User"), p.required("File"), p.optional("Name")
+	live := fsm.ChildFilter{User: p.required("User"), Path: p.required("File"), Name: p.optional("Name")}
+	trashed := live
+	trashed.Trashed = true
+	page := p.page()
+	if !p.has("Limit") {
+		page.Limit = math.MaxInt
+	}
+
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
-		clones, err := s.Children(user, file, name)
+		clones, total, err := s.ChildrenPage(live, page)
 		if err != nil {
 			return nil, err
 		}
-		deleted, err := s.TrashedChildren(user, file, name)
-		return &client.FilesReply{TotalCount: len(clones), FileInfos: renderVolumes(m, clones), Deleted: renderVolumes(m, deleted)}, err
+		deleted, _, err := s.ChildrenPage(trashed, page)
+		return &client.FilesReply{TotalCount: total, FileInfos: renderVolumes(m, s, p.now, clones), Deleted: renderVolumes(m, s, p.now, deleted)}, err
 	})
 }
 
@@ -78,7 +105,7 @@ func getFamily(p *params) operation {
 		family, more, err := s.Family(user, file, maxFamily)
 		answer := &client.FamilyReply{Family: make([]client.Relative, len(family)), More: more}
 		for i, r := range family {
-			answer.Family[i].FileInfo = renderVolume(m, r.Volume)
+			answer.Family[i].FileInfo = renderVolume(m, s, p.now, r.Volume)
 			answer.Family[i].Parent = renderParent(s, r)
 		}
 		return answer, err
@@ -98,12 +125,12 @@ func renderParent(s *fsm.State, r fsm.Relative) *client.Snapshot {
 func getCloneRefStatus(p *params) operation {
 	user, path := p.required("User"), p.required("Source")
 	return query(func(s *fsm.State) (reply, error) {
-		clones, err := s.Children(user, path, "")
+		_, clones, err := s.ChildrenPage(fsm.ChildFilter{User: user, Path: path}, fsm.Page{})
 		if refusal := (*fsm.Error)(nil); errors.As(err, &refusal) && refusal.Kind == fsm.NotExist {
 			err = nil
 		}
 		status := client.Unreferenced
-		if len(clones) > 0 {
+		if clones > 0 {
 			status = client.Referenced
 		}
 		return &client.RefStatusReply{RefStatus: status, CloneFileInfo: []client.CloneFile{}}, err

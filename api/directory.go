@@ -34,16 +34,32 @@ func listFile(p *params) operation {
 			return renderFiles(m, s, now, pageOf([]fsm.File{f}, page), 1), err
 		})
 	}
+	after := p.optional("After")
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		return query(func(s *fsm.State) (reply, error) {
-			files, total, err := s.List(sight(ctx, user), dir, page)
+			files, total, err := s.ListAfter(sight(ctx, user), dir, after, page)
 			return renderFiles(m, s, now, files, total), err
 		})(ctx, m)
 	}
 }
 
+// listLabeled is an action of its own, because an older server would ignore a new filter of ListFile. A cleanup
+// would then delete all volumes.
+func listLabeled(p *params) operation {
+	user, label, after, page := p.required("User"), p.required("Label"), p.optional("After"), p.page()
+	return survey(func(m Metadata, s *fsm.State) (reply, error) {
+		files, total, err := s.Labeled(user, label, after, page)
+		return renderFiles(m, s, p.now, files, total), err
+	})
+}
+
 func deleteFile(p *params) operation {
 	c := fsm.Delete{User: p.required("User"), Time: p.now, Path: p.required("File"), Deferred: p.flag("Deferred")}
+	c.Permanent = p.flag("Permanent")
+	if c.Permanent {
+		p.required("ID")
+	}
+
 	id := p.optional("ID")
 	if id == "" {
 		return just(c)
@@ -82,14 +98,14 @@ func rename(p *params) operation {
 }
 
 func restoreFile(p *params) operation {
-	return just(fsm.RestoreFile{User: p.required("User"), Path: p.required("File")})
+	return just(fsm.RestoreFile{User: p.required("User"), Time: p.now, Path: p.required("File")})
 }
 
 func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total int) reply {
 	infos := make([]client.FileInfo, len(files))
 	health := volumeHealth(m, s)
 	for i, f := range files {
-		infos[i] = renderFile(m, f)
+		infos[i] = renderFile(m, s, now, f)
 		if f.Volume != nil {
 			c := health(*f.Volume)
 			infos[i].Backup, infos[i].Health, infos[i].Risk = renderBackup(s, *f.Volume, now), c.health, c.risk
@@ -102,10 +118,10 @@ func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total i
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}
 }
 
-func renderFile(m Metadata, f fsm.File) client.FileInfo {
+func renderFile(m Metadata, s *fsm.State, now uint64, f fsm.File) client.FileInfo {
 	switch {
 	case f.Volume != nil:
-		return renderVolume(m, *f.Volume)
+		return renderVolume(m, s, now, *f.Volume)
 	case f.Directory != nil:
 		return client.FileInfo{
 			File: f.Directory.Path, User: f.Directory.User, Type: client.Directory, Time: f.Directory.Time, Progress: 100,

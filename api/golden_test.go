@@ -97,6 +97,7 @@ func (p *play) ask(name, query string) string {
 	response := do(p.handler, r)
 	text := body(p.t, response)
 	p.check(query, response, text)
+	checkDescribed(p.t, asked, response.StatusCode, text)
 	var reply struct {
 		UUID      string
 		Snapshots []struct{ UUID string }

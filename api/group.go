@@ -24,14 +24,14 @@ func getGroups(p *params) operation {
 		return query(func(s *fsm.State) (reply, error) {
 			if file == "" {
 				volumes, total, err := s.Grouped(sight(ctx, user), page)
-				return &client.FilesReply{TotalCount: total, FileInfos: renderVolumes(m, volumes)}, err
+				return &client.FilesReply{TotalCount: total, FileInfos: renderVolumes(m, s, p.now, volumes)}, err
 			}
 			v, err := s.Volume(user, file)
 			if err != nil {
 				return nil, err
 			}
 			volumes, err := ownOf(s, user, s.MemberIDs(v))
-			return &client.FilesReply{TotalCount: len(volumes), FileInfos: renderVolumes(m, pageOf(volumes, page))}, err
+			return &client.FilesReply{TotalCount: len(volumes), FileInfos: renderVolumes(m, s, p.now, pageOf(volumes, page))}, err
 		})(ctx, m)
 	}
 }

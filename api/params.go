@@ -31,6 +31,7 @@ type params struct {
 
 	read     map[string]bool // names whose values the action has read
 	repeated map[string]bool // names given more than once, with different values
+	missing  []string        // required names that are not given
 }
 
 // aliases maps alternative spellings to parameter names.
@@ -130,6 +131,7 @@ func (p *params) optional(name string) string {
 // required returns a parameter that must be given.
 func (p *params) required(name string) string {
 	if !p.has(name) {
+		p.missing = append(p.missing, name)
 		p.fail("parameter %s is required and must not be empty", name)
 	}
 	return p.optional(name)

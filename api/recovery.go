@@ -41,7 +41,7 @@ func listOverdueBackups(p *params) operation {
 		}
 		volumes, err := ownOf(s, fsm.Root, pageOf(ids, page))
 		for _, v := range volumes {
-			info := renderVolume(m, v)
+			info := renderVolume(m, s, p.now, v)
 			info.Backup = renderBackup(s, v, now)
 			answer.FileInfos = append(answer.FileInfos, info)
 		}

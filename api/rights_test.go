@@ -35,6 +35,7 @@ var aboutThings = []string{
 	"Extend&File={volume}&Size=2", "LabelFile&File={volume}&Label=l", "SetPersistentVolume&File={volume}&Record=%7B%7D", "SetEncrypted&File={volume}", "LowerLimit&File={volume}&IOPS=10",
 	"Rename&File={volume}&Destination=/renamed",
 	"CheckRecover&File={volume}&Name=s", "Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
+	"SetExpiry&File={clone}&ExpiresIn=60", "RemoveExpiry&File={clone}",
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",
 	"CreateReservation&File={disk}&Machine=m&Device=d", "GetReservations&File={disk}", "GetReservations&UUID={reservation}",
 	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",
@@ -52,7 +53,7 @@ var aboutThings = []string{
 
 // aboutMany are all ways to ask for a list in which things of several users could be.
 var aboutMany = []string{
-	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99",
+	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99", "ListLabeled&Label=l&Limit=99",
 	"GetFileSnapshotInfo&Limit=99", "GetFileSnapshotList&Limit=99", "GetCloneTasks&Limit=99", "GetCloneTaskList&Limit=99", "GetReservations&Limit=99", "GetSchedules&Limit=99", "GetSchedules&Late=1&Limit=99",
 	"GetGroups&Limit=99", "GetCaller&", "Logout&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "GetRanking&", "RecordBackupFailure&Reason=r",
 }

@@ -214,11 +214,13 @@ func (s *service) routes() http.Handler {
 	router := &httprouter.Router{HandleMethodNotAllowed: true}
 	for _, method := range methods {
 		router.Handle(method, servicePath, s.serve)
+		router.Handle(method, servicePath+"/:action", s.serveAction)
 	}
 	for _, method := range []string{http.MethodGet, http.MethodHead} {
 		router.Handle(method, "/healthz", s.healthz)
 		router.Handle(method, "/readyz", s.readyz)
 		router.Handle(method, "/leader", s.leader)
+		router.Handle(method, descriptionPath, serveDescription)
 		router.Handle(method, "/quorum", s.quorum)
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}

@@ -261,7 +261,7 @@ func TestAnyMethod(t *testing.T) {
 		r.URL.Path = path
 		expect(t, body(t, do(h, r)), client.OK, "")
 	}
-	for _, path := range []string{"/", "", "/snapshotcloneservice", "/SnapshotCloneService/x", "/.."} {
+	for _, path := range []string{"/", "", "/snapshotcloneservice", "/SnapshotCloneService/x/y", "/.."} {
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
 		r.URL.Path = path
 		if got := do(h, r); got.StatusCode != http.StatusNotFound {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"regexp"
 	"strconv"
 	"strings"
@@ -107,8 +108,26 @@ func queryOf(r *http.Request) string {
 	return r.URL.RawQuery
 }
 
+// serveAction handles a request that names its action in the path. It moves that name into the query, so that
+// the request passes the same guards, and can be forwarded to a leader of any version.
+func (s *service) serveAction(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
+	given := strings.ReplaceAll(r.URL.RawQuery, "+", "%20") // generated clients use form encoding
+
+	r = r.Clone(r.Context())
+	r.URL.RawQuery = "Action=" + url.QueryEscape(route.ByName("action")) + "&Version=" + currentVersion + "&" + given
+	s.serve(w, r, route)
+}
+
+// checkRoute rejects a request whose parameters name another action than its path. A proxy may filter by path.
+func checkRoute(route httprouter.Params, action string) error {
+	if named := route.ByName("action"); named != "" && named != action {
+		return refuse(client.BadRequest, "the path names the action %.64q, but parameter Action names %s", named, action)
+	}
+	return nil
+}
+
 // serve handles one API request.
-func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
 	s.metrics.inFlight.Inc()
 	defer s.metrics.inFlight.Dec()
 	began, id := time.Now(), requestID(r)
@@ -127,7 +146,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, _ httprouter.Par
 		answer(nil, refuse(client.Stopped, "the server is at its limit of %d requests in flight; nothing was done", cap(s.slots)))
 		return
 	}
-	if err := cmp.Or(admit(r), err); err != nil {
+	if err := cmp.Or(admit(r), err, checkRoute(route, request.action)); err != nil {
 		answer(nil, err)
 		return
 	}

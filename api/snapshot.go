@@ -56,7 +56,7 @@ func takeSnapshots(c fsm.CreateSnapshots) operation {
 
 // deleteSnapshot selects the snapshot by File and Name, or else by UUID.
 func deleteSnapshot(p *params) operation {
-	c := fsm.DeleteSnapshot{User: p.required("User"), Held: p.flag("Held")}
+	c := fsm.DeleteSnapshot{User: p.required("User"), Held: p.flag("Held"), Deferred: p.flag("Deferred")}
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
 	return just(c)
 }

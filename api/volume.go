@@ -40,15 +40,15 @@ func extend(p *params) operation {
 	return sizing(p, c.Size, just(c))
 }
 
-func renderVolumes(m Metadata, volumes []fsm.Volume) []client.FileInfo {
+func renderVolumes(m Metadata, s *fsm.State, now uint64, volumes []fsm.Volume) []client.FileInfo {
 	infos := make([]client.FileInfo, len(volumes))
 	for i, v := range volumes {
-		infos[i] = renderVolume(m, v)
+		infos[i] = renderVolume(m, s, now, v)
 	}
 	return infos
 }
 
-func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
+func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.FileInfo {
 	info := client.FileInfo{
 		File:        v.Path,
 		User:        v.User,
@@ -71,6 +71,7 @@ func renderVolume(m Metadata, v fsm.Volume) client.FileInfo {
 		ID:          fileID(v),
 		Restored:    renderRestored(v.Restored),
 	}
+	info.Expires, info.ExpiryPostponed = s.ExpiryOf(v, now)
 	info.PersistentVolume = (*client.PersistentVolume)(v.PersistentVolume)
 	if info.Limit != nil {
 		info.BindingLimit = new(client.Limit(v.BindingLimit()))

@@ -40,6 +40,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -57,6 +58,8 @@ const (
 	// minPause and maxPause bound the backoff between rounds over all servers.
 	minPause = 50 * time.Millisecond
 	maxPause = 2 * time.Second
+	// maxIdle is the number of connections that stay open. Further concurrent callers would connect for each request.
+	maxIdle = 128
 	// maxReply is the largest reply that is read, in bytes.
 	maxReply = 256 << 20
 )
@@ -75,6 +78,7 @@ type Client struct {
 	reloaded atomic.Pointer[string] // replaces Token
 	servers  []string               // base URLs
 	current  atomic.Uint64          // index of the server to try first, modulo len(servers)
+	format   atomic.Uint64          // of the cluster's metadata, as last seen; see hasFormat
 }
 
 // New returns a client for the given metadata servers, each written as host:port or as a URL. The
@@ -82,6 +86,7 @@ type Client struct {
 func New(servers ...string) *Client {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.DialContext = (&net.Dialer{Timeout: dialTimeout}).DialContext
+	transport.MaxIdleConns, transport.MaxIdleConnsPerHost = maxIdle, maxIdle
 	c := &Client{HTTP: &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -180,6 +185,11 @@ func (c *Client) Clone(ctx context.Context, r CloneRequest) (string, error) {
 	return reply.UUID, err
 }
 
+// CloneVolume is like [Client.Clone], but also returns the ID of the new volume.
+func (c *Client) CloneVolume(ctx context.Context, r CloneRequest) (CloneReply, error) {
+	return get[CloneReply](ctx, c, "Clone", r)
+}
+
 // Recover rolls a volume back to one of its snapshots, and returns the UUID of the rollback task.
 // The rollback is complete when Recover returns. Later snapshots are retained.
 func (c *Client) Recover(ctx context.Context, r RecoverRequest) (string, error) {
@@ -238,6 +248,10 @@ func get[R any, P interface {
 
 // do sends a request, and repeats it if the token was replaced.
 func (c *Client) do(ctx context.Context, action string, request any, reply headed) error {
+	if err := c.checkFormat(ctx, action, reflect.ValueOf(request)); err != nil {
+		return err
+	}
+
 	used := c.token()
 	err := c.send(ctx, action, request, reply)
 	if c.ReloadToken == nil || !Refused(err, InvalidUser) {

@@ -14,6 +14,20 @@ type LabelFileRequest struct {
 	Label string // up to 320 bytes; empty removes the label
 }
 
+// ListLabeled returns a page of the volumes that have a label, in all directories but /RecycleBin. See also
+// [Client.Labeled].
+func (c *Client) ListLabeled(ctx context.Context, r ListLabeledRequest) (FilesReply, error) {
+	return get[FilesReply](ctx, c, "ListLabeled", r)
+}
+
+// ListLabeledRequest selects the volumes of User, sorted by path. For root, it selects those of all users.
+type ListLabeledRequest struct {
+	User  string
+	Label string `since:"11"` // must not be empty
+	After string // a path, which need not exist; the page begins with the next one
+	Page
+}
+
 // ScratchLabel marks a volume whose content is worthless after a restore. Backups of a directory skip
 // such a volume, provided that [Client.ExpectBackup] has also declared that it needs none.
 const ScratchLabel = "localsnap:scratch"

@@ -15,7 +15,7 @@ const pageSize = 1000
 // If fetch fails, the iterator yields the error and stops.
 //
 // Pages are selected by offset, so concurrent changes to the list can cause elements to be skipped
-// or repeated.
+// or repeated. [Client.Files] and [Client.Labeled] have no such fault.
 func All[E any](fetch func(Page) ([]E, error)) iter.Seq2[E, error] {
 	return func(yield func(E, error) bool) {
 		for page := (Page{Limit: pageSize}); ; page.Offset += page.Limit {

@@ -19,6 +19,13 @@ type UUIDReply struct {
 	UUID string
 }
 
+// CloneReply is the reply of [Client.CloneVolume].
+type CloneReply struct {
+	Reply
+	UUID string // of the task
+	ID   string // the clone's FileInfo.ID; servers up to version 0.7.0 omit it
+}
+
 // FilesReply is the reply of [Client.ListFile] and [Client.Children].
 type FilesReply struct {
 	Reply
@@ -53,6 +60,11 @@ type FileInfo struct {
 	Label    string            `json:",omitempty"` // see Client.LabelFile
 	Group    string            `json:",omitempty"` // see Client.GroupFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
+
+	// Expires is when a clone moves to /RecycleBin, in microseconds since the Unix epoch; see [Client.SetExpiry].
+	Expires uint64 `json:",omitempty"`
+	// ExpiryPostponed says why the clone cannot be deleted, although that time has passed.
+	ExpiryPostponed string `json:",omitempty"`
 
 	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
 	// Time in which the cluster is off postpones it. It is set only by ListFile.

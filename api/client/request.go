@@ -36,6 +36,9 @@ type DeleteFileRequest struct {
 	// ID, if set, is the FileInfo.ID of the volume to delete. The request fails with [InvalidStatus] if
 	// File is another one. Servers up to version 0.6.0 ignore it.
 	ID string `query:"omitzero"`
+
+	// Permanent bypasses /RecycleBin. It requires ID.
+	Permanent bool `query:"omitzero" since:"11"`
 }
 
 // ListFileRequest selects the volume or directory File, or else the entries of the directory Dir,
@@ -48,6 +51,9 @@ type ListFileRequest struct {
 	Page
 
 	ID string // selects a volume by its FileInfo.ID, instead of File or Dir
+
+	// After is a path in Dir, which need not exist. The page then begins with the next one. See [Client.Files].
+	After string `since:"11"`
 }
 
 // RenameRequest is the request of [Client.Rename].
@@ -77,6 +83,10 @@ type ChildrenRequest struct {
 	User string
 	File string
 	Name string
+
+	// These select a page of each of the reply's two lists. Without Limit, the lists are complete.
+	Limit  uint64 `query:"omitzero" since:"11"`
+	Offset uint64 `query:"omitzero" since:"11"`
 }
 
 // CreateSnapshotRequest is the request of [Client.CreateSnapshot].
@@ -105,6 +115,10 @@ type DeleteSnapshotRequest struct {
 	Name string
 	UUID string
 	Held bool // delete it even if it has holds
+
+	// Deferred accepts a snapshot that has clones. Its name is free at once, and its data stays until the last
+	// clone is purged or flattened.
+	Deferred bool `query:"omitzero" since:"11"`
 }
 
 // CancelSnapshotRequest is the request of [Client.CancelSnapshot].
@@ -152,6 +166,10 @@ type CloneRequest struct {
 	Lazy        bool // only with Source
 	Destination string
 	Poolset     string // must be empty or the source's poolset
+
+	// A repeated request changes neither of these.
+	Label     string `since:"11"`                  // see Client.LabelFile
+	ExpiresIn uint64 `query:"omitzero" since:"11"` // see SetExpiryRequest
 }
 
 // RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is

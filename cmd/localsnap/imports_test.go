@@ -7,6 +7,7 @@ var imports = map[string][]string{
 		"api/client",
 		"api/doctor",
 		"api/internal/history",
+		"api/internal/openapi",
 		"chunkserver/chunk",
 		"chunkserver/sleep",
 		"chunkserver/space",
@@ -63,6 +64,7 @@ var imports = map[string][]string{
 		"internal/paths",
 		"internal/percent",
 	},
+	"api/internal/openapi": {},
 	"api/overview": {
 		"api/client",
 		"api/doctor",

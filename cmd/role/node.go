@@ -202,7 +202,9 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	admin.mux.Handle(netpath.Route, n.paths)
 	n.loadServers()
 	n.renewExpired()
-	admin.mux.Handle(pathAPI, n.relay())
+	relay := n.relay()
+	admin.mux.Handle(pathAPI, relay)
+	admin.mux.Handle(pathAPI+"/", relay)
 
 	ctx, exit := context.WithCancel(ctx)
 	defer exit()

@@ -1,0 +1,61 @@
+package client
+
+import (
+	"context"
+	"iter"
+)
+
+// afterFormat is the first metadata format with ListFileRequest.After.
+const afterFormat = 11
+
+// Files returns an iterator over the entries of a directory. Unlike with [All], the caller may delete entries
+// meanwhile: each entry that exists until its turn is returned exactly once. After an error, the iterator stops.
+func (c *Client) Files(ctx context.Context, user, dir string) iter.Seq2[FileInfo, error] {
+	list := func(after string, p Page) ([]FileInfo, error) {
+		reply, err := c.ListFile(ctx, ListFileRequest{User: user, Dir: dir, After: after, Page: p})
+		return reply.FileInfos, err
+	}
+
+	return func(yield func(FileInfo, error) bool) {
+		supported, err := c.hasFormat(ctx, afterFormat)
+		switch {
+		case err != nil:
+			yield(FileInfo{}, err)
+		case supported:
+			byPath(list)(yield)
+		default:
+			entries(func(p Page) ([]FileInfo, error) { return list("", p) })(yield)
+		}
+	}
+}
+
+// Labeled is like [Client.Files], for the volumes that [Client.ListLabeled] returns.
+func (c *Client) Labeled(ctx context.Context, user, label string) iter.Seq2[FileInfo, error] {
+	return byPath(func(after string, p Page) ([]FileInfo, error) {
+		reply, err := c.ListLabeled(ctx, ListLabeledRequest{User: user, Label: label, After: after, Page: p})
+		return reply.FileInfos, err
+	})
+}
+
+// byPath iterates over a list that is sorted by path. Each page continues after the last path of the one before.
+func byPath(fetch func(after string, p Page) ([]FileInfo, error)) iter.Seq2[FileInfo, error] {
+	return func(yield func(FileInfo, error) bool) {
+		for after := ""; ; {
+			found, err := fetch(after, Page{Limit: pageSize})
+			if err != nil {
+				yield(FileInfo{}, err)
+				return
+			}
+
+			for _, f := range found {
+				if !yield(f, nil) {
+					return
+				}
+				after = f.File
+			}
+			if len(found) < pageSize {
+				return
+			}
+		}
+	}
+}
