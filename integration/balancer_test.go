@@ -37,7 +37,7 @@ func (r *roles) startBalancer() (address string) {
 		r.awaitServer(i)
 	}
 	address = r.address(45)
-	cmd := exec.Command("haproxy", "-db", "-q", "-f", "../deploy/haproxy.cfg")
+	cmd := exec.Command("haproxy", "-db", "-f", "../deploy/haproxy.cfg")
 	if path, err := LookPath("haproxy"); err == nil {
 		cmd.Path = path
 	}
@@ -45,13 +45,17 @@ func (r *roles) startBalancer() (address string) {
 	for i := range r.servers {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, r.address(i)))
 	}
-	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	log, err := os.Create(r.balancerLog())
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	cmd.Stdout, cmd.Stderr = log, log
 	haproxy := launch.Command(r.t, cmd, "")
 	r.t.Cleanup(func() {
 		haproxy.Kill()
-		if r.t.Failed() {
-			r.t.Logf("haproxy:\n%s", said.Bytes())
+		log.Close()
+		if said, _ := os.ReadFile(log.Name()); r.t.Failed() {
+			r.t.Logf("haproxy:\n%s", said[max(0, len(said)-64<<10):])
 		}
 	})
 	r.await(r.t.Context(), "the balancer to listen", func() (bool, error) {
@@ -63,6 +67,8 @@ func (r *roles) startBalancer() (address string) {
 	})
 	return address
 }
+
+func (r *roles) balancerLog() string { return filepath.Join(r.dir, "balancer.log") }
 
 // balancerSocket returns a Unix socket of the balancer. Requests on it count as remote,
 // because they do not arrive at a loopback address.
@@ -123,9 +129,14 @@ func TestBalancerWithoutALeader(t *testing.T) {
 		return body
 	}
 	r.await(ctx, "the balancer to take the last server out", func() (bool, error) {
-		body := get("/SnapshotCloneService?Action=ListServers&Version=0.0.6&User=root")
-		return strings.Contains(body, "the load balancer got no reply from a server"), nil
+		log, err := os.ReadFile(r.balancerLog())
+		return bytes.Contains(log, []byte("backend servers has no server available")), err
 	})
+	for _, path := range []string{"/SnapshotCloneService?Action=Nothing", "/SnapshotCloneService/Nothing"} {
+		if body := get(path); !strings.Contains(body, "unknown action") {
+			t.Errorf("%s has not reached the server: %s", path, body)
+		}
+	}
 	const title, detail = "the cluster has no leader", "server s0 has not reached s1"
 	const cause = title + ": " + detail
 	if page := get("/nodes"); !strings.Contains(page, title) || !strings.Contains(page, detail) {
@@ -342,6 +353,10 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 	l.uuid(api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: user, File: volume, Name: "scrap"}))
 	l.clone = l.uuid(api.Clone(ctx, client.CloneRequest{User: user, File: volume, Name: "kept", Destination: clone}))
 	l.old = l.uuid(api.Clone(ctx, client.CloneRequest{User: user, Source: l.snapshot, Lazy: true, Destination: old}))
+	l.must(api.SetExpiry(ctx, client.SetExpiryRequest{User: user, File: clone, ExpiresIn: 3600}))
+	l.must(api.RemoveExpiry(ctx, client.RemoveExpiryRequest{User: user, File: clone}))
+	_, err = api.ListLabeled(ctx, client.ListLabeledRequest{User: user, Label: l.name})
+	l.must(err)
 	l.must(api.Flatten(ctx, client.FlattenRequest{User: user, File: clone}))
 	l.must(api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: user, File: volume, Name: "scrap"}))
 	l.save(ctx, api, volume)

@@ -27,7 +27,7 @@ type serverCmd struct {
 type serverSettings struct {
 	Patience time.Duration `default:"2s" aliases:"heartbeat-timeout" help:"Heartbeat timeout after which I/O fails over from a chunkserver, which is resynced when it returns. Also --heartbeat-timeout. Use the same value on all servers. Default: ${default}."`
 
-	Linger time.Duration `default:"1s" help:"How long to keep serving after a stop signal, so that load balancers can drain this server. Default: ${default}."`
+	Linger time.Duration `default:"1.5s" help:"How long to keep serving after a stop signal, so that load balancers can drain this server. Default: ${default}."`
 
 	UndoTime     time.Duration `default:"24h" help:"Retention of the undo snapshot taken before a rollback; 0 disables it. Use the same value on all servers. Default: ${default}."`
 	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
