@@ -15,14 +15,17 @@ type cloneCmd struct {
 	Create  cloneCreate  `cmd:"" help:"Create a volume from a snapshot, or from the current content of a volume."`
 	List    cloneList    `cmd:"" help:"List the clones that still read from a volume or snapshot."`
 	Flatten cloneFlatten `cmd:"" help:"Make a clone independent of its source, also while it is in use."`
+	Expire  cloneExpire  `cmd:"" help:"Set, renew or remove the time at which a clone is deleted."`
 }
 
 type cloneCreate struct {
-	Source      source `arg:"" help:"A snapshot, as in /vol@monday, or a volume, as in /vol."`
-	Destination string `arg:"" help:"Path of the new volume."`
-	ReadOnly    bool   `help:"Create a read-only clone. The source must be a snapshot."`
-	Flatten     bool   `help:"Start flattening the clone, which makes it independent of its source."`
-	Poolset     string `aliases:"pool" placeholder:"NAME" help:"Fail unless the source is in this pool. A clone is always in the pool of its source. Alias: --pool."`
+	Source      source   `arg:"" help:"A snapshot, as in /vol@monday, or a volume, as in /vol."`
+	Destination string   `arg:"" help:"Path of the new volume."`
+	ReadOnly    bool     `help:"Create a read-only clone. The source must be a snapshot."`
+	Flatten     bool     `help:"Start flattening the clone, which makes it independent of its source."`
+	Poolset     string   `aliases:"pool" placeholder:"NAME" help:"Fail unless the source is in this pool. A clone is always in the pool of its source. Alias: --pool."`
+	Label       string   `placeholder:"TEXT" help:"Give the clone a label, by which volume list --label finds it."`
+	ExpiresIn   lifetime `placeholder:"DURATION" help:"Move the clone to /RecycleBin after this time, such as 2h. See clone expire."`
 	waiting
 	diskState `embed:""`
 }
@@ -53,7 +56,7 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	if err := missing(c.Destination, err); err != nil {
 		return err
 	}
-	id, err := c.clone(ctx, a)
+	created, err := c.clone(ctx, a)
 	if err != nil {
 		return advise(err, c.Source.String())
 	}
@@ -63,20 +66,32 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 			return err
 		}
 	}
-	return a.sayTask(ctx, id, "created %s as a clone of %v", c.Destination, c.Source)
+
+	task, err := a.task(ctx, created.UUID)
+	if err != nil {
+		return err
+	}
+	result := struct {
+		client.TaskInfo
+		ID string `json:",omitempty"` // of the volume
+	}{task, created.ID}
+	return a.say(result, "created %s as a clone of %v", c.Destination, c.Source)
 }
 
-// clone creates the clone and returns the ID of its task. A source volume that is attached here
-// is flushed first.
-func (c *cloneCreate) clone(ctx context.Context, a *access) (id string, err error) {
+// clone creates the clone. A source volume that is attached here is flushed first.
+func (c *cloneCreate) clone(ctx context.Context, a *access) (created client.CloneReply, err error) {
+	request := client.CloneRequest{User: a.User, Destination: c.Destination, Poolset: c.Poolset, Label: c.Label, ExpiresIn: uint64(c.ExpiresIn)}
 	if c.Source.name != "" {
-		return get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Readonly: c.ReadOnly, Destination: c.Destination, Poolset: c.Poolset})
+		request.File, request.Name, request.Readonly = c.Source.file, c.Source.name, c.ReadOnly
+		return get(ctx, a, a.api.CloneVolume, request)
 	}
+
+	request.Source, request.Lazy = c.Source.file, !c.Flatten
 	err = c.local(a).Frozen(ctx, c.Source.file, func() (err error) {
-		id, err = get(ctx, a, a.api.Clone, client.CloneRequest{User: a.User, Source: c.Source.file, Lazy: !c.Flatten, Destination: c.Destination, Poolset: c.Poolset})
+		created, err = get(ctx, a, a.api.CloneVolume, request)
 		return err
 	})
-	return id, err
+	return created, err
 }
 
 // flatten starts flattening a clone, unless that is in progress. With wait it blocks until the

@@ -18,8 +18,8 @@ type clusterCmd struct {
 
 	Status     clusterStatus     `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
 	Set        clusterSet        `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
-	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join." advanced:""`
-	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server." advanced:""`
+	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join."`
+	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server."`
 	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`
 	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server." advanced:""`
 	Restart    clusterRestart    `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`

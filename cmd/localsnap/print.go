@@ -94,6 +94,7 @@ var optionalColumns = []struct {
 	{"ENCRYPTED", func(f client.FileInfo) bool { return f.Encrypted }, encryptedText},
 	{"HEALTH", func(f client.FileInfo) bool { return f.Health != "" }, func(f client.FileInfo) string { return cmp.Or(string(f.Health), "-") }},
 	{"PURGED BY", func(f client.FileInfo) bool { return f.PurgedBy != 0 }, purgeText},
+	{"EXPIRES", func(f client.FileInfo) bool { return f.Expires != 0 }, expiryText},
 }
 
 func purgeText(f client.FileInfo) string {

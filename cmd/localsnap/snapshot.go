@@ -176,12 +176,13 @@ func (c *snapshotRollback) Run(ctx context.Context, a *access) error {
 type snapshotDelete struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
 	Held     bool         `help:"Delete the snapshot even if it is held, for example by a backup."`
+	Deferred bool         `help:"Delete the snapshot even if it has clones. Its name is free at once, and its data stays until the last clone is purged or flattened."`
 	Force    bool         `help:"Do not ask before destroying its clones in /RecycleBin."`
 	waiting
 }
 
 func (*snapshotDelete) Help() string {
-	return `Flatten or delete the snapshot's clones first. Its clones in /RecycleBin are destroyed with it and can no longer be restored: the command
+	return `Flatten or delete the snapshot's clones first, or use --deferred. Without that flag, its clones in /RecycleBin are destroyed with it and can no longer be restored: the command
 names them and asks for confirmation. Without a terminal it prints a warning and proceeds. For example:
 
   localsnap snapshot delete /vol@monday --wait`
@@ -195,10 +196,12 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 	if len(s.Holds) > 0 && !c.Held {
 		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}
-	if err := a.confirmPurge(ctx, c.Snapshot.file, c.Snapshot.name, c.Force); err != nil {
-		return err
+	if !c.Deferred {
+		if err := a.confirmPurge(ctx, c.Snapshot.file, c.Snapshot.name, c.Force); err != nil {
+			return err
+		}
 	}
-	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name, Held: c.Held})
+	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name, Held: c.Held, Deferred: c.Deferred})
 	if err != nil {
 		return advise(err, c.Snapshot.String())
 	}

@@ -52,18 +52,6 @@ func (a *access) task(ctx context.Context, id string) (client.TaskInfo, error) {
 	return reply.TaskInfos[0], nil
 }
 
-// sayTask prints a one-line result or, with --json, the task's current state.
-func (a *access) sayTask(ctx context.Context, id, format string, args ...any) error {
-	var t client.TaskInfo
-	if a.JSON {
-		var err error
-		if t, err = a.task(ctx, id); err != nil {
-			return err
-		}
-	}
-	return a.say(t, format, args...)
-}
-
 type taskShow struct {
 	UUID taskID `arg:"" help:"Task UUID from localsnap task list."`
 }

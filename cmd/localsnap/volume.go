@@ -108,9 +108,21 @@ func (a *access) volume(ctx context.Context, path string) (client.FileInfo, erro
 }
 
 type volumeList struct {
-	Directory string `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
-	Recursive bool   `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
+	Directory string  `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
+	Recursive bool    `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
+	Label     *string `placeholder:"TEXT" help:"List your volumes that have this label instead, in all directories except /RecycleBin."`
 	window
+}
+
+func (c *volumeList) Validate() error {
+	switch {
+	case c.Label == nil:
+	case *c.Label == "":
+		return errors.New("--label must not be empty")
+	case c.Directory != "/":
+		return errors.New("--label searches all directories: omit the directory")
+	}
+	return nil
 }
 
 func (*volumeList) Help() string {
@@ -119,11 +131,13 @@ func (*volumeList) Help() string {
 }
 
 func (c *volumeList) Run(ctx context.Context, a *access) error {
-	list := a.directory
-	if c.Recursive {
+	list, of := a.directory, c.Directory
+	if c.Label != nil {
+		list, of = a.labeled, *c.Label
+	} else if c.Recursive {
 		list = a.tree
 	}
-	files, err := list(ctx, c.Directory, c.window)
+	files, err := list(ctx, of, c.window)
 	if err != nil {
 		return err
 	}
@@ -147,6 +161,19 @@ func (a *access) explainRisks(files ...client.FileInfo) {
 func (a *access) directory(ctx context.Context, path string, w window) ([]client.FileInfo, error) {
 	return collect(w, func(p client.Page) ([]client.FileInfo, error) {
 		reply, err := get(ctx, a, a.api.ListFile, client.ListFileRequest{User: a.User, Dir: path, Page: p})
+		return reply.FileInfos, err
+	})
+}
+
+// labeled continues each page after the last path, because other programs may be deleting such volumes.
+func (a *access) labeled(ctx context.Context, label string, w window) ([]client.FileInfo, error) {
+	request := client.ListLabeledRequest{User: a.User, Label: label, Page: client.Page{Offset: w.Offset}}
+	return collect(w, func(p client.Page) ([]client.FileInfo, error) {
+		request.Limit = p.Limit
+		reply, err := get(ctx, a, a.api.ListLabeled, request)
+		if n := len(reply.FileInfos); n > 0 {
+			request.After, request.Offset = reply.FileInfos[n-1].File, 0
+		}
 		return reply.FileInfos, err
 	})
 }
@@ -217,9 +244,10 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 }
 
 type volumeDelete struct {
-	Path  string `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
-	Now   bool   `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
-	Force bool   `help:"Do not ask before destroying its clones in /RecycleBin."`
+	Path  string  `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
+	Now   bool    `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
+	Force bool    `help:"Do not ask before destroying its clones in /RecycleBin."`
+	ID    *string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
 }
 
 func (*volumeDelete) Help() string {
@@ -232,26 +260,17 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	if c.ID != nil && (*c.ID == "" || *c.ID != info.ID) {
+		return fmt.Errorf("%s does not have the ID %.64q, so nothing was deleted", c.Path, *c.ID)
+	}
 	if info.Type == client.Volume {
 		if err := a.confirmPurge(ctx, c.Path, "", c.Force); err != nil {
 			return err
 		}
 	}
-	remove := func(path string) error {
-		return advise(tell(ctx, a, a.api.DeleteFile, client.DeleteFileRequest{User: a.User, File: path}), path)
-	}
-	if err := remove(c.Path); err != nil {
-		return err
-	}
-	kept, err := a.trashed(ctx, info)
+	kept, err := c.remove(ctx, a, info)
 	if err != nil {
-		return err
-	}
-	if kept != "" && c.Now {
-		if err := remove(kept); err != nil {
-			return err
-		}
-		kept = ""
+		return advise(err, c.Path)
 	}
 	type deleted struct {
 		File  string
@@ -265,6 +284,25 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	}
 	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s\nits space returns %s; to free it now: localsnap volume delete %[2]s",
 		c.Path, argument(kept), a.purgeTime(ctx, kept))
+}
+
+// remove deletes a volume or directory, and returns its path in the recycle bin if it is there now.
+func (c *volumeDelete) remove(ctx context.Context, a *access, info client.FileInfo) (kept string, err error) {
+	request := client.DeleteFileRequest{User: a.User, File: c.Path, ID: info.ID, Permanent: c.Now && info.ID != ""}
+	err = tell(ctx, a, a.api.DeleteFile, request)
+	if olderCluster := request.Permanent && client.Refused(err, client.NotSupported); olderCluster { // it needs two deletions
+		request.Permanent = false
+		err = tell(ctx, a, a.api.DeleteFile, request)
+	}
+	if err != nil || request.Permanent {
+		return "", err
+	}
+
+	request.File, err = a.trashed(ctx, info)
+	if err != nil || request.File == "" || !c.Now {
+		return request.File, err
+	}
+	return "", tell(ctx, a, a.api.DeleteFile, request)
 }
 
 // purgeTime says when a volume that has just entered the recycle bin will be purged.
