@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -25,39 +24,29 @@ import (
 
 // confirm reports whether it could prove, without a log entry, that the state is current.
 //
-// The state has the commands of earlier terms once a barrier has succeeded in this one. It has those of
-// this term unless one is in flight. That includes a command whose caller has stopped waiting, and now
-// reads to learn its outcome.
+// The state has the commands of earlier terms once a barrier has succeeded in this one. It has the acknowledged
+// commands of this term. A caller may also have stopped waiting for a command, and now read to learn its outcome.
+// So confirm waits for the commands that are pending when it begins.
 func (n *Node) confirm(ctx context.Context) bool {
-	n.awaitLastChange(ctx)
+	awaitCommands := n.pending.current()
 	term := n.raft.CurrentTerm()
 	members := n.raft.GetConfiguration().Configuration().Servers // committed, unless the next line finds their change in flight
 	if n.changes.Load() > 0 || n.settledTerm.Load() != term || n.raft.State() != raft.Leader {
 		return false
 	}
+
 	_, err := n.submit(ctx, func() raft.Future {
 		ctx, cancel := context.WithTimeout(ctx, n.config.Timeout/4)
 		defer cancel()
 		if !n.guards.Confirm(ctx, term, members) {
 			return completed{ctx.Err()}
 		}
-		return completed{}
+		return completed{awaitCommands(ctx)}
 	})
-	return err == nil && n.raft.CurrentTerm() == term
-}
 
-// awaitLastChange waits briefly for the newest change to complete. The health checks of an idle cluster
-// often coincide with the tick of its clock, and each of their reads would otherwise need a barrier.
-func (n *Node) awaitLastChange(ctx context.Context) {
-	done := n.lastChange.Load()
-	if done == nil {
-		return
-	}
-	select {
-	case <-*done:
-	case <-ctx.Done():
-	case <-time.After(n.config.Timeout / 4):
-	}
+	// A leader that steps down fails its pending commands, but the next leader may still commit them.
+	stillLeads := n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term
+	return err == nil && stillLeads
 }
 
 // completed is a future whose outcome is known.
@@ -65,12 +54,20 @@ type completed struct{ err error }
 
 func (c completed) Error() error { return c.err }
 
-// submitChange is submit for a request that may change the state or the membership.
+// submitCommand is submit for a request that may change the state.
+func (n *Node) submitCommand(ctx context.Context, request func() raft.Future) (raft.Future, error) {
+	return n.submit(ctx, func() raft.Future {
+		complete := n.pending.add()
+		defer complete()
+		future := request()
+		_ = n.guards.Wait(future) // submit reports the error
+		return future
+	})
+}
+
+// submitChange is submit for a request that may change the membership.
 func (n *Node) submitChange(ctx context.Context, request func() raft.Future) (raft.Future, error) {
 	return n.submit(ctx, func() raft.Future {
-		done := make(chan struct{})
-		n.lastChange.Store(&done)
-		defer close(done)
 		n.changes.Add(1)
 		defer n.changes.Add(-1)
 		future := request()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,6 +27,45 @@ func TestReadsWriteNoLogEntry(t *testing.T) {
 		}
 		if added := leader.raft.LastIndex() - before; added > 0 {
 			t.Errorf("100 reads added %d log entries", added)
+		}
+	})
+}
+
+func TestReadsBesideWritesAddNoLogEntry(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newTrio(t)
+		var delay atomic.Int64
+		delay.Store(int64(time.Millisecond))
+		for i := range c.config {
+			c.config[i].disk = func(d disk) disk { return delayedLog{d, &delay} }
+		}
+		c.startAll()
+		c.put(1, "value")
+		time.Sleep(10 * time.Second) // the leader records the directories and the format
+		leader := c.node[c.leader()]
+		before := leader.raft.LastIndex()
+
+		const writers, writes, reads = 4, 40, 20
+		var running sync.WaitGroup
+		for range writers {
+			running.Go(func() {
+				for range writes {
+					if _, err := leader.Apply(t.Context(), register(2, "other")); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		for range reads {
+			time.Sleep(time.Millisecond)
+			if got, err := get(t.Context(), leader, 1); got != "value" || err != nil {
+				t.Errorf("read %q, %v", got, err)
+			}
+		}
+		running.Wait()
+
+		if added := leader.raft.LastIndex() - before - writers*writes; added > 0 {
+			t.Errorf("%d reads added %d log entries", reads, added)
 		}
 	})
 }

@@ -132,9 +132,9 @@ type Node struct {
 	purges      purgeChecks
 
 	// For reads without a log entry; see confirm.go.
-	changes     atomic.Int32                  // commands and membership changes in flight
-	lastChange  atomic.Pointer[chan struct{}] // closed when the newest of the changes has completed
-	settledTerm atomic.Uint64                 // a Raft term in which a barrier of this member has succeeded
+	changes     atomic.Int32 // membership changes in flight
+	pending     pendingCommands
+	settledTerm atomic.Uint64 // a Raft term in which a barrier of this member has succeeded
 
 	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
 	// clock of a test, and the holder may be waiting for a timeout.
@@ -173,7 +173,7 @@ func (n *Node) Failed() <-chan error { return n.failed }
 // before the command was submitted. If ctx ends later, the error wraps both ErrUnknown and the
 // context's error.
 func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
-	future, err := n.submitChange(ctx, func() raft.Future {
+	future, err := n.submitCommand(ctx, func() raft.Future {
 		known, err := n.state.Admit(c)
 		if err != nil {
 			return unchanged{n.stateError(err)}
