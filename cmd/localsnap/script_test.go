@@ -28,6 +28,7 @@ import (
 //	localsnap ARG...        succeeds
 //	fails CODE ARG...       localsnap exits with CODE
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
+//	closed VOLUME           waits until the cluster knows that no client has VOLUME open
 func TestScripts(t *testing.T) { runScripts(t, "testdata") }
 
 // TestPoolScripts has its own cluster, because pools change the number of copysets.
@@ -94,8 +95,26 @@ func runScripts(t *testing.T, dir string) {
 				expect(ts, args[0], args[1:])
 			},
 			"remember": remember,
+			"closed": func(ts *testscript.TestScript, _ bool, args []string) {
+				ts.Check(awaitClosed(users, args[0]))
+			},
 		},
 	})
+}
+
+// awaitClosed waits until a volume has no attachment. An NBD client exits before its gateway has told the leader.
+func awaitClosed(api *client.Client, volume string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	defer api.HTTP.CloseIdleConnections()
+
+	for {
+		reply, err := api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: "ann", File: volume})
+		if err != nil || len(reply.Attachments) == 0 {
+			return err
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 // smallStore uses small journal segments so that chunkservers start quickly.
