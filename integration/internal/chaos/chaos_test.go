@@ -190,8 +190,8 @@ func TestCleanCommit(t *testing.T) {
 func TestChoose(t *testing.T) {
 	t.Parallel()
 	all := targets([]string{"a", "b", "c", "d", "e", "f"})
-	if sum := sumShares(all); sum > 300*time.Minute {
-		t.Errorf("the shares add up to %v, want at most the 5 hours that CONTRIBUTING.md states", sum)
+	if sum := sumShares(all); sum > 330*time.Minute {
+		t.Errorf("the shares add up to %v, want at most the 5.5 hours that CONTRIBUTING.md states", sum)
 	}
 	if one, err := choose(all, []string{"upgrade-b"}); err != nil || len(one) != 1 || one[0].name != "upgrade-b" {
 		t.Errorf("chose %v, %v", one, err)

@@ -22,7 +22,7 @@ const seedsPerRound = 1_000_000
 // lastRelease is the release to which the manual describes the way back.
 const lastRelease = "cec2ef06"
 
-// targets returns all targets. Their shares add up to about 5 hours. Those with a
+// targets returns all targets. Their shares add up to about 5.5 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
@@ -68,6 +68,7 @@ func targets(releases []string) []target {
 		fixed("file-mutants", 2, goTest("cluster/internal/raftlog", "TestMutants", "-mutants"), goTest("cluster/internal/snapstore", "TestMutants", "-mutants"),
 			goTest("fsm", "TestFileMutants", "-mutants")),
 		fixed("damage", 15, goTest("cmd/role", "TestDamageMatrix", "-damage-trials 2000")),
+		fixed("clone-cycles", 10, goTest("integration", "TestCloneCycles", "-clone-cycles 20000")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
