@@ -201,7 +201,7 @@ func (job *clusterRestore) leaveOutDeleted(latest backup.Backup, d departure) {
 		note += "; it was the claim " + pv.Namespace + "/" + pv.Claim
 	}
 
-	note += fmt.Sprintf("; to restore it: localsnap backup restore --all %s %s --at %s", quote.Argument(job.from.String()), quote.Argument(latest.Volume), timeText(latest.Time))
+	note += fmt.Sprintf("; to restore it: localsnap backup restore --all %s %s --at %s", quote.Argument(job.from.String()), quote.Argument(latest.Volume), quote.Argument(timeText(latest.Time)))
 	if job.From != "" {
 		note += " --from " + quote.Argument(job.From)
 	}
