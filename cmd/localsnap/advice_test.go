@@ -118,7 +118,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	// Backups. The volume is empty, so its backup needs no gateway.
 	repository := t.TempDir()
 	o.run(append(o.cover("localsnap backup create --all REPOSITORY")[:3], repository, "--init", "--gateway="+filepath.Join(dir, "none"))...)
-	o.run(append(o.cover("localsnap backup restore --all REPOSITORY")[:3], "--help")...) // TestSiteRecovery runs it
+	o.run(append(o.cover("localsnap backup restore --all REPOSITORY")[:3], "--help")...)       // TestSiteRecovery runs it
 	o.run(append(o.cover("localsnap backup prune REPOSITORY --accept-vanished"), "--help")...) // the script mistakes.txtar runs it
 	o.run(append(o.cover("localsnap backup expect PATH AGE")[:2], "/v", "never")...)
 	o.run(append(o.cover("localsnap backup create --all --full REPOSITORY")[:4], "--help")...) // a comparison needs a gateway
