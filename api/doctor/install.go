@@ -325,7 +325,9 @@ func (e *examination) replace(c client.Chunkserver) (do []Action) {
 	}
 	for _, o := range e.Fleet.Chunkservers {
 		forgetful := o.ForgetfulDrive || o.Forgetful && !o.ForgetfulJournal
-		if o.Draining && o.Copysets > 0 || forgetful && o.ID < c.ID {
+		stillDraining := o.Draining && o.Copysets > 0
+		comesFirst := forgetful && o.ID < c.ID
+		if stillDraining || comesFirst {
 			return steps(wait("first replace "+e.brief(o), "").in(Replaced))
 		}
 	}
