@@ -141,7 +141,9 @@ func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func
 func (r *Repository) metadataOf(ctx context.Context, j Job) (own []Metadata, err error) {
 	all, err := r.ListMetadata(ctx)
 	for _, m := range slices.Backward(all) {
-		if m.Cluster == j.Cluster && (m.writer == r.writer(j.Name) || j.Adopt == "/") && !m.Time.After(time.Now()) {
+		ownedByJob := m.writer == r.writer(j.Name) || j.Adopt == "/"
+		inFuture := m.Time.After(time.Now())
+		if m.Cluster == j.Cluster && ownedByJob && !inFuture {
 			own = append(own, m)
 		}
 	}

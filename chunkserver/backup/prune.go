@@ -178,7 +178,7 @@ func (p *pruner) run(ctx context.Context, l pruneLock) error {
 	if err := firstError(unreadable); err != nil {
 		return fmt.Errorf("no space was freed: cannot read a block list of a pinned or unfinished backup: %w", err)
 	}
-	// The block lists of a renamed manifest may have been pruned long ago, so an unreadable one is no error.
+	// The block lists of a renamed manifest may have been pruned long ago, so an unreadable one is not an error.
 	if _, err := p.r.addReferences(ctx, &referenced, listsOf(p.selection.renamed...)); err != nil {
 		return err
 	}
