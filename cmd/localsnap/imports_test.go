@@ -170,6 +170,9 @@ var imports = map[string][]string{
 	},
 	"chunkserver/internal/race": {},
 	// Knows no store and no copyset: it only orders messages.
+	"chunkserver/internal/rangefence": {
+		"chunkserver/chunk",
+	},
 	"chunkserver/internal/relay": {
 		"chunkserver/chunk",
 		"chunkserver/replica",
@@ -216,6 +219,7 @@ var imports = map[string][]string{
 	"chunkserver/replica": {
 		"chunkserver/chunk",
 		"chunkserver/internal/ancestry",
+		"chunkserver/internal/rangefence",
 	},
 	// Pure, like replica.
 	"chunkserver/resync": {
@@ -229,6 +233,7 @@ var imports = map[string][]string{
 		"chunkserver/bolt",
 		"chunkserver/buffer",
 		"chunkserver/chunk",
+		"chunkserver/internal/rangefence",
 		"chunkserver/meter",
 		"chunkserver/sleep",
 		"chunkserver/space",
@@ -291,6 +296,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/history": {
 		"chunkserver/chunk",
 		"chunkserver/internal/ancestry",
+		"chunkserver/internal/rangefence",
 		"chunkserver/store/journal",
 		"chunkserver/store/slots",
 	},
