@@ -152,7 +152,7 @@
 //   - A stale replica cannot supply or retain the lost records of a flatten that it has missed.
 //   - A layer counts as changed when a copy changes it, so a replica that was rebuilt or resynced
 //     lately can vouch for fewer stale ones. Those still retain their blocks.
-//   - A volume's tokens are retained permanently, even after the volume is purged.
+//   - index.db reuses the pages of deleted tokens, but the file never shrinks.
 //   - Writes that are not whole parts are written twice, to the journal and to a slot. Writing them
 //     once would take two disk round trips. On a hard disk, so are batches of parts up to 1 MiB.
 //   - A sync of newly allocated slots also commits the file system's journal, which takes another flush.

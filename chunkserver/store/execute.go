@@ -7,6 +7,7 @@ import (
 	"math/bits"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/slotwrite"
@@ -34,6 +35,9 @@ func (s *Store) execute(r *journal.Record, by index.Stamp) (err error) {
 	case chunk.OpFlatten:
 		err = s.freeing(func() error { return s.flatten(op, by) })
 	case chunk.OpFence: // a fence only records its token
+		if rangefence.Is(op.Ref.Volume) { // only a checkpoint frees the tokens that it replaces
+			s.urgent.Store(true)
+		}
 	default:
 		err = fmt.Errorf("%w: operation of unknown kind %d", chunk.ErrInvalid, op.Kind)
 	}

@@ -17,7 +17,7 @@ type Saved struct {
 	Whole           chunk.Epoch
 	Trusted         chunk.LSN
 	Replaced        bool                           // the previously saved tokens must be deleted
-	Tokens          map[chunk.VolumeID]chunk.Token // in a Capture, only the changed ones
+	Tokens          map[chunk.VolumeID]chunk.Token // in a Capture, only the changed ones; a deleted one is zero
 }
 
 // A Capture is the state of all histories at one moment.
@@ -49,6 +49,9 @@ func (t *Table) Capture() Capture {
 	for id, h := range t.byID {
 		c.Copysets[id] = h.capture()
 		c.Count += 1 + len(h.tokens)
+		if h.presumed != 0 { // it is saved as a token
+			c.Count++
+		}
 		for _, k := range h.tail {
 			for _, slot := range k.Slots {
 				c.Pinned[slot] = struct{}{}
@@ -71,7 +74,7 @@ func (h *history) capture() Saved {
 		saved.Tokens[ancestry.PresumedVolume] = chunk.Token{Seq: chunk.Seq(h.presumed)}
 	}
 
-	clear(h.changed)
+	h.changed = make(map[chunk.VolumeID]struct{}) // a cleared map would keep its memory
 	h.replaced = false
 	return saved
 }
@@ -86,8 +89,9 @@ func (t *Table) Restore(saved map[chunk.CopysetID]Saved) {
 		h.whole, h.trusted = c.Whole, c.Trusted
 		maps.Copy(h.tokens, c.Tokens)
 		delete(h.tokens, ancestry.PresumedVolume)
-		if h.whole == 0 { // otherwise the token is left from a completed resync
-			h.presumed = chunk.LSN(c.Tokens[ancestry.PresumedVolume].Seq)
+		h.presumed = chunk.LSN(c.Tokens[ancestry.PresumedVolume].Seq)
+		if h.whole != 0 { // version 0.7.0 has completed the resync, and has left the token
+			h.endDistrust()
 		}
 	}
 }

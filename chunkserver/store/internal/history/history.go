@@ -3,6 +3,7 @@ package history
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
 )
 
 // A history is the state of one copyset.
@@ -12,8 +13,9 @@ type history struct {
 	last     chunk.LSN
 	commit   chunk.LSN
 	tokens   map[chunk.VolumeID]chunk.Token
-	changed  map[chunk.VolumeID]struct{} // tokens not yet saved
-	replaced bool                        // the saved tokens are obsolete
+	changed  map[chunk.VolumeID]struct{} // tokens whose change or deletion is not yet saved
+	pruner   rangefence.Pruner
+	replaced bool // the saved tokens are obsolete
 
 	whole    chunk.Epoch // see Table.Whole
 	trusted  chunk.LSN   // see Table.Trusted; used while whole is 0 or the replica has a gap
@@ -45,6 +47,14 @@ func (h *history) adopt(next ancestry.History) {
 	h.resaveTokens()
 	for volume, token := range next.Tokens {
 		h.take(volume, token)
+	}
+}
+
+// endDistrust makes the next checkpoint delete the saved token of the presumed LSN.
+func (h *history) endDistrust() {
+	if h.presumed != 0 {
+		h.presumed = 0
+		h.changed[ancestry.PresumedVolume] = struct{}{}
 	}
 }
 
@@ -84,9 +94,21 @@ func (h *history) takeFrom(op *chunk.Op) {
 	if ancestry.IsMark(op.Ref.Volume) && ancestry.Prune(h.tokens) {
 		h.resaveTokens()
 	}
+	if rangefence.Is(op.Ref.Volume) {
+		h.prune(op.Ref.Volume)
+	}
 }
 
-// resaveTokens makes the next checkpoint replace all saved tokens. It has no other way to delete one.
+// prune deletes the tokens that a range fence covers.
+func (h *history) prune(fence chunk.VolumeID) {
+	var deleted []chunk.VolumeID
+	h.tokens, deleted = h.pruner.Prune(h.tokens, fence)
+	for _, id := range deleted {
+		h.changed[id] = struct{}{}
+	}
+}
+
+// resaveTokens makes the next checkpoint replace all saved tokens.
 func (h *history) resaveTokens() {
 	h.replaced = true
 	clear(h.changed)

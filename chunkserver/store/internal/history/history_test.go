@@ -69,15 +69,19 @@ func resetAfter(lsn chunk.LSN) func(*Table) {
 // checkpoints accumulates the captures of copyset 0, as the store's database does.
 type checkpoints struct {
 	tokens map[chunk.VolumeID]chunk.Token
+	count  int // of the last capture
 }
 
 // restart takes a checkpoint of a table, and returns the table that a restart would load.
 func (c *checkpoints) restart(table *Table) *Table {
-	saved := table.Capture().Copysets[0]
+	capture := table.Capture()
+	saved := capture.Copysets[0]
+	c.count = capture.Count
 	if saved.Replaced || c.tokens == nil {
 		c.tokens = make(map[chunk.VolumeID]chunk.Token)
 	}
 	maps.Copy(c.tokens, saved.Tokens)
+	maps.DeleteFunc(c.tokens, func(_ chunk.VolumeID, token chunk.Token) bool { return token == chunk.Token{} })
 	saved.Tokens = c.tokens
 
 	restarted := New()
@@ -239,4 +243,17 @@ func TestCommitBesideCheckpoint(t *testing.T) {
 			t.Fatalf("the journal would begin with segment %d, after entry %d", first, lsn)
 		}
 	}
+}
+
+// The salvage of a corrupt database trusts its records only if their number equals the saved count.
+func TestCountIncludesDistrust(t *testing.T) {
+	var saved checkpoints
+	table := marked()
+	resetAfter(2)(table)
+	table = saved.restart(table)
+	expect(t, "the count during the resync", saved.count, 1+len(saved.tokens))
+
+	control(journal.KindTrust, 3, 0)(table)
+	saved.restart(table)
+	expect(t, "the count after the resync", saved.count, 1+len(saved.tokens))
 }

@@ -59,7 +59,7 @@ func (t *Table) Apply(r *journal.Record) {
 		h.adopt(ancestry.History{End: chunk.Position{Epoch: r.Epoch, LSN: r.LSN}, Tokens: r.Tokens})
 	case r.Kind == journal.KindTrust:
 		h.whole = max(h.whole, r.Epoch, 1) // older versions record no epoch
-		h.presumed = 0
+		h.endDistrust()
 	case r.Kind == journal.KindDrop:
 		h.adopt(ancestry.History{})
 	case r.Kind == journal.KindEntry && !r.Kept():

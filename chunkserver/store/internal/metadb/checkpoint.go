@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -88,16 +90,25 @@ func saveCopysets(tx *bbolt.Tx, next *revision, copysets map[chunk.CopysetID]his
 				return err
 			}
 		}
-		for volume, token := range c.Tokens {
-			b := le.AppendUint64(nil, token.Attachment)
-			b = le.AppendUint64(b, uint64(token.Seq))
+		for _, volume := range slices.Sorted(maps.Keys(c.Tokens)) { // so that no search crosses pages that were just emptied
 			key := binary.BigEndian.AppendUint64(key[:4:4], uint64(volume))
-			if err := next.put(tx, bucketTokens, key, b); err != nil {
+			if err := saveToken(tx, next, key, c.Tokens[volume]); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// saveToken stores a token, or deletes it if it is zero.
+func saveToken(tx *bbolt.Tx, next *revision, key []byte, token chunk.Token) error {
+	if token == (chunk.Token{}) {
+		return next.delete(tx, bucketTokens, key)
+	}
+
+	b := binary.LittleEndian.AppendUint64(nil, token.Attachment)
+	b = binary.LittleEndian.AppendUint64(b, uint64(token.Seq))
+	return next.put(tx, bucketTokens, key, b)
 }
 
 // Load returns the last checkpoint, without the layers.

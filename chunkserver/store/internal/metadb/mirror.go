@@ -31,6 +31,10 @@ func (b mirroredBucket) Put(tx *bbolt.Tx, key, value []byte) error {
 	return errors.Join(bucketMirror.Put(tx, b.mirrorKey(key), bytes.Clone(value)), kv.Bucket(b).Put(tx, key, value))
 }
 
+func (b mirroredBucket) Delete(tx *bbolt.Tx, key []byte) error {
+	return errors.Join(bucketMirror.Delete(tx, b.mirrorKey(key)), kv.Bucket(b).Delete(tx, key))
+}
+
 func (b mirroredBucket) DeletePrefix(tx *bbolt.Tx, prefix []byte) error {
 	return errors.Join(bucketMirror.DeletePrefix(tx, b.mirrorKey(prefix)), kv.Bucket(b).DeletePrefix(tx, prefix))
 }

@@ -70,6 +70,17 @@ func (r *revision) put(tx *bbolt.Tx, b mirroredBucket, key, value []byte) error 
 	return b.Put(tx, key, value)
 }
 
+// delete deletes a token, if it was saved.
+func (r *revision) delete(tx *bbolt.Tx, b mirroredBucket, key []byte) error {
+	old := kv.Bucket(b).Get(tx, key)
+	if old == nil {
+		return nil
+	}
+
+	r.digest -= digestOf(b.mirrorKey(key), old)
+	return b.Delete(tx, key)
+}
+
 // deletePrefix deletes copysets or tokens.
 func (r *revision) deletePrefix(tx *bbolt.Tx, b mirroredBucket, prefix []byte) error {
 	for key, old := range b.All(tx, prefix, prefix) {
