@@ -105,7 +105,7 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build, Medium: s.cfg.Medium,
 		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
-		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true, Margins: true, JournalDevice: s.journalDevice(),
+		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true, Margins: true, RangeFences: true, JournalDevice: s.journalDevice(),
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {
@@ -243,6 +243,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		wire.Answer(r, h.s.purge)
 	case wire.KindAcceptOlder:
 		wire.Answer(r, h.s.acceptOlder)
+	case wire.KindFenceRanges:
+		wire.Answer(r, h.s.fenceRanges)
 	case wire.KindSpace:
 		wire.Answer(r, h.s.space)
 	case wire.KindSubmit:

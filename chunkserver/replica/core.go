@@ -3,6 +3,7 @@ package replica
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
 )
 
 // Core is the protocol state of one copyset on one chunkserver. It is not safe for concurrent use.
@@ -35,7 +36,9 @@ type Core struct {
 	commit    chunk.LSN
 	tokens    map[chunk.VolumeID]chunk.Token // the largest in the history
 
-	tombstones []chunk.Tombstone // among tokens
+	tombstones  []chunk.Tombstone // among tokens
+	rangeFences rangefence.Index  // among tokens
+	pruner      rangefence.Pruner
 
 	durableEpoch chunk.Epoch // of the entry at durable, or an earlier one
 	attachment   uint64      // see Attachment
@@ -65,11 +68,11 @@ func New(self chunk.ChunkserverID, run chunk.Incarnation, s chunk.CopysetState) 
 
 		durableEpoch: s.LastEpoch,
 		attachment:   s.Attachment(),
-		tombstones:   chunk.Tombstones(s.Tokens),
 	}
 	if c.tokens == nil {
 		c.tokens = make(map[chunk.VolumeID]chunk.Token)
 	}
+	c.indexTokens()
 	return c
 }
 
@@ -232,7 +235,7 @@ func (c *Core) leave() {
 	c.trusted, c.gap = false, false
 	c.jump(0, 0)
 	c.tokens = make(map[chunk.VolumeID]chunk.Token)
-	c.tombstones = nil
+	c.indexTokens()
 	c.effects.Drop = true
 }
 
@@ -336,16 +339,7 @@ func (c *Core) accept(s slot) {
 	e := &s.entry
 	c.tail.push(s)
 	c.lastEpoch = e.Epoch
-	if e.Op.Token.Compare(c.tokens[e.Op.Ref.Volume]) > 0 {
-		c.tokens[e.Op.Ref.Volume] = e.Op.Token
-		c.attachment = max(c.attachment, e.Op.Token.Attachment)
-		if e.Op.CompletesTombstone() {
-			c.tombstones = chunk.Tombstones(c.tokens)
-		}
-		if ancestry.IsMark(e.Op.Ref.Volume) {
-			ancestry.Prune(c.tokens)
-		}
-	}
+	c.takeToken(&e.Op)
 	c.effects.Journal = append(c.effects.Journal, *e)
 }
 

@@ -31,7 +31,8 @@
 // shell also issues writes of its own to move blocks between layers.) The primary rejects tokens
 // below the largest that it has ordered. Tokens are part of the history, so once an OpFence with a
 // larger token is committed, earlier writers are fenced in all later epochs. Their reads are
-// rejected too, because an old view would expose later changes to the volume.
+// rejected too, because an old view would expose later changes to the volume. Once a volume is purged,
+// a fence for a range of IDs replaces its token (package rangefence).
 //
 // # Local reads
 //

@@ -23,7 +23,7 @@ func (c *Core) readLocally(e LocalRead) {
 	switch lost := checkLoss(c.loss(), e.Ref.Volume, e.Token, e.Token != chunk.Token{}); {
 	case e.Epoch == 0 || e.Epoch != c.Following():
 		c.refuse(e.Ticket, chunk.ErrStaleEpoch)
-	case e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0:
+	case e.Token != (chunk.Token{}) && c.outdated(e.Ref.Volume, e.Token):
 		c.refuse(e.Ticket, chunk.ErrFenced)
 	case lost != nil:
 		c.refuse(e.Ticket, lost)

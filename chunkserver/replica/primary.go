@@ -3,6 +3,7 @@ package replica
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
 )
 
 // maxIdle is the number of ticks for which a member may stall operations without progress before it
@@ -294,7 +295,7 @@ func (c *Core) inherit(e *chunk.Entry) {
 func (c *Core) fenced(op *chunk.Op) bool {
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero, chunk.OpFence:
-		return op.Token.Compare(c.tokens[op.Ref.Volume]) < 0
+		return c.outdated(op.Ref.Volume, op.Token) || rangefence.Weakens(op, c.tokens)
 	}
 	return false
 }
@@ -304,7 +305,7 @@ func (c *Core) read(e Read) {
 		c.refuse(e.Ticket, err)
 		return
 	}
-	if e.Token != (chunk.Token{}) && e.Token.Compare(c.tokens[e.Ref.Volume]) < 0 {
+	if e.Token != (chunk.Token{}) && c.outdated(e.Ref.Volume, e.Token) {
 		c.refuse(e.Ticket, chunk.ErrFenced)
 		return
 	}

@@ -123,7 +123,7 @@ func (c *Core) join(m *Message) {
 	c.tokens = make(map[chunk.VolumeID]chunk.Token, len(c.arrived))
 	maps.Copy(c.tokens, c.arrived)
 	c.carryGap()
-	c.tombstones = chunk.Tombstones(c.tokens)
+	c.indexTokens()
 	c.effects.Reset = &History{LastEpoch: m.LastEpoch, LSN: m.LSN, Tokens: maps.Clone(c.tokens)}
 	c.joined, c.arrived = c.round, nil
 	c.send(c.config.Primary, Message{Kind: Ack, LSN: c.durable})

@@ -35,6 +35,9 @@ type Register struct {
 	// Margins means that the chunkserver can enforce a margin. Older chunkservers omit it.
 	Margins bool `json:",omitempty"`
 
+	// RangeFences means that the chunkserver enforces range fences. Older chunkservers omit it.
+	RangeFences bool `json:",omitempty"`
+
 	// Format is the newest store format that the program supports. Older chunkservers omit it.
 	Format int `json:",omitempty"`
 

@@ -71,6 +71,7 @@ const (
 	KindPurge     Kind = 30 // Purge -> Purged; older chunkservers don't know it
 
 	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued; older chunkservers don't know it
+	KindFenceRanges Kind = 96 // FenceRanges -> empty; only to chunkservers that report Register.RangeFences
 
 	// From gateways to the metadata leader.
 	KindOpen    Kind = 32 // Open -> Opened
