@@ -47,6 +47,8 @@ type Chunkserver struct {
 	Class string `json:",omitempty"` // empty for the default class
 	Pools bool   `json:",omitempty"` // its version supports pools and ranges
 	Moves bool   `json:",omitempty"` // its version supports tombstones
+
+	RangeFences bool `json:",omitempty"` // its version enforces range fences
 }
 
 func (cs Chunkserver) table() string { return "nodes" }
@@ -70,6 +72,8 @@ type RegisterChunkserver struct {
 	Pools bool            `json:",omitempty" since:"6"` // see Chunkserver
 	End   chunk.CopysetID `json:",omitempty" since:"6"` // exceeds the ID of every copyset in the store
 	Moves bool            `json:",omitempty" since:"8"` // see Chunkserver
+
+	RangeFences bool `json:",omitempty" since:"11"` // see Chunkserver
 }
 
 // LocateChunkserver sets the host and zone of a chunkserver. Both are empty if the chunkserver does
@@ -125,7 +129,7 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	if s.UsesPools() && !c.Pools {
 		return nil, refuse(Unsupported, "the cluster uses pools, which the version of the chunkserver at %s does not support: upgrade it", c.Address)
 	}
-	cs := Chunkserver{Store: c.Store, Address: c.Address, Incarnation: c.Incarnation, Capacity: c.Capacity, Class: storedClass(c.Class), Pools: c.Pools, Moves: c.Moves}
+	cs := Chunkserver{Store: c.Store, Address: c.Address, Incarnation: c.Incarnation, Capacity: c.Capacity, Class: storedClass(c.Class), Pools: c.Pools, Moves: c.Moves, RangeFences: c.RangeFences}
 	if key := s.find(byStore, "", string(c.Store[:])); key != nil {
 		cs.ID = chunk.ChunkserverID(fromNumber(key))
 		before := indexed[Chunkserver](s, cs.key())

@@ -93,6 +93,7 @@ func (c Revive) apply(s *State) (any, error) {
 	if c.Time <= s.Revived() {
 		return nil, nil
 	}
+	s.recordIssued()
 	s.setMeta(metaRevived, c.Time)
 	s.forgetTerms()
 	must(s.bucket(bucketMeta).Delete([]byte(metaTicked))) // the time since a backup is no outage

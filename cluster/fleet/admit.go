@@ -59,7 +59,7 @@ func epochsSeen(said wire.Register) map[chunk.CopysetID]chunk.Epoch {
 
 // registration returns the command that records what a chunkserver reported about itself.
 func registration(store uuid.UUID, said wire.Register) fsm.RegisterChunkserver {
-	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class, Pools: said.Pools, Moves: said.Moves}
+	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class, Pools: said.Pools, Moves: said.Moves, RangeFences: said.RangeFences}
 	for _, c := range said.Recorded() {
 		r.End = max(r.End, c.ID+1)
 	}
