@@ -81,6 +81,7 @@ func (l *leader) run() {
 		l.purges.run,
 		newJobs(l.term, "move", maxPurges, (*fsm.State).Swapped, l.finishMove).run,
 		l.spaces.measure,
+		l.maintenance.runRangeFences,
 		l.nodes.run,
 	} {
 		running.Go(work)

@@ -48,6 +48,9 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	}
 	_, err = m.node.Apply(ctx, job.Done())
+	if job.Volume.Purging {
+		m.rangeFencesDue.Store(true)
+	}
 	if err == nil {
 		m.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))
 	}

@@ -147,6 +147,10 @@ type fakePool struct {
 	fences map[fencing]int                    // how often they were carried out
 	waits  map[chunk.CopysetID]bool           // copysets that carry out nothing
 
+	enforcing     int                // the number of chunkservers that register with support for range fences
+	rangeFences   []wire.FenceRanges // received, in order
+	rangeFenceErr error              // the reply to them
+
 	// takes, if it is set, answers what volumes take. Without it the chunkservers are of an older
 	// version.
 	takes func(wire.Space) wire.Spaced
@@ -251,7 +255,7 @@ func (p *fakePool) serve(ctx context.Context, address string, i int) {
 	for ctx.Err() == nil {
 		conn, err := wire.Dial(ctx, memnet.Dial, address, wire.Hello{Role: wire.RoleChunkserver, Session: store}, fakeChunkserver{p})
 		if err == nil {
-			req := wire.Register{Store: store, Incarnation: 1, Address: "fake"}
+			req := wire.Register{Store: store, Incarnation: 1, Address: "fake", RangeFences: i < p.enforcing}
 			if wire.Ask(ctx, conn, wire.KindRegister, req, nil) == nil {
 				select {
 				case <-ctx.Done():
@@ -290,6 +294,8 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 			}
 			r.Reply(nil, nil)
 		})
+	case wire.KindFenceRanges:
+		wire.Answer(r, f.fenceRanges)
 	case wire.KindSpace:
 		f.mu.Lock()
 		takes := f.takes

@@ -1,0 +1,119 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// The leader sends the ranges of dead IDs to all primaries, which replace their tokens there with range fences (package
+// rangefence). Each pass sends all ranges, so the leader records no progress, and a pass can end at any point.
+
+const (
+	// rangeFencePause is the least time between two passes. A pass orders entries in each copyset, so it serves many deletions.
+	rangeFencePause = 10 * time.Second
+	// rangeFenceRefresh is the time after which a pass runs although no volume was removed. A copyset may have continued
+	// from a replica that has missed the last one.
+	rangeFenceRefresh = time.Hour
+	// volumesPerPage bounds the ranges of one request, and the time for which a pass holds the state.
+	volumesPerPage = 16 << 10
+)
+
+// runRangeFences runs the passes until the term ends.
+func (m *maintenance) runRangeFences() {
+	var completed time.Time
+	var pace throttle
+	for sleep.For(m.ctx, rangeFencePause) == nil {
+		due := m.rangeFencesDue.Swap(false) || time.Since(completed) >= rangeFenceRefresh
+		if !due {
+			continue
+		}
+
+		if err := pace.do(m.ctx, m.fenceDeadIDs); err != nil {
+			m.log.Debug("cannot replace the tokens of deleted volumes, retrying", "err", err)
+			m.rangeFencesDue.Store(true)
+			continue
+		}
+		completed = time.Now()
+	}
+}
+
+// fenceDeadIDs runs one pass. A primary that fails does not keep the later pages from the others.
+func (m *maintenance) fenceDeadIDs() (failure error) {
+	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0; {
+		var known []fsm.Chunkserver
+		err := m.node.ReadLocal(func(state *fsm.State) (err error) {
+			known = state.Chunkservers()
+			page, err = state.DeadIDs(page.Next, volumesPerPage)
+			return err
+		})
+		if err := cmp.Or(err, m.chunkservers.checkRangeFenceSupport(known)); err != nil {
+			return err
+		}
+
+		if len(page.Ranges) > 0 {
+			failure = cmp.Or(failure, m.chunkservers.fenceRanges(m.ctx, page))
+		}
+	}
+	return failure
+}
+
+// checkRangeFenceSupport returns an error if any chunkserver would ignore range fences.
+func (cs *chunkservers) checkRangeFenceSupport(known []fsm.Chunkserver) error {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	for _, record := range known {
+		enforces := record.RangeFences
+		if s := cs.chunkserver(record.ID); s != nil { // it may have registered before the metadata was upgraded
+			enforces = s.Said.RangeFences
+		}
+		if !enforces {
+			return fmt.Errorf("the drive at %s has not registered with a version that enforces range fences", record.Address)
+		}
+	}
+	return nil
+}
+
+// fenceRanges sends one page to all primaries.
+func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs) error {
+	epochs, unavailable := cs.epochsByPrimary()
+	primaries := slices.Collect(maps.Keys(epochs))
+
+	failures := make([]error, len(primaries))
+	err := parallel(ctx, len(primaries), jobWidth, func(ctx context.Context, i int) error {
+		ctx, cancel := context.WithTimeout(ctx, copysetTimeout)
+		defer cancel()
+		req := wire.FenceRanges{Epochs: epochs[primaries[i]], Dead: page.Ranges, LastAttachment: page.LastAttachment}
+		failures[i] = wire.Ask(ctx, primaries[i], wire.KindFenceRanges, req, nil)
+		return nil
+	})
+	return errors.Join(append(failures, unavailable, err)...)
+}
+
+// epochsByPrimary returns the copysets of each connected primary. It also returns an error if that omits a copyset.
+func (cs *chunkservers) epochsByPrimary() (epochs map[*wire.Conn]map[chunk.CopysetID]chunk.Epoch, unavailable error) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	epochs = make(map[*wire.Conn]map[chunk.CopysetID]chunk.Epoch)
+	for _, config := range cs.fleet.Copysets() {
+		switch primary := cs.chunkserver(config.Primary); {
+		case len(config.Members) == 0: // its ID is unused, or it seeks its replicas
+		case primary == nil:
+			unavailable = fmt.Errorf("%w: the primary of copyset %d is disconnected", wire.ErrUnavailable, config.ID)
+		case epochs[primary.conn] == nil:
+			epochs[primary.conn] = map[chunk.CopysetID]chunk.Epoch{config.ID: config.Epoch}
+		default:
+			epochs[primary.conn][config.ID] = config.Epoch
+		}
+	}
+	return epochs, unavailable
+}
