@@ -24,16 +24,7 @@ import (
 func TestBalancerVerifiesServers(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
-	dir := t.TempDir()
-	issue := func(args ...string) {
-		t.Helper()
-		if _, err := run(t.Context(), dir, binary, append([]string{"cert"}, args...)...); err != nil {
-			t.Fatal(err)
-		}
-	}
-	issue("ca", "--out", "ca")
-	issue("node", "m1", "--ca", "ca", "--role", "server", "--host", "127.0.0.1", "--out", "m1")
-	issue("node", "g9", "--ca", "ca", "--role", "gateway", "--host", "127.0.0.1", "--out", "g9")
+	dir := issueCertificates(t)
 	for holder, trusted := range map[string]bool{"m1": true, "g9": false} {
 		var told atomic.Bool
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -42,14 +33,7 @@ func TestBalancerVerifiesServers(t *testing.T) {
 			}
 			fmt.Fprintln(w, "ok")
 		}))
-		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, holder, "server-cert.pem"), filepath.Join(dir, holder, "server-key.pem"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
-		server.Config.ErrorLog = log.New(io.Discard, "", 0)
-		server.StartTLS()
-		defer server.Close()
+		startWithCertificate(t, server, filepath.Join(dir, holder))
 
 		balancer := secureBalancer(t, dir, server.Listener.Addr().String())
 		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+balancer+"/SnapshotCloneService", nil)
@@ -75,6 +59,36 @@ func TestBalancerVerifiesServers(t *testing.T) {
 	}
 }
 
+// issueCertificates returns a directory with a CA, and with certificates for the server m1 and the gateway g9.
+func issueCertificates(t *testing.T) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	for _, command := range []string{
+		"cert ca --out ca",
+		"cert node m1 --ca ca --role server --host 127.0.0.1 --out m1",
+		"cert node g9 --ca ca --role gateway --host 127.0.0.1 --out g9",
+	} {
+		if _, err := run(t.Context(), dir, binary, strings.Fields(command)...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+// startWithCertificate starts a server with the certificate in a directory, until the test ends.
+func startWithCertificate(t *testing.T, server *httptest.Server, dir string) {
+	t.Helper()
+	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "server-cert.pem"), filepath.Join(dir, "server-key.pem"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	t.Cleanup(server.Close)
+}
+
 // secureBalancer runs HAProxy in front of one server and verifies that server's certificate.
 func secureBalancer(t *testing.T, dir, server string) (address string) {
 	t.Helper()
@@ -91,7 +105,7 @@ func secureBalancer(t *testing.T, dir, server string) (address string) {
 	if err := os.Symlink(refusal, filepath.Join(filepath.Dir(config), filepath.Base(refusal))); err != nil {
 		t.Fatal(err)
 	}
-	text = []byte(strings.Replace(string(text), check, check+"ssl verify required ca-file "+filepath.Join(dir, "ca", "ca-cert.pem")+" ", 1))
+	text = []byte(strings.ReplaceAll(string(text), check, check+"ssl verify required ca-file "+filepath.Join(dir, "ca", "ca-cert.pem")+" "))
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
