@@ -19,7 +19,8 @@ import (
 // A fileSystem describes how one type of file system is created, mounted and grown.
 type fileSystem struct {
 	// mkfs overwrites existing signatures and uses 4 KiB blocks, which match the volume's
-	// blocks and work with either sector size.
+	// blocks and work with either sector size. XFS has them by default. The default of the others
+	// can be the page size, and a kernel with smaller pages could not mount the result.
 	mkfs []string
 	// zeroed are flags that only newer versions of mkfs accept: the device reads as zeros.
 	zeroed []string
@@ -41,7 +42,7 @@ var fileSystems = map[string]fileSystem{
 		grow:    func(_, dir string) []string { return []string{"xfs_growfs", dir} },
 	},
 	"btrfs": {
-		mkfs: []string{"mkfs.btrfs", "-q", "-f", "-K"},
+		mkfs: []string{"mkfs.btrfs", "-q", "-f", "-K", "--sectorsize", "4096"},
 		grow: func(_, dir string) []string { return []string{"btrfs", "filesystem", "resize", "max", dir} },
 	},
 }

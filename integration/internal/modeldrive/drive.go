@@ -17,7 +17,7 @@ import (
 // mkfsOptions has the options by file system. Those of ext4 are the ones of localsnap drive add, but
 // leave no initialization to run beside a measurement.
 var mkfsOptions = map[string][]string{
-	"ext4": {"-q", "-m", "0", "-T", "largefile", "-E", "nodiscard,lazy_itable_init=0"},
+	"ext4": {"-q", "-b", "4096", "-m", "0", "-T", "largefile", "-E", "nodiscard,lazy_itable_init=0"},
 	"xfs":  {"-q", "-K"},
 }
 

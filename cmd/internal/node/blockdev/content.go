@@ -139,8 +139,9 @@ func (d Device) Format(ctx context.Context, id uuid.UUID) error {
 	if _, _, err := run(ctx, "wipefs", "--all", d.Path); err != nil {
 		return err
 	}
-	// A store has few files, and no other user needs reserved blocks.
-	_, _, err := run(ctx, "mkfs.ext4", "-q", "-m", "0", "-T", "largefile", "-L", Label, "-U", id.String(), d.Path)
+	// A store has few files, and no other user needs reserved blocks. Without -b, the type largefile takes
+	// the page size as its block size, and a kernel with smaller pages could not mount the drive.
+	_, _, err := run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-T", "largefile", "-L", Label, "-U", id.String(), d.Path)
 	return err
 }
 
