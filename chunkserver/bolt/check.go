@@ -46,16 +46,16 @@ func Check(path string) error {
 	if err != nil || info.Size() == 0 {
 		return err
 	}
-	t := tree{path: path, file: file}
-	root, err := t.newest()
+	newest, err := ReadTree(path, file)
 	if err != nil {
 		return err
 	}
+	t := tree{path: path, file: file, pageSize: newest.PageSize, pages: newest.Pages}
 	if have := uint64(info.Size()) / uint64(t.pageSize); t.pages == 0 || t.pages > have {
 		return damage(path, "the file has %d pages, want %d", have, t.pages)
 	}
 	t.seen = make([]bool, t.pages)
-	return t.walk(root, nil, nil)
+	return t.walk(newest.Root, nil, nil)
 }
 
 var le = binary.LittleEndian
@@ -76,27 +76,6 @@ type tree struct {
 	pageSize int
 	pages    uint64
 	seen     []bool // by page number
-}
-
-// newest reads the newest valid meta page, if any, and returns its root page.
-func (t *tree) newest() (root uint64, err error) {
-	var last uint64
-	t.pageSize = os.Getpagesize()
-	for i := range int64(2) {
-		var meta [metaLen]byte
-		if _, err := t.file.ReadAt(meta[:], i*int64(t.pageSize)); err != nil && err != io.EOF {
-			return 0, err
-		}
-		found, valid := parseMeta(meta)
-		if !valid {
-			continue
-		}
-		t.pageSize = found.PageSize
-		if t.pages == 0 || found.Transaction > last {
-			last, root, t.pages = found.Transaction, found.Root, found.Pages
-		}
-	}
-	return root, nil
 }
 
 // read returns a page with its overflow pages.

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
-	"os"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -216,6 +215,10 @@ const (
 	leafPage     = 2
 	freelistPage = 0x10
 
+	// A database has the page size of the machine that created it, which is a power of two in this range.
+	minPageSize = 4 << 10
+	maxPageSize = 64 << 10
+
 	// maxPageBytes bounds a page with its overflow pages.
 	maxPageBytes = 64 << 20
 )
@@ -228,17 +231,24 @@ type meta struct {
 
 // readMetas returns the valid meta pages, the newest first.
 func readMetas(read func(p []byte, off int64) error) (metas []meta, err error) {
-	for i := range 2 {
+	// The second meta page starts at the page size, which is unknown if the first one is invalid.
+	for offset := 0; offset <= maxPageSize; offset = max(2*offset, minPageSize) {
+		if len(metas) > 0 && offset != metas[0].pageSize {
+			continue
+		}
+
 		b := make([]byte, 80)
-		if err := read(b, int64(i*os.Getpagesize())); errors.Is(err, chunk.ErrDamaged) {
+		if err := read(b, int64(offset)); errors.Is(err, chunk.ErrDamaged) {
 			continue
 		} else if err != nil {
 			return nil, err
 		}
 		sum := fnv.New64a()
 		sum.Write(b[headerLen:72])
-		if le.Uint64(b[72:]) == sum.Sum64() {
-			metas = append(metas, meta{int(le.Uint32(b[24:])), le.Uint64(b[32:]), le.Uint64(b[48:]), le.Uint64(b[56:]), le.Uint64(b[64:])})
+		pageSize := int(le.Uint32(b[24:]))
+		inPlace := offset == 0 || offset == pageSize
+		if inPlace && le.Uint64(b[72:]) == sum.Sum64() {
+			metas = append(metas, meta{pageSize, le.Uint64(b[32:]), le.Uint64(b[48:]), le.Uint64(b[56:]), le.Uint64(b[64:])})
 		}
 	}
 

@@ -109,7 +109,7 @@ func (m *DB) Sync(fs vfs.FS) error {
 		return fmt.Errorf("open %s: %w", m.name, err)
 	}
 	defer file.Close()
-	pages := make([]byte, 2*os.Getpagesize())
+	pages := make([]byte, 2*m.db.Info().PageSize) // the file may be from a machine with other pages
 	err = file.ReadAt(pages, 0)
 	if err == nil {
 		err = file.WriteAt(pages, 0)
