@@ -83,8 +83,8 @@ func TestForeignFilesAreRefused(t *testing.T) {
 		change           func(t *testing.T, name, other string)
 	}{
 		{"database of another store", layout.IndexDBFile, "belongs to another store", true, takeFrom},
-		{"database that is none", layout.IndexDBFile, "invalid database", false, overwrite(0, make([]byte, 16<<10))},
-		{"database of another version", layout.IndexDBFile, "version mismatch", false, overwrite(20, []byte{9}, chunk.BlockSize)},
+		{"database that is none", layout.IndexDBFile, "invalid database", false, overwrite(0, make([]byte, 4*os.Getpagesize()))},
+		{"database of another version", layout.IndexDBFile, "version mismatch", false, overwrite(20, []byte{9}, int64(os.Getpagesize()))},
 		{"empty database", layout.IndexDBFile, "state of the journal", true, truncate},
 		{"no database", layout.IndexDBFile, "is missing", true, remove},
 		{"segment of another store", segment, "belongs to another store", true, takeFrom},
@@ -199,7 +199,7 @@ func TestDamagedDatabaseCausesNoPanic(t *testing.T) {
 	must(t, err)
 	const pages = 56 // where the two meta pages say how many are in use
 	le := binary.LittleEndian
-	used := int(max(le.Uint64(content[pages:]), le.Uint64(content[chunk.BlockSize+pages:]))) * chunk.BlockSize
+	used := int(max(le.Uint64(content[pages:]), le.Uint64(content[os.Getpagesize()+pages:]))) * os.Getpagesize()
 	content = content[:used]
 	must(t, os.Truncate(filepath.Join(whole, layout.IndexDBFile), int64(used))) // bbolt lets it grow to 16 MiB
 	found := 0

@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
@@ -25,7 +24,7 @@ type database struct {
 	settled   []byte // content as of the disk's last operation
 	abandoned uint64 // ID of a transaction left unsynced by a killed process
 	sealed    bool
-	scratch   [chunk.BlockSize + txidOffset + 8]byte
+	scratch   []byte
 }
 
 // memoryFile returns a memfd with the given content.
@@ -50,18 +49,31 @@ func (db *database) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), db.file.Name()), nil
 }
 
-// Offsets of the root's page, the freelist's page, the page count and the transaction ID in bbolt's two meta pages.
+// Offsets of the page size, the root's page, the freelist's page, the page count and the transaction ID in bbolt's two meta pages.
 const (
+	pageSizeOffset = 24
 	rootOffset     = 32
 	freelistOffset = 48
 	pagesOffset    = 56
 	txidOffset     = 64
 )
 
+// pageSize returns the page size of the machine that has created a database. If the file is empty or
+// corrupt, it assumes this machine.
+func pageSize(content []byte) int {
+	if len(content) >= pageSizeOffset+4 {
+		switch size := int(binary.LittleEndian.Uint32(content[pageSizeOffset:])); size {
+		case 4 << 10, 16 << 10, 64 << 10:
+			return size
+		}
+	}
+	return os.Getpagesize()
+}
+
 // newest returns the larger of the two meta pages' values at off.
 func newest(content []byte, off int) uint64 {
 	var n uint64
-	for ; off < 2*chunk.BlockSize && off+8 <= len(content); off += chunk.BlockSize {
+	for size := pageSize(content); off < 2*size && off+8 <= len(content); off += size {
 		n = max(n, binary.LittleEndian.Uint64(content[off:]))
 	}
 	return n
@@ -72,32 +84,40 @@ func transaction(content []byte) uint64 { return newest(content, txidOffset) }
 // endsEmpty reports whether the last transaction changed nothing, so both meta pages have one root.
 func endsEmpty(content []byte) bool {
 	le := binary.LittleEndian
-	return le.Uint64(content[rootOffset:]) == le.Uint64(content[chunk.BlockSize+rootOffset:])
+	return le.Uint64(content[rootOffset:]) == le.Uint64(content[pageSize(content)+rootOffset:])
 }
 
 // used returns a function that reports whether the last transaction in content needs a page.
 func used(content []byte) func(page uint64) bool {
 	le, free := binary.LittleEndian, make(map[uint64]bool)
-	if len(content) > 2*chunk.BlockSize {
-		meta := content[transaction(content)%2*chunk.BlockSize:]
-		list := content[le.Uint64(meta[freelistOffset:])*chunk.BlockSize:]
+	size := uint64(pageSize(content))
+	if uint64(len(content)) > 2*size {
+		meta := content[transaction(content)%2*size:]
+		list := content[le.Uint64(meta[freelistOffset:])*size:]
 		for i := range int(le.Uint16(list[10:])) {
 			free[le.Uint64(list[16+8*i:])] = true
 		}
 	}
-	return func(page uint64) bool { return page < uint64(len(content)/chunk.BlockSize) && !free[page] }
+	return func(page uint64) bool { return page < uint64(len(content))/size && !free[page] }
 }
 
 // metas returns the start of the file up to the second transaction ID, or fewer bytes if that is not
 // written yet. The result is valid until the next call.
 func (db *database) metas() []byte {
-	n, _ := db.file.ReadAt(db.scratch[:], 0)
+	return db.head(pageSize(db.head(txidOffset)) + txidOffset + 8)
+}
+
+// head returns up to size bytes from the start of the file. The result is valid until the next call.
+func (db *database) head(size int) []byte {
+	db.scratch = slices.Grow(db.scratch[:0], size)
+	n, _ := db.file.ReadAt(db.scratch[:size], 0)
 	return db.scratch[:n]
 }
 
 // content returns the pages in use. It reuses the memory of b.
 func (db *database) content(b []byte) []byte {
-	size := int(max(2, newest(db.metas(), pagesOffset))) * chunk.BlockSize
+	metas := db.metas()
+	size := int(max(2, newest(metas, pagesOffset))) * pageSize(metas)
 	b = slices.Grow(b[:0], size)[:size]
 	n, _ := db.file.ReadAt(b, 0)
 	return b[:n]
@@ -105,8 +125,9 @@ func (db *database) content(b []byte) []byte {
 
 // committed reports whether a transaction has ended since the disk's last operation.
 func (db *database) committed() bool {
-	next, id := transaction(db.settled)+1, db.scratch[:8]
-	if n, _ := unix.Pread(int(db.file.Fd()), id, int64(next%2*chunk.BlockSize+txidOffset)); n < len(id) || binary.LittleEndian.Uint64(id) < next {
+	next, id := transaction(db.settled)+1, make([]byte, 8)
+	at := int(next%2)*pageSize(db.settled) + txidOffset
+	if n, _ := unix.Pread(int(db.file.Fd()), id, int64(at)); n < len(id) || binary.LittleEndian.Uint64(id) < next {
 		return false // the common case, which every operation of the disk checks
 	}
 	return transaction(db.metas()) != db.abandoned
@@ -190,8 +211,9 @@ func (db *database) lose(rng *rand.Rand) (torn bool) {
 	if torn {
 		inUse := used(db.settled)                                                        // a later transaction may have begun to overwrite them
 		old := append(db.settled, make([]byte, max(0, len(content)-len(db.settled)))...) // the file grew before the transaction
+		size := pageSize(content)
 		for off := 0; off < len(content); off += sector {
-			if off < 2*chunk.BlockSize || inUse(uint64(off/chunk.BlockSize)) || rng.IntN(2) == 0 {
+			if off < 2*size || inUse(uint64(off/size)) || rng.IntN(2) == 0 {
 				copy(content[off:off+sector], old[off:])
 			}
 		}
