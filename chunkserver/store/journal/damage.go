@@ -120,19 +120,19 @@ func (r *Record) sectorOf(payload []byte, bit bitflip.Bit) []byte {
 func isZero(b []byte) bool { return bytes.Equal(b, zeros[:len(b)]) }
 
 // mendRecord is like readRecord for a record that may be corrupt. It needs only an intact header.
-func mendRecord(segment *segment, content []byte, off int64) (found, uint32, bool) {
-	rec, sum, ok := mendHeader(content[min(off, int64(len(content))):], segment.seed)
-	if !ok || off+rec.size() > int64(len(content)) {
+func mendRecord(segment *segment, content *window, off int64) (found, uint32, bool) {
+	rec, sum, ok := mendHeader(content.read(off, recordHeader), segment.seed)
+	if !ok || off+rec.size() > content.size {
 		return found{}, 0, false
 	}
 	rec.At = Position{segment.number, off}
-	payload := content[off+recordHeader:][:rec.payloadLen:rec.payloadLen]
+	payload := content.read(off+recordHeader, int64(rec.payloadLen))
 	mayBeTorn := rec.mendPayload(payload)
 	return found{rec, payload, mayBeTorn}, sum, true
 }
 
 // salvage is like [replay.at] for a corrupt record. It rejects one that may be a torn write.
-func (r *replay) salvage(segment *segment, content []byte, off int64) (_ found, sum uint32, ok bool, err error) {
+func (r *replay) salvage(segment *segment, content *window, off int64) (_ found, sum uint32, ok bool, err error) {
 	// A batch that continues the chain comes first: it was written after a replay had found this one torn.
 	rec, sum, ok := mendRecord(segment, content, align(off, chunk.BlockSize))
 	if !ok || r.any && rec.chain != r.chain {
@@ -146,8 +146,8 @@ func (r *replay) salvage(segment *segment, content []byte, off int64) (_ found, 
 }
 
 // wasDurable reports whether a later batch follows rec, which comes after the last record that was read.
-func (r *replay) wasDurable(segment *segment, content []byte, rec *Record) (bool, error) {
-	if beginsLater(content[align(rec.End().Off, chunk.BlockSize):], segment.seed, rec.Batch) {
+func (r *replay) wasDurable(segment *segment, content *window, rec *Record) (bool, error) {
+	if content.beginsLater(align(rec.End().Off, chunk.BlockSize), segment.seed, rec.Batch) {
 		return true, nil
 	}
 	if segment.number == r.numbers[len(r.numbers)-1] {
@@ -161,8 +161,8 @@ func (r *replay) wasDurable(segment *segment, content []byte, rec *Record) (bool
 }
 
 // skip returns the first record from off on that is in a later batch, and that the checkpoint covers.
-func (r *replay) skip(segment *segment, content []byte, off int64) (found, uint32, bool) {
-	for off = align(off, chunk.BlockSize); off < int64(len(content)) && (Position{segment.number, off}).Before(r.from); off += chunk.BlockSize {
+func (r *replay) skip(segment *segment, content *window, off int64) (found, uint32, bool) {
+	for off = align(off, chunk.BlockSize); off < content.size && (Position{segment.number, off}).Before(r.from); off += chunk.BlockSize {
 		if rec, sum, ok := readRecord(segment, content, off); ok && (!r.any || rec.Batch > r.lastBatch) {
 			return rec, sum, true
 		}

@@ -45,7 +45,7 @@ func TestStaleRecordsAreNotRead(t *testing.T) {
 	sum := put(segmentHeader, Record{Kind: KindMark, Batch: 7, flags: flagLast}, 2)
 	seg := &segment{number: 2, seed: segmentSeed(store, 2)}
 	r := &replay{ended: true}
-	if _, _, ok := r.at(seg, content, segmentHeader); !ok {
+	if _, _, ok := r.at(seg, windowOf(content), segmentHeader); !ok {
 		t.Fatal("a good record is not found")
 	}
 	r = &replay{any: true, chain: sum, lastBatch: 7, ended: true}
@@ -53,21 +53,21 @@ func TestStaleRecordsAreNotRead(t *testing.T) {
 	off := int64(2 * segmentHeader)
 
 	put(int(off), next, 2)
-	if _, _, ok := r.at(seg, content, off); !ok {
+	if _, _, ok := r.at(seg, windowOf(content), off); !ok {
 		t.Error("the next record is not found")
 	}
 	put(int(off), next, 1)
-	if _, _, ok := r.at(seg, content, off); ok {
+	if _, _, ok := r.at(seg, windowOf(content), off); ok {
 		t.Error("a record of segment 1 was read from segment 2")
 	}
 	other := next
 	other.chain++
 	put(int(off), other, 2)
-	if _, _, ok := r.at(seg, content, off); ok {
+	if _, _, ok := r.at(seg, windowOf(content), off); ok {
 		t.Error("a record that does not follow the one before was read")
 	}
 	next.put(content[off:], segmentSeed(uuid.New(), 2))
-	if _, _, ok := r.at(seg, content, off); ok {
+	if _, _, ok := r.at(seg, windowOf(content), off); ok {
 		t.Error("a record of another store was read")
 	}
 }
@@ -91,7 +91,7 @@ func TestLostBatches(t *testing.T) {
 		content := make([]byte, 4*chunk.BlockSize)
 		(&Record{Kind: KindMark, Batch: test.found}).put(content[3*chunk.BlockSize:], seg.seed)
 		r := &replay{any: true, lastBatch: test.last, ended: test.ended}
-		if got := r.lost(seg, content, 2*chunk.BlockSize); got != test.lost {
+		if got := r.lost(seg, windowOf(content), 2*chunk.BlockSize); got != test.lost {
 			t.Errorf("%+v: lost %v", test, got)
 		}
 	}

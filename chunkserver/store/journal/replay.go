@@ -123,11 +123,13 @@ func (r *replay) read(start Start) error {
 // segment replays one segment. Past the end of the journal, it checks that the segment holds no
 // later batch.
 func (r *replay) segment(number uint64) error {
-	content, bad, err := r.journal.readSegment(number)
+	content, err := r.journal.readSegment(number)
 	if err != nil {
 		return err
 	}
-	r.staleHeader = r.staleHeader || r.journal.isStaleHeader(content, number)
+	defer content.file.Close()
+
+	r.staleHeader = r.staleHeader || r.journal.isStaleHeader(content.from(0), number)
 	segment := &segment{number: number, seed: segmentSeed(r.journal.store, number)}
 	if !r.done {
 		if err := r.records(segment, content); err != nil {
@@ -139,11 +141,11 @@ func (r *replay) segment(number uint64) error {
 	if !r.done {
 		rest = align(r.end.Off, chunk.BlockSize)
 	}
-	r.obscured = r.obscured || slices.ContainsFunc(bad, func(off int64) bool { return rest <= off && off < rest+maxBatch })
+	r.obscured = r.obscured || content.hasBadSector(rest, rest+maxBatch)
 	if r.lost(segment, content, rest) {
 		return r.damage()
 	}
-	return nil
+	return content.err
 }
 
 // damage returns the error for a missing or corrupt record after r.end.
@@ -164,9 +166,12 @@ func (r *replay) following() Position {
 }
 
 // records replays a segment up to the first position without a valid record.
-func (r *replay) records(segment *segment, content []byte) error {
+func (r *replay) records(segment *segment, content *window) error {
 	for off := int64(segmentHeader); ; {
 		rec, sum, ok, err := r.next(segment, content, off)
+		if content.err != nil {
+			return content.err
+		}
 		if !ok || err != nil {
 			return err
 		}
@@ -181,7 +186,7 @@ func (r *replay) records(segment *segment, content []byte) error {
 }
 
 // next returns the record that follows off, even if it or its predecessors are corrupt.
-func (r *replay) next(segment *segment, content []byte, off int64) (rec found, sum uint32, ok bool, err error) {
+func (r *replay) next(segment *segment, content *window, off int64) (rec found, sum uint32, ok bool, err error) {
 	if rec, sum, ok = r.at(segment, content, off); ok {
 		return rec, sum, true, nil
 	}
@@ -202,7 +207,7 @@ type found struct {
 }
 
 // at returns the next record if it is intact. It is at off or, if it starts a batch, at the next block boundary.
-func (r *replay) at(segment *segment, content []byte, off int64) (found, uint32, bool) {
+func (r *replay) at(segment *segment, content *window, off int64) (found, uint32, bool) {
 	block := align(off, chunk.BlockSize)
 	if !r.ended {
 		if rec, sum, ok := readRecord(segment, content, off); ok && rec.chain == r.chain && rec.Batch == r.lastBatch {
@@ -215,12 +220,12 @@ func (r *replay) at(segment *segment, content []byte, off int64) (found, uint32,
 
 // lost reports whether a later batch starts at or after off. That proves that the apparent end of
 // the journal was once durable, so it is corrupt and not torn.
-func (r *replay) lost(segment *segment, content []byte, off int64) bool {
+func (r *replay) lost(segment *segment, content *window, off int64) bool {
 	torn := r.lastBatch
 	if r.ended {
 		torn++
 	}
-	return beginsLater(content[min(off, int64(len(content))):], segment.seed, torn)
+	return content.beginsLater(off, segment.seed, torn)
 }
 
 // beginsLater reports whether any of blocks starts a batch numbered above last.
@@ -234,16 +239,13 @@ func beginsLater(blocks []byte, seed uint32, last uint64) bool {
 }
 
 // readRecord returns the record at off and its header checksum, and reports whether it is intact.
-func readRecord(segment *segment, content []byte, off int64) (found, uint32, bool) {
-	if off+recordHeader > int64(len(content)) {
-		return found{}, 0, false
-	}
-	rec, sum, ok := parseRecord(content[off:], segment.seed)
-	if !ok || off+rec.size() > int64(len(content)) {
+func readRecord(segment *segment, content *window, off int64) (found, uint32, bool) {
+	rec, sum, ok := parseRecord(content.read(off, recordHeader), segment.seed)
+	if !ok || off+rec.size() > content.size {
 		return found{}, 0, false
 	}
 	rec.At = Position{segment.number, off}
-	payload := content[off+recordHeader:][:rec.payloadLen:rec.payloadLen]
+	payload := content.read(off+recordHeader, int64(rec.payloadLen))
 	return found{Record: rec, payload: payload}, sum, rec.holds(payload)
 }
 

@@ -164,23 +164,20 @@ func openSegmentFile(fs vfs.FS, name string, length int64, create bool, rest fun
 	return file, nil
 }
 
-// readSegment returns the content of a segment, and the offsets of its bad sectors.
-func (j *Journal) readSegment(number uint64) (content []byte, bad []int64, err error) {
+// readSegment opens a segment for its replay. The caller must close the window's file.
+func (j *Journal) readSegment(number uint64) (*window, error) {
 	file, size, err := j.openForReading(number)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	defer file.Close()
+
 	// A killed process may have left records only in the page cache. They must be durable before
 	// replay relies on them.
 	if err := file.Sync(); err != nil {
-		return nil, nil, fmt.Errorf("sync journal segment: %w", err)
+		file.Close()
+		return nil, fmt.Errorf("sync journal segment: %w", err)
 	}
-	content = make([]byte, size)
-	if bad, err = readAround(file, content, 0); err != nil {
-		return nil, nil, fmt.Errorf("read journal segment: %w", err)
-	}
-	return content, bad, nil
+	return newWindow(file, size), nil
 }
 
 // openForReading opens and validates a segment, and returns its length.
