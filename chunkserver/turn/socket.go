@@ -82,9 +82,15 @@ func (s *Socket) Read(p []byte) (int, error) {
 	if s.tls != nil {
 		return s.tls.Read(p)
 	}
+	s.in.p = p
+	return s.await(s.in.try)
+}
+
+// await calls try, which must call readFrom, whenever the socket may be readable. It returns the result of the
+// first read that does not block.
+func (s *Socket) await(try func(fd uintptr) bool) (int, error) {
 	in := &s.in
-	in.p = p
-	err := s.conn.Read(in.try)
+	err := s.conn.Read(try)
 	in.p = nil
 	switch {
 	case err != nil:

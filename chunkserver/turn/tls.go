@@ -1,7 +1,7 @@
 package turn
 
 import (
-	"bufio"
+	"bytes"
 	"context"
 	"crypto/tls"
 	"net"
@@ -14,8 +14,12 @@ const (
 	recordSize = 16 << 10
 	// flushSize is how much plaintext is encrypted before it is sent. It bounds a connection's buffer.
 	flushSize = 16 * recordSize
-	// readAhead is how much ciphertext one system call can receive.
-	readAhead = 128 << 10
+)
+
+// A connection borrows these buffers only while it has something to send.
+var (
+	recordBuffers = sync.Pool{New: func() any { return new([recordSize]byte) }}
+	cipherBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 )
 
 // TLSConn is a TLS connection that sends and receives like a plain one. A tls.Conn makes a record and
@@ -31,7 +35,7 @@ type TLSConn struct {
 
 // NewTLSConn wraps c. end is tls.Server or tls.Client.
 func NewTLSConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *TLSConn {
-	t := &transport{Conn: c, in: bufio.NewReaderSize(Reader(c), readAhead), socket: SocketOf(c)}
+	t := &transport{Conn: c, in: newBuffered(c, readAhead), socket: SocketOf(c)}
 	return &TLSConn{end(t, config), t}
 }
 
@@ -104,7 +108,10 @@ func (c *TLSConn) encrypt(all net.Buffers) (rest net.Buffers) {
 			_, t.err = c.Conn.Write(p)
 		}
 	}
-	record := t.record[:0]
+
+	scratch := recordBuffers.Get().(*[recordSize]byte)
+	defer recordBuffers.Put(scratch)
+	record := scratch[:0]
 	for budget := flushSize; len(all) > 0 && budget > 0; {
 		p := all[0]
 		n := min(len(p), recordSize-len(record))
@@ -129,7 +136,6 @@ func (c *TLSConn) encrypt(all net.Buffers) (rest net.Buffers) {
 		}
 	}
 	seal(record)
-	t.record = record
 	return all
 }
 
@@ -137,19 +143,18 @@ func (c *TLSConn) encrypt(all net.Buffers) (rest net.Buffers) {
 // tls.Conn never blocks on the socket while it holds its locks.
 type transport struct {
 	net.Conn
-	in          *bufio.Reader
+	in          buffered
 	socket      *Socket     // nil if Conn has no nonblocking writes
 	established atomic.Bool // the handshake has succeeded
 
-	writing sync.Mutex // held by the goroutine that encrypts and sends; guards the fields below
-	record  []byte     // scratch space for plaintext
-	sending []byte     // the buffer that unsent is part of
-	unsent  []byte     // ciphertext that precedes queued
-	vector  [1][]byte  // avoids an allocation
-	err     error      // the first failure
+	writing sync.Mutex    // held by the goroutine that encrypts and sends; guards the fields below
+	sending *bytes.Buffer // the buffer that unsent is part of
+	unsent  []byte        // ciphertext that precedes queued
+	vector  [1][]byte     // avoids an allocation
+	err     error         // the first failure
 
 	mu     sync.Mutex
-	queued []byte // ciphertext
+	queued *bytes.Buffer // ciphertext; nil if there is none
 }
 
 func (t *transport) Read(p []byte) (int, error) { return t.in.Read(p) }
@@ -159,7 +164,10 @@ func (t *transport) Write(p []byte) (int, error) {
 		return t.Conn.Write(p)
 	}
 	t.mu.Lock()
-	t.queued = append(t.queued, p...)
+	if t.queued == nil {
+		t.queued = cipherBuffers.Get().(*bytes.Buffer)
+	}
+	t.queued.Write(p)
 	t.mu.Unlock()
 	if t.writing.TryLock() { // an alert or key update; if it does not fit, it goes with the next write
 		defer t.writing.Unlock()
@@ -197,18 +205,21 @@ func (t *transport) sendAtOnce() bool {
 	return true
 }
 
-// dequeue moves the queued ciphertext to unsent. If there is none, it returns false, and reuses the
-// buffer that has been sent. writing must be held.
+// dequeue releases the buffer that has been sent, and moves the queued ciphertext to unsent. If there is
+// none, it returns false. writing must be held.
 func (t *transport) dequeue() bool {
+	if t.sending != nil {
+		t.sending.Reset()
+		cipherBuffers.Put(t.sending)
+		t.sending, t.vector[0] = nil, nil
+	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.queued) == 0 {
-		if t.sending != nil {
-			t.queued, t.sending = t.sending[:0], nil
-		}
+	if t.queued == nil {
 		return false
 	}
-	t.sending, t.unsent, t.queued = t.queued, t.queued, nil
+	t.sending, t.unsent, t.queued = t.queued, t.queued.Bytes(), nil
 	return true
 }
 

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bufio"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -47,13 +46,14 @@ func (h header) append(b []byte) []byte {
 // reader reads frames. It is buffered, so one system call reads many small frames or the start of a
 // large one.
 type reader struct {
-	*bufio.Reader
+	io.Reader
+	header [headerLen]byte
 	shared *buffer.Shared // holds the last payload, unless that was a reply
 	spare  []byte         // for replies to writes, which are too many to allocate one by one
 }
 
 func newReader(r io.Reader) *reader {
-	return &reader{Reader: bufio.NewReaderSize(turn.Reader(r), 64<<10)}
+	return &reader{Reader: turn.BufferedReader(r)}
 }
 
 // allocPayload allocates a frame's payload. In a large request the data, which comes last, is aligned for
@@ -80,33 +80,40 @@ func (r *reader) allocPayload(h header) []byte {
 // readFrame reads one frame. The caller owns a reply's payload, which for KindRead comes from
 // package buffer. Any other payload is shared, and pinned for the caller.
 func (r *reader) readFrame() (header, []byte, error) {
-	r.shared = nil
-	b, err := r.Peek(headerLen)
+	h, err := r.readHeader()
 	if err != nil {
-		if len(b) > 0 && err == io.EOF {
-			err = io.ErrUnexpectedEOF
-		}
 		return header{}, nil, err
 	}
-	h := header{
+	payload, err := r.readPayload(h)
+	return h, payload, err
+}
+
+func (r *reader) readHeader() (header, error) {
+	r.shared = nil
+	b := r.header[:]
+	if _, err := io.ReadFull(r, b); err != nil {
+		return header{}, err
+	}
+	return header{
 		length: binary.LittleEndian.Uint32(b),
 		kind:   Kind(b[4]),
 		flags:  b[5],
 		code:   Code(binary.LittleEndian.Uint16(b[6:])),
 		id:     binary.LittleEndian.Uint64(b[8:]),
-	}
-	if _, err := r.Discard(headerLen); err != nil {
-		return header{}, nil, err
-	}
+	}, nil
+}
+
+// readPayload reads the rest of the frame whose header was just read.
+func (r *reader) readPayload(h header) ([]byte, error) {
 	if h.length > maxPayload {
-		return header{}, nil, fmt.Errorf("frame of kind %d has %d bytes, more than the limit of %d", h.kind, h.length, maxPayload)
+		return nil, fmt.Errorf("frame of kind %d has %d bytes, more than the limit of %d", h.kind, h.length, maxPayload)
 	}
 	if h.length == 0 {
-		return h, nil, nil
+		return nil, nil
 	}
 	payload := r.allocPayload(h)
 	if _, err := io.ReadFull(r, payload); err != nil {
-		return header{}, nil, fmt.Errorf("truncated frame: %w", err)
+		return nil, fmt.Errorf("truncated frame: %w", err)
 	}
-	return h, payload, nil
+	return payload, nil
 }

@@ -31,20 +31,19 @@ type outbox struct {
 	mu      sync.Mutex
 	changed sync.Cond // signaled after a write, and on close
 	work    sync.Cond // wakes run
-	next    batch
-	put     uint64 // frames enqueued in total
-	written uint64 // frames written in total
-	size    int    // bytes enqueued and not yet written
-	sending bool   // full is being written, or start has not been called
-	left    bool   // run must write the rest of full
-	closed  bool   // nothing more is enqueued or written
-	stopped bool   // run has returned and no data is referenced
+	next    *batch    // nil if no frame is queued
+	put     uint64    // frames enqueued in total
+	written uint64    // frames written in total
+	size    int       // bytes enqueued and not yet written
+	sending bool      // full is being written, or start has not been called
+	left    bool      // run must write the rest of full
+	closed  bool      // nothing more is enqueued or written
+	stopped bool      // run has returned and no data is referenced
 
 	// Owned by the goroutine that is sending.
-	full    batch
-	last    uint64 // number of the last frame in full
-	vectors net.Buffers
-	rest    net.Buffers // unwritten remainder of vectors
+	full    *batch
+	last    uint64      // number of the last frame in full
+	rest    net.Buffers // unwritten remainder of full
 	stretch net.Buffers // the part of rest that run is writing
 }
 
@@ -53,6 +52,22 @@ type batch struct {
 	bytes   []byte
 	inserts []insert
 	size    int
+	vectors net.Buffers // see gather
+}
+
+// batches is shared by all outboxes, so that an idle connection does not retain the memory of its largest batch.
+var batches = sync.Pool{New: func() any { return new(batch) }}
+
+// release releases the data of a batch that has been written, and returns the batch to the pool.
+func (b *batch) release() {
+	for i := range b.inserts {
+		b.inserts[i].written()
+	}
+	clear(b.inserts)
+	clear(b.vectors)
+
+	*b = batch{bytes: b.bytes[:0], inserts: b.inserts[:0], vectors: b.vectors[:0]}
+	batches.Put(b)
 }
 
 // insert puts data after the first at bytes of a batch.
@@ -107,6 +122,10 @@ func (o *outbox) enqueueWith(h header, appendHead func([]byte) []byte, data part
 	if o.closed {
 		return 0
 	}
+	if o.next == nil {
+		o.next = batches.Get().(*batch)
+	}
+
 	at := len(o.next.bytes)
 	o.next.bytes = appendHead(h.append(o.next.bytes))
 	size := len(o.next.bytes) - at + len(data.data)
@@ -146,23 +165,19 @@ func (o *outbox) send() {
 
 // take moves the queued frames to full, to be written. mu must be held.
 func (o *outbox) take() {
-	spare := o.full
 	o.sending, o.full, o.last = true, o.next, o.put
-	o.next = batch{bytes: spare.bytes[:0], inserts: spare.inserts[:0]}
-	o.vectors = o.full.vectors(o.vectors[:0])
-	o.rest = o.vectors
+	o.next = nil
+	o.rest = o.full.gather()
 }
 
 // sent releases the batch that was just written. mu must be held.
 func (o *outbox) sent() {
-	clear(o.vectors)
-	for i := range o.full.inserts {
-		o.full.inserts[i].written()
-	}
-	clear(o.full.inserts)
+	o.size -= o.full.size
+	o.full.release()
+	o.full, o.rest, o.stretch = nil, nil, nil
+
 	o.sending, o.left = false, false
 	o.written = o.last
-	o.size -= o.full.size
 	o.changed.Broadcast()
 	if o.closed {
 		o.work.Signal()
@@ -220,16 +235,17 @@ func (o *outbox) write(nc net.Conn) error {
 	return nc.SetWriteDeadline(time.Time{}) // an expired deadline would fail later non-blocking writes
 }
 
-func (b *batch) vectors(vec net.Buffers) net.Buffers {
+// gather returns the bytes and the inserts in the order in which they are written.
+func (b *batch) gather() net.Buffers {
 	from := 0
 	for _, c := range b.inserts {
-		vec = append(vec, b.bytes[from:c.at], c.data)
+		b.vectors = append(b.vectors, b.bytes[from:c.at], c.data)
 		from = c.at
 	}
 	if from < len(b.bytes) {
-		vec = append(vec, b.bytes[from:])
+		b.vectors = append(b.vectors, b.bytes[from:])
 	}
-	return vec
+	return b.vectors
 }
 
 // await waits until the given frame no longer references its data.

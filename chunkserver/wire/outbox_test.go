@@ -60,7 +60,7 @@ func TestOutboxKeepsFramesWholeAndInOrder(t *testing.T) {
 	c.out.await(senders * frames)
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
-	if c.out.size != 0 || c.out.next.size != 0 {
+	if c.out.size != 0 || c.out.next != nil {
 		t.Errorf("%d bytes are accounted for when all are written", c.out.size)
 	}
 }

@@ -12,16 +12,14 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
-// Each end has the certificate of what it is taken for, or says
-// that it is.
-func TestRolesAreProven(t *testing.T) {
-	t.Parallel()
+// issuer returns a function that creates identities of one new CA.
+func issuer(t *testing.T) func(Role) *identity.Identity {
 	const day = 24 * time.Hour
 	ca := filepath.Join(t.TempDir(), "ca")
 	if err := identity.NewAuthority(ca, 2*day); err != nil {
 		t.Fatal(err)
 	}
-	as := func(role Role) *identity.Identity {
+	return func(role Role) *identity.Identity {
 		dir := t.TempDir()
 		if err := identity.Issue(ca, dir, identity.Holder{Name: "m", Roles: []Role{role}}, []string{"127.0.0.1"}, day); err != nil {
 			t.Fatal(err)
@@ -32,6 +30,13 @@ func TestRolesAreProven(t *testing.T) {
 		}
 		return id
 	}
+}
+
+// Each end has the certificate of what it is taken for, or says
+// that it is.
+func TestRolesAreProven(t *testing.T) {
+	t.Parallel()
+	as := issuer(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -240,15 +240,18 @@ func (s *Server) leave(name string, sess *session) {
 	}
 }
 
+// maxHello is the size of the largest Hello, in bytes.
+const maxHello = 1<<16 - 1
+
 func readHello(in *reader) (Hello, error) {
-	b, err := in.Peek(headerLen)
+	h, err := in.readHeader()
 	if err != nil {
 		return Hello{}, err
 	}
-	if Kind(b[4]) != KindHello || b[2] != 0 || b[3] != 0 { // a Hello is smaller than 64 KiB
-		return Hello{}, fmt.Errorf("%w: not a handshake: % x", chunk.ErrInvalid, b)
+	if h.kind != KindHello || h.length > maxHello {
+		return Hello{}, fmt.Errorf("%w: not a handshake: % x", chunk.ErrInvalid, h.append(nil))
 	}
-	_, body, err := in.readFrame()
+	body, err := in.readPayload(h)
 	if err != nil {
 		return Hello{}, err
 	}
