@@ -248,7 +248,7 @@ const (
 // each random write changes another chunk, and only a long interval lets those chunks share pages. The
 // pages must also fit in the reserved disk space.
 func (o *Options) extraTxBytes() int64 {
-	return max(0, min(o.CacheBytes/8, o.ReserveBytes/4)-baseTxBytes)
+	return max(0, min(o.cacheBytes()/8, o.ReserveBytes/4)-baseTxBytes)
 }
 
 // pressure reports whether the unsaved state calls for a checkpoint, and whether appends must wait for
@@ -326,6 +326,7 @@ func (s *Store) runCheckpoints() {
 	written := s.journal.Written() // at the last tick
 	began := time.Now()            // of the last checkpoint
 	for ticks := 1; ; ticks++ {
+		s.index.SetCacheLimit(s.opts.indexCacheBytes())
 		select {
 		case <-s.stop:
 			return

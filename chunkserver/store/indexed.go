@@ -53,7 +53,7 @@ func openIndexed(dir vfs.FS, database string, store uuid.UUID, mode openMode, op
 		return nil, errors.Join(err, x.pages.Close(), x.meta.Close())
 	}
 	probe := func() error { return layout.ProbeDisk(dir) }
-	x.index = index.New(x.meta.KV(), x.data, x.pages, probe, opts.CacheBytes/2-opts.extraTxBytes()) // the garbage collector needs the rest
+	x.index = index.New(x.meta.KV(), x.data, x.pages, probe, opts.indexCacheBytes())
 	return x, nil
 }
 

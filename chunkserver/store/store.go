@@ -41,6 +41,10 @@ type Options struct {
 	ReserveBytes    int64 // free space kept for the journal, checkpoints and deletions; default 1 GiB
 	KeepFreeBytes   int64 // further free space that new data leaves to the file system's other users
 
+	// CurrentCacheBytes, if set, resizes the cache of an open store, within about FreeEvery. CacheBytes then sizes
+	// only the buffer for writes. The function must not block.
+	CurrentCacheBytes func() int64
+
 	// Medium is "hdd" or "ssd", if the caller is sure of that. Otherwise the store measures whether its
 	// drive seeks.
 	Medium string

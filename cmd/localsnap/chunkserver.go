@@ -53,7 +53,7 @@ type chunkserverSettings struct {
 	Zone  string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
 	Class string `placeholder:"NAME" help:"Kind of disk, such as ssd or hdd. Only pools of this class use the chunkserver. Default: the class named default."`
 
-	CacheSize   bytesize.Bytes     `placeholder:"SIZE" help:"Memory for the index and buffered writes of each data directory. Default: 1/32 of the machine's memory, within 1/4 of the cgroup's limit."`
+	CacheSize   bytesize.Bytes     `placeholder:"SIZE" help:"Memory for the index and buffered writes of each data directory. Default: 1/32 of the machine's memory. All directories together get at most 1/4 of it, or of the cgroup's limit."`
 	ScrubRate   bytesize.Bandwidth `placeholder:"RATE" help:"Rate at which the scrubber reads to find corrupt blocks. Default: 16M, or more if a scrub would take over half its period."`
 	ScrubPeriod time.Duration      `default:"168h" placeholder:"DURATION" help:"Time from the start of one scrub to the start of the next. Default: ${default}."`
 }

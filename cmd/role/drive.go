@@ -98,7 +98,9 @@ func (d *drive) storeOptions(ctx context.Context, claimed claim) store.Options {
 	opts := d.template.Store
 	opts.FS = claimed.fs
 	opts.KeepFreeBytes = int64(max(claimed.record.KeepFree, kubeletShare(d.dir, d.set.node.KubeletFile)))
-	opts.CacheBytes = d.set.cacheBytes(opts.CacheBytes)
+	if size := d.set.cacheBytes.Load(); size != 0 {
+		opts.CacheBytes, opts.CurrentCacheBytes = size, d.set.cacheBytes.Load
+	}
 	// A store that is stopping may still need its journal.
 	opts.PinJournal = func(dir string) (vfs.FS, func() error, error) {
 		return d.set.journals.pin(context.WithoutCancel(ctx), dir)

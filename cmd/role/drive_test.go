@@ -268,6 +268,35 @@ func TestNodeAddsDrive(t *testing.T) {
 	}
 }
 
+func TestRunningDriveSharesCacheWithNewOne(t *testing.T) {
+	const total = 64 << 20
+	r := newDriveRig(t, 1)
+	r.NewChunkserver = func(drives int) *Chunkserver {
+		c := &Chunkserver{Listen: r.Chunkservers[0].Listen, Store: fleetStore}
+		c.Store.CacheBytes = total / int64(drives)
+		return c
+	}
+	r.restart(unchanged)
+	r.expect("1 chunkserver0 serving")
+	cacheBytes := r.drives.all()[0].storeOptions(t.Context(), claim{}).CurrentCacheBytes
+
+	admin := drives.Client{HTTP: AdminClient(r.Dir)}
+	if _, err := admin.Add(t.Context(), drives.Record{Dir: filepath.Join(t.TempDir(), "added")}); err != nil {
+		t.Fatal(err)
+	}
+	added := r.expect("1 chunkserver0 serving", "2 added serving")[1]
+	if got := cacheBytes(); got != total/2 {
+		t.Errorf("one of two drives has a cache of %d bytes", got)
+	}
+
+	if err := r.forgetDrive(added.Number, added.Store); err != nil {
+		t.Fatal(err)
+	}
+	if got := cacheBytes(); got != total {
+		t.Errorf("the remaining drive has a cache of %d bytes", got)
+	}
+}
+
 func TestKubeletShare(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

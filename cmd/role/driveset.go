@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -33,7 +34,8 @@ type driveSet struct {
 	fatal   chan error      // holds the first error that the node cannot continue after
 	workers sync.WaitGroup  // the drives' supervisors
 
-	journals journalDevices
+	journals   journalDevices
+	cacheBytes atomic.Int64 // of each drive; 0 leaves the size to the drive's template
 
 	changing sync.Mutex // serializes changes, and is held while the table is written
 	unsaved  bool       // the file is older than table
@@ -202,6 +204,7 @@ func (s *driveSet) startAll(ctx context.Context, planned map[string]Chunkserver)
 func (s *driveSet) insert(dir string, template Chunkserver) *drive {
 	d := &drive{set: s, dir: dir, template: template, inUse: semaphore.NewWeighted(1)}
 	d.supervisor = newSupervisor(s.node.log, "chunkserver", template.Dir, d.attempt)
+	defer s.divideCache() // after the unlock
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.table.At(dir).Added { // no flag can correct its port
@@ -289,12 +292,11 @@ func (s *driveSet) lookup(dir string) *drive {
 	return s.running[dir]
 }
 
-// cacheBytes returns the size of a store's cache, which depends on the node's current number of drives.
-func (s *driveSet) cacheBytes(configured int64) int64 {
-	if s.node.NewChunkserver == nil {
-		return configured
+// divideCache sets cacheBytes for the current number of drives. changing must be held, but not mu.
+func (s *driveSet) divideCache() {
+	if s.node.NewChunkserver != nil {
+		s.cacheBytes.Store(s.node.NewChunkserver(len(s.all())).Store.CacheBytes)
 	}
-	return s.node.NewChunkserver(len(s.all())).Store.CacheBytes
 }
 
 // note records an observation about the drive in dir, unless ctx, the drive's context, has ended. It takes
@@ -324,6 +326,7 @@ func (s *driveSet) commit(table drives.Table, gone *drive) error {
 	if err := table.Save(s.node.Dir); err != nil {
 		return err
 	}
+	defer s.divideCache() // after the unlock
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.table, s.unsaved = table, false

@@ -28,7 +28,6 @@ type Table struct {
 	data, pages *blockspace.Space
 	probe       func() error
 	suspects    chan chunk.Ref // see Suspects
-	cacheBytes  int64
 
 	witnesses Witnesses // of the last checkpoint; only checkpoints use it
 
@@ -61,6 +60,7 @@ type Table struct {
 	unsaved      map[chunk.VolumeID]map[uint32]*state // Invariant: the chunks that differ from the database
 	garbage      []*state                             // deleted chunks whose blocks are not yet released
 	saves        uint64                               // number of completed saves
+	cacheBytes   int64                                // the limit of both caches together
 	chunkCache   cache[*state]
 	pageCache    cache[*page]
 	horizons     map[chunk.CopysetID]chunk.LSN // see Changed
@@ -103,6 +103,14 @@ func (c *cache[T]) pop() (first T) {
 
 // scarceBytes replaces the size of the cache while the machine is short of memory.
 const scarceBytes = 4 << 20
+
+// SetCacheLimit changes the memory that the caches may take.
+func (t *Table) SetCacheLimit(bytes int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cacheBytes = bytes
+	t.evict()
+}
 
 // evict shrinks the caches to their limit. Directories may take half of it, because each serves
 // many pages. mu must be held.

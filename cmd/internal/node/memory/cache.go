@@ -6,9 +6,9 @@ const (
 	// machineShare is the inverse of the fraction of a machine's memory that one store uses as its
 	// cache. A machine may run a dozen chunkservers, and needs a page cache too.
 	machineShare = 32
-	// cgroupShare is the inverse of the fraction of a cgroup's limit that all stores of a process
-	// use together.
-	cgroupShare = 4
+	// processShare is the inverse of the fraction that all stores of a process use together, of the
+	// machine's memory or of the cgroup's limit.
+	processShare = 4
 
 	// MinCache is the smallest useful cache, in bytes.
 	MinCache = 32 << 20
@@ -22,9 +22,10 @@ func DefaultCache(stores int) int64 {
 }
 
 func cacheSize(machine, cgroup uint64, stores int) int64 {
-	size := machine / machineShare
+	available := machine
 	if cgroup != 0 {
-		size = min(size, cgroup/cgroupShare/uint64(max(1, stores)))
+		available = min(machine, cgroup)
 	}
+	size := min(machine/machineShare, available/processShare/uint64(max(1, stores)))
 	return int64(max(size, MinCache))
 }

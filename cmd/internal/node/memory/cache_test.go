@@ -10,7 +10,9 @@ func TestCacheSize(t *testing.T) {
 		stores          int
 		want            int64
 	}{
-		{64 * gib, 0, 12, 2 * gib},
+		{64 * gib, 0, 8, 2 * gib},
+		{96 * gib, 0, 24, gib},
+		{96 * gib, 1024 * gib, 24, gib},
 		{64 * gib, 2 * gib, 1, gib / 2},
 		{64 * gib, 2 * gib, 4, gib / 8},
 		{8 * gib, 1024 * gib, 0, gib / 4},
