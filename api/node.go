@@ -81,7 +81,7 @@ func renderNode(n inventory.NodeStatus) client.Node {
 	for _, d := range n.Drives {
 		rendered.Drives = append(rendered.Drives, client.Drive{
 			Name: d.Name, Chunkserver: d.Chunkserver, Store: d.Store, Address: d.Address, Removable: d.Removable,
-			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System,
+			Dir: d.Dir, Device: d.Device, Model: d.Model, Serial: d.Serial, Class: d.Class, System: d.System, BlockSize: d.BlockSize,
 			Medium: d.Medium, Used: d.Used, Free: d.Free, Replicas: d.Replicas, State: client.DriveState(d.State), LastError: d.Error, Waiting: d.Waiting,
 			Replayed: d.Replayed, Health: (*client.DriveHealth)(d.Health), Journal: renderJournal(d.Journal),
 		})
@@ -108,7 +108,7 @@ func renderJournal(j *inventory.Journal) *client.DriveJournal {
 		return nil
 	}
 	return &client.DriveJournal{
-		Dir: j.Dir, Device: j.Device, Model: j.Model, Serial: j.Serial,
+		Dir: j.Dir, Device: j.Device, Model: j.Model, Serial: j.Serial, BlockSize: j.BlockSize,
 		State: client.JournalState(j.State), Error: j.Error, Health: (*client.DriveHealth)(j.Health),
 	}
 }

@@ -225,6 +225,7 @@ type Drive struct {
 	Class      string `json:",omitempty"` // empty for the default class
 	Medium     string `json:",omitempty"` // "hdd" or "ssd", if its chunkserver is connected and its kernel can tell
 	System     bool   `json:",omitempty"` // it is on the system's own file system
+	BlockSize  int    `json:",omitempty"` // of its file system, in bytes; 0 if unknown
 	Used, Free uint64 // bytes, if its chunkserver is connected
 	Replicas   int    // number of copysets that it is a member of
 	State      DriveState
@@ -245,6 +246,8 @@ type DriveJournal struct {
 	Device string `json:",omitempty"`
 	Model  string `json:",omitempty"`
 	Serial string `json:",omitempty"`
+
+	BlockSize int `json:",omitempty"` // of its file system, in bytes; 0 if unknown
 
 	State  JournalState
 	Error  string       `json:",omitempty"` // the reason for a State other than JournalOK

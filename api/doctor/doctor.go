@@ -39,6 +39,7 @@ var checks = []check{
 	{"stalled-drives", checkStalledDrives},
 	{"drive-health", checkDriveHealth},
 	{"journal-health", checkJournalHealth},
+	{"block-sizes", checkBlockSizes},
 	{"mixed-classes", checkMixedClasses},
 	{"slow-drives", checkSlowDrives},
 	{"slow-reads", checkSlowReads},

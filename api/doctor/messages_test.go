@@ -16,6 +16,7 @@ var silentChecks = map[string]string{
 	"local-ca":       localCheck,
 	"local-settings": localCheck,
 	"provisioning":   onlyNotes,
+	"block-sizes":    onlyNotes,
 	"copies":         onlyNotes,
 	"trash":          onlyNotes,
 

@@ -58,6 +58,12 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 	}
 	demoted := func(e *Evidence) { e.Fleet.Chunkservers[2].Latency, e.Fleet.Chunkservers[2].UsualLatency = 9000, 200 }
 	weak := func(e *Evidence) { e.Fleet.Chunkservers[2].ReadLatency = 308_000 }
+	blocks := func(ofDrive, ofJournal int) func(*Evidence) {
+		return func(e *Evidence) {
+			d := &e.Nodes.Nodes[2].Drives[0]
+			d.BlockSize, d.Journal = ofDrive, &client.DriveJournal{State: client.JournalOK, BlockSize: ofJournal}
+		}
+	}
 	const reclassify = "add a drive of the faster kind, if the class cannot spare this one: localsnap drive add DEVICE; " +
 		"localsnap drive remove m3:2; on m3: give it a class of its own: localsnap drive add DEVICE --wipe --class NAME"
 	type plants = []func(*Evidence)
@@ -89,6 +95,9 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 			"   (if it is permanently lost: localsnap node maintenance m3 --end)"},
 		{systemd, plants{func(e *Evidence) { e.Nodes.Nodes[2].Drives[0].System = true }},
 			"note: drive m3:2 (/dev/sdb) is on the system's own file system -> on m3: localsnap drive replace m3:2 DEVICE"},
+		{systemd, plants{blocks(4096, 4096)}, ""},
+		{systemd, plants{blocks(16384, 4096)}, "note: drive m3:2 (/dev/sdb) has a file system with blocks of 16 KiB -> on m3: localsnap drive replace m3:2 DEVICE"},
+		{systemd, plants{blocks(4096, 65536)}, "note: the journal device of node m3 has a file system with blocks of 64 KiB -> on m3: localsnap drive journal DEVICE m3:2"},
 		{systemd, plants{func(e *Evidence) { e.Servers.Servers[2].Connected = false }}, "problem: server s3 (10.0.0.3:5555) is unreachable from the leader -> " +
 			"on m3: the node retries by itself; find why the server fails: journalctl -u localsnap-node   (if it is permanently lost: localsnap cluster remove-dead s3)"},
 		{systemd, plants{corrupt}, "problem: drive m3:2 (/dev/sdb) has 1 unrepaired corrupt block or index page; a scrub is 100% complete -> " +

@@ -287,6 +287,7 @@ func (d *drive) observe(ctx context.Context, found string) (result drives.Record
 		}
 		if err == nil {
 			r.MountPoint, r.System, r.Hardware = at.MountPoint, at.System, at.Hardware
+			r.BlockSize = at.BlockSize
 		}
 		if !r.System { // the store may have been moved
 			r.KeepFree = 0
@@ -338,7 +339,7 @@ func (d *drive) report(r drives.Record) inventory.Drive {
 	}
 	return inventory.Drive{
 		Number: r.Number, Store: r.Store, Address: d.template.Listen.String(), Dir: r.Dir, Class: d.template.Class,
-		Hardware: r.Hardware, System: r.System, State: state.State, Error: state.Fault,
+		Hardware: r.Hardware, System: r.System, BlockSize: r.BlockSize, State: state.State, Error: state.Fault,
 		Replayed: int(d.replayed.Load()), Journal: d.reportJournal(r.Journal),
 	}
 }

@@ -102,6 +102,7 @@ func (d *drive) recordJournalDevice(ctx context.Context, device journaldev.Devic
 	if device != "" {
 		at, err := d.set.journals.probe(ctx, device)
 		seen.Hardware, seen.Disk, present = at.Hardware, at.Disk(), err == nil
+		seen.BlockSize = at.BlockSize
 	}
 	d.set.note(ctx, d.dir, func(_ *drives.Table, r *drives.Record) {
 		if r != nil && (present || r.Journal.Dir != seen.Dir) {
@@ -192,7 +193,7 @@ func (d *drive) reportJournal(recorded drives.JournalDevice) *inventory.Journal 
 	if recorded.Dir == "" {
 		return nil
 	}
-	report := &inventory.Journal{Dir: recorded.Dir, Hardware: recorded.Hardware, State: inventory.JournalOK}
+	report := &inventory.Journal{Dir: recorded.Dir, Hardware: recorded.Hardware, BlockSize: recorded.BlockSize, State: inventory.JournalOK}
 	if fault := d.journalFault.Load(); fault != nil {
 		report.State, report.Error = fault.state, fault.reason
 	}

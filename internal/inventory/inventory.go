@@ -59,11 +59,12 @@ type Drive struct {
 	Dir     string
 	Class   string `json:",omitempty"`
 
-	Hardware      // as last seen
-	System   bool `json:",omitempty"` // it is on the system's own file system
-	State    State
-	Error    string `json:",omitempty"` // the last one; it remains after the drive has recovered
-	Replayed int    `json:",omitempty"` // percentage of its journal, during a replay
+	Hardware       // as last seen
+	System    bool `json:",omitempty"` // it is on the system's own file system
+	BlockSize int  `json:",omitempty"` // of its file system, in bytes; 0 if unknown
+	State     State
+	Error     string `json:",omitempty"` // the last one; it remains after the drive has recovered
+	Replayed  int    `json:",omitempty"` // percentage of its journal, during a replay
 
 	Health  *Health  `json:",omitempty"` // nil if it is unknown
 	Journal *Journal `json:",omitempty"` // nil unless it has a journal device
@@ -73,9 +74,10 @@ type Drive struct {
 type Journal struct {
 	Dir string `json:",omitempty"`
 	Hardware
-	State  JournalState
-	Error  string  `json:",omitempty"`
-	Health *Health `json:",omitempty"`
+	BlockSize int `json:",omitempty"` // of its file system, in bytes; 0 if unknown
+	State     JournalState
+	Error     string  `json:",omitempty"`
+	Health    *Health `json:",omitempty"`
 }
 
 // JournalState is a client.JournalState.

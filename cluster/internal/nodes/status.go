@@ -85,6 +85,7 @@ func (v *View) driveStatus(d *drive, obstacle error) inventory.DriveStatus {
 	}
 	if reported := d.reported(); reported != nil {
 		s.Health, s.Journal = reported.Health, reported.Journal
+		s.BlockSize = reported.BlockSize
 	}
 	if d.store() != uuid.Nil {
 		s.Store = d.store().String()

@@ -24,6 +24,7 @@ import (
 type Location struct {
 	MountPoint string
 	System     bool // it is the file system of / or /var
+	BlockSize  int  // in bytes; 0 if unknown
 	inventory.Hardware
 
 	sysfs  sysfs
@@ -48,6 +49,7 @@ func Locate(path string) (Location, error) {
 	}
 	l := Location{MountPoint: m.Mountpoint, Hardware: device.bottom().hardware(), sysfs: device, fsType: m.FSType}
 	l.Device = device.hardware().Device
+	l.BlockSize = blockSize(m)
 	if l.Device == "" && strings.HasPrefix(m.Source, "/dev/") { // the node's unit hides /dev
 		l.Device = m.Source
 	}
@@ -57,6 +59,17 @@ func Locate(path string) (Location, error) {
 		}
 	}
 	return l, nil
+}
+
+// blockSize returns the block size of ext4, XFS or btrfs, and otherwise 0. Other file systems, such as ZFS, report
+// only a preferred size of requests.
+func blockSize(m *mountinfo.Info) int {
+	var stat unix.Statfs_t
+	hasBlocks := m.FSType == "ext4" || m.FSType == "xfs" || m.FSType == "btrfs"
+	if !hasBlocks || unix.Statfs(m.Mountpoint, &stat) != nil {
+		return 0
+	}
+	return int(stat.Bsize)
 }
 
 // Disk returns the path of the whole device that stores the file system, or "" if it has none.

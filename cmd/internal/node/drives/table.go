@@ -43,8 +43,9 @@ type Record struct {
 
 	// As last seen.
 	inventory.Hardware
-	System  bool          `json:",omitempty"` // it is on the system's own file system
-	Journal JournalDevice `json:",omitzero"`
+	System    bool          `json:",omitempty"` // it is on the system's own file system
+	BlockSize int           `json:",omitempty"` // of its file system, in bytes; 0 if unknown
+	Journal   JournalDevice `json:",omitzero"`
 }
 
 // JournalDevice describes the journal device of a drive, so that the node can name it while it is absent. The drive's store
@@ -52,7 +53,8 @@ type Record struct {
 type JournalDevice struct {
 	Dir string // its mount point
 	inventory.Hardware
-	Disk string `json:",omitempty"` // the whole device, which other partitions or directories may share
+	Disk      string `json:",omitempty"` // the whole device, which other partitions or directories may share
+	BlockSize int    `json:",omitempty"` // of its file system, in bytes; 0 if unknown
 }
 
 // Table holds the records of a node. A record that is not Removed is live.
