@@ -38,7 +38,7 @@ func baseOf(export, context string) (base name, ok bool) {
 
 // Contexts returns an export's contexts that match a query.
 func (e exports) Contexts(ctx context.Context, export, query string, list bool) ([]string, error) {
-	if _, ok := reservationOf(export); ok {
+	if isDisk(export) {
 		return nil, nil
 	}
 	of, err := e.gateway.Stat(ctx, e.client, export)

@@ -32,6 +32,17 @@ func TestNamesOfDisks(t *testing.T) {
 	}
 }
 
+// An error would fail the client's whole request, including base:allocation.
+func TestEachNameOfDiskAllowsBlockStatus(t *testing.T) {
+	t.Parallel()
+	e := exports{gateway: newGateway(diskWorld(), time.Minute), client: Client{User: "ann"}}
+	for _, name := range []string{"disk:" + someDisk, "disk:" + someDisk + "//io-timeout=60", "vm:" + someDisk, "vm:" + someDisk + "//io-timeout=60"} {
+		if more, err := e.Contexts(t.Context(), name, "base:allocation", false); more != nil || err != nil {
+			t.Errorf("%s: further contexts %q, %v", name, more, err)
+		}
+	}
+}
+
 func openDisk(t *testing.T, g *Gateway, gone *atomic.Bool) *Disk {
 	t.Helper()
 	d, err := g.OpenDisk(t.Context(), Client{User: "ann"}, someDisk, gone.Load)
