@@ -65,7 +65,7 @@ type backupJobSet struct {
 type jobLimit bytesize.Bandwidth
 
 func (l *jobLimit) UnmarshalText(text []byte) error {
-	if string(text) == "none" {
+	if isNone(string(text)) {
 		*l = 0
 		return nil
 	}

@@ -32,9 +32,9 @@ var bracketed = regexp.MustCompile(`\[|\]+([^:\]]|$)`)
 func (s storageNetwork) addresses() (all []netip.Addr, err error) {
 	words := strings.Fields(bracketed.ReplaceAllString(strings.Join(s.StorageAddress, " "), "$1"))
 	switch {
-	case slices.Equal(words, []string{"none"}):
+	case len(words) == 1 && isNone(words[0]):
 		return []netip.Addr{}, nil
-	case slices.Contains(words, "none"):
+	case slices.ContainsFunc(words, isNone):
 		return nil, errors.New("--storage-address has both none and an address")
 	case len(words) == 0 && len(s.StorageAddress) > 0:
 		return nil, errors.New("--storage-address is empty: write an IP address, or none")
@@ -48,6 +48,9 @@ func (s storageNetwork) addresses() (all []netip.Addr, err error) {
 	}
 	return all, nil
 }
+
+// isNone reports whether the value of a flag is the word none, in upper or lower case.
+func isNone(value string) bool { return strings.EqualFold(value, "none") }
 
 // parseStorageAddress ignores a prefix length, which ip addr prints after an address.
 func parseStorageAddress(text string) (netip.Addr, error) {
