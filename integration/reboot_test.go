@@ -90,8 +90,8 @@ func TestReboot(t *testing.T) {
 	// A container has no nbd driver, so the disk uses --fuse.
 	h.run(`create a ` + clusterUnits + ` remote-fs.target
 		units=$DIR/a/root/etc/systemd/system
-		mkdir "$units/localsnap-disk@.service.d"
-		printf '[Service]\nExecStart=\nExecStart=/usr/bin/localsnap attach --fuse --timeout 10m /%%I\n' >"$units/localsnap-disk@.service.d/fuse.conf"`)
+		mkdir "$units/localsnap-disk@db.service.d"
+		printf '[Service]\nEnvironment="LOCALSNAP_ATTACH_ARGS=--fuse --sector-size=4096"\n' >"$units/localsnap-disk@db.service.d/override.conf"`)
 	const boot = `boot a --private-network --bind=/dev/fuse $(printf -- '--bind=%s ' /dev/loop*)`
 	h.run(boot)
 	t.Cleanup(func() { // the loop device belongs to the real machine
@@ -124,4 +124,5 @@ func TestReboot(t *testing.T) {
 	if read := h.on("a", "mountpoint -q /srv/db; sha256sum </srv/db/file"); read != wrote {
 		t.Errorf("checksum after the reboot is %q, want %q", read, wrote)
 	}
+	h.on("a", `test "$(blockdev --getss /dev/disk/by-localsnap/db)" = 4096`)
 }
