@@ -74,6 +74,7 @@ func TestDisaster(t *testing.T) {
 
 	m.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
+	m.on(ctx, "10.0.0.1", "cp /mnt/backup/localsnap metadata.db") // stands for the download
 	m.check(ctx, "protect/lost-metadata-servers.md", "Only a backup is left")
 	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
 	compare()
