@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-io clean
+.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -356,11 +356,21 @@ PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06
 chaos: ## run the long random tests in about 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)
 
-bench: bench-scale ## run bench-scale and the packages' benchmarks, and print their ratios to plain files in one table
+bench: bench-scale bench-metadata ## run bench-scale, bench-metadata and the packages' benchmarks, and print their ratios to plain files in one table
 	$(GO) run ./integration/figures -timeout 30m ./...
 
 bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and aged, and rebuild rates; takes hours, or less with SCALEFLAGS="-sizes 1G,16G"
 	GODEBUG=madvdontneed=0 $(GO) run ./integration/internal/scale $(SCALEFLAGS)
+
+ETCD ?= $(or $(shell command -v etcd),bin/etcd)
+
+bench-metadata: build deps $(ETCD) ## compare the metadata's reads and writes with etcd, and time the cycle of a clone; BASELINE=/path/binary adds another build
+	$(GO) run ./integration/internal/metabench -binary $(BIN) -etcd $(ETCD) $(if $(BASELINE),-baseline $(BASELINE)) $(METAFLAGS)
+
+# Installing Debian's package would start a server, so this only unpacks the program.
+bin/etcd:
+	mkdir -p bin && cd bin && apt-get download -qq etcd-server && \
+	  dpkg-deb --fsys-tarfile etcd-server_*.deb | tar -x --strip-components=3 ./usr/bin/etcd && rm etcd-server_*.deb
 
 bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links, and on model drives; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)

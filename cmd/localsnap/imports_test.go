@@ -829,6 +829,15 @@ var imports = map[string][]string{
 	"integration/internal/columns": {},
 	"integration/internal/mounts":  {},
 	"integration/internal/pages":   {},
+	"integration/internal/metabench": {
+		"api/client",
+		"chunkserver/nbd",
+		"chunkserver/sleep",
+		"integration",
+		"integration/internal/columns",
+		"internal/launch",
+		"internal/poll",
+	},
 	"integration/internal/qemu": {
 		"internal/launch",
 		"internal/poll/polltest",

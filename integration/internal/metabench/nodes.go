@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/integration"
+)
+
+// nodes is a cluster of three nodes with all roles, behind HAProxy.
+type nodes struct {
+	processes
+	writer *nbd.Remote // keeps the origin open, as a database would
+}
+
+func (n *nodes) start(ctx context.Context, s *settings, binary string) error {
+	if err := n.prepare(s.dir); err != nil {
+		return err
+	}
+	n.leads = func(ctx context.Context, member int) bool {
+		_, err := get(ctx, http1, "http://"+n.address(member, 0)+"/leader")
+		return err == nil
+	}
+
+	for i := range members {
+		err := n.launch(exec.Command(binary, "node", "--data="+n.dataDir(i), fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i),
+			"--role=server,chunkserver,gateway", fmt.Sprint("--bootstrap=", i == 0), "--servers="+n.address(0, 0),
+			"--address="+host(i), fmt.Sprint("--port=", n.port), "--nbd-host="+host(i), fmt.Sprint("--nbd-port=", n.port+9),
+			"--cache-size=32M", "--patience=10s"))
+		if err != nil {
+			return err
+		}
+	}
+	if err := n.await(ctx, n.checkComplete); err != nil {
+		return err
+	}
+
+	if err := n.launchBalancer(s.balancerConfig); err != nil {
+		return err
+	}
+	if err := n.await(ctx, n.openOrigin, n.findLeader); err != nil {
+		return err
+	}
+	return n.fillOrigin(ctx)
+}
+
+func (n *nodes) stop() {
+	if n.writer != nil {
+		n.writer.Close(true)
+	}
+	n.processes.stop()
+}
+
+// checkComplete returns an error until all servers vote, and all drives have replicas.
+func (n *nodes) checkComplete(ctx context.Context) error {
+	api := client.New(n.address(0, 0))
+	servers, err := api.ListServers(ctx, client.ListServersRequest{})
+	if err != nil {
+		return err
+	}
+	drives, err := api.ListChunkservers(ctx, client.ListChunkserversRequest{})
+	if err != nil {
+		return err
+	}
+
+	inUse := 0
+	for _, drive := range drives.Chunkservers {
+		if drive.Copysets > 0 {
+			inUse++
+		}
+	}
+	if servers.MayFail == 0 || inUse < members {
+		return errors.New("a node has not joined")
+	}
+	return nil
+}
+
+func (n *nodes) balancer() string { return n.address(members, 0) }
+
+func (n *nodes) launchBalancer(config string) error {
+	haproxy, err := integration.LookPath("haproxy")
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command(haproxy, "-db", "-f", config)
+	cmd.Env = append(os.Environ(), "LOCALSNAP_BIND="+n.balancer())
+	for i := range members {
+		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, n.address(i, 0)))
+	}
+	return n.launch(cmd)
+}
+
+// read describes one volume.
+func (n *nodes) read(ctx context.Context) error {
+	return callAPI(ctx, n.address(n.leader, 0), "ListFile&File="+origin)
+}
+
+// write creates a volume.
+func (n *nodes) write(ctx context.Context) error {
+	return callAPI(ctx, n.address(n.leader, 0), fmt.Sprint("CreateFile&Size=1&File=/v", serial.Add(1)))
+}
+
+// callAPI sends an action with its parameters. Like the client of etcd, it does not decode the reply.
+func callAPI(ctx context.Context, address, action string) error {
+	_, err := get(ctx, http1, "http://"+address+"/SnapshotCloneService?Version=1.5&User=bench&Action="+action)
+	return err
+}
+
+// saveProfile writes a member's CPU profile of the next seconds to a file.
+func (n *nodes) saveProfile(ctx context.Context, member, seconds int, path string) error {
+	admin := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(n.dataDir(member), "server", "admin.sock"))
+	}}}
+	defer admin.CloseIdleConnections()
+
+	profile, err := get(ctx, admin, fmt.Sprint("http://localhost/debug/pprof/profile?seconds=", seconds))
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, profile, 0o644)
+}
