@@ -37,12 +37,18 @@ func limitCommit(req *raft.AppendEntriesRequest) {
 }
 
 // AppendEntries implements raft.Transport.
+func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	t.guards.prepareProbes(id, to, req)
+	return t.send(id, to, req, resp)
+}
+
+// send sends a request of the library or a probe, and records its acceptance.
 //
 // The library reads the parts of a request from the log one by one, and may do so after the member has
 // stepped down. A successor can overwrite the log between two reads, and the request would then join
 // entries of two histories. The member raises its term before it accepts that successor's entries, so
 // a request is consistent if the term is unchanged after it was built.
-func (t transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t transport) send(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.Term != t.guards.currentTerm() {
 		return errDeposed
 	}

@@ -42,7 +42,7 @@
 //   - A TimeoutNow request has no term, so a delayed one deposes a later leader. transfer.go;
 //     TestLateTimeoutNow.
 //   - Many calls of VerifyLeader fill a queue, and the heartbeats then wait for the main loop.
-//     quorum.go; TestReadsDuringWrite.
+//     probe.go; TestReadsDuringWrite.
 //   - Some futures never complete after a shutdown. guards.go; TestShutdownCompletesFutures.
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and
 //     cannot be bootstrapped again. store.go; TestCrashDuringBootstrap.

@@ -35,10 +35,10 @@ type Guards struct {
 	snapshots *snapshots
 	network   *raft.NetworkTransport
 	acks      acks
+	probers   probers
 
 	requests     chan raft.RPC // to the library's main loop
 	heartbeats   chan *raft.AppendEntriesRequest
-	confirming   signal        // a caller is waiting for replies to heartbeats
 	refused      signal        // the library has rejected a request because of a transfer
 	transferring chan struct{} // full during a transfer
 
@@ -62,10 +62,10 @@ func Start(c Config) (*Guards, error) {
 		store:        &store{Disk: c.Disk, snapshots: snapshots},
 		snapshots:    snapshots,
 		network:      c.Network,
-		acks:         acks{last: make(map[raft.ServerID]ack), changed: make(chan struct{})},
+		acks:         acks{last: make(map[raft.ServerID]ack), waiters: make(map[*waiter]bool)},
+		probers:      probers{of: make(map[raft.ServerID]*prober)},
 		requests:     make(chan raft.RPC),
 		heartbeats:   make(chan *raft.AppendEntriesRequest, 1),
-		confirming:   newSignal(),
 		refused:      newSignal(),
 		transferring: make(chan struct{}, 1),
 		started:      make(chan struct{}),
@@ -86,12 +86,13 @@ func Start(c Config) (*Guards, error) {
 		return nil, c.Disk.Err()
 	}
 	g.shutdown = sync.OnceValue(func() raft.Future {
+		g.probers.mu.Lock()
 		close(g.stopped)
+		g.probers.mu.Unlock()
 		return stopping{g.Raft.Shutdown(), &g.running}
 	})
 	close(g.started)
 	g.running.Go(g.relay)
-	g.running.Go(func() { g.onSignal(g.confirming, g.triggerHeartbeats) })
 	g.running.Go(func() { g.onSignal(g.refused, g.watchTransfer) })
 	g.running.Go(func() { g.onSignal(snapshots.unreadable, g.renewSnapshot) })
 	return g, nil

@@ -80,7 +80,7 @@ func TestMutants(t *testing.T) {
 		{Name: "another term confirms", By: "TestConfirm", File: "quorum.go", Old: "last.term != term, ", New: ""},
 		{Name: "rejection confirms", By: "TestConfirm", File: "append.go", Old: "if resp.Success && resp.Term == req.Term {", New: "if true {"},
 		{Name: "each read calls VerifyLeader", By: "TestReadsDuringWrite", File: "quorum.go",
-			Old: "g.confirming.raise()", New: "g.Raft.VerifyLeader()"},
+			Old: "g.requestProbes(members)", New: "g.Raft.VerifyLeader()"},
 		{Name: "futures outlive the shutdown", By: "TestShutdownCompletesFutures", File: "guards.go", Old: "; abort.CanSet() {", New: "; false {"},
 
 		{Name: "target may lag", By: "TestTransferToLaggingMember", File: "transfer.go",

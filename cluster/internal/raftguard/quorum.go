@@ -24,7 +24,14 @@ type acks struct {
 
 	mu      sync.Mutex
 	last    map[raft.ServerID]ack // the highest values in the latest term
-	changed chan struct{}         // closed, and replaced, when last changes
+	waiters map[*waiter]bool
+}
+
+// A waiter waits until enough returns true for the result of since.
+type waiter struct {
+	term, after uint64
+	enough      func(stored map[raft.ServerID]uint64) bool // called with acks.mu held
+	satisfied   chan struct{}
 }
 
 func (a *acks) record(id raft.ServerID, next ack) {
@@ -39,16 +46,32 @@ func (a *acks) record(id raft.ServerID, next ack) {
 		next.replication, next.stored = max(next.replication, last.replication), max(next.stored, last.stored)
 	}
 	a.last[id] = next
-	close(a.changed)
-	a.changed = make(chan struct{})
+
+	for w := range a.waiters {
+		if w.enough(a.since(w.term, w.after)) {
+			delete(a.waiters, w)
+			close(w.satisfied)
+		}
+	}
+}
+
+// watch registers a waiter for the requests that are sent from now on. The caller must call forget.
+func (a *acks) watch(w *waiter) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	w.after = a.sent.Load()
+	a.waiters[w] = true
+}
+
+func (a *acks) forget(w *waiter) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.waiters, w)
 }
 
 // since returns, for each member that has accepted a later request than after in term, the index up to
-// which it has the log, or 0 if those requests were only heartbeats. The channel is closed when the result may
-// have changed.
-func (a *acks) since(term, after uint64) (stored map[raft.ServerID]uint64, changed <-chan struct{}) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// which it has the log, or 0 if those requests were only heartbeats. a.mu must be held.
+func (a *acks) since(term, after uint64) (stored map[raft.ServerID]uint64) {
 	stored = make(map[raft.ServerID]uint64)
 	for id, last := range a.last {
 		switch {
@@ -59,32 +82,26 @@ func (a *acks) since(term, after uint64) (stored map[raft.ServerID]uint64, chang
 			stored[id] = 0
 		}
 	}
-	return stored, a.changed
+	return stored
 }
 
-// awaitReplies sends heartbeats, and waits until enough returns true for the members that have accepted a
+// awaitReplies probes some members, and waits until enough returns true for those that have accepted a
 // request of term that was sent after the call. It reports whether that happened before ctx ended.
-func (g *Guards) awaitReplies(ctx context.Context, term uint64, enough func(stored map[raft.ServerID]uint64) bool) bool {
-	after := g.acks.sent.Load()
-	g.confirming.raise()
-	for {
-		stored, changed := g.acks.since(term, after)
-		if enough(stored) {
-			return true
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return false
-		}
+func (g *Guards) awaitReplies(ctx context.Context, term uint64, members []raft.Server, enough func(stored map[raft.ServerID]uint64) bool) bool {
+	if enough(nil) {
+		return true
 	}
-}
 
-// triggerHeartbeats makes a leader send heartbeats at once. Only one call runs at a time, because the
-// library queues each call and its result in a channel of 64. While the main loop waits for the disk, a
-// full channel would block the goroutines that send the heartbeats.
-func (g *Guards) triggerHeartbeats() {
-	_ = g.Wait(g.Raft.VerifyLeader()) // its verdict proves nothing; see Confirm
+	w := &waiter{term: term, enough: enough, satisfied: make(chan struct{})}
+	g.acks.watch(w)
+	defer g.acks.forget(w)
+	g.requestProbes(members)
+	select {
+	case <-w.satisfied:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // Confirm reports whether this member and the voters that have accepted a request of term, sent after the
@@ -93,7 +110,7 @@ func (g *Guards) triggerHeartbeats() {
 // The library's VerifyLeader does not prove that. It also counts nonvoters, and replies to heartbeats that
 // were sent before the call.
 func (g *Guards) Confirm(ctx context.Context, term uint64, members []raft.Server) bool {
-	return g.awaitReplies(ctx, term, func(replied map[raft.ServerID]uint64) bool {
+	return g.awaitReplies(ctx, term, members, func(replied map[raft.ServerID]uint64) bool {
 		voters, agreed := 0, 0
 		for _, m := range members {
 			if m.Suffrage != raft.Voter {

@@ -58,7 +58,7 @@ func (g *Guards) awaitTarget(ctx context.Context, targets []raft.Server) (target
 	waiting, cancel := context.WithTimeout(ctx, catchUpTimeouts*g.timeout+g.idlePause)
 	defer cancel()
 	reason := ErrSilent
-	found := g.awaitReplies(waiting, term, func(stored map[raft.ServerID]uint64) bool {
+	found := g.awaitReplies(waiting, term, targets, func(stored map[raft.ServerID]uint64) bool {
 		for _, target = range targets {
 			index, replied := stored[target.ID]
 			if replied && index >= last {
