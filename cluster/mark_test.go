@@ -85,6 +85,9 @@ func TestDamagedEntryIsNotSent(t *testing.T) {
 		behind := (bad + 1) % 3
 		c.stop(behind)
 		c.put(1, "truth")
+		for range 256 { // evicts the intact copy from the log's cache
+			c.put(2, "later")
+		}
 		synctest.Wait()
 		check(t, damagetest.Flip(damagetest.InMemory(logPath(c.config[bad])), []byte("truth"), 0))
 		c.start(behind)

@@ -37,6 +37,10 @@ import (
 // idleDelay is the time without a commit after which the log is settled.
 const idleDelay = 100 * time.Millisecond
 
+// cachedEntries is the number of recent entries that stay decoded. Raft reads each entry again right after it
+// has stored it: the leader once for each follower, and a follower to apply it.
+const cachedEntries = 256
+
 // ErrLocked means that the file is in use.
 var ErrLocked = errors.New("another process has it open")
 
@@ -44,7 +48,8 @@ var errClosed = errors.New("the log is closed")
 
 // Log is an open raft.db. It is safe for concurrent use. Reads never wait for the disk.
 type Log struct {
-	store *raftboltdb.BoltStore // on the memory file
+	store   *raftboltdb.BoltStore // on the memory file
+	entries *raft.LogCache        // wraps store; all changes of entries go through it
 
 	// mu is held from the start of a commit until its copy on disk is complete, and guards the rest.
 	mu     sync.Mutex
@@ -85,7 +90,11 @@ func open(path string, flag int) (*Log, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.close())
 	}
-	return &Log{store: store, file: f}, nil
+	entries, err := raft.NewLogCache(cachedEntries, store)
+	if err != nil {
+		return nil, errors.Join(err, f.close(), store.Close())
+	}
+	return &Log{store: store, entries: entries, file: f}, nil
 }
 
 // openStore runs the library on a memory file, and takes ownership of that file.
@@ -112,19 +121,19 @@ func (l *Log) FirstIndex() (uint64, error) { return l.store.FirstIndex() }
 func (l *Log) LastIndex() (uint64, error) { return l.store.LastIndex() }
 
 // GetLog implements raft.LogStore.
-func (l *Log) GetLog(index uint64, entry *raft.Log) error { return l.store.GetLog(index, entry) }
+func (l *Log) GetLog(index uint64, entry *raft.Log) error { return l.entries.GetLog(index, entry) }
 
 // StoreLog implements raft.LogStore.
 func (l *Log) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 // StoreLogs implements raft.LogStore.
 func (l *Log) StoreLogs(entries []*raft.Log) error {
-	return l.commit(func() error { return l.store.StoreLogs(entries) }, l.settleLaterLocked)
+	return l.commit(func() error { return l.entries.StoreLogs(entries) }, l.settleLaterLocked)
 }
 
 // DeleteRange implements raft.LogStore.
 func (l *Log) DeleteRange(first, last uint64) error {
-	return l.commit(func() error { return l.store.DeleteRange(first, last) }, l.settleLaterLocked)
+	return l.commit(func() error { return l.entries.DeleteRange(first, last) }, l.settleLaterLocked)
 }
 
 // Get implements raft.StableStore.
