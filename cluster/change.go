@@ -147,7 +147,7 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	targets := n.successors(id)
 	err := raftguard.ErrSilent
 	if len(targets) > 0 {
-		_, err = n.submit(ctx, func() raft.Future { return completed{n.guards.Transfer(ctx, targets)} })
+		_, err = n.submit(ctx, untracked, func() raft.Future { return completed{n.guards.Transfer(ctx, targets)} })
 	}
 	silent, behind := errors.Is(err, raftguard.ErrSilent), errors.Is(err, raftguard.ErrBehind)
 	switch {
@@ -183,7 +183,7 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (chang
 	if err := n.barrier(ctx); err != nil { // a follower's configuration may be stale
 		return err
 	}
-	future, err := n.submitChange(ctx, func() raft.Future {
+	future, err := n.submit(ctx, n.trackChange, func() raft.Future {
 		n.changing <- struct{}{}
 		defer func() { <-n.changing }()
 		begin, err := decide(n.raftMembers())
@@ -199,6 +199,11 @@ func (n *Node) reconfigure(ctx context.Context, decide func([]raftMember) (chang
 	}
 	return err
 }
+
+// completed is a future whose outcome is known.
+type completed struct{ err error }
+
+func (c completed) Error() error { return c.err }
 
 // unchanged is the future of a request that was rejected before it reached Raft.
 type unchanged struct{ why error }

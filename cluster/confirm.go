@@ -25,53 +25,31 @@ import (
 // confirm reports whether it could prove, without a log entry, that the state is current.
 //
 // The state has the commands of earlier terms once a barrier has succeeded in this one. It has the acknowledged
-// commands of this term. A caller may also have stopped waiting for a command, and now read to learn its outcome.
-// So confirm waits for the commands that are pending when it begins.
+// commands of this term. confirm also waits for those that their callers have abandoned (pending.go).
 func (n *Node) confirm(ctx context.Context) bool {
-	awaitCommands := n.pending.current()
+	abandoned := n.pending.abandoned()
 	term := n.raft.CurrentTerm()
 	members := n.raft.GetConfiguration().Configuration().Servers // committed, unless the next line finds their change in flight
 	if n.changes.Load() > 0 || n.settledTerm.Load() != term || n.raft.State() != raft.Leader {
 		return false
 	}
 
-	_, err := n.submit(ctx, func() raft.Future {
-		ctx, cancel := context.WithTimeout(ctx, n.config.Timeout/4)
-		defer cancel()
-		if !n.guards.Confirm(ctx, term, members) {
-			return completed{ctx.Err()}
-		}
-		return completed{awaitCommands(ctx)}
-	})
+	if n.acquire(ctx) != nil {
+		return false
+	}
+	defer func() { <-n.slots }()
+
+	ctx, cancel := context.WithTimeout(ctx, n.config.Timeout/4)
+	defer cancel()
+	confirmed := n.guards.Confirm(ctx, term, members) && awaitCommands(ctx, abandoned)
 
 	// A leader that steps down fails its pending commands, but the next leader may still commit them.
 	stillLeads := n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term
-	return err == nil && stillLeads
+	return confirmed && stillLeads && n.disk.err() == nil
 }
 
-// completed is a future whose outcome is known.
-type completed struct{ err error }
-
-func (c completed) Error() error { return c.err }
-
-// submitCommand is submit for a request that may change the state.
-func (n *Node) submitCommand(ctx context.Context, request func() raft.Future) (raft.Future, error) {
-	return n.submit(ctx, func() raft.Future {
-		complete := n.pending.add()
-		defer complete()
-		future := request()
-		_ = n.guards.Wait(future) // submit reports the error
-		return future
-	})
-}
-
-// submitChange is submit for a request that may change the membership.
-func (n *Node) submitChange(ctx context.Context, request func() raft.Future) (raft.Future, error) {
-	return n.submit(ctx, func() raft.Future {
-		n.changes.Add(1)
-		defer n.changes.Add(-1)
-		future := request()
-		_ = n.guards.Wait(future) // submit reports the error
-		return future
-	})
+// trackChange is the tracker of membership changes.
+func (n *Node) trackChange(context.Context) (complete func()) {
+	n.changes.Add(1)
+	return func() { n.changes.Add(-1) }
 }

@@ -70,6 +70,42 @@ func TestReadsBesideWritesAddNoLogEntry(t *testing.T) {
 	})
 }
 
+func TestReadWaitsOnlyForAbandonedCommands(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newTrio(t)
+		var delay atomic.Int64
+		for i := range c.config {
+			c.config[i].disk = func(d disk) disk { return delayedLog{d, &delay} }
+		}
+		c.startAll()
+		time.Sleep(10 * time.Second) // the leader records the directories and the format
+		leader := c.node[c.leader()]
+		delay.Store(int64(minCallerTimeout)) // a command takes two writes
+
+		for _, test := range []struct {
+			name               string
+			timeout, readAfter time.Duration
+			want               string
+		}{
+			{"the caller waits", time.Minute, minCallerTimeout / 2, "before"},
+			{"the caller has timed out", minCallerTimeout / 4, minCallerTimeout / 2, "after"},
+			{"a proxy may hide a timeout", time.Minute, minCallerTimeout, "after"},
+		} {
+			c.put(1, "before")
+			ctx, cancel := context.WithTimeout(t.Context(), test.timeout)
+			var caller sync.WaitGroup
+			caller.Go(func() { leader.Apply(ctx, register(1, "after")) })
+
+			time.Sleep(test.readAfter)
+			if got, err := get(t.Context(), leader, 1); got != test.want || err != nil {
+				t.Errorf("%s: read %q, %v, want %q", test.name, got, err, test.want)
+			}
+			caller.Wait()
+			cancel()
+		}
+	})
+}
+
 // stalledLog is a disk that stores no entries while stalled is set. Its member still votes, and accepts
 // heartbeats.
 type stalledLog struct {

@@ -261,7 +261,7 @@ func TestStateMachineFailure(t *testing.T) {
 		c.put(1, "one")
 		n := c.node[c.leader()]
 		unknown := []byte{200, 1, '{', '}'}
-		if _, err := n.submit(t.Context(), func() raft.Future { return n.raft.Apply(unknown, 0) }); !errors.Is(err, ErrUnknown) {
+		if _, err := n.submit(t.Context(), untracked, func() raft.Future { return n.raft.Apply(unknown, 0) }); !errors.Is(err, ErrUnknown) {
 			t.Errorf("Apply: %v", err)
 		}
 		if _, err := get(t.Context(), n, 1); !errors.Is(err, ErrNotLeader) {

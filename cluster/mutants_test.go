@@ -19,6 +19,8 @@ func TestMutants(t *testing.T) {
 		{Name: "dropped entries have no stand-ins", File: guards + "store.go",
 			Old: "s.dropped.Store(max(dropped, s.dropped.Load()))", New: "_ = dropped"},
 
+		{Name: "read ignores a canceled caller", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: "c.caller.Err() != nil || ", New: ""},
+		{Name: "read ignores a hidden timeout", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: ">= minCallerTimeout", New: ">= time.Hour"},
 		{Name: "heartbeats wait for the disk", By: "TestSlowDisksCauseNoElection", File: guards + "heartbeat.go",
 			Old: "SetHeartbeatHandler(t.guards.answerHeartbeat)", New: "SetHeartbeatHandler(nil)"},
 		{Name: "stale log is kept at a start", By: "TestStaleLogIsDroppedAtStart", File: "files.go",

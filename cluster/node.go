@@ -173,7 +173,7 @@ func (n *Node) Failed() <-chan error { return n.failed }
 // before the command was submitted. If ctx ends later, the error wraps both ErrUnknown and the
 // context's error.
 func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
-	future, err := n.submitCommand(ctx, func() raft.Future {
+	future, err := n.submit(ctx, n.pending.add, func() raft.Future {
 		known, err := n.state.Admit(c)
 		if err != nil {
 			return unchanged{n.stateError(err)}
@@ -219,7 +219,7 @@ func (n *Node) stateError(err error) error {
 // locally.
 func (n *Node) barrier(ctx context.Context) error {
 	term := n.raft.CurrentTerm()
-	_, err := n.submit(ctx, func() raft.Future { return n.raft.Barrier(0) })
+	_, err := n.submit(ctx, untracked, func() raft.Future { return n.raft.Barrier(0) })
 	if err == nil {
 		n.settledTerm.Store(term) // if the barrier ran in a later term, this one never matches again
 	}
@@ -232,12 +232,20 @@ func (n *Node) barrier(ctx context.Context) error {
 	return fmt.Errorf("%w: %v", ErrNotLeader, err) // a barrier changes nothing
 }
 
+// A tracker records a request that reads must take into account (confirm.go), until complete is called.
+type tracker func(caller context.Context) (complete func())
+
+// untracked is the tracker of requests that change neither the state nor the membership.
+func untracked(context.Context) (complete func()) { return func() {} }
+
 // submit passes a request to Raft and waits for its outcome. If the error is nil, the returned
 // future has succeeded.
-func (n *Node) submit(ctx context.Context, request func() raft.Future) (raft.Future, error) {
+func (n *Node) submit(ctx context.Context, track tracker, request func() raft.Future) (raft.Future, error) {
 	if err := n.acquire(ctx); err != nil {
 		return nil, err
 	}
+	complete := track(ctx) // before the caller can return
+
 	// Raft's futures do not take a context, so a goroutine waits for each. The slots bound these
 	// goroutines, and Close waits for the slots.
 	done := make(chan raft.Future, 1)
@@ -245,6 +253,7 @@ func (n *Node) submit(ctx context.Context, request func() raft.Future) (raft.Fut
 		defer func() { <-n.slots }()
 		future := request()
 		_ = n.guards.Wait(future) // the result can be read again
+		complete()
 		done <- future
 	}()
 	select {

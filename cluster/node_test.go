@@ -317,7 +317,7 @@ func TestYieldOnSlowDisk(t *testing.T) {
 		term, hang := recv(t, d.terms), make(chan struct{})
 		slow.set(nil, hang)
 		var yielding sync.WaitGroup
-		_, err := n.submit(term, func() raft.Future { // the request is in flight by now
+		_, err := n.submit(term, untracked, func() raft.Future { // the request is in flight by now
 			yielding.Go(n.Yield)
 			time.AfterFunc(20*n.config.Timeout, func() { close(hang) })
 			return n.raft.Barrier(0)

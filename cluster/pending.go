@@ -2,51 +2,71 @@ package cluster
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync"
+	"time"
 )
+
+// A caller that has stopped waiting for a command may read the state to learn the outcome, so a read waits for such
+// commands. A command whose caller still waits is concurrent with the read, which can take effect before it.
+//
+// A context does not show every timeout: a load balancer may hide that its client has left. So a read also waits
+// for each command that has been pending for minCallerTimeout. A caller that gives up sooner cannot even know that
+// its command has reached the leader.
+const minCallerTimeout = 10 * time.Millisecond
 
 // pendingCommands tracks the commands that Raft has neither applied nor rejected yet. Each holds a request
 // slot, which bounds their number.
 type pendingCommands struct {
-	mu   sync.Mutex
-	done map[chan struct{}]bool // each is closed when its command has completed
+	mu       sync.Mutex
+	commands map[*pendingCommand]bool
 }
 
-// add records a command. The caller must call complete when the command's outcome is known.
-func (p *pendingCommands) add() (complete func()) {
-	done := make(chan struct{})
+type pendingCommand struct {
+	caller context.Context
+	began  time.Time
+	done   chan struct{} // closed when the outcome is known
+}
+
+// add is the tracker of commands.
+func (p *pendingCommands) add(caller context.Context) (complete func()) {
+	c := &pendingCommand{caller: caller, began: time.Now(), done: make(chan struct{})}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.done == nil {
-		p.done = make(map[chan struct{}]bool)
+	if p.commands == nil {
+		p.commands = make(map[*pendingCommand]bool)
 	}
-	p.done[done] = true
+	p.commands[c] = true
 
 	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.done, done)
-		close(done)
+		delete(p.commands, c)
+		close(c.done)
 	}
 }
 
-// current returns a function that waits for the commands that are pending now, and for no later one.
-func (p *pendingCommands) current() (wait func(context.Context) error) {
+// abandoned returns the commands whose callers may have stopped waiting.
+func (p *pendingCommands) abandoned() (commands []*pendingCommand) {
+	now := time.Now()
 	p.mu.Lock()
-	commands := slices.Collect(maps.Keys(p.done))
-	p.mu.Unlock()
-
-	return func(ctx context.Context) error {
-		for _, done := range commands {
-			select {
-			case <-done:
-			case <-ctx.Done():
-				return ctx.Err()
-			}
+	defer p.mu.Unlock()
+	for c := range p.commands {
+		if c.caller.Err() != nil || now.Sub(c.began) >= minCallerTimeout {
+			commands = append(commands, c)
 		}
-		return nil
 	}
+	return commands
+}
+
+// awaitCommands reports whether all commands have completed before ctx has ended.
+func awaitCommands(ctx context.Context, commands []*pendingCommand) bool {
+	for _, c := range commands {
+		select {
+		case <-c.done:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
 }
