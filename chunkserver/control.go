@@ -241,6 +241,8 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		h.s.answerFlatten(r)
 	case wire.KindPurge:
 		wire.Answer(r, h.s.purge)
+	case wire.KindFindClean:
+		wire.Answer(r, h.s.findClean)
 	case wire.KindAcceptOlder:
 		wire.Answer(r, h.s.acceptOlder)
 	case wire.KindFenceRanges:

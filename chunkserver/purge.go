@@ -3,10 +3,13 @@ package chunkserver
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -55,6 +58,40 @@ func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, e
 	}
 	// Check the epoch last: a deposed primary may have dropped its replica before the selection.
 	return done, c.check(req.Epoch)
+}
+
+// findClean returns the copysets in which a purge has nothing to do. It takes the same steps as purge, in
+// the same order, but searches the index only once.
+func (s *Server) findClean(_ context.Context, req wire.FindClean) (clean []chunk.CopysetID, err error) {
+	if len(req.Ranges) == 0 {
+		return nil, fmt.Errorf("%w: purge of volume %d without sequence ranges", chunk.ErrInvalid, req.Volume)
+	}
+	if err := s.flattenings.refuse(&chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: req.Volume}}); err != nil {
+		return nil, err
+	}
+	s.lender.Outdate(req.Volume)
+
+	settled := make(map[chunk.CopysetID]*copyset, len(req.Copysets))
+	for id, epoch := range req.Copysets {
+		if c := s.known(id); c != nil && c.isVisible(epoch) {
+			settled[id] = c
+		}
+	}
+
+	unwritten, err := s.store.Unwritten(slices.Sorted(maps.Keys(settled)), req.Volume, req.Ranges)
+	if err != nil {
+		return nil, err
+	}
+	deposed := func(id chunk.CopysetID) bool { return settled[id].check(req.Copysets[id]) != nil }
+	return slices.DeleteFunc(unwritten, deposed), nil
+}
+
+// isVisible reports whether awaitVisible would succeed without waiting.
+func (c *copyset) isVisible(epoch chunk.Epoch) bool {
+	var visible atomic.Bool
+	settle := func(t replica.Ticket) replica.Event { return replica.Settle{Ticket: t, Epoch: epoch} }
+	c.request(settle, func(r replica.Reply) { visible.Store(r.Err == nil) })
+	return visible.Load()
 }
 
 // purgeable returns the ascending indices of the chunks that a request selects.

@@ -53,3 +53,37 @@ func TestPurgeSelectsChunks(t *testing.T) {
 		}
 	})
 }
+
+func TestFindClean(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 2)
+		cell.configure(cell.config(0, 1, 1))
+		client := cell.client(1)
+		op := write(0, 1)
+		op.Token.Seq = 2
+		client.retry(func() error { return client.submit(0, 1, op) })
+
+		isClean := func(asked chunk.ChunkserverID, epoch chunk.Epoch, seq chunk.Seq) bool {
+			const unknown = 9
+			req := wire.FindClean{Copysets: map[chunk.CopysetID]chunk.Epoch{0: epoch, unknown: 1}, Volume: volume, Ranges: []chunk.Range{{From: seq, To: seq}}}
+			var clean []chunk.CopysetID
+			return cell.ask(asked, wire.KindFindClean, req, &clean) == nil && len(clean) > 0
+		}
+		if !isClean(1, 1, 1) {
+			t.Error("a copyset without a layer in the range is not clean")
+		}
+		if isClean(1, 1, 2) {
+			t.Error("a copyset with a layer in the range is clean")
+		}
+		if isClean(2, 1, 1) || isClean(1, 2, 1) {
+			t.Error("a member that is not the epoch's primary reports a clean copyset")
+		}
+
+		for _, h := range cell.hosts {
+			h.server.flattenings.add(volume, 1)
+		}
+		if isClean(1, 1, 1) {
+			t.Error("a copyset is clean during a flatten")
+		}
+	})
+}

@@ -74,3 +74,11 @@ func (s *Store) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges [
 	}
 	return s.index.Written(copyset, volume, ranges)
 }
+
+// Unwritten returns those of the copysets for which Written would return no chunk.
+func (s *Store) Unwritten(copysets []chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) ([]chunk.CopysetID, error) {
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	return s.index.Unwritten(copysets, volume, ranges)
+}

@@ -175,6 +175,14 @@ func (r *run) compareQueries() {
 		from := chunk.Seq(r.rng.IntN(int(v.seq) + 1))
 		copyset, ranges := chunk.CopysetID(r.rng.IntN(modelChunks)), []chunk.Range{{From: from, To: from + chunk.Seq(r.rng.IntN(3))}}
 		same("Written", func(s *Store) (any, error) { return s.Written(copyset, v.id, ranges) })
+		same("Unwritten", func(s *Store) (any, error) {
+			if s == r.twin {
+				indices, err := s.Written(copyset, v.id, ranges)
+				return len(indices) == 0, err
+			}
+			unwritten, err := s.Unwritten([]chunk.CopysetID{copyset + 1, copyset}, v.id, ranges)
+			return slices.Contains(unwritten, copyset), err
+		})
 		same("Chunks", func(s *Store) (any, error) { return s.Chunks([]chunk.VolumeID{v.id}) })
 		same("Lacking", func(s *Store) (any, error) {
 			ops, err := s.Lacking(chunk.Ref{Volume: v.id, Index: uint32(copyset)}, v.listed())

@@ -70,6 +70,7 @@ const (
 	KindSpace     Kind = 29 // Space -> Spaced; older chunkservers don't know it
 	KindPurge     Kind = 30 // Purge -> Purged; older chunkservers don't know it
 
+	KindFindClean   Kind = 92 // FindClean -> []chunk.CopysetID; older chunkservers don't know it
 	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued; older chunkservers don't know it
 	KindFenceRanges Kind = 96 // FenceRanges -> empty; only to chunkservers that report Register.RangeFences
 
@@ -77,7 +78,7 @@ const (
 	KindOpen    Kind = 32 // Open -> Opened
 	KindRelease Kind = 33 // Release -> empty
 	KindResume  Kind = 34 // Resume -> Stamp
-	KindMap     Kind = 35 // empty -> Map
+	KindMap     Kind = 35 // KnownMap -> Map
 	KindStat    Kind = 36 // Open -> Volume
 	KindList    Kind = 37 // empty -> []string
 	KindRenew   Kind = 38 // Renew -> Renewed

@@ -23,6 +23,14 @@ type Purged struct {
 	Next   uint32 `json:",omitempty"` // Purge.From for the rest, or 0 if the copyset is done
 }
 
+// FindClean asks a primary for those of its copysets in which a Purge of Volume and Ranges would succeed
+// without selecting a chunk. The reply omits every copyset for which the primary cannot establish that.
+type FindClean struct {
+	Copysets map[chunk.CopysetID]chunk.Epoch
+	Volume   chunk.VolumeID
+	Ranges   []chunk.Range
+}
+
 // Overwritten asks the leader to purge the chunks in which a volume's writer has replaced blocks of older layers.
 type Overwritten struct {
 	Volume chunk.VolumeID

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// purge frees the blocks of a volume that no view references, with one request per copyset.
+// purge frees the blocks of a volume that no view references, with one request per copyset that may have some.
 func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 	var job fsm.Purge
 	var copysets chunk.CopysetRange
@@ -30,7 +30,9 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 	if err != nil {
 		return err
 	}
-	work := m.purged.begin(copysets.Count, func(percent int) error {
+
+	remaining := p.copysetsToVisit(ctx)
+	work := m.purged.begin(len(remaining), func(percent int) error {
 		if len(job.Snapshots) == 0 {
 			return nil
 		}
@@ -38,8 +40,8 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	})
 	defer work.end()
-	err = parallel(ctx, copysets.Count, jobWidth, func(ctx context.Context, i int) error {
-		if err := p.purgeCopyset(ctx, copysets.First+chunk.CopysetID(i), nil); err != nil {
+	err = parallel(ctx, len(remaining), jobWidth, func(ctx context.Context, i int) error {
+		if err := p.purgeCopyset(ctx, remaining[i], nil); err != nil {
 			return err
 		}
 		return work.advance(1)

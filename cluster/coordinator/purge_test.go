@@ -169,6 +169,45 @@ func TestPurgeForFullPoolIsConfirmed(t *testing.T) {
 	})
 }
 
+// One primary calls all copysets clean, also those of the others. Another one fails, and the third hangs.
+func TestPurgeSkipsCopysetsOnlyForTheirPrimary(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		var asked, vouched atomic.Int32
+		r.pool.clean = func(ctx context.Context, req wire.FindClean) (all []chunk.CopysetID, err error) {
+			switch asked.Add(1) % copies {
+			case 0:
+				return nil, chunk.ErrNotReady
+			case 1:
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			vouched.Store(int32(len(req.Copysets)))
+			for id := range chunk.CopysetID(poolSize) {
+				all = append(all, id)
+			}
+			return all, nil
+		}
+		c, _ := r.lead()
+		l, err := c.current()
+		if err != nil {
+			t.Fatal(err)
+		}
+		p := &purging{maintenance: l.maintenance, copysets: chunk.CopysetRange{Count: poolSize}}
+		r.await("the copysets", func() bool { return l.chunkservers.reachable(p.copysets) == nil })
+
+		skipped := poolSize - len(p.copysetsToVisit(t.Context()))
+		if skipped == 0 || skipped != int(vouched.Load()) {
+			t.Errorf("the purge skips %d copysets, but the primary that has replied has %d", skipped, vouched.Load())
+		}
+
+		p.job.Volume.Tombstone.Successor = 7
+		if visited := len(p.copysetsToVisit(t.Context())); visited != poolSize {
+			t.Errorf("only %d copysets get the tombstones of a moved volume", visited)
+		}
+	})
+}
+
 func TestPurgeMutants(t *testing.T) {
 	const confirm = "m.node.ConfirmPurge(ctx, order)"
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{

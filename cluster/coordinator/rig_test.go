@@ -155,6 +155,9 @@ type fakePool struct {
 	// version.
 	takes func(wire.Space) wire.Spaced
 
+	// clean, if it is set, returns the clean copysets. Without it the chunkservers are of an older version.
+	clean func(context.Context, wire.FindClean) ([]chunk.CopysetID, error)
+
 	// submitted, if it is set, is called for each operation before that is
 	// carried out. With an error the operation is refused instead.
 	submitted func(context.Context, chunk.Op) error
@@ -296,6 +299,12 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 		})
 	case wire.KindFenceRanges:
 		wire.Answer(r, f.fenceRanges)
+	case wire.KindFindClean:
+		if f.clean == nil {
+			wire.RejectAll{}.Handle(r)
+			return
+		}
+		wire.Answer(r, f.clean)
 	case wire.KindSpace:
 		f.mu.Lock()
 		takes := f.takes

@@ -137,3 +137,29 @@ func (t *Table) Written(copyset chunk.CopysetID, volume chunk.VolumeID, ranges [
 	maps.DeleteFunc(found, func(_ uint32, written bool) bool { return !written })
 	return slices.Sorted(maps.Keys(found)), err
 }
+
+// Unwritten returns those of the copysets for which Written would return no chunk.
+func (t *Table) Unwritten(copysets []chunk.CopysetID, volume chunk.VolumeID, ranges []chunk.Range) ([]chunk.CopysetID, error) {
+	written := make(map[chunk.CopysetID]bool)
+	unsaved := t.unsavedIn(volume, func(c *state) bool {
+		if c.hasLayerIn(ranges) {
+			written[c.copyset] = true
+		}
+		return true
+	})
+
+	err := t.db.View(func(tx *bbolt.Tx) error {
+		for _, copyset := range copysets {
+			eachWritten(tx, shard{volume, copyset}, ranges, func(index uint32) {
+				if !unsaved[index] {
+					written[copyset] = true
+				}
+			})
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(copysets), func(id chunk.CopysetID) bool { return written[id] }), nil
+}
