@@ -167,7 +167,7 @@ func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) 
 		return nil, err
 	}
 	value, err := l.do(ctx, command)
-	l.wake()
+	l.wakeSoon()
 	return value, err
 }
 

@@ -73,6 +73,8 @@ func (j *jobs) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	backlog := len(next) > j.width
 	for _, id := range next {
 		if !j.acquire(id) {
 			continue
@@ -81,8 +83,10 @@ func (j *jobs) begin(ctx context.Context) error {
 		j.running.Go(func() {
 			err := j.work(ctx, id)
 			switch first := j.release(id, err); {
-			case err == nil:
+			case err == nil && backlog:
 				j.term.wake()
+			case err == nil:
+				j.term.wakeSoon()
 			case first && ctx.Err() == nil:
 				j.term.log.Warn("a background task failed, retrying", "task", j.kind, "id", id, "err", err)
 			}

@@ -40,7 +40,10 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("initialize the cluster ID: %w", err)
 	}
-	t := &term{ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster, conns: make(map[*wire.Conn]struct{})}
+	t := &term{
+		ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster,
+		wakeWanted: make(chan struct{}, 1), conns: make(map[*wire.Conn]struct{}),
+	}
 	l := &leader{term: t, undo: cfg.Undo}
 	l.chunkservers = newChunkservers(t, fleet.Config{
 		Copies: copies, Copysets: poolSize, ReplicasPerDisk: replicasPerDisk,
@@ -67,6 +70,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 func (l *leader) run() {
 	var running sync.WaitGroup
 	for _, work := range []func(){
+		l.paceWakeups,
 		l.loop(awake.Beat, l.stayAwake),
 		l.loop(500*time.Millisecond, l.reconciler.reconcile),
 		l.loop(500*time.Millisecond, l.chunkservers.probeLost),

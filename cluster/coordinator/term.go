@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
@@ -17,10 +18,11 @@ import (
 
 // term is one period of leadership, with the state that all components share.
 type term struct {
-	ctx     context.Context // canceled when leadership is lost
-	node    *cluster.Node
-	log     *slog.Logger
-	cluster uuid.UUID
+	ctx        context.Context // canceled when leadership is lost
+	node       *cluster.Node
+	log        *slog.Logger
+	cluster    uuid.UUID
+	wakeWanted chan struct{} // full if wakeSoon has been called since the last wakeup
 
 	guard   sync.Mutex              // guards the fields below
 	conns   map[*wire.Conn]struct{} // of all sessions
@@ -61,6 +63,33 @@ func (t *term) wake() {
 		select {
 		case bell <- struct{}{}:
 		default:
+		}
+	}
+}
+
+// wakePeriod is the least time between two wakeups by wakeSoon. A pass of all loops costs more than a command.
+const wakePeriod = 25 * time.Millisecond
+
+// wakeSoon is wake for events that clients can cause at any rate. It acts at once on a quiet leader, and
+// within wakePeriod on a busy one.
+func (t *term) wakeSoon() {
+	select {
+	case t.wakeWanted <- struct{}{}:
+	default:
+	}
+}
+
+// paceWakeups serves the calls of wakeSoon until the term ends.
+func (t *term) paceWakeups() {
+	for {
+		select {
+		case <-t.ctx.Done():
+			return
+		case <-t.wakeWanted:
+		}
+		t.wake()
+		if sleep.For(t.ctx, wakePeriod) != nil {
+			return
 		}
 	}
 }
