@@ -343,7 +343,7 @@ func TestMapNeverGoesBack(t *testing.T) {
 	newer := wire.Map{Copysets: []chunk.Copyset{{Epoch: 5, Primary: 1}, {ID: 1, Epoch: 2, Primary: 1}}}
 	older := wire.Map{Copysets: []chunk.Copyset{{Epoch: 4, Primary: 2}, {ID: 1, Epoch: 3, Primary: 2}}}
 	answers := []wire.Map{newer, older, {}, {Copysets: make([]chunk.Copyset, 3)}, {Copysets: make([]chunk.Copyset, 4)}}
-	a := mapCache{ask: func(context.Context) (wire.Map, error) {
+	a := mapCache{ask: func(context.Context, wire.KnownMap) (wire.Map, error) {
 		m := answers[0]
 		answers = answers[1:]
 		return m, nil
@@ -360,6 +360,24 @@ func TestMapNeverGoesBack(t *testing.T) {
 		if _, err := a.read(t.Context()); err == nil {
 			t.Errorf("took in %d copysets", len(a.newest.Load().Copysets))
 		}
+	}
+}
+
+func TestUnchangedMapIsCompleted(t *testing.T) {
+	t.Parallel()
+	a := mapCache{ask: func(_ context.Context, known wire.KnownMap) (wire.Map, error) {
+		if known.Version == "1" {
+			return wire.Map{Version: "1", Peers: map[chunk.ChunkserverID]string{1: "127.0.0.2:1"}}, nil
+		}
+		return wire.Map{Version: "1", Copysets: []chunk.Copyset{{Epoch: 5, Primary: 1}}}, nil
+	}}
+	for range 3 {
+		if _, err := a.read(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if m := a.newest.Load(); m.Copysets[0].Epoch != 5 || len(m.Peers) != 1 {
+		t.Errorf("the map is %+v, want the first reply's copysets and the last one's peers", m)
 	}
 }
 

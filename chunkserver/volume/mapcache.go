@@ -22,9 +22,10 @@ const mapPause = 20 * time.Millisecond
 // Invariant: a copyset's epoch never decreases. The primary of an earlier epoch may not have
 // the writes that later ones acknowledged.
 type mapCache struct {
-	ask func(context.Context) (wire.Map, error) // reads the map from the leader
+	ask func(context.Context, wire.KnownMap) (wire.Map, error) // reads the map from the leader
 
 	newest   atomic.Pointer[wire.Map]
+	fetched  atomic.Pointer[wire.Map] // a recent result of ask, without later corrections
 	readings flight[*wire.Map]
 
 	mu       sync.Mutex    // guards replaced and stores to newest
@@ -33,10 +34,16 @@ type mapCache struct {
 
 // read fetches the leader's current map.
 func (a *mapCache) read(ctx context.Context) (*wire.Map, error) {
-	next, err := a.ask(ctx)
+	known := cmp.Or(a.fetched.Load(), new(wire.Map))
+	next, err := a.ask(ctx, wire.KnownMap{Version: known.Version})
 	if err != nil {
 		return nil, fmt.Errorf("read the map of copysets: %w", err)
 	}
+
+	if next.Version != "" && next.Version == known.Version {
+		next.Copysets, next.Added = known.Copysets, known.Added
+	}
+	a.fetched.Store(&next)
 	return a.take(next)
 }
 

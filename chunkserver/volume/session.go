@@ -129,8 +129,8 @@ func Connect(cfg Config) (*Session, error) {
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.divertTimeout = divertTimeout
 	s.mapCache.readings.pause = mapPause
-	s.mapCache.ask = func(ctx context.Context) (m wire.Map, err error) {
-		err = s.ask(ctx, wire.KindMap, struct{}{}, &m)
+	s.mapCache.ask = func(ctx context.Context, known wire.KnownMap) (m wire.Map, err error) {
+		err = s.ask(ctx, wire.KindMap, known, &m)
 		return m, err
 	}
 	if cfg.Local == nil {

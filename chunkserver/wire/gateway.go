@@ -171,6 +171,14 @@ type Map struct {
 	Added []Route `json:",omitempty"`
 
 	Peers map[chunk.ChunkserverID]string
+
+	// Version, unless empty, identifies Copysets and Added. A reply to a KnownMap of the same version omits both.
+	Version string `json:",omitempty"`
+}
+
+// KnownMap requests the current Map. Older leaders ignore its field.
+type KnownMap struct {
+	Version string `json:",omitempty"` // of a Map that the gateway has
 }
 
 // Route is the part of a copyset's configuration that a gateway needs.

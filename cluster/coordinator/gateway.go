@@ -280,7 +280,7 @@ func (g *gateway) release(ctx context.Context, req wire.Release) (struct{}, erro
 	defer done()
 	_, err := g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
 	g.of.wakeClaims()
-	g.of.wake()
+	g.of.wakeSoon()
 	return struct{}{}, refusal(err)
 }
 
@@ -374,17 +374,25 @@ func (g *gateway) list(ctx context.Context, of wire.Own) (names []string, err er
 	return names[:min(len(names), maxListed)], refusal(err)
 }
 
-func (g *gateway) copysetMap(ctx context.Context, _ struct{}) (m wire.Map, err error) {
+// copysetMap returns the current map. A gateway requests it after each open, and it has rarely changed.
+func (g *gateway) copysetMap(ctx context.Context, known wire.KnownMap) (m wire.Map, err error) {
 	err = g.of.node.Read(ctx, func(state *fsm.State) error {
 		peers := make(map[chunk.ChunkserverID]string)
 		for _, cs := range state.Chunkservers() {
 			peers[cs.ID] = cs.Address
 		}
 		m = g.of.newMap(state.FirstRange(), g.of.chunkservers.copysetsOf(state), peers)
+		if placement := state.PlacementVersion(); placement != 0 {
+			m.Version = fmt.Sprintf("%s/%d", g.of.mapSeries, placement)
+		}
 		return nil
 	})
 	if err == nil && len(m.Copysets) == 0 {
 		err = fmt.Errorf("%w: the cluster is waiting for its first drives", wire.ErrUnavailable)
+	}
+
+	if m.Version != "" && m.Version == known.Version {
+		m.Copysets, m.Added = nil, nil
 	}
 	return m, refusal(err)
 }

@@ -247,3 +247,40 @@ func TestMostDisksOfAVolume(t *testing.T) {
 		}
 	})
 }
+
+func TestMapOmitsKnownCopysets(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		_, depose := r.lead()
+		fetch := func(known wire.Map) (m wire.Map) {
+			if err := wire.Ask(t.Context(), r.greet(), wire.KindMap, wire.KnownMap{Version: known.Version}, &m); err != nil {
+				t.Fatal(err)
+			}
+			return m
+		}
+		reconfigure := func() wire.Map {
+			before := fetch(wire.Map{})
+			next := before.Copysets[0]
+			next.Epoch++
+			if _, err := r.node.Apply(t.Context(), fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: []chunk.Copyset{next}}); err != nil {
+				t.Fatal(err)
+			}
+			return fetch(before)
+		}
+		reconfigure() // the pool may be from a format without placement versions
+
+		current := reconfigure()
+		if len(current.Copysets) == 0 {
+			t.Error("the leader omits copysets that have changed")
+		}
+		if m := fetch(current); len(m.Copysets) > 0 || len(m.Peers) == 0 {
+			t.Errorf("an unchanged map has %d copysets and %d peers", len(m.Copysets), len(m.Peers))
+		}
+
+		depose()
+		r.lead()
+		if len(fetch(current).Copysets) == 0 {
+			t.Error("the next leader trusts its predecessor's version")
+		}
+	})
+}

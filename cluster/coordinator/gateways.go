@@ -25,6 +25,7 @@ type gateways struct {
 	chunkservers *chunkservers
 	throttle     throttle
 	inFlight     sync.WaitGroup // tasks in flight
+	mapSeries    uuid.UUID      // begins this term's map versions, because restored metadata repeats placement versions
 
 	mu         sync.Mutex
 	lessor     *lease.Lessor
@@ -51,7 +52,7 @@ type attachmentScan struct {
 func newGateways(t *term, cs *chunkservers) *gateways {
 	return &gateways{
 		term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway),
-		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle),
+		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle), mapSeries: uuid.New(),
 	}
 }
 
