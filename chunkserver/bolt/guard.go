@@ -28,14 +28,25 @@ type Guard struct {
 	root     uint64
 	free     []byte          // ascending u64 page numbers; nil if unknown
 	checked  map[uint64]bool // whether the page lists buckets
-	last     leafRange       // of the last call of Path
+	recent   []leafRange     // that Path has checked, oldest first
 }
+
+// maxRecentLeaves bounds Guard.recent. A transaction tends to alternate between a few leaves.
+const maxRecentLeaves = 24
 
 // A leafRange holds the keys in [from, to) of a bucket. A nil bound is open.
 type leafRange struct {
 	bucket    string
 	from, to  []byte
 	neighbors bool // the adjacent pages are checked too
+}
+
+// covers reports whether the checks of l include those for a key.
+func (l *leafRange) covers(bucket string, key []byte, neighbors bool) bool {
+	if l.bucket != bucket || neighbors && !l.neighbors {
+		return false
+	}
+	return bytes.Compare(key, l.from) >= 0 && (l.to == nil || bytes.Compare(key, l.to) < 0)
 }
 
 // guards maps each open *bbolt.Tx to its Guard, if it has one.
@@ -123,28 +134,38 @@ func (g *Guard) anyFree(first uint64, n int) bool {
 // Path checks the pages that lead to a key of a bucket. If neighbors is set, it also checks those
 // that a cursor reaches by one step from there, and those with which a deletion merges them.
 func (g *Guard) Path(bucket string, key []byte, neighbors bool) {
-	if l := &g.last; l.bucket == bucket && (l.neighbors || !neighbors) &&
-		bytes.Compare(key, l.from) >= 0 && (l.to == nil || bytes.Compare(key, l.to) < 0) {
-		return
+	for i := len(g.recent) - 1; i >= 0; i-- {
+		if g.recent[i].covers(bucket, key, neighbors) {
+			return
+		}
 	}
-	g.last = leafRange{bucket: bucket, neighbors: neighbors}
+
+	from, to := g.checkPath(bucket, key, neighbors)
+	if len(g.recent) == maxRecentLeaves {
+		g.recent = g.recent[:0]
+	}
+	g.recent = append(g.recent, leafRange{bucket: bucket, from: from, to: to, neighbors: neighbors})
+}
+
+// checkPath implements Path, and returns the bounds of the key's leaf.
+func (g *Guard) checkPath(bucket string, key []byte, neighbors bool) (from, to []byte) {
 	leaf, _, _ := g.descend(g.root, []byte(bucket), false, true, false)
 	i := leaf.search([]byte(bucket))
 	if i == leaf.count() || string(leaf.key(i)) != bucket {
-		return
+		return nil, nil
 	}
 	root := le.Uint64(leaf.value(i))
 	if root == 0 {
-		return // it was checked with the page that holds it
+		return nil, nil // it was checked with the page that holds it
 	}
-	_, from, to := g.descend(root, key, false, false, neighbors)
+	_, from, to = g.descend(root, key, false, false, neighbors)
 	if neighbors && from != nil {
 		g.descend(root, from, true, false, false)
 	}
 	if neighbors && to != nil {
 		g.descend(root, to, false, false, false)
 	}
-	g.last.from, g.last.to = from, to
+	return from, to
 }
 
 // Bucket checks the pages that bbolt reads to open a bucket.
