@@ -162,7 +162,7 @@ func lookUp[T any](t table, key []byte) (value T, ok bool) {
 			return decodeEntry[T](e), true
 		}
 	} else if data := t.Get(key); data != nil {
-		return parse[T](data), true
+		return parseCached[T](data), true
 	}
 	return value, false
 }
