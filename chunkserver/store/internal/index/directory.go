@@ -43,8 +43,9 @@ type page struct {
 	addrs  []blockspace.Addr
 
 	// Table.mu guards the rest.
-	cached recordSet // empty unless the page is listed in pageCache
-	used   bool      // since eviction last considered it
+	cached   recordSet // empty unless the page is listed in pageCache
+	used     bool      // since eviction last considered it
+	obsolete bool      // no chunk has the page any more
 }
 
 // A pageUse is a page with the parts for which it holds the current record.

@@ -72,8 +72,8 @@ func decodeMember(b []byte) member {
 func New(db *kv.DB, data, pages *blockspace.Space, probe func() error, cacheBytes int64) *Table {
 	return &Table{
 		db: db, data: data, pages: pages, probe: probe, cacheBytes: cacheBytes, suspects: make(chan chunk.Ref, maxSuspects),
-		Corrupt: func(chunk.Ref) {},
-		chunks:  make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
+		Corrupt: func(chunk.Ref) {}, tombstones: uncounted,
+		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
 		horizons: make(map[chunk.CopysetID]chunk.LSN),
 		sums:     make(map[chunk.VolumeID]*sum), counts: make(deltas), altered: make(map[chunk.VolumeID]uint64),
 	}
@@ -121,6 +121,7 @@ type Capture struct {
 	leaking, swept  bool
 
 	stale, emptied map[shard]bool // set by Save
+	tombstones     int            // set by Save; see Table.tombstones
 }
 
 type captured struct {
@@ -410,7 +411,7 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		}
 	}
 	m, inCopyset := c.member(now), memberKey(c.copyset, c.ref)
-	c.addStamps(bucketMembers.Get(tx, inCopyset))
+	c.completeStamps(bucketMembers.Get(tx, inCopyset), u.horizons[c.copyset])
 	member := c.appendStamps(m.encode())
 	if was := old.member(now); was.lost != m.lost {
 		b.mark(bucketLost, inCopyset, m.lost)
@@ -445,41 +446,6 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 	}
 }
 
-const (
-	// tombstoneLife is how long a deleted chunk is remembered. A member that has been down for
-	// longer compares all chunks.
-	tombstoneLife = 7 * 24 * time.Hour
-	// maxExpired is the number of tombstones that one checkpoint removes.
-	maxExpired = 4096
-)
-
-// expire removes old tombstones, and raises the horizons above them.
-func (t *Table) expire(tx *bbolt.Tx, u *Capture) error {
-	var expired [][]byte
-	for key := range bucketTombstones.All(tx, nil, nil) {
-		if len(expired) == maxExpired || u.Now.Sub(time.Unix(int64(be.Uint64(key)), 0)) <= tombstoneLife {
-			break
-		}
-		expired = append(expired, bytes.Clone(key))
-	}
-	for _, key := range expired {
-		if value := bucketMembers.Get(tx, key[8:]); value != nil && decodeMember(value).deleted == int64(be.Uint64(key)) {
-			copyset, lsn := chunk.CopysetID(be.Uint32(key[8:])), decodeMember(value).lsn
-			u.horizons[copyset] = max(u.horizons[copyset], lsn)
-			t.mu.Lock()
-			t.horizons[copyset] = max(t.horizons[copyset], lsn)
-			t.mu.Unlock()
-			if err := bucketMembers.Delete(tx, key[8:]); err != nil {
-				return err
-			}
-		}
-		if err := bucketTombstones.Delete(tx, key); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // Saved reports that the transaction with u is durable. The blocks that u freed can now be reused.
 func (t *Table) Saved(u *Capture) {
 	for batch := range slices.Chunk(u.chunks, 256) {
@@ -487,6 +453,7 @@ func (t *Table) Saved(u *Capture) {
 		t.saves++
 		for i := range batch {
 			c := batch[i].of
+			markObsolete(c.pages, batch[i].pages)
 			c.pages, c.saving = batch[i].pages, false
 			c.keepEdited(c.dirty)
 			if of := t.unsaved[c.ref.Volume]; !c.changed && of[c.ref.Index] == c {
@@ -499,6 +466,8 @@ func (t *Table) Saved(u *Capture) {
 		}
 		t.unlock()
 	}
+	t.evictDeleted(u.garbage)
+	t.tombstones = u.tombstones
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
 	t.savingLinks.Store(false) // the space now knows which blocks are shared

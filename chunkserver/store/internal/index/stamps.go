@@ -64,6 +64,15 @@ func (d *directory) appendStamps(b []byte) []byte {
 	return b
 }
 
+// completeStamps is like addStamps. But a chunk without a member may have had a tombstone that has expired, so it may
+// have lost parts up to its copyset's horizon.
+func (d *directory) completeStamps(member []byte, horizon chunk.LSN) {
+	if member == nil {
+		d.pruned = max(d.pruned, horizon)
+	}
+	d.addStamps(member)
+}
+
 // addStamps completes the stamps of d with those in an encoded member, which may be nil. Version 0.4.0 saved
 // none, and the chunk's last change bounds them all.
 func (d *directory) addStamps(value []byte) {
@@ -120,7 +129,10 @@ func (t *Table) stamped(ref chunk.Ref) (version, error) {
 		return v, err
 	}
 	err = t.db.View(func(tx *bbolt.Tx) error {
-		v.addStamps(bucketMembers.Get(tx, memberKey(v.copyset, ref)))
+		t.mu.Lock()
+		horizon := t.horizons[v.copyset]
+		t.mu.Unlock()
+		v.completeStamps(bucketMembers.Get(tx, memberKey(v.copyset, ref)), horizon)
 		return nil
 	})
 	return v, err

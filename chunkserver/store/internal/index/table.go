@@ -29,7 +29,8 @@ type Table struct {
 	probe       func() error
 	suspects    chan chunk.Ref // see Suspects
 
-	witnesses Witnesses // of the last checkpoint; only checkpoints use it
+	witnesses  Witnesses // of the last checkpoint; only checkpoints use it
+	tombstones int       // at least the number of saved ones; only checkpoints use it
 
 	// Only writers use these.
 	references blockspace.Changes // to the data space, since the last Capture
@@ -63,6 +64,7 @@ type Table struct {
 	cacheBytes   int64                                // the limit of both caches together
 	chunkCache   cache[*state]
 	pageCache    cache[*page]
+	deleted      int                           // chunks deleted since evictDeleted last searched the caches
 	horizons     map[chunk.CopysetID]chunk.LSN // see Changed
 	counts       deltas                        // since the last Capture
 	savingCounts deltas                        // of the Capture in progress
@@ -125,10 +127,7 @@ func (t *Table) evict() {
 			c.used, t.chunkCache.queue = false, append(t.chunkCache.queue, c)
 			continue
 		}
-		t.chunkCache.bytes, c.cached = t.chunkCache.bytes-c.cached, 0
-		if !c.changed && !c.saving && t.chunks[c.ref] == c {
-			delete(t.chunks, c.ref)
-		}
+		t.evictChunk(c)
 	}
 	for t.pageCache.bytes > limit-t.chunkCache.bytes {
 		p := t.pageCache.pop()
@@ -136,8 +135,21 @@ func (t *Table) evict() {
 			p.used, t.pageCache.queue = false, append(t.pageCache.queue, p)
 			continue
 		}
-		t.pageCache.bytes, p.cached = t.pageCache.bytes-p.cached.size(), recordSet{}
+		t.evictPage(p)
 	}
+}
+
+// evictChunk forgets a chunk that has left chunkCache, unless it has unsaved changes. mu must be held.
+func (t *Table) evictChunk(c *state) {
+	t.chunkCache.bytes, c.cached = t.chunkCache.bytes-c.cached, 0
+	if !c.changed && !c.saving && t.chunks[c.ref] == c {
+		delete(t.chunks, c.ref)
+	}
+}
+
+// evictPage forgets the records of a page that has left pageCache. mu must be held.
+func (t *Table) evictPage(p *page) {
+	t.pageCache.bytes, p.cached = t.pageCache.bytes-p.cached.size(), recordSet{}
 }
 
 // cacheChunk makes a saved chunk subject to eviction. mu must be held.
