@@ -158,7 +158,7 @@ func (t *transmission) writeJoined(run []*request) {
 		buffer.Give(r.data)
 		r.data = nil
 	}
-	if err := t.device.WriteAt(t.requests, joined, int64(start)); err != nil {
+	if err := t.device.WriteAt(t.contextOf(run[0]), joined, int64(start)); err != nil {
 		executeApart(run, func(r *request) error {
 			return t.device.WriteAt(t.requests, joined[r.offset-start:][:r.length], int64(r.offset))
 		})

@@ -14,8 +14,9 @@ import (
 
 // session is what a client has negotiated.
 type session struct {
-	conn net.Conn
-	in   *bufio.Reader // reads conn
+	conn    net.Conn
+	in      *bufio.Reader // reads conn
+	backlog *backlog      // below in, and below TLS
 
 	export     string
 	device     Device  // nil until opened

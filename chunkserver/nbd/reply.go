@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/turn"
@@ -24,7 +25,8 @@ type request struct {
 	data    []byte   // of READ and WRITE, from package buffer
 	status  [][]byte // BLOCK_STATUS payloads, one per context
 
-	neighbor *request // the next write of its run (join.go)
+	delay    time.Duration // by the rate limit (backlog.go)
+	neighbor *request      // the next write of its run (join.go)
 
 	// next reads the part of a READ that starts at done, after the previous part was sent.
 	next func(done int64) ([]byte, error)

@@ -48,6 +48,8 @@ func (n *negotiation) startTLS(ctx context.Context, d *decoder) error {
 		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	n.secured = true
+	n.backlog = &backlog{socket: turn.SocketOf(conn)}
+	n.backlog.source = conn.Tap(n.backlog)
 	n.conn, n.in, n.out = conn, bufio.NewReaderSize(turn.Reader(conn), readAheadSize), bufio.NewWriter(conn)
 	n.selectExports()
 	return nil

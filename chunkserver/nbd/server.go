@@ -173,8 +173,9 @@ func handshake(ctx context.Context, conn net.Conn, limits *Server, log *slog.Log
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(longAgo) })
 
+	input := &backlog{source: turn.Reader(conn), socket: turn.SocketOf(conn)}
 	n := negotiation{
-		session: session{conn: conn, in: bufio.NewReaderSize(turn.Reader(conn), readAheadSize)},
+		session: session{conn: conn, in: bufio.NewReaderSize(input, readAheadSize), backlog: input},
 		exports: limits.Exports,
 		join: func() (*budget, error) {
 			b, err := limits.Memory.join(limits.maxInFlight)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // transmission is a connection's second phase. One goroutine reads requests and starts those that
@@ -135,9 +136,9 @@ func (t *transmission) start(r *request) bool {
 	r.started = t
 	switch r.command {
 	case cmdRead:
-		return t.prompt.StartRead(t.requests, int64(r.offset), int64(r.length), r.read)
+		return t.prompt.StartRead(t.contextOf(r), int64(r.offset), int64(r.length), r.read)
 	case cmdWrite:
-		return t.prompt.StartWrite(t.requests, r.data, int64(r.offset), r.wrote)
+		return t.prompt.StartWrite(t.contextOf(r), r.data, int64(r.offset), r.wrote)
 	case cmdFlush:
 		if durable, ok := t.device.(Durable); ok && durable.Flushed() {
 			t.answer(r, nil)
@@ -211,13 +212,27 @@ func (t *transmission) pace(ctx context.Context, r *request) error {
 	if !ok || r.refusal != nil {
 		return nil
 	}
+
+	var bytes int64
 	switch c := commands[r.command]; {
 	case c.data:
-		return paced.Pace(ctx, int64(r.length))
-	case c.writes:
-		return paced.Pace(ctx, 0)
+		bytes = int64(r.length)
+	case !c.writes:
+		return nil
 	}
-	return nil
+
+	began := time.Now()
+	err := paced.Pace(ctx, bytes)
+	r.delay = t.backlog.admit(began)
+	return err
+}
+
+// contextOf returns the context in which the device serves a request.
+func (t *transmission) contextOf(r *request) context.Context {
+	if r.delay == 0 {
+		return t.requests
+	}
+	return latency.WithDelay(t.requests, r.delay)
 }
 
 // receiveData reads the data of a WRITE, or discards it if the request is rejected.
@@ -247,7 +262,7 @@ func (t *transmission) writeParts(r *request) error {
 			return err
 		}
 		if r.refusal == nil {
-			r.refusal = t.device.WriteAt(t.requests, part, int64(r.offset)+int64(done))
+			r.refusal = t.device.WriteAt(t.contextOf(r), part, int64(r.offset)+int64(done))
 		}
 	}
 	return nil
@@ -343,7 +358,7 @@ func (t *transmission) conclude(r *request, err error) (replied bool) {
 
 // execute runs a request on the device.
 func (t *transmission) execute(r *request) (err error) {
-	ctx, offset, length := t.requests, int64(r.offset), int64(r.length)
+	ctx, offset, length := t.contextOf(r), int64(r.offset), int64(r.length)
 	switch r.command {
 	case cmdRead:
 		r.data, err = t.device.Read(ctx, offset, min(length, r.room))

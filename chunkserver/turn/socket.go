@@ -106,15 +106,23 @@ func (s *Socket) await(try func(fd uintptr) bool) (int, error) {
 // Readable reports whether input has arrived that has not been read. With TLS it may overlook up to
 // one record, and the input may be less than one. Only the connection's reader may call it.
 func (s *Socket) Readable() bool {
+	if s.tls != nil && s.tls.transport.in.Buffered() > 0 {
+		return true
+	}
+	return s.Unread() > 0
+}
+
+// Unread is like Readable, but returns the number of bytes. With TLS, it counts ciphertext.
+func (s *Socket) Unread() int {
 	if s.tls != nil {
 		t := s.tls.transport
-		return t.in.Buffered() > 0 || t.socket.Readable()
+		return t.in.Buffered() + t.socket.Unread()
 	}
 	var queued int32
 	s.conn.Control(func(fd uintptr) { // the next read reports errors
 		unix.RawSyscall(unix.SYS_IOCTL, fd, unix.SIOCINQ, uintptr(unsafe.Pointer(&queued)))
 	})
-	return queued > 0
+	return int(queued)
 }
 
 // readFrom reports false if the read would block.

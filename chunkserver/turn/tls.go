@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -36,6 +37,7 @@ type TLSConn struct {
 // NewTLSConn wraps c. end is tls.Server or tls.Client.
 func NewTLSConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *TLSConn {
 	t := &transport{Conn: c, in: newBuffered(c, readAhead), socket: SocketOf(c)}
+	t.source = t.in
 	return &TLSConn{end(t, config), t}
 }
 
@@ -46,6 +48,13 @@ func (c *TLSConn) tlsConn() *TLSConn { return c }
 
 // NetConn returns the underlying connection.
 func (c *TLSConn) NetConn() net.Conn { return c.transport.Conn }
+
+// Tap makes the connection read its ciphertext from tap, which must read it from the result. Only the
+// connection's reader may call it.
+func (c *TLSConn) Tap(tap io.Reader) (ciphertext io.Reader) {
+	c.transport.source = tap
+	return c.transport.in
+}
 
 // HandshakeContext is like that of tls.Conn.
 func (c *TLSConn) HandshakeContext(ctx context.Context) error {
@@ -144,6 +153,7 @@ func (c *TLSConn) encrypt(all net.Buffers) (rest net.Buffers) {
 type transport struct {
 	net.Conn
 	in          buffered
+	source      io.Reader   // reads in; see TLSConn.Tap
 	socket      *Socket     // nil if Conn has no nonblocking writes
 	established atomic.Bool // the handshake has succeeded
 
@@ -157,7 +167,7 @@ type transport struct {
 	queued *bytes.Buffer // ciphertext; nil if there is none
 }
 
-func (t *transport) Read(p []byte) (int, error) { return t.in.Read(p) }
+func (t *transport) Read(p []byte) (int, error) { return t.source.Read(p) }
 
 func (t *transport) Write(p []byte) (int, error) {
 	if !t.established.Load() {

@@ -140,7 +140,7 @@ func (s *Session) signal(conn *wire.Conn) error {
 	defer cancel()
 	renewed := time.Now()
 	volumes := s.tracked()
-	sign := wire.Renew{Traffic: traffic(volumes), Timings: timings(volumes), Limited: s.limited.ask(volumes)}
+	sign := wire.Renew{Traffic: traffic(volumes), Timings: timings(volumes), Worst: worst(volumes), Limited: s.limited.ask(volumes)}
 	readers := slices.DeleteFunc(slices.Clone(volumes), func(v *Volume) bool { return !v.readOnly })
 	for _, v := range readers {
 		sign.Readers = append(sign.Readers, v.attachment.id)

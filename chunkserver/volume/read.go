@@ -27,7 +27,7 @@ func (v *Volume) Read(ctx context.Context, off, n uint64) ([]byte, error) {
 		return nil, fmt.Errorf("read %d bytes at %d: %w", n, off, err)
 	}
 	defer v.requests.end()
-	defer v.beginRead(int(n)).end()
+	defer v.beginRead(ctx, int(n)).end()
 	var data []byte
 	if only, ok := single(v.volume.Layout, off, end); ok {
 		data, err = v.fetch(ctx, only.index, only.in, only.n)

@@ -34,7 +34,7 @@ func (v *Volume) StartRead(ctx context.Context, off, n uint64, done func([]byte,
 		s.free()
 		return false
 	}
-	s.timing = v.beginRead(int(n))
+	s.timing = v.beginRead(ctx, int(n))
 	s.read = done
 	s.start(ctx, conn, s.replied)
 	return true
@@ -66,7 +66,7 @@ func (v *Volume) StartWrite(ctx context.Context, p []byte, off uint64, done func
 		s.free()
 		return false
 	}
-	s.timing = v.beginWrite(len(p))
+	s.timing = v.beginWrite(ctx, len(p))
 	s.wrote = done
 	s.start(ctx, conn, s.replied)
 	return true

@@ -1,6 +1,8 @@
 package volume
 
 import (
+	"context"
+
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/internal/latency"
 )
@@ -58,6 +60,15 @@ func timings(volumes []*Volume) map[uint64]latency.Timings {
 	return timings
 }
 
+// worst is like traffic, for the longest waits.
+func worst(volumes []*Volume) map[uint64]latency.Worst {
+	worst := make(map[uint64]latency.Worst)
+	for _, v := range volumes {
+		worst[v.attachment.id] = v.latency.Worst()
+	}
+	return worst
+}
+
 // A timing is a read or write that is being timed.
 type timing struct {
 	volume  *Volume
@@ -66,8 +77,8 @@ type timing struct {
 }
 
 // beginRead counts a read of n bytes. The caller must end the result.
-func (v *Volume) beginRead(n int) timing {
-	t := timing{volume: v, request: v.latency.Begin()}
+func (v *Volume) beginRead(ctx context.Context, n int) timing {
+	t := timing{volume: v, request: v.latency.Begin(latency.DelayOf(ctx))}
 	if v.traffic.Read(n) {
 		t.sample = &v.session.reads
 	}
@@ -75,8 +86,8 @@ func (v *Volume) beginRead(n int) timing {
 }
 
 // beginWrite is like beginRead.
-func (v *Volume) beginWrite(n int) timing {
-	t := timing{volume: v, request: v.latency.Begin()}
+func (v *Volume) beginWrite(ctx context.Context, n int) timing {
+	t := timing{volume: v, request: v.latency.Begin(latency.DelayOf(ctx))}
 	if v.traffic.Write(n) {
 		t.sample = &v.session.writes
 	}

@@ -130,7 +130,7 @@ func (v *Volume) ReadOnly() bool { return v.readOnly }
 // WriteAt stores p at off. On success p is durable on every replica; on failure any part of p
 // may have been stored. It does not retain p.
 func (v *Volume) WriteAt(ctx context.Context, p []byte, off uint64) error {
-	defer v.beginWrite(len(p)).end()
+	defer v.beginWrite(ctx, len(p)).end()
 	end, err := v.begin(off, uint64(len(p)))
 	if err == nil {
 		err = v.change(ctx, off, end, splitChange, p)
@@ -203,6 +203,7 @@ func (v *Volume) release(ctx context.Context, done bool) error {
 	}
 	err := v.session.ask(ctx, wire.KindRelease, wire.Release{
 		Attachment: v.attachment.id, Seq: v.attachment.now().Token.Seq, Closed: done,
+		Final: &wire.Counters{Traffic: v.traffic.Seen(), Timings: v.latency.Read(), Worst: v.latency.Worst()},
 	}, nil)
 	if err != nil && !errors.Is(err, wire.ErrNotExist) {
 		return fmt.Errorf("release volume %d: %w", v.volume.ID, err)

@@ -112,6 +112,15 @@ type Release struct {
 
 	// Closed means that the disk using the attachment shut down cleanly. Older leaders ignore it.
 	Closed bool `json:",omitempty"`
+
+	Final *Counters `json:",omitempty"` // gateways before version 0.8.0 omit it
+}
+
+// Counters has the figures of Renew for one attachment.
+type Counters struct {
+	Traffic meter.Amounts
+	Timings latency.Timings
+	Worst   latency.Worst
 }
 
 // Held is a gateway's first request on a connection to the leader, and lists all its attachments.
@@ -131,6 +140,7 @@ type Renew struct {
 	Readers []uint64                 // attachments whose ReaderLease the reply renews
 
 	Timings map[uint64]latency.Timings `json:",omitempty"` // like Traffic; gateways before version 0.7.0 omit it
+	Worst   map[uint64]latency.Worst   `json:",omitempty"` // by attachment; gateways before version 0.8.0 omit it
 
 	// Limited is the Limits.As value up to which the gateway knows the limits of all its volumes.
 	// Older gateways omit it and enforce no limits.

@@ -214,6 +214,7 @@ var imports = map[string][]string{
 		"chunkserver/turn",
 		"internal/backoff",
 		"internal/hosts",
+		"internal/latency",
 	},
 	// Pure, so that the simulator runs the production code.
 	"chunkserver/replica": {
@@ -800,6 +801,7 @@ var imports = map[string][]string{
 		"chunkserver/chunk",
 		"cluster/durable",
 		"cluster/retention",
+		"internal/advice",
 		"internal/memfile",
 		"internal/paths",
 		"internal/size",

@@ -12,7 +12,7 @@ func TestMeter(t *testing.T) {
 		var last Timings
 		complete := func(n int, took time.Duration) {
 			for range n {
-				r := m.Begin()
+				r := m.Begin(0)
 				time.Sleep(took)
 				m.End(r)
 			}
@@ -35,7 +35,7 @@ func TestMeter(t *testing.T) {
 		complete(2, 51*ms)
 		expect("two outliers", Summary{Mean: 2 * ms, P99: 65536 * time.Microsecond})
 
-		hung := m.Begin()
+		hung := m.Begin(0)
 		expect("a new request", Summary{})
 		time.Sleep(time.Second)
 		expect("it hangs", Summary{Mean: time.Second, P99: time.Second})
@@ -67,7 +67,7 @@ func TestAdd(t *testing.T) {
 
 func TestRequestsAllocateNothing(t *testing.T) {
 	var m Meter
-	if n := testing.AllocsPerRun(100, func() { m.End(m.Begin()) }); n != 0 {
+	if n := testing.AllocsPerRun(100, func() { m.End(m.Begin(0)) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }

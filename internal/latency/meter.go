@@ -23,6 +23,7 @@ var bounds = func() (all [52]uint64) {
 type Meter struct {
 	counts [len(bounds)]atomic.Uint64
 	total  atomic.Uint64 // microseconds
+	worst  worstLog
 
 	current  atomic.Uint32 // index of the current generation
 	inFlight [2]atomic.Int64
@@ -34,25 +35,35 @@ type Meter struct {
 // A Request is one that is being timed.
 type Request struct {
 	began      time.Time
+	delay      time.Duration
 	generation uint32
 }
 
-// Begin starts timing a request. The caller must call End.
-func (m *Meter) Begin() Request {
-	r := Request{time.Now(), m.current.Load()}
+// Begin starts timing a request, which a rate limit may already have delayed. The caller must call End.
+func (m *Meter) Begin(delay time.Duration) Request {
+	r := Request{time.Now(), delay, m.current.Load()}
 	m.inFlight[r.generation].Add(1)
 	return r
 }
 
-// End counts a request, whether it has succeeded or not, and returns its duration.
+// End counts a request, whether it has succeeded or not, and returns the time since Begin.
 func (m *Meter) End(r Request) time.Duration {
-	took := time.Since(r.began)
+	served := time.Since(r.began)
+	took := r.delay + served
 	bucket, _ := slices.BinarySearch(bounds[:len(bounds)-1], uint64(took.Microseconds()))
 	m.counts[bucket].Add(1)
 	m.total.Add(uint64(took.Microseconds()))
 	m.inFlight[r.generation].Add(-1)
-	return took
+
+	m.worst.addRequest(took)
+	if served > MinOutage {
+		m.worst.addHang(r.began)
+	}
+	return served
 }
+
+// Worst returns the next report of the longest waits.
+func (m *Meter) Worst() Worst { return m.worst.report() }
 
 // Read returns all requests so far. It reports a request as waiting from the second reading that finds it in flight.
 func (m *Meter) Read() Timings {
