@@ -371,7 +371,11 @@ func (c *copyset) journal(entries []chunk.Entry) error {
 	j.of, j.last = c, entries[len(entries)-1].LSN
 	bytes := 0
 	for i := range entries {
-		bytes += len(entries[i].Op.Data)
+		op := &entries[i].Op
+		bytes += len(op.Data)
+		if isClientWrite(op) {
+			c.server.stored.Write(len(op.Data))
+		}
 	}
 	c.server.disk.StartWrite(bytes)
 	return c.server.store.AppendLater(c.server.ctx, entries, j.done)

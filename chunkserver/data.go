@@ -92,7 +92,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	}
 	w.r, w.c, w.began, w.bytes = r, c, time.Now(), len(req.Op.Data)
 	w.loan = loan
-	w.client = req.Op.Kind == chunk.OpWrite || req.Op.Kind == chunk.OpZero
+	w.client = isClientWrite(&req.Op)
 	c.submitLater(replica.Submit{Epoch: req.Epoch, Op: req.Op}, w.answer)
 }
 

@@ -143,6 +143,7 @@ type Server struct {
 	configureSeq atomic.Uint64 // numbers the Configure requests received
 	active       atomic.Bool   // a copyset was not idle since the last round of pings
 	clients      meter.Traffic
+	stored       meter.Traffic // client writes that it has journaled, as the primary or not
 	writes       meter.Durations
 	disk         diskload.Tracker
 	board        fairshare.Board

@@ -62,6 +62,14 @@ func (s *Server) Stats() (Stats, error) {
 	return stats, err
 }
 
+// isClientWrite reports whether an operation counts as client traffic.
+func isClientWrite(op *chunk.Op) bool { return op.Kind == chunk.OpWrite || op.Kind == chunk.OpZero }
+
+// storedWrites returns wire.Heartbeat.Stored.
+func (s *Server) storedWrites() meter.Amounts {
+	return s.stored.Seen().Plus(meter.Amounts{WrittenBytes: s.copied.Load()})
+}
+
 // recentDamage is how long a chunkserver reports corruption although a scrub has passed since. The
 // repair and the scrub can end within a second, and a new leader must still learn of the corruption.
 const recentDamage = time.Minute

@@ -5,6 +5,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/latency"
 )
 
@@ -28,6 +29,7 @@ type Presence struct {
 	Boot       string        // boot ID of its kernel; empty if the operator has named the host
 	Build      string        // program version
 	Traffic    meter.Amounts // client I/O since its process started
+	Stored     meter.Amounts // writes to its replicas since then, as the primary or not; zero for older versions
 	Disk       DiskTimes     // times of its drive's reads and syncs since its process started
 	Damaged    uint64        // corrupt blocks that its scrubs have found since then
 	Unmended   uint64        // failed repair attempts
@@ -180,8 +182,21 @@ type Gateway struct {
 	Silent    time.Duration              // time since its last heartbeat
 	Traffic   map[uint64]meter.Amounts   // I/O per attachment since it began, as of that heartbeat
 	Timings   map[uint64]latency.Timings // latencies per attachment since it began; empty for older versions
+	Worst     map[uint64]latency.Worst   // longest waits per attachment; empty for older versions
+	Renewed   time.Time                  // when those three arrived
 	Host      string                     // address of its host, if it is Connected from another host than the leader's
 	Build     string                     // program version; empty for older versions
+}
+
+// Released is an attachment that its gateway has released, with its final counters.
+type Released struct {
+	Attachment uint64
+	Volume     fsm.Volume
+	Time       time.Time
+
+	Traffic meter.Amounts
+	Timings latency.Timings
+	Worst   latency.Worst
 }
 
 // Verdict is the result of comparing the replicas of a copyset.

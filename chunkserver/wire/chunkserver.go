@@ -115,6 +115,7 @@ type Heartbeat struct {
 	// Cramped lists the subset of Crowded that would fit without headroom.
 	Cramped []chunk.CopysetID `json:",omitempty"`
 	Traffic meter.Amounts     // of clients, since the process began
+	Stored  meter.Amounts     `json:",omitzero"` // the writes to its replicas in any role, and the bytes of resyncs; since 0.8.0
 	Damage  Damage
 
 	// Older chunkservers omit the following fields.

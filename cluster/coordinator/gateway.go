@@ -37,6 +37,8 @@ type gateway struct {
 	build   string                     // program version; empty if not reported
 	traffic map[uint64]meter.Amounts   // by attachment, as of the last heartbeat
 	timings map[uint64]latency.Timings // likewise
+	worst   map[uint64]latency.Worst   // likewise
+	renewed time.Time                  // when that heartbeat arrived
 
 	firstRangeOnly bool // its version does not route by wire.Volume.Range
 	reported       bool // it has sent wire.Held
@@ -74,6 +76,7 @@ func (g *gateway) Handle(r *wire.Request) {
 }
 
 func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renewed, err error) {
+	arrived := time.Now()
 	if len(sign.Readers) > 0 {
 		err := g.of.node.Read(ctx, func(state *fsm.State) error { // a newer leader may have ended some
 			for _, id := range sign.Readers {
@@ -95,6 +98,7 @@ func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renew
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
 	g.traffic, g.timings = sign.Traffic, sign.Timings
+	g.worst, g.renewed = sign.Worst, arrived
 	answer.Heard = g.of.acknowledge()
 	answer.Throttles = g.of.throttles()
 	return answer, nil
@@ -256,36 +260,40 @@ func (g *gateway) drop(ctx context.Context, held fsm.Grant) error {
 	return refusal(err)
 }
 
-// own returns an error unless the attachment belongs to this gateway process.
-func (g *gateway) own(attachment uint64) error {
-	var held fsm.Grant
-	err := g.of.node.ReadLocal(func(state *fsm.State) (err error) {
+// own returns an attachment, or an error unless it belongs to this gateway process.
+func (g *gateway) own(attachment uint64) (held fsm.Grant, err error) {
+	err = g.of.node.ReadLocal(func(state *fsm.State) (err error) {
 		held, err = state.Grant(attachment)
 		return err
 	})
 	if err != nil {
-		return refusal(err)
+		return held, refusal(err)
 	}
 	if held.Attachment.Session != g.Run {
-		return fmt.Errorf("%w: attachment %d belongs to another session", wire.ErrNotExist, attachment)
+		return held, fmt.Errorf("%w: attachment %d belongs to another session", wire.ErrNotExist, attachment)
 	}
-	return nil
+	return held, nil
 }
 
 func (g *gateway) release(ctx context.Context, req wire.Release) (struct{}, error) {
-	if err := g.own(req.Attachment); err != nil {
+	held, err := g.own(req.Attachment)
+	if err != nil {
 		return struct{}{}, err
 	}
+	if req.Final != nil {
+		g.of.released.add(held, *req.Final)
+	}
+
 	ctx, done := g.of.within(ctx)
 	defer done()
-	_, err := g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
+	_, err = g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
 	g.of.wakeClaims()
 	g.of.wakeSoon()
 	return struct{}{}, refusal(err)
 }
 
 func (g *gateway) resume(ctx context.Context, req wire.Resume) (wire.Stamp, error) {
-	if err := g.own(req.Attachment); err != nil {
+	if _, err := g.own(req.Attachment); err != nil {
 		return wire.Stamp{}, err
 	}
 	ctx, done := g.of.within(ctx)

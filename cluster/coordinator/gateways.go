@@ -26,6 +26,7 @@ type gateways struct {
 	throttle     throttle
 	inFlight     sync.WaitGroup // tasks in flight
 	mapSeries    uuid.UUID      // begins this term's map versions, because restored metadata repeats placement versions
+	released     releaseLog
 
 	mu         sync.Mutex
 	lessor     *lease.Lessor
@@ -113,7 +114,10 @@ func (gs *gateways) known() map[string]cluster.Gateway {
 	defer gs.mu.Unlock()
 	known := make(map[string]cluster.Gateway)
 	for run, g := range gs.runs {
-		seen := cluster.Gateway{Connected: g.conn != nil, Silent: time.Since(gs.lessor.Heard(run)), Traffic: g.traffic, Timings: g.timings, Build: g.build}
+		seen := cluster.Gateway{
+			Connected: g.conn != nil, Silent: time.Since(gs.lessor.Heard(run)), Build: g.build,
+			Traffic: g.traffic, Timings: g.timings, Worst: g.worst, Renewed: g.renewed,
+		}
 		if g.conn != nil {
 			seen.Host = g.conn.Host()
 		}
