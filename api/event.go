@@ -20,13 +20,24 @@ func listEvents(p *params) operation {
 		incidents := s.RecentIncidents(p.now)
 		for _, e := range slices.Backward(s.Events()) {
 			events = append(events, client.Event{
-				Severity: string(e.Severity), What: e.What, Why: e.Why, Do: e.Do, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
-				Incident: incidents[e.Number],
+				Severity: string(e.Highest()), What: e.What, Why: e.Why, Do: e.Do, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
+				Incident: incidents[e.Number], Repeats: repeatsOf(e),
 			})
 			superseded[e.Key] = true
 		}
 		return &client.EventsReply{TotalCount: len(events), Events: pageOf(events, page)}, nil
 	})
+}
+
+func repeatsOf(e fsm.Event) *client.EventRepeats {
+	if e.Count < 2 {
+		return nil
+	}
+	repeats := new(client.EventRepeats)
+	for _, o := range e.Occurrences() {
+		repeats.Times = append(repeats.Times, o.Time)
+	}
+	return repeats
 }
 
 // setWebhook stores a URL once it has accepted a test message.

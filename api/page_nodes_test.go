@@ -97,7 +97,7 @@ func TestPageNodes(t *testing.T) {
 			t.Errorf("%s can be submitted: status %d", path, status)
 		}
 	}
-	if _, text, _ := b.get("/events"); !strings.Contains(text, "the removal of drive m1:2 began <span class=\"hint\">2 times") {
+	if _, text, _ := b.get("/events"); !regexp.MustCompile(`the removal of drive m1:2 began<details[^>]*><summary>2 times`).MatchString(text) {
 		t.Errorf("the events are:\n%s", text)
 	}
 }

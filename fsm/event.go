@@ -24,6 +24,8 @@ type Event struct {
 	Time  uint64 // wall clock of the last occurrence, in microseconds since the epoch
 	First uint64 // the same for the first one
 	Count int    // occurrences that were merged
+
+	Repeats *Repeats `json:",omitempty"` // nil unless it has recurred; since format 11
 }
 
 // Severity is the urgency of an event.
@@ -67,8 +69,8 @@ func (s *State) Events() []Event { return all[Event](s) }
 // LastEvent returns the highest Number so far, which changes whenever the events do.
 func (s *State) LastEvent() uint64 { return s.last(counterEvent) }
 
-// RecordEvents appends events, and drops the oldest beyond MaxEvents. It sets their Number, First and
-// Count. An event replaces a recent one with the same Key and What.
+// RecordEvents appends events, and drops the oldest beyond MaxEvents. It sets their Number, First, Count
+// and Repeats. An event replaces a recent one with the same Key and What.
 type RecordEvents struct {
 	Events []Event
 	Actor  string `json:",omitempty" since:"8"` // the user whose request the events note, if any
@@ -83,11 +85,12 @@ func (s *State) recordEvents(actor string, events ...Event) {
 	for _, e := range events {
 		e.Key, e.What, e.Why, e.Do = clip(e.Key), clip(e.What), clip(e.Why), s.clipSteps(e.Do)
 		e.First, e.Count, e.Actor = e.Time, 1, actor
+		e.Repeats = nil
 		if old, recurs := s.recentEvent(e); recurs {
 			if old.Time == e.Time { // a retry
 				continue
 			}
-			e.First, e.Count = old.First, old.Count+1
+			e = s.mergeEvent(old, e)
 			remove(s, old)
 		}
 		e.Number = s.next(counterEvent)

@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"fmt"
+	"reflect"
+	"slices"
 	"testing"
 )
 
@@ -13,8 +15,8 @@ func TestEventsAreMergedAndBounded(t *testing.T) {
 		return RecordEvents{Events: []Event{{Key: "a", What: "down", Open: true, Time: at}, {Key: "a", What: "back", Time: at + 1}}}
 	}
 	do(t, f, Upgrade{Format: Format}, flap(10), flap(20), flap(20), flap(30))
-	want := Event{Number: 6, Key: "a", What: "back", Time: 31, First: 11, Count: 3}
-	if got := events(); len(got) != 2 || got[1] != want {
+	want := Event{Number: 6, Key: "a", What: "back", Time: 31, First: 11, Count: 3, Repeats: &Repeats{Earlier: []Occurrence{{Time: 11}, {Time: 21}}}}
+	if got := events(); len(got) != 2 || !reflect.DeepEqual(got[1], want) {
 		t.Errorf("after three flaps and a retry: %+v", got)
 	}
 	do(t, f, flap(30+mergeWithin))
@@ -28,6 +30,38 @@ func TestEventsAreMergedAndBounded(t *testing.T) {
 	do(t, f, many)
 	if got := events(); len(got) != MaxEvents || got[0].Key != "0" {
 		t.Errorf("%d events are retained, from %+v", len(got), got[0])
+	}
+}
+
+func TestRepeatedEventKeepsTimesAndSeverity(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	record := func(at uint64, severity Severity) Event {
+		do(t, f, RecordEvents{Events: []Event{{What: "off", Why: fmt.Sprint(at), Severity: severity, Time: at}}})
+		return ask(t, f, func(s *State) (Event, error) { return s.Events()[0], nil })
+	}
+
+	do(t, f, Upgrade{Format: 10})
+	record(1, Note)
+	if e := record(2, Note); e.Repeats != nil {
+		t.Errorf("format 10 has %+v", e.Repeats)
+	}
+
+	do(t, f, Upgrade{Format: Format})
+	record(3, Warning)
+	e := record(4, Note)
+	if got := e.Occurrences(); !slices.Equal(got, []Occurrence{{1, Note}, {2, Note}, {3, Warning}, {4, Note}}) {
+		t.Errorf("the occurrences are %v", got)
+	}
+
+	for n := range uint64(maxOccurrences) {
+		e = record(100+n, Note)
+	}
+	if got := e.Occurrences(); len(got) != 1+maxOccurrences || got[0].Time != 1 || got[1].Time != 100 {
+		t.Errorf("beyond the bound, the occurrences are %v", got)
+	}
+	if e.Highest() != Warning || e.Why != "3" {
+		t.Errorf("the notes have hidden the warning: %+v", e)
 	}
 }
 
@@ -45,6 +79,7 @@ func TestUndeliveredEvents(t *testing.T) {
 		{record("a", Problem), ""}, {SetWebhook{"http://one"}, ""}, {record("b", Problem), "b"}, {record("c", Note), "b"},
 		{record("d", Resolved), "bd"}, {SetWebhook{"http://two"}, "bd"}, {RecordDelivery{2}, "d"}, {RecordDelivery{1}, "d"},
 		{SetWebhook{}, ""}, {SetWebhook{"http://one"}, ""},
+		{record("e", Warning), "e"}, {RecordEvents{Events: []Event{{What: "e", Severity: Note, Time: 1}}}, "e"},
 	} {
 		do(t, f, step.command)
 		got := ""

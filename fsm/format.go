@@ -62,6 +62,7 @@ const (
 	//	   recent incidents that are never dropped (event.go), and finished moves as notes (movejob.go);
 	//	   the deletion of a volume by its ID (trash.go)
 	//	11 checksums of records (checksum.go); exact counts of spans (rank.go); the oldest undo snapshot stays (undo.go);
+	//	   the times and severities of repeated events (eventrepeats.go);
 	//	   clones that expire (expiry.go); deleted snapshots with clones (hidden.go); merged gaps (lineage.go);
 	//	   the indexes of labels (label.go) and of tasks (taskfilter.go), and pages of clones (children.go);
 	//	   permanent deletions, and deletions with their note (trash.go); commands that are bound to a volume (obstacle.go);

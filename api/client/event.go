@@ -54,16 +54,22 @@ type EventsReply struct {
 
 // Event is something that happened to the cluster. Repeats within an hour of each other are merged.
 type Event struct {
-	Severity  string // problem, warning, resolved or note
+	Severity  string // problem, warning, resolved or note; the highest of its occurrences
 	What, Why string
 	Do        string `json:",omitempty"` // what the operator should do, one step on each line
 	Open      bool   // the condition still holds
 	Time      uint64 // of the last occurrence, in microseconds since the Unix epoch
 	First     uint64 // of the first occurrence
 	Count     int
+	Repeats   *EventRepeats `json:",omitempty"` // nil if Count is 1
 
 	// Incident marks a problem of the last week that no event resolves, such as a user's last failed backup.
 	Incident bool `json:",omitempty"`
+}
+
+// EventRepeats describes the occurrences of a merged event.
+type EventRepeats struct {
+	Times []uint64 // of the first one and the latest 64, oldest first
 }
 
 // NeedsAttention reports whether a list should show the event, however many newer ones there are.

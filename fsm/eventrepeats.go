@@ -1,0 +1,68 @@
+package fsm
+
+import "slices"
+
+// maxOccurrences is the number of occurrences of an event that keep their time, besides the first one.
+const maxOccurrences = 64
+
+// Repeats describes the occurrences that an event has replaced.
+type Repeats struct {
+	Earlier []Occurrence // the first one and the latest ones, oldest first
+	Highest Severity     // of all of them, including those that Earlier omits
+}
+
+// Occurrence is one time at which an event was recorded.
+type Occurrence struct {
+	Time     uint64
+	Severity Severity
+}
+
+func (s Severity) exceeds(other Severity) bool {
+	ascending := []Severity{Note, Resolved, Warning, Problem}
+	return slices.Index(ascending, s) > slices.Index(ascending, other)
+}
+
+// Highest returns the highest severity of all occurrences of e.
+func (e Event) Highest() Severity {
+	if e.Repeats != nil && e.Repeats.Highest.exceeds(e.Severity) {
+		return e.Repeats.Highest
+	}
+	return e.Severity
+}
+
+// Occurrences returns the retained occurrences of e, oldest first. Before format 11, those are the first and the last.
+func (e Event) Occurrences() []Occurrence {
+	var earlier []Occurrence
+	switch {
+	case e.Repeats != nil:
+		earlier = slices.Clone(e.Repeats.Earlier)
+	case e.Count > 1:
+		earlier = []Occurrence{{e.First, e.Severity}}
+	}
+	return append(earlier, Occurrence{e.Time, e.Severity})
+}
+
+// mergeEvent returns the event that replaces old, which has recurred as e.
+func (s *State) mergeEvent(old, e Event) Event {
+	e.First, e.Count = old.First, old.Count+1
+	if s.Format() < 11 {
+		return e
+	}
+
+	earlier := old.Occurrences()
+	if len(earlier) > maxOccurrences {
+		earlier = slices.Delete(earlier, 1, 2)
+	}
+	e.Repeats = &Repeats{Earlier: earlier, Highest: old.Highest()}
+
+	// An open event describes the present. Any other describes its worst occurrence.
+	if !e.Open && old.Highest().exceeds(e.Severity) {
+		e.Why, e.Do = old.Why, old.Do
+		w := s.Webhook()
+		undelivered := w.URL != "" && w.Delivered < old.Number
+		if undelivered && e.Severity == Note { // the webhook would skip it
+			e.Severity = old.Severity
+		}
+	}
+	return e
+}
