@@ -102,6 +102,22 @@ func (sel selection) drives(m Metadata) (subjects []history.Subject, err error) 
 	return nil, refuse(client.NotExist, "drive %.64q does not exist", sel.drive)
 }
 
+// series returns the points of the subjects that resolve has returned.
+func (sel selection) series(store *history.Store, period history.Period, subjects []history.Subject) []client.HistoryPoint {
+	if sel.node != "" {
+		return store.NodeSeries(period, sel.node, subjects)
+	}
+	return store.Series(period, subjects...)
+}
+
+// outages is like series. Drives and nodes have no clients of their own, so they show the outages of the cluster.
+func (sel selection) outages(store *history.Store, period history.Period, subjects []history.Subject) []history.Outage {
+	if sel.drive != "" || sel.node != "" {
+		return store.Outages(period, history.Cluster)
+	}
+	return store.Outages(period, subjects[0])
+}
+
 func nodesOf(m Metadata) (nodes []client.Node, err error) {
 	keeper, err := keeperOf(m)
 	if err != nil {
@@ -114,7 +130,7 @@ func nodesOf(m Metadata) (nodes []client.Node, err error) {
 	return nodes, err
 }
 
-// getHistory returns the series of one subject and, to administrators, the marks of the same period.
+// getHistory returns the series of one subject, its outages and, to administrators, the other marks of the same period.
 func getHistory(p *params) operation {
 	selected, period := p.selection(), p.period()
 	return withHistory(func(ctx context.Context, m Metadata, store *history.Store) (reply, error) {
@@ -123,18 +139,20 @@ func getHistory(p *params) operation {
 			return nil, err
 		}
 		answer := &client.HistoryReply{From: microsOf(period.From), To: microsOf(period.To), Step: uint64(period.Step().Microseconds())}
-		answer.Points = slices.DeleteFunc(store.Series(period, subjects...), func(point client.HistoryPoint) bool {
+		answer.Points = slices.DeleteFunc(selected.series(store, period, subjects), func(point client.HistoryPoint) bool {
 			return point.Time+answer.Step <= created // a frame that omits a volume would show it as idle
 		})
+		answer.Marks = outageMarks(selected.outages(store, period, subjects), created)
 		if !mayAdminister(ctx) {
 			return answer, nil
 		}
+
 		cluster := answer.Points
 		if !slices.Contains(subjects, history.Cluster) {
 			cluster = store.Series(period, history.Cluster)
 		}
 		return answer, m.Read(ctx, func(s *fsm.State) error {
-			answer.Marks = marksOf(s, period, cluster)
+			answer.Marks = sortMarks(append(answer.Marks, marksOf(s, period, cluster)...))
 			return nil
 		})
 	})

@@ -132,6 +132,25 @@ func TestHistoryBelongsToTheVolume(t *testing.T) {
 	}
 }
 
+// A user sees the outages of their own volume, and not those of others.
+func TestOutagesOfUsers(t *testing.T) {
+	t.Parallel()
+	w, now := newWorld(t, func(*fsm.Settings) {}), time.Now()
+	reading := history.Reading{Attachments: make(map[uint64]history.AttachmentReading)}
+	for seconds, user := range map[uint64]string{11: "ann", 90: "bob"} {
+		w.must(t, fsm.CreateVolume{User: user, Path: "/" + user, Size: 1 << 30})
+		hang := latency.Wait{Report: 1, Took: time.Duration(seconds) * time.Second}
+		reading.Attachments[seconds] = history.AttachmentReading{Volume: fileID(w.volume(t, "/"+user)), Received: now, Worst: latency.Worst{Hangs: []latency.Wait{hang}}}
+	}
+	w.recorder.store.Add(now, new(history.Sampler).Sample(now, reading))
+
+	w.clientFor(t, fsm.Token{User: "boss", Admin: true})
+	h, err := w.clientFor(t, fsm.Token{User: "ann"}).GetHistory(t.Context(), client.HistoryRequest{User: "ann", File: "/ann"})
+	if err != nil || len(h.Marks) != 1 || h.Marks[0].What != "requests hung for 11s" {
+		t.Errorf("the marks are %+v, %v", h.Marks, err)
+	}
+}
+
 func TestMarks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
@@ -140,6 +159,7 @@ func TestMarks(t *testing.T) {
 	for _, n := range []int{-1, 5, 500} {
 		w.must(t, fsm.RecordEvents{Events: []fsm.Event{{Key: fmt.Sprint(n), Severity: fsm.Problem, What: "down", Time: step(n)}}})
 	}
+	w.must(t, fsm.RecordEvents{Events: []fsm.Event{{Key: "5", Severity: fsm.Note, What: "down", Time: step(20)}}})
 	w.must(t, fsm.RecordEvents{Events: []fsm.Event{{Key: "5", Severity: fsm.Problem, What: "down", Time: step(30)}}})
 	cluster := []client.HistoryPoint{
 		{Time: step(6), Activity: client.Activity{Degraded: 9}},
@@ -154,6 +174,7 @@ func TestMarks(t *testing.T) {
 		{Time: step(6), End: step(8), Severity: "warning", What: "data was missing a replica"},
 		{Time: step(7), End: step(8), Severity: "note", What: "backups were running"},
 		{Time: step(9), End: step(10), Severity: "note", What: "backups were running"},
+		{Time: step(20), Severity: "note", What: "down"},
 		{Time: step(30), Severity: "problem", What: "down"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {

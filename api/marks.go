@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/history"
@@ -24,15 +25,43 @@ func marksOf(s *fsm.State, period history.Period, cluster []client.HistoryPoint)
 	marks := slices.DeleteFunc(slices.Concat(eventMarks(s), runs, backups, degraded), func(m client.HistoryMark) bool {
 		return m.Time > microsOf(period.To) || max(m.Time, m.End) < microsOf(period.From)
 	})
+	return sortMarks(marks)
+}
+
+func sortMarks(marks []client.HistoryMark) []client.HistoryMark {
 	slices.SortStableFunc(marks, func(a, b client.HistoryMark) int { return cmp.Compare(a.Time, b.Time) })
 	return marks
 }
 
-// eventMarks marks the first and the last occurrence of each event. The log does not have those between.
+var outageTexts = map[history.OutageKind]string{
+	history.Hung:        "requests hung",
+	history.Leaderless:  "the cluster was off or had no leader",
+	history.Unavailable: "some data had too few replicas for writes",
+}
+
+// outageMarks marks the outages that ended after their subject was created.
+func outageMarks(outages []history.Outage, created uint64) (marks []client.HistoryMark) {
+	for _, o := range outages {
+		what, known := outageTexts[o.Kind] // a later version may have written the frame
+		if !known || microsOf(o.To) <= created {
+			continue
+		}
+
+		if o.Repeated {
+			what += " several times"
+		} else {
+			what += " for " + o.To.Sub(o.From).Round(time.Second).String()
+		}
+		marks = append(marks, client.HistoryMark{Time: microsOf(o.From), End: microsOf(o.To), Severity: string(fsm.Problem), What: what, Outage: true})
+	}
+	return sortMarks(marks)
+}
+
+// eventMarks marks each retained occurrence of each event.
 func eventMarks(s *fsm.State) (marks []client.HistoryMark) {
 	for _, e := range s.Events() {
-		for _, at := range slices.Compact([]uint64{e.First, e.Time}) {
-			marks = append(marks, client.HistoryMark{Time: at, Severity: string(e.Severity), What: e.What})
+		for _, o := range e.Occurrences() {
+			marks = append(marks, client.HistoryMark{Time: o.Time, Severity: string(o.Severity), What: e.What})
 		}
 	}
 	return marks

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -24,6 +25,8 @@ const (
 	copyTimeout = 5 * time.Second
 	// maxCounterAge is the age from which the counters of a heartbeat count as unknown.
 	maxCounterAge = 5 * time.Second
+	// leaderPeriod is the interval between two checks for a leader.
+	leaderPeriod = time.Second
 )
 
 // A Recorder maintains one server's history of I/O, latency and used space. The API serves that history if the
@@ -33,9 +36,10 @@ type Recorder struct {
 	log   *slog.Logger
 
 	// Only Run uses these.
-	sampler history.Sampler
-	flushed time.Time
-	failing bool // the last flush has failed
+	leadership *history.Leadership
+	sampler    *history.Sampler // nil unless this server leads
+	flushed    time.Time
+	failing    bool // the last flush has failed
 }
 
 // NewRecorder returns a recorder that stores the history in the file at path.
@@ -46,6 +50,11 @@ func NewRecorder(path string, log *slog.Logger) *Recorder {
 // Run records until ctx ends. While its server leads, it takes the samples. Otherwise it copies them from the leader
 // through api, which must have an administrator's rights. A failure only leaves a gap in the history.
 func (r *Recorder) Run(ctx context.Context, m Metadata, api *client.Client) {
+	r.leadership = history.NewLeadership(r.store, time.Now())
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { r.watchLeader(ctx, m) })
+
 	r.flushed = time.Now()
 	for sleep.For(ctx, untilNextStep()) == nil {
 		var err error
@@ -64,6 +73,16 @@ func (r *Recorder) Run(ctx context.Context, m Metadata, api *client.Client) {
 	if err := r.store.Close(); err != nil {
 		r.log.Debug("cannot save the last minute of the history", "err", err)
 	}
+	r.leadership.Save(r.store)
+}
+
+// watchLeader has its own goroutine, so that a slow flush does not look like a time without a leader.
+func (r *Recorder) watchLeader(ctx context.Context, m Metadata) {
+	for sleep.For(ctx, leaderPeriod) == nil {
+		if _, self, known := m.Leader(); known {
+			r.leadership.Observe(time.Now(), self)
+		}
+	}
 }
 
 // untilNextStep aligns the samples with the wall clock, so that each fills one frame.
@@ -77,6 +96,11 @@ func (r *Recorder) sample(m Metadata) error {
 	if err != nil {
 		return err
 	}
+	reading.Outages = r.leadership.Take()
+
+	if r.sampler == nil {
+		r.sampler = &history.Sampler{Recorded: r.store.Recorded(now)}
+	}
 	if frame := r.sampler.Sample(now, reading); frame != nil {
 		r.store.Add(now, frame)
 	}
@@ -84,7 +108,7 @@ func (r *Recorder) sample(m Metadata) error {
 }
 
 func (r *Recorder) copyFromLeader(ctx context.Context, api *client.Client) error {
-	r.sampler = history.Sampler{}
+	r.sampler = nil
 	if err := sleep.For(ctx, copyDelay); err != nil {
 		return err
 	}
@@ -98,6 +122,7 @@ func (r *Recorder) copyFromLeader(ctx context.Context, api *client.Client) error
 func (r *Recorder) flush() {
 	r.flushed = time.Now()
 	err := r.store.Flush()
+	r.leadership.Save(r.store)
 	if err != nil && !r.failing {
 		r.log.Warn("cannot save the history; the graphs will have a gap", "err", err)
 	}
@@ -125,22 +150,68 @@ func readCounters(m Metadata) (r history.Reading, err error) {
 		addDetached(s, volumes)
 		return nil
 	})
-	r.Drives, r.Space = readDrives(presences), make(map[string]uint64)
+	if err != nil {
+		return r, err
+	}
+	if err := addReleased(m, r.Attachments); err != nil {
+		return r, err
+	}
+
+	r.Drives, r.Space = readDrives(presences, nodesByDrive(m)), make(map[string]uint64)
 	for internal, id := range volumes {
 		if space := spaceOf(m, internal); space != nil {
 			r.Space[id] = space.Used
 		}
 	}
-	return r, err
+	return r, nil
 }
 
-func readDrives(presences map[chunk.ChunkserverID]cluster.Presence) map[uint64]history.DriveReading {
+// releaseKeeper is a Metadata that retains the final counters of attachments.
+type releaseKeeper interface {
+	Released() ([]cluster.Released, error)
+}
+
+// addReleased adds the attachments that have recently ended. The caller must have read the open ones first, or it could
+// miss an attachment that ends meanwhile.
+func addReleased(m Metadata, attachments map[uint64]history.AttachmentReading) error {
+	keeper, ok := m.(releaseKeeper)
+	if !ok {
+		return nil
+	}
+
+	released, err := keeper.Released()
+	for _, a := range released {
+		reading := history.AttachmentReading{
+			Pool: a.Volume.Pool, Reported: true, Released: true,
+			Traffic: client.Traffic(a.Traffic), Timings: a.Timings, Worst: a.Worst, Received: a.Time,
+		}
+		if !a.Volume.IsTarget() {
+			reading.Volume = fileID(a.Volume)
+		}
+		attachments[a.Attachment] = reading
+	}
+	return err
+}
+
+// nodesByDrive returns the names of the nodes by the IDs of their chunkservers.
+func nodesByDrive(m Metadata) map[uint64]string {
+	nodes, _ := nodesOf(m) // a sample is useful without the names
+	names := make(map[uint64]string)
+	for _, n := range nodes {
+		for _, d := range n.Drives {
+			names[d.Chunkserver] = n.Name
+		}
+	}
+	return names
+}
+
+func readDrives(presences map[chunk.ChunkserverID]cluster.Presence, nodes map[uint64]string) map[uint64]history.DriveReading {
 	drives := make(map[uint64]history.DriveReading)
 	for id, p := range presences {
 		reported := p.Connected && p.Used+p.Free > 0 // all figures are 0 until the first heartbeat
 		if reported && p.Silent < maxCounterAge {
 			drives[uint64(id)] = history.DriveReading{
-				Traffic: client.Traffic(p.Traffic), Used: p.Used,
+				Node: nodes[uint64(id)], Traffic: client.Traffic(p.Traffic), Stored: client.Traffic(p.Stored), Used: p.Used,
 				Syncs: p.Disk.Syncs, SyncTime: p.Disk.SyncTime, Syncing: p.Disk.Syncing, Reads: p.Disk.Reads, ReadTime: p.Disk.ReadTime,
 			}
 		}
@@ -161,7 +232,7 @@ func readAttachments(s *fsm.State, gateways map[string]cluster.Gateway, volumes 
 		reading := history.AttachmentReading{
 			Pool: v.Pool, Backup: readsBackup(s, a),
 			Reported: reported && gateway.Connected && gateway.Silent < maxCounterAge,
-			Traffic:  client.Traffic(traffic), Timings: gateway.Timings[a.ID],
+			Traffic:  client.Traffic(traffic), Timings: gateway.Timings[a.ID], Worst: gateway.Worst[a.ID], Received: gateway.Renewed,
 		}
 		if !v.IsTarget() {
 			reading.Volume = fileID(v)

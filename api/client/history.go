@@ -30,7 +30,7 @@ type HistoryRequest struct {
 	User  string // required with File
 	File  string
 	Drive string // Drive.Name
-	Node  string // the sum of its drives
+	Node  string // the sum of the drives that it had at each time
 	Pool  string
 	HistoryPeriod
 }
@@ -41,7 +41,7 @@ type HistoryReply struct {
 	From, To uint64         // the period, since the Unix epoch
 	Step     uint64         // the time that each point covers
 	Points   []HistoryPoint // oldest first; a step without data has no point
-	Marks    []HistoryMark  `json:",omitempty"` // oldest first; only for administrators
+	Marks    []HistoryMark  `json:",omitempty"` // oldest first; users get only the outages
 }
 
 // HistoryPoint is one step of a series.
@@ -58,6 +58,7 @@ type Activity struct {
 
 	Latency     uint64 `json:",omitempty"` // the mean of the requests at their gateways or, for drives, of their syncs
 	LatencyP99  uint64 `json:",omitempty"` // the 99th percentile, which may be up to half too high; not for drives
+	LatencyMax  uint64 `json:",omitempty"` // the longest request; not for drives, or before version 0.8.0
 	ReadLatency uint64 `json:",omitempty"` // the mean of a drive's reads that neither a cache nor a sync affected
 
 	Used     *uint64 `json:",omitempty"` // bytes at the end, counting one replica except for drives; nil if unknown
@@ -68,14 +69,19 @@ type Activity struct {
 // HistoryRate is mean client I/O per second.
 type HistoryRate struct {
 	Reads, ReadBytes, Writes, WrittenBytes float64
+
+	// Only for drives and nodes. Writes counts a write at its primary, and StoredWrites at each replica. StoredBytes
+	// includes resyncs.
+	StoredWrites, StoredBytes float64 `json:",omitempty"`
 }
 
-// HistoryMark is an event, a backup, or a time in which replicas were missing.
+// HistoryMark is an outage, an event, a backup, or a time in which replicas were missing.
 type HistoryMark struct {
 	Time     uint64
 	End      uint64 `json:",omitempty"` // 0 for an event
 	Severity string // as in Event
 	What     string
+	Outage   bool `json:",omitempty"`
 }
 
 // RankingRequest is the request of [Client.GetRanking].

@@ -4,6 +4,10 @@
 // subjects for that interval. A [Store] retains the frames in one file. It merges them into frames of longer
 // intervals, which it retains for longer. The frames of one length form a tier.
 //
+// A mean hides an outage, and an outage often leaves no leader to take samples. So the gateways remember their longest
+// waits until a leader has them (worst.go), and each server times the lack of a leader (leadership.go). A frame stores
+// the outages that became known during its interval, with their own times (outage.go).
+//
 // Each metadata server has its own Store. Followers copy the frames that they are missing from the leader
 // (copy.go). A new leader therefore has the history of the time in which it was down, or not yet a member.
 //

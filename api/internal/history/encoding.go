@@ -83,7 +83,25 @@ func appendFigures(b []byte, f *figures) []byte {
 	}
 	t := f.traffic
 	b = appendNumbers(b, uint64(f.observed.Milliseconds()), t.Reads, t.ReadBytes, t.Writes, t.WrittenBytes, used, f.degraded, f.backups)
-	return appendTimings(appendTimings(b, f.latency), f.readLatency)
+	b = appendTimings(appendTimings(b, f.latency), f.readLatency)
+
+	// Version 0.7.0 ends here.
+	b = appendNumbers(b, uint64(f.longest.Microseconds()), f.stored.Writes, f.stored.WrittenBytes)
+	b = appendField(b, []byte(f.node))
+	return appendOutages(b, f.outages)
+}
+
+func appendOutages(b []byte, outages []Outage) []byte {
+	b = appendNumbers(b, uint64(len(outages)))
+	for _, o := range outages {
+		var repeated uint64
+		if o.Repeated {
+			repeated = 1
+		}
+		from, to := o.From.UnixMilli(), o.To.UnixMilli()
+		b = appendNumbers(b, uint64(o.Kind), uint64(from), uint64(max(0, to-from)), repeated)
+	}
+	return b
 }
 
 func appendTimings(b []byte, t latency.Timings) []byte {
@@ -123,7 +141,7 @@ func (e encoded) decode(wanted filter) *Frame {
 		s := Subject(entries.field())
 		values := entries.field()
 		if s != "" && wanted(s) {
-			f.subjects[s] = values.figures()
+			f.subjects[s] = values.figures(s)
 		}
 	}
 	return f
@@ -149,7 +167,7 @@ func (r *reader) field() reader {
 	return field
 }
 
-func (r *reader) figures() *figures {
+func (r *reader) figures(s Subject) *figures {
 	f := &figures{observed: time.Duration(r.number()) * time.Millisecond}
 	f.traffic = client.Traffic{Reads: r.number(), ReadBytes: r.number(), Writes: r.number(), WrittenBytes: r.number()}
 	if used := r.number(); used > 0 {
@@ -159,7 +177,24 @@ func (r *reader) figures() *figures {
 	f.backups = r.number()
 	f.latency = r.timings()
 	f.readLatency = r.timings()
+	f.longest = time.Duration(r.number()) * time.Microsecond
+	f.stored = client.Traffic{Writes: r.number(), WrittenBytes: r.number()}
+	if s.isDrive() && f.stored == (client.Traffic{}) { // before version 0.8.0, a drive counted only its writes as the primary
+		f.stored = client.Traffic{Writes: f.traffic.Writes, WrittenBytes: f.traffic.WrittenBytes}
+	}
+	f.node = string(r.field())
+	f.outages = r.outages()
 	return f
+}
+
+func (r *reader) outages() (all []Outage) {
+	for count := r.number(); count > 0 && len(*r) > 0; count-- {
+		o := Outage{Kind: OutageKind(r.number()), From: time.UnixMilli(int64(r.number()))}
+		o.To = o.From.Add(time.Duration(r.number()) * time.Millisecond)
+		o.Repeated = r.number() == 1
+		all = append(all, o)
+	}
+	return all
 }
 
 func (r *reader) timings() latency.Timings {

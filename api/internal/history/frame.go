@@ -45,9 +45,15 @@ type figures struct {
 	observed time.Duration // the part of the interval that traffic covers; 0 if the traffic is unknown
 	traffic  client.Traffic
 
+	stored client.Traffic // a drive's writes, as the primary or not
+	node   string         // of a drive; empty if it is unknown
+
 	// latency has the requests at the gateways or, for a drive, its syncs. readLatency has a drive's reads.
 	// Drives report no histogram, so all their requests are in the bucket 0.
 	latency, readLatency latency.Timings
+
+	longest time.Duration // of the requests that ended or hung; 0 if it is unknown
+	outages []Outage      // the result of union
 
 	used     uint64 // bytes at the end of the interval, if measured
 	measured bool
@@ -67,8 +73,18 @@ func (f *figures) addTraffic(t client.Traffic) {
 func (f *figures) extend(later *figures) {
 	f.observed += later.observed
 	f.addTraffic(later.traffic)
+	f.stored.Writes += later.stored.Writes
+	f.stored.WrittenBytes += later.stored.WrittenBytes
+	f.node = cmp.Or(later.node, f.node)
+
+	if later.observed > 0 && uint64(later.longest.Microseconds()) >= f.latency.Waiting {
+		f.latency.Waiting = 0 // the later interval counts that request
+	}
+	f.longest = max(f.longest, later.longest)
+	f.addOutages(later.outages...)
 	f.latency.Add(later.latency)
 	f.readLatency.Add(later.readLatency)
+
 	if later.measured {
 		f.used, f.measured = later.used, true
 	}
@@ -86,11 +102,14 @@ func (f *figures) load() uint64 {
 	return t.Reads + t.Writes + (t.ReadBytes+t.WrittenBytes)/loadUnit
 }
 
-// idle reports whether a volume is known to have had no requests.
-func (f *figures) idle() bool {
-	_, hadRequests := f.latency.Summary()
-	return f.observed > 0 && f.load() == 0 && !hadRequests
+// active reports whether a volume is known to have had requests.
+func (f *figures) active() bool {
+	_, timed := f.latency.Summary()
+	return timed || f.longest > 0 || f.load() > 0
 }
+
+// idle reports whether a volume is known to have had none.
+func (f *figures) idle() bool { return f.observed > 0 && !f.active() }
 
 // A Frame has the figures of all subjects for one interval.
 type Frame struct {
@@ -113,8 +132,16 @@ func (f *Frame) of(s Subject) *figures {
 	return f.subjects[s]
 }
 
+// stuck reports whether a volume has a request in flight, and has completed none.
+func (f *figures) stuck() bool { return f.latency.Waiting > 0 && f.latency.Count() == 0 }
+
 // ranked returns the subjects in the order of their claim to a place in the frame.
 func (f *Frame) ranked() []Subject {
+	return f.sorted(func(of *figures) bool { return of.stuck() || len(of.outages) > 0 })
+}
+
+// sorted returns the subjects. The volumes come last: first those that hung, and then the busiest.
+func (f *Frame) sorted(hung func(*figures) bool) []Subject {
 	const other, hanging, active, idle = 0, 1, 2, 3
 	type rank struct {
 		subject Subject
@@ -126,8 +153,8 @@ func (f *Frame) ranked() []Subject {
 		switch {
 		case !s.isVolume():
 			ranks = append(ranks, rank{s, other, 0})
-		case of.latency.Waiting > 0 && of.latency.Count() == 0:
-			ranks = append(ranks, rank{s, hanging, 0})
+		case hung(of):
+			ranks = append(ranks, rank{s, hanging, of.load()})
 		case of.idle():
 			ranks = append(ranks, rank{s, idle, 0})
 		default:

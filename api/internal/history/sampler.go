@@ -14,12 +14,15 @@ type Reading struct {
 	Drives      map[uint64]DriveReading      // by chunkserver ID; a drive without a recent heartbeat is absent
 	Attachments map[uint64]AttachmentReading // by ID
 	Space       map[string]uint64            // used bytes by volume ID; it may omit any volume
+	Outages     []Outage                     // of the cluster, since the previous reading
 }
 
 // A DriveReading has the counters of a chunkserver since its process started.
 type DriveReading struct {
+	Node    string // empty if it is unknown
 	Traffic client.Traffic
-	Used    uint64 // bytes
+	Stored  client.Traffic // its writes, as the primary or not; zero if its version does not count them
+	Used    uint64         // bytes
 
 	Syncs, Reads       uint64
 	SyncTime, ReadTime time.Duration
@@ -35,16 +38,24 @@ type AttachmentReading struct {
 	Reported bool // the gateway has recently sent the counters
 	Traffic  client.Traffic
 	Timings  latency.Timings // empty if the gateway is too old to measure them
+	Worst    latency.Worst   // likewise
+	Received time.Time       // when the counters arrived
+	Released bool            // they are final; later readings may repeat them
 }
 
 // A Sampler turns consecutive readings into frames. The zero value is ready for use.
 type Sampler struct {
+	Recorded time.Time // the end of the last sample of an earlier leader
+
 	at     time.Time // of the previous reading
-	newest uint64    // the highest attachment ID of that reading; IDs only increase
+	newest uint64    // the highest ID of its open attachments; IDs only increase
 
 	// The counters of the previous reading. A source that it lacked has no baseline, so its next sample is unknown.
 	drives      map[uint64]driveBaseline
 	attachments map[uint64]AttachmentReading
+
+	reports     map[uint64]uint64 // the last latency.Worst.Number that was sampled, by attachment
+	unavailable map[string]bool   // by pool, in the previous reading
 }
 
 type driveBaseline struct {
@@ -52,9 +63,9 @@ type driveBaseline struct {
 	stalled time.Duration // how long its sync had been in flight, at least
 }
 
-// Sample returns the frame of the time since the previous reading. It returns nil if there is no such reading, or if
-// that is too old, as after a suspend. The rates use the monotonic clock of now, so a jump of the wall clock does not
-// distort them.
+// Sample returns the frame of the time since the previous reading. If there is no such reading, or if that is too old,
+// the frame has only the longest requests and the outages. It is nil without those. The rates use the monotonic clock
+// of now, so a jump of the wall clock does not distort them.
 func (s *Sampler) Sample(now time.Time, r Reading) *Frame {
 	f := newFrame(now.Sub(s.at))
 	s.at = now
@@ -62,13 +73,23 @@ func (s *Sampler) Sample(now time.Time, r Reading) *Frame {
 	if !continuous {
 		s.newest = math.MaxUint64 // no attachment is known to be new
 	}
+
 	f.addPools(r.Pools)
+	s.addUnavailable(f, now, r.Pools)
 	s.addDrives(f, r.Drives)
 	for id, used := range r.Space {
 		*f.of(Volume(id)) = figures{observed: f.observed, used: used, measured: true}
 	}
 	s.addAttachments(f, r.Attachments)
 	if !continuous {
+		f = newFrame(0)
+	}
+
+	s.addWorst(f, r.Attachments)
+	if len(r.Outages) > 0 {
+		f.of(Cluster).addOutages(r.Outages...)
+	}
+	if len(f.subjects) == 0 {
 		return nil
 	}
 	return f
@@ -96,14 +117,15 @@ func percentage(part, all int) uint64 {
 	return uint64((100*part + all - 1) / all)
 }
 
-// addDrives adds the drives, and the traffic of the cluster. The drives' counters include the attachments that began
-// and ended between two readings.
+// addDrives adds the drives, and the traffic of the cluster. The drives' counters include the last requests of a
+// gateway that has died.
 func (s *Sampler) addDrives(f *Frame, drives map[uint64]DriveReading) {
 	cluster, complete := f.of(Cluster), len(drives) > 0
 	next := make(map[uint64]driveBaseline, len(drives))
 	for id, now := range drives {
 		drive := f.of(Drive(id))
 		drive.used, drive.measured = now.Used, true
+		drive.node = now.Node
 		before, seen := s.drives[id]
 		traffic, continued := trafficSince(before.Traffic, now.Traffic)
 		restarted := !continued || now.Syncs < before.Syncs || now.Reads < before.Reads
@@ -117,6 +139,7 @@ func (s *Sampler) addDrives(f *Frame, drives map[uint64]DriveReading) {
 		}
 		next[id] = driveBaseline{now, stalled}
 		drive.observed, drive.traffic = f.observed, traffic
+		drive.stored, _ = trafficSince(before.Stored, now.Stored)
 		drive.latency = meanOnly(now.Syncs-before.Syncs, now.SyncTime-before.SyncTime)
 		drive.latency.Waiting = uint64(stalled.Microseconds())
 		drive.readLatency = meanOnly(now.Reads-before.Reads, now.ReadTime-before.ReadTime)
@@ -144,8 +167,15 @@ func (s *Sampler) addAttachments(f *Frame, attachments map[uint64]AttachmentRead
 	next := make(map[uint64]AttachmentReading, len(attachments))
 	known := make(map[Subject]bool) // whether any of the subject's attachments has a sample
 	for id, now := range attachments {
-		newest = max(newest, id)
 		before, seen := s.attachments[id]
+		if !now.Released {
+			newest = max(newest, id)
+		}
+		if before.Released { // an earlier sample has its last requests
+			next[id] = before
+			continue
+		}
+
 		began := id > s.newest // after the previous reading, with counters of zero
 		if now.Reported || began {
 			next[id] = now

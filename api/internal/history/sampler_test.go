@@ -57,7 +57,7 @@ func TestLatency(t *testing.T) {
 			[]client.Activity{
 				{Rate: writing(10), Latency: 1100, LatencyP99: 8192},
 				{Rate: writing(0)},
-				{Rate: writing(0), Latency: 14e6, LatencyP99: 14e6},
+				{Rate: writing(0), Latency: 14e6, LatencyP99: 14e6, LatencyMax: 14e6},
 			})
 	}
 }
@@ -97,7 +97,7 @@ func TestDrive(t *testing.T) {
 	readings := []Reading{at(1e6, 1e6, false), at(1e6+150, 1e6+9, true), at(1e6+150, 1e6+9, true), at(1e6+150, 1e6+9, true), {}, at(2e6, 2e6, false), at(15, 1, false)}
 	used := new(uint64(1))
 	expect(t, "the drive", activities(t, Drive(3), readings...), []client.Activity{
-		{Rate: writing(10), Latency: 2000, ReadLatency: 1000, Used: used},
+		{Rate: &client.HistoryRate{Writes: 10, StoredWrites: 10}, Latency: 2000, ReadLatency: 1000, Used: used},
 		{Rate: writing(0), Latency: 15e6, Used: used}, // it hangs
 		{Rate: writing(0), Latency: 30e6, Used: used},
 		{},           // it is down
@@ -138,7 +138,7 @@ func TestBusiestVolumes(t *testing.T) {
 		r.Attachments[2+n] = AttachmentReading{Volume: fmt.Sprint(n), Reported: true, Traffic: client.Traffic{Writes: 15 * (n + 1)}}
 	}
 	for volume, want := range map[string]client.Activity{
-		"0": {}, "1": {Rate: writing(2)}, "hanging": {Rate: writing(0), Latency: 9e6, LatencyP99: 9e6},
+		"0": {}, "1": {Rate: writing(2)}, "hanging": {Rate: writing(0), Latency: 9e6, LatencyP99: 9e6, LatencyMax: 9e6},
 	} {
 		expect(t, volume, activities(t, Volume(volume), Reading{}, r)[0], want)
 	}
@@ -151,5 +151,43 @@ func TestBusiestVolumes(t *testing.T) {
 	got := activities(t, Volume("999"), r, r)
 	if !slices.ContainsFunc(got, func(a client.Activity) bool { return a.Rate != nil && a.Used == nil }) {
 		t.Errorf("an omitted idle volume has the activity %+v", got)
+	}
+}
+
+// The last requests of an attachment count once, although several readings list it.
+func TestReleasedAttachment(t *testing.T) {
+	t.Parallel()
+	released := Reading{Attachments: map[uint64]AttachmentReading{
+		7: {Volume: "v", Reported: true, Released: true, Traffic: client.Traffic{Writes: 45}},
+		9: {Volume: "v", Reported: true, Released: true, Traffic: client.Traffic{Writes: 150}}, // no reading has found it open
+	}}
+	got := activities(t, Volume("v"), attached(30, latency.Timings{}), released, released, Reading{})
+	expect(t, "the volume", got, []client.Activity{{Rate: writing(11)}, {Rate: writing(0)}, {Rate: writing(0)}})
+}
+
+func TestNodeKeepsThePastOfItsDrives(t *testing.T) {
+	t.Parallel()
+	s, now := newStore(t), midnight
+	for _, nodes := range []map[uint64]string{
+		{1: "", 2: "", 3: ""}, // by version 0.7.0
+		{1: "m1", 2: "m1", 3: "m2"},
+		{4: "m1", 2: "m1", 3: "m2"}, // 1 was replaced
+		{4: "m1", 2: "m2", 3: "m2"}, // 2 has moved
+	} {
+		f := newFrame(Step)
+		for id, node := range nodes {
+			*f.of(Drive(id)) = figures{observed: Step, node: node, stored: client.Traffic{Writes: 15 * id}}
+		}
+		now = now.Add(Step)
+		s.Add(now, f)
+	}
+
+	// Within one step, a drive that has moved belongs to its last node.
+	for length, want := range map[time.Duration][]float64{time.Hour: {3, 3, 6, 4}, day: {2.5}} {
+		var got []float64
+		for _, p := range s.NodeSeries(last(length, now), "m1", []Subject{Drive(4)}) {
+			got = append(got, p.Rate.StoredWrites)
+		}
+		expect(t, length.String(), got, want)
 	}
 }

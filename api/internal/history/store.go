@@ -51,6 +51,18 @@ func (s *Store) inventory() [slots]interval {
 	return s.held
 }
 
+// Recorded returns the end of the newest sample that has begun by now, or the zero time if there is none.
+func (s *Store) Recorded(now time.Time) (end time.Time) {
+	held := s.inventory()
+	for _, i := range held[:tiers[0].slots] {
+		past := i != interval{} && i.start().Before(now)
+		if past && i.end().After(end) {
+			end = i.end()
+		}
+	}
+	return end
+}
+
 // Add adds the sample of the Step that ends at about now.
 func (s *Store) Add(now time.Time, sample *Frame) {
 	i := intervalAt(0, now.Add(-Step/2))

@@ -90,8 +90,11 @@ func (p Period) tier() int {
 func (p Period) Step() time.Duration { return tiers[p.tier()].step }
 
 // intervals returns the current intervals that overlap p, oldest first.
-func (p Period) intervals() (all []interval) {
-	for i := intervalAt(p.tier(), p.From); i.start().Before(p.To); i = i.next() {
+func (p Period) intervals() []interval { return p.intervalsUntil(p.To) }
+
+// intervalsUntil is like intervals, with the same step and another end.
+func (p Period) intervalsUntil(end time.Time) (all []interval) {
+	for i := intervalAt(p.tier(), p.From); i.start().Before(end); i = i.next() {
 		if i.current(p.Now) {
 			all = append(all, i)
 		}
