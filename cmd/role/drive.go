@@ -334,6 +334,10 @@ func (d *drive) recordCreation(ctx context.Context, dir vfs.FS) {
 // report describes the drive without touching it.
 func (d *drive) report(r drives.Record) inventory.Drive {
 	state := d.current()
+	recovered := state.State == inventory.Serving || state.State == inventory.Starting
+	if recovered && state.Fault != "" {
+		state.Fault = pastFault(state.Fault, state.Failed)
+	}
 	if since := d.checking.Load(); since != nil && time.Since(*since) > hangLimit {
 		state.State, state.Fault = inventory.Failed, d.dir+" does not respond: see the kernel's log"
 	}

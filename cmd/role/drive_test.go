@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -111,7 +112,8 @@ func TestNodeWaitsForItsDrive(t *testing.T) {
 	if err := bindMount(t, device, dir); err != nil {
 		t.Fatal(err)
 	}
-	if after := r.expect("1 chunkserver0 serving")[0]; after.Store != before.Store || after.Error == "" {
+	datedWithoutAdvice := regexp.MustCompile(`^at \d{4}-.* UTC: the drive of .* nothing is mounted at \S+$`)
+	if after := r.expect("1 chunkserver0 serving")[0]; after.Store != before.Store || !datedWithoutAdvice.MatchString(after.Error) {
 		t.Errorf("before: %+v, after: %+v", before, after)
 	}
 }

@@ -37,9 +37,10 @@ type attempt struct {
 // roleState describes a role of a Node.
 type roleState struct {
 	State    inventory.State
-	Joined   bool   // it runs, and the cluster has admitted it
-	Failures int    // since the node started
-	Fault    string // the last failure
+	Joined   bool      // it runs, and the cluster has admitted it
+	Failures int       // since the node started
+	Fault    string    // the last failure
+	Failed   time.Time // when that was
 }
 
 // supervisor restarts one role of a Node when it fails, as a service manager would.
@@ -128,7 +129,7 @@ func (s *supervisor) failed(err error, delays *backoff.Delays) <-chan time.Time 
 		default:
 		}
 	}
-	after := roleState{State: inventory.Failed, Failures: before.Failures + 1, Fault: fmt.Sprint(err)}
+	after := roleState{State: inventory.Failed, Failures: before.Failures + 1, Fault: fmt.Sprint(err), Failed: time.Now()}
 	defer s.update(func(r *roleState) { *r = after })
 	switch {
 	case errors.As(err, new(missingError)):
