@@ -28,7 +28,7 @@ func checkClocks(e *examination) {
 	for _, n := range e.Nodes.Nodes {
 		checkNodeClock(e, n, usual)
 	}
-	if checkOwnClock(e) {
+	if checkOwnClock(e) || checkEarlyClocks(e) {
 		return
 	}
 	for _, s := range e.Asked {
@@ -114,6 +114,34 @@ func checkOwnClock(e *examination) bool {
 		Actions: setClock(install{}),
 	})
 	return true
+}
+
+// checkEarlyClocks reports whether the clocks of the caller and of servers precede the certificates. Machines without
+// a battery for their clocks all boot in the same past, so no comparison between them shows the fault.
+func checkEarlyClocks(e *examination) bool {
+	early := slices.DeleteFunc(slices.Clone(e.Asked), func(s Asked) bool { return !s.bothEarly(e.Now) })
+	if len(early) == 0 {
+		return false
+	}
+
+	names, actions := []string{"this machine"}, setClock(install{})
+	for _, s := range early {
+		names = append(names, "server "+s.Address)
+		actions = append(actions, setClock(install{name: machine(s.Address)})...)
+	}
+	e.misleadingClock, e.clockRejects = key("clock", ""), true
+	e.add(Finding{
+		Key: e.misleadingClock, Severity: Problem, Title: "the clocks are wrong",
+		What:    fmt.Sprintf("the clocks of %s are behind, so they reject the cluster's certificates", english.WordSeries(names, "and")),
+		Why:     fmt.Sprintf("This machine shows %s, but the certificates are valid only from %s.", clockText(e.Now), clockText(early[0].ValidFrom)),
+		Actions: actions,
+	})
+	return true
+}
+
+// bothEarly reports whether the server's certificate is not valid yet, by its own clock and by that of its caller.
+func (s Asked) bothEarly(now time.Time) bool {
+	return now.Before(s.ValidFrom) && now.Add(s.Ahead).Before(s.ValidFrom)
 }
 
 // onlyValidAt reports whether the server's certificate is valid by one clock, and not by another that is far from it.

@@ -118,7 +118,7 @@ func (e *examination) lostLeader(q client.QuorumReply) Finding {
 // A wrongClock is a server whose clock is so far off that it rejects the certificates of the others.
 type wrongClock struct {
 	id, address string
-	offset      time.Duration
+	fault       string // such as "is 5 years behind"
 }
 
 // wrongClocks returns the servers with such a clock, which may include the one that has replied. It also returns
@@ -133,9 +133,12 @@ func wrongClocks(q client.QuorumReply) (wrong []wrongClock, unexplained []client
 		}
 		switch itsTime := ownTime.Add(read.Ahead); {
 		case read.onlyValidAt(ownTime, itsTime):
-			wrong = append(wrong, wrongClock{s.ID, s.Address, read.Ahead})
+			wrong = append(wrong, wrongClock{s.ID, s.Address, "is " + aheadOrBehind(read.Ahead)})
 		case read.onlyValidAt(itsTime, ownTime):
-			own = &wrongClock{q.Server, q.Address, -read.Ahead}
+			own = &wrongClock{q.Server, q.Address, "is " + aheadOrBehind(-read.Ahead)}
+		case read.bothEarly(ownTime):
+			wrong = append(wrong, wrongClock{s.ID, s.Address, "shows " + clockText(itsTime)})
+			own = &wrongClock{q.Server, q.Address, "shows " + clockText(ownTime)}
 		default:
 			unexplained = append(unexplained, s)
 		}
@@ -151,7 +154,7 @@ func rejectedByClocks(q client.QuorumReply, wrong []wrongClock) Finding {
 	f := Finding{Why: "A server with a wrong clock runs, but rejects the certificates of the others. Until a majority of the servers can connect, " + withoutQuorum + "."}
 	var clocks []string
 	for _, w := range wrong {
-		clocks = append(clocks, fmt.Sprintf("the clock of %s (%s) is %s", w.id, machine(w.address), aheadOrBehind(w.offset)))
+		clocks = append(clocks, fmt.Sprintf("the clock of %s (%s) %s", w.id, machine(w.address), w.fault))
 		f.Actions = append(f.Actions, setClock(serverInstall(q, w.id, w.address))...)
 	}
 	f.What = noLeader + ": " + english.WordSeries(clocks, "and")

@@ -42,6 +42,9 @@ func TestNoLeader(t *testing.T) {
 		"another clock is wrong": {withClocks(0, -5*year), []string{
 			"no leader: the clock of m2 (10.0.0.2) is 5 years behind", "on m2: check it: timedatectl", "also not reached m3", "on m3: systemctl start",
 		}, []string{"cut off", "lost-metadata", "reached m2"}},
+		"all clocks are wrong": {withClocks(-57*year, -57*year), []string{
+			"the clock of m2 (10.0.0.2) shows 1970-", "the clock of m1 (10.0.0.1) shows 1970-", "on m1: check it: timedatectl",
+		}, []string{"cut off", "lost-metadata"}},
 		"its own clock is wrong":              {withClocks(3*year, 0), []string{"no leader: the clock of m1 (10.0.0.1) is 3 years ahead"}, []string{"m2"}},
 		"a clock is off, but rejects nothing": {withClocks(0, time.Hour), []string{"m1 has not reached m2"}, []string{"clock"}},
 		"two servers are down":                {separate, []string{"-> on 10.0.0.2: systemctl start localsnap-server"}, nil},

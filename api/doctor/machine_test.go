@@ -99,6 +99,8 @@ func TestFaultsOfMachines(t *testing.T) {
 		"there is no leader":        {plants{asked(0, -twoYears, new(NoLeader))}, rejectingServer + "\nproblem: the server that has replied knows no leader"},
 		"the caller's clock":        {plants{asked(twoYears, 0, errors.New("x509"))}, "problem: the clock of this machine is 2 years ahead, so it rejects the servers' certificates"},
 		"the clocks are right":      {plants{asked(0, 0, refusal)}, "problem: the cluster denied the status request: the certificate is not valid"},
+		"all clocks are behind": {plants{asked(-twoYears, -twoYears, errors.New("x509"))},
+			"problem: the clocks of this machine and server 10.0.0.1:5555 are behind, so they reject the cluster's certificates"},
 	} {
 		e := onNodes(systemd)
 		for _, plant := range tt.plant {
