@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 // Trash describes a volume in /RecycleBin.
@@ -145,15 +146,23 @@ func (s *State) unlisted(v Volume) []uuid.UUID {
 // checkDiscard returns the reason why a live volume cannot be deleted, or nil.
 func (s *State) checkDiscard(v Volume) error {
 	if s.count(bySeq, visible(v.ID)) > 0 {
-		return refuse(UnderSnapshot, "%s has snapshots", v.Path)
+		return refuse(UnderSnapshot, "%s has snapshots%s", v.Path, s.alsoInUse(v))
 	}
 	others := s.unlisted(v)
 	for _, id := range others {
 		if s.count(byParent, children(id, true)) > 0 {
-			return refuse(UnderSnapshot, "%s has clones that are not flattened", v.Path)
+			return refuse(UnderSnapshot, "%s%s%s", v.Path, advice.HasClones, s.alsoInUse(v))
 		}
 	}
 	return cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, others))
+}
+
+// alsoInUse returns the end of a refusal whose code, for compatibility, names the snapshots before the clients.
+func (s *State) alsoInUse(v Volume) string {
+	if s.checkUnreserved(v, false) != nil || len(s.Holders(v.ID)) > 0 {
+		return advice.AlsoInUse
+	}
+	return ""
 }
 
 // discard moves a volume to /RecycleBin, or starts purging it.

@@ -114,6 +114,10 @@ func (v *visitor) deletionObstacle(ctx context.Context, t target) (string, error
 	case t.Name != "", inTrash(t.File):
 		return "", nil
 	}
+	if inUse, err := ifInUse.at(ctx, v, t.File); inUse != "" || err != nil {
+		return inUse, err
+	}
+
 	found, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: t.File, Page: client.Page{Limit: pageRows}})
 	if err != nil {
 		return "", err
@@ -121,5 +125,5 @@ func (v *visitor) deletionObstacle(ctx context.Context, t target) (string, error
 	if slices.ContainsFunc(found.Snapshots, func(s client.Snapshot) bool { return s.Status == client.SnapshotDone }) {
 		return "it has snapshots that must be deleted first", nil
 	}
-	return ifInUse.at(ctx, v, t.File)
+	return "", nil
 }

@@ -161,7 +161,9 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, a.Timeout, fmt.Errorf("no answer within %v", a.Timeout))
 	defer cancel()
+	finishDiagnosis := a.diagnoseTimeout(limited)
 	err := request(limited)
+	leaderless := finishDiagnosis()
 	if err == nil {
 		return nil
 	}
@@ -173,7 +175,7 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
 	}
 	if limited.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%w: %w", errUnreachable, err)
+		return cmp.Or(leaderless, fmt.Errorf("%w: %w", errUnreachable, err))
 	}
 	return err
 }
@@ -299,7 +301,7 @@ func advise(err error, object string) error {
 	}
 	advice := map[client.Code]string{
 		client.InvalidUser:        "specify the owner with --user and, if the cluster requires authentication, use --tls or --token-file",
-		client.UnderSnapshot:      "delete its snapshots first: localsnap snapshot list " + argument(object),
+		client.UnderSnapshot:      deletionAdvice(refused.Detail, object),
 		client.Occupied:           "disconnect its NBD client or disk, or wait for the flatten to finish: localsnap task list",
 		client.SnapshotInUse:      "first detach its disks, and flatten or delete its clones: localsnap clone list " + argument(object),
 		client.SnapshotLimit:      "delete unneeded snapshots: localsnap snapshot list",

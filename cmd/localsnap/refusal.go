@@ -10,6 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 // refusalTexts describes each API error code, for replies without a Detail.
@@ -63,4 +64,16 @@ func withCode(err error, command *kong.Context) error {
 		return fmt.Errorf("%w (%d)", err, refused.Code)
 	}
 	return err
+}
+
+// deletionAdvice returns the next step for a volume whose deletion was refused with client.UnderSnapshot. If the volume
+// is also in use, it may be the wrong one, so the advice must not lead to the loss of its snapshots.
+func deletionAdvice(detail, path string) string {
+	switch {
+	case strings.HasSuffix(detail, advice.AlsoInUse):
+		return "see what uses it, and detach it first: localsnap volume show " + argument(path)
+	case strings.HasSuffix(detail, advice.HasClones):
+		return "flatten or delete them first: localsnap clone list " + argument(path)
+	}
+	return "delete its snapshots first: localsnap snapshot list " + argument(path)
 }

@@ -82,22 +82,14 @@ func (c *statusCmd) Run(ctx context.Context, a *access) error {
 	if missing, ok := errors.AsType[*doctor.NoLeader](err); ok {
 		return leaderlessError{missing.Finding(time.Now())}
 	}
-	if errors.Is(err, errUnreachable) && a.noServer == nil {
+	diagnosed := a.noServer != nil || errors.As(err, new(leaderlessError))
+	if errors.Is(err, errUnreachable) && !diagnosed {
 		return fmt.Errorf("%w; to diagnose, run: localsnap doctor", err)
 	} else if err != nil {
 		return err
 	}
 	return a.show(s, s.print)
 }
-
-// leaderlessError is the diagnosis of a cluster without a leader. It has the exit code of an unreachable cluster.
-type leaderlessError struct{ doctor.Finding }
-
-func (e leaderlessError) Error() string {
-	return fmt.Sprintf("%s. %s For the steps, run localsnap doctor", e.What, e.Why)
-}
-
-func (leaderlessError) Is(target error) bool { return target == errUnreachable }
 
 func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{

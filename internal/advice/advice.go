@@ -20,3 +20,12 @@ const (
 	ObjectLock = "the bucket's Object Lock does not protect recent backups, because they reuse objects whose locks end earlier: " +
 		"rely on versioning, with credentials that cannot delete versions"
 )
+
+// These end the refusal to delete a volume with snapshots or clones. One code covers all cases, so commands choose their
+// advice by these texts, which cannot change.
+const (
+	// HasClones means that only clones are in the way. Their snapshots are deleted or hidden.
+	HasClones = " has clones that are not flattened"
+	// AlsoInUse means that a disk or an NBD client is in the way too.
+	AlsoInUse = ", and is in use"
+)
