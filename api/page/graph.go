@@ -47,21 +47,32 @@ func rateSeries(name string, field func(*client.HistoryRate) float64) series {
 	}}
 }
 
+// allWrites returns r with the writes that a drive has replicated. Other subjects and older leaders report none.
+func allWrites(r *client.HistoryRate) *client.HistoryRate {
+	if r == nil {
+		return nil
+	}
+	all := *r
+	all.Writes, all.WrittenBytes = max(r.Writes, r.StoredWrites), max(r.WrittenBytes, r.StoredBytes)
+	return &all
+}
+
 var (
 	requestLatency = []series{
 		latencySeries("mean", func(a client.Activity) uint64 { return a.Latency }),
 		latencySeries("99th percentile", func(a client.Activity) uint64 { return a.LatencyP99 }),
+		latencySeries("longest", func(a client.Activity) uint64 { return a.LatencyMax }),
 	}
 	driveLatency = []series{
 		latencySeries("writes", func(a client.Activity) uint64 { return a.Latency }),
 		latencySeries("reads", func(a client.Activity) uint64 { return a.ReadLatency }),
 	}
 	operations = []series{
-		rateSeries("writes", func(r *client.HistoryRate) float64 { return r.Writes }),
+		rateSeries("writes", func(r *client.HistoryRate) float64 { return allWrites(r).Writes }),
 		rateSeries("reads", func(r *client.HistoryRate) float64 { return r.Reads }),
 	}
 	throughput = []series{
-		rateSeries("writes", func(r *client.HistoryRate) float64 { return r.WrittenBytes }),
+		rateSeries("writes", func(r *client.HistoryRate) float64 { return allWrites(r).WrittenBytes }),
 		rateSeries("reads", func(r *client.HistoryRate) float64 { return r.ReadBytes }),
 	}
 	usedSpace = series{"used", func(a client.Activity) (float64, bool) {

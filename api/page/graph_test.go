@@ -72,6 +72,29 @@ func TestManyMarks(t *testing.T) {
 	}
 }
 
+func TestShortOutagesAreVisible(t *testing.T) {
+	t.Parallel()
+	got := placeOutages(client.HistoryReply{To: 1e6, Marks: []client.HistoryMark{
+		{Time: 10, End: 11, Outage: true},
+		{Time: 100_000, End: 200_000},
+		{Time: 250_000, End: 500_000, Outage: true},
+		{Time: 300_000, End: 400_000, Outage: true},
+		{Time: 999_999, End: 2e6, Outage: true},
+	}})
+	if want := []band{{0, minBand}, {250, 250}, {graphWidth - minBand, minBand}}; !slices.Equal(got, want) {
+		t.Errorf("the bands are %v, want %v", got, want)
+	}
+}
+
+func TestDriveGraphHasReplicatedWrites(t *testing.T) {
+	t.Parallel()
+	rate := &client.HistoryRate{Writes: 10, StoredWrites: 30}
+	h := client.HistoryReply{To: 10, Step: 10, Points: []client.HistoryPoint{{Activity: client.Activity{Rate: rate}}}}
+	if got := plotAll(h, client.HistoryRequest{Drive: "m1:1"})[1].Curves[0]; got.Peak != "30" {
+		t.Errorf("the curve is %+v", got)
+	}
+}
+
 func TestPeriodLinks(t *testing.T) {
 	t.Parallel()
 	u, _ := url.Parse("/volume?file=/v&done=extend&period=600&end=10000")

@@ -19,7 +19,8 @@ type graphs struct {
 
 	Graphs    []graph
 	Axis      []axisMark
-	MoreMarks int // those that Marks and Axis omit
+	Outages   []band // all of them, however many marks there are
+	MoreMarks int    // those that Marks and Axis omit
 }
 
 // graphs returns the graphs of the subject of request, in the period that r selects. A failure affects only the graphs,
@@ -39,7 +40,8 @@ func (v *visitor) graphs(r *http.Request, request client.HistoryRequest) *graphs
 	if v.Admin {
 		g.Ranking = w.Link("/history")
 	}
-	if len(g.Points) > 0 {
+	g.Outages = placeOutages(g.HistoryReply)
+	if len(g.Points) > 0 || len(g.Outages) > 0 {
 		g.Graphs = plotAll(g.HistoryReply, request)
 	}
 	g.Marks, g.MoreMarks = limitMarks(g.Marks)
@@ -91,6 +93,9 @@ func (p *page) history(w http.ResponseWriter, r *http.Request, v *visitor) {
 	if client.Refused(err, client.BadRequest) {
 		p.show(w, r, http.StatusServiceUnavailable, "failure", view{Title: "Request failed", Visitor: v, Body: historyFault(err)})
 		return
+	}
+	for i, d := range body.Drives {
+		body.Drives[i].Rate = allWrites(d.Rate)
 	}
 	if err == nil && v.Admin {
 		var pools client.PoolsReply
