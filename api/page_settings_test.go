@@ -58,11 +58,13 @@ func TestPageConcealsNotificationURLs(t *testing.T) {
 	}
 	for _, path := range []string{"/settings", "/events", "/nodes", "/do/set-webhook", "/do/set-heartbeat", "/do/remove-webhook", "/do/remove-heartbeat"} {
 		_, text, _ := b.get(path)
-		checkPage(t, path, text, []string{"</main>"}, secrets)
+		checkPage(t, path, text, []string{"</main>"}, append(secrets, "set a webhook", "complete an upgrade"))
 	}
 	b.submit("/do/remove-webhook")
 	_, text, _ := b.submit("/do/remove-heartbeat")
 	checkPage(t, "after the removal", text, []string{"Set a webhook", "Set a heartbeat"}, nil)
+	_, text, _ = b.get("/events")
+	checkPage(t, "the events", text, []string{"set a webhook"}, nil)
 }
 
 func TestPageStatesAnEventOnce(t *testing.T) {

@@ -52,6 +52,13 @@ func restates(statement, title string) bool {
 	return slices.Equal(words[:2], wanted[:2]) || !slices.ContainsFunc(wanted, missing)
 }
 
+// eventsView is the data of the list of events.
+type eventsView struct {
+	List      *listing
+	Rows      []client.Event
+	NoWebhook bool
+}
+
 // events lists the events.
 func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 	l, columns := newListing(r), eventColumns
@@ -62,5 +69,14 @@ func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 	if err == nil {
 		events, err = columns.arrange(l, each(events))
 	}
-	p.showList(w, r, v, "Events", l, events, err)
+	if err != nil {
+		p.fail(w, r, v, err)
+		return
+	}
+
+	body := eventsView{List: l, Rows: events}
+	if set, err := v.notifications(r.Context()); err == nil { // a read-only visitor can neither query nor set them
+		body.NoWebhook = !set.Webhook
+	}
+	p.show(w, r, http.StatusOK, "events", view{Title: "Events", At: l.At, Visitor: v, Body: body})
 }

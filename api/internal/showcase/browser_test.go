@@ -107,6 +107,11 @@ func TestSlowNight(t *testing.T) {
 	b.expect(".y-axis span", "100 ms|10 ms|1 ms", "MiB/s", "GiB")
 	b.expect(".x-axis text", night.Format("01-02"))
 
+	b.expect("figure li", "longest, peak 14 s")
+	if width := evaluate[float64](b, `document.querySelector(".outage").getBoundingClientRect().width`); width < 1 {
+		t.Errorf("the outage of 14 s is %v pixels wide in a week", width)
+	}
+
 	x, y := b.pointAt(s.end.Add(-5 * day))
 	b.do(chromedp.MouseEvent("mouseMoved", x, y))
 	b.expect(".readout div", "mean: no data|99th percentile: no data")
@@ -122,7 +127,7 @@ func TestSlowNight(t *testing.T) {
 	)
 	b.expect(".x-axis text", "08:00|", "10:00|")
 	b.do(chromedp.Click(`[data-fold="marks"] summary`))
-	b.expect(".marks bdi", "is slow|", "a rebuild began", "data was missing a replica")
+	b.expect(".marks bdi", "is slow|", "requests hung for 14s", "a rebuild began", "data was missing a replica")
 	b.expect("tbody tr:first-child td:first-child", "/postgres")
 
 	for field, local := range map[string]string{"from": " 06:30", "to": " 09:30"} {
@@ -149,6 +154,8 @@ func TestSlowNight(t *testing.T) {
 	b.load(chromedp.Navigate(s.url + pages["volume"]))
 	evaluate[bool](b, `document.querySelector("#history").toggleAttribute("data-old", true)`)
 	b.do(chromedp.WaitReady(`#history:not([data-old]) .x-axis text`))
+
+	t.Run("layout", func(t *testing.T) { s.checkLayout(browser{t, b.ctx}) })
 }
 
 func (b browser) save(path string, screenshot chromedp.Action[[]byte]) {

@@ -76,14 +76,17 @@ func (w *week) record(store *history.Store, length time.Duration) {
 		w.reading.Space[w.ids[i]] = uint64(load.used * (1 << 30))
 	}
 	var sampler history.Sampler
+	off := w.slowNight().Add(-3*day - 7*time.Hour)
 	for now := w.end.Add(-length); !now.After(w.end); now = now.Add(history.Step) {
-		if within(now, w.slowNight().Add(-3*day-7*time.Hour), 4*time.Hour) {
+		if within(now, off, 4*time.Hour) {
+			w.reading.Outages = []history.Outage{{Kind: history.Leaderless, From: off, To: now}}
 			continue
 		}
 		w.advance(now)
 		if frame := sampler.Sample(now, w.reading); frame != nil {
 			store.Add(now, frame)
 		}
+		w.reading.Outages = nil
 	}
 }
 
@@ -124,6 +127,7 @@ func (w *week) advance(now time.Time) {
 		timings.Add(a.Timings)
 		w.reading.Attachments[uint64(i+1)] = history.AttachmentReading{
 			Volume: w.ids[i], Pool: load.pool, Backup: backingUp, Reported: true, Traffic: plus(a.Traffic, t, 1), Timings: timings,
+			Worst: w.worst(now, a.Worst.Number+1, 8*wait), Received: now,
 		}
 		all = plus(all, t, 1)
 		w.reading.Space[w.ids[i]] += t.WrittenBytes / 50
@@ -145,11 +149,21 @@ func (w *week) advance(now time.Time) {
 		}
 		d, syncs := w.reading.Drives[id], all.Writes/4
 		w.reading.Drives[id] = history.DriveReading{
-			Traffic: plus(d.Traffic, all, drives), Used: (3*pools[0].Used + 2*pools[1].Used) / drives,
+			Traffic: plus(d.Traffic, all, drives), Stored: plus(d.Stored, all, drives/3), Used: (3*pools[0].Used + 2*pools[1].Used) / drives,
 			Syncs: d.Syncs + syncs, SyncTime: d.SyncTime + time.Duration(syncs)*took,
 			Reads: d.Reads + syncs, ReadTime: d.ReadTime + time.Duration(syncs)*took/4,
 		}
 	}
+}
+
+// worst returns a report whose longest request is at least as long as usual. Requests hang when the slow drive drops out.
+func (w *week) worst(now time.Time, report uint64, usual time.Duration) latency.Worst {
+	if now.Equal(w.slowNight().Add(slowTime)) {
+		hang := []latency.Wait{{Report: report, Took: 14 * time.Second}}
+		return latency.Worst{Number: report, Peaks: hang, Hangs: hang}
+	}
+	took := time.Duration(float64(usual) * (1 + w.random.ExpFloat64()/4))
+	return latency.Worst{Number: report, Peaks: []latency.Wait{{Report: report, Took: took}}}
 }
 
 // timings spreads requests around a mean.
