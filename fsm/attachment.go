@@ -22,15 +22,22 @@ type Attachment struct {
 	// Reservation is the reservation of the disk that the attachment serves, or uuid.Nil. When the
 	// reservation ends, the leader must end the attachment too.
 	Reservation uuid.UUID `json:",omitzero"`
+
+	Lead chunk.Seq `json:",omitempty"` // how far the writer may be ahead of its volume; 0 means 1
 }
 
 // A writer advances to the next sequence number before the snapshot of the previous one is
 // committed, which may never happen (see CreateSnapshot). The writer may therefore be ahead of its
 // volume.
 //
-// Invariant: a writer is at most one ahead, because it advances only from a number that its volume
+// Invariant: a writer is ahead by at most its lead, because it advances only from a number that its volume
 // has had. Resume and Detach advance the volume to the writer's number. So no later writer uses a
 // smaller number, and no lineage starts at a number that was already used.
+//
+// The lead is one, until the leader raises it to advance the writer for several snapshots at once.
+
+// highestSeq returns the highest sequence number that a writer of v may be using.
+func (a Attachment) highestSeq(v Volume) chunk.Seq { return v.Seq + max(1, a.Lead) }
 
 func (a Attachment) table() string { return "attachments" }
 
@@ -89,6 +96,8 @@ type Reattach struct {
 type Resume struct {
 	Attachment uint64
 	Seq        chunk.Seq // the holder's current sequence number
+
+	Lead chunk.Seq `json:",omitempty" since:"11"` // raises Attachment.Lead
 }
 
 // Detach ends an attachment. Detaching a missing attachment succeeds.
@@ -290,6 +299,10 @@ func (c Resume) apply(s *State) (any, error) {
 	if err := s.catchUp(a, c.Seq); err != nil {
 		return nil, err
 	}
+	if c.Lead > a.Lead {
+		a.Lead = c.Lead
+		put(s, a)
+	}
 	return s.grant(a), nil
 }
 
@@ -299,7 +312,7 @@ func (c Detach) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	if c.Seq == 0 {
-		c.Seq = s.volume(a.Volume).Seq + 1
+		c.Seq = a.highestSeq(s.volume(a.Volume))
 	}
 	if err := s.catchUp(a, c.Seq); err != nil {
 		return nil, err
@@ -328,7 +341,7 @@ func (s *State) catchUp(a Attachment, seq chunk.Seq) error {
 		return nil
 	case v.IsTarget(): // its writer is never cut, and the next one must continue the same twin
 		return nil
-	case seq > v.Seq+1:
+	case seq > a.highestSeq(v):
 		return refuse(InvalidArgument, "attachment %d writes at %d, but %s is at %d", a.ID, seq, v.Path, v.Seq)
 	}
 	v.Seq = seq

@@ -596,6 +596,25 @@ func TestSnapshotFreezesWhatTheWriterLeft(t *testing.T) {
 	}
 }
 
+func TestWriterWithALead(t *testing.T) {
+	f := open(t)
+	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, Attach{Path: "/a", Gateway: "g", Session: id(9)})
+	take := func(n uint64, writer chunk.Seq) CreateSnapshot {
+		return CreateSnapshot{User: "ann", Path: "/a", Name: fmt.Sprint("s", n), UUID: id(n), Writer: token(1, writer)}
+	}
+	refused(t, f, take(1, 3), Stale)
+
+	do(t, f, Resume{Attachment: 1, Lead: 4}, Resume{Attachment: 1}, take(1, 3), take(2, 3))
+	refused(t, f, take(3, 3), Stale) // it would freeze the layer that is being written
+	refused(t, f, take(3, 8), Stale)
+	refused(t, f, Resume{Attachment: 1, Seq: 8}, InvalidArgument)
+
+	do(t, f, Detach{Attachment: 1})
+	if seq := volume(t, f, "/a").Seq; seq != 7 {
+		t.Errorf("the next writer starts at %d, but the lost one may have been at 7", seq)
+	}
+}
+
 // A writer never starts at a smaller sequence number than its predecessor, however that one ended.
 func TestNumbersNeverGoBack(t *testing.T) {
 	t.Parallel()

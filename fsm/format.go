@@ -66,6 +66,7 @@ const (
 	//	   clones that expire (expiry.go); deleted snapshots with clones (hidden.go); merged gaps (lineage.go);
 	//	   the indexes of labels (label.go) and of tasks (taskfilter.go), and pages of clones (children.go);
 	//	   permanent deletions, and deletions with their note (trash.go); commands that are bound to a volume (obstacle.go);
+	//	   writers that advance for several snapshots at once (attachment.go);
 	//	   purges that a second server confirms, and CompareStates (purgeorder.go); the IDs before a revival (dead.go)
 	Format uint64 = 11
 )

@@ -103,7 +103,7 @@ const (
 
 // CreateSnapshot creates a snapshot. Its value is the Snapshot.
 //
-// If the volume has a writer, the writer must already have advanced to the next sequence number and
+// If the volume has a writer, the writer must already have advanced to a later sequence number and
 // completed all earlier writes. Writer must be its token after advancing; otherwise the command is
 // Stale.
 type CreateSnapshot struct {
@@ -352,10 +352,12 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 	return nil
 }
 
-// checkWriter returns a Stale error unless v has no writer, or writer is its token for the next
+// checkWriter returns a Stale error unless v has no writer, or writer is its token for a later
 // sequence number.
 func (s *State) checkWriter(v Volume, writer chunk.Token) error {
-	if w, ok := s.Writer(v.ID); ok && writer != (chunk.Token{Attachment: w.ID, Seq: v.Seq + 1}) {
+	w, written := s.Writer(v.ID)
+	advanced := writer.Attachment == w.ID && v.Seq < writer.Seq && writer.Seq <= w.highestSeq(v)
+	if written && !advanced {
 		return refuse(Stale, "the writer of %s has not advanced past sequence number %d", v.Path, v.Seq)
 	}
 	return nil

@@ -15,7 +15,7 @@
 //   - Jobs act only on committed state, and their operations are idempotent and safe to delay. A
 //     deposed leader that has not noticed yet does no harm.
 //   - A snapshot of a volume with a writer is committed after the writer has switched to the next
-//     sequence number and its earlier writes have completed. If the commit fails, the writer is one
+//     sequence number and its earlier writes have completed. If the commit fails, the writer is
 //     ahead of the metadata until it is cut again, resumes or detaches. The writer never waits. A
 //     request that is rejected, or whose snapshot exists, does not affect the writer.
 //   - I/O waits for the leader only after a chunkserver failure. A configuration is committed

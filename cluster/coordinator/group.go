@@ -167,6 +167,7 @@ func (w *cutting) withholdAcks(ctx context.Context, round uint64) error {
 	}
 	w.switched = true
 	if before >= w.Token.Seq {
+		w.Token.Seq = before // for advanceSeqs
 		return errors.New("a writer had already switched for a snapshot that was never committed")
 	}
 	return nil

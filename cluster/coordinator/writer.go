@@ -20,6 +20,7 @@ type writers struct {
 	*term
 	gateways *gateways
 	cutting  keyed.Locks[chunk.VolumeID]
+	shared   sharedCuts
 	queues   queues
 }
 
@@ -75,46 +76,122 @@ func (w *writers) afterCut(ctx context.Context, of volumeOf, writer fsm.Grant, c
 		return nil, err
 	}
 	defer leave()
-	unlock, err := w.cutting.Lock(waiting, writer.Volume.ID)
+
+	limit, err := w.sharingLimit()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
+		return nil, err
 	}
-	defer unlock()
 	for {
-		// A concurrent request for the same snapshot may have cut the writer already.
-		now, ok, err := w.blockingWriter(of, command)
+		shared, hosts := w.shared.join(writer.Attachment.ID, limit)
+		if hosts {
+			return w.hostCut(ctx, waiting, shared, writer.Volume.ID, of, command)
+		}
+
+		token, err := shared.awaitToken(waiting)
+		if token != (chunk.Token{}) {
+			value, err := w.node.Apply(ctx, command(token))
+			shared.leave()
+			return value, err
+		}
+		shared.leave()
 		if err != nil {
 			return nil, err
 		}
-		if !ok || now.Attachment.ID != writer.Attachment.ID {
-			return nil, errMoved
+	}
+}
+
+// sharingLimit returns how many requests may share a cut in the metadata's format.
+func (w *writers) sharingLimit() (limit int, err error) {
+	limit = 1
+	err = w.node.ReadLocal(func(state *fsm.State) error {
+		if state.Format() >= 11 {
+			limit = maxSharing
 		}
-		before, next, err := w.cut(waiting, now)
-		if err == nil && before < next.Seq {
-			return w.node.Apply(ctx, command(next))
+		return nil
+	})
+	return limit, err
+}
+
+// hostCut executes a shared cut, and then the host's command. The context waiting bounds the steps before that command.
+func (w *writers) hostCut(ctx, waiting context.Context, shared *sharedCut, volume chunk.VolumeID, of volumeOf, command func(chunk.Token) fsm.Command) (any, error) {
+	unlock, err := w.cutting.Lock(waiting, volume)
+	w.shared.seal(shared)
+	if err != nil {
+		shared.decide(chunk.Token{})
+		return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
+	}
+	defer unlock()
+
+	token, err := w.retryCut(waiting, shared, of, command)
+	shared.decide(token)
+	if err != nil {
+		return nil, err
+	}
+
+	value, err := w.node.Apply(ctx, command(token))
+	if shared.guests > 0 {
+		shared.awaitGuests(ctx)
+		w.catchUp(ctx, token)
+	}
+	return value, err
+}
+
+// retryCut tries a cut until it succeeds, and returns the writer's new token.
+func (w *writers) retryCut(ctx context.Context, shared *sharedCut, of volumeOf, command func(chunk.Token) fsm.Command) (chunk.Token, error) {
+	for {
+		// A concurrent request for the same snapshot may have cut the writer already.
+		writer, ok, err := w.blockingWriter(of, command)
+		if err != nil {
+			return chunk.Token{}, err
+		}
+		if !ok || writer.Attachment.ID != shared.attachment {
+			return chunk.Token{}, errMoved
+		}
+
+		before, next, err := w.cut(ctx, writer, chunk.Seq(1+shared.guests))
+		if err == nil && before <= writer.Token.Seq {
+			return next, nil
 		}
 		if err == nil { // it switched earlier, for a snapshot that was never committed
-			if _, err = w.node.Apply(waiting, fsm.Resume{Attachment: now.Attachment.ID, Seq: before}); err == nil {
+			if _, err = w.node.Apply(ctx, fsm.Resume{Attachment: shared.attachment, Seq: max(before, next.Seq)}); err == nil {
 				continue
 			}
 		}
-		if sleep.For(waiting, 10*time.Millisecond) != nil {
-			return nil, fmt.Errorf("%w: %w: %w", cluster.ErrBusy, context.Cause(waiting), err)
+		if sleep.For(ctx, 10*time.Millisecond) != nil {
+			return chunk.Token{}, fmt.Errorf("%w: %w: %w", cluster.ErrBusy, context.Cause(ctx), err)
 		}
+	}
+}
+
+// catchUp advances a volume to its writer, if some requests of a shared cut have created no snapshot.
+func (w *writers) catchUp(ctx context.Context, writer chunk.Token) {
+	var recorded fsm.Grant
+	err := w.node.ReadLocal(func(state *fsm.State) (err error) {
+		recorded, err = state.Grant(writer.Attachment)
+		return err
+	})
+	if err == nil && recorded.Token.Seq < writer.Seq {
+		_, _ = w.node.Apply(ctx, fsm.Resume{Attachment: writer.Attachment, Seq: writer.Seq}) // otherwise the next cut does it
 	}
 }
 
 var errMoved = &fsm.Error{Kind: fsm.Stale, Detail: "the volume's writer has changed or no longer blocks the snapshot"}
 
-// cut switches a writer to the next sequence number, unless it has already switched, and returns
-// its previous number and its new token. The new number follows one that the metadata has recorded,
-// so the writer is never more than one ahead.
-func (w *writers) cut(ctx context.Context, writer fsm.Grant) (before chunk.Seq, next chunk.Token, err error) {
+// cut advances a writer by one sequence number for each snapshot, unless it is already that far. It returns
+// the writer's previous number and its new token. It counts from a number that the metadata has recorded, and
+// never exceeds the lead that the metadata allows (see fsm.Attachment).
+func (w *writers) cut(ctx context.Context, writer fsm.Grant, snapshots chunk.Seq) (before chunk.Seq, next chunk.Token, err error) {
+	if snapshots > max(1, writer.Attachment.Lead) {
+		if _, err := w.node.Apply(ctx, fsm.Resume{Attachment: writer.Attachment.ID, Lead: maxSharing}); err != nil {
+			return 0, next, err
+		}
+	}
+
 	conn := w.gateways.holder(writer.Attachment)
 	if conn == nil {
 		return 0, next, fmt.Errorf("the gateway that serves %s is not connected", writer.Volume.Path)
 	}
-	writer.Token.Seq++
+	writer.Token.Seq += snapshots
 	err = wire.Ask(ctx, conn, wire.KindCut, wire.Cut{Attachment: writer.Attachment.ID, Stamp: stamp(writer)}, &before)
 	return before, writer.Token, err
 }
