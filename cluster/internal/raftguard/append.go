@@ -81,6 +81,7 @@ func (g *Guards) receiveEntries(req *raft.AppendEntriesRequest) raft.RPCResponse
 		}
 		skipCovered(req, snapshot)
 	}
+	g.commits.pace(req)
 	return g.deliver(req, nil)
 }
 

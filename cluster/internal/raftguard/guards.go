@@ -19,6 +19,9 @@ type Config struct {
 	Snapshots *snapstore.Store
 	Network   *raft.NetworkTransport
 	Log       *slog.Logger
+
+	// ApplyPeriod is the time for which a busy follower collects committed entries, to apply them in one batch.
+	ApplyPeriod time.Duration
 }
 
 // Guards is a running member. It is safe for concurrent use.
@@ -36,6 +39,7 @@ type Guards struct {
 	network   *raft.NetworkTransport
 	acks      acks
 	probers   probers
+	commits   commitPacer
 
 	requests     chan raft.RPC // to the library's main loop
 	heartbeats   chan *raft.AppendEntriesRequest
@@ -64,6 +68,7 @@ func Start(c Config) (*Guards, error) {
 		network:      c.Network,
 		acks:         acks{last: make(map[raft.ServerID]ack), waiters: make(map[*waiter]bool)},
 		probers:      probers{of: make(map[raft.ServerID]*prober)},
+		commits:      commitPacer{period: c.ApplyPeriod},
 		requests:     make(chan raft.RPC),
 		heartbeats:   make(chan *raft.AppendEntriesRequest, 1),
 		refused:      newSignal(),
