@@ -138,6 +138,7 @@ func (c Config) raft(notify chan<- bool) *raft.Config {
 	conf.TrailingLogs = c.SnapshotAfter
 	conf.NoSnapshotRestoreOnStart = true // see reconcile
 	conf.NoLegacyTelemetry = true
+	conf.BatchApplyCh = true // see propose
 	conf.NotifyCh = notify
 	conf.Logger = raftLog(c.Log)
 	return conf

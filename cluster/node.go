@@ -130,6 +130,7 @@ type Node struct {
 
 	addressBook addressBook
 	purges      purgeChecks
+	batches     batches
 
 	// For reads without a log entry; see confirm.go.
 	changes     atomic.Int32 // membership changes in flight
@@ -178,7 +179,7 @@ func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 		if err != nil {
 			return unchanged{n.stateError(err)}
 		}
-		return n.raft.Apply(fsm.Encode(known), 0)
+		return n.propose(fsm.Encode(known))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("apply %T: %w", c, err)
@@ -219,7 +220,12 @@ func (n *Node) stateError(err error) error {
 // locally.
 func (n *Node) barrier(ctx context.Context) error {
 	term := n.raft.CurrentTerm()
-	_, err := n.submit(ctx, untracked, func() raft.Future { return n.raft.Barrier(0) })
+	_, err := n.submit(ctx, untracked, func() raft.Future {
+		if !awaitCommands(ctx, n.pending.abandoned()) { // they may not have reached Raft yet
+			return completed{ctx.Err()}
+		}
+		return n.raft.Barrier(0)
+	})
 	if err == nil {
 		n.settledTerm.Store(term) // if the barrier ran in a later term, this one never matches again
 	}
