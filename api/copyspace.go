@@ -71,7 +71,11 @@ func drivesOf(copysets []chunk.Copyset, disks map[chunk.ChunkserverID]poolDisk) 
 		}
 	}
 	for id, n := range replicas {
-		if d := disks[id]; d.Connected && (d.Full || d.Used+d.Free > 0) {
+		d := disks[id].presence
+		if d == nil || !d.Connected {
+			continue
+		}
+		if d.Full || d.Used+d.Free > 0 {
 			drives = append(drives, copyspace.Drive{Used: d.Used, Free: d.Free, Margin: d.Margin, Replicas: n})
 		}
 	}

@@ -29,10 +29,12 @@ func listFile(p *params) operation {
 		p.fail("one of the parameters Dir and File is required and must not be empty")
 	}
 	if file != "" {
-		return survey(func(m Metadata, s *fsm.State) (reply, error) {
-			f, err := s.File(user, file)
-			return renderFiles(m, s, now, pageOf([]fsm.File{f}, page), 1), err
-		})
+		return func(ctx context.Context, m Metadata) (reply, error) {
+			return query(func(s *fsm.State) (reply, error) {
+				f, err := s.File(user, file)
+				return renderFilesWith(singleVolumeHealth(ctx, m, s), m, s, now, pageOf([]fsm.File{f}, page), 1), err
+			})(ctx, m)
+		}
 	}
 	after := p.optional("After")
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -102,8 +104,11 @@ func restoreFile(p *params) operation {
 }
 
 func renderFiles(m Metadata, s *fsm.State, now uint64, files []fsm.File, total int) reply {
+	return renderFilesWith(volumeHealth(m, s), m, s, now, files, total)
+}
+
+func renderFilesWith(health func(fsm.Volume) condition, m Metadata, s *fsm.State, now uint64, files []fsm.File, total int) reply {
 	infos := make([]client.FileInfo, len(files))
-	health := volumeHealth(m, s)
 	for i, f := range files {
 		infos[i] = renderFile(m, s, now, f)
 		if f.Volume != nil {

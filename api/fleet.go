@@ -158,7 +158,7 @@ func listCopysets(p *params) operation {
 		})
 		for _, set := range answer.Copysets {
 			for i, member := range set.Members {
-				if isBehind(presences[chunk.ChunkserverID(member.Chunkserver)], chunk.CopysetID(set.ID)) {
+				if p := presences[chunk.ChunkserverID(member.Chunkserver)]; isBehind(&p, chunk.CopysetID(set.ID)) {
 					set.Members[i].State = client.MemberOut
 				}
 			}
@@ -168,7 +168,7 @@ func listCopysets(p *params) operation {
 }
 
 // isBehind reports whether a chunkserver has only an older copy of its replica of a copyset.
-func isBehind(p cluster.Presence, id chunk.CopysetID) bool {
+func isBehind(p *cluster.Presence, id chunk.CopysetID) bool {
 	_, found := slices.BinarySearch(p.Behind, id)
 	return found
 }

@@ -114,16 +114,20 @@ func poolsAt(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence, t
 	return answer
 }
 
-// poolDisk is what Pools needs to know about a chunkserver.
+// poolDisk is what Pools needs to know about a chunkserver. It is copied for each replica, so it must stay small.
 type poolDisk struct {
-	cluster.Presence
+	presence    *cluster.Presence // nil for an unknown chunkserver
 	class, host string
 	draining    bool
 }
 
+func (d poolDisk) mayBeUp() bool {
+	return d.presence != nil && (d.presence.Connected || d.presence.Unheard)
+}
+
 // serves reports whether the chunkserver, as member m of a copyset, is in sync and not known to be down.
 func (d poolDisk) serves(set chunk.Copyset, m chunk.Member) bool {
-	return m.State == chunk.InSync && (d.Connected || d.Unheard) && !isBehind(d.Presence, set.ID)
+	return m.State == chunk.InSync && d.mayBeUp() && !isBehind(d.presence, set.ID)
 }
 
 func renderRange(r chunk.CopysetRange) client.CopysetRange {
@@ -142,7 +146,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 		}
 		if d.serves(set, m) {
 			up++
-			full = full || d.OutOfSpace()
+			full = full || d.presence.OutOfSpace()
 		}
 	}
 	switch {
@@ -162,7 +166,7 @@ func countCopyset(p *client.Pool, set chunk.Copyset, disks map[chunk.Chunkserver
 func machinesOf(class string, disks map[chunk.ChunkserverID]poolDisk) int {
 	hosts := make(map[string]bool)
 	for _, d := range disks {
-		if d.class == class && !d.draining && (d.Connected || d.Unheard) {
+		if d.class == class && !d.draining && d.mayBeUp() {
 			hosts[d.host] = true
 		}
 	}

@@ -53,7 +53,8 @@ type service struct {
 	local    bool               // every caller is an administrator
 	slots    chan struct{}      // semaphore of requests in flight
 
-	led atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
+	health sharedHealth
+	led    atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
 }
 
 func (s *Server) service(stopping <-chan struct{}) *service {
@@ -164,7 +165,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter
 				answer(nil, err)
 				return
 			}
-			reply, err := request.do(authorized, s.metadata)
+			reply, err := request.do(s.health.withTicket(authorized), s.metadata)
 			if !errors.Is(err, cluster.ErrNotLeader) {
 				answer(reply, err)
 				return

@@ -30,7 +30,8 @@ func scarceUsage(m Metadata, s *fsm.State, pools []client.Pool, presences map[ch
 	}
 	var drives []client.Chunkserver
 	for _, d := range poolDisks(s, presences) {
-		drives = append(drives, client.Chunkserver{Class: d.class, Connected: d.Connected, Used: d.Used, Free: d.Free, Margin: d.Margin, Full: d.Full, Crowded: d.Crowded})
+		p := d.presence
+		drives = append(drives, client.Chunkserver{Class: d.class, Connected: p.Connected, Used: p.Used, Free: p.Free, Margin: p.Margin, Full: p.Full, Crowded: p.Crowded})
 	}
 	for _, class := range doctor.ScarceClasses(pools, drives) {
 		if volumes, period, known := meter.Footprints(class); known {

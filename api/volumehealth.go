@@ -56,7 +56,7 @@ func volumeHealth(m Metadata, s *fsm.State) func(fsm.Volume) condition {
 func poolDisks(s *fsm.State, presences map[chunk.ChunkserverID]cluster.Presence) map[chunk.ChunkserverID]poolDisk {
 	disks := make(map[chunk.ChunkserverID]poolDisk)
 	for _, cs := range s.Chunkservers() {
-		disks[cs.ID] = poolDisk{presences[cs.ID], cs.Class, cs.Host, cs.Draining}
+		disks[cs.ID] = poolDisk{new(presences[cs.ID]), cs.Class, cs.Host, cs.Draining}
 	}
 	return disks
 }

@@ -30,7 +30,7 @@ func TestVolumeHealth(t *testing.T) {
 		for i, host := range c.hosts {
 			id := chunk.ChunkserverID(i + 1)
 			set.Members = append(set.Members, chunk.Member{Chunkserver: id, State: chunk.InSync})
-			disks[id] = poolDisk{Presence: cluster.Presence{Connected: host >= 'a' || host == '!', Full: host == '!'}, host: string(host)}
+			disks[id] = poolDisk{presence: &cluster.Presence{Connected: host >= 'a' || host == '!', Full: host == '!'}, host: string(host)}
 		}
 		if got := rangeHealth([]chunk.Copyset{set}, disks); got != c.want {
 			t.Errorf("%s: %s, want %s", c.hosts, got, c.want)

@@ -49,6 +49,21 @@ func parseCached[T any](data []byte) T {
 	return value
 }
 
+// allCached is like all, for a small table that most requests read.
+func allCached[R record](s *State) []R {
+	if s.trial != nil {
+		return all[R](s)
+	}
+
+	var r R
+	records := []R{}
+	c := s.bucket(r.table()).cursor()
+	for key, data := c.First(); key != nil; key, data = c.Next() {
+		records = append(records, parseCached[R](data))
+	}
+	return records
+}
+
 // unshare turns the shallow copy of a decoded record into a deep one. It skips unexported fields, which only
 // immutable types such as time.Time fill.
 func unshare(v reflect.Value) {

@@ -1,0 +1,33 @@
+package api
+
+import (
+	"context"
+	"testing"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+func TestHealthIsSharedOnlyWithEarlierRequests(t *testing.T) {
+	var shared sharedHealth
+	examines := func(request context.Context, subject examined) (examined bool) {
+		shareHealth(request, subject, func() condition { examined = true; return condition{} })
+		return examined
+	}
+
+	early := shared.withTicket(t.Context())
+	var late context.Context
+	shareHealth(shared.withTicket(t.Context()), examined{}, func() condition {
+		late = shared.withTicket(t.Context())
+		return condition{}
+	})
+
+	if examines(early, examined{}) {
+		t.Error("a request repeats an examination that began after its arrival")
+	}
+	if !examines(late, examined{}) {
+		t.Error("a request uses an examination that began before its arrival")
+	}
+	if !examines(early, examined{entry: 1}) || !examines(early, examined{1, chunk.CopysetRange{First: 64}}) {
+		t.Error("a request uses the examination of another state or range")
+	}
+}
