@@ -69,8 +69,8 @@ func LockProgram() error {
 }
 
 // Watch polls the machine's available memory until ctx ends. While memory is scarce, it sets
-// [buffer.Scarce] and makes the garbage collector run more often. It returns an error if it
-// cannot read /proc/meminfo.
+// [buffer.Scarce] and makes the garbage collector run more often. Otherwise it makes a busy process
+// collect less often (ballast.go). It returns an error if it cannot read /proc/meminfo.
 func Watch(ctx context.Context) error {
 	meminfo, err := os.Open("/proc/meminfo")
 	if err != nil {
@@ -78,6 +78,7 @@ func Watch(ctx context.Context) error {
 	}
 	defer meminfo.Close()
 	var g governor
+	var b ballast
 	defer g.setScarce(false)
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -91,6 +92,7 @@ func Watch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		b.observe(allocatedBytes(), g.scarce || available < lowWater) // first, so that the governor frees the block
 		g.observe(available)
 		select {
 		case <-ticker.C:
