@@ -16,11 +16,16 @@ const (
 	// closed.
 	writeTimeout = 10 * time.Second
 	writeSize    = 4 << 20
+
+	// handOffBytes is the size from which a batch takes far longer to encrypt and send than a goroutine takes to wake.
+	// If a primary's reader sent such batches itself, that one goroutine would limit a stream of writes.
+	handOffBytes = 256 << 10
 )
 
 // outbox batches frames, so that one system call sends many. The goroutine that enqueues a frame
 // also writes, unless another is already writing, because waking a goroutine would cost more than
-// the write. Only data that the socket does not accept immediately is left to run, which may block.
+// a small write. Large batches, and data that the socket does not accept immediately, are left to run,
+// which may block.
 //
 // The producers bound the outbox. Requests are bounded by the clients' windows. Replies are bounded
 // because no request is read while the outbox holds more than maxPendingBytes.
@@ -142,14 +147,14 @@ func (o *outbox) enqueueWith(h header, appendHead func([]byte) []byte, data part
 	return o.put
 }
 
-// send writes the queued frames, or leaves them to the goroutine that is already sending. It never
-// blocks.
+// send writes the queued frames, or leaves them to run or to the goroutine that is already sending.
+// It never blocks.
 func (o *outbox) send() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for !o.sending && !o.closed && o.put > o.written {
 		o.take()
-		if o.socket != nil {
+		if o.socket != nil && o.full.size < handOffBytes {
 			o.mu.Unlock()
 			o.rest = o.socket.Write(o.rest)
 			o.mu.Lock()

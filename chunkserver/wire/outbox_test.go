@@ -106,3 +106,33 @@ func TestMessagesKeepTheirData(t *testing.T) {
 		t.Errorf("the data is pinned %d times when it is sent", n)
 	}
 }
+
+// The outbox has no writer goroutine here, so only the caller can have written.
+func TestCallerWritesOnlySmallBatches(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	nc, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	var o outbox
+	o.init(nc)
+	o.start()
+
+	small := o.enqueue(header{}, nil, part{data: make([]byte, chunk.BlockSize)})
+	o.send()
+	if o.written != small {
+		t.Fatal("the caller has not written a small batch")
+	}
+
+	o.enqueue(header{}, nil, part{data: make([]byte, handOffBytes)})
+	o.send()
+	if unwritten := len(bytes.Join(o.rest, nil)); !o.left || unwritten != headerLen+handOffBytes {
+		t.Errorf("the caller has left only %d bytes of a large batch", unwritten)
+	}
+}
