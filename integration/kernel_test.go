@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,6 +27,21 @@ var kernelKills = flag.Int("kills", 3, "how often TestKernel's job reconnect kil
 
 // guestTimeout bounds the wall-clock time of one virtual machine on a busy host without KVM.
 const guestTimeout = 30 * time.Minute
+
+// An emulatedMachine is a kind of virtual machine.
+type emulatedMachine struct {
+	qemu      string        // the program
+	options   []string      // of QEMU; they must give the guest the character device "log"
+	arguments string        // of the kernel
+	timeout   time.Duration // of one job
+}
+
+var amd64Machine = emulatedMachine{
+	qemu:      "qemu-system-x86_64",
+	options:   []string{"-M", "q35", "-cpu", "max", "-serial", "chardev:log"},
+	arguments: "console=ttyS0",
+	timeout:   guestTimeout,
+}
 
 // kernelTrouble matches the kernel's reports of a failing disk or a stuck machine.
 var kernelTrouble = regexp.MustCompile(`I/O error|EXT4-fs error|blocked for more than|Out of memory`)
@@ -77,7 +93,7 @@ func testKernel(t *testing.T, suite string) {
 	} {
 		t.Run(guest.job, func(t *testing.T) {
 			t.Parallel()
-			runGuest(t, dir, guest.job, guest.options)
+			runGuest(t, amd64Machine, dir, guest.job, guest.options)
 		})
 	}
 }
@@ -94,8 +110,13 @@ func sparseFile(t *testing.T) string {
 // buildGuest builds a virtual machine with the kernel of a Debian suite, and returns its directory.
 func buildGuest(t *testing.T, suite string) string {
 	need(t, "qemu-system-x86_64", "busybox", "cpio", "modprobe", "curl", "fio", "apt-get", "xz", "mkfs.xfs", "mkfs.btrfs", "cryptsetup", "udevadm", "lvm", "mdadm", "sfdisk", "smartctl", "pg_ctlcluster")
+	return runBuild(t, "kernel/build", suite)
+}
+
+// runBuild runs a script that builds a virtual machine, and returns the machine's directory.
+func runBuild(t *testing.T, script, suite string) string {
 	dir := t.TempDir()
-	build := exec.CommandContext(t.Context(), "kernel/build")
+	build := exec.CommandContext(t.Context(), script)
 	build.Env = append(os.Environ(), "DIR="+dir, "BINARY="+binary, "SUITE="+suite)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the virtual machine: %v\n%s", err, out)
@@ -104,18 +125,18 @@ func buildGuest(t *testing.T, suite string) string {
 }
 
 // runGuest boots the virtual machine built in dir, and fails unless it completes the job.
-func runGuest(t *testing.T, dir, job string, options []string) {
-	ctx := testContext(t, guestTimeout)
+func runGuest(t *testing.T, machine emulatedMachine, dir, job string, options []string) {
+	ctx := testContext(t, machine.timeout)
 	image, roleLog := filepath.Join(t.TempDir(), "image"), filepath.Join(t.TempDir(), "roles.log")
 	if _, err := run(ctx, dir, "mkfs.ext4", "-q", "-O", "^has_journal", "-d", "root", image, "24G"); err != nil {
 		t.Fatal(err)
 	}
-	arguments := fmt.Sprintf("console=ttyS0 quiet panic=-1 mitigations=off job=%s kills=%d", job, *kernelKills)
-	qemu := exec.CommandContext(ctx, "qemu-system-x86_64", "-M", "q35", "-cpu", "max", "-smp", "1",
-		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-serial", "file:"+roleLog,
+	arguments := fmt.Sprintf("%s quiet panic=-1 mitigations=off job=%s kills=%d", machine.arguments, job, *kernelKills)
+	qemu := exec.CommandContext(ctx, machine.qemu, "-smp", "1",
+		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-chardev", "file,id=log,path="+roleLog,
 		"-kernel", "vmlinuz", "-initrd", "initrd", "-append", arguments,
 		"-drive", "format=raw,if=virtio,cache=unsafe,file="+image)
-	qemu.Args, qemu.Dir = append(qemu.Args, options...), dir
+	qemu.Args, qemu.Dir = slices.Concat(qemu.Args, machine.options, options), dir
 	console, err := qemu.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
