@@ -11,10 +11,10 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # Freed memory stays mapped until the machine needs it (GODEBUG=madvdontneed=0, which go:debug cannot set).
 # Faulting it back in page by page would take half the time of a large write.
@@ -171,6 +171,10 @@ test-kernel: deps ## test the nbd driver, libvirt, live migration and a reboot w
 	$(MAKE) deps PACKAGES='$(KERNEL_PACKAGES)'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kernel $(if $(KERNELS),-kernels '$(KERNELS)')
 	$(GO) test -v -count=1 -timeout 15m ./integration/nemesis -long -run '^TestGuestSurvivesMigrations$$'
+
+test-arm64: deps ## test disks, a crash, the store and a drive's move to this machine on an emulated arm64 machine with pages of 16 KiB
+	$(MAKE) deps PACKAGES='cpio:cpio modprobe:kmod qemu-system-aarch64:qemu-system-arm'
+	$(GO) test -v -count=1 -timeout 3h ./integration -arm64
 
 # A real S3 server. It takes minutes to build, so it is cached outside the checkout.
 VERSITYGW ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/versitygw

@@ -14,6 +14,7 @@ import (
 func selectSuites() {
 	var names []string
 	for enabled, tests := range map[*bool][]func(*testing.T){
+		withARM64:           {TestARM64},
 		withContainers:      {TestContainers, TestDockerVolumes, TestPodmanVolumes},
 		withKernel:          {TestKernel, TestReboot, TestLibvirt},
 		withKubernetes:      {TestKubernetes, TestKubernetesNBD},
