@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         # chaos includes test-long.
-        target: [chaos, fuzz, test-containers, test-kernel, test-kubernetes, test-kubernetes-suite, test-release, test-s3, vulncheck]
+        target: [chaos, fuzz, test-arm64, test-containers, test-kernel, test-kubernetes, test-kubernetes-suite, test-release, test-s3, vulncheck]
     steps:
       - uses: actions/checkout@v5
         with:
