@@ -121,7 +121,9 @@ func TestReboot(t *testing.T) {
 		if fsfreeze -u /srv/db; then echo "the file system was still frozen"; exit 1; fi`)
 	wrote := h.on("a", "head -c 64M /dev/urandom | tee /srv/db/file | sha256sum")
 	h.run("shut_down a; " + boot)
-	if read := h.on("a", "mountpoint -q /srv/db; sha256sum </srv/db/file"); read != wrote {
+	// With the option nofail, the boot does not wait for the mount.
+	h.on("a", `timeout 60 sh -c 'until mountpoint -q /srv/db; do sleep 0.1; done'`)
+	if read := h.on("a", "sha256sum </srv/db/file"); read != wrote {
 		t.Errorf("checksum after the reboot is %q, want %q", read, wrote)
 	}
 	h.on("a", `test "$(blockdev --getss /dev/disk/by-localsnap/db)" = 4096`)
