@@ -13,10 +13,14 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
 var cloneCycles = flag.Int64("clone-cycles", 100, "number of clones that TestCloneCycles creates, verifies and deletes")
+
+// levelCycles is the number of cycles of which a tenth brings a cluster to its steady state.
+const levelCycles = 20_000
 
 // Jobs clone a volume through the balancer, while leaders die and a server joins and leaves. Every clone
 // must have the right data, and all its space must come back, also if its job abandons it.
@@ -30,30 +34,33 @@ func TestCloneCycles(t *testing.T) {
 	defer cancel()
 
 	jobs := cloneJobs{api: client.New(r.startBalancer()), gateway: nbd.Client{Address: r.address(nbdOffset)}}
-	r.await(ctx, "the newest format", func() (bool, error) {
-		_, err := jobs.api.ListLabeled(ctx, client.ListLabeledRequest{User: user, Label: "job"})
-		return err == nil, nil
-	})
+	r.awaitLabels(ctx, jobs.api)
 	if err := jobs.createOrigin(ctx); err != nil {
 		t.Fatal(err)
 	}
 
-	// The jobs continue until the last fault is over.
+	// The first tenth fills the caches and the bounded histories.
 	var begun atomic.Int64
-	var faultsOver atomic.Bool
-	for range 8 {
-		workers.Go(func() {
-			for begun.Load() < *cloneCycles || !faultsOver.Load() {
-				number := begun.Add(1)
-				if err := jobs.cycle(ctx, number); err != nil {
-					t.Errorf("cycle %d: %v", number, err)
-					cancel()
-					return
+	startJobs := func(more func() bool) {
+		for range 8 {
+			workers.Go(func() {
+				for more() && ctx.Err() == nil {
+					number := begun.Add(1)
+					if err := jobs.cycle(ctx, number); err != nil {
+						t.Errorf("cycle %d: %v", number, err)
+						cancel()
+					}
 				}
-			}
-		})
+			})
+		}
 	}
+	startJobs(func() bool { return begun.Load() < *cloneCycles/10 })
+	workers.Wait()
+	early := r.footprint(ctx)
 
+	// The jobs continue until the last fault is over.
+	var faultsOver atomic.Bool
+	startJobs(func() bool { return begun.Load() < *cloneCycles || !faultsOver.Load() })
 	faults := []func(context.Context){r.restartLeader, r.joinAndLeave, r.restartLeader}
 	for i, fault := range faults {
 		due := *cloneCycles * int64(i+1) / int64(len(faults)+1)
@@ -62,7 +69,11 @@ func TestCloneCycles(t *testing.T) {
 	}
 	faultsOver.Store(true)
 	workers.Wait()
+
 	t.Logf("%d cycles", begun.Load())
+	if *cloneCycles >= levelCycles {
+		r.footprint(ctx).expectLevel(t, early)
+	}
 
 	r.await(ctx, "the abandoned clones to expire", func() (bool, error) {
 		reply, err := jobs.api.ListLabeled(ctx, client.ListLabeledRequest{User: user, Label: "job"})
@@ -75,6 +86,14 @@ func TestCloneCycles(t *testing.T) {
 	}
 	r.remove(ctx, jobs.api, "/origin")
 	r.await(ctx, "the space to be reclaimed", func() (bool, error) { return r.taken() == 0, nil })
+}
+
+// awaitLabels waits until a new cluster has raised its format to one with labels and expiry.
+func (r *roles) awaitLabels(ctx context.Context, api *client.Client) {
+	r.await(ctx, "the newest format", func() (bool, error) {
+		_, err := api.ListLabeled(ctx, client.ListLabeledRequest{User: user, Label: "job"})
+		return err == nil, nil
+	})
 }
 
 // restartLeader kills the leader, and starts it again.
@@ -111,7 +130,7 @@ func (j cloneJobs) createOrigin(ctx context.Context) error {
 	if err := j.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: "/origin", Size: 1}); err != nil {
 		return err
 	}
-	return j.replaceBlock(ctx, "/origin", make([]byte, 4096), jobBlock(0))
+	return j.replaceBlocks(ctx, "/origin", make([]byte, 4096), jobBlock(0))
 }
 
 // cycle clones a new snapshot, and deletes that snapshot before it uses the clone.
@@ -129,7 +148,7 @@ func (j cloneJobs) cycle(ctx context.Context, number int64) error {
 		return err
 	}
 
-	if err := j.replaceBlock(ctx, path, jobBlock(0), jobBlock(number)); err != nil {
+	if err := j.replaceBlocks(ctx, path, jobBlock(0), jobBlock(number)); err != nil {
 		return err
 	}
 
@@ -145,8 +164,8 @@ func (j cloneJobs) cycle(ctx context.Context, number int64) error {
 	})
 }
 
-// replaceBlock writes the first block of a volume, and checks its content before and after.
-func (j cloneJobs) replaceBlock(ctx context.Context, path string, old, next []byte) (err error) {
+// replaceBlocks writes the first block of four chunks of a volume, and checks their content before and after.
+func (j cloneJobs) replaceBlocks(ctx context.Context, path string, old, next []byte) (err error) {
 	var disk *nbd.Remote
 	var refusal error
 	if err := wait(ctx, "the gateway to open "+path, func() (bool, error) {
@@ -157,12 +176,15 @@ func (j cloneJobs) replaceBlock(ctx context.Context, path string, old, next []by
 	}
 	defer func() { err = errors.Join(err, disk.Close(true)) }()
 
-	expect := func(want []byte) error {
-		got, err := disk.Read(ctx, 0, int64(len(want)))
+	expect := func(off int64, want []byte) error {
+		got, err := disk.Read(ctx, off, int64(len(want)))
 		if err == nil && !bytes.Equal(got, want) {
 			return fmt.Errorf("%s has %.16q, want %.16q", path, got, want)
 		}
 		return err
 	}
-	return errors.Join(expect(old), disk.WriteAt(ctx, next, 0), expect(next))
+	for off := int64(0); off < 4*chunk.Size && err == nil; off += chunk.Size {
+		err = errors.Join(expect(off, old), disk.WriteAt(ctx, next, off), expect(off, next))
+	}
+	return err
 }

@@ -1,0 +1,78 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"syscall"
+	"testing"
+)
+
+// A footprint has the bytes of all that would grow if deleted volumes left something behind. Of several processes of one
+// role, it has the largest, because the leader changes.
+type footprint map[string]int64
+
+func (f footprint) add(what string, bytes int64) { f[what] = max(f[what], bytes) }
+
+// footprint measures the cluster, once it has purged its deleted volumes.
+func (r *roles) footprint(ctx context.Context) footprint {
+	r.await(ctx, "the purges", func() (bool, error) {
+		metrics, err := run(ctx, r.dir, "curl", "-fsS", "http://"+r.address(r.leader(ctx))+"/metrics")
+		return noPurges.MatchString(metrics), err
+	})
+
+	f := footprint{"heap of the gateway": r.liveHeap(ctx, filepath.Join(r.dir, "gateway"))}
+	for i := range chunkservers {
+		f.add("heap of a chunkserver", r.liveHeap(ctx, r.chunks(i)))
+		f.add("index.db", r.allocated(filepath.Join(r.chunks(i), "index.db")))
+	}
+	for i := range r.servers {
+		f.add("heap of a server", r.liveHeap(ctx, filepath.Join(r.dir, fmt.Sprint("server", i))))
+	}
+
+	backup := filepath.Join(r.t.TempDir(), "metadata")
+	if _, err := run(ctx, r.dir, binary, "cluster", "backup", backup, "--servers="+r.address(0)); err != nil {
+		r.t.Fatal(err)
+	}
+	f.add("metadata", r.allocated(backup))
+	return f
+}
+
+var (
+	noPurges  = regexp.MustCompile(`(?m)^localsnap_job_volumes\{.*"purge".*\} 0$`)
+	heapAlloc = regexp.MustCompile(`# HeapAlloc = (\d+)`)
+)
+
+// liveHeap returns the live bytes of the process that has a directory. It takes three collections to empty the pools.
+func (r *roles) liveHeap(ctx context.Context, dir string) int64 {
+	const profile = "http://admin/debug/pprof/heap?gc=1&debug=1"
+	text, err := run(ctx, dir, "curl", "-fsS", "--unix-socket", "admin.sock", profile, profile, profile)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	bytes, _ := strconv.ParseInt(heapAlloc.FindAllStringSubmatch(text, 3)[2][1], 10, 64)
+	return bytes
+}
+
+func (r *roles) allocated(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return info.Sys().(*syscall.Stat_t).Blocks * 512
+}
+
+// expectLevel allows each part to differ from an earlier footprint by a tenth and one MiB.
+func (f footprint) expectLevel(t *testing.T, early footprint) {
+	for _, what := range slices.Sorted(maps.Keys(f)) {
+		t.Logf("%s: %d KiB, and %d KiB at the end", what, early[what]>>10, f[what]>>10)
+		if limit := early[what]*11/10 + 1<<20; f[what] > limit {
+			t.Errorf("%s has grown beyond %d KiB", what, limit>>10)
+		}
+	}
+}
