@@ -68,7 +68,7 @@ func targets(releases []string) []target {
 		fixed("file-mutants", 2, goTest("cluster/internal/raftlog", "TestMutants", "-mutants"), goTest("cluster/internal/snapstore", "TestMutants", "-mutants"),
 			goTest("fsm", "TestFileMutants", "-mutants")),
 		fixed("damage", 15, goTest("cmd/role", "TestDamageMatrix", "-damage-trials 2000")),
-		fixed("clone-cycles", 10, goTest("integration", "TestCloneCycles", "-clone-cycles 20000")),
+		fixed("clone-cycles", 10, goTest("integration", "TestCloneCycles TestClientPrograms", "-clone-cycles 20000 -programs")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 10, step{args: []string{"make", "test", "TESTFLAGS=-v"}}),
