@@ -142,8 +142,11 @@ var pageKinds = []string{"meta", "freelist", "root", "branch", "leaf", "leaf", "
 func (p *specimen) someBit(rng *rand.Rand, kind string) (file string, bit int) {
 	le, size := binary.LittleEndian, os.Getpagesize()
 	file = layout.IndexDBFile
-	if kind == "index" {
-		file = layout.IndexFile
+	switch {
+	case kind == "index":
+		file, size = layout.IndexFile, chunk.BlockSize
+	case kind == "branch" && size > chunk.BlockSize: // each of the specimen's buckets then fits in one page
+		kind = "leaf"
 	}
 	content := p.files[file]
 	newest := content
