@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/mutants"
 )
 
 // A cutRig has the volume /v, with a writer at sequence number 1.
@@ -119,5 +120,13 @@ func TestSharedCutOfWriterThatIsAhead(t *testing.T) {
 		}
 		unlock()
 		r.expect(11, 2)
+	})
+}
+
+func TestSharedCutMutants(t *testing.T) {
+	mutants.Hunt{}.Catch(t, []mutants.Mutant{
+		{Name: "guests join after the cut", By: "TestWaitingSnapshotsShareACut", File: "writer.go", Old: "w.shared.seal(shared)", New: "defer w.shared.seal(shared)"},
+		{Name: "volume stays behind its writer", By: "TestSharedCutOutlastsItsRequests", File: "writer.go", Old: "w.catchUp(ctx, token)", New: ""},
+		{Name: "writer has used a skipped number", By: "TestSharedCutOfWriterThatIsAhead", File: "writer.go", Old: "before <= writer.Token.Seq", New: "before < next.Seq"},
 	})
 }

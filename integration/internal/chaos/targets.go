@@ -77,7 +77,7 @@ func targets(releases []string) []target {
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
-			goTest("cluster/coordinator", "TestPurgeMutants", "-mutants")),
+			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
