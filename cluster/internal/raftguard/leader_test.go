@@ -100,10 +100,13 @@ func TestReadsDuringWrite(t *testing.T) {
 		if heartbeats.Load() == 0 {
 			t.Error("the leader sends no heartbeats")
 		}
-		began := time.Now()
-		if !m.confirms(2, voters("a", "b", "c")) || time.Since(began) > time.Millisecond { // one round trip
-			t.Errorf("a read has waited for %v", time.Since(began))
-		}
+		clients.Go(func() {
+			began := time.Now()
+			if !m.confirms(2, voters("a", "b", "c")) || time.Since(began) > time.Millisecond { // one round trip
+				t.Errorf("a read has waited for %v", time.Since(began))
+			}
+		})
+		time.Sleep(timeout)
 		release()
 		clients.Wait()
 	})
