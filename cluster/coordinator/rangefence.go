@@ -85,7 +85,8 @@ func (cs *chunkservers) checkRangeFenceSupport(known []fsm.Chunkserver) error {
 
 // fenceRanges sends one page to all primaries.
 func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs) error {
-	epochs, unavailable := cs.epochsByPrimary()
+	all, unavailable := cs.allCopysets()
+	epochs := cs.byPrimary(all)
 	primaries := slices.Collect(maps.Keys(epochs))
 
 	failures := make([]error, len(primaries))
@@ -93,27 +94,21 @@ func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs) error
 		ctx, cancel := context.WithTimeout(ctx, copysetTimeout)
 		defer cancel()
 		req := wire.FenceRanges{Epochs: epochs[primaries[i]], Dead: page.Ranges, LastAttachment: page.LastAttachment}
-		failures[i] = wire.Ask(ctx, primaries[i], wire.KindFenceRanges, req, nil)
+		failures[i] = wire.Ask(ctx, primaries[i].conn, wire.KindFenceRanges, req, nil)
 		return nil
 	})
 	return errors.Join(append(failures, unavailable, err)...)
 }
 
-// epochsByPrimary returns the copysets of each connected primary. It also returns an error if that omits a copyset.
-func (cs *chunkservers) epochsByPrimary() (epochs map[*wire.Conn]map[chunk.CopysetID]chunk.Epoch, unavailable error) {
+// allCopysets returns the range of all copysets. It also returns an error if one of their primaries is disconnected.
+func (cs *chunkservers) allCopysets() (all chunk.CopysetRange, unavailable error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	epochs = make(map[*wire.Conn]map[chunk.CopysetID]chunk.Epoch)
+	all.Count = len(cs.fleet.Copysets())
 	for _, config := range cs.fleet.Copysets() {
-		switch primary := cs.chunkserver(config.Primary); {
-		case len(config.Members) == 0: // its ID is unused, or it seeks its replicas
-		case primary == nil:
-			unavailable = fmt.Errorf("%w: the primary of copyset %d is disconnected", wire.ErrUnavailable, config.ID)
-		case epochs[primary.conn] == nil:
-			epochs[primary.conn] = map[chunk.CopysetID]chunk.Epoch{config.ID: config.Epoch}
-		default:
-			epochs[primary.conn][config.ID] = config.Epoch
+		if len(config.Members) > 0 && cs.chunkserver(config.Primary) == nil {
+			return all, fmt.Errorf("%w: the primary of copyset %d is disconnected", wire.ErrUnavailable, config.ID)
 		}
 	}
-	return epochs, unavailable
+	return all, nil
 }
