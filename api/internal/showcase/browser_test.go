@@ -177,7 +177,7 @@ func TestPictures(t *testing.T) {
 	week := fmt.Sprint("period=week&end=", s.end.Unix()) // the real cluster's samples after that are idle
 	if *picture != "" {
 		b := openBrowser(t, "UTC")
-		b.load(chromedp.EmulateViewport(1120, 672), chromedp.Navigate(s.url+"/history?"+week))
+		b.load(chromedp.EmulateViewport(1120, 691), chromedp.Navigate(s.url+"/history?"+week))
 		x, y := b.pointAt(s.slowNight().Add(20 * time.Minute))
 		b.do(chromedp.MouseEvent("mouseMoved", x, y))
 		b.save(*picture, chromedp.CaptureScreenshot())
