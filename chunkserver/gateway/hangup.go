@@ -11,7 +11,7 @@ import (
 // data remains.
 func hungUp(conn net.Conn) bool {
 	if secured, ok := conn.(interface{ NetConn() net.Conn }); ok {
-		conn = secured.NetConn()
+		return hungUp(secured.NetConn())
 	}
 	plain, ok := conn.(syscall.Conn)
 	if !ok {

@@ -167,6 +167,9 @@ type transport struct {
 	queued *bytes.Buffer // ciphertext; nil if there is none
 }
 
+// NetConn returns the underlying connection, for callers that have only the tls.Conn.
+func (t *transport) NetConn() net.Conn { return t.Conn }
+
 func (t *transport) Read(p []byte) (int, error) { return t.source.Read(p) }
 
 func (t *transport) Write(p []byte) (int, error) {
