@@ -2,7 +2,7 @@
 // a copyset grow only with the live volumes. It does no I/O.
 //
 // A copyset cannot just delete such a token, because it would admit a fenced writer again. Nor can it reject the IDs
-// for good, because a metadata restore can bring a deleted volume back. A range fence therefore rejects only the
+// permanently, because a metadata restore can bring a deleted volume back. A range fence therefore rejects only the
 // attachments up to its floor, which is the largest attachment in the tokens that it replaces.
 //
 // A range fence is the token of an ID that no volume has, so all versions store it, and copy it in a resync. Versions

@@ -8,7 +8,7 @@ import (
 )
 
 // Plan returns the operations that replace a copyset's tokens in some ranges of dead IDs. It ignores the tokens of
-// attachments after lastAttachment, because whoever listed the ranges knew nothing of those. A range gets a fence only
+// attachments after lastAttachment, because those are newer than the list of ranges. A range gets a fence only
 // if that reduces the number of tokens.
 func Plan(tokens map[chunk.VolumeID]chunk.Token, dead []chunk.VolumeRange, lastAttachment uint64) (ops []chunk.Op, replaced int, err error) {
 	if err := checkRanges(dead); err != nil {
