@@ -56,6 +56,7 @@ func TestCloneExpires(t *testing.T) {
 	wantLastEvent(t, f, "1 clone will no longer expire: /renamed")
 	do(t, f, Tick{Clock: 149})
 	volume(t, f, "/renewed")
+	volume(t, f, "/renamed")
 	do(t, f, Tick{Clock: 9000})
 	wantLastEvent(t, f, "1 clone expired: /renewed")
 }

@@ -79,4 +79,14 @@ func TestLimitNamesDeletedClones(t *testing.T) {
 		}
 	}
 	do(t, f, Delete{User: "ann", Path: "/RecycleBin/job0-5"}, cloneHead("/more"))
+
+	for i := 1; i < 7; i++ {
+		do(t, f, RestoreFile{User: "ann", Path: fmt.Sprintf("/RecycleBin/job%d-%d", i, 5+i)})
+	}
+	if _, err := apply(t, f, cloneHead("/last")); !strings.Contains(fmt.Sprint(err), "its clones keep 8 hidden snapshots") {
+		t.Errorf("with only live clones: %v", err)
+	}
+	if path := pathFor("bob", volume(t, f, "/more")); strings.Contains(path, "more") {
+		t.Errorf("another user learns the path %s", path)
+	}
 }
