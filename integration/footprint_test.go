@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 )
@@ -50,14 +52,24 @@ var (
 
 // liveHeap returns the live bytes of the process that has a directory. It takes three collections to empty the pools.
 func (r *roles) liveHeap(ctx context.Context, dir string) int64 {
-	const profile = "http://admin/debug/pprof/heap?gc=1&debug=1"
-	text, err := run(ctx, dir, "curl", "-fsS", "--unix-socket", "admin.sock", profile, profile, profile)
-	if err != nil {
-		r.t.Fatal(err)
+	least := int64(math.MaxInt64)
+	for range 3 {
+		profile, err := run(ctx, dir, "curl", "-fsS", "--unix-socket", "admin.sock", "http://admin/debug/pprof/heap?gc=1&debug=1")
+		if err != nil {
+			r.t.Fatal(err)
+		}
+
+		bytes, _ := strconv.ParseInt(heapAlloc.FindStringSubmatch(profile)[1], 10, 64)
+		if holdsBallast := strings.Contains(profile, fmt.Sprintf("\n1: %d [", ballastBytes)); holdsBallast {
+			bytes -= ballastBytes
+		}
+		least = min(least, bytes)
 	}
-	bytes, _ := strconv.ParseInt(heapAlloc.FindAllStringSubmatch(text, 3)[2][1], 10, 64)
-	return bytes
+	return least
 }
+
+// ballastBytes is the unused block that a process holds for some seconds after it was busy; see package memory.
+const ballastBytes = 32 << 20
 
 func (r *roles) allocated(path string) int64 {
 	info, err := os.Stat(path)
