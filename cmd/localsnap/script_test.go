@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -29,6 +30,7 @@ import (
 //	fails CODE ARG...       localsnap exits with CODE
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
 //	closed VOLUME           waits until the cluster knows that no client has VOLUME open
+//	scheduled VOLUME        waits for the first run of the schedule of VOLUME
 func TestScripts(t *testing.T) { runScripts(t, "testdata") }
 
 // TestPoolScripts has its own cluster, because pools change the number of copysets.
@@ -95,6 +97,9 @@ func runScripts(t *testing.T, dir string) {
 				expect(ts, args[0], args[1:])
 			},
 			"remember": remember,
+			"scheduled": func(ts *testscript.TestScript, _ bool, args []string) {
+				ts.Check(awaitScheduled(users, args[0]))
+			},
 			"closed": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Check(awaitClosed(users, args[0]))
 			},
@@ -111,6 +116,22 @@ func awaitClosed(api *client.Client, volume string) error {
 	for {
 		reply, err := api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: "ann", File: volume})
 		if err != nil || len(reply.Attachments) == 0 {
+			return err
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// awaitScheduled waits until a volume's schedule has run. The leader starts the first run after its reply.
+func awaitScheduled(api *client.Client, volume string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	defer api.HTTP.CloseIdleConnections()
+
+	hasRun := func(s client.Schedule) bool { return s.File == volume && s.Last != 0 }
+	for {
+		reply, err := api.GetSchedules(ctx, client.SchedulesRequest{User: "ann"})
+		if err != nil || slices.ContainsFunc(reply.Schedules, hasRun) {
 			return err
 		}
 		time.Sleep(10 * time.Millisecond)
