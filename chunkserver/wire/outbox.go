@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"crypto/tls"
 	"encoding/binary"
 	"net"
 	"sync"
@@ -19,19 +20,21 @@ const (
 
 	// handOffBytes is the size from which a batch takes far longer to encrypt and send than a goroutine takes to wake.
 	// If a primary's reader sent such batches itself, that one goroutine would limit a stream of writes.
+	// Without TLS, sending is so cheap that the wakeup would slow a stream with a short queue.
 	handOffBytes = 256 << 10
 )
 
 // outbox batches frames, so that one system call sends many. The goroutine that enqueues a frame
 // also writes, unless another is already writing, because waking a goroutine would cost more than
-// a small write. Large batches, and data that the socket does not accept immediately, are left to run,
-// which may block.
+// a small write. Large batches that need encryption, and data that the socket does not accept immediately,
+// are left to run, which may block.
 //
 // The producers bound the outbox. Requests are bounded by the clients' windows. Replies are bounded
 // because no request is read while the outbox holds more than maxPendingBytes.
 type outbox struct {
-	socket *turn.Socket // nil if writes may block, in which case only run writes
-	later  turn.Task    // calls send
+	socket   *turn.Socket // nil if writes may block, in which case only run writes
+	later    turn.Task    // calls send
+	encrypts bool         // the connection uses TLS
 
 	mu      sync.Mutex
 	changed sync.Cond // signaled after a write, and on close
@@ -102,6 +105,7 @@ func (p *part) written() {
 func (o *outbox) init(nc net.Conn) {
 	o.changed.L, o.work.L = &o.mu, &o.mu
 	o.socket = turn.SocketOf(nc)
+	_, o.encrypts = nc.(interface{ ConnectionState() tls.ConnectionState })
 	o.later.Do = o.send
 	o.sending = true
 }
@@ -154,7 +158,8 @@ func (o *outbox) send() {
 	defer o.mu.Unlock()
 	for !o.sending && !o.closed && o.put > o.written {
 		o.take()
-		if o.socket != nil && o.full.size < handOffBytes {
+		costly := o.encrypts && o.full.size >= handOffBytes
+		if o.socket != nil && !costly {
 			o.mu.Unlock()
 			o.rest = o.socket.Write(o.rest)
 			o.mu.Lock()

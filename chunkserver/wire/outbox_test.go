@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"encoding/binary"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -108,14 +109,24 @@ func TestMessagesKeepTheirData(t *testing.T) {
 }
 
 // The outbox has no writer goroutine here, so only the caller can have written.
-func TestCallerWritesOnlySmallBatches(t *testing.T) {
+func TestCallerEncryptsOnlySmallBatches(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+	id := issuer(t)(RoleChunkserver)
+	var receiver sync.WaitGroup
+	defer receiver.Wait()
 	defer ln.Close()
-	nc, err := net.Dial("tcp", ln.Addr().String())
+	receiver.Go(func() {
+		if far, err := id.Listen(ln, RoleChunkserver).Accept(); err == nil {
+			io.Copy(io.Discard, far)
+			far.Close()
+		}
+	})
+
+	nc, err := id.Dialer(RoleChunkserver)(t.Context(), ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
