@@ -343,7 +343,7 @@ func TestMutants(t *testing.T) {
 		{Name: "free a parent before the rescue", File: "rescue.go",
 			Old: "more := true; more;", New: "more := false; more;", By: "TestBlockIsRescuedFromDeletedParent"},
 		{Name: "fork: forget the distrust in a restart", File: "store/internal/history/capture.go",
-			Old: "if h.whole == 0 {", New: "h.trusted = max(h.trusted, chunk.LSN(c.Tokens[ancestry.PresumedVolume].Seq))\nif false {", By: "TestForkedReplicaBecomesIdentical"},
+			Old: "if h.whole != 0 {", New: "h.trusted = max(h.trusted, h.presumed)\nif true {", By: "TestForkedReplicaBecomesIdentical"},
 		{Name: "fork: identify a term by its epoch", File: "internal/ancestry/mark.go",
 			Old: "chunk.VolumeID(hash)", New: "chunk.VolumeID(hash&0)", By: "TestForkedReplicaBecomesIdentical"},
 		{Name: "fork: outvote a member without a dispute", File: "outvote.go",
