@@ -55,4 +55,7 @@ func (l *releaseLog) trimLocked() {
 	for len(l.all) > 0 && time.Since(l.all[0].Time) > releasedLife {
 		l.all = l.all[1:]
 	}
+	if len(l.all) == 0 {
+		l.all = nil // an empty slice would keep its array
+	}
 }
