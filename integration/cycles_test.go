@@ -56,7 +56,10 @@ func TestCloneCycles(t *testing.T) {
 	}
 	startJobs(func() bool { return begun.Load() < *cloneCycles/10 })
 	workers.Wait()
-	early := r.footprint(ctx)
+	var early footprint
+	if *cloneCycles >= levelCycles {
+		early = r.footprint(ctx)
+	}
 
 	// The jobs continue until the last fault is over.
 	var faultsOver atomic.Bool
@@ -71,7 +74,7 @@ func TestCloneCycles(t *testing.T) {
 	workers.Wait()
 
 	t.Logf("%d cycles", begun.Load())
-	if *cloneCycles >= levelCycles {
+	if early != nil {
 		r.footprint(ctx).expectLevel(t, early)
 	}
 

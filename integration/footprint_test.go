@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // A footprint has the bytes of all that would grow if deleted volumes left something behind. Of several processes of one
@@ -21,6 +22,10 @@ type footprint map[string]int64
 
 func (f footprint) add(what string, bytes int64) { f[what] = max(f[what], bytes) }
 
+// restTime outlasts what a cluster keeps for a fixed time. The leader keeps the counters of an attachment for 30 s, until its
+// next sample. A drive keeps the tokens until the next pass of range fences, and the deleted chunks until a checkpoint.
+const restTime = 45 * time.Second
+
 // footprint measures the cluster, once it has purged its deleted volumes.
 func (r *roles) footprint(ctx context.Context) footprint {
 	r.await(ctx, "the purges", func() (bool, error) {
@@ -28,13 +33,15 @@ func (r *roles) footprint(ctx context.Context) footprint {
 		return noPurges.MatchString(metrics), err
 	})
 
+	time.Sleep(restTime)
+
 	f := footprint{"heap of the gateway": r.liveHeap(ctx, filepath.Join(r.dir, "gateway"))}
 	for i := range chunkservers {
 		f.add("heap of a chunkserver", r.liveHeap(ctx, r.chunks(i)))
 		f.add("index.db", r.allocated(filepath.Join(r.chunks(i), "index.db")))
 	}
 	for i := range r.servers {
-		f.add("heap of a server", r.liveHeap(ctx, filepath.Join(r.dir, fmt.Sprint("server", i))))
+		f.add(serverHeap, r.liveHeap(ctx, filepath.Join(r.dir, fmt.Sprint("server", i))))
 	}
 
 	backup := filepath.Join(r.t.TempDir(), "metadata")
@@ -79,11 +86,19 @@ func (r *roles) allocated(path string) int64 {
 	return info.Sys().(*syscall.Stat_t).Blocks * 512
 }
 
-// expectLevel allows each part to differ from an earlier footprint by a tenth and one MiB.
+const serverHeap = "heap of a server"
+
+// expectLevel allows each part to exceed an earlier footprint by a tenth and one MiB. A server gets three more MiB, for
+// two bounded structures: the hashes of its recent commands, and its pooled connections with buffers of 256 KiB.
 func (f footprint) expectLevel(t *testing.T, early footprint) {
 	for _, what := range slices.Sorted(maps.Keys(f)) {
+		limit := early[what]*11/10 + 1<<20
+		if what == serverHeap {
+			limit += 3 << 20
+		}
+
 		t.Logf("%s: %d KiB, and %d KiB at the end", what, early[what]>>10, f[what]>>10)
-		if limit := early[what]*11/10 + 1<<20; f[what] > limit {
+		if f[what] > limit {
 			t.Errorf("%s has grown beyond %d KiB", what, limit>>10)
 		}
 	}
