@@ -21,8 +21,8 @@ const (
 	// maxPurgeQuestion is the size limit of a question, in bytes. It exceeds that of a request to a chunkserver,
 	// which has the same views.
 	maxPurgeQuestion = 16 << 20
-	// maxIdlePurgeConns is the number of connections that stay open. It is the number of concurrent purge jobs.
-	maxIdlePurgeConns = 32
+	// maxIdlePurgeConns is the number of connections that stay open. On the voter, Raft gives each a buffer of 256 KiB.
+	maxIdlePurgeConns = 8
 )
 
 // purgeConns holds idle connections to one voter, so that a purge needs no TLS handshake. They end with the member's stream.
