@@ -84,7 +84,7 @@ func targets(releases []string) []target {
 		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
-		repeated("raft", 3, 2*time.Minute, func(seed uint64) []step {
+		repeated("raft", 4, 3*time.Minute, func(seed uint64) []step {
 			return []step{
 				goTest("cluster", "TestRandomFaults", "-raft.seed %d -raft.runs 300", seed),
 				raceTest("cluster", "TestRandomFaults", fmt.Sprintf("-raft.seed %d -raft.runs 10", seed+300)),
