@@ -221,7 +221,7 @@ func (n *Node) stateError(err error) error {
 func (n *Node) barrier(ctx context.Context) error {
 	term := n.raft.CurrentTerm()
 	_, err := n.submit(ctx, untracked, func() raft.Future {
-		if !awaitCommands(ctx, n.pending.abandoned()) { // they may not have reached Raft yet
+		if !awaitCommands(ctx, n.pending.abandoned()) { // an abandoned command may still wait in a batch, which the barrier would overtake
 			return completed{ctx.Err()}
 		}
 		return n.raft.Barrier(0)

@@ -60,7 +60,7 @@ type batch struct {
 	bytes   []byte
 	inserts []insert
 	size    int
-	vectors net.Buffers // see gather
+	vectors net.Buffers // the result of gather, kept to reuse its array
 }
 
 // batches is shared by all outboxes, so that an idle connection does not retain the memory of its largest batch.

@@ -30,7 +30,7 @@ func TestWorst(t *testing.T) {
 		m.serve(0, 2*s)
 		expect("a shorter one", []Wait{{1, 3 * s, 2 * s}, {2, 2 * s, 0}}, nil)
 		m.serve(20*s, s)
-		expect("a limit is no outage", []Wait{{3, 21 * s, 0}}, nil)
+		expect("a wait for a rate limit does not count as an outage", []Wait{{3, 21 * s, 0}}, nil)
 
 		go m.serve(0, 30*s)
 		time.Sleep(5 * s)
