@@ -31,7 +31,7 @@ func targets(releases []string) []target {
 	const journalTests = "TestJournalFaults TestJournalsBesideRaftLog TestJournalCommand TestJournalCommandIsInterrupted"
 	all := []target{
 		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
-		fixed("small-cases", 12, goTest("cluster/fleet", "TestSmallCases TestSharedJournalCases", "-faults 3")),
+		fixed("small-cases", 15, simulation("TestSmallCases TestSharedJournalCases", "-faults 3")),
 		fixed("store-recovery", 2, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 9, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
@@ -107,9 +107,7 @@ func targets(releases []string) []target {
 		}),
 		// From 20,000 schedules on, TestCluster also checks that each kind of event has occurred.
 		repeated("fleet", 2, 100*time.Second, func(seed uint64) []step {
-			s := goTest("cluster/fleet", "TestCluster TestJobs TestSeedTellsAll TestForgetfulDrives", "-schedule %d -schedules 20000", seed)
-			s.env = []string{"GOGC=800"}
-			return []step{s}
+			return []step{simulation("TestCluster TestJobs TestSeedTellsAll TestForgetfulDrives", "-schedule %d -schedules 20000", seed)}
 		}),
 		// From 25,000 steps on, TestRandomHistories also checks that each kind of fault has struck.
 		repeated("store-model", 2, 100*time.Second, func(seed uint64) []step {
@@ -180,6 +178,14 @@ func goTest(pkg, tests, flags string, values ...any) step {
 	}
 	s.args = append(s.args, strings.Fields(fmt.Sprintf(flags, values...))...)
 	s.fixedSeeds = slices.Contains(s.args, "-mutants") || slices.Contains(s.args, "-branches")
+	return s
+}
+
+// simulation is goTest for package fleet. Its simulators allocate much and retain little, so they
+// run faster with fewer garbage collections.
+func simulation(tests, flags string, values ...any) step {
+	s := goTest("cluster/fleet", tests, flags, values...)
+	s.env = []string{"GOGC=800"}
 	return s
 }
 
