@@ -2,6 +2,8 @@ package coordinator
 
 import (
 	"errors"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,8 +31,43 @@ func TestDeletionWaitsForDisconnect(t *testing.T) {
 		attachment, result := obstructedDeletion(r, c)
 
 		r.do(c, fsm.Detach{Attachment: attachment})
+		detached := time.Now()
 		if err := <-result; err != nil {
 			t.Error(err)
+		}
+		if waited := time.Since(detached); waited > obstaclePatience/10 {
+			t.Errorf("the deletion waited for %v after the disconnect", waited)
+		}
+	})
+}
+
+// Deletions of open volumes must not occupy all of the API's slots.
+func TestWaitingDeletionsAreBounded(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/v", 1)
+		r.gateway("g").write(t, "/v")
+
+		for round := range 2 {
+			var waited atomic.Int32
+			var callers sync.WaitGroup
+			for range maxObstructed + 10 {
+				callers.Go(func() {
+					start := time.Now()
+					if _, err := c.Do(t.Context(), fsm.Delete{User: fsm.Root, Path: "/v"}); err == nil {
+						t.Error("an open volume was deleted")
+					}
+					if time.Since(start) >= obstaclePatience {
+						waited.Add(1)
+					}
+				})
+			}
+			callers.Wait()
+
+			if n := waited.Load(); n != maxObstructed {
+				t.Errorf("in round %d, %d deletions waited, want %d", round, n, maxObstructed)
+			}
 		}
 	})
 }
