@@ -149,7 +149,7 @@ test-backups: deps test-binary
 test-races: deps
 	@$(RACE) $(IN_MEMORY) $(RACED)
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
-	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^TestRandomStories$$'
+	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
 test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))

@@ -1,7 +1,6 @@
 package role
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -136,7 +135,9 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.log = logger(s.Log, "server", s.ID)
 	s.network = orSockets(s.network)
-	s.damage = cmp.Or(s.damage, new(damageRecord))
+	if s.damage == nil { // otherwise another goroutine may be reading the field
+		s.damage = new(damageRecord)
+	}
 	defer func() {
 		if err != nil {
 			s.damage.note(s, err)
