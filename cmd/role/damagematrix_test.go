@@ -82,7 +82,7 @@ func damageCells() (cells []damageCell) {
 // If the victim stops, doctor must name its file, and doctor's commands must make the cluster healthy.
 func TestDamageMatrix(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
+	parallelOnManyCores(t)
 	cells := damageCells()
 	rand.New(rand.NewPCG(*damageSeed, 0)).Shuffle(len(cells), func(i, j int) { cells[i], cells[j] = cells[j], cells[i] })
 
@@ -96,7 +96,7 @@ func TestDamageMatrix(t *testing.T) {
 
 	for first := 0; first < *damageTrials; first += trialsPerCluster {
 		t.Run(fmt.Sprint("from trial ", first), func(t *testing.T) {
-			t.Parallel()
+			parallelOnManyCores(t)
 			disk := mountFaultyFS(t)
 			inVirtualTime(t, func(t *testing.T) {
 				site := startDamageSite(t, disk, rand.New(rand.NewPCG(*damageSeed, 1+uint64(first))))

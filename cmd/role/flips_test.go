@@ -168,7 +168,7 @@ func TestMoveNamesTheDamageOfItsSource(t *testing.T) {
 // incremental backups, which must equal their snapshots.
 func TestFlipsInCluster(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
+	parallelOnManyCores(t)
 	first := *flipSeed
 	for seed := first; seed < first+uint64(*flipSeeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -45,7 +45,7 @@ type powerFailure struct {
 // After at most the command that doctor names, the replicas are identical, and have every write since the recovery.
 func TestForgetfulDrives(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
+	parallelOnManyCores(t)
 	for seed := *forgetSeed; seed < *forgetSeed+*forgetSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

@@ -239,7 +239,7 @@ type fillStory struct {
 // manual's table about a full pool (fulltable_test.go).
 func TestFullDrives(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
+	parallelOnManyCores(t)
 	for seed := *fillSeed; seed < *fillSeed+*fillSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -27,8 +28,16 @@ var virtualTests sync.Map
 // virtual runs a test of a fleet in virtual time, in parallel with others. The clock stops while any
 // goroutine is busy, so a test whose writer never pauses cannot use it. Neither can one that needs sockets.
 func virtual(t *testing.T, test func(*testing.T)) {
-	t.Parallel()
+	parallelOnManyCores(t)
 	inVirtualTime(t, test)
+}
+
+// parallelOnManyCores is t.Parallel for a test in virtual time, and for its parents. Such a test is never idle. With
+// -cpu 1, which the race detector needs, it would stall the tests in real time until they exceed their timeouts.
+func parallelOnManyCores(t *testing.T) {
+	if runtime.GOMAXPROCS(0) > 1 {
+		t.Parallel()
+	}
 }
 
 func inVirtualTime(t *testing.T, test func(*testing.T)) {

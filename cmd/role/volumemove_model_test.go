@@ -37,7 +37,7 @@ var movePoints = []string{
 // every view equals the model, and no space has leaked.
 func TestMoveModel(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
+	parallelOnManyCores(t)
 	first := *moveSeed
 	for seed := first; seed < first+uint64(*moveSeeds); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
