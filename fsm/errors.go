@@ -60,6 +60,8 @@ func Kinds() []Kind {
 type Error struct {
 	Kind   Kind
 	Detail string // one sentence for the user that names the value and the fault
+
+	replaced string // the path, if the command expected another volume there
 }
 
 func (e *Error) Error() string { return e.Detail }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/google/uuid"
@@ -54,6 +55,41 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 	return c, false
 }
 
+// UnboundError returns the error of c, given that of the bound form that [State.Obstructed] has returned for it.
+//
+// A caller that has named only a path does not expect the error for a replaced volume. The path was vacant before
+// the other volume took it, and the caller was already waiting then. So it gets the result of that moment, which
+// keeps the API linearizable.
+func UnboundError(c Command, err error) error {
+	refusal, refused := errors.AsType[*Error](err)
+	replaced := refused && refusal.replaced != ""
+	if !replaced || selectsVolume(c) {
+		return err
+	}
+
+	if _, deletes := c.(Delete); deletes {
+		return nil
+	}
+	return refuse(NotExist, "%s was deleted or renamed while the request waited, and the path has a new entry", refusal.replaced)
+}
+
+// selectsVolume reports whether c names a volume by its ID, in addition to the path.
+func selectsVolume(c Command) bool {
+	switch c := c.(type) {
+	case Delete:
+		return c.Volume != 0
+	case CreateSnapshot:
+		return c.Volume != 0
+	case Recover:
+		return c.Volume != 0
+	case RecoverGroup:
+		return c.Volume != 0
+	case CreateSnapshots:
+		return slices.ContainsFunc(c.Members, func(m Member) bool { return m.Volume != 0 })
+	}
+	return false
+}
+
 // bind returns the volume at path, and stores its first ID in expected. It fails if expected names another one.
 func (s *State) bind(user, path string, expected *chunk.VolumeID) (v Volume, ok bool) {
 	v, err := s.liveVolume(user, path)
@@ -73,7 +109,9 @@ func (v Volume) checkExpected(first chunk.VolumeID) error {
 }
 
 func errReplaced(path string) error {
-	return refuse(BadStatus, "%s is no longer the volume that was selected: check it, and select it again", path)
+	refusal := refuse(BadStatus, "%s is no longer the volume that was selected: check it, and select it again", path)
+	refusal.replaced = path
+	return refusal
 }
 
 // mayBeClosing reports whether only plain NBD clients keep v from being idle. The leader cannot know whether

@@ -50,10 +50,19 @@ func TestObstacles(t *testing.T) {
 			}
 
 			// Another volume takes the path while the command waits.
-			do(t, f, Rename{User: "ann", Path: "/gold", Destination: "/old"}, CreateVolume{User: "ann", Path: "/gold", Size: gib},
-				CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(9)}, group)
-			if _, err := apply(t, f, bound); err == nil || err.Error() != errReplaced("/gold").Error() {
-				t.Error(err)
+			do(t, f, Rename{User: "ann", Path: "/gold", Destination: "/old"})
+			_, whileVacant := apply(t, f, test.next)
+			do(t, f, CreateVolume{User: "ann", Path: "/gold", Size: gib}, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(9)}, group)
+			_, err := apply(t, f, bound)
+			if err == nil || err.Error() != errReplaced("/gold").Error() {
+				t.Fatal(err)
+			}
+
+			if got := UnboundError(test.next, err); kind(t, got) != kind(t, whileVacant) {
+				t.Errorf("the caller gets %v, but a vacant path yields %v", got, whileVacant)
+			}
+			if got := UnboundError(bound, err); got != err {
+				t.Errorf("a caller that has selected the volume gets %v", got)
 			}
 		})
 	}

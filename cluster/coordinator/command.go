@@ -11,9 +11,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// do executes a command. It cuts the writer before a snapshot of a volume that is being written,
-// adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
-// running chunkserver.
+// do executes a command, after a brief wait for its obstacles.
 func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
@@ -27,11 +25,19 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 	}
 
-	command, err := l.awaitObstacles(ctx, command)
+	bound, err := l.awaitObstacles(ctx, command)
 	if err != nil {
 		return nil, err
 	}
 
+	value, err := l.execute(ctx, bound)
+	return value, fsm.UnboundError(command, err)
+}
+
+// execute executes a command at once. It cuts the writer before a snapshot of a volume that is being written,
+// adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
+// running chunkserver.
+func (l *leader) execute(ctx context.Context, command fsm.Command) (any, error) {
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
 		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })

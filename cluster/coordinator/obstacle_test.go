@@ -96,8 +96,14 @@ func TestWaitingDeletionSparesNextVolume(t *testing.T) {
 
 		r.do(c, fsm.Detach{Attachment: attachment}, fsm.Rename{User: fsm.Root, Path: "/v", Destination: "/old"})
 		r.makeVolume(c, "/v", 1)
-		if refusal, ok := errors.AsType[*fsm.Error](<-result); !ok || refusal.Kind != fsm.BadStatus {
-			t.Errorf("the deletion of a replaced volume returned %v", refusal)
+		if err := <-result; err != nil {
+			t.Errorf("the deletion returned %v, although its path was vacant meanwhile", err)
+		}
+
+		for _, path := range []string{"/v", "/old"} {
+			if _, err := c.Do(t.Context(), fsm.Rename{User: fsm.Root, Path: path, Destination: path}); err != nil {
+				t.Errorf("%s is gone: %v", path, err)
+			}
 		}
 	})
 }
