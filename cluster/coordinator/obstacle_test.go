@@ -48,11 +48,14 @@ func TestWaitingDeletionsAreBounded(t *testing.T) {
 		c, _ := r.lead()
 		r.makeVolume(c, "/v", 1)
 		r.gateway("g").write(t, "/v")
+		const free = 2
+		l, _ := c.current()
+		l.obstructed.Add(maxObstructed - free)
 
 		for round := range 2 {
 			var waited atomic.Int32
 			var callers sync.WaitGroup
-			for range maxObstructed + 10 {
+			for range free + 1 {
 				callers.Go(func() {
 					start := time.Now()
 					if _, err := c.Do(t.Context(), fsm.Delete{User: fsm.Root, Path: "/v"}); err == nil {
@@ -65,8 +68,8 @@ func TestWaitingDeletionsAreBounded(t *testing.T) {
 			}
 			callers.Wait()
 
-			if n := waited.Load(); n != maxObstructed {
-				t.Errorf("in round %d, %d deletions waited, want %d", round, n, maxObstructed)
+			if n := waited.Load(); n != free {
+				t.Errorf("in round %d, %d deletions waited, want %d", round, n, free)
 			}
 		}
 	})
