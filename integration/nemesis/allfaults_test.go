@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -79,7 +80,7 @@ func (s *story) snapshotEachSecond() (end func()) {
 // errors.
 func TestRollingRestart(t *testing.T) {
 	needLong(t)
-	restartAll(begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true}, 8), func(*process) {})
+	restartAll(begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true}, 8), balancerConfig, func(*process) {})
 }
 
 var previous = flag.String("previous", "", "commit or tag of the version from which TestRollingUpgrade upgrades")
@@ -92,19 +93,31 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	needNamespaces(t)
 	s := begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true, program: os.Getenv(previousVariable)}, 8)
-	restartAll(s, func(p *process) { p.program = os.Getenv(binaryVariable) })
+	restartAll(s, previousBalancerConfig(t), func(p *process) { p.program = os.Getenv(binaryVariable) })
+}
+
+// previousBalancerConfig returns the path of the previous version's haproxy.cfg. The manual replaces that file only
+// after the upgrade, because the new one checks too seldom to notice the shutdown of an old server.
+func previousBalancerConfig(t *testing.T) string {
+	dir := t.TempDir()
+	for _, name := range []string{"haproxy.cfg", "haproxy-400.http"} {
+		content, err := exec.CommandContext(t.Context(), "git", "show", *previous+":deploy/"+name).Output()
+		must(t, err)
+		must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+	}
+	return filepath.Join(dir, "haproxy.cfg")
 }
 
 // restartAll calls prepare on each process and restarts it, in the documented order: the
-// leader is the last of the metadata servers.
-func restartAll(s *story, prepare func(*process)) {
+// leader is the last of the metadata servers. config is the balancer's.
+func restartAll(s *story, config string, prepare func(*process)) {
 	s.t.Helper()
 	processes := s.processes()
 	leader := s.leader()
 	last := len(s.servers) - 1
 	at := slices.Index(processes, leader)
 	processes[at], processes[last] = processes[last], processes[at]
-	users := gather(s.fleet, 4, *seed, promisedReply, s.startBalancer())
+	users := gather(s.fleet, 4, *seed, promisedReply, s.startBalancer(config))
 	users.goOn(200) // The balancer aborts requests to a server that fails its first check, which can happen during an election.
 	for _, p := range processes {
 		prepare(p)

@@ -11,13 +11,16 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// startBalancer runs HAProxy with the shipped configuration in front of the metadata servers.
-func (f *fleet) startBalancer() (address string) {
+// balancerConfig is the path of the shipped configuration for HAProxy.
+const balancerConfig = "../../deploy/haproxy.cfg"
+
+// startBalancer runs HAProxy with a configuration file in front of the metadata servers.
+func (f *fleet) startBalancer(config string) (address string) {
 	f.t.Helper()
 	program, err := integration.LookPath("haproxy")
 	must(f.t, err)
 	b := f.newProcess("balancer")
-	b.program, b.args = program, []string{"-db", "-f", "../../deploy/haproxy.cfg"}
+	b.program, b.args = program, []string{"-db", "-f", config}
 	b.env = []string{"LOCALSNAP_BIND=" + b.address + ":" + apiPort}
 	for i, s := range f.servers {
 		b.env = append(b.env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s:%s", i+1, s.address, apiPort))
@@ -69,7 +72,7 @@ var partitions = []fault{
 func TestMetadataIsLinearizable(t *testing.T) {
 	t.Logf("-seed=%d", *seed)
 	f := startFleet(t, layout{chunkservers: 3})
-	entrances := []string{f.startBalancer()}
+	entrances := []string{f.startBalancer(balancerConfig)}
 	for _, s := range f.servers {
 		entrances = append(entrances, s.address+":"+apiPort)
 	}
