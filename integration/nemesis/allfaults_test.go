@@ -100,12 +100,11 @@ func TestRollingUpgrade(t *testing.T) {
 // after the upgrade, because the new one checks too seldom to notice the shutdown of an old server.
 func previousBalancerConfig(t *testing.T) string {
 	dir := t.TempDir()
-	for _, name := range []string{"haproxy.cfg", "haproxy-400.http"} {
-		content, err := exec.CommandContext(t.Context(), "git", "show", *previous+":deploy/"+name).Output()
-		must(t, err)
-		must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
+	extract := exec.CommandContext(t.Context(), "bash", "-o", "pipefail", "-c", `git -C ../.. archive "$0" deploy | tar -x -C "$1"`, *previous, dir)
+	if out, err := extract.CombinedOutput(); err != nil {
+		t.Fatalf("get the folder deploy of %s: %v\n%s", *previous, err, out)
 	}
-	return filepath.Join(dir, "haproxy.cfg")
+	return filepath.Join(dir, "deploy", "haproxy.cfg")
 }
 
 // restartAll calls prepare on each process and restarts it, in the documented order: the
