@@ -84,8 +84,10 @@ var diagnoses = []diagnosis{
 			f.servers[1].reboot(f.servers[1].loseTime)
 			n.reboot(n.loseTime)
 		},
-		cause: `the cluster has no leader: the clock of m2.* and the clock of m3.* is 30 years behind|the clock of this machine is 30 years behind`,
-		also:  `the clock of server \S+\.[23]:5555 is 30 years behind|the cluster has no leader$`,
+		// Any server's message can reach the webhook first. One with a wrong clock names the other's date, and itself last.
+		cause: `the cluster has no leader: the clock of m2.* and the clock of m3.* is 30 years behind|the clock of this machine is 30 years behind|` +
+			`the cluster has no leader: the clock of (m2\S* \S+ shows .* UTC and the clock of m3|m3\S* \S+ shows .* UTC and the clock of m2)`,
+		also: `the clock of server \S+\.[23]:5555 is 30 years behind|the cluster has no leader$`,
 	}, {
 		name:    "new address",
 		prepare: useName,
