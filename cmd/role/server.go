@@ -135,7 +135,8 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.log = logger(s.Log, "server", s.ID)
 	s.network = orSockets(s.network)
-	if s.damage == nil { // otherwise another goroutine may be reading the field
+	// If Run has set the field, its announcer may be reading it.
+	if s.damage == nil {
 		s.damage = new(damageRecord)
 	}
 	defer func() {
