@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/source"
 )
 
 // TestPackageUpgrade upgrades the package of a release whose configuration files were edited. dpkg
@@ -144,8 +146,10 @@ func TestNodesUpgrade(t *testing.T) {
 func (m *manual) copyPackages(ctx context.Context) {
 	m.t.Helper()
 	old := m.t.TempDir()
-	build := exec.CommandContext(ctx, "bash", "-o", "pipefail", "-c",
-		`git -C .. archive "$0" | tar -x -C "$1" && make -C "$1" package VERSION=0.0.0-1`, *previous, old)
+	if err := source.Extract(ctx, *previous, old); err != nil {
+		m.t.Fatal(err)
+	}
+	build := exec.CommandContext(ctx, "make", "-C", old, "package", "VERSION=0.0.0-1")
 	if out, err := build.CombinedOutput(); err != nil {
 		m.t.Fatalf("build the package of %s: %v\n%s", *previous, err, out)
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/localsnap/localsnap/integration/internal/source"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
@@ -56,9 +57,8 @@ func BuildCommit(commit, binary string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	source := exec.Command("bash", "-o", "pipefail", "-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1"`, commit, dir)
-	if out, err := source.CombinedOutput(); err != nil {
-		return fmt.Errorf("get %s: %w\n%s", commit, err, out)
+	if err := source.Extract(context.Background(), commit, dir); err != nil {
+		return err
 	}
 	build := exec.Command("go", "build", "-trimpath", "-o", binary, "./cmd/localsnap")
 	build.Dir, build.Env = dir, append(os.Environ(), "CGO_ENABLED=0")

@@ -810,6 +810,7 @@ var imports = map[string][]string{
 	"integration": {
 		"api/client",
 		"chunkserver/store",
+		"integration/internal/source",
 		"internal/launch",
 		"internal/program",
 	},
@@ -831,6 +832,7 @@ var imports = map[string][]string{
 	"integration/internal/columns": {},
 	"integration/internal/mounts":  {},
 	"integration/internal/pages":   {},
+	"integration/internal/source":  {},
 	"integration/internal/metabench": {
 		"api/client",
 		"chunkserver/nbd",

@@ -4,13 +4,14 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/source"
 )
 
 // Each chunkserver is killed, paused, partitioned (from all hosts, one peer and both peers)
@@ -100,9 +101,8 @@ func TestRollingUpgrade(t *testing.T) {
 // after the upgrade, because the new one checks too seldom to notice the shutdown of an old server.
 func previousBalancerConfig(t *testing.T) string {
 	dir := t.TempDir()
-	extract := exec.CommandContext(t.Context(), "bash", "-o", "pipefail", "-c", `git -C ../.. archive "$0" deploy | tar -x -C "$1"`, *previous, dir)
-	if out, err := extract.CombinedOutput(); err != nil {
-		t.Fatalf("get the folder deploy of %s: %v\n%s", *previous, err, out)
+	if err := source.Extract(t.Context(), *previous, dir); err != nil {
+		t.Fatal(err)
 	}
 	return filepath.Join(dir, "deploy", "haproxy.cfg")
 }
