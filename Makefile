@@ -111,6 +111,7 @@ PURE = $(shell $(GO) list \
 	./api/doctor \
 	./chunkserver/chunk \
 	./chunkserver/internal/margin \
+	./chunkserver/internal/mesh \
 	./chunkserver/replica \
 	./chunkserver/resync \
 	./chunkserver/space \

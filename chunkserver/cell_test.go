@@ -40,6 +40,7 @@ type host struct {
 	dir     string
 	servers []string
 	store   store.Options
+	address string // empty for a new one at each start
 
 	server *Server
 	cancel context.CancelFunc
@@ -65,13 +66,24 @@ func newHost(t *testing.T, servers ...string) *host {
 
 func (h *host) start() {
 	h.t.Helper()
-	s, err := New(Config{Dir: h.dir, Servers: h.servers, Listeners: []net.Listener{memnet.Listen()}, Dial: h.dial, Store: h.store})
+	s, err := New(Config{Dir: h.dir, Servers: h.servers, Listeners: []net.Listener{h.listen()}, Dial: h.dial, Store: h.store})
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	h.server, h.cancel, h.ended = s, cancel, make(chan error, 1)
 	go func() { h.ended <- s.Run(ctx) }()
+}
+
+func (h *host) listen() net.Listener {
+	if h.address == "" {
+		return memnet.Listen()
+	}
+	listener, err := memnet.ListenAt(h.address)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return listener
 }
 
 // stop ends the present run, which must be well.

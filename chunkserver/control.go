@@ -272,13 +272,18 @@ func (s *Server) awaitJoin(ctx context.Context) error {
 // one. Copysets are configured concurrently so that they share the store's fsyncs. nth numbers the
 // request in arrival order.
 func (s *Server) configure(ctx context.Context, req wire.Configure, nth uint64) (struct{}, error) {
-	s.updatePeers(req.Peers, nth)
+	s.updateAddresses(req.Peers, nth)
+	s.choosePeers()
+
 	errs := make([]error, len(req.Copysets))
 	var all sync.WaitGroup
 	for i, config := range req.Copysets {
 		all.Go(func() { errs[i] = s.applyConfig(config) })
 	}
 	all.Wait()
+
+	// The configurations may have named new members.
+	s.choosePeers()
 	return struct{}{}, errors.Join(errs...)
 }
 

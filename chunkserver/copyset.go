@@ -229,16 +229,29 @@ func (c *copyset) await(ctx context.Context, request func(replica.Ticket) replic
 	}
 }
 
-// linked switches to a new connection to a peer.
-func (c *copyset) linked(id chunk.ChunkserverID, conn *wire.Conn) {
+// linked switches to a new connection to a peer. It ignores a former peer, whose connection could
+// otherwise displace a newer one to the same chunkserver.
+func (c *copyset) linked(p *peer, conn *wire.Conn) {
 	defer turn.End()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.halted != nil {
+	former := p.ctx.Err() != nil
+	if c.halted != nil || former {
 		return
 	}
-	c.links[id] = conn
-	c.execute(c.core.Step(replica.PeerUp{Chunkserver: id}))
+	c.links[p.id] = conn
+	c.execute(c.core.Step(replica.PeerUp{Chunkserver: p.id}))
+}
+
+// unlinked forgets the connection to a chunkserver, unless it is open.
+func (c *copyset) unlinked(id chunk.ChunkserverID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	conn := c.links[id]
+	open := conn != nil && conn.Err() == nil
+	if !open {
+		delete(c.links, id)
+	}
 }
 
 // execute executes the core's effects. Messages are flushed by the next turn.End. mu must be held.

@@ -37,7 +37,7 @@ const (
 type peer struct {
 	server  *Server
 	id      chunk.ChunkserverID
-	ctx     context.Context // canceled when the server stops or the peer leaves the cluster
+	ctx     context.Context // canceled when the server stops or no longer needs the peer
 	leave   context.CancelFunc
 	moved   chan struct{} // signaled when address changes
 	pinging atomic.Bool   // a ping is in flight
@@ -74,6 +74,7 @@ func (p *peer) move(address string) {
 // run maintains the connection until ctx is canceled.
 func (p *peer) run() {
 	s := p.server
+	defer s.unlinked(p)
 	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
 	for p.ctx.Err() == nil {
 		conn, err := p.dial()
@@ -129,6 +130,9 @@ func (s *Server) watchPeers() {
 		case <-s.ctx.Done():
 			return
 		}
+		if period%idlePeriods == 0 {
+			s.choosePeers()
+		}
 		for _, p := range s.due(period) {
 			if p.missed.Add(1) == maxMissedPings {
 				s.triggerHeartbeat()
@@ -142,18 +146,12 @@ func (s *Server) watchPeers() {
 // first write restores their full rate, so it waits no longer for a partition to be detected than if
 // that had only just begun.
 func (s *Server) due(period int) (due []*peer) {
-	shares := make(map[chunk.ChunkserverID]bool)
-	if s.active.Swap(false) || period%idlePeriods == 0 {
-		for _, c := range s.all() {
-			if members := c.members.Load(); members != nil {
-				for _, m := range *members {
-					shares[m.Chunkserver] = true
-				}
-			}
-		}
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	var shares map[chunk.ChunkserverID]bool
+	if s.active.Swap(false) || period%idlePeriods == 0 {
+		shares = s.copysetMembers()
+	}
 	for id, p := range s.peers {
 		if shares[id] || p.missed.Load() > 0 || (period+int(id))%seldom == 0 {
 			due = append(due, p)

@@ -9,7 +9,8 @@
 //
 //   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go). It
 //     has a timer only while it is not idle (tick.go).
-//   - A peer is another chunkserver. Each side sends on a connection that it opened (peer.go). The
+//   - A peer is another chunkserver to which this one connects (peertable.go).
+//     Each side sends on a connection that it opened (peer.go). The
 //     data of large writes takes the shortcuts of package relay (stream.go). Probes of the network
 //     use separate connections (links.go).
 //   - Clients send requests on their own connections (data.go, read.go).
@@ -80,7 +81,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // Config configures a chunkserver.
@@ -178,8 +178,10 @@ type Server struct {
 	cluster  string               // for a new store, empty until joined is closed
 	found    []chunk.CopysetState // state read from the store; nil once joined
 	copysets map[chunk.CopysetID]*copyset
-	peers    map[chunk.ChunkserverID]*peer
-	peersSeq uint64 // the Configure request that last updated peers
+	peers    map[chunk.ChunkserverID]*peer // see choosePeers
+
+	addresses    map[chunk.ChunkserverID]string // of all chunkservers of the cluster
+	addressesSeq uint64                         // the Configure request that last updated addresses
 }
 
 // maxReading bounds the memory, in bytes, held by reads that are in progress or waiting for a
@@ -374,94 +376,17 @@ func (s *Server) all() []*copyset {
 	return slices.Collect(maps.Values(s.copysets))
 }
 
-// link returns the connection to a peer, or nil.
-func (s *Server) link(id chunk.ChunkserverID) *wire.Conn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p := s.peers[id]; p != nil {
-		return p.conn
-	}
-	return nil
-}
-
-// addressOf returns the address of a peer, or "" if it is unknown.
-func (s *Server) addressOf(id chunk.ChunkserverID) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p := s.peers[id]; p != nil {
-		return p.address
-	}
-	return ""
-}
-
-// connected returns the connections to all peers.
-func (s *Server) connected() map[chunk.ChunkserverID]*wire.Conn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	conns := make(map[chunk.ChunkserverID]*wire.Conn)
-	for id, p := range s.peers {
-		if p.conn != nil {
-			conns[id] = p.conn
-		}
-	}
-	return conns
-}
-
 // accept admits or rejects a data-plane connection.
 func (s *Server) accept(c *wire.Conn, hello wire.Hello) (wire.Handler, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := hello.Check(s.cluster, s.id, s.peers[hello.Chunkserver] != nil); err != nil {
+	_, listed := s.addresses[hello.Chunkserver]
+	knownCaller := listed && hello.Chunkserver != s.id
+	if err := hello.Check(s.cluster, s.id, knownCaller); err != nil {
 		return nil, err
 	}
 	if hello.Role != wire.RoleChunkserver {
 		return clientCalls{s, s.store.NewReader()}, nil
 	}
 	return newPeerCalls(s, c, hello), nil
-}
-
-// updatePeers updates the peers' addresses and removes peers that are not listed. nth numbers the request.
-// Queued requests are handled in any order, and the leader does not resend a confirmed one, so an
-// older request must not override a newer one.
-func (s *Server) updatePeers(addresses map[chunk.ChunkserverID]string, nth uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if nth < s.peersSeq {
-		return
-	}
-	s.peersSeq = nth
-	for _, address := range addresses {
-		hosts.Expect(address)
-	}
-	for id, p := range s.peers {
-		if _, known := addresses[id]; !known {
-			p.leave()
-			delete(s.peers, id)
-		}
-	}
-	s.listWatched()
-	for id, address := range addresses {
-		if id == s.id || id == 0 {
-			continue
-		}
-		if p := s.peers[id]; p != nil {
-			p.move(address)
-			continue
-		}
-		p := newPeer(s, id, address)
-		s.peers[id] = p
-		s.running.Go(p.run)
-	}
-}
-
-// linked hands a new peer connection to all copysets. Each switches to it at a single point in its
-// own event order.
-func (s *Server) linked(p *peer, conn *wire.Conn) {
-	s.mu.Lock()
-	p.conn = conn
-	all := slices.Collect(maps.Values(s.copysets))
-	s.mu.Unlock()
-	for _, c := range all {
-		c.linked(p.id, conn)
-	}
 }

@@ -98,6 +98,7 @@ var imports = map[string][]string{
 		"chunkserver/internal/diskload",
 		"chunkserver/internal/fairshare",
 		"chunkserver/internal/margin",
+		"chunkserver/internal/mesh",
 		"chunkserver/internal/netprobe",
 		"chunkserver/internal/relay",
 		"chunkserver/meter",
@@ -180,6 +181,10 @@ var imports = map[string][]string{
 		"internal/backoff",
 	},
 	// Network probes know nothing of copysets, so they cannot affect a failover.
+	"chunkserver/internal/mesh": {
+		"chunkserver/chunk",
+		"internal/hosts",
+	},
 	"chunkserver/internal/netprobe": {
 		"chunkserver/chunk",
 		"chunkserver/meter",
