@@ -313,6 +313,7 @@ func (c *copyset) execute(e replica.Effects) {
 	for _, id := range e.Suspects {
 		c.server.log.Error("replica is inconsistent with its own acknowledgments", "copyset", c.id, "chunkserver", id)
 	}
+	c.core.EndStep()
 	c.follow()
 	c.resumeTicks()
 }

@@ -94,14 +94,9 @@ func (c *Core) confirm() {
 }
 
 // Step processes an event and returns the effects to execute. The result is valid until the next
-// Step.
+// Step or EndStep.
 func (c *Core) Step(e Event) Effects {
-	c.effects.clear()
-	for _, m := range c.dropped {
-		m.Unpin()
-	}
-	clear(c.dropped)
-	c.dropped = c.dropped[:0]
+	c.EndStep()
 	switch e := e.(type) {
 	case Configure:
 		c.configure(e.Config)
@@ -145,6 +140,17 @@ func (c *Core) Step(e Event) Effects {
 	}
 	c.trusted = c.trusted || c.effects.Trust
 	return c.effects
+}
+
+// EndStep releases the data to which the effects of the last Step refer. The shell calls it once it has
+// executed them. An idle copyset would otherwise retain its last writes until its next event.
+func (c *Core) EndStep() {
+	c.effects.clear()
+	for _, m := range c.dropped {
+		m.Unpin()
+	}
+	clear(c.dropped)
+	c.dropped = c.dropped[:0]
 }
 
 // Serving returns the epoch in which this chunkserver serves as the primary, or 0 if it does not.
