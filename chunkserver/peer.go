@@ -130,6 +130,7 @@ func (s *Server) watchPeers() {
 		case <-s.ctx.Done():
 			return
 		}
+		// Peers may have become silent, or have passed on a configuration with new members.
 		if period%idlePeriods == 0 {
 			s.choosePeers()
 		}

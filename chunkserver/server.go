@@ -9,10 +9,9 @@
 //
 //   - A copyset is the shell around one replica.Core, and serializes its events (copyset.go). It
 //     has a timer only while it is not idle (tick.go).
-//   - A peer is another chunkserver to which this one connects (peertable.go).
-//     Each side sends on a connection that it opened (peer.go). The
-//     data of large writes takes the shortcuts of package relay (stream.go). Probes of the network
-//     use separate connections (links.go).
+//   - A peer is another chunkserver to which this one connects (peertable.go). Each side sends on a
+//     connection that it opened (peer.go). The data of large writes takes the shortcuts of package
+//     relay (stream.go). Probes of the network use separate connections (links.go).
 //   - Clients send requests on their own connections (data.go, read.go).
 //   - A syncing member compares its parts with the primary's and pulls the differences, as package
 //     resync directs (resync.go, pull.go). The primary supplies them (supply.go). Under client
