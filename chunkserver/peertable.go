@@ -52,7 +52,7 @@ func (s *Server) updateAddresses(addresses map[chunk.ChunkserverID]string, nth u
 
 	s.addressesSeq = nth
 	s.addresses = maps.Clone(addresses)
-	delete(s.addresses, 0) // the ID of no chunkserver
+	delete(s.addresses, 0) // 0 is not a valid chunkserver ID
 	for _, address := range addresses {
 		hosts.Expect(address)
 	}

@@ -177,7 +177,7 @@ type Server struct {
 	cluster  string               // for a new store, empty until joined is closed
 	found    []chunk.CopysetState // state read from the store; nil once joined
 	copysets map[chunk.CopysetID]*copyset
-	peers    map[chunk.ChunkserverID]*peer // see choosePeers
+	peers    map[chunk.ChunkserverID]*peer // the chunkservers to which this one connects
 
 	addresses    map[chunk.ChunkserverID]string // of all chunkservers of the cluster
 	addressesSeq uint64                         // the Configure request that last updated addresses

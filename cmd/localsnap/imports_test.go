@@ -180,11 +180,11 @@ var imports = map[string][]string{
 		"chunkserver/wire",
 		"internal/backoff",
 	},
-	// Network probes know nothing of copysets, so they cannot affect a failover.
 	"chunkserver/internal/mesh": {
 		"chunkserver/chunk",
 		"internal/hosts",
 	},
+	// Network probes know nothing of copysets, so they cannot affect a failover.
 	"chunkserver/internal/netprobe": {
 		"chunkserver/chunk",
 		"chunkserver/meter",
