@@ -215,16 +215,23 @@ func (p *placement) surplus(config chunk.Copyset) (surplus []chunk.ChunkserverID
 }
 
 // removalRank ranks a member for removal; ranks compare lexicographically. It prefers in-sync
-// members, then those that are partitioned, draining, full, share failure domains with others, are of
-// another class, or are fullest, and finally non-primaries. The class comes before the failure
-// domains as far as an operator has accepted that. A partitioned or full member stays if it is on the second machine.
-func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [11]float64 {
+// members, then those that are partitioned, draining, full, share a machine or zone with others, are of
+// another class, share a journal device, or are fullest, and finally non-primaries. The class comes before machines and
+// zones as far as an operator has accepted that. A partitioned or full member stays if it is on the second machine.
+//
+// The order must agree with the reasons for a move. Otherwise the member that has just joined leaves, and the move repeats.
+func (p *placement) removalRank(config chunk.Copyset, staying []chunk.Member, m chunk.Member) [12]float64 {
 	d, misplaced := p.disk(m.Chunkserver), p.misplaced(config, m.Chunkserver)
 	accepted := misplaced && p.narrowingAccepted(config, p.machines(staying, d.id))
 	keepsTwo := p.machines(staying, d.id) >= min(redundant, p.machines(staying))
+
+	overlap := p.common(d, staying)
+	journalOverlap := overlap % commonHost
+	locationOverlap := overlap - journalOverlap
+
 	return [...]float64{
 		penalty(m.State == chunk.InSync), penalty(keepsTwo && p.splits(config, d.id)), penalty(d.draining), penalty(accepted || keepsTwo), penalty(d.space >= marginal), penalty(accepted),
-		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(p.common(d, staying)), penalty(misplaced), d.fillWith(0), penalty(d.id != config.Primary),
+		penalty(p.machines(staying, d.id) == p.machines(staying)), float64(locationOverlap), penalty(misplaced), float64(journalOverlap), d.fillWith(0), penalty(d.id != config.Primary),
 	}
 }
 
