@@ -58,11 +58,8 @@ func machinesFrom(first string, addresses map[chunk.ChunkserverID]string) [][]ch
 		byHost[host] = append(byHost[host], id)
 	}
 
-	names := slices.Sorted(maps.Keys(byHost))
-	start, _ := slices.BinarySearch(names, first)
-
 	var machines [][]chunk.ChunkserverID
-	for _, name := range slices.Concat(names[start:], names[:start]) {
+	for _, name := range hosts.Ring(maps.Keys(byHost), first) {
 		drives := byHost[name]
 		slices.Sort(drives)
 		slices.Reverse(drives)

@@ -112,10 +112,9 @@ func targets(self Peer, peers []Peer) (chosen []Peer) {
 	if representatives[own] != self {
 		return nil
 	}
-	ring := slices.Sorted(maps.Keys(representatives))
-	first := slices.Index(ring, own) + 1
-	for i := range min(maxLinks, len(ring)-1) {
-		chosen = append(chosen, representatives[ring[(first+i)%len(ring)]])
+	others := hosts.Ring(maps.Keys(representatives), own)[1:]
+	for _, host := range others[:min(maxLinks, len(others))] {
+		chosen = append(chosen, representatives[host])
 	}
 	return chosen
 }
