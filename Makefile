@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -53,7 +53,7 @@ picture: deps ## take README's picture of the web UI, on a cluster with a week o
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-backups
+	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -87,7 +87,7 @@ STORES = $(shell $(GO) list \
 	./api/csi \
 	./api/docker)
 OTHERS = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
-# RACED packages hold the goroutines of the data path and the control plane. They run only with the race
+# RACED packages hold the goroutines of the data path and the control plane. They run with the race
 # detector. TWICE packages run with it and -short, and in full without it: they count allocations or test models.
 RACED = $(shell $(GO) list \
 	./api \
@@ -139,7 +139,13 @@ test-stores: deps test-binary
 	@$(TEST) $(STORES)
 
 test-packages: deps test-binary
-	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role,$(OTHERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet,$(OTHERS))
+
+# test-long adds what takes a minute each: TestSmallCases with two faults, and all these Raft runs with the race detector.
+test-simulations: $(AFTER)
+	@$(TEST) $(IN_MEMORY) ./cluster/fleet -skip '^TestSmallCases$$'
+	@$(TEST) $(IN_MEMORY) ./cluster/fleet -run '^TestSmallCases$$' -faults 1
+	@$(TEST) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 
 test-roles: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
@@ -148,7 +154,8 @@ test-backups: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
 test-races: deps
-	@$(RACE) $(IN_MEMORY) $(RACED)
+	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED))
+	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
@@ -156,10 +163,12 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(STORES)
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
+	$(RACE) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
+	$(TEST) ./cluster/fleet -run '^TestSmallCases$$'
 	$(TEST) $(IN_MEMORY) -p 2 -parallel 4 $(SHORT)
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
-	$(TEST) ./integration -run '^TestLoginWithOwnCertificate$$'
+	$(TEST) ./integration -run '^Test(LoginWithOwnCertificate|SiteRecovery)$$'
 	$(TEST) $(IN_MEMORY) -parallel 4 ./integration -run '^TestProxmox$$'
 	$(TEST) ./chunkserver -run '^TestDeepQueueKeepsRelay$$'
 	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s

@@ -268,6 +268,9 @@ func (s *devSite) shell(script string) (string, error) {
 
 // TestSiteRecovery follows the manual with one process per site, and a directory. TestSiteDrill is its long form.
 func TestSiteRecovery(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs with make test-long")
+	}
 	needTools(t)
 	t.Parallel()
 	m := newSiteManual(t)
