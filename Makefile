@@ -52,8 +52,9 @@ picture: deps ## take README's picture of the web UI, on a cluster with a week o
 
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
+# A part with fewer prerequisites would start ahead of its turn.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-stores test-roles test-simulations test-backups
+	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -142,7 +143,7 @@ test-packages: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet,$(OTHERS))
 
 # test-long adds what takes a minute each: TestSmallCases with two faults, and all these Raft runs with the race detector.
-test-simulations: $(AFTER)
+test-simulations: deps test-binary
 	@$(TEST) $(IN_MEMORY) ./cluster/fleet -skip '^TestSmallCases$$'
 	@$(TEST) $(IN_MEMORY) ./cluster/fleet -run '^TestSmallCases$$' -faults 1
 	@$(TEST) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
