@@ -45,19 +45,8 @@ func (r *roles) startBalancer() (address string) {
 	for i := range r.servers {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, r.address(i)))
 	}
-	log, err := os.Create(r.balancerLog())
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	cmd.Stdout, cmd.Stderr = log, log
-	haproxy := launch.Command(r.t, cmd, "")
-	r.t.Cleanup(func() {
-		haproxy.Kill()
-		log.Close()
-		if said, _ := os.ReadFile(log.Name()); r.t.Failed() {
-			r.t.Logf("haproxy:\n%s", said[max(0, len(said)-64<<10):])
-		}
-	})
+	r.printLogOnFailure(r.balancerLog())
+	launch.Command(r.t, cmd, r.balancerLog())
 	r.await(r.t.Context(), "the balancer to listen", func() (bool, error) {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {

@@ -38,6 +38,7 @@ func startRoles(t *testing.T) *roles {
 	}
 	r := &roles{t: t, dir: t.TempDir(), port: port}
 	for i := range r.servers {
+		r.printLogOnFailure(r.serverLog(i))
 		r.startServer(i)
 	}
 	for i := range chunkservers {
@@ -80,7 +81,20 @@ func (r *roles) startServer(i int) {
 	for j := range r.servers {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
-	r.servers[i] = r.start(args...)
+	r.servers[i] = launch.Command(r.t, exec.Command(binary, args...), r.serverLog(i))
+}
+
+func (r *roles) serverLog(i int) string { return filepath.Join(r.dir, fmt.Sprintf("server%d.log", i)) }
+
+// printLogOnFailure prints the end of a log file after the test, if that has failed.
+func (r *roles) printLogOnFailure(path string) {
+	r.t.Cleanup(func() {
+		if !r.t.Failed() {
+			return
+		}
+		log, _ := os.ReadFile(path) // a process that did not start has none
+		r.t.Logf("%s:\n%s", filepath.Base(path), log[max(0, len(log)-64<<10):])
+	})
 }
 
 // leader returns the index of the metadata leader.
