@@ -81,7 +81,11 @@ func (r *roles) startServer(i int) {
 	for j := range r.servers {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
-	r.servers[i] = launch.Command(r.t, exec.Command(binary, args...), r.serverLog(i))
+
+	// Beside other tests, a thread can wait longer for a core than the election timeout. The leader would then change
+	// without a fault. If nice may not raise the priority, it still runs the server.
+	prioritized := exec.Command("nice", append([]string{"-n", "-10", binary}, args...)...)
+	r.servers[i] = launch.Command(r.t, prioritized, r.serverLog(i))
 }
 
 func (r *roles) serverLog(i int) string { return filepath.Join(r.dir, fmt.Sprintf("server%d.log", i)) }
