@@ -53,8 +53,12 @@ picture: deps ## take README's picture of the web UI, on a cluster with a week o
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 # A part with fewer prerequisites would start ahead of its turn.
+#
+# Each busy Go process wakes a monitor thread every 20 microseconds. A timer slack of 1 ms, which the tests inherit
+# from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does
-	@$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-simulations test-backups
+	@echo 1000000 >/proc/self/timerslack_ns; \
+	$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
