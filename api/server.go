@@ -47,6 +47,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // Metadata is the server's interface to the metadata cluster. cluster.ErrNotLeader means that the
@@ -198,10 +199,24 @@ func (s *service) drain(server *http.Server) error {
 	defer s.peers.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(context.Background(), s.timeout+slack)
 	defer cancel()
+
+	// Shutdown closes the listeners before it waits. A load balancer would then take this server for dead, and abort
+	// the requests in flight.
+	s.awaitRequests(ctx)
+
 	if err := server.Shutdown(ctx); err != nil {
 		return fmt.Errorf("shut down API: %w", errors.Join(err, server.Close()))
 	}
 	return nil
+}
+
+// awaitRequests waits until no request is in flight, but no longer than one request may take.
+func (s *service) awaitRequests(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+
+	idle := func() (bool, error) { return len(s.slots) == 0, nil }
+	_ = poll.Until(ctx, pollInterval, idle) // the shutdown continues after a timeout too
 }
 
 // methods are the HTTP methods that the service accepts. All have the same meaning.
