@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -58,7 +58,7 @@ picture: deps ## take README's picture of the web UI, on a cluster with a week o
 # from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-simulations test-backups
+	$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-devices test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -87,7 +87,9 @@ CLUSTERS = $(shell $(GO) list \
 	./cmd/localsnap \
 	./integration/...)
 STORES = $(shell $(GO) list \
-	./chunkserver/store/... \
+	./chunkserver/store/...) $(DEVICES)
+# DEVICES mostly wait for disks and mounts. At the end of the stores' part, they would leave the cores idle.
+DEVICES = $(shell $(GO) list \
 	./chunkserver/disk \
 	./api/csi \
 	./api/docker)
@@ -130,7 +132,7 @@ PURE = $(shell $(GO) list \
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
 
 # All packages share one binary: see integration.Build.
-test-binary test-integration test-clusters test-stores test-packages test-roles test-backups: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
+test-binary test-integration test-clusters test-stores test-devices test-packages test-roles test-backups: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
@@ -141,7 +143,10 @@ test-clusters: deps test-binary
 	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
 
 test-stores: deps test-binary
-	@$(TEST) $(STORES)
+	@$(TEST) $(filter-out $(DEVICES),$(STORES))
+
+test-devices: deps test-binary
+	@$(TEST) $(DEVICES)
 
 test-packages: deps test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet,$(OTHERS))
