@@ -103,6 +103,7 @@ func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {
 	}()
 	<-begun
 	server.stop()
+	expectDraining(t, server.address)
 	select {
 	case err := <-server.done:
 		t.Fatalf("Run returned %v while a request was in flight", err)
@@ -119,42 +120,22 @@ func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {
 	}
 }
 
-// HAProxy aborts the requests in flight of a server that refuses the connection of a health check.
-func TestDrainingServerAnswersHealthChecks(t *testing.T) {
-	t.Parallel()
-	begun, finish := make(chan struct{}), make(chan struct{})
-	m := &member{}
-	m.lead(func(context.Context, fsm.Command) (any, error) {
-		close(begun)
-		<-finish
-		return fsm.Directory{}, nil
-	})
-	server := run(t, &Server{Metadata: m, Timeout: time.Hour})
-
-	reply := make(chan string)
-	go func() {
-		_, text := ask(t, server.address, makeDir)
-		reply <- text
-	}()
-	<-begun
-	server.stop()
-
+// expectDraining checks that a stopping server still answers health checks. HAProxy aborts the requests in flight
+// of a server that refuses their connections.
+func expectDraining(t *testing.T, address string) {
+	t.Helper()
 	balancer := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for range 20 { // the shutdown runs concurrently, so the first check may precede it
-		response, err := balancer.Get("http://" + server.address + "/readyz")
+		response, err := balancer.Get("http://" + address + "/readyz")
 		if err != nil {
 			t.Error(err)
-			break
+			return
 		}
 		response.Body.Close()
 		if response.StatusCode != http.StatusNotFound {
 			t.Errorf("the health check got %s", response.Status)
 		}
 	}
-
-	close(finish)
-	expect(t, <-reply, client.OK, "")
-	server.wait()
 }
 
 func TestShutdownFailsWaitingRequests(t *testing.T) {
