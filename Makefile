@@ -374,8 +374,8 @@ mutate: ## break COUNT=40 random lines that differ from BASE=HEAD, and list thos
 	@$(GO) run ./integration/mutants/mutate -base '$(BASE)' $(if $(COUNT),-count $(COUNT)) $(if $(SEED),-seed $(SEED)) \
 	  -also '$(ALSO)' -testflags '$(TESTFLAGS)' $(PATHS)
 
-# The releases from which the upgrade tests start: versions 0.1.0 to 0.7.0.
-PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06
+# The releases from which the upgrade tests start: versions 0.1.0 to 0.8.0.
+PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06 a2dcd794
 
 chaos: ## run the long random tests in about 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)

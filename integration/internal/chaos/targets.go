@@ -20,7 +20,7 @@ type target struct {
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "cec2ef06"
+const lastRelease = "a2dcd794"
 
 // targets returns all targets. Their shares add up to about 5.5 hours. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
