@@ -897,6 +897,7 @@ var imports = map[string][]string{
 	"internal/poll/polltest": {},
 	"internal/percent":       {},
 	"internal/program":       {},
+	"internal/testneed":      {"internal/program"},
 	"internal/testseed":      {},
 	"internal/size":          {},
 	"internal/purpose":       {},
