@@ -1,6 +1,6 @@
 package chunk
 
-import "math"
+import "github.com/localsnap/localsnap/chunkserver/internal/tokenid"
 
 // A replica has a gap if its store has lost journal records of the copyset. The replica may then lack
 // acknowledged writes, fences and tombstones, so it vouches for nothing.
@@ -15,9 +15,9 @@ import "math"
 // IDs that no volume has.
 const (
 	// LossVolume has the token that records a copyset's [Loss] in its history.
-	LossVolume VolumeID = math.MaxUint64 - 1
+	LossVolume VolumeID = tokenid.Loss
 	// GapVolume has the token that records a gap. The token's Seq is a [Gap].
-	GapVolume VolumeID = math.MaxUint64 - 2
+	GapVolume VolumeID = tokenid.Gap
 )
 
 // Gap is a set of flags that specify what a replica lacks. It is 0 for a replica without a gap. The values are part

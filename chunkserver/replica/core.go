@@ -4,6 +4,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenmap"
 )
 
 // Core is the protocol state of one copyset on one chunkserver. It is not safe for concurrent use.
@@ -38,7 +39,7 @@ type Core struct {
 
 	tombstones  []chunk.Tombstone // among tokens
 	rangeFences rangefence.Index  // among tokens
-	pruner      rangefence.Pruner
+	updater     tokenmap.Updater
 
 	durableEpoch chunk.Epoch // of the entry at durable, or an earlier one
 	attachment   uint64      // see Attachment

@@ -135,11 +135,7 @@ func (d *disk) apply(p pending) {
 	}
 }
 
-func (d *disk) take(e *chunk.Entry) {
-	if e.Op.Token.Compare(d.tokens[e.Op.Ref.Volume]) > 0 {
-		d.tokens[e.Op.Ref.Volume] = e.Op.Token
-	}
-}
+func (d *disk) take(e *chunk.Entry) { d.tokens = TakeToken(d.tokens, &e.Op) }
 
 // copy makes a part what a Copy says: what was not sent is here already.
 func (d *disk) copy(c *copied) {

@@ -25,7 +25,7 @@ var protocolMutants = []mutants.Mutant{
 	{Name: "accept any LSN", File: "secondary.go",
 		Old: "if m.Entry.LSN == c.tail.next && c.reliable() {", New: "{\n\t\t\tm.Entry.LSN = c.tail.next"},
 	{Name: "forget the token", File: "token.go",
-		Old: "c.tokens[id] = op.Token", New: "_ = op.Token"},
+		Old: "c.tokens, change = c.updater.Take(c.tokens, op)", New: "_, change = c.updater.Take(nil, op)"},
 	{Name: "seal without a promise", File: "core.go",
 		Old: "c.promise(e.Epoch)\n\tc.reply", New: "c.reply"},
 	{Name: "promise but go on as primary", File: "core.go",

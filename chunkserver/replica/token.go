@@ -2,26 +2,30 @@ package replica
 
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenmap"
 )
+
+// TakeToken applies an operation to a copyset's tokens as a store does, for simulators that model the store.
+// As with append, tokens may be nil, and the caller must continue with the returned map.
+func TakeToken(tokens map[chunk.VolumeID]chunk.Token, op *chunk.Op) map[chunk.VolumeID]chunk.Token {
+	tokens, _ = new(tokenmap.Updater).Take(tokens, op)
+	return tokens
+}
 
 // takeToken records the token of an entry's operation.
 func (c *Core) takeToken(op *chunk.Op) {
-	id := op.Ref.Volume
-	if op.Token.Compare(c.tokens[id]) > 0 {
-		c.tokens[id] = op.Token
+	var change tokenmap.Change
+	c.tokens, change = c.updater.Take(c.tokens, op)
+	if change.Raised {
 		c.attachment = max(c.attachment, op.Token.Attachment)
 	}
 
-	switch {
+	switch id := op.Ref.Volume; {
 	case op.CompletesTombstone():
 		c.tombstones = chunk.Tombstones(c.tokens)
-	case ancestry.IsMark(id):
-		ancestry.Prune(c.tokens)
 	case rangefence.Is(id):
 		c.rangeFences.Add(id, c.tokens[id])
-		c.tokens, _ = c.pruner.Prune(c.tokens, id)
 	}
 }
 

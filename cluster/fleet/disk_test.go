@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
 )
 
@@ -63,12 +64,7 @@ func (d *disk) state(id chunk.CopysetID) chunk.CopysetState {
 func (d *disk) execute(e *chunk.Entry) {
 	d.last, d.lastEpoch = e.LSN, e.Epoch
 	d.tail = append(d.tail, *e)
-	if e.Op.Token.Compare(d.tokens[e.Op.Ref.Volume]) > 0 {
-		if d.tokens == nil {
-			d.tokens = make(map[chunk.VolumeID]chunk.Token)
-		}
-		d.tokens[e.Op.Ref.Volume] = e.Op.Token
-	}
+	d.tokens = replica.TakeToken(d.tokens, &e.Op)
 	switch e.Op.Kind {
 	case chunk.OpWrite, chunk.OpZero:
 		d.put(chunk.LayerID{Ref: e.Op.Ref, Seq: e.Op.Token.Seq}, int(e.Op.Off/chunk.PartSize), blockOf(&e.Op), e.LSN)

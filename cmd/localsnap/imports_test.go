@@ -148,7 +148,15 @@ var imports = map[string][]string{
 	},
 	"chunkserver/buffer": {},
 	// The vocabulary: every package may import it.
-	"chunkserver/chunk": {},
+	"chunkserver/chunk": {
+		"chunkserver/internal/tokenid",
+	},
+	"chunkserver/internal/tokenid": {},
+	"chunkserver/internal/tokenmap": {
+		"chunkserver/chunk",
+		"chunkserver/internal/ancestry",
+		"chunkserver/internal/rangefence",
+	},
 	// Privileged, so it uses the cluster only through the API.
 	"chunkserver/disk": {
 		"api/client",
@@ -173,6 +181,7 @@ var imports = map[string][]string{
 	// Knows no store and no copyset: it only orders messages.
 	"chunkserver/internal/rangefence": {
 		"chunkserver/chunk",
+		"chunkserver/internal/tokenid",
 	},
 	"chunkserver/internal/relay": {
 		"chunkserver/chunk",
@@ -194,6 +203,7 @@ var imports = map[string][]string{
 	// Pure, like replica.
 	"chunkserver/internal/ancestry": {
 		"chunkserver/chunk",
+		"chunkserver/internal/tokenid",
 	},
 	// Sees only when requests begin and end, and the reports of other volumes.
 	"chunkserver/internal/fairshare": {
@@ -226,6 +236,7 @@ var imports = map[string][]string{
 		"chunkserver/chunk",
 		"chunkserver/internal/ancestry",
 		"chunkserver/internal/rangefence",
+		"chunkserver/internal/tokenmap",
 	},
 	// Pure, like replica.
 	"chunkserver/resync": {
@@ -302,7 +313,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/history": {
 		"chunkserver/chunk",
 		"chunkserver/internal/ancestry",
-		"chunkserver/internal/rangefence",
+		"chunkserver/internal/tokenmap",
 		"chunkserver/store/journal",
 		"chunkserver/store/slots",
 	},

@@ -13,7 +13,7 @@
 // A mark is the token of an ID that no volume has, so all versions store it, and copy it in a resync. The token's Seq
 // is the mark's LSN. The ID has these fields, from the highest bit down:
 //
-//	 4 bits  markTag
+//	 4 bits  tokenid.MarkTag
 //	14 bits  the epoch of the entry before the mark, modulo epochModulus
 //	14 bits  the epoch of the term, modulo epochModulus
 //	32 bits  a hash of the process
@@ -26,13 +26,10 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenid"
 )
 
 const (
-	// The tags up to 0x9 belong to volumes and to [chunk.Tombstone].
-	tagMask chunk.VolumeID = 0xf << 60
-	markTag chunk.VolumeID = 0xa << 60
-
 	epochBits     = 14
 	epochShift    = 32
 	previousShift = epochShift + epochBits
@@ -53,7 +50,7 @@ type History struct {
 // Mark returns the operation with which a process begins its term in an epoch. It must directly follow the entry at end.
 func Mark(end chunk.Position, epoch chunk.Epoch, primary chunk.ChunkserverID, process chunk.Incarnation) chunk.Op {
 	hash := uint32(process>>32) ^ uint32(process) ^ uint32(primary)<<16 // incarnations are random
-	id := markTag | shorten(end.Epoch)<<previousShift | shorten(epoch)<<epochShift | chunk.VolumeID(hash)
+	id := tokenid.MarkTag | shorten(end.Epoch)<<previousShift | shorten(epoch)<<epochShift | chunk.VolumeID(hash)
 	return chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: id}, Token: chunk.Token{Seq: chunk.Seq(end.LSN + 1)}}
 }
 
@@ -61,7 +58,7 @@ func Mark(end chunk.Position, epoch chunk.Epoch, primary chunk.ChunkserverID, pr
 func shorten(epoch chunk.Epoch) chunk.VolumeID { return chunk.VolumeID(epoch % epochModulus) }
 
 // IsMark reports whether the token of an ID is a mark.
-func IsMark(id chunk.VolumeID) bool { return id&tagMask == markTag }
+func IsMark(id chunk.VolumeID) bool { return id&tokenid.TagMask == tokenid.MarkTag }
 
 // A mark is the first entry of a term.
 type mark struct {

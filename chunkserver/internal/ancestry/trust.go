@@ -1,13 +1,16 @@
 package ancestry
 
-import "github.com/localsnap/localsnap/chunkserver/chunk"
+import (
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenid"
+)
 
-// IDs that no volume has. They continue those of package chunk.
+// IDs that no volume has.
 const (
 	// disputeVolume has the token of the latest [Dispute]. Its Seq is the epoch.
-	disputeVolume = chunk.GapVolume - 1
+	disputeVolume chunk.VolumeID = tokenid.Dispute
 	// PresumedVolume has the token in whose Seq a checkpoint saves [Trust].Presumed. It is not part of the history.
-	PresumedVolume = chunk.GapVolume - 2
+	PresumedVolume chunk.VolumeID = tokenid.Presumed
 )
 
 // Trust specifies how much of a stale replica's content a resync may skip.

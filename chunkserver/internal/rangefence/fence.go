@@ -8,7 +8,7 @@
 // A range fence is the token of an ID that no volume has, so all versions store it, and copy it in a resync. Versions
 // up to 0.7.0 do not enforce it.
 //
-//	ID                     fenceTag | the first ID of the range
+//	ID                     tokenid.FenceTag | the first ID of the range
 //	Token.Attachment       the floor
 //	Token.Seq              the last ID of the range
 //
@@ -25,15 +25,11 @@ import (
 	"maps"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenid"
 )
 
-const (
-	// The tags up to 0xa belong to volumes, to [chunk.Tombstone] and to package ancestry.
-	tagMask  chunk.VolumeID = 0xf << 60
-	fenceTag chunk.VolumeID = 0xb << 60
-
-	maxVolume = ^tagMask
-)
+// maxVolume is the largest ID that a volume can have.
+const maxVolume = ^chunk.VolumeID(tokenid.TagMask)
 
 // A fence rejects the attachments up to floor, for the volumes from first to last.
 type fence struct {
@@ -42,18 +38,18 @@ type fence struct {
 }
 
 // Is reports whether the token of an ID is a range fence.
-func Is(id chunk.VolumeID) bool { return id&tagMask == fenceTag }
+func Is(id chunk.VolumeID) bool { return id&tokenid.TagMask == tokenid.FenceTag }
 
 // fenceOf returns the smallest fence that rejects all that the token of an ID rejects.
 func fenceOf(id chunk.VolumeID, token chunk.Token) fence {
 	if Is(id) {
-		return fence{id &^ tagMask, min(chunk.VolumeID(token.Seq), maxVolume), token.Attachment}
+		return fence{id &^ tokenid.TagMask, min(chunk.VolumeID(token.Seq), maxVolume), token.Attachment}
 	}
 	return fence{id, id, token.Attachment}
 }
 
 // id returns the ID whose token stores f.
-func (f fence) id() chunk.VolumeID { return fenceTag | f.first }
+func (f fence) id() chunk.VolumeID { return tokenid.FenceTag | f.first }
 
 // op returns the operation that stores f.
 func (f fence) op() chunk.Op {
@@ -89,7 +85,7 @@ func (f fence) covered(tokens map[chunk.VolumeID]chunk.Token) (ids []chunk.Volum
 	}
 	for id := f.first; id <= f.last; id++ {
 		visit(id)
-		visit(fenceTag | id)
+		visit(tokenid.FenceTag | id)
 	}
 	return ids
 }

@@ -3,7 +3,7 @@ package history
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
-	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
+	"github.com/localsnap/localsnap/chunkserver/internal/tokenmap"
 )
 
 // A history is the state of one copyset.
@@ -14,7 +14,7 @@ type history struct {
 	commit   chunk.LSN
 	tokens   map[chunk.VolumeID]chunk.Token
 	changed  map[chunk.VolumeID]struct{} // tokens whose change or deletion is not yet saved
-	pruner   rangefence.Pruner
+	updater  tokenmap.Updater
 	replaced bool // the saved tokens are obsolete
 
 	whole    chunk.Epoch // see Table.Whole
@@ -81,6 +81,7 @@ func (h *history) trustedLSN() chunk.LSN {
 // whole replica has committed. Such a history ends in a later epoch than this one, but before this replica was last in sync.
 func (h *history) mayBeUndone() bool { return h.epoch < h.whole && h.promised.RestoredSince(h.whole) }
 
+// take records a token that does not come from an entry, and so makes no other record obsolete.
 func (h *history) take(volume chunk.VolumeID, token chunk.Token) {
 	if token.Compare(h.tokens[volume]) > 0 {
 		h.tokens[volume] = token
@@ -90,21 +91,17 @@ func (h *history) take(volume chunk.VolumeID, token chunk.Token) {
 
 // takeFrom records the token of an entry's operation.
 func (h *history) takeFrom(op *chunk.Op) {
-	h.take(op.Ref.Volume, op.Token)
-	if ancestry.IsMark(op.Ref.Volume) && ancestry.Prune(h.tokens) {
-		h.resaveTokens()
-	}
-	if rangefence.Is(op.Ref.Volume) {
-		h.prune(op.Ref.Volume)
-	}
-}
+	var change tokenmap.Change
+	h.tokens, change = h.updater.Take(h.tokens, op)
 
-// prune deletes the tokens that a range fence covers.
-func (h *history) prune(fence chunk.VolumeID) {
-	var deleted []chunk.VolumeID
-	h.tokens, deleted = h.pruner.Prune(h.tokens, fence)
-	for _, id := range deleted {
+	if change.Raised {
+		h.changed[op.Ref.Volume] = struct{}{}
+	}
+	for _, id := range change.Covered {
 		h.changed[id] = struct{}{}
+	}
+	if change.PrunedMarks {
+		h.resaveTokens()
 	}
 }
 
