@@ -1,0 +1,69 @@
+// Package fsm stores the metadata of a cluster as a deterministic state machine on bbolt.
+// It has no consensus, clock or randomness of its own. The same log always produces the same state,
+// however it is split into batches.
+//
+// # Overview
+//
+// Paths name directories and volumes. Both get their IDs from one counter, and an ID is never
+// reused. Data is written at the volume's current sequence number. [CreateSnapshot] freezes that
+// number and advances to the next, [Recover] continues the volume from an older lineage of numbers,
+// and [Clone] creates a volume whose reads fall through to a snapshot (see package chunk). None of
+// them touches data. The leader finds the remaining work in the state ([State.Flattening],
+// [State.Purges], [State.OldestTrash], [State.Swept]) and reports completion with a command, so no
+// work is lost in a failover.
+//
+// A deleted volume stays in /RecycleBin until it expires. It is then purged: it loses its path, and
+// its record is removed after its last chunk. A deleted snapshot keeps its name until its data is
+// purged, and stays readable for clients that have it open.
+//
+// # Invariants
+//
+// [FSM.Check] verifies the following, and every test ends by calling it.
+//
+//   - A clone's parent snapshot exists and is not being deleted.
+//   - A view spans at most chunk.MaxDepth volumes.
+//   - A volume has one writer or any number of readers. The same holds for its reservations.
+//   - A volume in the recycle bin has no attachments, no reservations, and only system snapshots. A
+//     volume that is being purged has no snapshots at all.
+//   - A hidden snapshot has at least one clone.
+//   - [State.Purges] finds all garbage, and no view references that garbage.
+//   - A path has at most one clone task and one recover task.
+//   - Every copyset ID is in one range, and a volume's range belongs to its pool.
+//   - All indexes and counts agree with the records (see index.go and rank.go).
+//
+// # Rules for commands
+//
+// A command validates its arguments, then existence, then ownership, then state. It returns an
+// [*Error] only before it has changed anything, and that error names another user's object only as
+// the command did. Commands are idempotent: repeating one that took effect returns the same result.
+// Paths and names are only keys, and are never used as file names.
+//
+// Servers of different versions may apply the same log, so a new command, field or effect requires
+// a new format (see format.go).
+//
+// # Files
+//
+// Only fsm.go and the files of the subject Storage may import bbolt, and format.go writes the first record of
+// a new file. All other code reads and writes records through index.go and table.go. That way, each access
+// verifies its checksums, and also works on the in-memory state of a [Trial].
+//
+//   - The log: fsm.go, command.go, admit.go, format.go, errors.go, history.go, trial.go
+//   - Storage: database.go, file.go, backup.go, bucket.go, checksum.go, seal.go, verify.go, check.go, state.go
+//   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, recordcache.go, copysetcache.go
+//   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
+//   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
+//   - Snapshots: snapshot.go, lineage.go, hold.go, schedule.go, group.go, membership.go, recover.go, undo.go
+//   - Clones: clone.go, children.go, family.go, task.go, taskfilter.go
+//   - Deletion: trash.go, deferred.go, hidden.go, expiry.go, linger.go, obstacle.go
+//   - Freeing data: garbage.go, erosion.go, purge.go, purgeorder.go, dead.go
+//   - Clients of volumes: attachment.go, attached.go, reservation.go, pair.go, key.go
+//   - Space: quota.go, provisioned.go, space.go, growth.go, use.go, copy.go
+//   - Moves: move.go, movejob.go, movestep.go, moverepair.go, moveswap.go, tombstone.go
+//   - Backups of volumes: lastbackup.go, standby.go, backupjob.go, backuprun.go, runner.go
+//   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
+//   - Disasters: revive.go, loss.go, unreadable.go
+//   - The cluster: settings.go, clock.go, server.go, node.go, nodejob.go
+//   - Credentials: token.go, login.go, machine.go
+//   - Events: event.go, eventrepeats.go, activity.go
+//   - Deprecated names: v01.go
+package fsm
