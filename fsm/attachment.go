@@ -97,7 +97,7 @@ type Resume struct {
 	Attachment uint64
 	Seq        chunk.Seq // the holder's current sequence number
 
-	Lead chunk.Seq `json:",omitempty" since:"11"` // raises Attachment.Lead
+	Lead chunk.Seq `json:",omitempty" since:"11,drop"` // raises Attachment.Lead
 }
 
 // Detach ends an attachment. Detaching a missing attachment succeeds.
@@ -107,7 +107,7 @@ type Detach struct {
 
 	// Closed reports that the disk closed the attachment itself. If another disk is waiting to
 	// replace it, that disk takes over the reservation.
-	Closed bool `json:",omitempty" since:"4"`
+	Closed bool `json:",omitempty" since:"4,drop"`
 }
 
 // Grant returns the current grant of an attachment.

@@ -311,7 +311,7 @@ type UpdateBackupRun struct {
 	Lease    uuid.UUID
 	Progress RunProgress
 	Time     uint64
-	Lag      string `json:",omitempty" since:"8"`
+	Lag      string `json:",omitempty" since:"8,drop"`
 }
 
 func (c UpdateBackupRun) apply(s *State) (any, error) {

@@ -66,14 +66,14 @@ type RegisterChunkserver struct {
 	Address     string
 	Incarnation chunk.Incarnation
 	Capacity    uint64
-	Copies      bool `json:",omitempty" since:"3"` // the store has replicas, or does not report whether it has
+	Copies      bool `json:",omitempty" since:"3,drop"` // the store has replicas, or does not report whether it has
 
-	Class string          `json:",omitempty" since:"6"`
-	Pools bool            `json:",omitempty" since:"6"` // see Chunkserver
-	End   chunk.CopysetID `json:",omitempty" since:"6"` // exceeds the ID of every copyset in the store
-	Moves bool            `json:",omitempty" since:"8"` // see Chunkserver
+	Class string          `json:",omitempty" since:"6,drop"`
+	Pools bool            `json:",omitempty" since:"6,drop"` // see Chunkserver
+	End   chunk.CopysetID `json:",omitempty" since:"6,drop"` // exceeds the ID of every copyset in the store
+	Moves bool            `json:",omitempty" since:"8,drop"` // see Chunkserver
 
-	RangeFences bool `json:",omitempty" since:"11"` // see Chunkserver
+	RangeFences bool `json:",omitempty" since:"11,drop"` // see Chunkserver
 }
 
 // LocateChunkserver sets the host and zone of a chunkserver. Both are empty if the chunkserver does
@@ -97,8 +97,8 @@ type DrainChunkserver struct {
 // chunkservers that the state does not know.
 type RemoveChunkserver struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
-	Lost        bool                `json:",omitempty" since:"3"`
-	Pool        string              `json:",omitempty" since:"6"` // with ID 0, the only pool that gives up; empty for all
+	Lost        bool                `json:",omitempty" since:"3,drop"`
+	Pool        string              `json:",omitempty" since:"6,drop"` // with ID 0, the only pool that gives up; empty for all
 }
 
 // Chunkservers returns all chunkservers, sorted by ID.

@@ -23,9 +23,9 @@ type Tick struct {
 	Clock uint64 // microseconds
 	Away  []chunk.ChunkserverID
 
-	Time  uint64 `json:",omitempty" since:"9"` // the leader's wall clock, in microseconds since the epoch
-	First bool   `json:",omitempty" since:"9"` // it is the first Tick of a term
-	Fresh bool   `json:",omitempty" since:"9"` // the leader has heard from no other since its process started
+	Time  uint64 `json:",omitempty" since:"9,drop"` // the leader's wall clock, in microseconds since the epoch
+	First bool   `json:",omitempty" since:"9,drop"` // it is the first Tick of a term
+	Fresh bool   `json:",omitempty" since:"9,drop"` // the leader has heard from no other since its process started
 }
 
 // longOutage is the time without a leader, in microseconds, from which the webhook hears of it. It exceeds

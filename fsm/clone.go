@@ -37,9 +37,9 @@ type Clone struct {
 	Writer      chunk.Token
 
 	// A repeated command changes neither the label nor the expiry.
-	Label     string `json:",omitempty" since:"11"` // see LabelVolume
-	ExpiresIn uint64 `json:",omitempty" since:"11"` // see SetExpiry
-	Clock     uint64 `json:",omitempty" since:"11"` // the leader's reading of the cluster clock
+	Label     string `json:",omitempty" since:"11,refuse"` // see LabelVolume
+	ExpiresIn uint64 `json:",omitempty" since:"11,refuse"` // see SetExpiry
+	Clock     uint64 `json:",omitempty" since:"11,drop"`   // the leader's reading of the cluster clock
 }
 
 // Flatten starts making a clone independent of its parent. The clone is identified by the UUID of

@@ -44,7 +44,7 @@ type CreatePool struct {
 type Reconfigure struct {
 	Pool     string // since format 6, empty for copysets of any pools
 	Copysets []chunk.Copyset
-	Time     uint64 `json:",omitempty" since:"6"` // microseconds since the epoch; see Fallback
+	Time     uint64 `json:",omitempty" since:"6,drop"` // microseconds since the epoch; see Fallback
 }
 
 // copyset is the record of a pool's copyset.

@@ -15,7 +15,7 @@ import (
 // Sweep flags all eroding volumes for purging. Its value is their number, an int.
 type Sweep struct {
 	Time  uint64 // microseconds since the epoch
-	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading of the cluster clock
+	Clock uint64 `json:",omitempty" since:"3,drop"` // the leader's reading of the cluster clock
 }
 
 // Swept returns the time of the last Sweep (see [State.Time]), or 0, and whether any volume is

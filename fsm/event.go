@@ -73,7 +73,7 @@ func (s *State) LastEvent() uint64 { return s.last(counterEvent) }
 // and Repeats. An event replaces a recent one with the same Key and What.
 type RecordEvents struct {
 	Events []Event
-	Actor  string `json:",omitempty" since:"8"` // the user whose request the events note, if any
+	Actor  string `json:",omitempty" since:"8,drop"` // the user whose request the events note, if any
 }
 
 func (c RecordEvents) apply(s *State) (any, error) {

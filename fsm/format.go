@@ -3,7 +3,6 @@ package fsm
 import (
 	"fmt"
 	"reflect"
-	"strconv"
 )
 
 // The format of a state defines what its records and log may contain, and what commands do. All
@@ -14,7 +13,7 @@ import (
 // then refuse to open the state and cannot join.
 //
 // Everything that a format introduces is gated: commands by their row in commands, command fields by a
-// tag such as `since:"3"` with omitempty, and effects by a check of [State.Format]. Only gated
+// since tag (admit.go) with omitempty, and effects by a check of [State.Format]. Only gated
 // effects may set new record fields, which must also be omitempty.
 const (
 	// oldestFormat is the format of the first release, and of a new cluster until its first
@@ -152,77 +151,4 @@ func (c Upgrade) apply(s *State) (any, error) {
 func (e LogEntry) Long() bool {
 	return len(e.Data) > 0 && (e.Data[0] == types[reflect.TypeFor[Upgrade]()] || e.Data[0] == types[reflect.TypeFor[Revive]()] ||
 		e.Data[0] == types[reflect.TypeFor[AcceptLoss]()])
-}
-
-// Admit returns c in a form that every server understands, by clearing the fields that are newer
-// than the state's format. It returns an Unsupported error if the command itself is newer.
-func (f *FSM) Admit(c Command) (Command, error) {
-	var format uint64
-	if err := f.View(func(s *State) error { format = s.Format(); return nil }); err != nil {
-		return nil, err
-	}
-	return admit(c, format)
-}
-
-var errNotUpgraded = refuse(Unsupported, "this operation requires that every metadata server runs the current version: finish the upgrade, and start or remove servers that are down")
-
-func admit(c Command, format uint64) (Command, error) {
-	if commands[types[reflect.TypeOf(c)]].format > format {
-		return nil, errNotUpgraded
-	}
-	if r, ok := c.(Reserve); ok && r != withoutNewer(r, format) { // it would be a different reservation
-		return nil, errNotUpgraded
-	}
-	if r, ok := c.(Reconfigure); ok && format < 8 && r.marksCurrent() {
-		return nil, errNotUpgraded
-	}
-	if l, ok := c.(LowerLimit); ok && format < 8 && l.Adjustable { // the rates would become binding
-		return nil, errNotUpgraded
-	}
-	if t, ok := c.(CreateToken); ok && format < 8 && t.Token.restricted() {
-		return nil, errNotUpgraded
-	}
-	if l, ok := c.(CreateLogin); ok && format < 8 && l.Token.restricted() {
-		return nil, errNotUpgraded
-	}
-	if format < 11 && needsFormat11(c) {
-		return nil, errNotUpgraded
-	}
-	return withoutNewer(c, format), nil
-}
-
-// needsFormat11 reports whether c would do something else than its user has asked, without its fields of format 11.
-func needsFormat11(c Command) bool {
-	switch c := c.(type) {
-	case Clone:
-		return c.Label != "" || c.ExpiresIn != 0
-	case Delete:
-		return c.Permanent
-	case DeleteSnapshot:
-		return c.Deferred
-	}
-	return false
-}
-
-// withoutNewer returns a copy of c in which the fields that are newer than format are zero.
-func withoutNewer(c Command, format uint64) Command {
-	known := reflect.New(reflect.TypeOf(c)).Elem()
-	known.Set(reflect.ValueOf(c))
-	for i := range known.NumField() {
-		if since(known.Type().Field(i)) > format {
-			known.Field(i).SetZero()
-		}
-	}
-	return known.Interface().(Command)
-}
-
-// since returns the format that introduced a field, or 0 if it has always existed.
-func since(f reflect.StructField) uint64 {
-	tag, ok := f.Tag.Lookup("since")
-	if !ok {
-		return 0
-	}
-	format, err := strconv.ParseUint(tag, 10, 64)
-	must(err)
-	return format
 }

@@ -132,7 +132,7 @@ func TestNewCommandsAreGated(t *testing.T) {
 			t.Errorf("%v came after the first release, but has format %d", c, row.format)
 		}
 		for i := range c.NumField() {
-			if f := c.Field(i); since(f) > 0 && !strings.Contains(f.Tag.Get("json"), ",omit") {
+			if f := c.Field(i); gateOf(f).format > 0 && !strings.Contains(f.Tag.Get("json"), ",omit") {
 				t.Errorf("%v.%s would be written even while it must not be", c, f.Name)
 			}
 		}

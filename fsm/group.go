@@ -19,7 +19,7 @@ type CreateSnapshots struct {
 	Group   uuid.UUID // shared by the new snapshots
 	Members []Member
 
-	MadeBy Maker `json:",omitempty" since:"7"` // ByUser or ByBackup
+	MadeBy Maker `json:",omitempty" since:"7,drop"` // ByUser or ByBackup
 }
 
 // Member is one volume of a CreateSnapshots command.

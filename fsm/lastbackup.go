@@ -41,7 +41,7 @@ type RecordBackup struct {
 	Time     uint64
 	Snapshot uuid.UUID
 	// Healed is the time of the volume's last backup that found wrong blocks in its predecessor.
-	Healed uint64 `json:",omitempty" since:"7"`
+	Healed uint64 `json:",omitempty" since:"7,drop"`
 }
 
 // ExpectBackup sets the age at which the last backup of a volume is overdue.

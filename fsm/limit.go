@@ -31,7 +31,7 @@ type LowerLimit struct {
 
 	// Adjustable sets rates that the owner can raise again, up to the volume's binding limit. That is
 	// the limit that the commands without Adjustable have set.
-	Adjustable bool `json:",omitempty" since:"8"`
+	Adjustable bool `json:",omitempty" since:"8,refuse"`
 }
 
 func (c LimitVolume) apply(s *State) (any, error) {

@@ -46,7 +46,7 @@ type AcceptLoss struct {
 	// RolledBack is supplied by the leader too. It lists the copysets in which a chunkserver of Lost
 	// runs on an older copy of its directory. They may have any number of replicas, and continue from
 	// any member.
-	RolledBack []chunk.CopysetID `json:",omitempty" since:"7"`
+	RolledBack []chunk.CopysetID `json:",omitempty" since:"7,drop"`
 }
 
 // Successor names the member from which a copyset continues.

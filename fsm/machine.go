@@ -136,7 +136,7 @@ type CreateJoinToken struct {
 	Profile Profile
 	Time    uint64
 	Expires uint64
-	Replace bool `json:",omitempty" since:"7"` // see JoinToken
+	Replace bool `json:",omitempty" since:"7,drop"` // see JoinToken
 }
 
 func (c CreateJoinToken) apply(s *State) (any, error) {

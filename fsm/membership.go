@@ -34,7 +34,7 @@ type RecoverGroup struct {
 	Undo  *uint64 `json:",omitempty"`
 	Clock uint64
 
-	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
+	Volume chunk.VolumeID `json:",omitempty" since:"11,drop"` // as in Delete
 }
 
 // grouped reports whether v is a member of a group.

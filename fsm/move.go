@@ -65,10 +65,10 @@ type BeginMove struct {
 	Mover uuid.UUID
 
 	// See MoveJob. With ByNodes, the command leaves a move alone that the nodes run already.
-	ByNodes bool   `json:",omitempty" since:"9"`
-	Fill    bool   `json:",omitempty" since:"9"`
-	Total   uint64 `json:",omitempty" since:"9"`
-	Time    uint64 `json:",omitempty" since:"9"` // microseconds since the epoch
+	ByNodes bool   `json:",omitempty" since:"9,drop"`
+	Fill    bool   `json:",omitempty" since:"9,drop"`
+	Total   uint64 `json:",omitempty" since:"9,drop"`
+	Time    uint64 `json:",omitempty" since:"9,drop"` // microseconds since the epoch
 }
 
 // CancelMove ends the move of a volume, if it has one, and deletes the target.

@@ -43,7 +43,7 @@ type AdvanceMove struct {
 	Done uuid.UUID // the reservation of the step that the mover has completed, if any
 	Next uuid.UUID // for the next reservation
 
-	Damage *MoveDamage `json:",omitempty" since:"9"` // starts a repair, unless one is running
+	Damage *MoveDamage `json:",omitempty" since:"9,drop"` // starts a repair, unless one is running
 }
 
 // RenewMove records that the mover is running, and how far its step has come.
@@ -52,8 +52,8 @@ type RenewMove struct {
 	Reservation uuid.UUID // of the step
 	Offset      uint64
 
-	Time     uint64       `json:",omitempty" since:"9"` // microseconds since the epoch
-	Progress MoveProgress `json:",omitzero" since:"9"`
+	Time     uint64       `json:",omitempty" since:"9,drop"` // microseconds since the epoch
+	Progress MoveProgress `json:",omitzero" since:"9,drop"`
 }
 
 func (c SnapshotMove) apply(s *State) (any, error) {

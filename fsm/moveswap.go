@@ -13,8 +13,8 @@ import (
 // Stale if the mover must copy another round, and Occupied if [State.CheckPause] fails.
 type SwapMove struct {
 	MoveRun
-	Time  uint64 `json:",omitempty" since:"9"` // when the move ends, in microseconds since the epoch; 0 records no event
-	Pause uint64 `json:",omitempty" since:"9"` // see Volume.Pause
+	Time  uint64 `json:",omitempty" since:"9,drop"` // when the move ends, in microseconds since the epoch; 0 records no event
+	Pause uint64 `json:",omitempty" since:"9,drop"` // see Volume.Pause
 }
 
 // CheckPause returns an Occupied error if something other than its writer would prevent the swap of v.

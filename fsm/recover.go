@@ -26,10 +26,10 @@ type Recover struct {
 
 	// Undo is how long the previous content is kept as a snapshot, in microseconds. Zero keeps
 	// none, and nil means one day.
-	Undo  *uint64 `json:",omitempty" since:"5"`
-	Clock uint64  `json:",omitempty" since:"5"` // the leader's reading of the cluster clock
+	Undo  *uint64 `json:",omitempty" since:"5,drop"`
+	Clock uint64  `json:",omitempty" since:"5,drop"` // the leader's reading of the cluster clock
 
-	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
+	Volume chunk.VolumeID `json:",omitempty" since:"11,drop"` // as in Delete
 }
 
 const (

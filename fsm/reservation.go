@@ -128,8 +128,8 @@ type Reserve struct {
 	Mark     Mark      // the operation that the disk performs; must be Restoring for a volume with that mark
 	UUID     uuid.UUID
 
-	With uuid.UUID `json:",omitzero" since:"7"` // instead of After: the reservation to pair with
-	Key  uuid.UUID `json:",omitzero" since:"7"` // the first reservation of a key is parked
+	With uuid.UUID `json:",omitzero" since:"7,refuse"` // instead of After: the reservation to pair with
+	Key  uuid.UUID `json:",omitzero" since:"7,refuse"` // the first reservation of a key is parked
 }
 
 // Unreserve ends a reservation and activates the one that waits for it, if any. Ending a missing
@@ -139,8 +139,8 @@ type Unreserve struct {
 	UUID uuid.UUID
 
 	// If Park is set, the last reservation of a key is replaced by a parked one with that UUID.
-	Park uuid.UUID `json:",omitzero" since:"7"`
-	Time uint64    `json:",omitempty" since:"7"`
+	Park uuid.UUID `json:",omitzero" since:"7,drop"`
+	Time uint64    `json:",omitempty" since:"7,drop"`
 }
 
 // TakeOver activates a reservation by ending the one that it waits for. It also ends the peer of
@@ -160,7 +160,7 @@ type Claim struct {
 
 	// Again is set by a connection that has yielded. The command is Stale if another gateway process
 	// has served the disk since, because the client has then abandoned that connection's requests.
-	Again bool `json:",omitempty" since:"7"`
+	Again bool `json:",omitempty" since:"7,drop"`
 }
 
 // maxReservations is the maximum number of reservations per volume in each mode.

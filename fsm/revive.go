@@ -45,7 +45,7 @@ type Revive struct {
 	// newest replicas are certain to be found.
 	Chunkservers int
 
-	Now uint64 `json:",omitempty" since:"11"` // the wall clock in microseconds since the epoch, for events
+	Now uint64 `json:",omitempty" since:"11,drop"` // the wall clock in microseconds since the epoch, for events
 }
 
 // Beyond returns a revival Time that exceeds every number of the same generation as number. random

@@ -45,7 +45,7 @@ func (s *State) Runners() []Runner { return all[Runner](s) }
 // ReportRunner records the report of a runner, and drops those that no longer count.
 type ReportRunner struct {
 	Runner  Runner
-	Exposed string `json:",omitempty" since:"8"` // its files with secrets that other users can read, one on each line
+	Exposed string `json:",omitempty" since:"8,drop"` // its files with secrets that other users can read, one on each line
 }
 
 func (c ReportRunner) apply(s *State) (any, error) {

@@ -114,9 +114,9 @@ type CreateSnapshot struct {
 	UUID   uuid.UUID
 	Writer chunk.Token // zero if there is none
 
-	MadeBy Maker `json:",omitempty" since:"5"` // ByUser or ByBackup
+	MadeBy Maker `json:",omitempty" since:"5,drop"` // ByUser or ByBackup
 
-	Volume chunk.VolumeID `json:",omitempty" since:"11"` // as in Delete
+	Volume chunk.VolumeID `json:",omitempty" since:"11,drop"` // as in Delete
 }
 
 // DeleteSnapshot deletes the snapshot identified by UUID, or else by Path and Name. Deleting a
@@ -127,12 +127,12 @@ type DeleteSnapshot struct {
 	Path string // optional with a UUID: the volume that the snapshot must belong to
 	Name string
 
-	Held bool `json:",omitempty" since:"5"` // delete even if the snapshot is held
+	Held bool `json:",omitempty" since:"5,drop"` // delete even if the snapshot is held
 
 	// Deferred accepts a snapshot that has clones. It loses its name at once, and its data with the last clone.
-	Deferred bool `json:",omitempty" since:"11"`
+	Deferred bool `json:",omitempty" since:"11,refuse"`
 
-	Note *RecordEvents `json:",omitempty" since:"11"` // as in Delete
+	Note *RecordEvents `json:",omitempty" since:"11,drop"` // as in Delete
 }
 
 // SnapshotFilter selects snapshots. Zero fields match all.

@@ -90,7 +90,7 @@ type CommitUpdate struct {
 	Time        uint64 // of the backup; also becomes the time of the snapshot
 	Size        uint64 // of the backup; the client has zeroed the volume beyond it
 	ReadOnly    bool   // see Restored
-	Encrypted   bool   `json:",omitempty" since:"7"` // of the backup
+	Encrypted   bool   `json:",omitempty" since:"7,drop"` // of the backup
 
 	// Base means that the backup is of an earlier snapshot, from which clones will be created. The
 	// volume then stays marked. With a Name, the snapshot is a user snapshot.
@@ -98,7 +98,7 @@ type CommitUpdate struct {
 	Name string
 
 	// Stage leaves the update incomplete until a CommitStaged. It has no effect with Base.
-	Stage bool `json:",omitempty" since:"7"`
+	Stage bool `json:",omitempty" since:"7,drop"`
 }
 
 // CommitStaged completes the staged updates that have these snapshots, or none of them.

@@ -40,20 +40,20 @@ type Delete struct {
 	User  string
 	Time  uint64 // microseconds since the epoch
 	Path  string
-	Clock uint64 `json:",omitempty" since:"3"` // the leader's reading of the cluster clock
+	Clock uint64 `json:",omitempty" since:"3,drop"` // the leader's reading of the cluster clock
 
 	// Deferred makes the command succeed for a volume that has snapshots or unflattened clones. The
 	// volume is then deleted by the first Tick after the last of them is gone.
-	Deferred bool `json:",omitempty" since:"6"`
+	Deferred bool `json:",omitempty" since:"6,drop"`
 
 	// Volume, if set, is the FirstID of the volume that the caller expects at Path. Delete rejects any other.
-	Volume chunk.VolumeID `json:",omitempty" since:"10"`
+	Volume chunk.VolumeID `json:",omitempty" since:"10,drop"`
 
 	// Permanent bypasses /RecycleBin. It requires Volume, so that a repeated command cannot destroy another one.
-	Permanent bool `json:",omitempty" since:"11"`
+	Permanent bool `json:",omitempty" since:"11,refuse"`
 
 	// Note is recorded if the command succeeds, which saves a second log entry.
-	Note *RecordEvents `json:",omitempty" since:"11"`
+	Note *RecordEvents `json:",omitempty" since:"11,drop"`
 }
 
 // RestoreFile moves a volume from /RecycleBin back to its original path, or cancels a deferred
@@ -61,14 +61,14 @@ type Delete struct {
 type RestoreFile struct {
 	User string
 	Path string // in /RecycleBin
-	Time uint64 `json:",omitempty" since:"11"` // microseconds since the epoch, for an event
+	Time uint64 `json:",omitempty" since:"11,drop"` // microseconds since the epoch, for an event
 }
 
 // ExpireTrash starts purging up to 1,000 volumes whose deletion time plus Trash.Extra is at or before
 // a given time, oldest first. Its value is their number, an int.
 type ExpireTrash struct {
 	Before uint64 // microseconds since the epoch
-	Clock  uint64 `json:",omitempty" since:"3"` // the same cutoff on the cluster clock
+	Clock  uint64 `json:",omitempty" since:"3,drop"` // the same cutoff on the cluster clock
 }
 
 // maxExpired is the maximum number of volumes that one ExpireTrash purges.

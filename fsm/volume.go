@@ -158,7 +158,7 @@ type CreateVolume struct {
 	Layout chunk.Layout
 	Pool   string // empty for the default
 
-	Encrypted bool `json:",omitempty" since:"7"`
+	Encrypted bool `json:",omitempty" since:"7,drop"`
 }
 
 // Rename moves a volume to another path. Its value is the Volume.

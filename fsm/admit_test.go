@@ -1,0 +1,37 @@
+package fsm
+
+import (
+	"reflect"
+	"testing"
+)
+
+func TestOlderFormatsRefuseEssentialFields(t *testing.T) {
+	t.Parallel()
+	for c, format := range map[Command]uint64{
+		Reserve{With: id(1)}:           7,
+		Reserve{Key: id(1)}:            7,
+		LowerLimit{Adjustable: true}:   8,
+		Clone{Label: "ci"}:             11,
+		Clone{ExpiresIn: 1}:            11,
+		Delete{Permanent: true}:        11,
+		DeleteSnapshot{Deferred: true}: 11,
+	} {
+		if _, err := admit(c, format-1); kind(t, err) != Unsupported {
+			t.Errorf("format %d admits %#v", format-1, c)
+		}
+		if admitted, err := admit(c, format); admitted != c {
+			t.Errorf("format %d turns %#v into %#v, %v", format, c, admitted, err)
+		}
+	}
+}
+
+// TestNewCommandsAreGated parses the tags of all commands, so it fails for such a tag.
+func TestTagMustNameItsOutcome(t *testing.T) {
+	t.Parallel()
+	defer func() {
+		if recover() == nil {
+			t.Error("a since tag without an outcome was accepted")
+		}
+	}()
+	gateOf(reflect.StructField{Name: "New", Tag: `since:"11"`})
+}
