@@ -38,34 +38,22 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 // adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
 // running chunkserver.
 func (l *leader) execute(ctx context.Context, command fsm.Command) (any, error) {
+	command = withClock(command, l.chunkservers.clock)
+
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
 		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 	case fsm.Clone:
-		c.Clock = l.chunkservers.clock()
 		if c.Snapshot == uuid.Nil && c.Name == "" {
 			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
 		}
-		return l.node.Apply(ctx, c)
-	case fsm.SetExpiry:
-		c.Clock = l.chunkservers.clock()
-		return l.node.Apply(ctx, c)
 	case fsm.CreateSnapshots:
 		return l.writers.snapshotGroup(ctx, c, func(c fsm.CreateSnapshots) fsm.Command { return c })
-	case fsm.Delete:
-		c.Clock = l.chunkservers.clock()
-		return l.node.Apply(ctx, c)
-	case fsm.HoldSnapshot:
-		c.Clock = l.chunkservers.clock()
-		return l.node.Apply(ctx, c)
-	case fsm.SetSchedule:
-		c.Clock = l.chunkservers.clock()
-		return l.node.Apply(ctx, c)
 	case fsm.Recover:
-		c.Undo, c.Clock = l.undoTime(c.Undo), l.chunkservers.clock()
+		c.Undo = l.undoTime(c.Undo)
 		return l.node.Apply(ctx, c)
 	case fsm.RecoverGroup:
-		c.Undo, c.Clock = l.undoTime(c.Undo), l.chunkservers.clock()
+		c.Undo = l.undoTime(c.Undo)
 		return l.node.Apply(ctx, c)
 	case fsm.Pair:
 		return l.gateways.pairWaiting(ctx, c)
@@ -109,4 +97,33 @@ func (l *leader) undoTime(requested *uint64) *uint64 {
 		return new(uint64(l.undo.Microseconds()))
 	}
 	return requested
+}
+
+// withClock stamps a user's command with the current reading of the cluster clock, if the command needs one.
+// TestClocksAreStampedOrExempt lists the commands whose field Clock must stay as it is.
+func withClock(command fsm.Command, clock func() uint64) fsm.Command {
+	switch c := command.(type) {
+	case fsm.Clone:
+		c.Clock = clock()
+		return c
+	case fsm.Delete:
+		c.Clock = clock()
+		return c
+	case fsm.HoldSnapshot:
+		c.Clock = clock()
+		return c
+	case fsm.Recover:
+		c.Clock = clock()
+		return c
+	case fsm.RecoverGroup:
+		c.Clock = clock()
+		return c
+	case fsm.SetExpiry:
+		c.Clock = clock()
+		return c
+	case fsm.SetSchedule:
+		c.Clock = clock()
+		return c
+	}
+	return command
 }
