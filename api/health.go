@@ -13,11 +13,14 @@ func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.P
 	fmt.Fprintln(w, "ok")
 }
 
+// readiness is a Metadata that knows whether its server has finished starting.
+type readiness interface{ Ready() error }
+
 // readyz reports whether this server can serve requests. If its Metadata has a Ready method, the
 // server is not ready while that returns an error. It stays ready during an election that is
 // shorter than the request timeout, because it holds requests until there is a leader.
 func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
-	if m, ok := s.metadata.(interface{ Ready() error }); ok {
+	if m, ok := s.metadata.(readiness); ok {
 		if err := m.Ready(); err != nil {
 			s.reportHealth(w, false, err.Error())
 			return
