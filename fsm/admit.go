@@ -54,6 +54,15 @@ func admit(c Command, format uint64) (Command, error) {
 		return nil, errNotUpgraded
 	}
 
+	if once, wraps := c.(Once); wraps {
+		inner, err := admit(once.Command, format)
+		if err != nil {
+			return nil, err
+		}
+		once.Command = inner
+		c = once
+	}
+
 	known := reflect.New(reflect.TypeOf(c)).Elem()
 	known.Set(reflect.ValueOf(c))
 	for field, value := range known.Fields() {

@@ -147,6 +147,9 @@ func (s *State) InTheWay(id chunk.VolumeID, c Command) (writer Grant, ok bool) {
 	if !ok {
 		return Grant{}, false
 	}
+	if once, wraps := c.(Once); wraps {
+		c = once.Command // the Once would record a receipt
+	}
 	_, err := c.apply(s) // changes nothing, because c lacks the writer's token
 	refusal, ok := err.(*Error)
 	return s.grant(a), ok && refusal.Kind == Stale

@@ -104,7 +104,7 @@ func (t *transaction) readFormat() uint64 {
 	return format
 }
 
-// setFormat raises the format, and converts all records if the new format is the first with checksums.
+// setFormat raises the format, and creates its buckets. It converts all records if the new format is the first with checksums.
 func (t *transaction) setFormat(format uint64) {
 	convert := t.format < checksumFormat && format >= checksumFormat
 	t.format = format
@@ -112,6 +112,11 @@ func (t *transaction) setFormat(format uint64) {
 		for _, name := range buckets {
 			t.bucket(name).addChecksums()
 		}
+	}
+
+	if format >= receiptFormat {
+		_, err := t.raw.CreateBucketIfNotExists([]byte(bucketReceipts))
+		must(err)
 	}
 
 	meta := t.bucket(bucketMeta)

@@ -114,5 +114,6 @@ func (c Tick) apply(s *State) (any, error) {
 	s.expireClones(c.Time)
 	s.finishDeletes()
 	s.markLingering()
+	s.expireReceipts()
 	return nil, nil
 }

@@ -3,9 +3,11 @@ package fsm
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"reflect"
+	"slices"
 )
 
 // Command is a state change. It carries every input other than the state itself: the proposer
@@ -141,6 +143,7 @@ var commands = [...]struct {
 	116: {SetPersistentVolume{}, 9, 1},
 	117: {CompareStates{}, 11, 1},
 	118: {SetExpiry{}, 11, 1},
+	119: {Once{Command: CreateDir{}}, 12, 1},
 }
 
 // types is the inverse of commands.
@@ -155,6 +158,8 @@ var types = func() map[reflect.Type]byte {
 // Encode returns the log encoding of a command, which must be a struct and not a pointer:
 //
 //	u8 type | u8 version | body: JSON
+//
+// The body of a [Once] is followed by a newline, and by the encoding of its command.
 func Encode(c Command) []byte {
 	kind, ok := types[reflect.TypeOf(c)]
 	if !ok {
@@ -164,12 +169,37 @@ func Encode(c Command) []byte {
 	if err != nil {
 		panic(fmt.Sprintf("fsm: encode %T: %v", c, err)) // cannot happen: commands contain only plain values
 	}
+	if once, wraps := c.(Once); wraps {
+		body = slices.Concat(body, []byte("\n"), Encode(once.Command))
+	}
 	return append([]byte{kind, commands[kind].version}, body...)
 }
 
 // decode is the inverse of Encode. It rejects unknown types, versions and fields, and trailing
 // data.
 func decode(data []byte) (Command, error) {
+	if !isOnce(data) {
+		return decodeSingle(data)
+	}
+
+	outer, inner, _ := bytes.Cut(data, []byte("\n"))
+	if isOnce(inner) {
+		return nil, errors.New("a command has two idempotency keys")
+	}
+	c, err := decodeSingle(outer)
+	if err != nil {
+		return nil, err
+	}
+
+	once := c.(Once)
+	once.Command, err = decodeSingle(inner)
+	return once, err
+}
+
+func isOnce(data []byte) bool { return len(data) > 0 && data[0] == types[reflect.TypeFor[Once]()] }
+
+// decodeSingle decodes one header and its body.
+func decodeSingle(data []byte) (Command, error) {
 	const header = 2
 	if len(data) < header {
 		return nil, fmt.Errorf("truncated command of %d bytes", len(data))

@@ -87,7 +87,7 @@ func dump(f *FSM) (all map[string]string) {
 
 func contents(s *State) map[string]string {
 	all := map[string]string{}
-	for _, name := range buckets {
+	for _, name := range bucketsOf(s.Format()) {
 		s.bucket(name).ForEach(func(k, v []byte) error {
 			all[name+" "+string(k)] = string(v)
 			return nil

@@ -95,7 +95,16 @@ const (
 	bucketTerms  = "terms" // see history.go
 )
 
-// buckets lists all buckets of the file.
+// bucketsOf returns the buckets of a file that has a format. Versions before format 12 take an unknown bucket for
+// damage, so only the upgrade to that format creates the bucket of the receipts.
+func bucketsOf(format uint64) []string {
+	if format < receiptFormat {
+		return buckets
+	}
+	return append(slices.Clip(buckets), bucketReceipts)
+}
+
+// buckets lists the buckets that a file has in every format.
 var buckets = []string{
 	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
 	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),

@@ -61,9 +61,17 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 // the other volume took it, and the caller was already waiting then. So it gets the result of that moment, which
 // keeps the API linearizable.
 func UnboundError(c Command, err error) error {
+	if selectsVolume(c) {
+		return err
+	}
+	return errorByPath(c, err)
+}
+
+// errorByPath is UnboundError for a caller that has named only a path.
+func errorByPath(c Command, err error) error {
 	refusal, refused := errors.AsType[*Error](err)
 	replaced := refused && refusal.replaced != ""
-	if !replaced || selectsVolume(c) {
+	if !replaced {
 		return err
 	}
 

@@ -323,37 +323,14 @@ func (s *State) reservedError(what string, r Reservation) error {
 }
 
 func (c Reserve) apply(s *State) (any, error) {
-	if err := c.check(); err != nil {
-		return nil, err
-	}
-	v, err := s.liveVolume(c.User, c.Path)
+	r, exists, err := c.plan(s)
 	if err != nil {
 		return nil, err
 	}
-	r := Reservation{
-		UUID: c.UUID, Volume: v.ID, ReadOnly: c.ReadOnly || c.Snapshot != "",
-		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: cmp.Or(c.After, c.With),
-		Formats: c.Mark == Formatting, Key: c.Key, Parked: c.Key != uuid.Nil && s.count(byKey, string(c.Key[:])) == 0,
+	if exists {
+		return r, nil
 	}
-	if s.Format() >= 5 {
-		r.Owner = v.User
-	}
-	if c.Snapshot != "" {
-		n, err := s.Snapshot(c.User, c.Path, c.Snapshot)
-		if err != nil {
-			return nil, err
-		}
-		r.Snapshot = n.UUID
-	}
-	if id := s.find(byDevice, text(r.Machine)+text(r.Device), number(r.Volume)+string(r.Snapshot[:])); id != nil {
-		if had := s.reservation(uuid.UUID(id)); had.ReadOnly == r.ReadOnly {
-			return had, nil
-		}
-		return nil, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
-	}
-	if err := cmp.Or(s.canReserve(c, v, r), s.canUseKey(c, r)); err != nil {
-		return nil, err
-	}
+
 	if c.With != uuid.Nil {
 		source := s.reservation(c.With)
 		if err := s.canPair(r, source); err != nil {
@@ -368,6 +345,45 @@ func (c Reserve) apply(s *State) (any, error) {
 	}
 	put(s, r)
 	return s.complete(r), nil
+}
+
+// CheckReserve returns the error with which the state would refuse c. It does not check the pairing of c.With.
+func (s *State) CheckReserve(c Reserve) error {
+	_, _, err := c.plan(s)
+	return err
+}
+
+// plan returns the reservation that c would create, or the one that an earlier copy of c has created.
+func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
+	if err := c.check(); err != nil {
+		return r, false, err
+	}
+	v, err := s.liveVolume(c.User, c.Path)
+	if err != nil {
+		return r, false, err
+	}
+	r = Reservation{
+		UUID: c.UUID, Volume: v.ID, ReadOnly: c.ReadOnly || c.Snapshot != "",
+		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: cmp.Or(c.After, c.With),
+		Formats: c.Mark == Formatting, Key: c.Key, Parked: c.Key != uuid.Nil && s.count(byKey, string(c.Key[:])) == 0,
+	}
+	if s.Format() >= 5 {
+		r.Owner = v.User
+	}
+	if c.Snapshot != "" {
+		n, err := s.Snapshot(c.User, c.Path, c.Snapshot)
+		if err != nil {
+			return r, false, err
+		}
+		r.Snapshot = n.UUID
+	}
+	if id := s.find(byDevice, text(r.Machine)+text(r.Device), number(r.Volume)+string(r.Snapshot[:])); id != nil {
+		if had := s.reservation(uuid.UUID(id)); had.ReadOnly == r.ReadOnly {
+			return had, true, nil
+		}
+		return r, false, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
+	}
+	return r, false, cmp.Or(s.canReserve(c, v, r), s.canUseKey(c, r))
 }
 
 func (c Reserve) check() error {

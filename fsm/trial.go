@@ -12,7 +12,7 @@ type Trial struct {
 // NewTrial returns a Trial with the initial state.
 func NewTrial() *Trial {
 	t := &Trial{tables: make(map[string]*memory)}
-	for _, name := range buckets {
+	for _, name := range bucketsOf(Format) {
 		t.tables[name] = new(memory)
 	}
 	t.meta, t.index, t.counts = t.tables[bucketMeta], t.tables[bucketIndex], t.tables[bucketCounts]

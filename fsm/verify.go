@@ -32,6 +32,7 @@ func (s *State) verifyBuckets() {
 
 // allBuckets returns the buckets of the file in the order of their names, which it verifies.
 func (t *transaction) allBuckets() (all []*bucket) {
+	buckets := bucketsOf(t.format)
 	for _, name := range t.guard.Buckets() {
 		if !slices.Contains(buckets, name) {
 			panic(damagef("bucket %.64q is unknown", name))

@@ -1,0 +1,95 @@
+package fsm
+
+import (
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// receiptFormat is the first format with receipts.
+const receiptFormat = 12
+
+// A Receipt is the recorded result of a [Once]. It has the parts of the command's value that a client
+// receives. The zero Receipt is a success without such a value.
+type Receipt struct {
+	Refusal *Error `json:",omitempty"`
+
+	UUID        uuid.UUID      `json:",omitzero"`  // the snapshot or the task
+	Clone       chunk.VolumeID `json:",omitempty"` // the first ID of the clone
+	Created     uint64         `json:",omitempty"` // Volume.Time of the clone
+	Undo        *string        `json:",omitempty"` // the value of RecoverGroup
+	Snapshots   []Snapshot     `json:",omitempty"`
+	Reservation *Reservation   `json:",omitempty"`
+}
+
+// receiptOf returns the receipt of a command that has succeeded.
+func (s *State) receiptOf(c Command, value any) Receipt {
+	switch c.(type) {
+	case CreateSnapshot, CommitUpdate:
+		return Receipt{UUID: value.(Snapshot).UUID}
+	case CreateSnapshots:
+		return Receipt{Snapshots: value.([]Snapshot)}
+	case Clone:
+		task := value.(Task)
+		v, err := s.VolumeByID(task.Volume)
+		must(err)
+		return Receipt{UUID: task.UUID, Clone: v.FirstID(), Created: task.Time}
+	case Recover:
+		return Receipt{UUID: value.(Task).UUID}
+	case RecoverGroup:
+		return Receipt{Undo: new(value.(string))}
+	case Reserve, Pair, TakeOver, CreateStandby:
+		return Receipt{Reservation: new(value.(Reservation))}
+	}
+	return Receipt{}
+}
+
+// Receipt returns the result of the [Once] that had a user's key, or nil if the state has none. It fails with
+// InvalidArgument if that Once had another digest, and with Unsupported if the format has no receipts.
+func (s *State) Receipt(key RequestKey) (*Receipt, error) {
+	if s.Format() < receiptFormat {
+		return nil, errNotUpgraded
+	}
+	data := s.storedReceipt(key)
+	if data == nil {
+		return nil, nil
+	}
+
+	stored := parse[receiptRecord](data)
+	if stored.Digest != key.Digest {
+		return nil, refuse(InvalidArgument, "the idempotency key %q was used with another action or other parameters: use a new key for each request", key.Key)
+	}
+
+	for i := range stored.Snapshots {
+		stored.Snapshots[i].Path = stored.Paths[i]
+	}
+	if r := stored.Reservation; r != nil {
+		r.Path, r.Name, r.Mark, r.Encrypted = stored.Paths[0], stored.Name, stored.Mark, stored.Encrypted
+	}
+	return &stored.Receipt, nil
+}
+
+// A receiptRecord is the stored form of a Receipt.
+type receiptRecord struct {
+	Digest uint64 // see RequestKey
+	Receipt
+
+	// The JSON of snapshots and reservations omits the fields that queries take from the volume. A receipt
+	// must store them, because it can outlive the volume.
+	Paths     []string `json:",omitempty"`
+	Name      string   `json:",omitempty"`
+	Mark      Mark     `json:",omitempty"`
+	Encrypted bool     `json:",omitempty"`
+}
+
+func (r Receipt) encode(digest uint64) []byte {
+	stored := receiptRecord{Digest: digest, Receipt: r}
+	for _, n := range r.Snapshots {
+		stored.Paths = append(stored.Paths, n.Path)
+	}
+	if reserved := r.Reservation; reserved != nil {
+		stored.Paths = []string{reserved.Path}
+		stored.Name, stored.Mark, stored.Encrypted = reserved.Name, reserved.Mark, reserved.Encrypted
+	}
+	return marshal(&stored)
+}
