@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 
 	"github.com/google/uuid"
 
@@ -15,6 +16,8 @@ import (
 func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
+
+	command, keyed := l.splitKey(command)
 	switch command.(type) {
 	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken,
 		fsm.CreateLogin, fsm.RedeemLogin, fsm.RecordEvents, fsm.SetWebhook, fsm.SetHeartbeat, fsm.RecordDelivery, fsm.ReportRunner,
@@ -30,39 +33,52 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		return nil, err
 	}
 
-	value, err := l.execute(ctx, bound)
+	value, err := l.execute(ctx, bound, keyed)
 	return value, fsm.UnboundError(command, err)
+}
+
+// A keying adds a request's idempotency key, if it has one, to the command that decides the request.
+type keying func(fsm.Command) fsm.Command
+
+// splitKey separates a command from its idempotency key.
+func (l *leader) splitKey(command fsm.Command) (fsm.Command, keying) {
+	if _, hasKey := command.(fsm.Once); !hasKey {
+		return command, func(c fsm.Command) fsm.Command { return c }
+	}
+	once := withClock(command, l.chunkservers.clock).(fsm.Once)
+	return once.Command, once.With
 }
 
 // execute executes a command at once. It cuts the writer before a snapshot of a volume that is being written,
 // adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
-// running chunkserver.
-func (l *leader) execute(ctx context.Context, command fsm.Command) (any, error) {
+// running chunkserver. The commands of moves, losses and pools take no idempotency key.
+func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying) (any, error) {
 	command = withClock(command, l.chunkservers.clock)
 
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
-		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
+		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return keyed(c) })
 	case fsm.Clone:
 		if c.Snapshot == uuid.Nil && c.Name == "" {
-			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return c })
+			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return keyed(c) })
 		}
 	case fsm.CreateSnapshots:
-		return l.writers.snapshotGroup(ctx, c, func(c fsm.CreateSnapshots) fsm.Command { return c })
+		return l.writers.snapshotGroup(ctx, c, func(c fsm.CreateSnapshots) fsm.Command { return keyed(c) })
 	case fsm.Recover:
 		c.Undo = l.undoTime(c.Undo)
-		return l.node.Apply(ctx, c)
+		return l.node.Apply(ctx, keyed(c))
 	case fsm.RecoverGroup:
 		c.Undo = l.undoTime(c.Undo)
-		return l.node.Apply(ctx, c)
+		return l.node.Apply(ctx, keyed(c))
 	case fsm.Pair:
-		return l.gateways.pairWaiting(ctx, c)
+		return l.gateways.pairWaiting(ctx, c, keyed)
 	case fsm.Reserve:
 		if c.With != uuid.Nil {
-			return l.gateways.pair(ctx, c.User, c.With, c)
+			return l.gateways.pair(ctx, c.User, c.With, keyed(c))
 		}
-		// A conflicting attachment may belong to a dead gateway.
-		return l.gateways.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) { return l.node.Apply(ctx, c) })
+		if err := l.gateways.vacateFor(ctx, c); err != nil {
+			return nil, err
+		}
 	case fsm.BeginMove:
 		return l.beginMove(ctx, c)
 	case fsm.SnapshotMove:
@@ -88,7 +104,19 @@ func (l *leader) execute(ctx context.Context, command fsm.Command) (any, error) 
 			return nil, err
 		}
 	}
-	return l.node.Apply(ctx, command)
+	return l.node.Apply(ctx, keyed(command))
+}
+
+// vacateFor ends the attachments of dead gateways that would make the state refuse a reservation. It leaves all
+// refusals to the command, so that the command's first result is final, and its receipt can record it.
+func (gs *gateways) vacateFor(ctx context.Context, c fsm.Reserve) error {
+	_, err := gs.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) {
+		return nil, gs.node.ReadLocal(func(s *fsm.State) error { return s.CheckReserve(c) })
+	})
+	if _, refusal := errors.AsType[*fsm.Error](err); refusal && !errors.Is(err, errUnfenced) {
+		return nil
+	}
+	return err
 }
 
 // undoTime returns how long a rollback can be undone: as requested, or else as this server is configured.
@@ -110,6 +138,9 @@ func withClock(command fsm.Command, clock func() uint64) fsm.Command {
 		c.Clock = clock()
 		return c
 	case fsm.HoldSnapshot:
+		c.Clock = clock()
+		return c
+	case fsm.Once:
 		c.Clock = clock()
 		return c
 	case fsm.Recover:

@@ -25,6 +25,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.Clone{}, stamped},
 		{fsm.Delete{}, stamped},
 		{fsm.HoldSnapshot{}, stamped},
+		{fsm.Once{}, stamped},
 		{fsm.Recover{}, stamped},
 		{fsm.RecoverGroup{}, stamped},
 		{fsm.SetExpiry{}, stamped},

@@ -40,7 +40,7 @@ func (gs *gateways) pair(ctx context.Context, user string, source uuid.UUID, com
 }
 
 // pairWaiting pairs a waiting reservation with the one that it waits for.
-func (gs *gateways) pairWaiting(ctx context.Context, c fsm.Pair) (any, error) {
+func (gs *gateways) pairWaiting(ctx context.Context, c fsm.Pair, keyed keying) (any, error) {
 	var r fsm.Reservation
 	err := gs.node.Read(ctx, func(state *fsm.State) (err error) {
 		r, err = state.Reservation(c.User, c.UUID)
@@ -49,7 +49,7 @@ func (gs *gateways) pairWaiting(ctx context.Context, c fsm.Pair) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return gs.pair(ctx, c.User, r.After, c)
+	return gs.pair(ctx, c.User, r.After, keyed(c))
 }
 
 // checkSource returns an error if the gateway of a disk could not hand its volume to a peer. It

@@ -33,6 +33,8 @@ type Stats struct {
 	Taken    map[string]uint64 // used bytes by user, counting one replica; nil if unknown
 
 	Flatten, Purge Jobs
+
+	KeyRetention time.Duration // see fsm.State.ReceiptRetention
 }
 
 // Jobs counts the background jobs of one kind.
@@ -74,6 +76,7 @@ func (c *Coordinator) Stats() (Stats, error) {
 	}
 	cs.mu.Unlock()
 	err = l.node.ReadLocal(func(state *fsm.State) error {
+		s.KeyRetention = state.ReceiptRetention()
 		s.Promised = state.Provisioned()
 		s.Late = len(state.Late(now(), l.chunkservers.clock()))
 		gaps := state.BackupGaps(now())

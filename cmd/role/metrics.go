@@ -139,6 +139,7 @@ func clusterFigures(f figures, s coordinator.Stats) {
 	const overdue, overdueHelp = "localsnap_backups_overdue", "Volumes whose last backup is stale, or whose first is missing. 0 until some volume has a backup."
 	f.by("state", "stale", overdue, overdueHelp, float64(s.StaleBackups))
 	f.by("state", "missing", overdue, overdueHelp, float64(s.MissingBackups))
+	f.gauge("localsnap_idempotency_key_retention_seconds", "Age at which the busiest user's idempotency keys are dropped. It is 3600 unless the cluster has too many.", s.KeyRetention.Seconds())
 	f.gauge("localsnap_promised_bytes", "Total provisioned size of all volumes.", float64(s.Promised))
 	for user, taken := range s.Taken {
 		f.by("user", user, "localsnap_taken_bytes", "Space used by a user's volumes and snapshots, before replication.", float64(taken))
