@@ -83,7 +83,7 @@ func (s *service) callerOf(r *http.Request) (caller, error) {
 	}
 	peer, err := s.peerOf(r)
 	if err != nil {
-		return caller{}, refuse(client.InvalidUser, "%v", err)
+		return caller{}, unauthenticated("%v", err)
 	}
 	if peer.Is(identity.Server) {
 		return vouched(r.Header), nil
@@ -277,7 +277,7 @@ func (s *service) verify(ctx context.Context, c caller) (caller, error) {
 	}
 	switch err := members.CheckCredential(ctx, c.credential); {
 	case errors.Is(err, cluster.ErrCredential):
-		return c, refuse(client.InvalidUser, "the request was forwarded by a server that is not a member of the cluster")
+		return c, unauthenticated("the request was forwarded by a server that is not a member of the cluster")
 	case err != nil:
 		s.log.Warn("api: cannot verify a forwarding server", "err", err)
 		return c, refuse(client.Stopped, "the leader cannot reach the server that forwarded the request; nothing was done")
@@ -310,11 +310,11 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	case c.node != "":
 		return nil, refuse(client.InvalidUser, "%s requires the certificate or token of a user, but this is the certificate of node %s", r.action, c.node)
 	case c.user == "" && c.expires != 0:
-		return nil, refuse(client.InvalidUser, "the token expired at %s: ask an administrator for a new one", time.UnixMicro(int64(c.expires)).UTC().Format(time.RFC3339))
+		return nil, unauthenticated("the token expired at %s: ask an administrator for a new one", time.UnixMicro(int64(c.expires)).UTC().Format(time.RFC3339))
 	case c.user == "" && c.token != "":
-		return nil, refuse(client.InvalidUser, "the token is unknown or revoked")
+		return nil, unauthenticated("the token is unknown or revoked")
 	case c.user == "":
-		return nil, refuse(client.InvalidUser, "authentication required: use a token (Authorization: Bearer ...), a client certificate or the admin socket of a server (admin.sock in its data directory)")
+		return nil, unauthenticated("authentication required: use a token (Authorization: Bearer ...), a client certificate or the admin socket of a server (admin.sock in its data directory)")
 	case !rights.include(owners | anyUser):
 		return nil, refuse(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", r.action, c.user)
 	case r.user == "" && rights.include(anyUser):

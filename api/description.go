@@ -53,20 +53,6 @@ func describeAction(name string, handle handler) openapi.Action {
 	return a
 }
 
-// replyType returns the type of an action's reply, given the result of its client method.
-// Some methods return only a part of the reply.
-func replyType(action string, result reflect.Type) reflect.Type {
-	switch {
-	case action == "Clone":
-		return reflect.TypeFor[client.CloneReply]()
-	case result == reflect.TypeFor[string]():
-		return reflect.TypeFor[client.UUIDReply]()
-	case result == reflect.TypeFor[client.Reservation]():
-		return reflect.TypeFor[client.ReservationReply]()
-	}
-	return result
-}
-
 // alwaysRequires reports whether each form of an action requires a parameter. One given parameter selects a form.
 func alwaysRequires(handle handler, name string, fields []reflect.StructField) bool {
 	for _, given := range fields {

@@ -4,14 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// codes maps each kind of fsm error to its API code. The code determines the message and the HTTP
-// status.
+// codes maps each kind of fsm error to its API code. The code determines the message and, except
+// for a statusError, the HTTP status.
 var codes = map[fsm.Kind]client.Code{
 	fsm.InvalidArgument: client.InvalidArgument,
 	fsm.NotExist:        client.NotExist,
@@ -35,6 +36,19 @@ var codes = map[fsm.Kind]client.Code{
 // refuse returns an error that the API layer detects by itself.
 func refuse(code client.Code, format string, args ...any) *client.Error {
 	return &client.Error{Code: code, Detail: fmt.Sprintf(format, args...)}
+}
+
+// A statusError is a refusal whose HTTP status at /api/ is more specific than its code.
+type statusError struct {
+	error
+	status int
+}
+
+func (e statusError) Unwrap() error { return e.error }
+
+// unauthenticated refuses a caller whose credentials are missing or invalid.
+func unauthenticated(format string, args ...any) error {
+	return statusError{refuse(client.InvalidUser, format, args...), http.StatusUnauthorized}
 }
 
 // explain converts any error to an API error. Unexpected errors become Internal.

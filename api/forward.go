@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -62,10 +61,8 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 // forward sends a request to the leader at address and relays the reply. On error nothing has been
 // written to w. The error is cluster.ErrNotLeader if the request certainly had no effect, and
 // cluster.ErrUnknown if it may have.
-func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, r *http.Request, id string, who caller) error {
-	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: r.URL.RawQuery}
-	// Use POST because net/http retries a GET by itself.
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), nil)
+func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, r *http.Request, c call, id string, who caller) error {
+	request, err := c.copyFor(ctx, address)
 	if err != nil {
 		return fmt.Errorf("forward to %s: %w", address, err)
 	}
@@ -87,7 +84,10 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 	if response.StatusCode == http.StatusMisdirectedRequest {
 		return fmt.Errorf("forward to %s: %w", address, cluster.ErrNotLeader)
 	}
-	for _, name := range []string{"Content-Type", "Content-Length", headerRequestID} {
+	if err := c.checkReply(response); err != nil {
+		return err
+	}
+	for _, name := range []string{"Content-Type", "Content-Length", "Retry-After", "WWW-Authenticate", headerRequestID} {
 		if value := response.Header.Get(name); value != "" {
 			w.Header().Set(name, value)
 		}

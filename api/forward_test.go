@@ -82,7 +82,8 @@ func TestFollowerForwards(t *testing.T) {
 	from, _ := startServer(t, follower, time.Minute)
 
 	response, reply := ask(t, from, makeDir+"%20%2b+")
-	want := `{"Code":"-8","Message":"File not exist.","RequestId":"id","Detail":"nowhere"}` + "\n"
+	want := `{"Code":"-8","Message":"File not exist.","RequestId":"id","Detail":"nowhere",` +
+		`"Warnings":"ambiguous + was read as a plus sign (send %20 for a space) in: File"}` + "\n"
 	if reply != want || response.StatusCode != 500 || response.Header.Get(headerRequestID) != "id" ||
 		response.Header.Get("Content-Type") != "application/json" || response.ContentLength != int64(len(want)) {
 		t.Errorf("reply %s with %d, %v", reply, response.StatusCode, response.Header)

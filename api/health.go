@@ -16,15 +16,21 @@ func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.P
 // readiness is a Metadata that knows whether its server has finished starting.
 type readiness interface{ Ready() error }
 
+// ready returns nil once the server has started.
+func (s *service) ready() error {
+	if m, ok := s.metadata.(readiness); ok {
+		return m.Ready()
+	}
+	return nil
+}
+
 // readyz reports whether this server can serve requests. If its Metadata has a Ready method, the
 // server is not ready while that returns an error. It stays ready during an election that is
 // shorter than the request timeout, because it holds requests until there is a leader.
 func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
-	if m, ok := s.metadata.(readiness); ok {
-		if err := m.Ready(); err != nil {
-			s.reportHealth(w, false, err.Error())
-			return
-		}
+	if err := s.ready(); err != nil {
+		s.reportHealth(w, false, err.Error())
+		return
 	}
 	if _, self, known := s.metadata.Leader(); self || known {
 		now := time.Now()

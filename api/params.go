@@ -41,7 +41,12 @@ var aliases = map[string]string{"PoolSet": "Poolset", "ReadOnly": "Readonly"}
 // also escape slashes and never write %20. Other clients send names raw or partly escaped, and
 // their "+" is literal.
 func formEncoded(query string) bool {
-	return !strings.Contains(query, "/") && !strings.Contains(query, "%20") && (strings.Contains(query, "%2F") || strings.Contains(query, "%2f"))
+	return !handwritten(query) && (strings.Contains(query, "%2F") || strings.Contains(query, "%2f"))
+}
+
+// handwritten reports whether a query contains text that a form encoder never writes.
+func handwritten(query string) bool {
+	return strings.Contains(query, "/") || strings.Contains(query, "%20")
 }
 
 // parse splits a query string into parameters. If one is repeated, the last value wins. Values are

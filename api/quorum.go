@@ -21,14 +21,14 @@ func (s *service) quorum(w http.ResponseWriter, r *http.Request, _ httprouter.Pa
 		return
 	}
 	if err := admit(r); err != nil {
-		s.answer(w, requestID(r), "", nil, err)
+		s.answer(w, curveStatus(err), requestID(r), "", nil, err)
 		return
 	}
 	reply := view.Quorum()
 	if !s.administersLocally(r) {
 		reply = client.QuorumReply{Leadership: reply.Leadership}
 	}
-	s.answer(w, requestID(r), "", &reply, nil)
+	s.answer(w, http.StatusOK, requestID(r), "", &reply, nil)
 }
 
 // administersLocally reports whether this server's own state counts the sender of r as an administrator.

@@ -30,7 +30,7 @@ func (s *service) serveReport(w http.ResponseWriter, r *http.Request, _ httprout
 		w.Header().Set(inventory.HeaderLeader, leader)
 		s.misdirected(w, requestID(r))
 	case err != nil:
-		s.answer(w, requestID(r), "", nil, err)
+		s.answer(w, curveStatus(err), requestID(r), "", nil, err)
 	default:
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(orders) // the next report gets them again

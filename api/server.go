@@ -3,7 +3,8 @@
 //
 // # Path of a request
 //
-// Any server accepts a request. serve (service.go) assigns it an ID and a deadline. decode
+// Any server accepts a request, at /api/ACTION (rest.go) or in the Curve form (curve.go).
+// serve (service.go) assigns it an ID and a deadline. decode
 // (request.go) looks up the action in its table (actions.go), and parses its parameters into an operation.
 // The leader executes the operation through [Metadata]. A follower forwards the request (forward.go), or holds it
 // while no leader is known. errors.go maps every failure to a code of package client.
@@ -136,7 +137,7 @@ const (
 	headerTimeout  = 5 * time.Second
 	idleTimeout    = 2 * time.Minute
 	maxHeaderBytes = maxQuery + 16<<10
-	// maxBody limits the body of a request. The service ignores it, but some clients send one.
+	// maxBody limits the body of a request.
 	maxBody = 64 << 10
 	// slack is the time allowed beyond a request's deadline to write the reply or discard a body.
 	slack = 5 * time.Second
@@ -219,7 +220,7 @@ func (s *service) awaitRequests(ctx context.Context) {
 	_ = poll.Until(ctx, pollInterval, idle) // the shutdown continues after a timeout too
 }
 
-// methods are the HTTP methods that the service accepts. All have the same meaning.
+// methods are the HTTP methods that reach the actions. In the Curve form, all have the same meaning.
 var methods = []string{
 	http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch,
 	http.MethodDelete, http.MethodOptions, http.MethodTrace, http.MethodConnect,
@@ -228,8 +229,9 @@ var methods = []string{
 func (s *service) routes() http.Handler {
 	router := &httprouter.Router{HandleMethodNotAllowed: true}
 	for _, method := range methods {
-		router.Handle(method, servicePath, s.serve)
+		router.Handle(method, servicePath, s.serveCurve)
 		router.Handle(method, servicePath+"/:action", s.serveAction)
+		router.Handle(method, restPath+"*action", s.serveREST)
 	}
 	for _, method := range []string{http.MethodGet, http.MethodHead} {
 		router.Handle(method, "/healthz", s.healthz)
@@ -251,7 +253,16 @@ func (s *service) routes() http.Handler {
 	if s.page != nil {
 		router.NotFound = s.page(router)
 	}
-	return cleanPaths(router)
+	return cleanPaths(uncached(router))
+}
+
+// uncached forbids caches to store the replies of h. A cache would otherwise answer a repeated change by itself,
+// because the Curve form accepts changes with GET.
+func uncached(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "no-store")
+		h.ServeHTTP(w, r)
+	})
 }
 
 // cleanPaths removes redundant slashes, which some clients send, from the path before calling h.

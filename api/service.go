@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/url"
 	"regexp"
 	"strconv"
 	"strings"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/julienschmidt/httprouter"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
@@ -96,49 +94,23 @@ type reply interface{ Head() *client.Reply }
 // admit applies the checks that do not depend on the action.
 func admit(r *http.Request) error {
 	if r.ContentLength > maxBody {
-		return refuse(client.BadRequest, "the body is %d bytes long; the limit is %d, and parameters belong in the query", r.ContentLength, maxBody)
+		return refuse(client.BadRequest, "the body is %d bytes long; the limit is %d", r.ContentLength, maxBody)
 	}
 	return checkOrigin(r)
 }
 
-// queryOf returns all parameters of r.
-func queryOf(r *http.Request) string {
-	if more := r.Header.Get(headerQuery); more != "" {
-		return r.URL.RawQuery + "&" + more
-	}
-	return r.URL.RawQuery
-}
-
-// serveAction handles a request that names its action in the path. It moves that name into the query, so that
-// the request passes the same guards, and can be forwarded to a leader of any version.
-func (s *service) serveAction(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
-	given := strings.ReplaceAll(r.URL.RawQuery, "+", "%20") // generated clients use form encoding
-
-	r = r.Clone(r.Context())
-	r.URL.RawQuery = "Action=" + url.QueryEscape(route.ByName("action")) + "&Version=" + currentVersion + "&" + given
-	s.serve(w, r, route)
-}
-
-// checkRoute rejects a request whose parameters name another action than its path. A proxy may filter by path.
-func checkRoute(route httprouter.Params, action string) error {
-	if named := route.ByName("action"); named != "" && named != action {
-		return refuse(client.BadRequest, "the path names the action %.64q, but parameter Action names %s", named, action)
-	}
-	return nil
-}
-
 // serve handles one API request.
-func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
+func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	s.metrics.inFlight.Inc()
 	defer s.metrics.inFlight.Dec()
 	began, id := time.Now(), requestID(r)
 	left, forwarded := s.left(r)
 	ctx, cancel := context.WithTimeout(trace.With(r.Context(), id), left)
 	defer cancel()
-	request, err := decode(queryOf(r), s.now())
+	request, err := c.decode(s.now())
 	answer := func(reply reply, err error) {
-		code := s.answer(w, id, request.warnings, reply, err)
-		s.recordRequest(ctx, request.action, r.URL.RawQuery, code, time.Since(began))
+		code := s.answer(w, c.status(w.Header(), err), id, request.warnings, reply, err)
+		s.recordRequest(ctx, request.action, c.logged(), code, time.Since(began))
 	}
 	select {
 	case s.slots <- struct{}{}:
@@ -147,7 +119,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter
 		answer(nil, refuse(client.Stopped, "the server is at its limit of %d requests in flight; nothing was done", cap(s.slots)))
 		return
 	}
-	if err := cmp.Or(admit(r), err, checkRoute(route, request.action)); err != nil {
+	if err := cmp.Or(admit(r), err); err != nil {
 		answer(nil, err)
 		return
 	}
@@ -160,7 +132,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter
 		address, self, known := s.metadata.Leader()
 		switch {
 		case self:
-			authorized, err := s.authorize(ctx, who, request)
+			authorized, request, err := c.authorize(ctx, s, who, request)
 			if err != nil {
 				answer(nil, err)
 				return
@@ -174,7 +146,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, route httprouter
 			s.misdirected(w, id)
 			return
 		case known:
-			err := s.forward(ctx, w, address, r, id, who)
+			err := s.forward(ctx, w, address, r, c, id, who)
 			if err == nil {
 				return
 			}
@@ -223,7 +195,7 @@ func requestID(r *http.Request) string {
 }
 
 // answer writes the reply, or a failure if err is not nil, and returns the code that it sent.
-func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply, err error) client.Code {
+func (s *service) answer(w http.ResponseWriter, status int, id, warnings string, reply reply, err error) client.Code {
 	if err != nil {
 		failure := explain(err)
 		if failure.Code == client.Internal {
@@ -232,7 +204,7 @@ func (s *service) answer(w http.ResponseWriter, id, warnings string, reply reply
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}
 	reply.Head().Warnings = warnings
-	s.write(w, reply.Head().Code.HTTPStatus(), id, reply)
+	s.write(w, status, id, reply)
 	return reply.Head().Code
 }
 

@@ -52,6 +52,11 @@ type world struct {
 // newWorld returns a cluster with some settings, and checks it at the end.
 func newWorld(t testing.TB, change func(*fsm.Settings)) *world {
 	t.Helper()
+	return newWorldOfFormat(t, fsm.Format, change)
+}
+
+func newWorldOfFormat(t testing.TB, format uint64, change func(*fsm.Settings)) *world {
+	t.Helper()
 	f, err := fsm.Open(filepath.Join(t.TempDir(), "fsm.db"))
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +73,7 @@ func newWorld(t testing.TB, change func(*fsm.Settings)) *world {
 	settings := fsm.DefaultSettings(uuid.MustParse(exampleUUID))
 	change(&settings)
 	w.must(t, fsm.InitCluster{Time: uint64(epoch.UnixMicro()), Settings: settings})
-	w.must(t, fsm.Upgrade{Format: fsm.Format})
+	w.must(t, fsm.Upgrade{Format: format})
 	return w
 }
 

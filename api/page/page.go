@@ -58,7 +58,7 @@ func New(api http.Handler) http.Handler { return new(UI).Handler(api) }
 func (u *UI) Handler(api http.Handler) http.Handler {
 	p := &page{api: api, invite: u.Invite, name: u.ClusterName}
 	mux := http.NewServeMux()
-	mux.Handle("GET /assets/", assets())
+	mux.Handle("GET /assets/", http.FileServerFS(files))
 	mux.HandleFunc("GET /login", p.showLogin)
 	mux.HandleFunc("POST /login", p.login)
 	mux.HandleFunc("POST /logout", p.logout)
@@ -113,11 +113,3 @@ func guarded(h http.Handler) http.Handler {
 
 //go:embed assets templates
 var files embed.FS
-
-func assets() http.Handler {
-	served := http.FileServerFS(files)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Cache-Control", "max-age=300") // short, so that an upgrade takes effect soon
-		served.ServeHTTP(w, r)
-	})
-}

@@ -6,6 +6,7 @@ var imports = map[string][]string{
 		"api/bytesize",
 		"api/client",
 		"api/doctor",
+		"api/internal/arguments",
 		"api/internal/history",
 		"api/internal/openapi",
 		"chunkserver/chunk",
@@ -73,6 +74,7 @@ var imports = map[string][]string{
 		"internal/percent",
 	},
 	// Sees readings of counters, and has no clock or connection.
+	"api/internal/arguments": {},
 	"api/internal/history": {
 		"api/client",
 		"internal/latency",

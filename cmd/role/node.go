@@ -205,6 +205,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	relay := n.relay()
 	admin.mux.Handle(pathAPI, relay)
 	admin.mux.Handle(pathAPI+"/", relay)
+	admin.mux.Handle(pathREST, relay)
 
 	ctx, exit := context.WithCancel(ctx)
 	defer exit()

@@ -12,6 +12,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -32,8 +33,9 @@ const (
 	reportTimeout = 1500 * time.Millisecond
 	// maxOrders is the size limit of the reply to a report, in bytes.
 	maxOrders = 1 << 20
-	// pathAPI is the route of the API's actions.
-	pathAPI = "/SnapshotCloneService"
+	// pathREST and pathAPI are the routes of the API's actions. The second has the Curve form.
+	pathREST = "/api/"
+	pathAPI  = "/SnapshotCloneService"
 )
 
 // name returns the node's name in the cluster.
@@ -233,6 +235,20 @@ func (t closing) RoundTrip(r *http.Request) (*http.Response, error) {
 	return t.RoundTripper.RoundTrip(r)
 }
 
+// replyStopped reports that no server has replied to r, in the way in which a server reports code -4.
+func replyStopped(w http.ResponseWriter, r *http.Request, cause error) {
+	status := client.Stopped.HTTPStatus()
+	if strings.HasPrefix(r.URL.Path, pathREST) {
+		status = http.StatusServiceUnavailable
+		w.Header().Set("Retry-After", "1")
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(client.Reply{Code: client.Stopped, Message: client.Stopped.Message(), Detail: cause.Error()})
+}
+
 // relay returns a handler that passes API requests on as this node. It moves to the next server after a
 // failure, which the client retries.
 func (n *Node) relay() http.Handler {
@@ -244,15 +260,14 @@ func (n *Node) relay() http.Handler {
 			r.SetURL(&url.URL{Scheme: "http", Host: servers[int(current.Load())%len(servers)].String()})
 		},
 		ModifyResponse: func(r *http.Response) error {
-			if r.StatusCode == client.Stopped.HTTPStatus() {
+			if r.StatusCode >= http.StatusInternalServerError {
 				current.Add(1)
 			}
 			return nil
 		},
-		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			current.Add(1)
-			w.WriteHeader(client.Stopped.HTTPStatus())
-			_ = json.NewEncoder(w).Encode(client.Reply{Code: client.Stopped, Message: client.Stopped.Message(), Detail: err.Error()})
+			replyStopped(w, r, err)
 		},
 	}
 }

@@ -1,0 +1,41 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A call is an HTTP request for an action. It hides the differences between the API's two forms from serve:
+// /api/ACTION (restCall), and the Curve form (curveCall).
+type call interface {
+	// decode reads and parses the request. It must precede the other methods.
+	decode(now time.Time) (request, error)
+	// authorize runs on the leader. It returns the request to execute, and the context in which to do so.
+	authorize(ctx context.Context, s *service, who caller, r request) (context.Context, request, error)
+	// copyFor returns the HTTP request that forwards the call to the leader at address. Its method is POST, because
+	// net/http retries a GET by itself.
+	copyFor(ctx context.Context, address string) (*http.Request, error)
+	// checkReply returns an error if the leader's reply shows that the leader does not have this form.
+	checkReply(*http.Response) error
+	// status returns the HTTP status for err, which may be nil, and sets the headers that belong to that status.
+	status(header http.Header, err error) int
+	// logged returns the parameters for the log.
+	logged() string
+}
+
+// queryOf returns the query of r, with its continuation in a header.
+func queryOf(r *http.Request) string {
+	if more := r.Header.Get(headerQuery); more != "" {
+		return r.URL.RawQuery + "&" + more
+	}
+	return r.URL.RawQuery
+}
+
+// joinWarnings returns the value of a reply's field Warnings. It omits empty warnings.
+func joinWarnings(warnings ...string) string {
+	given := slices.DeleteFunc(warnings, func(warning string) bool { return warning == "" })
+	return strings.Join(given, "; ")
+}

@@ -1,0 +1,145 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/julienschmidt/httprouter"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/arguments"
+)
+
+// headerWarnings carries a follower's warnings to the leader, which receives neither the body nor the original query.
+const headerWarnings = "Localsnap-Warnings"
+
+// A curveCall is a request in the form of OpenCurve's service. All methods have the same meaning, the parameters
+// are in the query, and almost every failure has status 500.
+type curveCall struct {
+	http     *http.Request
+	named    string // the action that the path names, if any
+	warnings string // about the request's encoding
+}
+
+// serveCurve handles a request that names its action in the query.
+func (s *service) serveCurve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+	query := queryOf(r)
+	warnings := joinWarnings(warnOfBody(r), warnOfPlus(query, formEncoded(query)))
+	if passed := r.Header.Get(headerWarnings); passed != "" {
+		warnings = passed
+	}
+	s.serve(w, r, &curveCall{http: r, warnings: warnings})
+}
+
+// serveAction handles a request that names its action in the path. It moves that name into the query, so that
+// the request passes the same guards, and can be forwarded to a leader of any version.
+func (s *service) serveAction(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
+	action, given := route.ByName("action"), r.URL.RawQuery
+
+	// Here "+" is always a space, because generated clients use form encoding. Other clients may not expect that.
+	warnings := warnOfBody(r)
+	if handwritten(given) {
+		warnings = joinWarnings(warnings, warnOfPlus(given, true))
+	}
+	given = strings.ReplaceAll(given, "+", "%20")
+
+	r = r.Clone(r.Context())
+	r.URL.RawQuery = "Action=" + url.QueryEscape(action) + "&Version=" + currentVersion + "&" + numberLists(action, given)
+	s.serve(w, r, &curveCall{http: r, named: action, warnings: warnings})
+}
+
+// numberLists rewrites the lists of generated clients, NAME=a&NAME=b, as NAME.1=a&NAME.2=b. It leaves a list alone
+// that has a numbered element already, so that the action rejects the mixture.
+func numberLists(action, query string) string {
+	for name, shape := range signatures()[action].shapes {
+		if shape != arguments.Numbered || parse(query, 0).has(name+".1") {
+			continue
+		}
+
+		pairs, count := strings.Split(query, "&"), 0
+		for i, pair := range pairs {
+			if value, isElement := strings.CutPrefix(pair, name+"="); isElement {
+				count++
+				pairs[i] = fmt.Sprintf("%s.%d=%s", name, count, value)
+			}
+		}
+
+		if onlyEmpty := count == 1 && !parse(query, 0).has(name); !onlyEmpty { // an empty parameter counts as missing
+			query = strings.Join(pairs, "&")
+		}
+	}
+	return query
+}
+
+func warnOfBody(r *http.Request) string {
+	if r.ContentLength == 0 {
+		return ""
+	}
+	return "ignored body: this path reads only the query, so send a form or JSON to /api/ACTION"
+}
+
+// warnOfPlus names the parameters whose values contain a "+", or returns "".
+func warnOfPlus(query string, readAsSpace bool) string {
+	var names []string
+	for pair := range strings.SplitSeq(query, "&") {
+		if name, value, _ := strings.Cut(pair, "="); strings.Contains(value, "+") {
+			names = append(names, name)
+		}
+	}
+
+	switch {
+	case len(names) == 0:
+		return ""
+	case readAsSpace:
+		return "ambiguous + was read as a space (send %2B for a plus sign) in: " + listNames(names)
+	}
+	return "ambiguous + was read as a plus sign (send %20 for a space) in: " + listNames(names)
+}
+
+func (c *curveCall) decode(now time.Time) (request, error) {
+	r, err := decode(queryOf(c.http), now)
+	r.warnings = joinWarnings(r.warnings, c.warnings)
+	if err != nil {
+		return r, err
+	}
+
+	if c.named != "" && c.named != r.action { // a proxy may filter by path
+		return r, refuse(client.BadRequest, "the path names the action %.64q, but parameter Action names %s", c.named, r.action)
+	}
+	return r, nil
+}
+
+func (c *curveCall) authorize(ctx context.Context, s *service, who caller, r request) (context.Context, request, error) {
+	ctx, err := s.authorize(ctx, who, r)
+	return ctx, r, err
+}
+
+func (c *curveCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
+	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: c.http.URL.RawQuery}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+
+	if c.warnings != "" {
+		r.Header.Set(headerWarnings, c.warnings)
+	}
+	return r, nil
+}
+
+func (c *curveCall) checkReply(*http.Response) error { return nil } // every version has this form
+
+func (c *curveCall) status(_ http.Header, err error) int { return curveStatus(err) }
+
+func curveStatus(err error) int {
+	if err == nil {
+		return http.StatusOK
+	}
+	return explain(err).Code.HTTPStatus()
+}
+
+func (c *curveCall) logged() string { return c.http.URL.RawQuery }

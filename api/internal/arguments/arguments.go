@@ -1,0 +1,130 @@
+// Package arguments collects the parameters of a request from a query, a form or a JSON object, and encodes them
+// as one query of the Curve form. It checks their names and their shape, and leaves their values to the action.
+//
+// Its errors quote no value, because some values are secret.
+package arguments
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// A Shape is the way in which the Curve form encodes a parameter.
+type Shape uint8
+
+// The shapes of parameters.
+const (
+	Scalar   Shape = iota // one string, number or boolean
+	Document              // an object or an array, as JSON text
+	Numbered              // a list, as the parameters NAME.1, NAME.2 and so on
+	Commas                // a list, with commas between its elements
+	Lines                 // a list, with one element on each line
+)
+
+func (s Shape) isList() bool { return s != Scalar && s != Document }
+
+// A Set holds the parameters of one request.
+type Set struct {
+	shapes  map[string]Shape
+	aliases map[string]string
+	values  map[string][]string
+}
+
+// New returns an empty set that accepts the parameters in shapes. aliases maps other spellings to their names.
+func New(shapes map[string]Shape, aliases map[string]string) *Set {
+	return &Set{shapes: shapes, aliases: aliases, values: make(map[string][]string)}
+}
+
+// AddForm adds the parameters of a query or of a URL-encoded form. A list repeats its name for each element.
+func (s *Set) AddForm(form string) error {
+	for pair := range strings.SplitSeq(form, "&") {
+		if pair == "" {
+			continue
+		}
+
+		spelling, encoded, hasValue := strings.Cut(pair, "=")
+		name, err := s.formName(spelling)
+		if err != nil {
+			return err
+		}
+		if !hasValue { // a bare "DryRun" must not mean false
+			return fmt.Errorf("parameter %s has no value: send %[1]s=VALUE", name)
+		}
+
+		value, err := url.QueryUnescape(encoded)
+		if err != nil {
+			return fmt.Errorf("parameter %s is not percent-encoded: send a percent sign as %%25", name)
+		}
+		if err := s.add(name, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Set) formName(encoded string) (string, error) {
+	if strings.HasPrefix(strings.TrimSpace(encoded), "{") {
+		return "", errors.New("the form looks like JSON: send JSON as the body, with the header Content-Type: application/json")
+	}
+
+	spelling, err := url.QueryUnescape(encoded)
+	if err != nil {
+		return "", fmt.Errorf("the name of parameter %.64q is not percent-encoded", encoded)
+	}
+	return s.name(spelling)
+}
+
+// name returns the name of the parameter with the given spelling.
+func (s *Set) name(spelling string) (string, error) {
+	name := spelling
+	if usual, isAlias := s.aliases[spelling]; isAlias {
+		name = usual
+	}
+
+	if _, known := s.shapes[name]; !known {
+		accepted := slices.Sorted(maps.Keys(s.shapes))
+		return "", fmt.Errorf("unknown parameter %.64q: this action takes %s", spelling, strings.Join(accepted, ", "))
+	}
+	return name, nil
+}
+
+func (s *Set) add(name, value string) error {
+	earlier := s.values[name]
+	switch {
+	case len(earlier) == 0, s.shapes[name].isList():
+		s.values[name] = append(earlier, value)
+	case earlier[0] != value:
+		return fmt.Errorf("parameter %s has two different values, but is not a list", name)
+	}
+	return nil
+}
+
+// Query returns the parameters, sorted by name. Each begins with "&".
+func (s *Set) Query() string {
+	var query strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(s.values)) {
+		values := s.values[name]
+		switch s.shapes[name] {
+		case Numbered:
+			for i, value := range values {
+				query.WriteString(Pair(fmt.Sprint(name, ".", i+1), value))
+			}
+		case Commas:
+			query.WriteString(Pair(name, strings.Join(values, ",")))
+		case Lines:
+			query.WriteString(Pair(name, strings.Join(values, "\n")))
+		default:
+			query.WriteString(Pair(name, values[0]))
+		}
+	}
+	return query.String()
+}
+
+// Pair returns "&NAME=VALUE". It never writes a "+", whose meaning the Curve form has to guess.
+func Pair(name, value string) string {
+	return "&" + name + "=" + strings.ReplaceAll(url.QueryEscape(value), "+", "%20")
+}

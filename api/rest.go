@@ -1,0 +1,267 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/julienschmidt/httprouter"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/arguments"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+const (
+	restPath = "/api/"
+	// restFormat is the metadata format which proves that every server has restPath.
+	restFormat = 12
+	// retryAfter is the number of seconds that a client should wait after status 503. An election takes about as long.
+	retryAfter = "1"
+
+	jsonType = "application/json"
+	formType = "application/x-www-form-urlencoded"
+)
+
+var errNoREST = refuse(client.NotSupported, "%sACTION requires that every metadata server runs version 0.9.0 or later: "+
+	"finish the upgrade, or use %s/ACTION until then", restPath, servicePath)
+
+// A restCall is a request for /api/ACTION, where methods, bodies and statuses have their usual meaning. It
+// translates its parameters into a query of the Curve form, so that both forms share the actions and their guards.
+type restCall struct {
+	http   *http.Request
+	action string
+
+	// decode sets these fields.
+	body      []byte
+	query     string // all parameters, in the Curve form
+	needsUser bool   // the action requires User, and the client has omitted it
+}
+
+// serveREST handles all paths below restPath.
+func (s *service) serveREST(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+	s.serve(w, r, &restCall{http: r, action: strings.TrimPrefix(r.URL.Path, restPath)})
+}
+
+func (c *restCall) decode(now time.Time) (request, error) {
+	if _, known := actions[c.action]; !known {
+		unknown := refuse(client.BadRequest, "unknown action %.64q: %sopenapi.json lists the actions", c.action, restPath)
+		return request{}, statusError{unknown, http.StatusNotFound}
+	}
+	if !slices.Contains(c.methods(), c.http.Method) {
+		wrong := refuse(client.BadRequest, "%s does not accept the method %s: use POST", c.action, c.http.Method)
+		return request{action: c.action}, statusError{wrong, http.StatusMethodNotAllowed}
+	}
+	if err := c.readParameters(); err != nil {
+		return request{action: c.action}, refuse(client.BadRequest, "%v", err)
+	}
+
+	c.needsUser = omitsUser(c.action, c.query)
+	if !c.needsUser {
+		return decode(c.query, now)
+	}
+
+	// Only the leader is certain to know the user of a token. A placeholder lets this server check the other
+	// parameters, and authorize builds the operation.
+	r, err := c.decodeAs("caller", now)
+	r.user, r.do = "", nil
+	return r, err
+}
+
+func (c *restCall) decodeAs(user string, now time.Time) (request, error) {
+	return decode(c.query+arguments.Pair("User", user), now)
+}
+
+// methods returns the HTTP methods that the action accepts.
+func (c *restCall) methods() []string {
+	if isQuery(c.action) {
+		return []string{http.MethodGet, http.MethodHead, http.MethodPost}
+	}
+	return []string{http.MethodPost}
+}
+
+// readParameters sets c.body and c.query.
+func (c *restCall) readParameters() (err error) {
+	if c.body, err = readBody(c.http); err != nil {
+		return err
+	}
+
+	given := arguments.New(signatures()[c.action].shapes, aliases)
+	if err := given.AddForm(queryOf(c.http)); err != nil {
+		return err
+	}
+	if err := c.addBody(given); err != nil {
+		return err
+	}
+
+	c.query = "Action=" + c.action + "&Version=" + currentVersion + given.Query()
+	if len(c.query) > maxQuery {
+		return fmt.Errorf("the parameters are %d bytes long when percent-encoded; the limit is %d", len(c.query), maxQuery)
+	}
+	return nil
+}
+
+var errLongBody = fmt.Errorf("the body is longer than the limit of %d bytes", maxBody)
+
+func readBody(r *http.Request) ([]byte, error) {
+	switch {
+	case r.ContentLength == 0:
+		return nil, nil
+	case r.ContentLength > maxBody:
+		return nil, errLongBody
+	}
+
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBody+1))
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("the body is incomplete, so nothing was done: %w", err)
+	case len(body) > maxBody:
+		return nil, errLongBody
+	}
+	return body, nil
+}
+
+func (c *restCall) addBody(to *arguments.Set) error {
+	if len(c.body) == 0 {
+		return nil
+	}
+
+	contentType := c.http.Header.Get("Content-Type")
+	switch mediaType, _, _ := mime.ParseMediaType(contentType); mediaType {
+	case jsonType:
+		return to.AddJSON(c.body)
+	case formType:
+		return to.AddForm(string(c.body))
+	}
+	return fmt.Errorf("the body has the Content-Type %.64q: use %s or %s", contentType, jsonType, formType)
+}
+
+// omitsUser reports whether the action requires User with the parameters in query, and query does not have it.
+func omitsUser(action, query string) bool {
+	p := parse(query, 0)
+	actions[action].handle(p)
+	_, given := p.raw["User"] // an empty value is an error, because it usually comes from an unset variable
+	return !given && slices.Contains(p.missing, "User")
+}
+
+func (c *restCall) authorize(ctx context.Context, s *service, who caller, r request) (context.Context, request, error) {
+	if err := s.awaitRESTFormat(ctx); err != nil {
+		return nil, r, err
+	}
+	if !c.needsUser {
+		ctx, err := s.authorize(ctx, who, r)
+		return ctx, r, err
+	}
+
+	who, err := s.verify(ctx, who)
+	if err != nil {
+		return nil, r, err
+	}
+	named, _, err := s.resolve(who, r.now)
+	if err != nil {
+		return nil, r, err
+	}
+
+	// An anonymous caller has no name, so User is still missing. If the cluster requires authentication, the caller
+	// must learn of that first.
+	r.user = named.user
+	ctx, refused := s.authorize(ctx, who, r)
+	r, invalid := c.decodeAs(named.user, time.UnixMicro(int64(r.now)))
+	return ctx, r, cmp.Or(refused, invalid)
+}
+
+// awaitRESTFormat returns nil if the metadata has restFormat. A new cluster raises its format while it starts, so a
+// request waits for a server that is not ready yet.
+func (s *service) awaitRESTFormat(ctx context.Context) error {
+	for {
+		starting := s.ready()
+		err := s.metadata.ReadLocal(checkRESTFormat)
+		if err == nil || starting == nil {
+			return err
+		}
+		if sleep.For(ctx, pollInterval) != nil {
+			return refuse(client.Stopped, "%v; nothing was done", starting)
+		}
+	}
+}
+
+func checkRESTFormat(s *fsm.State) error {
+	if s.Format() < restFormat {
+		return errNoREST
+	}
+	return nil
+}
+
+func (c *restCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
+	target := url.URL{Scheme: "http", Host: address, Path: restPath + c.action, RawQuery: c.http.URL.RawQuery}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), bytes.NewReader(c.body))
+	if err != nil {
+		return nil, err
+	}
+
+	r.Header["Content-Type"] = c.http.Header["Content-Type"]
+	return r, nil
+}
+
+// checkReply recognizes an older leader, whose web UI rejects the path. A follower cannot judge by the format of
+// its own state, because that state may lag.
+func (c *restCall) checkReply(r *http.Response) error {
+	noRoute := r.StatusCode == http.StatusNotFound || r.StatusCode == http.StatusMethodNotAllowed
+	if noRoute && r.Header.Get(headerRequestID) == "" {
+		return errNoREST
+	}
+	return nil
+}
+
+func (c *restCall) status(header http.Header, err error) int {
+	status := restStatus(err)
+	switch status {
+	case http.StatusUnauthorized:
+		header.Set("WWW-Authenticate", `Bearer realm="localsnap"`)
+	case http.StatusMethodNotAllowed:
+		header.Set("Allow", strings.Join(c.methods(), ", "))
+	case http.StatusServiceUnavailable:
+		header.Set("Retry-After", retryAfter)
+	}
+	return status
+}
+
+func restStatus(err error) int {
+	if err == nil {
+		return http.StatusOK
+	}
+	if special, ok := errors.AsType[statusError](err); ok {
+		return special.status
+	}
+
+	switch explain(err).Code {
+	case client.BadRequest, client.InvalidArgument:
+		return http.StatusBadRequest
+	case client.InvalidUser:
+		return http.StatusForbidden
+	case client.NotExist:
+		return http.StatusNotFound
+	case client.Internal:
+		return http.StatusInternalServerError
+	case client.Stopped:
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusConflict
+}
+
+func (c *restCall) logged() string {
+	if c.query == "" || c.http.Header.Get(headerQuery) != "" {
+		return "Action=" + url.QueryEscape(c.action)
+	}
+	return c.query
+}
