@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // Nodes that are known by DNS names restart with new addresses, all at once, as pods do. The gateway
@@ -17,9 +17,7 @@ import (
 // and the others drop all packets.
 func TestAllAddressesChange(t *testing.T) {
 	need(t, "ip", "mount", "qemu-io")
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	if !isolate(t) {
 		return

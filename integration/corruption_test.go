@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // flipChunkKeys flips the lowest bit in the key of each chunk in a chunkserver's index.db. If all
@@ -94,9 +96,7 @@ func TestBackupFromCorruptReplica(t *testing.T) {
 func TestStartOnFullXFS(t *testing.T) {
 	t.Parallel()
 	need(t, "mkfs.xfs", "mount", "qemu-io")
-	if os.Getuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("mounting an image takes root")
-	}
+	testneed.Root(t)
 	if !isolate(t) {
 		return
 	}

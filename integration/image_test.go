@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // startPiped starts a localsnap command, and returns it with its standard output.
@@ -105,13 +107,7 @@ func TestReadBackupWithoutCluster(t *testing.T) {
 	t.Parallel()
 	needTools(t)
 	need(t, "nbdfuse", "mkfs.ext4", "mount", "umount", "blkid", "partx")
-	_, err := os.Stat("/dev/fuse")
-	if _, loopErr := os.Stat("/dev/loop-control"); err != nil || loopErr != nil || os.Geteuid() != 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("CI must run as root, with FUSE and loop devices")
-		}
-		t.Skip("needs root, FUSE and loop devices")
-	}
+	testneed.Devices(t, "/dev/fuse", "/dev/loop-control")
 	if !isolate(t) {
 		return
 	}
@@ -143,6 +139,7 @@ func TestReadBackupWithoutCluster(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(mounted, "new"), nil, 0o600); !errors.Is(err, syscall.EROFS) {
 			t.Errorf("a write: %v", err)
 		}
+		var err error
 		switch end {
 		case "umount":
 			err = errors.Join(syscall.Unmount(mounted, syscall.MNT_DETACH), mount.Wait())

@@ -22,6 +22,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/testneed"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -30,9 +31,7 @@ import (
 // repeats the call. "make test-kubernetes" uses a real Kubernetes.
 func TestKubelet(t *testing.T) {
 	need(t, "nbdfuse", "qemu-nbd", "losetup", "mkfs.xfs")
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	if !isolate(t) {
 		return

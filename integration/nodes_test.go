@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // On three nodes, a log fills the pool while PostgreSQL commits on another disk. The operator follows only
@@ -52,9 +53,7 @@ func runOnNodes(t *testing.T, story string, tools ...string) {
 		t.Skip("long")
 	}
 	need(t, tools...)
-	if os.Getuid() != 0 {
-		t.Skip("namespaces need root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	dir := t.TempDir()
 	if *previous != "" {

@@ -3,10 +3,11 @@ package integration
 import (
 	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 var ungrouped = flag.Bool("ungrouped", false, "run TestPostgresGroup without its group, to see it fail")
@@ -25,9 +26,7 @@ func runWithPostgres(t *testing.T, name string) {
 		t.Skip("long")
 	}
 	need(t, "pg_ctlcluster", "nbdfuse", "mkfs.ext4")
-	if os.Getuid() != 0 {
-		t.Skip("attaching disks needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	dir := t.TempDir()
 	site := func(name string, c *Cluster) string {

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/qemu"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // TestProxmox calls the storage plugin under perl -T, in the order in which Proxmox does. It goes through
@@ -29,9 +30,7 @@ func TestProxmox(t *testing.T) {
 		t.Skip("runs with make test-long")
 	}
 	need(t, "perl", "unshare", "nsenter", "nbdfuse", "nbdinfo", "qemu-nbd", "qemu-system-x86_64", "gcc")
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	c := start(t, t.TempDir())
 	for name, scenario := range map[string]func(p *pveCluster, a, b, c *pveNode){

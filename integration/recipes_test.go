@@ -2,7 +2,6 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // runRecipe runs an example in dir against a new cluster, between two scripts of the test, and checks its
@@ -43,9 +43,7 @@ cd /srv`
 // A branch sees the seeded rows, and deleting them does not affect the original.
 func TestPostgresRecipe(t *testing.T) {
 	need(t, "pg_ctlcluster", "nbdfuse", "qemu-nbd", "mkfs.ext4")
-	if os.Getuid() != 0 {
-		t.Skip("attaching disks needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	recipe := pages.Join(examples(t, "use/recipes.md", "A PostgreSQL branch per CI build"))
 	out := runRecipe(t, t.TempDir(), recipe, `PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin | tail -1)`+privateSrv, `

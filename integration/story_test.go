@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // binary is the localsnap that all tests run.
@@ -52,19 +53,7 @@ func needTools(t *testing.T) {
 // need skips the test if a tool is missing. In CI it fails instead.
 func need(t *testing.T, tools ...string) {
 	t.Helper()
-	var missing []string
-	for _, tool := range tools {
-		if _, err := LookPath(tool); err != nil {
-			missing = append(missing, tool)
-		}
-	}
-	if missing == nil {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		t.Fatalf("missing: %s", strings.Join(missing, ", "))
-	}
-	t.Skipf("missing: %s (make deps installs them)", strings.Join(missing, ", "))
+	testneed.Programs(t, tools...)
 }
 
 func start(t *testing.T, dir string) *Cluster {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // TestTaskPages follows the task pages that need neither root nor several machines, on one cluster.
@@ -97,9 +98,7 @@ func (o *oneMachine) kill(string, string) error { return errors.ErrUnsupported }
 // TestDiskPage attaches, snapshots and detaches a disk, as its page does.
 func TestDiskPage(t *testing.T) {
 	need(t, "nbdfuse", "qemu-nbd", "mkfs.ext4")
-	if os.Getuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("attaching disks needs root")
-	}
+	testneed.Root(t)
 	t.Parallel()
 	var all []pages.Example
 	for _, heading := range []string{"Attach a volume", "Take a snapshot", "Detach"} {

@@ -8,24 +8,15 @@ import (
 	"path/filepath"
 	"regexp"
 	"testing"
-)
 
-// needProgram skips the test if a program is missing, except in CI.
-func needProgram(t *testing.T, name string) {
-	t.Helper()
-	if _, err := exec.LookPath(name); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatalf("%v: CI must have it", err)
-		}
-		t.Skip(err)
-	}
-}
+	"github.com/localsnap/localsnap/internal/testneed"
+)
 
 // manualScript returns the shell script from the section "Without localsnap" of docs/protect/restore.md, as a
 // command that restores a manifest in dir to image.
 func manualScript(t *testing.T, dir, manifest, image string, env ...string) *exec.Cmd {
 	t.Helper()
-	needProgram(t, "zstd")
+	testneed.Programs(t, "zstd")
 	manual, err := os.ReadFile("../../docs/protect/restore.md")
 	check(t, err)
 	script := regexp.MustCompile("(?s)```sh\n(piece\\(\\).*?)```").FindSubmatch(manual)
@@ -48,7 +39,7 @@ func TestRestoreByShell(t *testing.T) {
 			t.Parallel()
 			dir, image, keyFile := t.TempDir(), filepath.Join(t.TempDir(), "image"), ""
 			if key != nil {
-				needProgram(t, "age")
+				testneed.Programs(t, "age")
 				keyFile = image + ".key"
 				check(t, os.WriteFile(keyFile, []byte(text), 0o600))
 			}

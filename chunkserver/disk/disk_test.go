@@ -26,6 +26,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func TestNames(t *testing.T) {
@@ -316,12 +317,8 @@ func TestHandedOver(t *testing.T) {
 
 func needFuse(t *testing.T) {
 	t.Helper()
-	if _, err := exec.LookPath("nbdfuse"); err != nil || os.Geteuid() != 0 {
-		if os.Getenv("CI") != "" {
-			t.Fatal("needs root and nbdfuse: make deps")
-		}
-		t.Skip("needs root and nbdfuse")
-	}
+	testneed.Root(t)
+	testneed.Programs(t, "nbdfuse")
 }
 
 // Detach cleans up after a killed disconnect, and after a killed connect that led to two loop

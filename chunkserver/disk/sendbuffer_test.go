@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func TestFailsInterruptedSends(t *testing.T) {
@@ -64,7 +66,7 @@ func fillSendBuffer(t *testing.T, fd int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 16<<10) // like the sysctl; fails for a Unix socket
 	err := enlargeSendBuffer(fd)
 	if errors.Is(err, errSmallBuffer) {
-		t.Skip("needs CAP_NET_ADMIN")
+		testneed.Missing(t, "CAP_NET_ADMIN")
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // program runs a third-party NBD client. If that is missing, the test is skipped, except in CI.
@@ -19,10 +21,7 @@ func program(t *testing.T, name string, args ...string) (output string, err erro
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatalf("%v: CI must have it", err)
-		}
-		t.Skipf("%v: install libnbd-bin, qemu-utils and fio to run this test", err)
+		testneed.Missing(t, name)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

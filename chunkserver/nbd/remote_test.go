@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -141,9 +142,7 @@ func TestConnectionHandover(t *testing.T) {
 func TestRemoteWithQemu(t *testing.T) {
 	t.Parallel()
 	path, content := image(t, 6<<20)
-	if _, err := exec.LookPath("qemu-nbd"); err != nil {
-		t.Skip(err)
-	}
+	testneed.Programs(t, "qemu-nbd")
 	socket := filepath.Join(t.TempDir(), "s")
 	qemu := exec.Command("qemu-nbd", "--format=raw", "--discard=unmap", "--persistent", "--shared=4", "--export-name=disk", "--socket="+socket, path)
 	if err := qemu.Start(); err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A flatten copies no data on any file system.
@@ -134,16 +135,8 @@ func freeSynced(t *testing.T, dir string) int64 {
 // is not possible, it skips the test, except in CI.
 func mountImage(t *testing.T, mkfs []string) string {
 	t.Helper()
-	unable := t.Skipf
-	if os.Getenv("CI") != "" {
-		unable = t.Fatalf
-	}
-	if os.Getuid() != 0 {
-		unable("mounting an image takes root")
-	}
-	if _, err := exec.LookPath(mkfs[0]); err != nil {
-		unable("%v: make deps installs it", err)
-	}
+	testneed.Root(t)
+	testneed.Programs(t, mkfs[0])
 	image := filepath.Join(quickDir(t), "image")
 	must(t, os.WriteFile(image, nil, 0o600))
 	must(t, os.Truncate(image, 512<<20))
@@ -152,7 +145,7 @@ func mountImage(t *testing.T, mkfs []string) string {
 	}
 	dir := t.TempDir()
 	if out, err := exec.Command("mount", "-o", "loop", image, dir).CombinedOutput(); err != nil {
-		unable("mount: %v: %s", err, out)
+		testneed.Missing(t, "a loop mount: "+string(out))
 	}
 	t.Cleanup(func() { unmount(t, dir) })
 	return filepath.Join(dir, "store")

@@ -3,11 +3,12 @@ package local
 import (
 	"io"
 	"net"
-	"os"
 	"runtime"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func must(t *testing.T, err error) {
@@ -67,12 +68,7 @@ func TestTheSocketComesFirst(t *testing.T) {
 
 // Dial does not trust a socket that another user has bound.
 func TestStrangersAreNotBelieved(t *testing.T) {
-	if os.Getuid() != 0 {
-		if os.Getenv("CI") != "" {
-			t.Fatal("needs root to listen as another user")
-		}
-		t.Skip("needs root to listen as another user")
-	}
+	testneed.Root(t) // to listen as another user
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	address := l.Addr().String()

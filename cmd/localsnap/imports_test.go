@@ -311,7 +311,7 @@ var imports = map[string][]string{
 	"chunkserver/store/internal/digest": {
 		"chunkserver/chunk",
 	},
-	"chunkserver/store/internal/hangtest": {},
+	"chunkserver/store/internal/hangtest": {"internal/testneed"},
 	"chunkserver/store/internal/history": {
 		"chunkserver/chunk",
 		"chunkserver/internal/ancestry",

@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // TestScripts runs the scripts in testdata against one shared cluster. Each script
@@ -28,6 +27,7 @@ import (
 //
 //	localsnap ARG...        succeeds
 //	fails CODE ARG...       localsnap exits with CODE
+//	needs NAME...           skips the script without these programs; the name root stands for that user
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
 //	closed VOLUME           waits until the cluster knows that no client has VOLUME open
 //	scheduled VOLUME        waits for the first run of the schedule of VOLUME
@@ -73,15 +73,10 @@ func runScripts(t *testing.T, dir string) {
 		Dir:             dir,
 		ContinueOnError: true,
 		Setup: func(env *testscript.Env) error {
+			env.Values[scriptTest{}] = env.T()
 			env.Setenv("SOCKET", d.Socket)
 			env.Setenv("LONGEST", strings.Repeat("n", 255)) // name that a volume can have
 			return nil
-		},
-		Condition: func(condition string) (bool, error) {
-			if condition != "root" {
-				return false, fmt.Errorf("unknown condition %s", condition)
-			}
-			return os.Geteuid() == 0, nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"localsnap": func(ts *testscript.TestScript, neg bool, args []string) {
@@ -96,6 +91,7 @@ func runScripts(t *testing.T, dir string) {
 				}
 				expect(ts, args[0], args[1:])
 			},
+			"needs":    needs,
 			"remember": remember,
 			"scheduled": func(ts *testscript.TestScript, _ bool, args []string) {
 				ts.Check(awaitScheduled(users, args[0]))
@@ -105,6 +101,20 @@ func runScripts(t *testing.T, dir string) {
 			},
 		},
 	})
+}
+
+// scriptTest is the key under which a script stores its test.
+type scriptTest struct{}
+
+func needs(ts *testscript.TestScript, _ bool, names []string) {
+	t := ts.Value(scriptTest{}).(testing.TB)
+	for _, name := range names {
+		if name == "root" {
+			testneed.Root(t)
+		} else {
+			testneed.Programs(t, name)
+		}
+	}
 }
 
 // awaitClosed waits until a volume has no attachment. An NBD client exits before its gateway has told the leader.

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A driveRig is a node that a test stops and starts.
@@ -89,8 +90,8 @@ func bindMount(t *testing.T, from, to string) error {
 		return err
 	}
 	err := unix.Mount(from, to, "", unix.MS_BIND, "")
-	if errors.Is(err, unix.EPERM) && os.Getenv("CI") != "true" {
-		t.Skipf("cannot mount: %v", err)
+	if errors.Is(err, unix.EPERM) {
+		testneed.Missing(t, "the right to mount")
 	}
 	t.Cleanup(func() { unix.Unmount(to, unix.MNT_DETACH) })
 	return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // Every directory that is created and every file that is renamed must be followed by an fsync of
@@ -37,11 +38,9 @@ func TestNewNamesAreSynced(t *testing.T) {
 		}
 		return
 	}
+	testneed.Programs(t, "strace")
 	if out, err := exec.Command("strace", "-o", os.DevNull, "true").CombinedOutput(); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatalf("strace does not work: %v: %s", err, out)
-		}
-		t.Skipf("this test needs strace: %v: %s", err, out)
+		testneed.Missing(t, "the right to trace: "+string(out))
 	}
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {

@@ -2,7 +2,6 @@ package role
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 	"syscall"
@@ -10,6 +9,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A faultyFS is a FUSE mount of a directory, in which the reads or the writes of some files fail with EIO.
@@ -29,11 +30,8 @@ func mountFaultyFS(t *testing.T) *faultyFS {
 
 	options := &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true, DisableSplice: true}}
 	server, err := fs.Mount(f.mount, &faultyNode{root.(*fs.LoopbackNode), f}, options)
-	if err != nil && os.Getenv("CI") == "" {
-		t.Skip("needs root and FUSE: ", err)
-	}
 	if err != nil {
-		t.Fatal(err)
+		testneed.Missing(t, "root and FUSE: "+err.Error())
 	}
 
 	t.Cleanup(func() {

@@ -13,12 +13,14 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other
 // writer, and otherwise does not overwrite that writer's data.
 func TestQEMUComesBack(t *testing.T) {
 	skipIfShort(t)
+	testneed.Programs(t, "qemu-io")
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

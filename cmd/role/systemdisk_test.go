@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A systemRig is a node whose own directory and gateway are on a small system disk. Its drive is not.
@@ -27,8 +28,8 @@ type systemRig struct {
 func newSystemRig(t *testing.T) systemRig {
 	r := systemRig{newDriveRig(t, 1), t.TempDir()}
 	err := unix.Mount("tmpfs", r.disk, "tmpfs", 0, "size=1m,nr_inodes=64")
-	if errors.Is(err, unix.EPERM) && os.Getenv("CI") != "true" {
-		t.Skipf("cannot mount: %v", err)
+	if errors.Is(err, unix.EPERM) {
+		testneed.Missing(t, "the right to mount")
 	}
 	if err != nil {
 		t.Fatal(err)

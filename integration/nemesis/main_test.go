@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
+	"github.com/localsnap/localsnap/internal/testneed"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -140,14 +141,8 @@ func missing() string {
 // needNamespaces skips the test if the machine lacks root or a tool. In CI it fails instead.
 func needNamespaces(t *testing.T) {
 	t.Helper()
-	lacks := missing()
-	switch {
-	case lacks == "":
-	case os.Getenv("CI") == "true":
-		t.Fatalf("missing: %s", lacks)
-	default:
-		t.Skipf("missing: %s (make deps installs programs)", lacks)
-	}
+	testneed.Root(t)
+	testneed.Programs(t, tools...)
 }
 
 func needLong(t *testing.T) {

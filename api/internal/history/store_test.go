@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/internal/testneed"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -410,14 +411,13 @@ func TestExportBeginsWithFinestAndNewest(t *testing.T) {
 }
 
 func TestHistoryLeavesSpaceToMetadata(t *testing.T) {
+	testneed.Root(t)
 	t.Parallel()
 	for size, wantFile := range map[int]bool{minFree - 1<<20: false, minFree + 1<<20: true} {
 		dir := t.TempDir()
 		err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("size=", size))
-		if err != nil && os.Getenv("CI") != "true" {
-			t.Skipf("cannot mount a small file system: %v", err)
-		} else if err != nil {
-			t.Fatal(err)
+		if err != nil {
+			testneed.Missing(t, "the right to mount: "+err.Error())
 		}
 		defer syscall.Unmount(dir, syscall.MNT_DETACH)
 

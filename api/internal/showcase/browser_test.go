@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 var (
@@ -94,9 +95,7 @@ var pages = map[string]string{
 
 // An administrator finds the cause of a slow night.
 func TestSlowNight(t *testing.T) {
-	if _, err := exec.LookPath("chromium"); err != nil && os.Getenv("CI") != "true" {
-		t.Skip("missing: chromium (make deps installs it)")
-	}
+	testneed.Programs(t, "chromium")
 	s := start(t, 36*time.Hour)
 	b := openBrowser(t, "Asia/Kolkata") // 01:00 UTC is 06:30 there
 	night := s.slowNight()

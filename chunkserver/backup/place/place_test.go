@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // bucket serves m over S3 on loopback, and opens where with the given access key.
@@ -181,9 +182,7 @@ func TestUnreadableFiles(t *testing.T) {
 
 func TestRootCreatesFoldersForTheOwner(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testneed.Root(t)
 	const owner = 1234
 	dir := t.TempDir()
 	p, err := place.Open(dir, nil)

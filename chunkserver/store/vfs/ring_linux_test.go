@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 const ringBlocks = 2 * ringReads
@@ -38,11 +39,7 @@ func openRing(t *testing.T) *Ring {
 	r := NewRing()
 	r.opening.Do(r.open)
 	if r.queues == nil {
-		unable := t.Skip
-		if os.Getenv("CI") != "" {
-			unable = t.Fatal
-		}
-		unable("the ring has got no queues: is io_uring forbidden here?")
+		testneed.Missing(t, "io_uring")
 	}
 	return r
 }

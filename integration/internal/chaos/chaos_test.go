@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/internal/testneed"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -174,6 +175,7 @@ func TestResumeAfterInterrupt(t *testing.T) {
 }
 
 func TestCleanCommit(t *testing.T) {
+	testneed.Programs(t, "git")
 	t.Parallel()
 	dir := t.TempDir()
 	must(t, exec.Command("git", "-C", dir, "init").Run())

@@ -3,7 +3,6 @@ package modeldrive
 import (
 	"bytes"
 	"errors"
-	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // The store's crash tests assume that the durable writes of package vfs flush the drive. The tests in this file
@@ -18,9 +18,7 @@ import (
 
 // mounted returns a drive of the smallest size that XFS accepts, and its mount point.
 func mounted(t *testing.T, fileSystem string) (*Drive, string) {
-	if _, err := os.Stat("/dev/fuse"); (err != nil || os.Geteuid() != 0) && os.Getenv("CI") == "" {
-		t.Skip("needs root, FUSE and loop devices")
-	}
+	testneed.Devices(t, "/dev/fuse", "/dev/loop-control")
 	dir := filepath.Join(t.TempDir(), "drive")
 	d, err := Mount(t.Context(), dir, fileSystem, 320<<20)
 	must(t, err)

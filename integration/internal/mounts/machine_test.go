@@ -24,6 +24,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A machine is the environment of one test.
@@ -42,6 +43,10 @@ var machines atomic.Int32
 // newMachine creates a machine whose root is reached in the way that layout names.
 func newMachine(t *testing.T, fs, layout string) *machine {
 	t.Helper()
+	if need := missing(); need != "" {
+		testneed.Missing(t, need)
+	}
+
 	if !*withNBD { // the virtual machine has little memory and few devices
 		t.Parallel()
 	}

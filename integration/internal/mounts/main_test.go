@@ -51,12 +51,12 @@ var api *client.Client
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if reason := unsupported(); reason != "" {
-		fmt.Println("skipping all tests:", reason)
-		if os.Getenv("CI") == "true" || *withNBD {
+	if need := missing(); need != "" {
+		if *withNBD {
+			fmt.Fprintln(os.Stderr, "the tests need", need)
 			os.Exit(1)
 		}
-		return
+		os.Exit(m.Run()) // newMachine skips each test
 	}
 	run := reexec
 	if os.Getenv(inNamespace) != "" {
@@ -68,10 +68,10 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// unsupported returns the reason why the tests cannot run on this machine, if any.
-func unsupported() string {
+// missing returns a need of the tests that this machine does not meet, or "".
+func missing() string {
 	if os.Geteuid() != 0 {
-		return "they need root"
+		return "root"
 	}
 	tools := []string{"mkfs.ext4", "mkfs.xfs", "mkfs.btrfs"}
 	if !*withNBD {
@@ -79,7 +79,7 @@ func unsupported() string {
 	}
 	for _, tool := range tools {
 		if _, err := integration.LookPath(tool); err != nil {
-			return tool + " is missing (make deps installs it)"
+			return tool
 		}
 	}
 	return ""

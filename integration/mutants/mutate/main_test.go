@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 const (
@@ -55,6 +57,7 @@ func enterRepository(t *testing.T) {
 	write("go.mod", "module p\n")
 	write("p.go", committed)
 	write("p_test.go", "")
+	testneed.Programs(t, "git")
 	const commit = "git init && git add . && git -c user.name=test -c user.email=test@example.com commit -m first"
 	if out, err := exec.Command("sh", "-c", commit).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

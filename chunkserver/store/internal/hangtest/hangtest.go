@@ -2,12 +2,13 @@
 package hangtest
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A Drive is a loop device with ext4. Its file is on an outer file system, which can be frozen.
@@ -18,9 +19,8 @@ type Drive struct {
 
 // Mount returns a Drive of 64 MiB that exists until the test ends.
 func Mount(t *testing.T) *Drive {
-	if os.Geteuid() != 0 && os.Getenv("CI") == "" {
-		t.Skip("needs root and loop devices")
-	}
+	testneed.Devices(t, "/dev/loop-control")
+	testneed.Programs(t, "mkfs.ext4")
 	d := &Drive{t: t, work: t.TempDir()}
 	d.run(`truncate -s 128M outer.image; mkfs.ext4 -q outer.image; mkdir outer; mount -o loop outer.image outer`)
 	t.Cleanup(func() { d.run(`umount --lazy outer`) })

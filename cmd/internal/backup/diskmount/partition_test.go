@@ -10,16 +10,15 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/internal/program"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A typical Linux disk has /boot in one partition, and all other files in LVM.
 func TestLVMIsReported(t *testing.T) {
+	testneed.Root(t)
 	t.Parallel()
 	if err := Check(); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal(err)
-		}
-		t.Skip(err)
+		testneed.Missing(t, "to mount disks: "+err.Error())
 	}
 	const mib = 1 << 20
 	disk := make([]byte, 12*mib)

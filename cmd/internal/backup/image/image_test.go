@@ -12,23 +12,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func check(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
-	}
-}
-
-// needQemu skips the test if qemu-img is missing, except in CI.
-func needQemu(t *testing.T) {
-	t.Helper()
-	if _, err := findQemuImg(); err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal(err)
-		}
-		t.Skip(err)
 	}
 }
 
@@ -115,7 +106,7 @@ func TestRoundTrip(t *testing.T) {
 			t.Parallel()
 			size := 9<<20 + 777
 			if format != Raw {
-				needQemu(t)
+				testneed.Programs(t, "qemu-img")
 				size -= 777
 			}
 			from, want := sample(t, size)
@@ -179,7 +170,7 @@ func TestExternalReferences(t *testing.T) {
 	if testing.Short() {
 		t.Skip("only runs qemu-img")
 	}
-	needQemu(t)
+	testneed.Programs(t, "qemu-img")
 	for name, create := range map[string]string{
 		"qcow2 backing file": "-f qcow2 -b base.vmdk -F vmdk image",
 		"qcow2 data file":    "-f qcow2 -o data_file=DIR/data image 1M",
@@ -209,7 +200,7 @@ func TestBadInput(t *testing.T) {
 	if testing.Short() {
 		t.Skip("only runs qemu-img")
 	}
-	needQemu(t)
+	testneed.Programs(t, "qemu-img")
 	from, _ := sample(t, 9<<20)
 	name := filepath.Join(t.TempDir(), "image")
 	check(t, export(t, from, name, Qcow2))
@@ -256,7 +247,7 @@ func TestOutputReplacesNothing(t *testing.T) {
 
 // A file of zeros looks large until it is read. Counting leaves the image ready for the copy.
 func TestDataSize(t *testing.T) {
-	needQemu(t)
+	testneed.Programs(t, "qemu-img")
 	ctx, raw := t.Context(), filepath.Join(t.TempDir(), "disk.raw")
 	content := make([]byte, 4<<20)
 	content[5000] = 1

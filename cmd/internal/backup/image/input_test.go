@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // workshop is a directory with a disk of random data in disk.raw, in which tests create images.
@@ -26,7 +28,7 @@ func newWorkshop(t *testing.T) workshop {
 	if testing.Short() {
 		t.Skip("mostly runs other programs")
 	}
-	needQemu(t)
+	testneed.Programs(t, "qemu-img")
 	w := workshop{t.TempDir(), make([]byte, 256<<10)}
 	rand.NewChaCha8([32]byte{2}).Read(w.disk)
 	check(t, os.WriteFile(filepath.Join(w.dir, "disk.raw"), w.disk, 0o600))

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // TestMain runs the tests in a mount namespace of their own. The namespaces that other programs create
@@ -43,12 +44,7 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	t.Helper()
-	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("needs root and loop devices")
-		}
-		t.Skip("needs root and loop devices")
-	}
+	testneed.Devices(t, "/dev/loop-control")
 	dir := t.TempDir()
 	r := &rig{Machine: Machine{ConfigDir: filepath.Join(dir, "etc/localsnap"), DataDir: filepath.Join(dir, "data")}, t: t, dir: dir}
 	r.sh("mkdir -p etc/localsnap data/node mnt")

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func TestGovernor(t *testing.T) {
@@ -58,7 +59,7 @@ func TestWatchReadsMeminfo(t *testing.T) {
 func TestLockProgram(t *testing.T) {
 	err := LockProgram()
 	if errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.EPERM) {
-		t.Skip("needs a higher RLIMIT_MEMLOCK:", err)
+		testneed.Missing(t, "a higher RLIMIT_MEMLOCK")
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // The tests in this file use real sockets. Package role has the model test and the scenarios in virtual time.
@@ -162,9 +163,7 @@ func TestBackupsContinueAfterAMove(t *testing.T) {
 // BenchmarkMove compares the copy of an idle volume with nbdcopy's, into the same pool. It then moves
 // the volume back under a writer, and reports the pause.
 func BenchmarkMove(b *testing.B) {
-	if _, err := exec.LookPath("nbdcopy"); err != nil {
-		b.Skip(err)
-	}
+	testneed.Programs(b, "nbdcopy")
 	s := newSite(b)
 	disk := s.create(*benchMiB)
 	_, err := s.API.CreateSnapshot(s.ctx, client.CreateSnapshotRequest{User: "ann", File: "/v", Name: "s"})

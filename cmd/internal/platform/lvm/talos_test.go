@@ -7,13 +7,15 @@ import (
 	"path/filepath"
 	"regexp"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // The real lvmconfig reads the filter that the manual appends to Talos' lvm.conf.
 func TestCheckTalos(t *testing.T) {
 	t.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin")
 	if _, err := exec.LookPath("lvmconfig"); err != nil {
-		t.Skip("needs lvm2")
+		testneed.Missing(t, "lvmconfig in PATH")
 	}
 	page, err := os.ReadFile("../../../../docs/use/kubevirt.md")
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // probeMapping has udevadm apply the rules in $RULES to a made-up mapping named $1, whose disk has the
@@ -28,9 +30,8 @@ SYSTEMD_DEVICE_VERIFY_SYSFS=0 exec /run/udevadm test "$PWD"
 `
 
 func TestRulesHideMappings(t *testing.T) {
-	if _, err := exec.LookPath("udevadm"); err != nil || os.Geteuid() != 0 {
-		t.Skip("needs udev and root")
-	}
+	testneed.Root(t)
+	testneed.Programs(t, "udevadm")
 	t.Parallel()
 	const ours, other = "luks by-localsnap/kubernetes/vm", "luks by-localsnap/team/db"
 	for _, c := range []struct {
