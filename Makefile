@@ -50,19 +50,27 @@ demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, ki
 picture: deps ## take README's picture of the web UI, on a cluster with a week of simulated load
 	$(GO) test -count=1 ./api/internal/showcase -run '^TestPictures$$' -picture '$(CURDIR)/docs/use/web-ui.png'
 
+# PLAIN_USER is set for a user other than root, except in CI. For such a user, make test installs nothing, and skips
+# the checks whose programs are missing.
+PLAIN_USER := $(if $(CI),,$(filter-out 0,$(shell id -u)))
+TEST_DEPS  := $(if $(PLAIN_USER),,deps)
+# $(call SKIP,NEED,CHECK) adds a check to the list that .ci/skips prints.
+SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >>"$${LOCALSNAP_TEST_SKIPS:-/dev/null}"
+
 # Four parts run at a time, the longest first, and each runs one package at a time. More tests at once
 # would miss their real timeouts. The parts wait for lint, so that they do not compile the same packages.
 # A part with fewer prerequisites would start ahead of its turn.
 #
 # Each busy Go process wakes a monitor thread every 20 microseconds. A timer slack of 1 ms, which the tests inherit
 # from this shell, lets the kernel merge those wakeups.
-test: ## run all checks and tests, as CI does
+test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	$(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-devices test-simulations test-backups
+	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-devices test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
 
+# The tests get no -parallel, because Ginkgo in api/csi rejects that flag.
 test-changed: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-changed: lint-text ## lint and test only the packages that differ from BASE=HEAD, and their importers
 	@set -e; packages=$$(GO='$(GO)' .ci/changed '$(BASE)'); \
@@ -72,7 +80,7 @@ test-changed: lint-text ## lint and test only the packages that differ from BASE
 	$(GO) vet $$packages; \
 	$(GO) tool staticcheck $$packages; \
 	$(MAKE) --no-print-directory test-binary; \
-	$(TEST) -p 2 -parallel 4 -short $$packages
+	.ci/skips env $(TEST) -p 2 -short $$packages
 
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS). A larger GOGC costs more in page faults than it saves in collections.
@@ -81,6 +89,11 @@ TEST := GOGC=150 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m
 # -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
 # It clears the shadow memory of buffers up to 16 MiB in place, because a new mapping costs a fault for each page.
 RACE := CGO_ENABLED=1 GORACE='atexit_sleep_ms=0 clear_shadow_mmap_threshold=16777216' $(TEST) -race -cpu 1
+# The race detector needs a C compiler and its headers. A plain user who has none runs the same tests without it.
+NO_RACE := $(if $(PLAIN_USER),$(shell $$($(GO) env CC) -E -include stdio.h - </dev/null >/dev/null 2>&1 || echo yes))
+ifneq ($(NO_RACE),)
+RACE := $(TEST) -cpu 1
+endif
 
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
 CLUSTERS = $(shell $(GO) list \
@@ -136,34 +149,35 @@ test-binary test-integration test-clusters test-stores test-devices test-package
 test-binary: $(AFTER)
 	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
-test-integration: deps test-binary
+test-integration: $(TEST_DEPS) test-binary
 	@$(TEST) -parallel 4 -short ./integration
 
-test-clusters: deps test-binary
+test-clusters: $(TEST_DEPS) test-binary
 	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
 
-test-stores: deps test-binary
+test-stores: $(TEST_DEPS) test-binary
 	@$(TEST) $(filter-out $(DEVICES),$(STORES))
 
-test-devices: deps test-binary
+test-devices: $(TEST_DEPS) test-binary
 	@$(TEST) $(DEVICES)
 
-test-packages: deps test-binary
+test-packages: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet,$(OTHERS))
 
 # test-long adds what takes a minute each: TestSmallCases with two faults, and all these Raft runs with the race detector.
-test-simulations: deps test-binary
+test-simulations: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) ./cluster/fleet -skip '^TestSmallCases$$'
 	@$(TEST) $(IN_MEMORY) ./cluster/fleet -run '^TestSmallCases$$' -faults 1
 	@$(TEST) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 
-test-roles: deps test-binary
+test-roles: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
 
-test-backups: deps test-binary
+test-backups: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
-test-races: deps
+test-races: $(TEST_DEPS)
+	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
 	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED))
 	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
@@ -218,7 +232,7 @@ test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 # The releases of Debian on which README's commands and the package are tested.
 DEBIAN ?= bookworm trixie
 
-test-debian: ## follow README on a minimal Debian 12 and 13, and test the package under their systemd; takes about an hour
+test-debian: ## follow README on a minimal Debian 12 and 13, as a plain user and as root, and test the package under their systemd; takes over an hour
 	$(MAKE) deps PACKAGES='debootstrap:debootstrap'
 	for release in $(DEBIAN); do PREVIOUS=$(lastword $(PREVIOUS)) integration/debian/run $$release || exit; done
 
@@ -249,9 +263,14 @@ lint-api:
 	    echo "these changes are incompatible with release $$(basename $$api .api)"; exit 1; fi; done
 
 # The Proxmox plugin is compiled against the stand-ins of its test.
-lint-perl: $(if $(shell command -v perlcritic),,deps)
+NO_PERLCRITIC := $(if $(shell command -v perlcritic),,yes)
+lint-perl: $(if $(NO_PERLCRITIC),$(TEST_DEPS))
+ifneq ($(and $(PLAIN_USER),$(NO_PERLCRITIC)),)
+	@$(call SKIP,perlcritic,lint-perl)
+else
 	perl -c -T -Iintegration/testdata/proxmox/lib deploy/proxmox/LocalsnapPlugin.pm
 	perlcritic --quiet --profile .ci/perlcriticrc deploy/proxmox/LocalsnapPlugin.pm
+endif
 
 TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'
 
@@ -354,7 +373,7 @@ deps: ## install the Debian packages that the tests and the demo use
 	@missing=; for p in $(PACKAGES); do \
 	  PATH="$$PATH:/usr/sbin:/sbin" command -v $${p%%:*} >/dev/null || test -f $${p%%:*} || missing="$$missing $${p##*:}"; done; \
 	if [ -n "$$missing" ]; then \
-	  if [ "$$(id -u)" != 0 ]; then echo "please install:$$missing"; exit 1; fi; \
+	  if [ "$$(id -u)" != 0 ]; then echo "run make deps as root, or install:$$missing"; exit 1; fi; \
 	  apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing; fi
 	@# Before Debian 13, promtool is part of the package prometheus. Installing that would start a server.
 	@if [ "$$(id -u)" = 0 ] && ! command -v promtool >/dev/null; then \
@@ -377,7 +396,7 @@ mutate: ## break COUNT=40 random lines that differ from BASE=HEAD, and list thos
 # The releases from which the upgrade tests start: versions 0.1.0 to 0.8.0.
 PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06 a2dcd794
 
-chaos: ## run the long random tests in about 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
+chaos: ## run the long random tests within 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)
 
 bench: bench-scale bench-metadata ## run bench-scale, bench-metadata and the packages' benchmarks, and print their ratios to plain files in one table
