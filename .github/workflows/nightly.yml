@@ -13,7 +13,7 @@ jobs:
   long:
     name: ${{ matrix.target }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 270
+    timeout-minutes: 355 # chaos takes up to 330
     strategy:
       fail-fast: false
       matrix:

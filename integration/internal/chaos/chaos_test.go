@@ -189,12 +189,32 @@ func TestCleanCommit(t *testing.T) {
 	}
 }
 
+// Each release adds a target, but the whole run keeps the length that CONTRIBUTING.md states.
+func TestTargetsFitTotalBudget(t *testing.T) {
+	t.Parallel()
+	makefile, err := os.ReadFile("../../../Makefile")
+	must(t, err)
+	previous := regexp.MustCompile(`PREVIOUS \?= (.*` + lastRelease + `)\n`).FindSubmatch(makefile)
+	if previous == nil {
+		t.Fatalf("the Makefile's PREVIOUS does not end with %s", lastRelease)
+	}
+
+	for _, releases := range [][]string{nil, strings.Fields(string(previous[1]))} {
+		all := targets(releases)
+		if sum := sumShares(all).Round(time.Second); sum != 330*time.Minute {
+			t.Errorf("with %d releases, the targets take %v, want 5.5 hours: shorten a target with fixed work", len(releases), sum)
+		}
+		for _, target := range all {
+			if target.share < target.least {
+				t.Errorf("target %s gets %v, but needs %v", target.name, target.share, target.least)
+			}
+		}
+	}
+}
+
 func TestChoose(t *testing.T) {
 	t.Parallel()
-	all := targets([]string{"a", "b", "c", "d", "e", "f"})
-	if sum := sumShares(all); sum > 330*time.Minute {
-		t.Errorf("the shares add up to %v, want at most the 5.5 hours that CONTRIBUTING.md states", sum)
-	}
+	all := targets([]string{"a", "b"})
 	if one, err := choose(all, []string{"upgrade-b"}); err != nil || len(one) != 1 || one[0].name != "upgrade-b" {
 		t.Errorf("chose %v, %v", one, err)
 	}

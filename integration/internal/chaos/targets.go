@@ -12,17 +12,21 @@ type target struct {
 	name   string
 	share  time.Duration // its part of the default budget
 	least  time.Duration // the smallest budget that it needs on two cores
+	weight int           // a random target's part of the spare time; 0 if its work is fixed
 	repeat bool          // run rounds with new seeds while the budget allows another
 	// steps returns the commands of one round. The round may use the seeds from seed to seed+seedsPerRound.
 	steps func(seed uint64, budget time.Duration) []step
 }
+
+// totalBudget is the time for all targets. A new target takes its time from the random ones.
+const totalBudget = 5*time.Hour + 30*time.Minute
 
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
 const lastRelease = "a2dcd794"
 
-// targets returns all targets. Their shares add up to about 5.5 hours. Those with a
+// targets returns all targets. Their shares add up to totalBudget. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
 	const store, nemesis = "chunkserver/store", "integration/nemesis"
@@ -57,7 +61,7 @@ func targets(releases []string) []target {
 			goTest("integration", onMachines, "-machines -previous %s", release),
 			goTest(nemesis, underLoad, "-previous %s", release)))
 	}
-	return append(all,
+	all = append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("diagnoses", 5, goTest(nemesis, "TestDiagnoses", "-long -parallel 5")),
@@ -151,11 +155,30 @@ func targets(releases []string) []target {
 			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s")}
 		}),
 		// The soak test needs time to start, and afterward to compare all that it wrote.
-		target{name: "soak", share: 5 * time.Minute, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
+		target{name: "soak", weight: 5, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {
 			load := (budget - 2*time.Minute) * 9 / 10
 			return []step{goTest(nemesis, "TestSoak", "-long -seed %d -soak %v", seed, load.Round(time.Second))}
 		}},
 	)
+	shareSpareTime(all, totalBudget)
+	return all
+}
+
+// shareSpareTime sets the shares of the random targets. Each gets the least time that it needs. They then divide
+// the rest of the budget by their weights.
+func shareSpareTime(all []target, budget time.Duration) {
+	weights := 0
+	for i, t := range all {
+		if t.weight > 0 {
+			all[i].share = t.least
+			weights += t.weight
+		}
+	}
+
+	spare := max(0, budget-sumShares(all))
+	for i, t := range all {
+		all[i].share += spare * time.Duration(t.weight) / time.Duration(weights)
+	}
 }
 
 // fixed returns a target whose work cannot shrink, so it needs almost its whole share.
@@ -164,10 +187,10 @@ func fixed(name string, minutes time.Duration, steps ...step) target {
 	return target{name: name, share: share, least: share * 9 / 10, steps: func(uint64, time.Duration) []step { return steps }}
 }
 
-// repeated returns a target that fills its budget with short rounds.
-func repeated(name string, minutes, least time.Duration, round func(seed uint64) []step) target {
+// repeated returns a random target that fills its budget with short rounds.
+func repeated(name string, weight int, least time.Duration, round func(seed uint64) []step) target {
 	steps := func(seed uint64, _ time.Duration) []step { return round(seed) }
-	return target{name: name, share: minutes * time.Minute, least: least, repeat: true, steps: steps}
+	return target{name: name, weight: weight, least: least, repeat: true, steps: steps}
 }
 
 // goTest returns a step that runs the named tests of a package, or all if there are no names.
