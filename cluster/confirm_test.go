@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -104,6 +105,43 @@ func TestReadWaitsOnlyForAbandonedCommands(t *testing.T) {
 			cancel()
 		}
 	})
+}
+
+// A leader that steps down fails its pending commands, but its successor may commit them. A read that has
+// waited for such a command therefore must not trust the heartbeats from before.
+func TestReadNoticesThatItsLeaderSteppedDown(t *testing.T) {
+	for name, transfers := range map[string]int{"it still leads": 0, "it follows": 1, "it leads in a later term": 2} {
+		t.Run(name, func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				c := startTrio(t)
+				c.put(1, "value")
+				time.Sleep(10 * time.Second) // the leader records the directories and the format
+				first := c.leader()
+				leader, follower := c.node[first], c.node[(first+1)%3]
+
+				caller, abandon := context.WithCancel(t.Context())
+				abandon()
+				completeCommand := leader.pending.add(caller)
+				confirmed := make(chan bool, 1)
+				go func() { confirmed <- leader.confirm(t.Context()) }()
+				synctest.Wait() // the read has the replies to its heartbeats, and waits for the command
+
+				for range transfers {
+					leader.raft.LeadershipTransferToServer(raft.ServerID(follower.self.ID), raft.ServerAddress(follower.self.Raft))
+					c.until("the transfer", func() bool { return follower.raft.State() == raft.Leader })
+					leader, follower = follower, leader
+				}
+				if len(confirmed) > 0 {
+					t.Fatal("the read has ended before the command")
+				}
+
+				completeCommand()
+				if got, want := <-confirmed, transfers == 0; got != want {
+					t.Errorf("confirm = %t, want %t", got, want)
+				}
+			})
+		})
+	}
 }
 
 // stalledLog is a disk that stores no entries while stalled is set. Its member still votes, and accepts

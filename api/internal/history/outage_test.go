@@ -38,6 +38,13 @@ func TestOutageAtEveryZoom(t *testing.T) {
 	}
 }
 
+func TestNestedOutageKeepsTheOuterEnd(t *testing.T) {
+	t.Parallel()
+	outer := Outage{Kind: Hung, From: second(10), To: second(100)}
+	nested := Outage{Kind: Hung, From: second(20), To: second(40)}
+	expect(t, "the union", union([]Outage{nested, outer}), []Outage{outer})
+}
+
 func TestEachPeakCountsOnce(t *testing.T) {
 	t.Parallel()
 	s := Sampler{Recorded: midnight}

@@ -53,6 +53,7 @@ func TestTrustAfterReset(t *testing.T) {
 		"an earlier accepted loss":                 {own.with(loss), own.term(3, 2, 40).with(loss), Trust{commit, 0}},
 		"a gap":                                    {own.with(gap), own.term(3, 2, 40), Trust{commit, commit}},
 		"a dispute":                                {own, own.term(3, 2, 40).with(Dispute(2)), Trust{0, commit}},
+		"a later dispute":                          {own, own.term(3, 2, 30).term(4, 2, 40).with(Dispute(3)), Trust{0, commit}},
 		"an earlier dispute":                       {own, own.term(3, 2, 40).with(Dispute(1)), Trust{commit, 0}},
 	} {
 		got := Trust{Proven: commit}.After(test.own, test.adopted)
