@@ -219,13 +219,32 @@ func TestInitKeepsExistingRepository(t *testing.T) {
 	wantRestored(t, open(t, at, nil), v, b)
 }
 
-// The repositories in testdata were written by the releases that name them: 0.2.0 in format 1, and 0.4.0
+// The repositories in testdata were written by the releases that name them: 0.2.0 in format 1, and the others
 // in format 2. Each has two backups of one volume: the first after writing 64 KiB of byte 1 at offset 0
 // and 8 KiB of byte 2 at 1 GiB, the second after writing 4 KiB of byte 3 at 8 KiB.
 func TestReleasedRepositories(t *testing.T) {
 	t.Parallel()
-	for release, size := range map[string]uint64{"v0.2.0": 2 * regionSize, "v0.4.0": 2*regionSize + blockSize} {
+	for release, size := range map[string]uint64{"v0.2.0": 2 * regionSize, "v0.4.0": 2*regionSize + blockSize, "v0.8.0": 2*regionSize + blockSize} {
 		t.Run(release, func(t *testing.T) { testReleasedRepositories(t, filepath.Join("testdata", release), size) })
+	}
+}
+
+// Version 0.8.0 also wrote a ledger, and the settings of the volume when it was deleted.
+func TestReleasedLedgerAndDeparture(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	check(t, os.CopyFS(dir, os.DirFS("testdata/v0.8.0/plain")))
+	r := openDir(t, dir, nil)
+	all, err := r.List(t.Context())
+	check(t, err)
+
+	if settings, err := r.Departure(t.Context(), all[0].ID); err != nil || !bytes.Contains(settings, []byte(`"Owner":"ann"`)) {
+		t.Errorf("Departure = %q, %v; want the volume's owner", settings, err)
+	}
+
+	check(t, os.Remove(filepath.Join(dir, r.object(backups, all[0]))))
+	if _, err := r.Prune(t.Context(), keepLast(1)); !errors.Is(err, ErrVanished) {
+		t.Errorf("Prune without a recorded manifest: got %v, want ErrVanished", err)
 	}
 }
 

@@ -8,19 +8,32 @@ import (
 	"time"
 )
 
+// openReleased opens the file that a commit wrote.
+func openReleased(t *testing.T, commit string) *Store {
+	t.Helper()
+	dir := t.TempDir()
+	if out, err := exec.Command("tar", "-xzf", "testdata/"+commit+".tar.gz", "-C", dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return NewStore(filepath.Join(dir, "history"))
+}
+
 // Version 0.7.0 wrote this file. It has frames in each tier, from three days with 7 writes per second.
 func TestReleasedFile(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", "testdata/cec2ef06.tar.gz", "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-
-	s := NewStore(filepath.Join(dir, "history"))
+	s := openReleased(t, "cec2ef06")
 	now := time.Date(2026, time.March, 5, 0, 5, 0, 0, time.UTC)
 	for length, points := range map[time.Duration]int{time.Hour: 21, day: 5, 7 * day: 13, 30 * day: 13, 365 * day: 4} {
 		if got := writes(s, last(length, now)); !slices.Equal(got, slices.Repeat([]float64{7}, points)) {
 			t.Errorf("the last %v have the rates %v, want %d points of 7", length, got, points)
 		}
 	}
+}
+
+// Version 0.8.0 wrote this file. It has a request that hung for two hours.
+func TestReleasedOutage(t *testing.T) {
+	t.Parallel()
+	s, period := openReleased(t, "a2dcd794"), last(time.Hour, second(7300))
+	expect(t, "the outages", s.Outages(period, Volume("v")), []Outage{{Kind: Hung, From: second(10), To: second(7210)}})
+	expect(t, "the longest request", s.Series(period, Volume("v"))[0].LatencyMax, 7200e6)
 }
