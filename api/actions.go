@@ -6,7 +6,9 @@ type action struct {
 	rights rights
 	audit  auditor // nil if the action leaves no note among the events
 
-	carriesNote bool // its command can record the note of audit; see noting
+	keyed       bool // it accepts an idempotency key, so it must call apply exactly once; see idempotency.go
+	carriesNote bool // its command can record the note of audit; see withNote
+	deposes     bool // it can end the leader's term, so a follower keeps waiting for the former leader's reply
 	frequent    bool // it is a heartbeat, which is logged at debug level like a query
 	secret      bool // its parameters contain a credential, and are not logged
 }
@@ -35,67 +37,67 @@ func (r rights) include(callers rights) bool { return r&callers != 0 }
 
 // actions has all actions of the API, by name.
 var actions = map[string]action{
-	"CreateDir":   {handle: createDir, rights: owners},
+	"CreateDir":   {handle: createDir, rights: owners, keyed: true},
 	"ListFile":    {handle: listFile, rights: owners | readers},
 	"ListLabeled": {handle: listLabeled, rights: owners | readers},
-	"DeleteFile":  {handle: deleteFile, rights: owners, audit: notes("%.400s was deleted", "File"), carriesNote: true},
-	"Rename":      {handle: rename, rights: owners},
-	"RestoreFile": {handle: restoreFile, rights: owners},
+	"DeleteFile":  {handle: deleteFile, rights: owners, keyed: true, audit: notes("%.400s was deleted", "File"), carriesNote: true},
+	"Rename":      {handle: rename, rights: owners, keyed: true},
+	"RestoreFile": {handle: restoreFile, rights: owners, keyed: true},
 
-	"CreateFile":          {handle: createFile, rights: owners},
-	"Extend":              {handle: extend, rights: owners},
-	"LabelFile":           {handle: labelFile, rights: owners},
-	"SetPersistentVolume": {handle: setPersistentVolume, rights: owners},
-	"SetEncrypted":        {handle: setEncrypted, rights: owners},
-	"LowerLimit":          {handle: lowerLimit, rights: owners},
+	"CreateFile":          {handle: createFile, rights: owners, keyed: true},
+	"Extend":              {handle: extend, rights: owners, keyed: true},
+	"LabelFile":           {handle: labelFile, rights: owners, keyed: true},
+	"SetPersistentVolume": {handle: setPersistentVolume, rights: owners, keyed: true},
+	"SetEncrypted":        {handle: setEncrypted, rights: owners, keyed: true},
+	"LowerLimit":          {handle: lowerLimit, rights: owners, keyed: true},
 
-	"CreateSnapshot":      {handle: createSnapshot, rights: owners},
-	"CreateSnapshots":     {handle: createSnapshots, rights: owners},
-	"DeleteSnapshot":      {handle: deleteSnapshot, rights: owners, audit: notesDeletedSnapshot, carriesNote: true},
+	"CreateSnapshot":      {handle: createSnapshot, rights: owners, keyed: true},
+	"CreateSnapshots":     {handle: createSnapshots, rights: owners, keyed: true},
+	"DeleteSnapshot":      {handle: deleteSnapshot, rights: owners, keyed: true, audit: notesDeletedSnapshot, carriesNote: true},
 	"CancelSnapshot":      {handle: cancelSnapshot, rights: owners},
-	"HoldSnapshot":        {handle: holdSnapshot, rights: owners},
-	"ReleaseSnapshot":     {handle: releaseSnapshot, rights: owners},
-	"SetSchedule":         {handle: setSchedule, rights: owners},
-	"RemoveSchedule":      {handle: removeSchedule, rights: owners},
+	"HoldSnapshot":        {handle: holdSnapshot, rights: owners, keyed: true},
+	"ReleaseSnapshot":     {handle: releaseSnapshot, rights: owners, keyed: true},
+	"SetSchedule":         {handle: setSchedule, rights: owners, keyed: true},
+	"RemoveSchedule":      {handle: removeSchedule, rights: owners, keyed: true},
 	"GetSchedules":        {handle: getSchedules, rights: owners | readers},
 	"GetFileSnapshotInfo": {handle: getFileSnapshotInfo, rights: owners | readers},
 	"GetFileSnapshotList": {handle: getFileSnapshotList, rights: owners | readers},
 	"GetChangedRanges":    {handle: getChangedRanges, rights: owners | readers},
 
-	"GroupFile":     {handle: groupFile, rights: owners},
+	"GroupFile":     {handle: groupFile, rights: owners, keyed: true},
 	"GetGroups":     {handle: getGroups, rights: owners | readers},
-	"SnapshotGroup": {handle: snapshotGroup, rights: owners},
-	"RecoverGroup":  {handle: recoverGroup, rights: owners, audit: notes("the group of %.400s was rolled back to snapshot %s", "File", "Name")},
+	"SnapshotGroup": {handle: snapshotGroup, rights: owners, keyed: true},
+	"RecoverGroup":  {handle: recoverGroup, rights: owners, keyed: true, audit: notes("the group of %.400s was rolled back to snapshot %s", "File", "Name")},
 
-	"Clone":             {handle: clone, rights: owners},
-	"Flatten":           {handle: flatten, rights: owners},
-	"SetExpiry":         {handle: setExpiry, rights: owners},
-	"RemoveExpiry":      {handle: removeExpiry, rights: owners},
+	"Clone":             {handle: clone, rights: owners, keyed: true},
+	"Flatten":           {handle: flatten, rights: owners, keyed: true},
+	"SetExpiry":         {handle: setExpiry, rights: owners, keyed: true},
+	"RemoveExpiry":      {handle: removeExpiry, rights: owners, keyed: true},
 	"Children":          {handle: children, rights: owners | readers},
 	"GetCloneRefStatus": {handle: getCloneRefStatus, rights: owners | readers},
 	"GetFamily":         {handle: getFamily, rights: owners | readers},
-	"Recover":           {handle: recoverVolume, rights: owners, audit: notesRollback},
+	"Recover":           {handle: recoverVolume, rights: owners, keyed: true, audit: notesRollback},
 	"CheckRecover":      {handle: checkRecover, rights: owners},
 
 	"GetCloneTasks":    {handle: getCloneTasks, rights: owners | readers},
 	"GetCloneTaskList": {handle: getCloneTaskList, rights: owners | readers},
-	"CleanCloneTask":   {handle: cleanCloneTask, rights: owners},
+	"CleanCloneTask":   {handle: cleanCloneTask, rights: owners, keyed: true},
 
-	"CreateReservation": {handle: createReservation, rights: owners},
-	"DeleteReservation": {handle: deleteReservation, rights: owners, audit: notesDeletedReservation},
-	"PairReservation":   {handle: pairReservation, rights: owners},
-	"TakeOver":          {handle: takeOver, rights: owners, audit: notesTakeOver},
+	"CreateReservation": {handle: createReservation, rights: owners, keyed: true},
+	"DeleteReservation": {handle: deleteReservation, rights: owners, keyed: true, audit: notesDeletedReservation},
+	"PairReservation":   {handle: pairReservation, rights: owners, keyed: true},
+	"TakeOver":          {handle: takeOver, rights: owners, keyed: true, audit: notesTakeOver},
 	"GetReservations":   {handle: getReservations, rights: owners | readers},
-	"MarkFile":          {handle: markFile, rights: owners},
+	"MarkFile":          {handle: markFile, rights: owners, keyed: true},
 
-	"RecordBackup":    {handle: recordBackup, rights: owners},
-	"ExpectBackup":    {handle: expectBackup, rights: owners},
+	"RecordBackup":    {handle: recordBackup, rights: owners, keyed: true},
+	"ExpectBackup":    {handle: expectBackup, rights: owners, keyed: true},
 	"GetDeletions":    {handle: getDeletions, rights: owners | readers},
-	"CreateStandby":   {handle: createStandby, rights: owners},
-	"BeginUpdate":     {handle: beginUpdate, rights: owners},
-	"CommitUpdate":    {handle: commitUpdate, rights: owners},
-	"CommitStaged":    {handle: commitStaged, rights: owners},
-	"ActivateStandby": {handle: activateStandby, rights: owners},
+	"CreateStandby":   {handle: createStandby, rights: owners, keyed: true},
+	"BeginUpdate":     {handle: beginUpdate, rights: owners, keyed: true},
+	"CommitUpdate":    {handle: commitUpdate, rights: owners, keyed: true},
+	"CommitStaged":    {handle: commitStaged, rights: owners, keyed: true},
+	"ActivateStandby": {handle: activateStandby, rights: owners, keyed: true},
 	"PlanCopy":        {handle: planCopy, rights: owners},
 	"GrantCopy":       {handle: grantCopy, rights: owners},
 
@@ -169,11 +171,11 @@ var actions = map[string]action{
 	"ListMachines":    {handle: listMachines, rights: admins | readers},
 	"RevokeMachine":   {handle: revokeMachine, rights: admins, audit: notes("the certificate of node %s was revoked", "Name")},
 
-	"LimitFile":  {handle: limitFile, rights: admins},
+	"LimitFile":  {handle: limitFile, rights: admins, keyed: true},
 	"SetQuota":   {handle: setQuota, rights: admins},
 	"ListQuotas": {handle: listQuotas, rights: admins | readers},
 
-	"ChangeOwner":        {handle: changeOwner, rights: admins},
+	"ChangeOwner":        {handle: changeOwner, rights: admins, keyed: true},
 	"ListOverdueBackups": {handle: listOverdueBackups, rights: admins | readers},
 
 	"SetBackupJob":    {handle: setBackupJob, rights: admins, audit: notes("backup job %s was created or changed", "Name")},
@@ -193,6 +195,6 @@ var actions = map[string]action{
 	"GetCluster":         {handle: getCluster, rights: admins | readers},
 	"ListServers":        {handle: listServers, rights: admins | readers},
 	"JoinServer":         {handle: joinServer, rights: admins},
-	"RemoveServer":       {handle: removeServer, rights: admins, audit: notes("server %s was removed", "ID")},
-	"TransferLeadership": {handle: transferLeadership, rights: admins},
+	"RemoveServer":       {handle: removeServer, rights: admins, deposes: true, audit: notes("server %s was removed", "ID")},
+	"TransferLeadership": {handle: transferLeadership, rights: admins, deposes: true},
 }

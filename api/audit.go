@@ -50,7 +50,7 @@ func audited(action string, p *params, do operation) operation {
 		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + actor, Time: p.now}
 		note := fsm.RecordEvents{Events: []fsm.Event{event}, Actor: actor}
 		if inCommand {
-			return do(ctx, noting{m, &note})
+			return do(context.WithValue(ctx, noteKey{}, &note), m)
 		}
 
 		answer, err := do(ctx, m)
@@ -62,22 +62,21 @@ func audited(action string, p *params, do operation) operation {
 	}
 }
 
-// noting adds a note to the command of a deletion, so that both take one log entry.
-type noting struct {
-	Metadata
-	note *fsm.RecordEvents
-}
+// noteKey is the context key of the *fsm.RecordEvents that the request's command must carry.
+type noteKey struct{}
 
-func (n noting) Do(ctx context.Context, command fsm.Command) (any, error) {
+// withNote adds the request's note, if it has one, to the command of a deletion. Both then take one log entry.
+func withNote(ctx context.Context, command fsm.Command) fsm.Command {
+	note, _ := ctx.Value(noteKey{}).(*fsm.RecordEvents)
 	switch c := command.(type) {
 	case fsm.Delete:
-		c.Note = n.note
-		command = c
+		c.Note = note
+		return c
 	case fsm.DeleteSnapshot:
-		c.Note = n.note
-		command = c
+		c.Note = note
+		return c
 	}
-	return n.Metadata.Do(ctx, command)
+	return command
 }
 
 // notes returns an auditor that fills a format with the values of some parameters. A request that cancels an earlier

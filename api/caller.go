@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 	"unicode"
 
@@ -118,6 +119,8 @@ func tokenOf(r *http.Request) string {
 
 // connection caches the verification of one connection's certificate.
 type connection struct {
+	socket syscall.RawConn // for hungUp; may be nil
+
 	once     sync.Once
 	peer     identity.Holder
 	err      error       // why the certificate is invalid
@@ -127,8 +130,8 @@ type connection struct {
 // connectionKey is the context key of the *connection.
 type connectionKey struct{}
 
-func withConnection(ctx context.Context, _ net.Conn) context.Context {
-	return context.WithValue(ctx, connectionKey{}, new(connection))
+func withConnection(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, connectionKey{}, &connection{socket: socketOf(conn)})
 }
 
 // peerOf returns the holder of the certificate on r's connection.

@@ -7,9 +7,11 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 )
@@ -22,6 +24,9 @@ const (
 	dialTimeout     = time.Second
 	maxPeerConns    = 128
 	idlePeerTimeout = 30 * time.Second
+
+	// handoverGrace is the time in which a healthy leader that has stepped down finishes its replies.
+	handoverGrace = 750 * time.Millisecond
 )
 
 // newPeers returns the client that forwards requests. It ignores redirects and proxies, so a
@@ -58,33 +63,46 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 	return min(left, s.timeout), true
 }
 
+// A forwarding is a request that a follower passes to the leader.
+type forwarding struct {
+	call     call
+	original *http.Request
+	action   string
+	id       string
+	key      string // the idempotency key, or ""
+	who      caller
+}
+
 // forward sends a request to the leader at address and relays the reply. On error nothing has been
 // written to w. The error is cluster.ErrNotLeader if the request certainly had no effect, and
 // cluster.ErrUnknown if it may have.
-func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, r *http.Request, c call, id string, who caller) error {
-	request, err := c.copyFor(ctx, address)
+func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, f forwarding) error {
+	ctx, abandon := context.WithCancelCause(ctx)
+	defer abandon(nil)
+
+	request, err := f.call.copyFor(ctx, address)
 	if err != nil {
 		return fmt.Errorf("forward to %s: %w", address, err)
 	}
-	request.Header.Set(headerRequestID, id)
-	request.Header[headerQuery] = r.Header[headerQuery]
-	who.vouch(request.Header)
+	request.Header.Set(headerRequestID, f.id)
+	request.Header[headerQuery] = f.original.Header[headerQuery]
+	if f.key != "" {
+		request.Header.Set(headerForwardedKey, f.key)
+	}
+	f.who.vouch(request.Header)
 	if deadline, ok := ctx.Deadline(); ok {
 		request.Header.Set(headerForwarded, time.Until(deadline).String())
 	}
-	response, err := s.peers.Do(request)
+
+	response, err := s.awaitLeader(request, f.action, abandon)
 	if err != nil {
-		var dial *net.OpError
-		if errors.As(err, &dial) && dial.Op == "dial" {
-			return fmt.Errorf("%w: %w", cluster.ErrNotLeader, err)
-		}
-		return fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
+		return err
 	}
 	defer response.Body.Close()
 	if response.StatusCode == http.StatusMisdirectedRequest {
 		return fmt.Errorf("forward to %s: %w", address, cluster.ErrNotLeader)
 	}
-	if err := c.checkReply(response); err != nil {
+	if err := f.call.checkReply(response); err != nil {
 		return err
 	}
 	for _, name := range []string{"Content-Type", "Content-Length", "Retry-After", "WWW-Authenticate", headerRequestID} {
@@ -94,9 +112,58 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 	}
 	w.WriteHeader(response.StatusCode)
 	if _, err := io.Copy(w, response.Body); err != nil {
-		s.log.Warn("api: forwarded reply was truncated", "request", id, "leader", address, "err", err)
+		s.log.Warn("api: forwarded reply was truncated", "request", f.id, "leader", address, "err", err)
 	}
 	return nil
+}
+
+// errDeposed ends the wait for a server that is no longer the leader.
+var errDeposed = errors.New("another server has become the leader")
+
+// awaitLeader sends a request, and waits for the start of the reply. If the leader changes meanwhile, it calls
+// abandon, which must cancel the request. Its errors are those of forward.
+func (s *service) awaitLeader(request *http.Request, action string, abandon context.CancelCauseFunc) (*http.Response, error) {
+	watching, stop := context.WithCancel(request.Context())
+	var watcher sync.WaitGroup
+	if !actions[action].deposes {
+		watcher.Go(func() {
+			if s.awaitSuccessor(watching, request.URL.Host) {
+				abandon(errDeposed)
+			}
+		})
+	}
+	response, err := s.peers.Do(request)
+	stop()
+	watcher.Wait()
+
+	deposed := errors.Is(context.Cause(request.Context()), errDeposed)
+	if deposed && err == nil { // the reply has just begun, but its body can no longer be read
+		err = errors.Join(errDeposed, response.Body.Close())
+	}
+	if err == nil {
+		return response, nil
+	}
+
+	failure, isNetwork := errors.AsType[*net.OpError](err)
+	neverSent := isNetwork && failure.Op == "dial"
+	repeatable := deposed && isQuery(action)
+	if neverSent || repeatable {
+		return nil, fmt.Errorf("%w: %w", cluster.ErrNotLeader, err)
+	}
+	return nil, fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
+}
+
+// awaitSuccessor waits until another server than the one at address leads, and then for handoverGrace. It returns
+// false if ctx ends first.
+func (s *service) awaitSuccessor(ctx context.Context, address string) bool {
+	for sleep.For(ctx, pollInterval) == nil {
+		leader, self, known := s.metadata.Leader()
+		otherLeads := known && leader != address
+		if self || otherLeads {
+			return sleep.For(ctx, handoverGrace) == nil
+		}
+	}
+	return false
 }
 
 // misdirected replies to a forwarded request that this server is not the leader, or is stopping,

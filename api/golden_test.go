@@ -94,8 +94,13 @@ func (p *play) ask(name, query string) string {
 	asked := p.expand(query)
 	r.URL.RawQuery = asked
 	r.Header.Set(headerRequestID, "id")
+	r.Header.Set(headerIdempotencyKey, uuid.NewString())
+	applied := p.world.fsm.Applied()
 	response := do(p.handler, r)
 	text := body(p.t, response)
+	if reachedLog := p.world.fsm.Applied() > applied; reachedLog {
+		p.repeatAtTheEnd(r, text)
+	}
 	p.check(query, response, text)
 	checkDescribed(p.t, asked, response.StatusCode, text)
 	var reply struct {
@@ -112,6 +117,23 @@ func (p *play) ask(name, query string) string {
 		}
 	}
 	return strconv.Itoa(response.StatusCode) + " " + p.collapse(asked, text)
+}
+
+// repeatAtTheEnd sends a late copy of a request after the script. That must get the same reply, and change nothing.
+func (p *play) repeatAtTheEnd(r *http.Request, first string) {
+	request, _ := decode(r.URL.RawQuery, epoch)          // the server has accepted it
+	stale := strings.Contains(first, "has not advanced") // not final: a real leader cuts the writer, and retries
+	if stale || !actions[request.action].keyed {
+		return
+	}
+
+	w, handler := p.world, p.handler
+	p.t.Cleanup(func() {
+		applied := w.fsm.Applied()
+		if late := body(p.t, do(handler, r)); late != first || w.fsm.Applied() != applied {
+			p.t.Errorf("a late copy of %.200s added %d log entries, and got\n%.500s, but the first got\n%.500s", r.URL.RawQuery, w.fsm.Applied()-applied, late, first)
+		}
+	})
 }
 
 // check verifies the properties of a response that scripts do not record.

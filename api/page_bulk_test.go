@@ -172,7 +172,8 @@ type interrupted struct {
 }
 
 func (w interrupted) Do(ctx context.Context, c fsm.Command) (any, error) {
-	if _, deletes := c.(fsm.Delete); deletes && w.left.Add(-1) < 0 {
+	once, _ := c.(fsm.Once)
+	if _, deletes := once.Command.(fsm.Delete); deletes && w.left.Add(-1) < 0 {
 		return nil, errors.New("the log is not writable")
 	}
 	return w.world.Do(ctx, c)

@@ -23,6 +23,7 @@ type request struct {
 	user     string // the User parameter; empty in requests that span all users
 	now      uint64 // when it arrived, in microseconds since the epoch
 	do       operation
+	params   *params
 	warnings string // for client.Reply.Warnings
 }
 
@@ -52,7 +53,7 @@ func decode(query string, now time.Time) (request, error) {
 	p.required("Version")
 	do := action.handle(p)
 	do = concealing(audited(name, p, do))
-	r := request{action: name, now: p.now, do: do, user: p.optional("User")}
+	r := request{action: name, now: p.now, do: do, params: p, user: p.optional("User")}
 	r.warnings = p.warnings()
 	if p.err != nil {
 		return request{action: name, warnings: r.warnings}, p.err
@@ -76,10 +77,15 @@ func survey(ask func(Metadata, *fsm.State) (reply, error)) operation {
 	}
 }
 
+// apply applies the command that decides a request, together with the request's note and idempotency key.
+func apply(ctx context.Context, m Metadata, c fsm.Command) (any, error) {
+	return m.Do(ctx, withKey(ctx, withNote(ctx, c)))
+}
+
 // change returns an operation that applies a command and renders its value as the reply.
 func change[T any](c fsm.Command, render func(T) reply) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		value, err := m.Do(ctx, c)
+		value, err := apply(ctx, m, c)
 		if err != nil {
 			return nil, err
 		}
@@ -94,7 +100,7 @@ func change[T any](c fsm.Command, render func(T) reply) operation {
 // just returns an operation that applies a command and replies only with the result code.
 func just(c fsm.Command) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		_, err := m.Do(ctx, c)
+		_, err := apply(ctx, m, c)
 		return &client.Reply{}, err
 	}
 }

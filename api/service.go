@@ -128,17 +128,29 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 		answer(nil, err)
 		return
 	}
+	key, err := idempotencyKey(r, request.action)
+	if err != nil {
+		answer(nil, err)
+		return
+	}
+
 	for !s.isStopping() {
+		if !isQuery(request.action) && hungUp(r) {
+			answer(nil, errHungUp)
+			return
+		}
+
 		address, self, known := s.metadata.Leader()
 		switch {
 		case self:
-			authorized, request, err := c.authorize(ctx, s, who, request)
+			authorized, complete, err := c.authorize(ctx, s, who, request)
 			if err != nil {
 				answer(nil, err)
 				return
 			}
-			reply, err := request.do(s.health.withTicket(authorized), s.metadata)
+			reply, warning, err := complete.executeOnce(s.health.withTicket(authorized), s.metadata, key)
 			if !errors.Is(err, cluster.ErrNotLeader) {
+				request.warnings = joinWarnings(request.warnings, warning)
 				answer(reply, err)
 				return
 			}
@@ -146,7 +158,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 			s.misdirected(w, id)
 			return
 		case known:
-			err := s.forward(ctx, w, address, r, c, id, who)
+			err := s.forward(ctx, w, address, forwarding{call: c, original: r, action: request.action, id: id, key: key, who: who})
 			if err == nil {
 				return
 			}
@@ -203,7 +215,7 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}
-	reply.Head().Warnings = warnings
+	reply.Head().Warnings = joinWarnings(warnings, reply.Head().Warnings)
 	s.write(w, status, id, reply)
 	return reply.Head().Code
 }

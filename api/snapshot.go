@@ -45,7 +45,7 @@ func createSnapshots(p *params) operation {
 // takeSnapshots returns the operation that executes c and replies with its snapshots.
 func takeSnapshots(c fsm.CreateSnapshots) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		value, err := m.Do(ctx, c)
+		value, err := apply(ctx, m, c)
 		if err != nil {
 			return nil, err
 		}

@@ -24,9 +24,10 @@
 // context ends, or when certificate verification has failed with every server. With a context that
 // has no deadline, it retries indefinitely.
 //
-// Retries are safe because requests are idempotent: repeating one that has taken effect returns the
-// same result. The exceptions are [Client.CleanCloneTask], which then fails with [NotExist], and
-// [Client.TransferLeadership] without an ID, which moves the leadership again.
+// All attempts of a call have the same Idempotency-Key. So a change of a volume, snapshot, clone or reservation takes
+// effect once, even if an abandoned attempt arrives after the call has returned. That needs metadata format 12.
+// Other requests can be repeated with the same result, except that [Client.TransferLeadership] without an ID moves
+// the leadership again.
 package client
 
 import (
@@ -252,8 +253,11 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		return err
 	}
 
+	// Keys in the order of their times are the cheapest for the servers to store. Only crypto/rand could fail here.
+	key := uuid.Must(uuid.NewV7()).String()
+
 	used := c.token()
-	err := c.send(ctx, action, request, reply)
+	err := c.send(ctx, action, key, request, reply)
 	if c.ReloadToken == nil || !Refused(err, InvalidUser) {
 		return err
 	}
@@ -262,7 +266,7 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		return err
 	}
 	c.reloaded.Store(&token)
-	return c.send(ctx, action, request, reply)
+	return c.send(ctx, action, key, request, reply)
 }
 
 func (c *Client) token() string {
@@ -273,11 +277,11 @@ func (c *Client) token() string {
 }
 
 // send sends a request and retries it as the package comment describes.
-func (c *Client) send(ctx context.Context, action string, request any, reply headed) error {
+func (c *Client) send(ctx context.Context, action, key string, request any, reply headed) error {
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
-	query, header := encode(action, request), http.Header{"X-Request-Id": {uuid.NewString()}}
+	query, header := encode(action, request), http.Header{"X-Request-Id": {uuid.NewString()}, "Idempotency-Key": {key}}
 	if _, ok := request.(interface{ private() }); ok { // URLs appear in errors, and in the logs of proxies
 		header.Set("Localsnap-Query", query)
 		query = encode(action, struct{}{})

@@ -1,0 +1,160 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
+)
+
+// postWithKey sends a request with an idempotency key, and with a token unless that is "".
+func postWithKey(t *testing.T, m Metadata, token, key, target string) string {
+	t.Helper()
+	r := httptest.NewRequest(http.MethodPost, target, nil)
+	r.Header.Set(headerRequestID, "id")
+	r.Header.Set(headerIdempotencyKey, key)
+	r.Header.Set("Authorization", bearer+token)
+	service := (&Server{Metadata: m}).service(nil)
+	defer service.peers.CloseIdleConnections()
+	return body(t, do(service.routes(), r))
+}
+
+func TestKeysBelongToUserAndParameters(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	for _, user := range []string{"ann", "bob"} {
+		w.must(t, fsm.CreateToken{Token: fsm.Token{User: user, Hash: sha256.Sum256([]byte(user))}})
+	}
+
+	for _, step := range []struct {
+		token, key, target string
+		code               client.Code
+		detail             string
+		entries            uint64
+	}{
+		{"wrong", "k", makeDir, client.InvalidUser, "unknown", 0},
+		{"ann", "k", makeDir, client.OK, "", 1},
+		{"ann", "k", "/api/CreateDir?File=%2Fd", client.OK, "", 0},
+		{"wrong", "k", makeDir, client.InvalidUser, "unknown", 0},
+		{"bob", "k", makeDir, client.InvalidUser, "cannot act as", 0},
+		{"ann", "k", "/api/CreateDir?File=/e", client.InvalidArgument, "other parameters", 0},
+		{"ann", "k", "/api/DeleteFile?File=/d", client.InvalidArgument, "another action", 0},
+		{"ann", "k", listing, client.OK, `"/d"`, 0},
+		{"bob", "k", "/api/CreateDir?File=/e", client.OK, "", 1},
+		{"ann", strings.Repeat("k", 128), makeDir, client.OK, "", 1},
+		{"ann", strings.Repeat("k", 129), makeDir, client.BadRequest, "1 to 128", 0},
+		{"ann", "", makeDir, client.BadRequest, "1 to 128", 0},
+		{"ann", "\xff", makeDir, client.BadRequest, "printable", 0},
+	} {
+		before := w.fsm.Applied()
+		expect(t, postWithKey(t, w, step.token, step.key, step.target), step.code, step.detail)
+		if entries := w.fsm.Applied() - before; entries != step.entries {
+			t.Errorf("%+v took %d log entries", step, entries)
+		}
+	}
+}
+
+// intercepted is a world whose commands pass through a function.
+type intercepted struct {
+	*world
+	do func(context.Context, fsm.Command) (any, error)
+}
+
+func (w intercepted) Do(ctx context.Context, c fsm.Command) (any, error) { return w.do(ctx, c) }
+
+const takeSeed = "/api/CreateSnapshot?User=ann&File=/v&Name=seed"
+
+func TestOvertakenCopyGetsTheFirstReply(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+
+	var first string
+	slow := intercepted{w, func(ctx context.Context, c fsm.Command) (any, error) {
+		first = postWithKey(t, w, "", "k", takeSeed)
+		w.must(t, fsm.Rename{User: "ann", Path: "/v", Destination: "/w"})
+		return w.Do(ctx, c)
+	}}
+	if second := postWithKey(t, slow, "", "k", takeSeed); second != first {
+		t.Errorf("the overtaken copy got %s, want %s", second, first)
+	}
+	expect(t, first, client.OK, "UUID")
+}
+
+func TestRetryAfterLeaderDiedBeforeItsReply(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	dying := intercepted{w, func(ctx context.Context, c fsm.Command) (any, error) {
+		w.Do(ctx, c)
+		return nil, cluster.ErrUnknown
+	}}
+	const remove = "/api/DeleteFile?User=ann&File=/v"
+	expect(t, postWithKey(t, dying, "", "k", remove), client.Stopped, "may have taken effect")
+
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+	expect(t, postWithKey(t, w, "", "k", remove), client.OK, "")
+	expect(t, postWithKey(t, w, "", "k", listing), client.OK, `"/v"`)
+}
+
+// beforeUpgrade is a leader whose metadata has format 11.
+type beforeUpgrade struct {
+	*member
+	trial *fsm.Trial
+}
+
+func (m beforeUpgrade) ReadLocal(fn func(*fsm.State) error) error { return fn(m.trial.State()) }
+
+func TestForwardedKeyIsIgnoredBeforeFormat12(t *testing.T) {
+	t.Parallel()
+	leader := beforeUpgrade{&member{}, fsm.NewTrial()}
+	leader.trial.Apply(fsm.Upgrade{Format: 11})
+	leader.lead(func(_ context.Context, c fsm.Command) (any, error) { return leader.trial.Apply(c) })
+	handler := (&Server{Metadata: leader}).Handler()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(headerIdempotencyKey) != "" {
+			t.Error("the follower has used the header with which net/http repeats a POST")
+		}
+		handler.ServeHTTP(w, r)
+	}))
+	defer server.Close()
+
+	follower := &member{leader: server.Listener.Addr().String()}
+	expect(t, postWithKey(t, follower, "", "k", makeDir), client.OK, warningKeyIgnored)
+}
+
+// The request's context is still alive here, as it is until net/http notices the close.
+func TestNoChangeAfterHangup(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	sender, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	accepted, err := limitConns(l, 1).Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+
+	handler := (&Server{Metadata: newWorld(t, func(*fsm.Settings) {})}).Handler()
+	r := httptest.NewRequestWithContext(withConnection(t.Context(), accepted), http.MethodPost, makeDir, nil)
+	sender.Write([]byte("the next request"))
+	expect(t, body(t, do(handler, r)), client.OK, "")
+
+	sender.Close()
+	polltest.AwaitWithin(t, 10*time.Second, "the close to arrive", func() bool { return hungUp(r) })
+	expect(t, body(t, do(handler, r)), client.Stopped, "closed the connection")
+}
