@@ -201,17 +201,18 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 			return err
 		}
 	}
-	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name, Held: c.Held, Deferred: c.Deferred})
+	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, UUID: s.UUID, Held: c.Held, Deferred: c.Deferred})
 	if err != nil {
 		return advise(err, c.Snapshot.String())
 	}
 	if c.Wait {
 		err := a.follow(ctx, fmt.Sprintf("deletion of %v", c.Snapshot), "snapshot list "+argument(c.Snapshot.file), func(ctx context.Context) (int, bool, error) {
-			s, err := a.snapshot(ctx, c.Snapshot)
-			if client.Refused(err, client.NotExist) {
+			named, err := a.snapshot(ctx, c.Snapshot)
+			nameReused := err == nil && named.UUID != s.UUID
+			if nameReused || client.Refused(err, client.NotExist) {
 				return 100, true, nil
 			}
-			return s.Progress, false, err
+			return named.Progress, false, err
 		})
 		if err != nil {
 			return err

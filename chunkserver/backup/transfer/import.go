@@ -285,7 +285,7 @@ func (job *importJob) wasKilled(r client.Reservation) bool {
 func (job *importJob) destroy(ctx context.Context, v client.FileInfo) error {
 	c := job.Cluster
 	err := c.whileOccupied(ctx, func() error {
-		return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: v.File})
+		return send(ctx, c, c.API.DeleteFile, client.DeleteFileRequest{User: c.User, File: v.File, ID: v.ID})
 	})
 	if err != nil {
 		return err

@@ -42,7 +42,7 @@ func (s *Storage) free(ctx context.Context, r Request) (none Reply, err error) {
 		return none, err
 	}
 	err = retry(ctx, vacateTime, occupied, func() error {
-		return s.API.DeleteFile(ctx, client.DeleteFileRequest{User: s.User, File: v.path, Deferred: true})
+		return s.API.DeleteFile(ctx, client.DeleteFileRequest{User: s.User, File: v.path, ID: f.ID, Deferred: true})
 	})
 	if err != nil {
 		return none, err
