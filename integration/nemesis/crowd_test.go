@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -36,6 +37,7 @@ type crowd struct {
 	asked     atomic.Int64
 	answered  atomic.Int64
 	unknown   atomic.Int64 // failed requests that may or may not have taken effect
+	late      atomic.Int64 // answered late copies
 
 	opened atomic.Int64 // number of arenas opened
 	mu     sync.Mutex
@@ -55,6 +57,13 @@ type arena struct {
 	history    []porcupine.Operation
 	snapshots  []string // UUIDs seen in replies
 	tasks      []string
+	changes    []change
+}
+
+// A change is an answered request, of which a late copy may still arrive.
+type change struct {
+	query, key string
+	answer     answer
 }
 
 const (
@@ -90,7 +99,7 @@ func (c *crowd) moveOn(i int) {
 	p := &arena{path: fmt.Sprint("/arena", c.opened.Add(1))}
 	deadline := time.Now().Add(patient)
 	for n := 0; ; n++ {
-		a, err := c.send(c.entrances[n%len(c.entrances)], "Action=CreateDir&File="+p.path)
+		a, err := c.send(c.entrances[n%len(c.entrances)], "Action=CreateDir&File="+p.path, "")
 		if err == nil && a.code == client.OK {
 			break
 		}
@@ -120,9 +129,32 @@ func (c *crowd) wonder(user int, random *rand.Rand) {
 			continue
 		}
 		c.ask(p, user, p.think(random), c.entrances[random.IntN(len(c.entrances))])
+		if hasKeys := *previous == ""; hasKeys && random.IntN(3) == 0 {
+			c.deliverLateCopy(p, random)
+		}
 		if p.leave() {
 			c.moveOn(i)
 		}
+	}
+}
+
+// deliverLateCopy sends an earlier change again. The history omits the copy, so any effect of it fails the check.
+func (c *crowd) deliverLateCopy(p *arena, random *rand.Rand) {
+	p.mu.Lock()
+	changes := p.changes
+	p.mu.Unlock()
+	if len(changes) == 0 {
+		return
+	}
+
+	first := changes[random.IntN(len(changes))]
+	got, err := c.send(c.entrances[random.IntN(len(c.entrances))], first.query, first.key)
+	if err != nil {
+		return
+	}
+	c.late.Add(1)
+	if got.code != first.answer.code || !slices.Equal(got.things, first.answer.things) {
+		c.t.Errorf("a late copy of %s got %+v, but the first got %+v", first.query, got, first.answer)
 	}
 }
 
@@ -200,7 +232,8 @@ var errNothingDone = errors.New("nothing was done")
 func (c *crowd) ask(p *arena, user int, r request, entrance string) error {
 	fresh := fmt.Sprint(unseen, c.asked.Add(1))
 	o := porcupine.Operation{ClientId: user, Input: asked{r, fresh}, Call: int64(time.Since(c.began)), Metadata: entrance}
-	got, err := c.send(entrance, r.query(p.path))
+	key := uuid.NewString()
+	got, err := c.send(entrance, r.query(p.path), key)
 	o.Return = int64(time.Since(c.began))
 	if err != nil {
 		c.mu.Lock()
@@ -225,6 +258,9 @@ func (c *crowd) ask(p *arena, user int, r request, entrance string) error {
 		p.difficulty += unknownDifficulty
 		return err
 	}
+	if !onlyReads(r) {
+		p.changes = append(p.changes, change{r.query(p.path), key, got})
+	}
 	for _, t := range got.things {
 		switch r.(type) {
 		case clone:
@@ -238,7 +274,7 @@ func (c *crowd) ask(p *arena, user int, r request, entrance string) error {
 
 // send sends a request once. After any error other than errNothingDone, the outcome is
 // unknown.
-func (c *crowd) send(entrance, query string) (answer, error) {
+func (c *crowd) send(entrance, query, key string) (answer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
 	// net/http would retry a GET automatically.
@@ -246,6 +282,9 @@ func (c *crowd) send(entrance, query string) (answer, error) {
 		"http://"+entrance+"/SnapshotCloneService?Version=1.5&User="+user+"&"+query, nil)
 	if err != nil {
 		return answer{}, err
+	}
+	if key != "" {
+		r.Header["idempotency-key"] = []string{key} // net/http would also retry a POST with the canonical spelling
 	}
 	response, err := c.http.Do(r)
 	var dial *net.OpError
@@ -321,8 +360,8 @@ func (c *crowd) judge() {
 			c.t.Errorf("%s: linearizability check of %d operations: %s:\n%s", p.path, len(p.history), result, p.tell())
 		}
 	}
-	c.t.Logf("%d requests were answered, %d failed, %d have an unknown outcome, in %d arenas",
-		c.answered.Load(), len(c.failed), c.unknown.Load(), len(c.arenas))
+	c.t.Logf("%d requests were answered, %d failed, %d have an unknown outcome, in %d arenas, with %d late copies",
+		c.answered.Load(), len(c.failed), c.unknown.Load(), len(c.arenas), c.late.Load())
 }
 
 // tell formats the history.
