@@ -29,7 +29,7 @@ func (n *nodes) gateway() nbd.Client {
 }
 
 func (n *nodes) openOrigin(ctx context.Context) (err error) {
-	if err := callAPI(ctx, n.balancer(), "CreateFile&Size=1&File="+origin); err != nil {
+	if err := n.callAPI(ctx, n.balancer(), "CreateFile&Size=1&File="+origin); err != nil {
 		return err
 	}
 	n.writer, err = n.gateway().Open(ctx, origin)
@@ -54,10 +54,10 @@ func (n *nodes) cycle(ctx context.Context) error {
 	number := serial.Add(1)
 	snapshot, clone := fmt.Sprintf("&File=%s&Name=s%d", origin, number), fmt.Sprint("/v", number)
 
-	if err := callAPI(ctx, n.balancer(), "CreateSnapshot"+snapshot); err != nil {
+	if err := n.callAPI(ctx, n.balancer(), "CreateSnapshot"+snapshot); err != nil {
 		return err
 	}
-	if err := callAPI(ctx, n.balancer(), "Clone"+snapshot+"&Destination="+clone); err != nil {
+	if err := n.callAPI(ctx, n.balancer(), "Clone"+snapshot+"&Destination="+clone); err != nil {
 		return err
 	}
 	if err := n.replaceBlock(ctx, clone, number%originBlocks*blockSpacing); err != nil {
@@ -67,13 +67,13 @@ func (n *nodes) cycle(ctx context.Context) error {
 	// Version 0.7.0 rejects the deletion until the gateway has reported the disconnect.
 	var refusal error
 	err := poll.Until(ctx, time.Millisecond, func() (bool, error) {
-		refusal = callAPI(ctx, n.balancer(), "DeleteFile&File="+clone)
+		refusal = n.callAPI(ctx, n.balancer(), "DeleteFile&File="+clone)
 		return refusal == nil, nil
 	})
 	if err != nil {
 		return errors.Join(err, refusal)
 	}
-	return callAPI(ctx, n.balancer(), "DeleteSnapshot"+snapshot)
+	return n.callAPI(ctx, n.balancer(), "DeleteSnapshot"+snapshot)
 }
 
 // replaceBlock writes a block of a clone, and verifies its content before and after.

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/integration/internal/columns"
 )
 
@@ -62,11 +64,19 @@ func (s *settings) run(ctx context.Context) error {
 	}
 
 	var builds []*nodes
-	for _, b := range []struct{ title, binary string }{{"baseline", s.baseline}, {"localsnap", s.binary}} {
+	for _, b := range []struct {
+		title, binary string
+		newKey        func() (uuid.UUID, error)
+	}{
+		{"baseline", s.baseline, nil},
+		{"localsnap", s.binary, nil},
+		{"with ordered keys", s.binary, uuid.NewV7}, // as the Go client sends them
+		{"with random keys", s.binary, uuid.NewRandom},
+	} {
 		if b.binary == "" {
 			continue
 		}
-		n := &nodes{processes: processes{title: b.title}}
+		n := &nodes{processes: processes{title: b.title}, newKey: b.newKey}
 		defer n.stop()
 		if err := n.start(ctx, s, b.binary); err != nil {
 			return fmt.Errorf("start %s: %w", b.binary, err)

@@ -10,6 +10,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/integration"
@@ -18,7 +20,8 @@ import (
 // nodes is a cluster of three nodes with all roles, behind HAProxy.
 type nodes struct {
 	processes
-	writer *nbd.Remote // keeps the origin open, as a database would
+	newKey func() (uuid.UUID, error) // creates the idempotency keys; nil sends none
+	writer *nbd.Remote               // keeps the origin open, as a database would
 }
 
 func (n *nodes) start(ctx context.Context, s *settings, binary string) error {
@@ -100,17 +103,25 @@ func (n *nodes) launchBalancer(config string) error {
 
 // read describes one volume.
 func (n *nodes) read(ctx context.Context) error {
-	return callAPI(ctx, n.address(n.leader, 0), "ListFile&File="+origin)
+	return n.callAPI(ctx, n.address(n.leader, 0), "ListFile&File="+origin)
 }
 
 // write creates a volume.
 func (n *nodes) write(ctx context.Context) error {
-	return callAPI(ctx, n.address(n.leader, 0), fmt.Sprint("CreateFile&Size=1&File=/v", serial.Add(1)))
+	return n.callAPI(ctx, n.address(n.leader, 0), fmt.Sprint("CreateFile&Size=1&File=/v", serial.Add(1)))
 }
 
 // callAPI sends an action with its parameters. Like the client of etcd, it does not decode the reply.
-func callAPI(ctx context.Context, address, action string) error {
-	_, err := get(ctx, http1, "http://"+address+"/SnapshotCloneService?Version=1.5&User=bench&Action="+action)
+func (n *nodes) callAPI(ctx context.Context, address, action string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/SnapshotCloneService?Version=1.5&User=bench&Action="+action, nil)
+	if err != nil {
+		return err
+	}
+	if n.newKey != nil {
+		request.Header.Set("Idempotency-Key", uuid.Must(n.newKey()).String())
+	}
+
+	_, err = send(http1, request)
 	return err
 }
 

@@ -163,6 +163,11 @@ func get(ctx context.Context, client *http.Client, url string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	return send(client, request)
+}
+
+// send returns the body of a successful reply.
+func send(client *http.Client, request *http.Request) ([]byte, error) {
 	reply, err := client.Do(request)
 	if err != nil {
 		return nil, err
@@ -171,7 +176,7 @@ func get(ctx context.Context, client *http.Client, url string) ([]byte, error) {
 
 	body, err := io.ReadAll(reply.Body)
 	if reply.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s: %s: %s", url, reply.Status, body)
+		return nil, fmt.Errorf("%s: %s: %s", request.URL, reply.Status, body)
 	}
 	return body, err
 }
