@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // unstarted returns a table whose peers have one storage address each. It sends no probes, so a test decides
@@ -187,9 +188,14 @@ func TestUnacknowledgedDataIsNoDelivery(t *testing.T) {
 	ls.all[0].via = netip.AddrPort{}
 
 	dropAll := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}
-	must(t, withSocket(peer, func(fd int) error {
+	err = withSocket(peer, func(fd int) error {
 		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &dropAll})
-	}))
+	})
+	if errors.Is(err, unix.EPERM) {
+		testneed.Missing(t, "CAP_NET_ADMIN")
+	}
+	must(t, err)
+
 	_, err = conn.Write([]byte{2})
 	must(t, errors.Join(err, conn.(*net.TCPConn).SetLinger(0)))
 	if delivered() {
