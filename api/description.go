@@ -1,6 +1,9 @@
 package api
 
 import (
+	_ "embed" // for texts.json
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"reflect"
 	"slices"
@@ -10,59 +13,142 @@ import (
 	"github.com/julienschmidt/httprouter"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/api/internal/openapi"
 )
 
-// The OpenAPI description has three sources: the table of actions, the types of the Go client's methods,
-// and the handlers, which show the required parameters.
+// The OpenAPI descriptions have four sources: the table of actions, their signatures, the handlers, which show the
+// required parameters, and the manual's text.
 
 const (
-	descriptionPath = "/openapi.json"
-	currentVersion  = "1.5" // the generation of the API that the description has
+	restDescriptionPath  = restPath + "openapi.json"
+	curveDescriptionPath = "/openapi.json"
+	currentVersion       = "1.5" // the generation of the API that the descriptions have
 )
 
-var description = sync.OnceValues(func() ([]byte, error) {
-	var described []openapi.Action
+// textsJSON is generated from docs/api by "go test ./api -rewrite". Edit the manual, and not that file.
+//
+//go:embed texts.json
+var textsJSON []byte
+
+// texts is the content of texts.json. All text is Markdown.
+type texts struct {
+	Codes   []string // each code with its meaning
+	Key     string   // about the header Idempotency-Key
+	Actions map[string]actionText
+}
+
+type actionText struct {
+	Summary     string // one sentence
+	Description string
+	Parameters  map[string]string `json:",omitempty"`
+}
+
+// descriptions builds each description at its first use. The keys are their paths.
+var descriptions = map[string]func() ([]byte, error){
+	restDescriptionPath:  describeOnce(texts.describeREST),
+	curveDescriptionPath: describeOnce(texts.describeCurve),
+}
+
+func describeOnce(describe func(texts) openapi.API) func() ([]byte, error) {
+	return sync.OnceValues(func() ([]byte, error) {
+		var t texts
+		if err := json.Unmarshal(textsJSON, &t); err != nil {
+			return nil, fmt.Errorf("decode texts.json: %w", err)
+		}
+		return openapi.Describe(describe(t))
+	})
+}
+
+// describeREST describes all actions at /api/.
+func (t texts) describeREST() openapi.API {
+	described := t.newAPI("All actions of localsnap. Parameters can be in the query, a form or a JSON object.")
+	described.Statuses = []int{
+		http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden,
+		http.StatusNotFound, http.StatusConflict, http.StatusServiceUnavailable,
+	}
+
+	for name := range actions {
+		a := t.newAction(name, restPath+name)
+		a.HasBody = !a.ReadOnly
+		for _, p := range signatures()[name].parameters {
+			parameter := t.newParameter(name, p)
+			parameter.Required = parameter.Required && p.name != "User"
+			a.Parameters = append(a.Parameters, parameter)
+		}
+		described.Actions = append(described.Actions, a)
+	}
+	return described
+}
+
+// describeCurve describes the owners' actions at /SnapshotCloneService/.
+func (t texts) describeCurve() openapi.API {
+	described := t.newAPI("The actions that the owners of volumes can call. Every failure except -5 has status 500. New clients should use " + restDescriptionPath + ".")
+
 	for name, row := range actions {
-		if row.rights.include(owners | anyUser) {
-			described = append(described, describeAction(name, row.handle))
+		if !row.rights.include(owners | anyUser) {
+			continue
 		}
-	}
 
-	info := openapi.Info{
-		Title: "localsnap", Version: currentVersion,
-		Description: "The actions that the owners of volumes can call. Retry a request only if its Code is -4. The manual's API reference explains each action.",
-	}
-	return openapi.Describe(info, described, reflect.TypeFor[client.Reply]())
-})
-
-func describeAction(name string, handle handler) openapi.Action {
-	method, _ := reflect.TypeFor[*client.Client]().MethodByName(name) // each action has one
-	a := openapi.Action{Name: name, Path: servicePath + "/" + name, ReadOnly: isQuery(name), Reply: reflect.TypeFor[client.Reply]()}
-	if returnsValue := method.Type.NumOut() > 1; returnsValue {
-		a.Reply = replyType(name, method.Type.Out(0))
-	}
-
-	fields := slices.DeleteFunc(reflect.VisibleFields(method.Type.In(2)), func(f reflect.StructField) bool { return f.Anonymous })
-	for _, field := range fields {
-		if sentAsJSON := field.Type == reflect.TypeFor[client.PersistentVolume](); sentAsJSON {
-			field.Name, field.Type = "Record", reflect.TypeFor[string]()
+		a := t.newAction(name, servicePath+"/"+name)
+		for _, p := range signatures()[name].parameters {
+			parameter := t.newParameter(name, p)
+			parameter.Name = p.name // generated clients have this spelling in their API
+			if packed := p.shape != arguments.Scalar && p.shape != arguments.Numbered; packed {
+				parameter.Type = reflect.TypeFor[string]()
+			}
+			a.Parameters = append(a.Parameters, parameter)
 		}
-		a.Parameters = append(a.Parameters, openapi.Parameter{Name: field.Name, Type: field.Type, Required: alwaysRequires(handle, field.Name, fields)})
+		described.Actions = append(described.Actions, a)
+	}
+	return described
+}
+
+func (t texts) newAPI(introduction string) openapi.API {
+	text := introduction + " In replies, sizes are in bytes, and times in microseconds since the Unix epoch.\n\n" +
+		"Each reply has a `Code`. Any action can fail with -1, -4, -5, -7 or -24, and lists its other codes.\n"
+	for _, code := range t.Codes {
+		text += "\n* " + code
+	}
+
+	return openapi.API{
+		Info:    openapi.Info{Title: "localsnap", Version: currentVersion, Description: text},
+		Failure: reflect.TypeFor[client.Reply](),
+	}
+}
+
+// newAction describes an action, except for its parameters.
+func (t texts) newAction(name, path string) openapi.Action {
+	a := openapi.Action{
+		Name: name, Path: path, ReadOnly: isQuery(name), Reply: signatures()[name].reply,
+		Summary: t.Actions[name].Summary, Description: t.Actions[name].Description,
+	}
+
+	row := actions[name]
+	if !row.rights.include(owners | anyUser | anonymous) {
+		a.Description += "\n\nThis action is for administrators."
+	}
+	if row.keyed {
+		a.Headers = []openapi.Parameter{{Name: headerIdempotencyKey, Description: t.Key, Type: reflect.TypeFor[string]()}}
 	}
 	return a
 }
 
+func (t texts) newParameter(action string, p parameter) openapi.Parameter {
+	name := p.usualName()
+	return openapi.Parameter{Name: name, Description: t.Actions[action].Parameters[name], Type: p.typ, Required: alwaysRequires(action, name)}
+}
+
 // alwaysRequires reports whether each form of an action requires a parameter. One given parameter selects a form.
-func alwaysRequires(handle handler, name string, fields []reflect.StructField) bool {
-	for _, given := range fields {
-		query := given.Name + "=" + uuid.Max.String() // also valid as a name
-		if given.Name == name {
+func alwaysRequires(action, name string) bool {
+	for given := range signatures()[action].shapes {
+		query := given + "=" + uuid.Max.String() // also valid as a name
+		if given == name {
 			query = ""
 		}
 
 		p := parse(query, 0)
-		handle(p)
+		actions[action].handle(p)
 		if !slices.Contains(p.missing, name) && !slices.Contains(p.missing, name+".1") {
 			return false
 		}
@@ -70,13 +156,13 @@ func alwaysRequires(handle handler, name string, fields []reflect.StructField) b
 	return true
 }
 
-// serveDescription needs no authentication, because the description is the same for all clusters.
-func serveDescription(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
-	text, err := description()
+// serveDescription needs no authentication, because the descriptions are the same for all clusters.
+func serveDescription(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+	text, err := descriptions[r.URL.Path]()
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Type", jsonType)
 	_, _ = w.Write(text) // fails only if the client has disconnected
 }

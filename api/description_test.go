@@ -1,10 +1,13 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -14,90 +17,133 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// strictDescription is the served description, changed to reject the fields that it lacks.
-var strictDescription = sync.OnceValues(func() (*openapi3.T, error) {
+// strictDescriptions has the served descriptions, by the prefix of their actions' paths.
+var strictDescriptions = map[string]func() (*openapi3.T, error){
+	restPath:          sync.OnceValues(func() (*openapi3.T, error) { return loadStrict(restDescriptionPath) }),
+	servicePath + "/": sync.OnceValues(func() (*openapi3.T, error) { return loadStrict(curveDescriptionPath) }),
+}
+
+// loadStrict returns a served description, changed to reject the fields that it lacks.
+func loadStrict(path string) (*openapi3.T, error) {
 	served := httptest.NewRecorder()
-	new(Server).Handler().ServeHTTP(served, httptest.NewRequest(http.MethodGet, descriptionPath, nil))
+	new(Server).Handler().ServeHTTP(served, httptest.NewRequest(http.MethodGet, path, nil))
 	loader := openapi3.NewLoader()
 	d, err := loader.LoadFromData(served.Body.Bytes())
 	if err != nil {
 		return nil, err
 	}
 
-	for _, s := range d.Components.Schemas {
+	for name, s := range d.Components.Schemas {
+		if open := s.Value.AdditionalProperties.Has; open == nil || !*open {
+			return nil, fmt.Errorf("%s: schema %s does not allow further fields", path, name)
+		}
 		s.Value.WithoutAdditionalProperties()
 	}
 	return d, d.Validate(loader.Context)
-})
+}
 
-// describedOperation returns nil for an action that the description omits.
-func describedOperation(t *testing.T, action string) *openapi3.Operation {
+// describedOperations returns an action's operation in each description that has one, by the prefix of its path.
+func describedOperations(t *testing.T, action string) map[string]*openapi3.Operation {
 	t.Helper()
-	d, err := strictDescription()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if path := d.Paths.Value(servicePath + "/" + action); path != nil {
-		for _, op := range path.Operations() {
-			return op
+	found := map[string]*openapi3.Operation{}
+	for prefix, load := range strictDescriptions {
+		d, err := load()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if path := d.Paths.Value(prefix + action); path != nil {
+			found[prefix] = cmp.Or(path.Get, path.Post)
 		}
 	}
-	return nil
+	return found
+}
+
+// describedParameters returns the parameters in an operation's query, headers and body.
+func describedParameters(op *openapi3.Operation) map[string]*openapi3.Parameter {
+	found := map[string]*openapi3.Parameter{}
+	for _, p := range op.Parameters {
+		found[cmp.Or(aliases[p.Value.Name], p.Value.Name)] = p.Value
+	}
+	if op.RequestBody == nil {
+		return found
+	}
+
+	object := op.RequestBody.Value.Content.Get(jsonType).Schema.Value
+	for name, member := range object.Properties {
+		found[name] = &openapi3.Parameter{Description: member.Value.Description, Required: slices.Contains(object.Required, name), Schema: member}
+	}
+	return found
 }
 
 // checkDescribed validates a reply of the golden scripts. A request that has succeeded must also have had each
-// parameter that the description requires.
+// parameter that the descriptions require.
 func checkDescribed(t *testing.T, query string, status int, reply string) {
 	t.Helper()
-	p := parse(query, 0)
-	op := describedOperation(t, p.raw["Action"])
-	if op == nil {
-		return
-	}
-
-	response := op.Responses.Default()
-	if status == http.StatusOK {
-		response = op.Responses.Status(status)
-		for _, parameter := range op.Parameters {
-			if name := parameter.Value.Name; parameter.Value.Required && !p.has(name) && !p.has(name+".1") {
-				t.Errorf("%s: succeeds without %s", query, name)
-			}
-		}
-	}
-
 	var value map[string]any
 	if err := json.Unmarshal([]byte(reply), &value); err != nil {
 		t.Fatal(err)
 	}
-	if err := response.Value.Content.Get("application/json").Schema.Value.VisitJSON(value); err != nil {
-		t.Errorf("%s: %.300v", query, err)
-	}
-}
 
-func TestDescriptionIsComplete(t *testing.T) {
-	t.Parallel()
-	for name, row := range actions {
-		op := describedOperation(t, name)
-		if forOwners := row.rights.include(owners | anyUser); forOwners != (op != nil) {
-			t.Fatalf("%s is for owners: %v, but is described as %v", name, forOwners, op)
-		}
-		if op == nil {
-			continue
+	p := parse(query, 0)
+	for _, op := range describedOperations(t, p.raw["Action"]) {
+		response := cmp.Or(op.Responses.Status(status), op.Responses.Default())
+		if err := response.Value.Content.Get(jsonType).Schema.Value.VisitJSON(value); err != nil {
+			t.Errorf("%s: %.300v", query, err)
 		}
 
-		described := map[string]bool{}
-		for _, p := range op.Parameters {
-			described[strings.ToLower(p.Value.Name)] = true // an alias differs only in its case
-		}
-		for _, read := range parametersOf(t, name) {
-			if !described[strings.ToLower(strings.TrimSuffix(read, ".1"))] {
-				t.Errorf("%s: parameter %s is not described", name, read)
+		for name, parameter := range describedParameters(op) {
+			given := p.has(name) || p.has(name+".1")
+			if status == http.StatusOK && parameter.Required && !given {
+				t.Errorf("%s: succeeds without %s", query, name)
 			}
 		}
 	}
+}
 
-	if !describedOperation(t, "Clone").Parameters.GetByInAndName("query", "Destination").Required {
-		t.Error("Clone does not require a destination")
+func TestDescriptionsAreComplete(t *testing.T) {
+	t.Parallel()
+	if *rewrite {
+		return // this binary has the previous texts.json
+	}
+
+	for name, row := range actions {
+		ops := describedOperations(t, name)
+		if forOwners := row.rights.include(owners | anyUser); ops[restPath] == nil || forOwners != (len(ops) == 2) {
+			t.Fatalf("%s is for owners: %v, but is described as %v", name, forOwners, ops)
+		}
+		for _, op := range ops {
+			checkComplete(t, name, op)
+		}
+	}
+
+	for prefix, op := range describedOperations(t, "CreateSnapshots") {
+		described := describedParameters(op)
+		if list := described["Snapshot"]; !list.Required || !list.Schema.Value.Type.Is("array") {
+			t.Errorf("%sCreateSnapshots does not require an array", prefix)
+		}
+		if required := described["User"].Required; required == (prefix == restPath) {
+			t.Errorf("%sCreateSnapshots requires User: %v", prefix, required)
+		}
+	}
+}
+
+func checkComplete(t *testing.T, action string, op *openapi3.Operation) {
+	t.Helper()
+	if op.Summary == "" || op.Description == "" {
+		t.Errorf("%s has no text", action)
+	}
+
+	want, described := parametersOf(t, action), describedParameters(op)
+	if actions[action].keyed {
+		want = append(want, headerIdempotencyKey)
+	}
+	if len(described) != len(want) {
+		t.Errorf("%s is described with %d parameters, but reads %v", action, len(described), want)
+	}
+	for _, name := range want {
+		if p := described[name]; p == nil || p.Description == "" {
+			t.Errorf("%s: parameter %s is not described", action, name)
+		}
 	}
 }
 

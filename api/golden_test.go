@@ -4,8 +4,10 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,6 +17,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -36,13 +40,16 @@ func TestGolden(t *testing.T) {
 	for _, path := range scripts {
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			t.Parallel()
-			golden(t, path)
+			golden(t, path, false)
+			if !*rewrite {
+				golden(t, path, true)
+			}
 		})
 	}
 }
 
-// golden plays one script.
-func golden(t *testing.T, path string) {
+// golden plays one script. With rest, it sends the well-formed requests to /api/ as JSON, and expects the same bodies.
+func golden(t *testing.T, path string, rest bool) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -54,6 +61,7 @@ func golden(t *testing.T, path string) {
 	for i := 0; i < len(lines); i++ {
 		out.WriteString(lines[i] + "\n")
 		if name, query, ok := strings.Cut(lines[i], "> "); ok && !strings.Contains(name, " ") {
+			p.rest = rest && wellFormed(query, lines[min(i+1, len(lines)-1)])
 			for i+1 < len(lines) && lines[i+1] != "" { // the reply as it was
 				i++
 			}
@@ -76,6 +84,7 @@ type play struct {
 	t       *testing.T
 	world   *world
 	handler http.Handler
+	rest    bool              // the next request goes to /api/
 	uuids   map[string]string // by their names
 	long    []string          // repetitions that were asked for, by their names
 }
@@ -95,8 +104,14 @@ func (p *play) ask(name, query string) string {
 	r.URL.RawQuery = asked
 	r.Header.Set(headerRequestID, "id")
 	r.Header.Set(headerIdempotencyKey, uuid.NewString())
+	first := r // the late copy always has the Curve form
+	if p.rest {
+		first = asJSONRequest(p.t, asked)
+		maps.Copy(first.Header, r.Header)
+	}
+
 	applied := p.world.fsm.Applied()
-	response := do(p.handler, r)
+	response := do(p.handler, first)
 	text := body(p.t, response)
 	if reachedLog := p.world.fsm.Applied() > applied; reachedLog {
 		p.repeatAtTheEnd(r, text)
@@ -104,6 +119,7 @@ func (p *play) ask(name, query string) string {
 	p.check(query, response, text)
 	checkDescribed(p.t, asked, response.StatusCode, text)
 	var reply struct {
+		Code      client.Code
 		UUID      string
 		Snapshots []struct{ UUID string }
 	}
@@ -116,7 +132,12 @@ func (p *play) ask(name, query string) string {
 			p.uuids[fmt.Sprint(name, i+1)] = n.UUID
 		}
 	}
-	return strconv.Itoa(response.StatusCode) + " " + p.collapse(asked, text)
+
+	status := response.StatusCode
+	if p.rest {
+		status = reply.Code.HTTPStatus() // the scripts record that of the Curve form
+	}
+	return strconv.Itoa(status) + " " + p.collapse(asked, text)
 }
 
 // repeatAtTheEnd sends a late copy of a request after the script. That must get the same reply, and change nothing.
@@ -134,6 +155,40 @@ func (p *play) repeatAtTheEnd(r *http.Request, first string) {
 			p.t.Errorf("a late copy of %.200s added %d log entries, and got\n%.500s, but the first got\n%.500s", r.URL.RawQuery, w.fsm.Applied()-applied, late, first)
 		}
 	})
+}
+
+// wellFormed reports whether a recorded request relies on none of the Curve form's own syntax.
+func wellFormed(query, reply string) bool {
+	_, err := url.ParseQuery(query)
+	return err == nil && !strings.HasPrefix(reply, "400") && !strings.Contains(reply, `"Warnings"`)
+}
+
+// asJSONRequest translates a query of the Curve form.
+func asJSONRequest(t *testing.T, query string) *http.Request {
+	p := parse(query, 0)
+	action, object := p.optional("Action"), map[string]any{}
+	for name, shape := range signatures()[action].shapes {
+		_, given := p.raw[name]
+		switch value := p.optional(name); {
+		case p.has(name + ".1"):
+			object[name] = p.list(name)
+		case !given:
+		case shape == arguments.Document:
+			object[name] = json.RawMessage(value)
+		case shape == arguments.Commas:
+			object[name] = strings.Split(value, ",")
+		case shape == arguments.Lines:
+			object[name] = strings.Split(value, "\n")
+		default:
+			object[name] = value
+		}
+	}
+
+	encoded, err := json.Marshal(object)
+	if err != nil {
+		t.Fatalf("%s: %v", query, err)
+	}
+	return post(action, string(encoded))
 }
 
 // check verifies the properties of a response that scripts do not record.

@@ -59,7 +59,8 @@ func TestReference(t *testing.T) {
 		if !ok {
 			continue
 		}
-		if !regexp.MustCompile(`curl .*Action=` + name + `\b`).MatchString(section) {
+		_, forMovers := signatures()[name].shapes["Mover"]
+		if !forMovers && !regexp.MustCompile(`curl .*\$API/`+name+`\b`).MatchString(section) {
 			t.Errorf("%s has no curl example", name)
 		}
 		for _, parameter := range parametersOf(t, name) {
@@ -71,13 +72,15 @@ func TestReference(t *testing.T) {
 		fields(name, section, method.Type.Out(0))
 	}
 
-	for code := client.OK; code.Message() != ""; code-- {
-		if row := fmt.Sprintf("| %d | `%s` | %d |", code, code.Message(), code.HTTPStatus()); !strings.Contains(text, row) {
+	matrix := readMatrix(t)
+	for code := client.Internal; code.Message() != ""; code-- {
+		row := fmt.Sprintf("| %d | `%s` | %d |", code, code.Message(), restStatus(&client.Error{Code: code}))
+		if !matrix.never[fmt.Sprint(code)] && !strings.Contains(text, row) {
 			t.Errorf("the table of codes is missing %s", row)
 		}
 	}
 	common := []string{"0", "-5", "-7", "-24"}
-	for _, row := range readMatrix(t).rows {
+	for _, row := range matrix.rows {
 		for _, code := range row.codes {
 			if !slices.Contains(common, code) && !regexp.MustCompile(`(?s)Codes:.* `+code+`\b`).MatchString(sections[row.action]) {
 				t.Errorf("%s: code %s is not documented", row.action, code)
@@ -100,9 +103,8 @@ func parametersOf(t *testing.T, action string) []string {
 		p := parse(query, 0)
 		actions[action].handle(p)
 		for name := range p.read {
-			read[name] = read[name] || !p.read[name+".1"] // a bare list name is read only to be rejected
+			read[strings.TrimSuffix(name, ".1")] = true
 		}
 	}
-	maps.DeleteFunc(read, func(_ string, valid bool) bool { return !valid })
 	return slices.Sorted(maps.Keys(read))
 }

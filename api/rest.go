@@ -49,13 +49,18 @@ type restCall struct {
 }
 
 // serveREST handles all paths below restPath.
-func (s *service) serveREST(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
+func (s *service) serveREST(w http.ResponseWriter, r *http.Request, route httprouter.Params) {
+	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	if reads && r.URL.Path == restDescriptionPath { // the router allows no fixed path beside a wildcard
+		serveDescription(w, r, route)
+		return
+	}
 	s.serve(w, r, &restCall{http: r, action: strings.TrimPrefix(r.URL.Path, restPath)})
 }
 
 func (c *restCall) decode(now time.Time) (request, error) {
 	if _, known := actions[c.action]; !known {
-		unknown := refuse(client.BadRequest, "unknown action %.64q: %sopenapi.json lists the actions", c.action, restPath)
+		unknown := refuse(client.BadRequest, "unknown action %.64q: GET %s lists the actions", c.action, restDescriptionPath)
 		return request{}, statusError{unknown, http.StatusNotFound}
 	}
 	if !slices.Contains(c.methods(), c.http.Method) {

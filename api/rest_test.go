@@ -171,6 +171,23 @@ func TestRESTUserOfToken(t *testing.T) {
 	}
 }
 
+func TestAllFormsShareAKey(t *testing.T) {
+	w := newTokenWorld(t)
+	h := followerOf(t, w.service.routes())
+	keyed := func(r *http.Request) *http.Request {
+		return withHeader(withHeader(r, "Authorization", bearer+"boss"), headerIdempotencyKey, "k")
+	}
+
+	expectStatus(t, h, keyed(post("DeleteFile", `{"File": "/a b", "Deferred": false}`)), 200, succeeds)
+	w.expect("boss", "CreateFile&User=boss&File=/a%20b&Size=1", succeeds)
+
+	expectStatus(t, h, keyed(post("DeleteFile?Deferred=false", "File=%2Fa+b")), 200, succeeds)
+	curve := httptest.NewRequest(http.MethodGet, servicePath+"?Action=DeleteFile&Version=0.0.6&User=boss&File=/a%20b&Deferred=false", nil)
+	expectStatus(t, h, keyed(curve), 200, succeeds)
+	expectStatus(t, h, keyed(post("DeleteFile", "File=/other")), 400, `"Code":"-24"`)
+	w.volume(t, "/a b")
+}
+
 func TestRESTUserOfCertificate(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
@@ -250,7 +267,7 @@ func TestNoReplyIsCached(t *testing.T) {
 	leader := newLeaderHandler(t)
 	for _, h := range []http.Handler{leader, followerOf(t, leader)} {
 		for _, target := range []string{
-			makeDir, servicePath + "/GetCaller", restPath + "GetCaller", restPath + "DeleteFile", descriptionPath,
+			makeDir, servicePath + "/GetCaller", restPath + "GetCaller", restPath + "DeleteFile", curveDescriptionPath, restDescriptionPath,
 			"/readyz", "/leader", "/quorum", "/metrics", "/login", "/assets/page.css", "/nothing",
 		} {
 			if got := do(h, httptest.NewRequest(http.MethodGet, target, nil)).Header.Values("Cache-Control"); !slices.Equal(got, []string{"no-store"}) {

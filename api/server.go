@@ -237,7 +237,7 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, "/healthz", s.healthz)
 		router.Handle(method, "/readyz", s.readyz)
 		router.Handle(method, "/leader", s.leader)
-		router.Handle(method, descriptionPath, serveDescription)
+		router.Handle(method, curveDescriptionPath, serveDescription)
 		router.Handle(method, "/quorum", s.quorum)
 		router.Handle(method, "/metrics", s.serveMetrics)
 	}

@@ -49,7 +49,7 @@ func (r *roles) runGeneratedClient(ctx context.Context, balancer string) {
 	}
 
 	for _, args := range [][]string{
-		{"tool", "oapi-codegen", "-generate", "types,client", "-package", "main", "-o", "client.go", "http://" + balancer + "/openapi.json"},
+		{"tool", "oapi-codegen", "-generate", "types,client", "-package", "main", "-o", "client.go", "http://" + balancer + "/api/openapi.json"},
 		{"vet", "."},
 		{"run", ".", "http://" + balancer, r.uri("")},
 	} {

@@ -3,24 +3,40 @@ package openapi
 
 import (
 	"encoding/json"
+	"maps"
+	"net/http"
 	"reflect"
+	"strconv"
 	"strings"
 )
 
-// An Action is one operation of an API whose parameters are all in the query.
-type Action struct {
-	Name       string
-	Path       string
-	ReadOnly   bool // it is described with GET instead of POST
-	Parameters []Parameter
-	Reply      reflect.Type
+// An API is the subject of a description.
+type API struct {
+	Info     Info
+	Actions  []Action
+	Failure  reflect.Type // of the reply to a request that fails
+	Statuses []int        // of the failures that a client should expect
 }
 
-// A Parameter is one parameter of an Action. A slice stands for the parameters NAME.1, NAME.2 and so on.
+// An Action is one operation of an API.
+type Action struct {
+	Name        string
+	Path        string
+	Summary     string
+	Description string
+	ReadOnly    bool // it is described with GET instead of POST
+	HasBody     bool // its parameters are in a JSON object instead of the query
+	Parameters  []Parameter
+	Headers     []Parameter
+	Reply       reflect.Type
+}
+
+// A Parameter is one parameter of an Action. In a query, a slice repeats the name for each element.
 type Parameter struct {
-	Name     string
-	Type     reflect.Type
-	Required bool
+	Name        string
+	Description string
+	Type        reflect.Type
+	Required    bool
 }
 
 // Info is the head of a description.
@@ -40,17 +56,21 @@ type (
 		Components components                      `json:"components"`
 	}
 	components struct {
-		Schemas  schemas                   `json:"schemas"`
-		Security map[string]securityScheme `json:"securitySchemes"`
+		Schemas   schemas                   `json:"schemas"`
+		Responses map[string]response       `json:"responses,omitempty"`
+		Security  map[string]securityScheme `json:"securitySchemes"`
 	}
 	securityScheme struct {
 		Type   string `json:"type"`
 		Scheme string `json:"scheme"`
 	}
 	operation struct {
-		ID         string              `json:"operationId"`
-		Parameters []parameter         `json:"parameters,omitempty"`
-		Responses  map[string]response `json:"responses"`
+		ID          string              `json:"operationId"`
+		Summary     string              `json:"summary"`
+		Description string              `json:"description"`
+		Parameters  []parameter         `json:"parameters,omitempty"`
+		Body        *requestBody        `json:"requestBody,omitempty"`
+		Responses   map[string]response `json:"responses"`
 	}
 	parameter struct {
 		Name        string  `json:"name"`
@@ -59,34 +79,50 @@ type (
 		Required    bool    `json:"required,omitempty"`
 		Schema      *schema `json:"schema"`
 	}
+	requestBody struct {
+		Required bool                 `json:"required"`
+		Content  map[string]mediaType `json:"content"`
+	}
 	response struct {
-		Description string               `json:"description"`
-		Content     map[string]mediaType `json:"content"`
+		Ref         string               `json:"$ref,omitempty"`
+		Description string               `json:"description,omitempty"`
+		Headers     map[string]header    `json:"headers,omitempty"`
+		Content     map[string]mediaType `json:"content,omitempty"`
+	}
+	header struct {
+		Description string  `json:"description"`
+		Schema      *schema `json:"schema"`
 	}
 	mediaType struct {
 		Schema *schema `json:"schema"`
 	}
 )
 
-// Describe returns the description as JSON. failure is the type of the reply to a request that fails.
-func Describe(info Info, actions []Action, failure reflect.Type) ([]byte, error) {
+// Describe returns the description as JSON.
+func Describe(api API) ([]byte, error) {
 	types := make(schemas)
 	d := document{
-		OpenAPI:    "3.0.3",
-		Info:       info,
-		Security:   []map[string][]string{{"token": {}}, {}}, // the empty one allows a client certificate, or no authentication
-		Paths:      make(map[string]map[string]operation),
-		Components: components{types, map[string]securityScheme{"token": {Type: "http", Scheme: "bearer"}}},
+		OpenAPI:  "3.0.3",
+		Info:     api.Info,
+		Security: []map[string][]string{{"token": {}}, {}}, // the empty one allows a client certificate, or no authentication
+		Paths:    make(map[string]map[string]operation),
+		Components: components{
+			Schemas:   types,
+			Responses: make(map[string]response),
+			Security:  map[string]securityScheme{"token": {Type: "http", Scheme: "bearer"}},
+		},
 	}
 
-	for _, a := range actions {
-		op := operation{ID: a.Name, Responses: map[string]response{
-			"200":     types.response("The request has succeeded.", a.Reply),
-			"default": types.response("The request has failed.", failure),
-		}}
-		for _, p := range a.Parameters {
-			op.Parameters = append(op.Parameters, types.parameter(p))
-		}
+	failures := map[string]response{"default": types.response("The request has failed.", api.Failure)}
+	for _, status := range api.Statuses {
+		name := strings.ReplaceAll(http.StatusText(status), " ", "")
+		d.Components.Responses[name] = types.failure(status, api.Failure)
+		failures[strconv.Itoa(status)] = response{Ref: "#/components/responses/" + name}
+	}
+
+	for _, a := range api.Actions {
+		op := types.operation(a)
+		maps.Copy(op.Responses, failures)
 
 		method := "post"
 		if a.ReadOnly {
@@ -97,15 +133,55 @@ func Describe(info Info, actions []Action, failure reflect.Type) ([]byte, error)
 	return json.MarshalIndent(d, "", "  ")
 }
 
-func (s schemas) response(description string, t reflect.Type) response {
-	return response{description, map[string]mediaType{"application/json": {s.of(t)}}}
+func (s schemas) operation(a Action) operation {
+	op := operation{
+		ID: a.Name, Summary: a.Summary, Description: a.Description,
+		Responses: map[string]response{"200": s.response("The request has succeeded.", a.Reply)},
+	}
+
+	if a.HasBody {
+		op.Body = s.body(a.Parameters)
+	} else {
+		op.Parameters = s.parameters("query", a.Parameters)
+	}
+	op.Parameters = append(op.Parameters, s.parameters("header", a.Headers)...)
+	return op
 }
 
-func (s schemas) parameter(p Parameter) parameter {
-	described := parameter{Name: p.Name, In: "query", Required: p.Required, Schema: s.of(p.Type)}
-	if p.Type.Kind() == reflect.Slice { // a client sends each key of an object as a parameter
-		described.Description = strings.ReplaceAll("The keys are NAME.1, NAME.2 and so on.", "NAME", p.Name)
-		described.Schema = &schema{Type: "object", Values: s.of(p.Type.Elem())}
+func (s schemas) parameters(in string, list []Parameter) []parameter {
+	var described []parameter
+	for _, p := range list {
+		described = append(described, parameter{Name: p.Name, In: in, Description: p.Description, Required: p.Required, Schema: s.of(p.Type)})
 	}
 	return described
 }
+
+// body describes a JSON object with the given members. It returns nil if there are none.
+func (s schemas) body(members []Parameter) *requestBody {
+	if len(members) == 0 {
+		return nil
+	}
+
+	object := &schema{Type: "object", Properties: make(map[string]*schema), Further: &further{allowed: false}}
+	for _, p := range members {
+		object.Properties[p.Name] = s.of(p.Type).describedAs(p.Description)
+		if p.Required {
+			object.Required = append(object.Required, p.Name)
+		}
+	}
+	return &requestBody{Required: true, Content: asJSON(object)}
+}
+
+func (s schemas) response(description string, t reflect.Type) response {
+	return response{Description: description, Content: asJSON(s.of(t))}
+}
+
+func (s schemas) failure(status int, t reflect.Type) response {
+	r := s.response(http.StatusText(status)+". The reply names the cause.", t)
+	if status == http.StatusServiceUnavailable {
+		r.Headers = map[string]header{"Retry-After": {"The seconds to wait before the next attempt.", &schema{Type: "integer"}}}
+	}
+	return r
+}
+
+func asJSON(s *schema) map[string]mediaType { return map[string]mediaType{"application/json": {s}} }

@@ -3,20 +3,45 @@ package openapi
 import (
 	"cmp"
 	"encoding"
+	"encoding/json"
 	"reflect"
 	"strings"
 )
 
 type schema struct {
-	Ref        string             `json:"$ref,omitempty"`
-	Type       string             `json:"type,omitempty"`
-	Format     string             `json:"format,omitempty"`
-	Minimum    *int               `json:"minimum,omitempty"`
-	Nullable   bool               `json:"nullable,omitempty"`
-	Items      *schema            `json:"items,omitempty"`
-	Properties map[string]*schema `json:"properties,omitempty"`
-	Required   []string           `json:"required,omitempty"`
-	Values     *schema            `json:"additionalProperties,omitempty"`
+	Ref         string             `json:"$ref,omitempty"`
+	AllOf       []*schema          `json:"allOf,omitempty"`
+	Description string             `json:"description,omitempty"`
+	Type        string             `json:"type,omitempty"`
+	Format      string             `json:"format,omitempty"`
+	Minimum     *int               `json:"minimum,omitempty"`
+	Nullable    bool               `json:"nullable,omitempty"`
+	Items       *schema            `json:"items,omitempty"`
+	Properties  map[string]*schema `json:"properties,omitempty"`
+	Required    []string           `json:"required,omitempty"`
+	Further     *further           `json:"additionalProperties,omitempty"`
+}
+
+// describedAs returns a copy of s with a description.
+func (s schema) describedAs(text string) *schema {
+	if s.Ref != "" { // OpenAPI 3.0 ignores the siblings of a reference
+		return &schema{Description: text, AllOf: []*schema{&s}}
+	}
+	s.Description = text
+	return &s
+}
+
+// further describes the members of an object that its properties do not list.
+type further struct {
+	allowed bool
+	values  *schema // if not nil, they must have this schema
+}
+
+func (f further) MarshalJSON() ([]byte, error) {
+	if f.values != nil {
+		return json.Marshal(f.values)
+	}
+	return json.Marshal(f.allowed)
 }
 
 // schemas holds the schemas of named structs.
@@ -26,6 +51,9 @@ type schemas map[string]*schema
 func (s schemas) of(t reflect.Type) *schema {
 	if t.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
 		return &schema{Type: "string"}
+	}
+	if t == reflect.TypeFor[[]byte]() {
+		return &schema{Type: "string", Format: "byte"}
 	}
 
 	switch zero := reflect.Zero(t); {
@@ -49,7 +77,7 @@ func (s schemas) of(t reflect.Type) *schema {
 		items.Nullable = t.Elem().Kind() == reflect.Pointer && items.Ref == ""
 		return &schema{Type: "array", Items: items}
 	case reflect.Map:
-		return &schema{Type: "object", Values: s.of(t.Elem())}
+		return &schema{Type: "object", Further: &further{allowed: true, values: s.of(t.Elem())}}
 	case reflect.Struct:
 		s.addStruct(t)
 		return &schema{Ref: "#/components/schemas/" + t.Name()}
@@ -61,7 +89,10 @@ func (s schemas) addStruct(t reflect.Type) {
 	if s[t.Name()] != nil {
 		return
 	}
-	object := &schema{Type: "object", Properties: make(map[string]*schema)}
+
+	// Later versions add fields. OpenAPI allows those by default, but generated Java and Go clients reject them
+	// unless the schema says so.
+	object := &schema{Type: "object", Properties: make(map[string]*schema), Further: &further{allowed: true}}
 	s[t.Name()] = object
 
 	for _, field := range reflect.VisibleFields(t) {

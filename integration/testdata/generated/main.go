@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"log"
 	"net/http"
 	"os"
@@ -23,26 +24,26 @@ func main() {
 	}
 
 	accessDisk(golden, "write -P 1 0 4k")
-	succeeded(api.CreateSnapshotWithResponse(ctx, &CreateSnapshotParams{User: user, File: golden, Name: "v2"}))
-	clone := succeeded(api.CloneWithResponse(ctx, &CloneParams{
-		User: user, File: new(golden), Name: new("v2"), Destination: job, Label: new(label), ExpiresIn: new(int64(60)),
+	succeeded(api.CreateSnapshotsWithResponse(ctx, nil, CreateSnapshotsJSONRequestBody{User: new(user), Snapshot: []string{golden + "@v2"}}))
+	clone := succeeded(api.CloneWithResponse(ctx, nil, CloneJSONRequestBody{
+		User: new(user), File: new(golden), Name: new("v2"), Destination: job, Label: new(label), ExpiresIn: new(int64(60)),
 	})).JSON200
-	succeeded(api.DeleteSnapshotWithResponse(ctx, &DeleteSnapshotParams{User: user, File: new(golden), Name: new("v2"), Deferred: new(true)}))
-	succeeded(api.SetExpiryWithResponse(ctx, &SetExpiryParams{User: user, File: job, ExpiresIn: 3600}))
+	succeeded(api.DeleteSnapshotWithResponse(ctx, nil, DeleteSnapshotJSONRequestBody{User: new(user), File: new(golden), Name: new("v2"), Deferred: new(true)}))
+	succeeded(api.SetExpiryWithResponse(ctx, nil, SetExpiryJSONRequestBody{User: new(user), File: job, ExpiresIn: 3600}))
 	accessDisk(job, "read -P 1 0 4k", "write -P 2 0 4k", "read -P 2 0 4k")
 
-	listed := succeeded(api.ListLabeledWithResponse(ctx, &ListLabeledParams{User: user, Label: label}))
+	listed := succeeded(api.ListLabeledWithResponse(ctx, &ListLabeledParams{User: new(user), Label: label}))
 	if files := listed.JSON200.FileInfos; len(files) != 1 || files[0].File != job {
 		log.Fatalf("the label lists %s", listed.Body)
 	}
 
-	deletion := DeleteFileParams{User: user, File: job, Permanent: new(true)}
-	refused, err := api.DeleteFileWithResponse(ctx, &deletion)
-	if err != nil || refused.JSONDefault == nil {
+	deletion := DeleteFileJSONRequestBody{User: new(user), File: job, Permanent: new(true)}
+	refused, err := api.DeleteFileWithResponse(ctx, nil, deletion)
+	if err != nil || refused.JSON400 == nil {
 		log.Fatalf("a permanent deletion without an ID returns %+v, %v", refused, err)
 	}
 	deletion.ID = &clone.ID
-	succeeded(api.DeleteFileWithResponse(ctx, &deletion))
+	succeeded(api.DeleteFileWithResponse(ctx, &DeleteFileParams{IdempotencyKey: new(rand.Text())}, deletion))
 }
 
 func succeeded[R interface{ StatusCode() int }](response R, err error) R {
