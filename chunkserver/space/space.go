@@ -192,6 +192,7 @@ func (s span) has(i int) bool { return s.from <= i && i < s.to }
 
 // Shares returns the usage of each view. views must hold all views of the volume.
 func (l Lives) Shares(views []chunk.Lineage) []Share {
+	views = mergeAlike(views)
 	shares, order := make([]Share, len(views)), make([]int, len(views))
 	for i := range order {
 		order[i] = i
