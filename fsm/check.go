@@ -78,7 +78,7 @@ func (c *checker) invariants() {
 	c.moves()
 	c.lingering()
 	c.totals()
-	c.receipts()
+	c.receiptWeights()
 }
 
 // indexes recomputes the index and the counts, and compares them with the stored ones.

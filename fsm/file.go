@@ -89,7 +89,9 @@ func (f *FSM) use(db database) error {
 		if err := createBuckets(tx); err != nil { // older versions created fewer buckets
 			return err
 		}
-		f.applied.Store((&State{tx: tx}).meta(metaApplied))
+		s := &State{tx: tx}
+		f.applied.Store(s.meta(metaApplied))
+		f.receipts = s.indexReceipts()
 		return nil
 	})
 }

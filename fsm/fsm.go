@@ -20,9 +20,10 @@ type FSM struct {
 	corrupt atomic.Pointer[error]  // see digestError
 	decoded *copysetCache
 
-	mu     sync.RWMutex // held for writing while db is replaced
-	db     database
-	closed bool
+	mu       sync.RWMutex // held for writing while db is replaced
+	db       database
+	receipts *receiptIndex // of db
+	closed   bool
 }
 
 // LogEntry is a command and its position in the Raft log.
@@ -89,7 +90,7 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 			if err != nil {
 				return fmt.Errorf("entry %d: %w", e.Index, err)
 			}
-			s := &State{tx: tx, checked: checked, index: e.Index}
+			s := &State{tx: tx, checked: checked, receipts: f.receipts, index: e.Index}
 			results[n].Value, err = c.apply(s)
 			if refusal := (*Error)(nil); err != nil && !errors.As(err, &refusal) {
 				return fmt.Errorf("entry %d: %w", e.Index, err)
@@ -124,7 +125,7 @@ func (f *FSM) View(fn func(*State) error) (err error) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	defer f.recoverDamage(&err)
-	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: f.decoded}) })
+	return f.db.View(func(tx *bbolt.Tx) error { return fn(&State{tx: tx, decoded: f.decoded, receipts: f.receipts}) })
 }
 
 // WriteTo writes a consistent copy of the state that includes every entry applied before the call.

@@ -40,8 +40,10 @@ func TestLateCopyChangesNothing(t *testing.T) {
 			}
 
 			other := copyOfState(t, f)
-			if _, err := apply(t, other, request); kind(t, err) != Exists { // apply checks that nothing has changed
-				t.Errorf("the late copy: %v", err)
+			for _, server := range []*FSM{f, other} {
+				if _, err := apply(t, server, request); kind(t, err) != Exists { // apply checks that nothing has changed
+					t.Errorf("the late copy: %v", err)
+				}
 			}
 			refusal := receiptOf(t, other, request).Refusal
 			if fmt.Sprint(refusal) != fmt.Sprint(first.Err) {
@@ -141,8 +143,11 @@ func TestEvictionSparesQuietUsers(t *testing.T) {
 		t.Errorf("the evicted receipts had the age %d, want about 450", age)
 	}
 
+	if diff := cmp.Diff(s.indexReceipts().clocks, s.receipts.clocks); diff != "" {
+		t.Errorf("the index (-rebuilt +maintained):\n%s", diff)
+	}
 	c := checker{State: s}
-	c.receipts()
+	c.receiptWeights()
 	must(c.result())
 }
 

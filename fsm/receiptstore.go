@@ -14,9 +14,8 @@ import (
 // Receipts have a bucket of their own, and use none of the shared indexes. Nearly every request adds one, so they
 // must be cheap, and must not slow down the lookups of other records.
 //
-//	'r' | owner | idempotency key             -> receiptRecord as JSON
-//	't' | owner | u64 clock | idempotency key -> u64 weight of the receipt
-//	'w' | owner                               -> u64 weight of the owner's receipts, if not 0
+//	'r' | owner | u64 clock | receipt ID -> receiptRecord as JSON
+//	'w' | owner                          -> u64 weight of the owner's receipts, if not 0
 //
 // The owner is a hash of the user's name. A receipt weighs 1, and 1 more for each full KiB, so that the limit on
 // the weight also bounds the memory.
@@ -24,7 +23,6 @@ const (
 	bucketReceipts = "receipts"
 
 	prefixReceipt = "r"
-	prefixByTime  = "t"
 	prefixWeight  = "w"
 	ownerLen      = 16
 
@@ -44,28 +42,46 @@ const (
 	maxExpiredReceipts = 5000
 )
 
-func receiptOwner(user string) string {
-	sum := sha256.Sum256([]byte(user))
-	return string(sum[:ownerLen])
+// A receiptID is a hash of a user's name and an idempotency key.
+type receiptID [16]byte
+
+func (k RequestKey) hashes() (owner string, id receiptID) {
+	user := sha256.Sum256([]byte(k.User))
+	both := sha256.Sum256(append(user[:], k.Key...))
+	return string(user[:ownerLen]), receiptID(both[:])
+}
+
+func receiptKey(owner string, clock uint64, id receiptID) []byte {
+	return []byte(prefixReceipt + owner + number(clock) + string(id[:]))
+}
+
+// splitReceiptKey parses the part of a receipt's key that follows the owner.
+func splitReceiptKey(rest []byte) (clock uint64, id receiptID) {
+	return fromNumber(rest), receiptID(rest[8:])
 }
 
 func receiptWeight(data []byte) int { return 1 + len(data)/1024 }
 
 // storedReceipt returns the encoded receipt of a key, or nil.
 func (s *State) storedReceipt(key RequestKey) []byte {
-	return s.bucket(bucketReceipts).Get([]byte(prefixReceipt + receiptOwner(key.User) + key.Key))
+	owner, id := key.hashes()
+	clock, known := s.receipts.find(id)
+	if !known {
+		return nil
+	}
+	return s.bucket(bucketReceipts).Get(receiptKey(owner, clock, id))
 }
 
 // storeReceipt adds an encoded receipt. It evicts others first, so that it never evicts the new one.
 func (s *State) storeReceipt(key RequestKey, clock uint64, data []byte) {
-	owner, weight := receiptOwner(key.User), receiptWeight(data)
+	weight := receiptWeight(data)
 	if excess := int(s.meta(metaReceipts)) + weight - maxReceipts; excess > 0 {
 		s.evictReceipts(excess+evictionBatch, clock)
 	}
 
-	receipts := s.bucket(bucketReceipts)
-	must(receipts.Put([]byte(prefixReceipt+owner+key.Key), data))
-	must(receipts.Put([]byte(prefixByTime+owner+number(clock)+key.Key), []byte(number(uint64(weight)))))
+	owner, id := key.hashes()
+	must(s.bucket(bucketReceipts).Put(receiptKey(owner, clock, id), data))
+	s.receipts.add(id, clock)
 	s.addReceiptWeight(owner, weight)
 }
 
@@ -110,23 +126,23 @@ func (s *State) receiptHolders() (holders []receiptHolder) {
 // dropReceipts deletes an owner's receipts from the oldest on. It stops when it has freed the wanted weight, or at a
 // receipt that is newer than the cutoff. It returns the freed weight, and the clock of the last deleted receipt.
 func (s *State) dropReceipts(owner string, wanted int, cutoff uint64) (freed int, newest uint64) {
-	var dropped []string // each is a clock and an idempotency key
-	for entry, weight := range s.receiptEntries(prefixByTime + owner) {
-		if freed >= wanted || fromNumber(entry) > cutoff {
+	var dropped [][]byte
+	for rest, data := range s.receiptEntries(prefixReceipt + owner) {
+		clock, id := splitReceiptKey(rest)
+		if freed >= wanted || clock > cutoff {
 			break
 		}
-		dropped = append(dropped, string(entry))
-		freed += int(fromNumber(weight))
-		newest = fromNumber(entry)
+		dropped = append(dropped, receiptKey(owner, clock, id))
+		s.receipts.remove(id)
+		freed += receiptWeight(data)
+		newest = clock
 	}
 	if freed == 0 {
 		return 0, 0
 	}
 
-	receipts := s.bucket(bucketReceipts)
-	for _, entry := range dropped {
-		must(receipts.Delete([]byte(prefixByTime + owner + entry)))
-		must(receipts.Delete([]byte(prefixReceipt + owner + entry[8:])))
+	for _, key := range dropped { // a deletion would have invalidated the cursor above
+		must(s.bucket(bucketReceipts).Delete(key))
 	}
 	s.addReceiptWeight(owner, -freed)
 	return freed, newest
@@ -188,26 +204,16 @@ func (s *State) ReceiptRetention() time.Duration {
 	return time.Duration(age) * time.Microsecond
 }
 
-// receipts checks that the receipts agree with their order by time, and with the weights.
-func (c *checker) receipts() {
+// receiptWeights checks that the recorded weights agree with the receipts.
+func (c *checker) receiptWeights() {
 	if c.Format() < receiptFormat {
 		return
 	}
 
-	weights, byOwner, total := map[string]int{}, map[string]int{}, 0
+	byOwner, total := map[string]int{}, 0
 	for key, data := range c.receiptEntries(prefixReceipt) {
-		weight := receiptWeight(data)
-		weights[string(key)] = weight
-		byOwner[string(key[:ownerLen])] += weight
-		total += weight
-	}
-
-	ordered := map[string]int{}
-	for key, weight := range c.receiptEntries(prefixByTime) {
-		ordered[string(key[:ownerLen])+string(key[ownerLen+8:])] += int(fromNumber(weight))
-	}
-	if !maps.Equal(weights, ordered) {
-		c.fail("the %d receipts differ from the %d in the order by time", len(weights), len(ordered))
+		byOwner[string(key[:ownerLen])] += receiptWeight(data)
+		total += receiptWeight(data)
 	}
 
 	recorded := map[string]int{}

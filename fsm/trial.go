@@ -18,6 +18,7 @@ func NewTrial() *Trial {
 	t.meta, t.index, t.counts = t.tables[bucketMeta], t.tables[bucketIndex], t.tables[bucketCounts]
 	t.view.trial = t
 	t.State().bootstrap()
+	t.view.receipts = t.view.indexReceipts()
 	return t
 }
 
@@ -35,7 +36,7 @@ func (t *Trial) table(name string) *memory {
 
 // Apply executes a command like [FSM.Admit] followed by [FSM.Apply].
 func (t *Trial) Apply(c Command) (any, error) {
-	s := &State{trial: t, index: t.applied + 1}
+	s := &State{trial: t, receipts: t.view.receipts, index: t.applied + 1}
 	if format := s.Format(); format < Format {
 		var err error
 		if c, err = admit(c, format); err != nil {
@@ -57,6 +58,7 @@ func (t *Trial) Undo() {
 	}
 	t.applied = 0
 	t.State().bootstrap()
+	t.view.receipts = t.view.indexReceipts()
 }
 
 // cacheable returns a pointer to a value as decoding its JSON would produce it, or nil if the value

@@ -253,9 +253,7 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		return err
 	}
 
-	// Keys in the order of their times are the cheapest for the servers to store. Only crypto/rand could fail here.
-	key := uuid.Must(uuid.NewV7()).String()
-
+	key := uuid.NewString()
 	used := c.token()
 	err := c.send(ctx, action, key, request, reply)
 	if c.ReloadToken == nil || !Refused(err, InvalidUser) {

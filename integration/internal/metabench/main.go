@@ -16,8 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/localsnap/localsnap/integration/internal/columns"
 )
 
@@ -66,17 +64,16 @@ func (s *settings) run(ctx context.Context) error {
 	var builds []*nodes
 	for _, b := range []struct {
 		title, binary string
-		newKey        func() (uuid.UUID, error)
+		sendsKeys     bool
 	}{
-		{"baseline", s.baseline, nil},
-		{"localsnap", s.binary, nil},
-		{"with ordered keys", s.binary, uuid.NewV7}, // as the Go client sends them
-		{"with random keys", s.binary, uuid.NewRandom},
+		{"baseline", s.baseline, false},
+		{"localsnap", s.binary, false},
+		{"with keys", s.binary, true},
 	} {
 		if b.binary == "" {
 			continue
 		}
-		n := &nodes{processes: processes{title: b.title}, newKey: b.newKey}
+		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys}
 		defer n.stop()
 		if err := n.start(ctx, s, b.binary); err != nil {
 			return fmt.Errorf("start %s: %w", b.binary, err)

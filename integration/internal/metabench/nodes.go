@@ -20,8 +20,8 @@ import (
 // nodes is a cluster of three nodes with all roles, behind HAProxy.
 type nodes struct {
 	processes
-	newKey func() (uuid.UUID, error) // creates the idempotency keys; nil sends none
-	writer *nbd.Remote               // keeps the origin open, as a database would
+	sendsKeys bool        // each request has a random idempotency key
+	writer    *nbd.Remote // keeps the origin open, as a database would
 }
 
 func (n *nodes) start(ctx context.Context, s *settings, binary string) error {
@@ -117,8 +117,8 @@ func (n *nodes) callAPI(ctx context.Context, address, action string) error {
 	if err != nil {
 		return err
 	}
-	if n.newKey != nil {
-		request.Header.Set("Idempotency-Key", uuid.Must(n.newKey()).String())
+	if n.sendsKeys {
+		request.Header.Set("Idempotency-Key", uuid.NewString())
 	}
 
 	_, err = send(http1, request)
