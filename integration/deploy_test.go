@@ -17,11 +17,15 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // systemd accepts the units, and a role notifies it of readiness.
 func TestUnits(t *testing.T) {
 	need(t, "systemd-analyze")
+	if _, err := os.Stat("/run/systemd"); err != nil {
+		testneed.Root(t) // systemd-analyze creates that directory
+	}
 	t.Parallel()
 	dir := t.TempDir()
 	units, err := filepath.Glob("../deploy/systemd/*")
