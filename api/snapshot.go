@@ -125,7 +125,7 @@ func renderSnapshot(s *fsm.State, n fsm.Snapshot) client.Snapshot {
 		UUID:       n.UUID.String(),
 		User:       n.User,
 		File:       n.Path,
-		SeqNum:     uint64(n.Seq),
+		SeqNum:     n.Number(),
 		Name:       n.Name,
 		Time:       n.Time,
 		FileLength: n.Size,

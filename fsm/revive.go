@@ -107,7 +107,11 @@ func (c Revive) apply(s *State) (any, error) {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}
 	for _, v := range all[Volume](s) {
-		v.Seq, v.Recovered, v.Saved = max(v.Seq+1, chunk.Seq(c.Time)), uuid.Nil, uuid.Nil
+		next := max(v.Seq+1, chunk.Seq(c.Time))
+		if s.Format() >= 12 {
+			v.Skipped += next - v.Seq
+		}
+		v.Seq, v.Recovered, v.Saved = next, uuid.Nil, uuid.Nil
 		if v.Trash != nil {
 			v.Trash.Time = s.Time(c.Time, s.Clock())
 			v.Trash.Lingers = s.Format() >= 10 && s.lingers(v.Trash)

@@ -317,3 +317,32 @@ func TestReservationsAfterARevival(t *testing.T) {
 	refused(t, f, Claim{Reservation: id(2)}, Occupied) // by writers that are not known
 	do(t, f, Detach{Attachment: ask(t, f, func(s *State) (uint64, error) { return s.Attachments()[0].ID, nil })}, Claim{Reservation: id(2)})
 }
+
+func TestSnapshotNumbersOmitRevivals(t *testing.T) {
+	t.Parallel()
+	for format, want := range map[uint64][]uint64{11: {1, 1 << 50, 1<<50 + 1}, 12: {1, 2, 3}} {
+		f := open(t)
+		do(t, f, Upgrade{Format: format}, RegisterChunkserver{Store: id(1), Address: "a"},
+			CreatePool{Name: DefaultPool, Copysets: []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: 1, State: chunk.InSync}}}}},
+			CreateVolume{User: "ann", Path: "/a", Size: gib})
+		snapshot := func(n uint64) {
+			for _, a := range ask(t, f, func(s *State) ([]Attachment, error) { return s.Attachments(), nil }) {
+				do(t, f, Detach{Attachment: a.ID, Seq: 1}) // the placeholder of a revival
+			}
+			do(t, f, CreateSnapshot{User: "ann", Path: "/a", Name: id(n).String(), UUID: id(n)})
+		}
+
+		snapshot(1)
+		do(t, f, Revive{Time: 1 << 50, Chunkservers: 1})
+		snapshot(2)
+		do(t, f, Upgrade{Format: Format}, Revive{Time: 1 << 51, Chunkservers: 1})
+		snapshot(3)
+
+		for i, number := range want {
+			n := ask(t, f, func(s *State) (Snapshot, error) { return s.SnapshotByUUID("ann", id(uint64(i+1)), "") })
+			if n.Number() != number {
+				t.Errorf("first revived in format %d: snapshot %d has the number %d, want %d", format, i+1, n.Number(), number)
+			}
+		}
+	}
+}

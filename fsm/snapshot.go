@@ -33,7 +33,8 @@ type Snapshot struct {
 	Status   SnapshotStatus
 	Progress int // percent of creation (always 100), or of deletion
 
-	Encrypted bool `json:",omitempty"` // see encryption.go
+	Encrypted bool      `json:",omitempty"` // see encryption.go
+	Skipped   chunk.Seq `json:",omitempty"` // Volume.Skipped when the snapshot was taken
 
 	Holds  []Hold `json:",omitempty"` // may include expired holds; see held
 	MadeBy Maker  `json:",omitempty"`
@@ -41,6 +42,10 @@ type Snapshot struct {
 
 	Group uuid.UUID `json:",omitzero"` // shared by the snapshots that one command took of several volumes
 }
+
+// Number returns the sequence number that clients see. It grows with each snapshot of a volume, as Seq does. But it
+// omits the jumps of revivals since format 12, because the API's contract gives it only 32 bits.
+func (n Snapshot) Number() uint64 { return uint64(n.Seq - n.Skipped) }
 
 // Maker identifies the creator of a snapshot. Any value other than ByUser denotes a system
 // snapshot. System snapshots do not count toward the user's snapshot limit, are listed only on
@@ -366,7 +371,7 @@ func (s *State) checkWriter(v Volume, writer chunk.Token) error {
 // freeze stores snapshot n of v and advances v to the next sequence number.
 func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	n.Volume, n.Path, n.User, n.Size, n.Encrypted = v.ID, v.Path, v.User, v.Size, v.Encrypted
-	n.Seq, n.Lineage = v.Seq, v.Lineage.Freeze(v.Seq)
+	n.Seq, n.Skipped, n.Lineage = v.Seq, v.Skipped, v.Lineage.Freeze(v.Seq)
 	n.Status, n.Progress = SnapshotDone, 100
 	put(s, n)
 	v.Seq++

@@ -34,6 +34,7 @@ type Volume struct {
 	Seq     chunk.Seq      // sequence number of new writes
 	Lineage chunk.Lineage  // sequence numbers that the head sees
 	Merged  chunk.Seq      `json:",omitempty"` // Seq after the last rollback that has merged gaps; see lineage.go
+	Skipped chunk.Seq      `json:",omitempty"` // sequence numbers that revivals have jumped over; see Snapshot.Number
 
 	Origin     *Origin   // how a clone was created; kept after flattening
 	Parent     uuid.UUID // snapshot that reads fall through to; uuid.Nil unless this is an unflattened clone
