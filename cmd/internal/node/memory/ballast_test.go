@@ -1,9 +1,12 @@
 package memory
 
-import "testing"
+import (
+	"runtime/debug"
+	"testing"
+)
 
 func TestBallastIsHeldOnlyUnderLoad(t *testing.T) {
-	var b ballast
+	b := ballast{headroom: func() int64 { return highWater }}
 	allocated := allocatedBytes()
 	for _, step := range []struct {
 		name         string
@@ -24,5 +27,27 @@ func TestBallastIsHeldOnlyUnderLoad(t *testing.T) {
 		if held := b.block != nil; held != step.held {
 			t.Errorf("%s: held is %t", step.name, held)
 		}
+	}
+}
+
+func TestBallastNeedsHeadroom(t *testing.T) {
+	b := ballast{allocated: 1}
+	for _, step := range []struct {
+		headroom int64
+		held     bool
+	}{{highWater - 1, false}, {highWater, true}, {lowWater, true}, {lowWater - 1, false}, {lowWater, false}} {
+		b.headroom = func() int64 { return step.headroom }
+		b.observe(b.allocated+busyBytes, false)
+		if held := b.block != nil; held != step.held {
+			t.Errorf("with %d bytes of headroom, held is %t", step.headroom, held)
+		}
+	}
+}
+
+func TestHeadroomFollowsGOMEMLIMIT(t *testing.T) {
+	const limit = 1 << 30
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(limit))
+	if got := headroomBelow(processLimit()); got <= 0 || got >= limit {
+		t.Errorf("the headroom below a limit of %d bytes is %d", limit, got)
 	}
 }

@@ -78,7 +78,8 @@ func Watch(ctx context.Context) error {
 	}
 	defer meminfo.Close()
 	var g governor
-	var b ballast
+	limit := processLimit()
+	b := ballast{headroom: func() int64 { return headroomBelow(limit) }}
 	defer g.setScarce(false)
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
