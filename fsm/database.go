@@ -89,7 +89,7 @@ func readIntoMemory(name string, r io.Reader) (*os.File, error) {
 }
 
 // openVerified opens a memory file if its pages, its format and its records are valid. Otherwise it
-// closes the file.
+// closes the file. It replaces a mostly empty file with a smaller one.
 func openVerified(file *os.File) (database, error) {
 	if err := checkPages(file); err != nil {
 		return database{}, errors.Join(err, file.Close())
@@ -109,7 +109,7 @@ func openVerified(file *os.File) (database, error) {
 	if err != nil {
 		return database{}, errors.Join(err, db.Close())
 	}
-	return db, nil
+	return db.compacted(), nil
 }
 
 // checkPages verifies a file before bbolt opens it. bbolt walks all pages in a goroutine of its own,

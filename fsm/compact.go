@@ -1,0 +1,70 @@
+package fsm
+
+import (
+	"errors"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/internal/memfile"
+)
+
+// A bbolt file keeps its largest size, and the kernel cannot drop the free pages of a memory file. So a server
+// copies the records of a mostly empty state into a new file when it loads that state.
+const (
+	minWaste     = 1 << 20 // the bytes of free pages below which a copy is not worth its time
+	compactBatch = 4 << 20 // the bytes that one transaction of the copy holds in memory
+)
+
+// compacted returns a database with the same records as db, which must be verified. If that is a copy, it
+// closes db. It returns db itself if the copy fails, because a server must start even then.
+func (db database) compacted() database {
+	info, err := db.file.Stat()
+	if err != nil {
+		return db
+	}
+	waste := int64(db.Stats().FreePageN) * int64(db.Info().PageSize)
+	if waste < max(minWaste, info.Size()/4) {
+		return db
+	}
+
+	file, err := memfile.New(db.file.Name())
+	if err != nil {
+		return db
+	}
+	compact, err := openDatabase(file)
+	if err != nil {
+		return db
+	}
+
+	kept, dropped := compact, db
+	if err := db.copyTo(compact); err != nil {
+		kept, dropped = db, compact
+	}
+	_ = dropped.Close() // a memory file has nothing to flush
+	return kept
+}
+
+// copyTo copies all records and the sums of their checksums into an empty database, and compares the digests.
+func (db database) copyTo(target database) error {
+	if err := bbolt.Compact(target.DB.DB, db.DB.DB, compactBatch); err != nil {
+		return err
+	}
+
+	want, errSource := db.digest()
+	got, errTarget := target.digest()
+	if err := errors.Join(errSource, errTarget); err != nil {
+		return err
+	}
+	if got != want {
+		return errors.New("the copy of the state has another digest")
+	}
+	return nil
+}
+
+func (db database) digest() (d Digest, err error) {
+	err = db.View(func(tx *bbolt.Tx) error {
+		d = (&State{tx: tx}).digest()
+		return nil
+	})
+	return d, err
+}
