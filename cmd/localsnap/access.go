@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
@@ -25,11 +26,13 @@ import (
 // access holds the connection and output flags of commands that call the HTTP API,
 // and the client built from them.
 type access struct {
-	Servers     []address.Server `env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated. Default: those of this machine, or of your login (env ${env})."`
+	Endpoints   []login.Endpoint `name:"servers" env:"LOCALSNAP_SERVERS" placeholder:"HOST:PORT" help:"Metadata servers, comma-separated, or the https URL of a load balancer. Default: those of this machine, or of your login (env ${env})."`
 	User        string           `env:"LOCALSNAP_USER" placeholder:"NAME" help:"User to act as. Default: the owner of the token or certificate, or your login name (env ${env})."`
 	credentials `embed:""`
 	Timeout     time.Duration `default:"30s" help:"Timeout for each API request, including retries on other servers. Default: ${default}."`
 	JSON        bool          `name:"json" help:"Print JSON, with the field names of the HTTP API, instead of tables."`
+
+	Servers []address.Server `kong:"-"` // those of Endpoints, or the default ones; set by connect
 
 	api      *client.Client
 	out      io.Writer
@@ -93,6 +96,9 @@ func (a *access) findTokenUser(ctx context.Context) error {
 
 // connect selects the servers and builds the client. It returns the user name of the certificate, if there is one.
 func (a *access) connect() (name string, err error) {
+	if len(a.Endpoints) > 0 {
+		a.Servers, a.https = login.Addresses(a.Endpoints)
+	}
 	if len(a.Servers) == 0 && a.Socket == "" {
 		var dev []address.Server
 		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
@@ -109,6 +115,14 @@ func (a *access) connect() (name string, err error) {
 	}
 	a.api, name, err = a.client(a.Servers, a.err)
 	return name, err
+}
+
+// endpoints returns the selected servers as --servers takes them.
+func (a *access) endpoints() (texts []string) {
+	for _, s := range a.Servers {
+		texts = append(texts, login.Endpoint{Server: s, HTTPS: a.https}.String())
+	}
+	return texts
 }
 
 // nearest selects the default servers: the local admin socket if it accepts a
@@ -170,6 +184,9 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	err = commandError{a.command, err}
 	if a.TokenFile != "" || a.TLS != "" {
 		err = credentialsError{err}
+	}
+	if a.trustsSystem() && unknownAuthority(err) {
+		return fmt.Errorf("%w; set SSL_CERT_FILE to that authority's certificate or, if it is the cluster's CA, use --tls", err)
 	}
 	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
 		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)

@@ -23,7 +23,6 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cluster/address"
 )
 
 // disks holds the flags of commands that attach disks.
@@ -243,7 +242,7 @@ func ensureWatcher(m *disk.Machine, a *access, fuse bool) error {
 // environ returns the environment that gives a child process the same access to the cluster.
 func (a *access) environ() []string {
 	return []string{
-		"LOCALSNAP_SERVERS=" + strings.Join(address.Texts(a.Servers), ","), "LOCALSNAP_SOCKET=" + a.Socket,
+		"LOCALSNAP_SERVERS=" + strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET=" + a.Socket,
 		"LOCALSNAP_TLS=" + a.TLS, "LOCALSNAP_TOKEN_FILE=" + a.TokenFile, "LOCALSNAP_USER=" + a.User,
 	}
 }

@@ -2,6 +2,9 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -13,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/internal/hosts"
 )
 
@@ -23,6 +27,14 @@ type credentials struct {
 	Socket    string `env:"LOCALSNAP_SOCKET" placeholder:"PATH" help:"Path of admin.sock in a local server's data directory. Access to the socket grants administrator rights (env ${env})."`
 
 	anyDates bool // accept a certificate that is not valid by this machine's clock
+	https    bool // the user has written a server as an https URL
+}
+
+// trustsSystem reports whether the system's authorities verify the servers, as a load balancer with a public
+// certificate requires. A client that has the cluster's CA trusts only that.
+func (c credentials) trustsSystem() bool {
+	hasOtherWay := c.TLS != "" || c.Socket != ""
+	return c.https && c.TokenFile != "" && !hasOtherWay
 }
 
 // client returns an API client for servers, and the user name from the client
@@ -61,15 +73,38 @@ func (c credentials) client(servers []address.Server, stderr io.Writer) (api *cl
 		if cert := id.Certificate(); cert != nil {
 			name = identity.HolderOf(cert).Name
 		}
+	case c.trustsSystem():
+		setDialer(api, dialPublic)
+	case c.https && servers[0].Port == login.HTTPSPort: // on other ports, such a URL can name a server without TLS
+		return nil, "", fmt.Errorf("https://%s needs a token: use --token-file, or localsnap login", servers[0])
 	case api.Token != "":
 		for _, s := range servers {
 			if !s.IsLoopback() {
-				return nil, "", fmt.Errorf("--token-file: the token would be sent to %s unencrypted: use --tls", s)
+				return nil, "", fmt.Errorf("--token-file: the token would be sent to %s unencrypted: use --tls, or the https URL of a load balancer", s)
 			}
 		}
 	}
 	return api, name, nil
 }
+
+// dialPublic opens a TLS connection. The peer's certificate must name the dialed host, and come from one of the
+// system's authorities.
+func dialPublic(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := hosts.Dial(ctx, new(net.Dialer), address)
+	if err != nil {
+		return nil, err
+	}
+
+	secured := tls.Client(conn, &tls.Config{ServerName: hosts.Of(address)})
+	if err := secured.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return secured, nil
+}
+
+// unknownAuthority reports whether a connection failed because no trusted authority has signed the peer's certificate.
+func unknownAuthority(err error) bool { return errors.As(err, new(x509.UnknownAuthorityError)) }
 
 func (c credentials) readToken() (string, error) {
 	token, err := identity.ReadSecret(c.TokenFile)

@@ -159,7 +159,7 @@ func (a *access) askCluster(ctx context.Context) (e *doctor.Evidence, servers []
 	ctx, cancel := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
 	defer cancel()
 	e = overview.Ask(ctx, a.api)
-	if e.Refusal != nil {
+	if e.Refusal != nil || a.trustsSystem() { // the system's authorities cannot verify the servers behind a balancer
 		return e, address.Texts(a.Servers)
 	}
 	for _, s := range e.Servers.Servers {

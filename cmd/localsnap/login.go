@@ -51,7 +51,39 @@ func (c *loginCmd) Run(ctx context.Context) error {
 		return err
 	}
 	replaced := describeLogin(path)
-	var who client.CallerReply
+	who, err := c.accept(ctx, invitation, path)
+	if err != nil {
+		return err
+	}
+	if replaced != "" {
+		fmt.Fprintf(c.err, "note: this replaces your login to %s; the old token stays valid until it is revoked\n", plain(replaced))
+	}
+	c.warnIfOverridden()
+	return c.say(who, "logged in to %s as %s%s", strings.Join(invitation.Servers, ", "), who.User, restrictions(who))
+}
+
+// accept saves the invitation with the authorities that verify its servers: those of the system, or the cluster's CA.
+func (c *loginCmd) accept(ctx context.Context, invitation login.Invitation, path string) (client.CallerReply, error) {
+	if !invitation.MayBePublic() {
+		return c.save(ctx, invitation, path)
+	}
+
+	public := invitation
+	public.CA = ""
+	who, publicErr := c.save(ctx, public, path)
+	if !unknownAuthority(publicErr) {
+		return who, publicErr
+	}
+
+	who, err := c.save(ctx, invitation, path)
+	if unknownAuthority(err) {
+		return who, publicErr // it names the next step
+	}
+	return who, err
+}
+
+// save stores the invitation as the login at path, if the cluster accepts its token.
+func (c *loginCmd) save(ctx context.Context, invitation login.Invitation, path string) (who client.CallerReply, err error) {
 	err = invitation.Save(path, func(saved login.Saved) (err error) {
 		a := &access{Timeout: loginTimeout, err: c.err, command: "login"}
 		a.useLogin(saved)
@@ -61,14 +93,7 @@ func (c *loginCmd) Run(ctx context.Context) error {
 		who, err = get(ctx, a, a.api.GetCaller, client.CallerRequest{})
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	if replaced != "" {
-		fmt.Fprintf(c.err, "note: this replaces your login to %s; the old token stays valid until it is revoked\n", plain(replaced))
-	}
-	c.warnIfOverridden()
-	return c.say(who, "logged in to %s as %s%s", strings.Join(invitation.Servers, ", "), who.User, restrictions(who))
+	return who, err
 }
 
 // describeLogin names the cluster and the token of the saved login, or returns "" if there is none.
@@ -145,7 +170,8 @@ func (c *loginCmd) warnIfOverridden() {
 }
 
 func (a *access) useLogin(saved login.Saved) {
-	a.Servers, a.TLS, a.TokenFile, a.noServer = saved.Servers, saved.TLS, saved.TokenFile, nil
+	a.Servers, a.https, a.noServer = saved.Servers, saved.HTTPS, nil
+	a.TLS, a.TokenFile = saved.TLS, saved.TokenFile
 }
 
 // useSavedLogin directs a to the user's saved login, if there is one. The caller has found no other server.
@@ -174,29 +200,45 @@ func hasOtherCluster(here setup.Dirs, servers []address.Server) bool {
 	return noServer == nil || len(here.NodeConfig().Flags()) > 0
 }
 
-// invitation returns the servers and the CA of a's cluster.
-func (a *access) invitation(ctx context.Context) (i login.Invitation, err error) {
-	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
-	if err != nil {
+// invitation returns the servers and the CA of a's cluster. If balancer is not nil, it replaces the servers.
+func (a *access) invitation(ctx context.Context, balancer *login.Endpoint) (i login.Invitation, err error) {
+	if i.Servers, err = a.invitedServers(ctx, balancer); err != nil {
 		return i, err
 	}
-	if a.Socket == "" && len(a.Servers) == 1 && !a.Servers[0].IsLoopback() { // may be a load balancer, and the only way in
-		i.Servers = address.Texts(a.Servers)
-	}
-	for _, s := range reply.Servers {
-		if !slices.Contains(i.Servers, s.Address) {
-			i.Servers = append(i.Servers, s.Address)
-		}
-	}
+
 	dir := a.certificateDir()
 	if dir == "" {
-		return i, checkLoopback(i.Servers)
+		return i, checkProtected(i.Servers)
 	}
 	certificates, err := identity.Certificates(dir)
 	for _, ca := range certificates[login.CAFile] {
 		i.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw}))
 	}
 	return i, err
+}
+
+// invitedServers returns the addresses at which an invited user reaches a's cluster.
+func (a *access) invitedServers(ctx context.Context, balancer *login.Endpoint) (servers []string, err error) {
+	if balancer != nil {
+		return []string{balancer.String()}, nil
+	}
+	if a.trustsSystem() { // without the cluster's CA, the user could not verify the servers themselves
+		return a.endpoints(), nil
+	}
+
+	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
+	if err != nil {
+		return nil, err
+	}
+	if a.Socket == "" && len(a.Servers) == 1 && !a.Servers[0].IsLoopback() { // may be a load balancer, and the only way in
+		servers = address.Texts(a.Servers)
+	}
+	for _, s := range reply.Servers {
+		if !slices.Contains(servers, s.Address) {
+			servers = append(servers, s.Address)
+		}
+	}
+	return servers, nil
 }
 
 // certificateDir returns a directory with the CA of a's cluster, or "" if the caller has none.
@@ -208,11 +250,12 @@ func (a *access) certificateDir() string {
 	return a.TLS
 }
 
-// checkLoopback fails if a token for servers would cross the network without TLS.
-func checkLoopback(servers []string) error {
+// checkProtected fails if a token for servers would cross the network without TLS.
+func checkProtected(servers []string) error {
 	for _, text := range servers {
-		var s address.Server
-		if s.UnmarshalText([]byte(text)) != nil || !s.IsLoopback() {
+		var s login.Endpoint
+		err := s.UnmarshalText([]byte(text))
+		if protected := s.HTTPS || s.IsLoopback(); err != nil || !protected {
 			return errors.New("an invitation needs the certificate of the cluster's CA: add --tls DIR")
 		}
 	}

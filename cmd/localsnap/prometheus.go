@@ -41,7 +41,8 @@ func (c *clusterPrometheus) Run(ctx context.Context, a *access) error {
 	for _, s := range reply.Servers {
 		servers = append(servers, s.Address)
 	}
-	secured := a.TLS != "" && a.Socket == "" || !a.scrapeServers(ctx, servers[:1])[0].CertificateEnd.IsZero()
+	overTLS := a.TLS != "" && a.Socket == "" || a.trustsSystem()
+	secured := overTLS || !a.scrapeServers(ctx, servers[:1])[0].CertificateEnd.IsZero()
 	if secured != (c.CA != "") {
 		return usage("localsnap cluster prometheus", "--ca is required if the cluster uses TLS, and only then")
 	}

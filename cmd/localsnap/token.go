@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
@@ -30,7 +31,7 @@ authentication for all requests. Create it through the admin socket of any serve
 
   export LOCALSNAP_SOCKET=/var/lib/localsnap/server/admin.sock
   (umask 077; localsnap token create ann >ann.token)
-  curl --cacert ca-cert.pem -H "Authorization: Bearer $(cat ann.token)" 'https://10.0.0.1:5555/SnapshotCloneService?...&User=ann'
+  curl --cacert ca-cert.pem -H "Authorization: Bearer $(cat ann.token)" https://10.0.0.1:5555/api/GetQuota
 
 Clients that support only basic authentication can send the token as the password:
 
@@ -38,13 +39,14 @@ Clients that support only basic authentication can send the token as the passwor
 }
 
 type tokenCreate struct {
-	For      string   `arg:"" name:"user" help:"User that the token authenticates."`
-	Admin    bool     `help:"Grant administrator rights: act as any user and manage the cluster."`
-	ReadOnly bool     `help:"Allow no change and no access to secrets. With --admin, it suits dashboards and auditors."`
-	Expires  interval `placeholder:"DURATION" help:"Lifetime, such as 90d. Default: that of your own token, or unlimited."`
-	Invite   bool     `xor:"form" help:"Print one line for localsnap login, with the token, the servers and the CA certificate."`
-	Login    bool     `xor:"form" help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
-	Force    bool     `help:"Do not ask before creating the first token."`
+	For      string          `arg:"" name:"user" help:"User that the token authenticates."`
+	Admin    bool            `help:"Grant administrator rights: act as any user and manage the cluster."`
+	ReadOnly bool            `help:"Allow no change and no access to secrets. With --admin, it suits dashboards and auditors."`
+	Expires  interval        `placeholder:"DURATION" help:"Lifetime, such as 90d. Default: that of your own token, or unlimited."`
+	Invite   bool            `xor:"form" help:"Print one line for localsnap login, with the token, the servers and the CA certificate."`
+	Login    bool            `xor:"form" help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
+	Balancer *login.Endpoint `placeholder:"URL" help:"Load balancer that the invitation or the link names instead of the servers, such as https://disks.example.com."`
+	Force    bool            `help:"Do not ask before creating the first token."`
 }
 
 func (*tokenCreate) Help() string {
@@ -52,6 +54,13 @@ func (*tokenCreate) Help() string {
 
   localsnap token create ann --invite >ann.invitation
   localsnap token create auditor --admin --read-only --expires 30d`
+}
+
+func (c *tokenCreate) Validate() error {
+	if c.Balancer != nil && !c.Invite && !c.Login {
+		return errors.New("--balancer needs --invite or --login")
+	}
+	return nil
 }
 
 func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
@@ -85,7 +94,7 @@ func (c *tokenCreate) Run(ctx context.Context, a *access) error {
 // invite prints a new token as an invitation. It collects the rest first, because a cluster's first token
 // locks out a caller who has none.
 func (c *tokenCreate) invite(ctx context.Context, a *access) error {
-	invitation, err := a.invitation(ctx)
+	invitation, err := a.invitation(ctx, c.Balancer)
 	if err != nil {
 		return err
 	}
@@ -113,8 +122,16 @@ func (c *tokenCreate) link(ctx context.Context, a *access) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("the leader's address: %w", err)
 	}
-	if a.Socket == "" && len(a.Servers) == 1 { // may be a load balancer or a tunnel, and the only way in
+
+	https := a.trustsSystem()
+	switch {
+	case c.Balancer != nil:
+		link.Host, https = c.Balancer.Server.String(), c.Balancer.HTTPS
+	case a.Socket == "" && len(a.Servers) == 1: // may be a load balancer or a tunnel, and the only way in
 		link.Host = a.Servers[0].String()
+	}
+	if https {
+		link.Scheme = "https"
 	}
 	link.Fragment = secret
 	return link.String(), nil

@@ -31,8 +31,8 @@ const (
 
 // An Invitation has all that a client needs to use a cluster. It is a secret.
 type Invitation struct {
-	Servers []string
-	CA      string `json:",omitempty"` // PEM; empty for a cluster without TLS
+	Servers []string // each is the text of an Endpoint
+	CA      string   `json:",omitempty"` // PEM; empty for a cluster without TLS
 	Token   string
 }
 
@@ -40,6 +40,12 @@ type Invitation struct {
 func (i Invitation) Text() string {
 	data, _ := json.Marshal(i) // it has only strings
 	return Prefix + base64.RawURLEncoding.EncodeToString(data)
+}
+
+// MayBePublic reports whether the invitation names a balancer by its https URL, and also has the cluster's CA.
+// The author of an invitation cannot know which authority has signed that balancer's certificate.
+func (i Invitation) MayBePublic() bool {
+	return i.CA != "" && strings.HasPrefix(i.Servers[0], httpsScheme)
 }
 
 var errInvalid = errors.New("the invitation is invalid or incomplete: copy all of the line that localsnap token create --invite prints")
@@ -58,7 +64,8 @@ func Parse(text string) (i Invitation, err error) {
 // Saved is a login on disk, as the values of the commands' flags.
 type Saved struct {
 	Servers   []address.Server
-	TLS       string // empty for a cluster without TLS
+	HTTPS     bool   // the servers are https URLs
+	TLS       string // empty for a cluster without TLS, and for a balancer with a public certificate
 	TokenFile string
 }
 
@@ -79,13 +86,15 @@ func Load(path string) (Saved, error) {
 		return Saved{}, err
 	}
 	s := Saved{TLS: dir, TokenFile: filepath.Join(dir, tokenFile)}
+	var endpoints []Endpoint
 	for text := range strings.FieldsSeq(string(servers)) {
-		var server address.Server
+		var server Endpoint
 		if err := server.UnmarshalText([]byte(text)); err != nil {
 			return Saved{}, fmt.Errorf("the servers of the login: %w", err)
 		}
-		s.Servers = append(s.Servers, server)
+		endpoints = append(endpoints, server)
 	}
+	s.Servers, s.HTTPS = Addresses(endpoints)
 	if _, err := os.Stat(filepath.Join(dir, CAFile)); errors.Is(err, fs.ErrNotExist) {
 		s.TLS = ""
 	}
