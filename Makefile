@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -132,6 +132,7 @@ PURE = $(shell $(GO) list \
 	./chunkserver/chunk \
 	./chunkserver/internal/margin \
 	./chunkserver/internal/mesh \
+	./chunkserver/internal/tokenmap \
 	./chunkserver/replica \
 	./chunkserver/resync \
 	./chunkserver/space \
@@ -183,7 +184,7 @@ test-races: $(TEST_DEPS)
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
-test-long: deps ## run what make test leaves out or shortens; part of make chaos
+test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(STORES)
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
@@ -193,6 +194,8 @@ test-long: deps ## run what make test leaves out or shortens; part of make chaos
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
 	$(TEST) ./integration -run '^Test(LoginWithOwnCertificate|SiteRecovery)$$'
+	$(TEST) -parallel 4 ./integration -run Balancer
+	$(TEST) ./integration/nemesis -run '^TestLeaderIsUnpluggedBehindABalancer$$' -long
 	$(TEST) $(IN_MEMORY) -parallel 4 ./integration -run '^TestProxmox$$'
 	$(TEST) ./chunkserver -run '^TestDeepQueueKeepsRelay$$'
 	$(TEST) ./integration/nemesis -run '^TestSoak$$' -soak 10s
@@ -382,6 +385,13 @@ deps: ## install the Debian packages that the tests and the demo use
 	  apt-get download -qq -o APT::Sandbox::User=root $$package && \
 	  dpkg-deb --fsys-tarfile *.deb | tar -x -C /usr/local --strip-components=2 ./usr/bin/promtool && rm -r $$dir; fi
 
+# Installing these packages would start two web servers, so this takes only their programs.
+deps-balancers:
+	@set -e; for file in sbin/nginx bin/caddy; do \
+	  if [ "$$(id -u)" != 0 ] || command -v $${file#*/} >/dev/null; then continue; fi; \
+	  dir=$$(mktemp -d); apt-get update -qq; (cd $$dir; apt-get download -qq -o APT::Sandbox::User=root $${file#*/}); \
+	  dpkg-deb --fsys-tarfile $$dir/*.deb | tar -x -C /usr/local --strip-components=2 ./usr/$$file; rm -r $$dir; done
+
 FUZZTIME ?= 30s
 
 fuzz: ## run every fuzz target for FUZZTIME
@@ -396,7 +406,7 @@ mutate: ## break COUNT=40 random lines that differ from BASE=HEAD, and list thos
 # The releases from which the upgrade tests start: versions 0.1.0 to 0.8.0.
 PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06 a2dcd794
 
-chaos: ## run the long random tests within 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
+chaos: deps-balancers ## run the long random tests within 5.5 hours, or in BUDGET=15m; TARGETS='soak mutants' selects some
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(TARGETS)
 
 bench: bench-scale bench-metadata ## run bench-scale, bench-metadata and the packages' benchmarks, and print their ratios to plain files in one table

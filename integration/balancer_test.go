@@ -25,36 +25,59 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// startBalancer waits for the servers to be ready and runs HAProxy with the shipped
-// configuration. HAProxy assumes that a server is up until its first health check, and aborts
-// requests in flight to a server that fails it.
-func (r *roles) startBalancer() (address string) {
-	r.t.Helper()
-	for i := range r.servers {
-		r.awaitServer(i)
-	}
-	address = r.address(45)
-	cmd := exec.Command("haproxy", "-db", "-f", "../deploy/haproxy.cfg")
-	if path, err := LookPath("haproxy"); err == nil {
-		cmd.Path = path
-	}
-	cmd.Env = append(os.Environ(), "LOCALSNAP_BIND="+address+",unix@"+r.balancerSocket())
-	for i := range r.servers {
-		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, r.address(i)))
-	}
-	r.printLogOnFailure(r.balancerLog())
-	launch.Command(r.t, cmd, r.balancerLog())
-	r.await(r.t.Context(), "the balancer to listen", func() (bool, error) {
-		conn, err := net.Dial("tcp", address)
+// eachBalancer is like [balancer.Each], with parallel tests.
+func eachBalancer(t *testing.T, test func(*testing.T, balancer.Kind)) {
+	t.Parallel()
+	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
+		t.Parallel()
+		test(t, kind)
+	})
+}
+
+// launchBalancer runs a balancer with its shipped file until the test ends, and waits until it listens.
+func launchBalancer(t *testing.T, setup balancer.Setup, log string) {
+	t.Helper()
+	setup.Deploy = "../deploy"
+	process := launch.Command(t, setup.Command(t), log)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("%s:\n%s", setup.Kind, Tail(log))
+		}
+	})
+
+	err := wait(testContext(t, time.Minute), "the balancer to listen", func() (bool, error) {
+		if !process.Running() {
+			return false, fmt.Errorf("%s has exited", setup.Kind)
+		}
+		conn, err := net.Dial("tcp", setup.Listen)
 		if err != nil {
 			return false, nil
 		}
 		return true, conn.Close()
 	})
-	return address
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startBalancer runs HAProxy in front of the servers.
+func (r *roles) startBalancer() (address string) { return r.startBalancerOf(balancer.HAProxy) }
+
+// startBalancerOf runs a balancer once the servers are ready. HAProxy assumes that a server is up until its first
+// health check, and aborts requests in flight to a server that fails it.
+func (r *roles) startBalancerOf(kind balancer.Kind) (address string) {
+	r.t.Helper()
+	setup := balancer.Setup{Kind: kind, Listen: r.address(45), Socket: r.balancerSocket()}
+	for i := range r.servers {
+		r.awaitServer(i)
+		setup.Servers = append(setup.Servers, r.address(i))
+	}
+	launchBalancer(r.t, setup, r.balancerLog())
+	return setup.Listen
 }
 
 func (r *roles) balancerLog() string { return filepath.Join(r.dir, "balancer.log") }
@@ -68,8 +91,10 @@ var maxOutage = flag.Duration("max-outage", 0, "on an idle machine, the longest 
 // The metadata leader is killed repeatedly under a mixed request load through the load
 // balancer. Every request must succeed or fail with a retryable error, acknowledged changes
 // must survive, and the service must recover quickly.
-func TestLeadersDieBehindABalancer(t *testing.T) {
-	p := startPublic(t)
+func TestLeadersDieBehindABalancer(t *testing.T) { eachBalancer(t, testLeadersDieBehindABalancer) }
+
+func testLeadersDieBehindABalancer(t *testing.T, kind balancer.Kind) {
+	p := startPublic(t, kind)
 	for range *leaderKills {
 		leader := p.leader(p.ctx)
 		p.servers[leader].Kill()
@@ -88,9 +113,13 @@ func TestLeadersDieBehindABalancer(t *testing.T) {
 }
 
 // A rolling restart of the metadata servers causes no errors for clients of the load balancer,
-// not even retryable ones.
+// not even retryable ones. nginx has no health checks, so its clients get those from a stopping server.
 func TestServersRestartBehindABalancer(t *testing.T) {
-	p := startPublic(t)
+	eachBalancer(t, testServersRestartBehindABalancer)
+}
+
+func testServersRestartBehindABalancer(t *testing.T, kind balancer.Kind) {
+	p := startPublic(t, kind)
 	for i, s := range p.servers {
 		p.goOn()
 		if err := errors.Join(s.Signal(syscall.SIGTERM), s.Wait()); err != nil {
@@ -100,26 +129,32 @@ func TestServersRestartBehindABalancer(t *testing.T) {
 		p.awaitServer(i)
 	}
 	p.end()
-	if p.repeated > 0 {
+	if p.repeated > 0 && kind != balancer.Nginx {
 		t.Errorf("%d requests failed", p.repeated)
 	}
 }
 
 // Without a leader, no server passes the balancer's health check. The one that still runs must name the cause nonetheless.
-func TestBalancerWithoutALeader(t *testing.T) {
-	t.Parallel()
+func TestBalancerWithoutALeader(t *testing.T) { eachBalancer(t, testBalancerWithoutALeader) }
+
+func testBalancerWithoutALeader(t *testing.T, kind balancer.Kind) {
+	need(t, "curl")
 	r := startRoles(t)
-	balancer := r.startBalancer()
+	front := r.startBalancerOf(kind)
 	r.servers[1].Kill()
 	r.servers[2].Kill()
 	ctx := testContext(t, time.Minute)
 	get := func(path string) string {
-		body, _ := run(ctx, "", "curl", "--silent", "--max-time", "8", "http://"+balancer+path) // the checks of the body show a failure
+		body, _ := run(ctx, "", "curl", "--silent", "--max-time", "8", "http://"+front+path) // the checks of the body show a failure
 		return body
 	}
 	r.await(ctx, "the balancer to take the last server out", func() (bool, error) {
+		if kind == balancer.Nginx { // it has no health checks
+			return strings.Contains(get("/readyz"), "no leader"), nil
+		}
+		message := map[balancer.Kind]string{balancer.HAProxy: "backend servers has no server available", balancer.Caddy: `"status_code":503`}
 		log, err := os.ReadFile(r.balancerLog())
-		return bytes.Contains(log, []byte("backend servers has no server available")), err
+		return bytes.Contains(log, []byte(message[kind])), err
 	})
 	for _, path := range []string{"/SnapshotCloneService?Action=Nothing", "/SnapshotCloneService/Nothing"} {
 		if body := get(path); !strings.Contains(body, "unknown action") {
@@ -132,7 +167,7 @@ func TestBalancerWithoutALeader(t *testing.T) {
 		t.Errorf("the web UI does not name the cause: %s", page)
 	}
 	for _, command := range []string{"doctor", "status"} {
-		out, err := exec.CommandContext(ctx, binary, command, "--user=root", "--servers="+balancer).CombinedOutput()
+		out, err := exec.CommandContext(ctx, binary, command, "--user=root", "--servers="+front).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), cause) {
 			t.Errorf("%s does not name the cause: %v: %s", command, err, out)
 		}
@@ -149,16 +184,14 @@ type public struct {
 	lives [4][]*life // indexed by user
 }
 
-func startPublic(t *testing.T) *public {
+func startPublic(t *testing.T, kind balancer.Kind) *public {
 	t.Helper()
-	need(t, "haproxy")
-	t.Parallel()
 	p := &public{
 		roles: startRoles(t), witness: &witness{t: t, asked: make(map[string]bool)},
 		ctx: testContext(t, time.Minute+time.Duration(*leaderKills)*30*time.Second),
 	}
-	balancer := p.startBalancer()
-	api := client.New(balancer)
+	front := p.startBalancerOf(kind)
+	api := client.New(front)
 	api.HTTP.Transport = p.witness
 	if err := api.CreateFile(p.ctx, client.CreateFileRequest{User: user, File: "/first", Size: 1}); err != nil {
 		t.Fatal(err)
@@ -183,7 +216,7 @@ func startPublic(t *testing.T) *public {
 			}
 		})
 	}
-	p.users.Go(func() { p.feelPulse(running, balancer) })
+	p.users.Go(func() { p.feelPulse(running, front) })
 	t.Cleanup(func() { stop(); p.users.Wait() })
 	return p
 }
@@ -292,10 +325,10 @@ func (w *witness) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // feelPulse sends one request in a loop to measure the length of outages.
-func (w *witness) feelPulse(ctx context.Context, balancer string) {
+func (w *witness) feelPulse(ctx context.Context, front string) {
 	for last := time.Now(); ctx.Err() == nil; time.Sleep(pollInterval) {
 		r, err := http.NewRequestWithContext(ctx, http.MethodGet,
-			"http://"+balancer+"/SnapshotCloneService?Version=1.5&Action=CreateDir&File=/pulse&User="+user, nil)
+			"http://"+front+"/SnapshotCloneService?Version=1.5&Action=CreateDir&File=/pulse&User="+user, nil)
 		if err != nil {
 			w.t.Error(err)
 			return
@@ -518,12 +551,14 @@ func (l *life) check(ctx context.Context, api *client.Client) {
 
 // The balancer passes on the nonstandard requests that real clients send.
 func TestBalancerPassesNonstandardRequests(t *testing.T) {
-	need(t, "haproxy")
-	t.Parallel()
+	eachBalancer(t, testBalancerPassesNonstandardRequests)
+}
+
+func testBalancerPassesNonstandardRequests(t *testing.T, kind balancer.Kind) {
 	r := startRoles(t)
-	balancer := r.startBalancer()
+	front := r.startBalancerOf(kind)
 	ctx := testContext(t, time.Minute)
-	if err := client.New(balancer).CreateDir(ctx, client.CreateDirRequest{User: user, File: "/数据"}); err != nil {
+	if err := client.New(front).CreateDir(ctx, client.CreateDirRequest{User: user, File: "/数据"}); err != nil {
 		t.Fatal(err)
 	}
 	const (
@@ -536,7 +571,10 @@ func TestBalancerPassesNonstandardRequests(t *testing.T) {
 		{"unix", "GET " + ask, "api.example.com", done},
 		{"tcp", "GET " + ask, "api.example.com", "a load balancer on this machine must rewrite the header"}, // DNS rebinding
 	} {
-		address := map[string]string{"tcp": balancer, "unix": r.balancerSocket()}[request.network]
+		if kind == balancer.Caddy { // it always replaces Host: the name of its site prevents DNS rebinding
+			request.network, request.want = "tcp", done
+		}
+		address := map[string]string{"tcp": front, "unix": r.balancerSocket()}[request.network]
 		conn, err := net.Dial(request.network, address)
 		if err != nil {
 			t.Fatal(err)
@@ -555,7 +593,7 @@ func TestBalancerPassesNonstandardRequests(t *testing.T) {
 	}
 }
 
-// The balancer itself rejects malformed HTTP requests, in the API's error format.
+// HAProxy itself rejects malformed HTTP requests, in the API's error format.
 func TestBalancerRejectsMalformedRequests(t *testing.T) {
 	t.Parallel()
 	file, err := os.Open("../deploy/haproxy-400.http")
@@ -578,9 +616,9 @@ func TestBalancerRejectsMalformedRequests(t *testing.T) {
 	if major < 3 || major == 3 && minor < 3 {
 		t.Skipf("HAProxy %d.%d ignores errorfile for malformed requests", major, minor)
 	}
-	balancer := startRoles(t).startBalancer()
+	front := startRoles(t).startBalancer()
 	for _, request := range []string{"GET /a b HTTP/1.1\r\n\r\n", "hello\r\n\r\n", "GET / HTTP/1.1\r\n"} { // the last one is incomplete
-		conn, err := net.Dial("tcp", balancer)
+		conn, err := net.Dial("tcp", front)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,12 +3,13 @@ package integration
 import (
 	"net"
 	"net/http"
-	"net/http/httptest"
-	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/balancer"
 )
 
 // A slowListener delays the TLS handshake of each connection, as an overloaded machine does.
@@ -29,34 +30,35 @@ func (c slowConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// A slow server fails the check of one of the balancer's two backends. The other one must keep it, and pass API requests to it.
+// All servers are slow, and fail one of the two health checks. The balancer must still pass API requests to them.
 func TestBalancerKeepsSlowServers(t *testing.T) {
-	need(t, "haproxy")
-	t.Parallel()
-	dir := issueCertificates(t)
-	for _, failing := range []string{"/healthz", "/readyz"} {
-		var failures atomic.Int32
-		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == failing {
-				failures.Add(1)
-				w.WriteHeader(http.StatusServiceUnavailable)
-			}
-		}))
-		server.Listener = slowListener{server.Listener}
-		startWithCertificate(t, server, filepath.Join(dir, "m1"))
-		balancer := secureBalancer(t, dir, server.Listener.Addr().String())
+	// nginx has no health checks.
+	checks := map[balancer.Kind][]string{balancer.HAProxy: {"/healthz", "/readyz"}, balancer.Caddy: {"/readyz"}}
 
-		// The balancer assumes at its start that all servers are up.
-		ctx := testContext(t, time.Minute)
-		if err := wait(ctx, "three rounds of checks", func() (bool, error) { return failures.Load() >= 3*apiServers, nil }); err != nil {
-			t.Fatal(err)
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		for _, failing := range []string{"/healthz", "/readyz"} {
+			var failures atomic.Int32
+			front := fakeServers{slow: true, health: func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == failing {
+					failures.Add(1)
+					w.WriteHeader(http.StatusServiceUnavailable)
+				}
+			}}.startBehind(t, kind)
+
+			// The balancer assumes at its start that all servers are up.
+			err := wait(front.ctx, "three rounds of checks", func() (bool, error) {
+				return failures.Load() >= 3*apiServers || !slices.Contains(checks[kind], failing), nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = wait(front.ctx, "a reply although "+failing+" fails", func() (bool, error) {
+				status, _, _ := front.get(front.ctx, "/SnapshotCloneService/ListFile")
+				return status == http.StatusOK, nil
+			})
+			if err != nil {
+				t.Error(err)
+			}
 		}
-		err := wait(ctx, "a reply although "+failing+" fails", func() (bool, error) {
-			_, err := run(ctx, dir, "curl", "-fsS", "http://"+balancer+"/SnapshotCloneService/ListFile")
-			return err == nil, nil
-		})
-		if err != nil {
-			t.Error(err)
-		}
-	}
+	})
 }

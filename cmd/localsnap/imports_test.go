@@ -844,6 +844,10 @@ var imports = map[string][]string{
 	"integration/figures": {
 		"integration/internal/columns",
 	},
+	"integration/internal/balancer": {
+		"internal/program",
+		"internal/testneed",
+	},
 	"integration/internal/chaos": {
 		"integration/internal/columns",
 	},

@@ -85,7 +85,7 @@ func targets(releases []string) []target {
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
-		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
+		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestLeaderIsUnpluggedBehindABalancer|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
 		repeated("raft", 4, 3*time.Minute, func(seed uint64) []step {
@@ -152,7 +152,7 @@ func targets(releases []string) []target {
 			}
 		}),
 		repeated("leader-kills", 2, 90*time.Second, func(uint64) []step {
-			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s")}
+			return []step{goTest("integration", "TestKilledLeader TestLeadersDieBehindABalancer", "-leader-kills 5 -max-outage 10s -skip /nginx|/caddy")}
 		}),
 		// The soak test needs time to start, and afterward to compare all that it wrote.
 		target{name: "soak", weight: 5, least: 3 * time.Minute, steps: func(seed uint64, budget time.Duration) []step {

@@ -1,0 +1,193 @@
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/internal/balancer"
+)
+
+// A server dies after it has received a request. The balancer must not send that request again, although it is a GET.
+func TestBalancerRepeatsNoRequest(t *testing.T) {
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		var copies atomic.Int32
+		front := fakeServers{serve: func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/delete" {
+				copies.Add(1)
+				panic(http.ErrAbortHandler)
+			}
+			fmt.Fprint(w, r.Context().Value(http.LocalAddrContextKey))
+		}}.startBehind(t, kind)
+		front.awaitAllServers() // leaves connections that the balancer can reuse
+
+		for range 2 * apiServers {
+			response, err := front.open(front.ctx, "/delete", http.Header{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			checkRetryable(t, response)
+			if n := copies.Swap(0); n > 1 {
+				t.Errorf("the servers received %d copies", n)
+			}
+		}
+	})
+}
+
+// checkRetryable checks that a balancer's own response is the API's retryable error, and closes it.
+func checkRetryable(t *testing.T, response *http.Response) {
+	t.Helper()
+	defer response.Body.Close()
+	var reply client.Reply
+	err := json.NewDecoder(response.Body).Decode(&reply)
+	if err != nil || reply.Code != client.Stopped || reply.RequestID == "" {
+		t.Errorf("%s: %+v, %v", response.Status, reply, err)
+	}
+	if response.Header.Get("Retry-After") == "" || response.Header.Get("Cache-Control") != "no-store" {
+		t.Errorf("%s has the headers %v", response.Status, response.Header)
+	}
+}
+
+// A request that reached no server goes to the next one, with its method and its body.
+func TestBalancerSkipsADeadServer(t *testing.T) {
+	need(t, "curl")
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		front := fakeServers{serve: func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/" {
+				w.Header().Set("Connection", "close") // a request that fails on a reused connection is not retried
+				fmt.Fprint(w, r.Context().Value(http.LocalAddrContextKey))
+				return
+			}
+			fmt.Fprint(w, r.Method, " ", r.FormValue("File"), " ", r.Header.Get("Idempotency-Key"))
+		}}.startBehind(t, kind)
+		front.awaitAllServers() // otherwise the first health check could find the dead one
+		front.servers[1].Close()
+
+		for range apiServers {
+			got, err := run(front.ctx, "", "curl", "-sS", "-d", "File=/v", "-H", "Idempotency-Key: k", "http://"+front.address+"/api/DeleteFile")
+			if got != "POST /v k" {
+				t.Errorf("the reply is %q, %v", got, err)
+			}
+		}
+	})
+}
+
+// A server starts no change for a client that has disconnected, so the balancer must pass that on.
+func TestBalancerPassesADisconnect(t *testing.T) {
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		connected, disconnect := context.WithCancel(t.Context())
+		defer disconnect()
+		noticed := make(chan struct{})
+		front := fakeServers{serve: func(_ http.ResponseWriter, r *http.Request) {
+			disconnect()
+			<-r.Context().Done()
+			close(noticed)
+		}}.startBehind(t, kind)
+
+		if _, body, err := front.get(connected, "/"); err == nil {
+			t.Fatalf("the balancer has replied: %s", body)
+		}
+		select {
+		case <-noticed:
+		case <-time.After(20 * time.Second): // less than the balancers' own timeouts
+			t.Error("the server's connection is still open")
+		}
+	})
+}
+
+// A healthy server may use all ten seconds of a request's deadline.
+func TestBalancerWaitsForASlowRequest(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes ten seconds")
+	}
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		front := fakeServers{serve: func(http.ResponseWriter, *http.Request) { time.Sleep(10 * time.Second) }}.startBehind(t, kind)
+		if status, body, err := front.get(front.ctx, "/"); status != http.StatusOK {
+			t.Errorf("status %d: %s, %v", status, body, err)
+		}
+	})
+}
+
+func TestBalancerPassesLongPaths(t *testing.T) {
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		front := fakeServers{serve: func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RequestURI) }}.startBehind(t, kind)
+		target := "/SnapshotCloneService?File=" + strings.Repeat("%2F+", 8<<10)
+		if status, body, err := front.get(front.ctx, target); body != target {
+			t.Errorf("status %d: %.200s, %v", status, body, err)
+		}
+	})
+}
+
+func TestBalancerPassesWebSockets(t *testing.T) {
+	// The key and its reply are the example of RFC 6455.
+	const key, accept = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+	const message = "ping"
+	echo := func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Upgrade") != "websocket" || !strings.EqualFold(r.Header.Get("Connection"), "upgrade") {
+			return
+		}
+		conn, received, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n", accept)
+		_, _ = io.Copy(conn, received) // the client reports a failure
+	}
+
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		front := fakeServers{serve: echo}.startBehind(t, kind)
+		response, err := front.open(front.ctx, "/", http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Key": {key}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		context.AfterFunc(front.ctx, func() { response.Body.Close() })
+		socket, upgraded := response.Body.(io.ReadWriter)
+		if !upgraded {
+			t.Fatalf("the reply is %s", response.Status)
+		}
+
+		fmt.Fprint(socket, message)
+		if got, err := io.ReadAll(io.LimitReader(socket, int64(len(message)))); string(got) != message {
+			t.Errorf("the echo is %q, %v", got, err)
+		}
+	})
+}
+
+// The balancer stores no download, so a client that stops reading stops the server. If the server then aborts the
+// download, it must not look complete.
+func TestBalancerStreamsDownloads(t *testing.T) {
+	const size = 256 << 20 // far more than the sockets hold
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		stalled := make(chan bool, 1)
+		front := fakeServers{serve: func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Length", fmt.Sprint(size))
+			block := make([]byte, 1<<20)
+			var err error
+			for sent := 0; sent < size && err == nil; sent += len(block) {
+				_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Second)) // net/http supports it
+				_, err = w.Write(block)
+			}
+			stalled <- err != nil
+		}}.startBehind(t, kind)
+
+		response, err := front.open(front.ctx, "/", http.Header{})
+		if err != nil || response.StatusCode != http.StatusOK {
+			t.Fatalf("%+v, %v", response, err)
+		}
+		defer response.Body.Close()
+		if !<-stalled {
+			t.Fatal("the balancer has stored the download")
+		}
+		if n, err := io.Copy(io.Discard, response.Body); n == 0 || err != io.ErrUnexpectedEOF {
+			t.Errorf("the download ended after %d bytes with %v", n, err)
+		}
+	})
+}
