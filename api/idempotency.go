@@ -36,7 +36,7 @@ func idempotencyKey(r *http.Request, action string) (string, error) {
 		return "", nil
 	}
 	if len(keys) > 1 {
-		return "", refuse(client.BadRequest, "header %s is given %d times: send it once", headerIdempotencyKey, len(keys))
+		return "", refuse(client.BadRequest, "header %s is repeated: send it once", headerIdempotencyKey)
 	}
 
 	key := keys[0]
