@@ -22,6 +22,7 @@ type Attachment struct {
 	// Reservation is the reservation of the disk that the attachment serves, or uuid.Nil. When the
 	// reservation ends, the leader must end the attachment too.
 	Reservation uuid.UUID `json:",omitzero"`
+	Connection  uint64    `json:",omitempty"` // the number of the disk's connection; see connection.go
 
 	Lead chunk.Seq `json:",omitempty"` // how far the writer may be ahead of its volume; 0 means 1
 }
@@ -329,7 +330,8 @@ func (c Detach) apply(s *State) (any, error) {
 		s.markGarbage(n)
 	}
 	s.erode(a.Volume)
-	if r, ok := load[Reservation](s, a.Reservation[:]); ok && c.Closed && r.Next != uuid.Nil {
+	clientLeft := c.Closed && !s.reservationMovedOn(a)
+	if r, ok := load[Reservation](s, a.Reservation[:]); ok && clientLeft && r.Next != uuid.Nil {
 		s.unreserve(r)
 	}
 	s.purgeAbandoned(a.Volume)

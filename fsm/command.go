@@ -144,6 +144,7 @@ var commands = [...]struct {
 	117: {CompareStates{}, 11, 1},
 	118: {SetExpiry{}, 11, 1},
 	119: {Once{Command: CreateDir{}}, 12, 1},
+	120: {Supersede{}, 12, 1},
 }
 
 // types is the inverse of commands.

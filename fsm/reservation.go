@@ -42,6 +42,10 @@ type Reservation struct {
 	Key       uuid.UUID `json:",omitzero"`
 	Parked    bool      `json:",omitempty"` // it only retains its Key and volume for a stopped virtual machine
 
+	// From format 12 on. See connection.go.
+	Connection uint64 `json:",omitempty"` // the highest number that the client has given a connection
+	Ticket     uint64 `json:",omitempty"` // the highest ticket that has been served
+
 	// Doubtful is set when the state is revived, because another reservation may have replaced this
 	// one in the lost history. The reservation still excludes others, but cannot be used until a
 	// TakeOver confirms it.
@@ -161,6 +165,10 @@ type Claim struct {
 	// Again is set by a connection that has yielded. The command is Stale if another gateway process
 	// has served the disk since, because the client has then abandoned that connection's requests.
 	Again bool `json:",omitempty" since:"7,drop"`
+
+	// The command is Stale if these belong to an outdated connection. A [Supersede] must precede a new number.
+	Connection uint64 `json:",omitempty" since:"12,refuse"`
+	Ticket     uint64 `json:",omitempty" since:"12,drop"`
 }
 
 // maxReservations is the maximum number of reservations per volume in each mode.
@@ -271,9 +279,9 @@ func (r Reservation) String() string {
 	return fmt.Sprintf("disk %s of %s on %s%s, since %s", r.UUID, r.User, r.Machine, purpose, since)
 }
 
-// Ended reports whether an attachment has outlived its reservation, or the data that it saw.
+// Ended reports whether an attachment has outlived its reservation, its connection, or the data that it saw.
 func (s *State) Ended(a Attachment) bool {
-	return a.Reservation != uuid.Nil && s.bucket(Reservation{}.table()).Get(a.Reservation[:]) == nil || s.predatesLoss(a)
+	return s.reservationMovedOn(a) || s.predatesLoss(a)
 }
 
 // checkUnreserved returns an error if a reservation of v's head conflicts with access in the given
@@ -501,10 +509,18 @@ func (c Claim) apply(s *State) (any, error) {
 	if c.Again && r.Session != uuid.Nil && r.Session != c.Session {
 		return nil, refuse(Stale, "disk %s has since connected through another gateway", r.UUID)
 	}
+	if err := r.CheckOrder(c.Connection, c.Ticket); err != nil {
+		return nil, err
+	}
+
+	if c.Ticket > r.Ticket {
+		r.Ticket = c.Ticket
+		put(s, r)
+	}
 	s.recordClaim(r, c)
 	a := Attachment{
 		Volume: r.Volume, Snapshot: r.Snapshot, ReadOnly: r.ReadOnly,
-		Gateway: c.Gateway, Session: c.Session, Reservation: r.UUID,
+		Gateway: c.Gateway, Session: c.Session, Reservation: r.UUID, Connection: c.Connection,
 	}
 	s.use(s.volume(r.Volume), r.ReadOnly, r.Formats)
 	return s.addAttachment(a), nil

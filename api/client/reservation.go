@@ -178,6 +178,10 @@ type Reservation struct {
 	// reservation retains the key and the volume while the virtual machine is stopped.
 	Key    string `json:",omitempty"`
 	Parked bool   `json:",omitempty"`
+
+	// Connection is the highest number that the disk's client has given a connection, by appending
+	// "//connection=NUMBER" to the export name. The cluster fences and refuses lower numbers.
+	Connection uint64 `json:",omitempty"`
 }
 
 // Export returns the NBD export name of the reserved disk.

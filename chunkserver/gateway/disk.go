@@ -30,8 +30,9 @@ import (
 //     only when no request of the previous one can still take effect: on this gateway, it has
 //     ended with all its requests; on another, the cluster has fenced its attachment.
 //   - A working connection is never ended in favor of a new one, unless the same client
-//     reconnects because the volume has grown. Only a closed socket or an explicit takeover
-//     proves that a silent client is gone.
+//     reconnects because the volume has grown. Only a closed socket, a higher connection number or an
+//     explicit takeover proves that a silent client is gone.
+//   - From metadata format 12 on, a connection is never served after a newer one (see fsm/connection.go).
 
 // These prefixes start the names of disks. They cannot clash with a path, which starts with a slash.
 const (
@@ -39,18 +40,33 @@ const (
 	keyPrefix  = "vm:"   // precedes a key, which stands for this machine's reservation that has it
 )
 
-// timeoutInfix separates a disk's name from the seconds that its writes wait for space. No path has two slashes in
-// a row, so an older gateway finds no volume of that name.
-const timeoutInfix = "//io-timeout="
+// These options can follow a disk's name, in this order. No path has two slashes in a row, so an older gateway
+// finds no volume of such a name.
+const (
+	timeoutInfix    = "//io-timeout=" // precedes the seconds that writes wait for space
+	connectionInfix = "//connection=" // precedes the number of the connection; see fsm.Supersede
+)
 
-// cutTimeout splits an export name into the name of a disk and its timeout, which is 0 if it has none.
-func cutTimeout(called string) (disk string, timeout time.Duration) {
-	disk, text, _ := strings.Cut(called, timeoutInfix)
-	seconds, err := strconv.ParseUint(text, 10, 32)
+// diskOptions are the options in an export name. A field is 0 if the name omits it.
+type diskOptions struct {
+	timeout    time.Duration // see volume.Volume.SetSpaceTimeout
+	connection uint64
+}
+
+// cutOptions splits an export name into the name of a disk and its options. A malformed option stays in the name.
+func cutOptions(called string) (disk string, options diskOptions) {
+	disk, connection := cutNumber(called, connectionInfix, 63)
+	disk, seconds := cutNumber(disk, timeoutInfix, 32)
+	return disk, diskOptions{timeout: time.Duration(seconds) * time.Second, connection: connection}
+}
+
+func cutNumber(called, infix string, bits int) (rest string, number uint64) {
+	rest, text, _ := strings.Cut(called, infix)
+	number, err := strconv.ParseUint(text, 10, bits)
 	if err != nil {
 		return called, 0
 	}
-	return disk, time.Duration(seconds) * time.Second
+	return rest, number
 }
 
 // diskPause is the polling interval of a connection that waits to be served.
@@ -63,7 +79,7 @@ type Disk struct {
 	reservation string
 	client      Client
 	found       wire.Volume
-	timeout     time.Duration     // see volume.Volume.SetSpaceTimeout; 0 for the default
+	options     diskOptions
 	gone        func() bool       // see OpenDisk
 	ifLost      func(error) error // the method lost, bound once to avoid allocations
 
@@ -93,7 +109,7 @@ func uuidAfter(prefix, called string) (id string, ok bool) {
 
 // isDisk reports whether an export name is that of a disk.
 func isDisk(called string) bool {
-	called, _ = cutTimeout(called)
+	called, _ = cutOptions(called)
 	_, byID := reservationOf(called)
 	_, byKey := uuidAfter(keyPrefix, called)
 	return byID || byKey
@@ -101,7 +117,7 @@ func isDisk(called string) bool {
 
 // resolve returns the reservation that a disk's name stands for now.
 func (g *Gateway) resolve(ctx context.Context, c Client, called string) (reservation string, err error) {
-	called, _ = cutTimeout(called)
+	called, _ = cutOptions(called)
 	if id, ok := reservationOf(called); ok {
 		return id, nil
 	}
@@ -120,17 +136,21 @@ func (g *Gateway) resolve(ctx context.Context, c Client, called string) (reserva
 // OpenDisk opens a disk. It is served once all earlier connections have ended. gone reports
 // whether the client has closed its end of the connection, even if unread data remains.
 func (g *Gateway) OpenDisk(ctx context.Context, c Client, reservation string, gone func() bool) (*Disk, error) {
-	return g.openDisk(ctx, c, reservation, 0, gone)
+	return g.openDisk(ctx, c, reservation, diskOptions{}, gone)
 }
 
-func (g *Gateway) openDisk(ctx context.Context, c Client, reservation string, timeout time.Duration, gone func() bool) (*Disk, error) {
+func (g *Gateway) openDisk(ctx context.Context, c Client, reservation string, options diskOptions, gone func() bool) (*Disk, error) {
 	ctx = trace.With(ctx, uuid.NewString())
 	found, err := g.statDisk(ctx, c, reservation)
 	if err != nil {
 		return nil, err
 	}
+	if leaderOrders := found.Ticket != 0; options.connection != 0 && !leaderOrders {
+		return nil, fmt.Errorf("%w: disk %s cannot number its connections before metadata format 12: finish the upgrade", wire.ErrNotExist, reservation)
+	}
+
 	d := &Disk{
-		gateway: g, reservation: reservation, client: c, found: found, timeout: timeout, gone: gone,
+		gateway: g, reservation: reservation, client: c, found: found, options: options, gone: gone,
 		paired: make(chan struct{}), stopped: make(chan struct{}), over: make(chan struct{}),
 	}
 	d.tenure.Store(newTenure())
@@ -159,8 +179,12 @@ func (g *Gateway) statDisk(ctx context.Context, c Client, reservation string) (w
 func (d *Disk) awaitEarlier() error {
 	for ahead := d.ahead(); len(ahead) > 0; ahead = d.ahead() {
 		for _, other := range ahead {
+			if other.options.connection > d.options.connection {
+				return errSuperseded
+			}
+			abandoned := other.options.connection < d.options.connection
 			grown := other.client == d.client && other.found.Size < d.found.Size // growing needs a new connection
-			if other.gone() || grown {
+			if abandoned || other.gone() || grown {
 				other.end(errSuperseded)
 			}
 		}

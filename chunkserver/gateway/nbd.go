@@ -113,8 +113,8 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 		if err != nil {
 			return nil, nbdError(err)
 		}
-		_, timeout := cutTimeout(name)
-		d, err := e.gateway.openDisk(ctx, e.client, reservation, timeout, func() bool { return hungUp(e.conn) })
+		_, options := cutOptions(name)
+		d, err := e.gateway.openDisk(ctx, e.client, reservation, options, func() bool { return hungUp(e.conn) })
 		if err != nil {
 			return nil, nbdError(err)
 		}

@@ -74,8 +74,8 @@ func (d *Disk) run() error {
 		if err != nil {
 			return err
 		}
-		if d.timeout > 0 {
-			v.SetSpaceTimeout(d.timeout)
+		if d.options.timeout > 0 {
+			v.SetSpaceTimeout(d.options.timeout)
 		}
 		t.volume = v
 		close(t.ready)
@@ -95,7 +95,7 @@ func (d *Disk) claim(t *tenure, again bool) (attached, error) {
 		idle := !isClosed(t.needed)
 		v, err := d.gateway.volumes.Attach(d.life, wire.Open{
 			Reservation: d.reservation, ReadOnly: d.found.ReadOnly,
-			Idle: idle, Again: again,
+			Idle: idle, Again: again, Connection: d.options.connection, Ticket: d.found.Ticket,
 		})
 		switch {
 		case errors.Is(err, wire.ErrPaired):

@@ -47,6 +47,11 @@ type Open struct {
 	// served the disk since.
 	Again bool `json:",omitempty"`
 
+	// Connection is the number that the client has given the disk's connection, or 0. Ticket is from the Volume with
+	// which that connection began. The reply is ErrChanged if a newer connection has replaced it.
+	Connection uint64 `json:",omitempty"`
+	Ticket     uint64 `json:",omitempty"`
+
 	// Key and Machine replace Reservation in a KindStat. Older leaders find nothing.
 	Key     string `json:",omitempty"`
 	Machine string `json:",omitempty"`
@@ -78,6 +83,9 @@ type Volume struct {
 
 	// Reservation is what Open.Key has resolved to.
 	Reservation string `json:",omitempty"`
+
+	// Ticket orders a disk's connections. A KindStat of a reservation returns one from metadata format 12 on.
+	Ticket uint64 `json:",omitempty"`
 
 	// First is the ID that the volume had before its first move, or 0.
 	First chunk.VolumeID `json:",omitempty"`

@@ -194,7 +194,14 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 // acquire attaches what req names, once no other attachment is in the way. Its value is the fsm.Grant.
 func (g *gateway) acquire(ctx context.Context, req wire.Open) (any, error) {
 	r, found := g.reservation(req)
-	if found && !req.Again && g.keptElsewhere(ctx, r) {
+	if found {
+		if err := g.orderConnection(ctx, req, r); err != nil {
+			return nil, err
+		}
+	}
+
+	mayBeSecondClient := !req.Again && req.Connection == 0
+	if found && mayBeSecondClient && g.keptElsewhere(ctx, r) {
 		return nil, fmt.Errorf("%w: another gateway serves disk %s", wire.ErrOccupied, r.UUID)
 	}
 	if found && r.Peer != uuid.Nil && !r.Doubtful {
@@ -308,6 +315,7 @@ func (g *gateway) resume(ctx context.Context, req wire.Resume) (wire.Stamp, erro
 func (g *gateway) stat(ctx context.Context, req wire.Open) (found wire.Volume, err error) {
 	err = g.of.node.Read(ctx, func(state *fsm.State) error {
 		found, err = find(state, req)
+		found.Ticket = g.of.issueTicket(state, req)
 		return err
 	})
 	return found, refusal(err)

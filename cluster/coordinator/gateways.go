@@ -35,6 +35,8 @@ type gateways struct {
 	ended      bool                   // the term has ended, so no task may start
 	changed    chan struct{}          // see nextChange; nil while no claim waits
 
+	lastTicket uint64 // see issueTicket; guarded by mu
+
 	paused map[chunk.VolumeID]time.Time // when each pause ends, by first ID; guarded by mu; see move.go
 	slowed map[uint64]moveThrottle      // by attachment; guarded by mu
 
