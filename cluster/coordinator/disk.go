@@ -57,3 +57,45 @@ func (gs *gateways) issueTicket(state *fsm.State, req wire.Open) uint64 {
 	gs.lastTicket = max(gs.lastTicket, floor) + 1
 	return gs.lastTicket
 }
+
+// findReserved describes the volume or snapshot of a reservation.
+func findReserved(state *fsm.State, reservation string) (wire.Volume, error) {
+	id, err := parseReservation(reservation)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	r, err := state.Reservation(fsm.Root, id)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	volume, err := state.VolumeByID(r.Volume)
+	if err == nil && r.Snapshot != uuid.Nil {
+		var snapshot fsm.Snapshot
+		snapshot, err = state.SnapshotByUUID(fsm.Root, r.Snapshot, "")
+		volume.Size = snapshot.Size
+	}
+	return describe(volume, r.Snapshot, r.ReadOnly), err
+}
+
+// findByKey is findReserved for the reservation that a key stands for on a machine.
+func findByKey(state *fsm.State, key, machine string) (wire.Volume, error) {
+	id, err := parseReservation(key)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	r, err := state.Resolve(id, machine)
+	if err != nil {
+		return wire.Volume{}, err
+	}
+	volume, err := findReserved(state, r.UUID.String())
+	volume.Reservation = r.UUID.String()
+	return volume, err
+}
+
+func parseReservation(text string) (uuid.UUID, error) {
+	id, err := uuid.Parse(text)
+	if err != nil {
+		return id, fmt.Errorf("%w: reservation %q is not a UUID", wire.ErrNotExist, text)
+	}
+	return id, nil
+}
