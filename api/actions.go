@@ -176,6 +176,7 @@ var actions = map[string]action{
 	"ListQuotas": {handle: listQuotas, rights: admins | readers},
 
 	"ChangeOwner":        {handle: changeOwner, rights: admins, keyed: true},
+	"ListOverdueClones":  {handle: listOverdueClones, rights: admins | readers},
 	"ListOverdueBackups": {handle: listOverdueBackups, rights: admins | readers},
 
 	"SetBackupJob":    {handle: setBackupJob, rights: admins, audit: notes("backup job %s was created or changed", "Name")},

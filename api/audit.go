@@ -152,8 +152,12 @@ func describeDeletedReservation(s *fsm.State, id uuid.UUID, parks bool) string {
 	return fmt.Sprintf("the reservation of %.400s for %s was deleted", r.Path, r.Machine)
 }
 
-// isRoutine reports whether a reservation belongs to a transfer that deletes it as its last step.
+// isRoutine reports whether a reservation belongs to a job or a transfer that deletes it as its last step.
 func isRoutine(r fsm.Reservation, v fsm.Volume) bool {
+	if v.Expiry.Disposable {
+		return true
+	}
+
 	backsUp := r.Snapshot != uuid.Nil && strings.HasPrefix(r.Device, purpose.BackupDevice)
 	fills := strings.HasPrefix(r.Purpose, purpose.Restore) || strings.HasPrefix(r.Purpose, purpose.Import)
 	completed := fills && v.Mark != fsm.Restoring // otherwise a user cancels it

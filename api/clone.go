@@ -15,7 +15,10 @@ import (
 func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
-		UUID: uuid.New(), Hidden: uuid.New(), Label: p.optional("Label"), ExpiresIn: expiresIn(p),
+		UUID: uuid.New(), Hidden: uuid.New(), Label: p.optional("Label"), ExpiresIn: expiresIn(p), Disposable: p.flag("Disposable"),
+	}
+	if c.Disposable && c.ExpiresIn == 0 {
+		p.fail("parameter Disposable requires ExpiresIn")
 	}
 	if bySource(p) {
 		c.Snapshot, c.Path = source(p)

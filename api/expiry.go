@@ -1,6 +1,9 @@
 package api
 
-import "github.com/localsnap/localsnap/fsm"
+import (
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+)
 
 // maxExpiry is the longest time until a clone expires, in seconds.
 const maxExpiry = 3650 * 24 * 3600
@@ -28,4 +31,12 @@ func setExpiry(p *params) operation {
 
 func removeExpiry(p *params) operation {
 	return just(fsm.SetExpiry{User: p.required("User"), Path: p.required("File")})
+}
+
+func listOverdueClones(p *params) operation {
+	page := p.page()
+	return survey(func(m Metadata, s *fsm.State) (reply, error) {
+		overdue := s.OverdueClones()
+		return &client.OverdueClonesReply{TotalCount: len(overdue), FileInfos: renderVolumes(m, s, p.now, pageOf(overdue, page))}, nil
+	})
 }

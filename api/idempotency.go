@@ -130,6 +130,7 @@ func firstReply(m Metadata, key fsm.RequestKey) (first reply, err error) {
 			return receipt.Refusal
 		}
 		first = renderReceipt(s, *receipt)
+		first.Head().Warnings = receipt.Warning
 		return nil
 	})
 	return first, err

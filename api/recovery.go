@@ -55,6 +55,9 @@ func renderBackup(s *fsm.State, v fsm.Volume, now uint64) *client.BackupState {
 	if !inUse && v.BackedUp == 0 && v.BackupAge == 0 {
 		return nil
 	}
+	if s.SkipsBackup(v) {
+		return &client.BackupState{Time: v.BackedUp}
+	}
 	b := &client.BackupState{Time: v.BackedUp, Overdue: inUse && now > v.BackupDue()}
 	if age := v.MaxBackupAge(); age != fsm.NoBackup {
 		b.MaxAge = age / second

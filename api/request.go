@@ -93,15 +93,18 @@ func change[T any](c fsm.Command, render func(T) reply) operation {
 		if !ok {
 			return nil, fmt.Errorf("command %T returned unexpected type %T", c, value)
 		}
-		return render(t), nil
+
+		answer := render(t)
+		answer.Head().Warnings = fsm.WarningOf(value)
+		return answer, nil
 	}
 }
 
 // just returns an operation that applies a command and replies only with the result code.
 func just(c fsm.Command) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		_, err := apply(ctx, m, c)
-		return &client.Reply{}, err
+		value, err := apply(ctx, m, c)
+		return &client.Reply{Warnings: fsm.WarningOf(value)}, err
 	}
 }
 

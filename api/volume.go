@@ -72,6 +72,9 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Restored:    renderRestored(v.Restored),
 	}
 	info.Expires, info.ExpiryPostponed = s.ExpiryOf(v, now)
+	if v.Trash == nil {
+		info.Disposable, info.SkipsBackup = v.Expiry.Disposable, s.SkipsBackup(v)
+	}
 	info.PersistentVolume = (*client.PersistentVolume)(v.PersistentVolume)
 	if info.Limit != nil {
 		info.BindingLimit = new(client.Limit(v.BindingLimit()))

@@ -12,6 +12,7 @@ func TestOlderFormatsRefuseEssentialFields(t *testing.T) {
 		Reserve{Key: id(1)}:            7,
 		LowerLimit{Adjustable: true}:   8,
 		Clone{Label: "ci"}:             11,
+		Clone{Disposable: true}:        12,
 		Clone{ExpiresIn: 1}:            11,
 		Delete{Permanent: true}:        11,
 		DeleteSnapshot{Deferred: true}: 11,

@@ -25,6 +25,8 @@ type Attachment struct {
 	Connection  uint64    `json:",omitempty"` // the number of the disk's connection; see connection.go
 
 	Lead chunk.Seq `json:",omitempty"` // how far the writer may be ahead of its volume; 0 means 1
+
+	Revoked bool `json:",omitempty"` // the leader must end it; see disposable.go
 }
 
 // A writer advances to the next sequence number before the snapshot of the previous one is
@@ -106,9 +108,11 @@ type Detach struct {
 	Attachment uint64
 	Seq        chunk.Seq // the holder's last sequence number; 0 if unknown
 
-	// Closed reports that the disk closed the attachment itself. If another disk is waiting to
-	// replace it, that disk takes over the reservation.
+	// Closed reports that the client closed the attachment itself. If another disk is waiting to
+	// replace it, that disk takes over the reservation. Without Closed, an expiry waits for the client to reconnect.
 	Closed bool `json:",omitempty" since:"4,drop"`
+
+	Clock uint64 `json:",omitempty" since:"12,drop"` // the leader's reading of the cluster clock
 }
 
 // Grant returns the current grant of an attachment.
@@ -231,7 +235,8 @@ func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 	case s.volume(n.Volume).Trash != nil:
 		return 0, uuid.Nil, refuse(BadStatus, "%s is deleted", c.Path)
 	}
-	return n.Volume, n.UUID, s.volume(n.Volume).checkCurrent()
+	v := s.volume(n.Volume)
+	return v.ID, n.UUID, cmp.Or(v.checkCurrent(), v.checkNotFencing())
 }
 
 // attachableHead validates an attachment to a volume's head, records its use, and returns the
@@ -244,7 +249,7 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if err := v.checkWritable(); err != nil && !c.ReadOnly {
 		return 0, err
 	}
-	if err := cmp.Or(v.checkInPlace(), s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
+	if err := cmp.Or(v.checkNotFencing(), v.checkInPlace(), s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
 		return 0, err
 	}
 	if v.Mark == Restoring {
@@ -333,6 +338,9 @@ func (c Detach) apply(s *State) (any, error) {
 	clientLeft := c.Closed && !s.reservationMovedOn(a)
 	if r, ok := load[Reservation](s, a.Reservation[:]); ok && clientLeft && r.Next != uuid.Nil {
 		s.unreserve(r)
+	}
+	if !c.Closed && a.Reservation == uuid.Nil { // a disk's reservation keeps the volume by itself
+		s.awaitReconnect(a.Volume, c.Clock)
 	}
 	s.purgeAbandoned(a.Volume)
 	return nil, nil

@@ -34,8 +34,9 @@ func (c ChangeOwner) apply(s *State) (any, error) {
 	if err := cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, append(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID))...))); err != nil {
 		return nil, err
 	}
+	value := v.adopt(nil)
 	s.setOwner(v, c.Owner)
-	return nil, nil
+	return value, nil
 }
 
 // setOwner changes the owner of a live volume that has no reservations.

@@ -2,6 +2,9 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
+	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
@@ -40,6 +43,8 @@ type Clone struct {
 	Label     string `json:",omitempty" since:"11,refuse"` // see LabelVolume
 	ExpiresIn uint64 `json:",omitempty" since:"11,refuse"` // see SetExpiry
 	Clock     uint64 `json:",omitempty" since:"11,drop"`   // the leader's reading of the cluster clock
+
+	Disposable bool `json:",omitempty" since:"12,refuse"` // requires ExpiresIn; see disposable.go
 }
 
 // Flatten starts making a clone independent of its parent. The clone is identified by the UUID of
@@ -91,6 +96,7 @@ func (c Clone) create(s *State, checkQuota quotaCheck) (any, error) {
 		return nil, err
 	}
 	if t, ok := s.cloned(c); ok {
+		t.Warning = c.warnOfRepeat(s, s.volume(t.Volume))
 		return t, nil
 	}
 	source, snap, err := s.source(c)
@@ -124,6 +130,8 @@ func (c Clone) create(s *State, checkQuota quotaCheck) (any, error) {
 func (c Clone) check() error {
 	err := cmp.Or(checkUser(c.User), checkNew(c.Destination), checkUUID(c.UUID), checkLabel(c.Label))
 	switch {
+	case c.Disposable && c.ExpiresIn == 0:
+		return refuse(InvalidArgument, "a disposable clone requires an expiry time")
 	case c.Snapshot != uuid.Nil:
 		return err
 	case c.Name != "":
@@ -154,6 +162,40 @@ func (s *State) cloned(c Clone) (Task, bool) {
 	same := v.User == c.User && (c.Pool == "" || c.Pool == v.Pool) &&
 		origin.Source == source && origin.ReadOnly == c.ReadOnly
 	return s.cloneTask(*v), same
+}
+
+// warnOfRepeat says how the existing clone v differs from the one that c would create. It returns "" if they are alike.
+func (c Clone) warnOfRepeat(s *State, v Volume) string {
+	var kept []string
+	if v.Label != c.Label {
+		kept = append(kept, fmt.Sprintf("has the label %q", v.Label))
+	}
+
+	// A prompt retry asks for a slightly later time, which needs no warning.
+	const maxRetryDelay = 30 * 1_000_000
+	at, wanted := v.Expiry.At, s.expiryTime(c.Clock, c.ExpiresIn)
+	sameTime := at <= wanted && wanted-at <= min(maxRetryDelay, c.ExpiresIn/2)
+	switch clock := max(s.Clock(), c.Clock); {
+	case sameTime:
+	case at == 0:
+		kept = append(kept, "does not expire")
+	case at <= clock:
+		kept = append(kept, "has expired")
+	default:
+		kept = append(kept, fmt.Sprint("expires in ", duration(at-clock).Round(time.Second)))
+	}
+
+	switch {
+	case v.Expiry.Disposable && !c.Disposable:
+		kept = append(kept, "is disposable")
+	case !v.Expiry.Disposable && c.Disposable:
+		kept = append(kept, "is not disposable")
+	}
+
+	if len(kept) == 0 {
+		return ""
+	}
+	return v.Path + " already exists and was not changed: it " + strings.Join(kept, " and ")
 }
 
 // cloneTask returns the task of a clone, reconstructing it if its record was cleaned.
@@ -244,7 +286,7 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 		Range: source.Range, Root: source.Root, Seq: 1, Lineage: chunk.NewLineage(),
 		Origin: &Origin{Task: c.UUID, Source: t.Source, Lazy: c.Lazy, ReadOnly: c.ReadOnly},
 		Parent: snap.UUID, Flattening: !c.Lazy,
-		Label: c.Label, Expiry: s.newExpiry(c.Clock, c.ExpiresIn),
+		Label: c.Label, Expiry: Expiry{At: s.expiryTime(c.Clock, c.ExpiresIn), Disposable: c.Disposable},
 	}
 	if s.Format() >= 6 {
 		v.Limit, v.Headroom = source.Limit, source.Headroom

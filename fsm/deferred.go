@@ -22,7 +22,7 @@ func (s *State) finishDeletes() {
 	left := maxExpired
 	for _, id := range s.ids(byDeferred, "") {
 		// Counting first saves loading the volumes that still have snapshots.
-		if s.count(bySeq, visible(id)) == 0 && s.discard(s.volume(id), s.Clock()) == nil {
+		if s.count(bySeq, visible(id)) == 0 && s.finishDelete(s.volume(id)) {
 			left--
 		}
 		if left == 0 {
@@ -30,6 +30,14 @@ func (s *State) finishDeletes() {
 		}
 	}
 }
+
+// finishDelete deletes a marked volume, and reports whether that was possible.
+func (s *State) finishDelete(v Volume) bool {
+	return !s.awaitsClones(v) && s.discard(v, s.Clock()) == nil
+}
+
+// awaitsClones reports whether clones, including those in /RecycleBin, postpone the deferred deletion of v.
+func (s *State) awaitsClones(v Volume) bool { return s.Format() >= 12 && s.checkNoClones(v) != nil }
 
 // checkWritable returns an error if v accepts no writers.
 func (v Volume) checkWritable() error {

@@ -50,7 +50,7 @@ func TestDeferredDelete(t *testing.T) {
 	do(t, f, Tick{Clock: 20})
 	volume(t, f, "/a")
 	disk.ReadOnly = true
-	do(t, f, disk, Delete{User: "ann", Path: "/b"}, Tick{Clock: 30})
+	do(t, f, disk, Delete{User: "ann", Path: "/b", Permanent: true, Volume: volume(t, f, "/b").ID}, Tick{Clock: 30})
 	volume(t, f, "/a")
 
 	trashed := join(RecycleBin, TrashName("a", v.ID))

@@ -2,19 +2,32 @@ package fsm
 
 import (
 	"cmp"
+	"math"
+	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/purpose"
 )
 
-// A clone can expire, so that a job that crashes leaves nothing behind. The first Tick after its time
-// deletes it exactly as Delete would. If Delete would be refused, each later Tick tries again.
+// A clone can expire. The first Tick after its time moves it to /RecycleBin. No user confirms that deletion, so it
+// is more careful than Delete (see checkExpiry). While an obstacle remains, each later Tick tries again.
+
+// reconnectTime is how long an expiry waits for a client that has lost its attachment, in microseconds.
+const reconnectTime = 90 * 1_000_000
 
 // Expiry says when a clone is deleted. It is zero for a volume that does not expire.
 type Expiry struct {
 	At      uint64 // on the cluster clock
 	Refused uint64 `json:",omitempty"` // when its deletion was last refused
+
+	// From format 12 on.
+	Lost       uint64 `json:",omitempty"` // when a client last lost its attachment
+	Disposable bool   `json:",omitempty"` // see disposable.go
+	Fencing    bool   `json:",omitempty"` // its clients were evicted, and it accepts no new ones
 }
 
 // SetExpiry sets, renews or removes the expiry of a clone, which may have been flattened since.
@@ -33,12 +46,12 @@ func (v Volume) expiryEntries() []indexEntry {
 	return []indexEntry{{byExpiry, "", number(max(v.Expiry.At, v.Expiry.Refused)) + number(v.ID), ""}}
 }
 
-// newExpiry returns the expiry after a duration, or none if that is 0. clock is the leader's reading.
-func (s *State) newExpiry(clock, duration uint64) Expiry {
+// expiryTime returns the Expiry.At after a duration, or 0 if the duration is 0. clock is the leader's reading.
+func (s *State) expiryTime(clock, duration uint64) uint64 {
 	if duration == 0 {
-		return Expiry{}
+		return 0
 	}
-	return Expiry{At: max(s.Clock(), clock) + duration}
+	return max(s.Clock(), clock) + duration
 }
 
 // ExpiryOf returns when a volume expires, in microseconds since the epoch, or 0 if it does not. If that
@@ -54,7 +67,7 @@ func (s *State) ExpiryOf(v Volume, now uint64) (at uint64, obstacle string) {
 		return at, ""
 	}
 
-	if err := s.checkDiscard(v); err != nil {
+	if err := cmp.Or(s.checkExpiry(v), v.checkNotFencing()); err != nil {
 		obstacle = err.Error()
 	}
 	return at, obstacle
@@ -66,40 +79,139 @@ func (c SetExpiry) apply(s *State) (any, error) {
 	case err != nil:
 		return nil, err
 	case c.ExpiresIn == 0:
+		value := v.removeExpiry(nil)
+		put(s, v)
+		return value, nil
 	case v.Origin == nil:
 		return nil, refuse(Unsupported, "%s was not created as a clone, and only clones can expire", v.Path)
 	case v.Restored.State == Standby:
 		return nil, refuse(Unsupported, "%s is a standby volume, which cannot expire", v.Path)
 	}
 
-	v.Expiry = s.newExpiry(c.Clock, c.ExpiresIn)
+	v.Expiry.At = s.expiryTime(c.Clock, c.ExpiresIn)
+	v.Expiry.Refused, v.Expiry.Fencing = 0, false
 	put(s, v)
 	return nil, nil
 }
 
-// expireClones tries to delete up to maxExpired clones whose time has passed. now is the wall clock.
-func (s *State) expireClones(now uint64) {
+// checkExpiry returns the reason why a clone must stay although its time has passed, or nil.
+func (s *State) checkExpiry(v Volume) error {
+	switch {
+	case s.Format() < 12:
+		return s.checkDiscard(v)
+	case v.Expiry.Disposable:
+		return s.checkDisposal(v)
+	case v.Schedule != nil:
+		return refuse(BadStatus, "%s has a schedule", v.Path)
+	case v.Restored.State == Standby: // before format 12, BeginUpdate kept the expiry
+		return refuse(BadStatus, "%s is a standby volume", v.Path)
+	}
+
+	if err := s.checkDiscard(v); err != nil {
+		return err
+	}
+	if lost := v.Expiry.Lost; lost != 0 && s.Clock() < lost+reconnectTime {
+		return refuse(Occupied, "a client of %s has lost its connection, and may reconnect", v.Path)
+	}
+	return cmp.Or(s.checkNoClones(v), s.checkNoUserHolds(v))
+}
+
+// checkNoClones returns an error if a clone reads from v. A clone in /RecycleBin counts, because the deletion of v
+// would purge it.
+func (s *State) checkNoClones(v Volume) error {
+	var err error
+	for _, id := range append(s.uuids(bySeq, visible(v.ID)), s.unlisted(v)...) {
+		if s.count(byParent, children(id, true)) > 0 {
+			return refuse(UnderSnapshot, "%s%s", v.Path, advice.HasClones)
+		}
+		if s.count(byParent, children(id, false)) > 0 {
+			err = refuse(UnderSnapshot, "%s has clones in %s", v.Path, RecycleBin)
+		}
+	}
+	return err
+}
+
+// checkNoUserHolds returns an error if a user holds a snapshot of v. A backup's hold does not count, because it
+// only keeps the base for the next backup.
+func (s *State) checkNoUserHolds(v Volume) error {
+	for _, n := range s.snapshotsOf(v) {
+		for _, h := range s.held(n) {
+			if !strings.HasPrefix(h.Owner, purpose.BackupHold) {
+				return refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, v.Path, h.Owner)
+			}
+		}
+	}
+	return nil
+}
+
+// awaitReconnect postpones the expiry of a volume whose client has lost its attachment.
+func (s *State) awaitReconnect(id chunk.VolumeID, clock uint64) {
+	if v := s.volume(id); v.Expiry.At != 0 && s.Format() >= 12 {
+		v.Expiry.Lost = max(s.Clock(), clock)
+		put(s, v)
+	}
+}
+
+// dueClones returns up to limit clones whose time had passed at the last Tick.
+func (s *State) dueClones(limit int) (due []chunk.VolumeID) {
 	clock := s.Clock()
-	var due []chunk.VolumeID
 	s.scan(byExpiry, "", "", func(key, _ []byte) bool {
 		if fromNumber(key) > clock {
 			return false
 		}
 		due = append(due, chunk.VolumeID(fromNumber(key[8:])))
-		return len(due) < maxExpired
+		return len(due) < limit
 	})
+	return due
+}
 
-	var deleted []string
-	for _, id := range due {
+// OverdueClones returns the clones whose expiry is postponed, longest overdue first.
+func (s *State) OverdueClones() (overdue []Volume) {
+	for _, id := range s.dueClones(math.MaxInt) {
+		if v := s.volume(id); v.Expiry.Refused != 0 {
+			overdue = append(overdue, v)
+		}
+	}
+	slices.SortFunc(overdue, func(a, b Volume) int { return cmp.Or(cmp.Compare(a.Expiry.At, b.Expiry.At), cmp.Compare(a.ID, b.ID)) })
+	return overdue
+}
+
+// expireClones tries to delete up to maxExpired clones whose time has passed. now is the wall clock.
+func (s *State) expireClones(now uint64) {
+	var evicted, deleted []string
+	for _, id := range s.dueClones(maxExpired) {
 		v := s.volume(id)
-		if err := s.discard(v, clock); err != nil {
-			v.Expiry.Refused = clock
-			put(s, v)
+		if s.checkExpiry(v) != nil {
+			v.Expiry.Fencing = false
+			s.postponeExpiry(v)
 			continue
 		}
+
+		if v.Expiry.Disposable {
+			if !v.Expiry.Fencing && s.evictClients(&v) {
+				evicted = append(evicted, v.Path)
+			}
+			if len(s.AttachmentsOf(id)) > 0 {
+				s.postponeExpiry(v)
+				continue
+			}
+			put(s, v)
+			s.changeMaker(v, ByUser, ByExpiry)
+		}
+
+		must(s.discard(v, s.Clock()))
 		deleted = append(deleted, v.Path)
 	}
+
+	const why = "When a disposable clone expires, its clients are fenced and its reservations end."
+	s.noteExpiry(Event{Severity: Note, Time: now, Why: why}, evicted, "lost all clients")
 	s.noteExpiry(Event{Severity: Note, Time: now}, deleted, "expired")
+}
+
+// postponeExpiry stores v, and leaves its expiry to a later Tick.
+func (s *State) postponeExpiry(v Volume) {
+	v.Expiry.Refused = s.Clock()
+	put(s, v)
 }
 
 // expiryActor makes the events about expiry count as activity, so that they displace no failure.
@@ -114,13 +226,20 @@ func (s *State) noteExpiry(e Event, paths []string, what string) {
 	s.recordEvents(expiryActor, e)
 }
 
-// keepRestored removes the expiry of a volume that a user restores, because the next Tick would delete it
-// again. The caller stores v.
-func (s *State) keepRestored(v *Volume, path string, now uint64) {
+// keepRestored removes the expiry of a volume that a user has restored, because the next Tick would delete it
+// again. It stores v, and returns the value of RestoreFile.
+func (s *State) keepRestored(v Volume, now uint64) any {
 	if v.Expiry.At != 0 {
-		v.Expiry = Expiry{}
-		s.noteExpiry(Event{Severity: Note, Time: now, Why: "It was restored after its deletion."}, []string{path}, "will no longer expire")
+		s.noteExpiry(Event{Severity: Note, Time: now, Why: "It was restored after its deletion."}, []string{v.Path}, "will no longer expire")
+		s.changeMaker(v, ByExpiry, ByUser)
 	}
+
+	adoption := v.removeExpiry(nil)
+	put(s, v)
+	if adoption != nil {
+		return adoption
+	}
+	return v
 }
 
 // dropExpiries removes all expiries from revived metadata, because the lost history may have renewed or

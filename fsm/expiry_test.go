@@ -63,12 +63,12 @@ func TestCloneExpires(t *testing.T) {
 
 func TestExpiryIsPostponed(t *testing.T) {
 	for why, test := range map[string]struct{ begin, end Command }{
-		"is attached": {Attach{Path: "/job", Gateway: "g"}, Detach{Attachment: 1}},
+		"is attached": {Attach{Path: "/job", Gateway: "g"}, Detach{Attachment: 1, Closed: true}},
 		"has snapshots": {
 			CreateSnapshot{User: "ann", Path: "/job", Name: "s", UUID: id(2)}, DeleteSnapshot{User: "ann", UUID: id(2)},
 		},
 		"has clones": {
-			Clone{User: "ann", Path: "/job", Destination: "/heir", Lazy: true, UUID: id(2), Hidden: id(3)}, Delete{User: "ann", Path: "/heir"},
+			Clone{User: "ann", Path: "/job", Destination: "/heir", Lazy: true, UUID: id(2), Hidden: id(3)}, Delete{User: "ann", Path: "/heir", Permanent: true, Volume: 5},
 		},
 	} {
 		t.Run(why, func(t *testing.T) {

@@ -68,7 +68,8 @@ const (
 	//	   writers that advance for several snapshots at once (attachment.go);
 	//	   purges that a second server confirms, and CompareStates (purgeorder.go); the IDs before a revival (dead.go)
 	//	12 snapshot numbers without the jumps of revivals (snapshot.go); the order of a disk's connections (connection.go);
-	//	   idempotency keys (once.go), and the bucket of their receipts (receipt.go)
+	//	   idempotency keys (once.go), and the bucket of their receipts (receipt.go);
+	//	   disposable clones (disposable.go), and more obstacles to automatic deletions (expiry.go, deferred.go)
 	Format uint64 = 12
 )
 

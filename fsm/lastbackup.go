@@ -33,6 +33,7 @@ const (
 	backedUp      = "b"
 	neverBackedUp = "n"
 	healed        = "h"
+	maybeSkipped  = "d" // disposable clones; see SkipsBackup
 )
 
 // RecordBackup records that a snapshot was backed up.
@@ -86,6 +87,8 @@ func (v Volume) backupEntries() []indexEntry {
 	switch {
 	case v.Purging || v.Trash != nil || v.BackedUp == 0 && v.BackupAge == NoBackup:
 		return nil
+	case v.Expiry.Disposable:
+		group = maybeSkipped
 	case v.BackedUp == 0:
 		group = neverBackedUp
 	}
@@ -99,7 +102,7 @@ func (v Volume) backupEntries() []indexEntry {
 // BackupsInUse reports whether any volume has a backup.
 func (s *State) BackupsInUse() bool { return s.count(byBackup, backedUp) > 0 }
 
-// BackupGaps lists the volumes that backups do not protect, longest overdue first.
+// BackupGaps lists the volumes that backups do not protect, longest overdue first. Disposable clones come last.
 type BackupGaps struct {
 	Stale   []chunk.VolumeID // the last backup is overdue
 	Missing []chunk.VolumeID // the first backup is overdue
@@ -125,6 +128,15 @@ func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
 	}
 	gaps.Stale, gaps.Missing = overdue(backedUp), overdue(neverBackedUp)
 	gaps.Pending = s.count(byBackup, neverBackedUp) - len(gaps.Missing)
+	for _, id := range overdue(maybeSkipped) {
+		switch v := s.volume(id); {
+		case s.SkipsBackup(v):
+		case v.BackedUp == 0:
+			gaps.Missing = append(gaps.Missing, id)
+		default:
+			gaps.Stale = append(gaps.Stale, id)
+		}
+	}
 	s.scan(byBackup, healed, number(now-min(now, doubtTime)), func(key, _ []byte) bool {
 		gaps.Doubtful = append(gaps.Doubtful, chunk.VolumeID(fromNumber(key[8:])))
 		return true
@@ -156,8 +168,9 @@ func (c ExpectBackup) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v.BackupAge = c.MaxAge
+	value := v.adopt(nil)
 	put(s, v)
-	return nil, nil
+	return value, nil
 }
 
 // recordDeletion records that v is being purged, if it has a backup. Dropping the oldest record

@@ -104,6 +104,7 @@ func (c GroupVolume) apply(s *State) (any, error) {
 		put(s, v)
 		return nil, nil
 	}
+	value := v.adopt(nil)
 	ids := s.MemberIDs(v)
 	switch {
 	case v.Deleting:
@@ -112,7 +113,7 @@ func (c GroupVolume) apply(s *State) (any, error) {
 		return nil, refuse(BadStatus, "group %s has %d volumes, which is the limit", c.Group, len(ids))
 	case len(ids) == 0:
 		put(s, v)
-		return nil, nil
+		return value, nil
 	}
 	other := s.volume(ids[0])
 	shared := cmp.Or(other.Schedule, v.Schedule)
@@ -128,7 +129,7 @@ func (c GroupVolume) apply(s *State) (any, error) {
 	if shared != nil {
 		s.shareSchedule(v, Schedule{Every: shared.Every, Keep: shared.Keep, Next: c.Time, Late: s.Clock(), Last: shared.Last})
 	}
-	return nil, nil
+	return value, nil
 }
 
 // extendsSchedule reports whether grouping two volumes gives one a schedule that its quota must allow.

@@ -56,6 +56,7 @@ func (c Once) apply(s *State) (any, error) {
 	switch refusal, refused := errors.AsType[*Error](err); {
 	case err == nil:
 		result = s.receiptOf(c.Command, value)
+		result.Warning = WarningOf(value)
 	case refused && refusal.Kind != Stale:
 		result.Refusal = refusal
 	default:

@@ -13,6 +13,7 @@ const receiptFormat = 12
 // receives. The zero Receipt is a success without such a value.
 type Receipt struct {
 	Refusal *Error `json:",omitempty"`
+	Warning string `json:",omitempty"` // see WarningOf
 
 	UUID        uuid.UUID      `json:",omitzero"`  // the snapshot or the task
 	Clone       chunk.VolumeID `json:",omitempty"` // the first ID of the clone
@@ -20,6 +21,18 @@ type Receipt struct {
 	Undo        *string        `json:",omitempty"` // the value of RecoverGroup
 	Snapshots   []Snapshot     `json:",omitempty"`
 	Reservation *Reservation   `json:",omitempty"`
+}
+
+// WarningOf returns the warning for the user that a command's value contains, or "". A warning begins with the
+// path of its volume, by which package client recognizes it.
+func WarningOf(value any) string {
+	switch value := value.(type) {
+	case Adoption:
+		return value.Warning
+	case Task:
+		return value.Warning
+	}
+	return ""
 }
 
 // receiptOf returns the receipt of a command that has succeeded.

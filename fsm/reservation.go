@@ -279,9 +279,9 @@ func (r Reservation) String() string {
 	return fmt.Sprintf("disk %s of %s on %s%s, since %s", r.UUID, r.User, r.Machine, purpose, since)
 }
 
-// Ended reports whether an attachment has outlived its reservation, its connection, or the data that it saw.
+// Ended reports whether an attachment was revoked, or has outlived its reservation, its connection, or the data that it saw.
 func (s *State) Ended(a Attachment) bool {
-	return s.reservationMovedOn(a) || s.predatesLoss(a)
+	return a.Revoked || s.reservationMovedOn(a) || s.predatesLoss(a)
 }
 
 // checkUnreserved returns an error if a reservation of v's head conflicts with access in the given
@@ -391,7 +391,7 @@ func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 		}
 		return r, false, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
 	}
-	return r, false, cmp.Or(s.canReserve(c, v, r), s.canUseKey(c, r))
+	return r, false, cmp.Or(v.checkNotFencing(), s.canReserve(c, v, r), s.canUseKey(c, r))
 }
 
 func (c Reserve) check() error {

@@ -46,7 +46,7 @@ const (
 )
 
 // SetSchedule sets or replaces the schedule of a volume and its group. The first run is due
-// immediately. Its value is the Volume.
+// immediately. Its value is the Volume, or an Adoption.
 type SetSchedule struct {
 	User  string
 	Time  uint64
@@ -190,7 +190,11 @@ func (c SetSchedule) apply(s *State) (any, error) {
 		next.Last = v.Schedule.Last
 	}
 	s.shareSchedule(v, next)
-	return s.volume(v.ID), nil
+
+	v = s.volume(v.ID)
+	value := v.adopt(v)
+	put(s, v)
+	return value, nil
 }
 
 // shareSchedule gives a schedule to v and the other members of its group.

@@ -59,6 +59,7 @@ const (
 	ByRollback Maker = "rollback" // the content before a rollback
 	ByBackup   Maker = "backup"   // created by a backup client, which must also delete it
 	ByMove     Maker = "move"     // see SnapshotMove
+	ByExpiry   Maker = "expiry"   // a user's snapshot, while its disposable clone is in /RecycleBin
 )
 
 func (n Snapshot) table() string { return "snapshots" }
@@ -383,7 +384,11 @@ func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	return n
 }
 
-func (c DeleteSnapshot) apply(s *State) (any, error) { return nil, s.noteSuccess(c.Note, c.delete(s)) }
+func (c DeleteSnapshot) apply(s *State) (any, error) {
+	n, _, _ := s.named(c) // delete reports the error
+	note := s.noteUnlessRoutine(c.Note, n.Path)
+	return nil, s.noteSuccess(note, c.delete(s))
+}
 
 func (c DeleteSnapshot) delete(s *State) error {
 	n, ok, err := s.named(c)

@@ -210,11 +210,15 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 	}
 	v.Size, v.Recovered, v.Saved = max(v.Size, c.Size), uuid.Nil, uuid.Nil
 	s.markChanged(&v)
+	var value any
+	if s.Format() >= 12 { // a standby volume cannot expire
+		value = v.removeExpiry(nil)
+	}
 	put(s, v)
 	if had.Source != c.Source {
 		s.dropUpdate(had.Staged)
 	}
-	return nil, nil
+	return value, nil
 }
 
 // dropUpdate deletes the snapshot of an obsolete update, if that exists, as soon as it is unused.

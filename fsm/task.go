@@ -24,6 +24,8 @@ type Task struct {
 
 	Status   TaskStatus `json:"-"` // derived from the volume; set by queries
 	Progress int        `json:"-"` // percent; set by queries
+
+	Warning string `json:"-"` // only in the value of a repeated Clone
 }
 
 func (t Task) table() string { return "tasks" }

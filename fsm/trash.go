@@ -57,7 +57,7 @@ type Delete struct {
 }
 
 // RestoreFile moves a volume from /RecycleBin back to its original path, or cancels a deferred
-// deletion. It removes the volume's expiry. Its value is the Volume.
+// deletion. It removes the volume's expiry. Its value is the Volume, or an Adoption.
 type RestoreFile struct {
 	User string
 	Path string // in /RecycleBin
@@ -93,7 +93,10 @@ func (s *State) Trashed() (ids []chunk.VolumeID) {
 	return ids
 }
 
-func (c Delete) apply(s *State) (any, error) { return nil, s.noteSuccess(c.Note, c.delete(s)) }
+func (c Delete) apply(s *State) (any, error) {
+	note := s.noteUnlessRoutine(c.Note, c.Path)
+	return nil, s.noteSuccess(note, c.delete(s))
+}
 
 func (c Delete) check() error {
 	switch {
@@ -122,6 +125,11 @@ func (c Delete) delete(s *State) error {
 	}
 	if f.Directory != nil {
 		return f.Directory.delete(s)
+	}
+
+	repeated := c.Deferred && f.Volume.Deleting
+	if repeated && s.awaitsClones(*f.Volume) {
+		return nil
 	}
 
 	err = s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
@@ -274,10 +282,8 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	if v.Deleting {
 		v.Deleting = false
-		s.keepRestored(&v, v.Path, c.Time)
 		s.rejoin(&v)
-		put(s, v)
-		return v, nil
+		return s.keepRestored(v, c.Time), nil
 	}
 	if v.Trash == nil {
 		return nil, refuse(BadStatus, "%s is not deleted", c.Path)
@@ -302,13 +308,12 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	trash := *v.Trash
 	v.Trash = nil
-	s.keepRestored(&v, trash.Path, c.Time)
 	s.rejoin(&v)
 	v = s.move(v, trash.Path)
 	if trash.Task != nil {
 		put(s, s.staged(*trash.Task))
 	}
-	return v, nil
+	return s.keepRestored(v, c.Time), nil
 }
 
 // restored detects a repeated command: it returns the volume that was already restored from path.

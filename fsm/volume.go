@@ -162,7 +162,7 @@ type CreateVolume struct {
 	Encrypted bool `json:",omitempty" since:"7,drop"`
 }
 
-// Rename moves a volume to another path. Its value is the Volume.
+// Rename moves a volume to another path. Its value is the Volume, or an Adoption.
 type Rename struct {
 	User        string
 	Path        string
@@ -330,7 +330,11 @@ func (c Rename) apply(s *State) (any, error) {
 	if _, ok := s.lookup(c.Destination); ok {
 		return nil, refuse(Exists, "%s already exists", c.Destination)
 	}
-	return s.move(v, c.Destination), nil
+
+	v = s.move(v, c.Destination)
+	value := v.adopt(v)
+	put(s, v)
+	return value, nil
 }
 
 // moved detects a repeated move: it returns the volume at destination if that came from path.

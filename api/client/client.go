@@ -75,6 +75,8 @@ type Client struct {
 	// ReloadToken, if set, is called when a request is refused with [InvalidUser]. If it returns another
 	// token, the client repeats the request, and uses that token from then on.
 	ReloadToken func() (string, error)
+	// Warn, if set, receives each warning about a volume, such as that a clone is no longer disposable.
+	Warn func(warning string)
 
 	reloaded atomic.Pointer[string] // replaces Token
 	servers  []string               // base URLs
@@ -295,6 +297,7 @@ func (c *Client) send(ctx context.Context, action, key string, request any, repl
 			if err != nil {
 				return fmt.Errorf("%s: %w", action, err)
 			}
+			c.warn(reply.Head().Warnings)
 			return nil
 		}
 		if last == nil || ctx.Err() == nil {
@@ -315,6 +318,14 @@ func (c *Client) send(ctx context.Context, action, key string, request any, repl
 		if ctx.Err() != nil {
 			return fmt.Errorf("%s: %w; last try: %w", action, context.Cause(ctx), last)
 		}
+	}
+}
+
+// warn passes a reply's warning about a volume to Warn. That warning is the last one, and begins with a path.
+// The others concern the form of the request, which the caller cannot change.
+func (c *Client) warn(warnings string) {
+	if _, rest, found := strings.Cut("; "+warnings, "; /"); found && c.Warn != nil {
+		c.Warn("/" + rest)
 	}
 }
 

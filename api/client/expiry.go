@@ -2,8 +2,8 @@ package client
 
 import "context"
 
-// SetExpiry sets or renews the time at which a clone moves to /RecycleBin. Whatever would refuse
-// [Client.DeleteFile] postpones that.
+// SetExpiry sets or renews the time at which a clone moves to /RecycleBin. FileInfo.ExpiryPostponed names
+// an obstacle that keeps it longer.
 func (c *Client) SetExpiry(ctx context.Context, r SetExpiryRequest) error {
 	return c.do(ctx, "SetExpiry", r, new(Reply))
 }
@@ -24,4 +24,20 @@ func (c *Client) RemoveExpiry(ctx context.Context, r RemoveExpiryRequest) error 
 type RemoveExpiryRequest struct {
 	User string
 	File string `since:"11"`
+}
+
+// ListOverdueClones returns a page of the clones whose expiry is postponed, longest overdue first. Only
+// administrators may call it.
+func (c *Client) ListOverdueClones(ctx context.Context, r OverdueClonesRequest) (OverdueClonesReply, error) {
+	return get[OverdueClonesReply](ctx, c, "ListOverdueClones", r)
+}
+
+// OverdueClonesRequest is the request of [Client.ListOverdueClones].
+type OverdueClonesRequest struct{ Page }
+
+// OverdueClonesReply is the reply of [Client.ListOverdueClones].
+type OverdueClonesReply struct {
+	Reply
+	TotalCount int
+	FileInfos  []FileInfo
 }

@@ -6,7 +6,7 @@ type Reply struct {
 	Message   string
 	RequestID string `json:"RequestId"`
 	Detail    string `json:",omitempty"` // explains a failure
-	Warnings  string `json:",omitempty"` // names the parameters that the server ignored
+	Warnings  string `json:",omitempty"` // about ignored parameters, and then about the volume
 }
 
 // Head returns r. Through embedding, it gives access to the common fields of any reply.
@@ -65,6 +65,10 @@ type FileInfo struct {
 	Expires uint64 `json:",omitempty"`
 	// ExpiryPostponed says why the clone cannot be deleted, although that time has passed.
 	ExpiryPostponed string `json:",omitempty"`
+	// Disposable means that the clone expires even if it has clients or snapshots.
+	Disposable bool `json:",omitempty"`
+	// SkipsBackup means that a backup of all volumes, or of a directory, leaves this disposable clone out.
+	SkipsBackup bool `json:",omitempty"`
 
 	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
 	// Time in which the cluster is off postpones it. It is set only by ListFile.

@@ -170,6 +170,9 @@ type CloneRequest struct {
 	// A repeated request changes neither of these.
 	Label     string `since:"11"`                  // see Client.LabelFile
 	ExpiresIn uint64 `query:"omitzero" since:"11"` // see SetExpiryRequest
+
+	// Disposable lets the clone expire even if it has clients or snapshots. It requires ExpiresIn.
+	Disposable bool `query:"omitzero" since:"12"`
 }
 
 // RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is

@@ -79,6 +79,7 @@ var checks = []check{
 	{"secrets", checkSecrets},
 	{"tokens", checkTokens},
 	{"schedules", checkSchedules},
+	{"overdue-clones", checkOverdueClones},
 	{"backup-jobs", checkBackupJobs},
 	{"backup-runs", checkBackupRuns},
 	{"backups", checkBackups},

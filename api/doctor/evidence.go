@@ -23,6 +23,7 @@ type Evidence struct {
 	Open    client.AttachmentsReply
 	Trash   int                        // volumes in the recycle bin
 	Late    client.SchedulesReply      // first page of the overdue schedules
+	Expired client.OverdueClonesReply  // first page of the overdue clones
 	Backups client.OverdueBackupsReply // first page
 
 	BackupJobs client.BackupJobsReply // empty if the leader predates them

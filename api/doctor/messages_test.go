@@ -55,6 +55,8 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a lost address":        func(e *Evidence) { e.Nodes.Nodes[0].LostAddress = true },
 	"a wrong clock":         func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },
 
+	"an overdue clone": func(e *Evidence) { e.postponeExpiry(twoYears) },
+
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
 	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },
 	"slow reads":             func(e *Evidence) { e.Fleet.Chunkservers[0].ReadLatency = 300_000 },

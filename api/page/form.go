@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 // actionView is the data of a form.
@@ -72,6 +73,13 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 		p.reveal(w, r, v, a)
 		return
 	}
+
+	result := url.Values{"done": {name}}
+	v.api.Warn = func(warning string) { // the URL gets only a flag, so that a link cannot put text on the page
+		if strings.Contains(warning, advice.Adopted) {
+			result.Set("adopted", "1")
+		}
+	}
 	err := a.checkTarget(r.Context(), v, r.PostForm)
 	var next string
 	if err == nil {
@@ -81,7 +89,6 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 		p.form(w, r, v, http.StatusConflict, reason(err))
 		return
 	}
-	result := url.Values{"done": {name}}
 	for _, f := range a.Fields {
 		if size := r.PostFormValue(f.Name); f.size && !isExact(r.PostForm) && bytesize.Rounding(size) != "" {
 			result.Add("rounded", size)

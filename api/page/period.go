@@ -30,7 +30,7 @@ type window struct {
 func parseWindow(u *url.URL) (window, error) {
 	w := window{seconds: hour, path: u.Path, query: u.Query()}
 	length, end := w.query.Get("period"), w.query.Get("end")
-	for _, name := range []string{"period", "end", "done", "rounded"} { // the last two confirm an action once
+	for _, name := range []string{"period", "end", "done", "rounded", "adopted"} { // the last three confirm an action once
 		w.query.Del(name)
 	}
 	if end != "" {

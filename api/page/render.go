@@ -140,6 +140,9 @@ func (p *page) show(w http.ResponseWriter, r *http.Request, status int, name str
 	v.Form, v.Cluster = formSecret(w, r), p.clusterName(v.Visitor)
 	completed, _ := actionNamed(r.FormValue("done"))
 	v.Done = completed.done
+	if v.Done != "" && r.FormValue("adopted") != "" {
+		v.Done += " The clone is no longer disposable."
+	}
 	for _, size := range r.Form["rounded"] {
 		if note := bytesize.Rounding(size); note != "" && v.Done != "" {
 			v.Done += " " + note + "."

@@ -146,6 +146,8 @@ var volumeActions = map[string]action{
 	},
 	"schedule":        scheduleAction,
 	"remove-schedule": removeScheduleAction,
+	"expire":          expireAction,
+	"remove-expiry":   removeExpiryAction,
 	"expect-backup":   expectBackupAction,
 }
 

@@ -271,7 +271,11 @@ type Device struct {
 }
 
 // Close closes the handle. The last Close releases the attachment.
-func (d *Device) Close() error {
+func (d *Device) Close() error { return d.close(true) }
+
+// close implements Close. done reports that the client disconnected cleanly. Any other client may
+// reconnect, so the leader postpones the expiry of its volume.
+func (d *Device) close(done bool) error {
 	g, a := d.gateway, d.attachment
 	g.mu.Lock()
 	g.recordLosses()
@@ -285,7 +289,11 @@ func (d *Device) Close() error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	err := a.volume.Close(ctx)
+	release := a.volume.Close
+	if done {
+		release = a.volume.Finish
+	}
+	err := release(ctx)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()

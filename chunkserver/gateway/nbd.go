@@ -126,7 +126,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	}
 	_, isBackup := uuidAfter(backupPrefix, name)
 	unlimited := isBackup && e.client.User == fsm.Root
-	return device{use: d, unlimited: unlimited, close: func(bool) error { return d.Close() }}, nil
+	return device{use: d, unlimited: unlimited, close: d.close}, nil
 }
 
 // use is the methods that Device and Disk share with the underlying volume.

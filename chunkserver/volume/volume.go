@@ -175,8 +175,8 @@ func (v *Volume) Sync(context.Context) error { return v.attachment.err() }
 // is still detached, but the cluster must fence it before another writer can attach.
 func (v *Volume) Close(ctx context.Context) error { return v.close(ctx, false) }
 
-// Finish is Close for a disk whose client has disconnected cleanly. A disk that waits to replace
-// it can then proceed.
+// Finish is Close for a client that has disconnected cleanly. A disk that waits to replace
+// it can then proceed, and so can the expiry of a clone.
 func (v *Volume) Finish(ctx context.Context) error { return v.close(ctx, true) }
 
 func (v *Volume) close(ctx context.Context, done bool) error {

@@ -35,6 +35,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.ExpireTrash{}, exempt},
 
 		// The leader's own tasks create these commands, with the reading on which they have based their decision.
+		{fsm.Detach{}, exempt},
 		{fsm.RunGroupSchedule{}, exempt},
 		{fsm.RunSchedule{}, exempt},
 		{fsm.Sweep{}, exempt},

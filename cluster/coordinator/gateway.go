@@ -293,7 +293,7 @@ func (g *gateway) release(ctx context.Context, req wire.Release) (struct{}, erro
 
 	ctx, done := g.of.within(ctx)
 	defer done()
-	_, err = g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed})
+	_, err = g.of.node.Apply(ctx, fsm.Detach{Attachment: req.Attachment, Seq: req.Seq, Closed: req.Closed, Clock: g.of.chunkservers.clock()})
 	g.of.wakeClaims()
 	g.of.wakeSoon()
 	return struct{}{}, refusal(err)

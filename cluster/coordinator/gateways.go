@@ -253,7 +253,7 @@ func (gs *gateways) execute(e *lease.Errand) error {
 		}
 		return err
 	}
-	_, err := gs.node.Apply(ctx, fsm.Detach{Attachment: a.ID})
+	_, err := gs.node.Apply(ctx, fsm.Detach{Attachment: a.ID, Clock: gs.chunkservers.clock()})
 	if err == nil {
 		gs.wakeClaims()
 		gs.log.Info("ended an attachment that no gateway holds", "attachment", a.ID, "volume", a.Volume, "gateway", a.Gateway)

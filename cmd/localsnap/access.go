@@ -114,7 +114,11 @@ func (a *access) connect() (name string, err error) {
 		}
 	}
 	a.api, name, err = a.client(a.Servers, a.err)
-	return name, err
+	if err != nil {
+		return name, err
+	}
+	a.api.Warn = func(warning string) { fmt.Fprintln(a.err, "warning:", plain(warning)) }
+	return name, nil
 }
 
 // endpoints returns the selected servers as --servers takes them.

@@ -68,6 +68,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	} {
 		o.follow(command)
 	}
+	o.run(append(o.cover("localsnap clone expire VOLUME --never")[:2], "/v", "--never")...)
 	o.run(append(o.cover("localsnap cluster backup FILE")[:2], filepath.Join(dir, "metadata"))...)
 	o.run(append(o.cover("localsnap doctor"), o.noRoles)...)
 	o.run(append(o.cover("localsnap doctor --bundle report")[:2], filepath.Join(dir, "report.tar.gz"), o.noRoles)...)

@@ -199,6 +199,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	if d.Mount != "" {
 		where += ", mounted at " + d.Mount
 	}
+	a.noteExpiry(ctx, c.Volume)
 	return a.say(shownDisk(d), "attached %s as %s (%s)%s", c.Volume, d.Path(), d.Device, where)
 }
 

@@ -36,6 +36,7 @@ func (c *volumeChown) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Path)
 	}
 	a.User = c.Owner // the caller's own user may no longer see it
+	a.noteExpiry(ctx, c.Path)
 	left := ""
 	if before.Group != "" && before.User != c.Owner {
 		left = ", and has left group " + before.Group

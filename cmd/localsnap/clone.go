@@ -26,6 +26,7 @@ type cloneCreate struct {
 	Poolset     string   `aliases:"pool" placeholder:"NAME" help:"Fail unless the source is in this pool. A clone is always in the pool of its source. Alias: --pool."`
 	Label       string   `placeholder:"TEXT" help:"Give the clone a label, by which volume list --label finds it."`
 	ExpiresIn   lifetime `placeholder:"DURATION" help:"Move the clone to /RecycleBin after this time, such as 2h. See clone expire."`
+	Disposable  bool     `help:"Let the clone expire even if it is in use or has snapshots, and skip it in backups. Requires --expires-in."`
 	waiting
 	diskState `embed:""`
 }
@@ -42,6 +43,8 @@ func (c *cloneCreate) Validate() error {
 	switch {
 	case c.Wait && !c.Flatten:
 		return errors.New("--wait is for --flatten: a clone is usable immediately")
+	case c.Disposable && c.ExpiresIn == 0:
+		return errors.New("--disposable requires --expires-in")
 	case c.ReadOnly && c.Source.name == "":
 		return errors.New("--read-only is for clones of a snapshot")
 	}
@@ -61,6 +64,9 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Source.String())
 	}
 	a.warnAboutSpace(ctx, c.Destination, 0)
+	if c.ExpiresIn != 0 {
+		a.noteExpiry(ctx, c.Destination)
+	}
 	if c.Flatten {
 		if err := a.flatten(ctx, c.Destination, c.Wait); err != nil {
 			return err
@@ -80,7 +86,7 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 
 // clone creates the clone. A source volume that is attached here is flushed first.
 func (c *cloneCreate) clone(ctx context.Context, a *access) (created client.CloneReply, err error) {
-	request := client.CloneRequest{User: a.User, Destination: c.Destination, Poolset: c.Poolset, Label: c.Label, ExpiresIn: uint64(c.ExpiresIn)}
+	request := client.CloneRequest{User: a.User, Destination: c.Destination, Poolset: c.Poolset, Label: c.Label, ExpiresIn: uint64(c.ExpiresIn), Disposable: c.Disposable}
 	if c.Source.name != "" {
 		request.File, request.Name, request.Readonly = c.Source.file, c.Source.name, c.ReadOnly
 		return get(ctx, a, a.api.CloneVolume, request)
@@ -138,6 +144,7 @@ func (c *cloneFlatten) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	a.printExpiry(info)
 	if info.Status == client.FileDone {
 		return a.say(info, "%s is independent", c.Path)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -26,7 +27,8 @@ type cloneExpire struct {
 }
 
 func (*cloneExpire) Help() string {
-	return "An expired clone stays as long as it is in use, or has snapshots or clones. Time in which the cluster is off does not count. For example:\n\n" +
+	return "An expired clone stays as long as it has clones, holds or a schedule. Unless it is disposable, it also stays while it is in use or has snapshots.\n" +
+		"Time in which the cluster is off does not count. For example:\n\n" +
 		"  localsnap clone expire /copy --in 2h"
 }
 
@@ -46,6 +48,35 @@ func (c *cloneExpire) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.say(info, "%s expires at %s", c.Path, expiryText(info))
+}
+
+// noteExpiry reminds the user if a volume, or the volume of VOLUME@SNAPSHOT, will expire. The command has already
+// succeeded, so a failed query only omits the note.
+func (a *access) noteExpiry(ctx context.Context, name string) {
+	path, _, _ := strings.Cut(name, "@")
+	if info, err := a.volume(ctx, path); err == nil {
+		a.printExpiry(info)
+	}
+}
+
+// printExpiry is noteExpiry for a volume that the command has queried.
+func (a *access) printExpiry(f client.FileInfo) {
+	if f.Expires == 0 {
+		return
+	}
+
+	when := expiryText(f)
+	if f.Disposable {
+		when += ", even if it is in use"
+	}
+	fmt.Fprintln(a.err, plain(fmt.Sprintf("note: %s expires at %s; to keep it, run: localsnap clone expire %s --never", f.File, when, argument(f.File))))
+}
+
+func disposableText(f client.FileInfo) string {
+	if f.Disposable {
+		return "yes"
+	}
+	return "-"
 }
 
 func expiryText(f client.FileInfo) string {

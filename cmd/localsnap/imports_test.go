@@ -88,6 +88,7 @@ var imports = map[string][]string{
 		"api/overview",
 		"cluster/retention",
 		"fsm",
+		"internal/advice",
 		"internal/hosts",
 		"internal/inprocess",
 		"internal/latency",
@@ -822,6 +823,7 @@ var imports = map[string][]string{
 		"internal/advice",
 		"internal/memfile",
 		"internal/paths",
+		"internal/purpose",
 		"internal/size",
 	},
 	// Drives the binary; uses store only to create small journals.

@@ -95,6 +95,7 @@ var optionalColumns = []struct {
 	{"HEALTH", func(f client.FileInfo) bool { return f.Health != "" }, func(f client.FileInfo) string { return cmp.Or(string(f.Health), "-") }},
 	{"PURGED BY", func(f client.FileInfo) bool { return f.PurgedBy != 0 }, purgeText},
 	{"EXPIRES", func(f client.FileInfo) bool { return f.Expires != 0 }, expiryText},
+	{"DISPOSABLE", func(f client.FileInfo) bool { return f.Disposable }, disposableText},
 }
 
 func purgeText(f client.FileInfo) string {

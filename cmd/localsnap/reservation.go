@@ -69,6 +69,7 @@ func (a *access) reserve(ctx context.Context, request client.CreateReservationRe
 	if err != nil {
 		return err
 	}
+	a.noteExpiry(ctx, r.File)
 	switch {
 	case r.Key != request.Key:
 		return errors.Join(errNoKeys, tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID}))
@@ -198,6 +199,7 @@ func (c *reservationRelease) Run(ctx context.Context, a *access) error {
 		if r, err = get(ctx, a, a.api.TakeOver, client.TakeOverRequest{User: a.User, UUID: r.Next}); err != nil {
 			return err
 		}
+		a.noteExpiry(ctx, r.File)
 		return a.say(r, "%s has replaced %v", r.Export(), c.Export)
 	case r.After != "":
 		return a.deleteReservation(ctx, c.Export)
@@ -214,6 +216,7 @@ func (c *reservationTakeOver) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	a.noteExpiry(ctx, r.File)
 	return a.say(r, "%v has taken over %s", c.Export, r.File)
 }
 

@@ -240,6 +240,7 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Path)
 	}
+	a.noteExpiry(ctx, c.New)
 	return a.sayVolume(ctx, c.New, "renamed %s to %s", c.Path, c.New)
 }
 

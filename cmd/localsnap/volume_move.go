@@ -70,6 +70,7 @@ func (c *volumeMove) Run(ctx context.Context, a *access) error {
 		a.noteBesideProgress(text)
 	}
 	if c.NoWait {
+		a.noteExpiry(ctx, c.Path)
 		return a.sayVolume(ctx, c.Path, "a node moves %s to pool %s; for its progress, run: localsnap status", c.Path, c.Pool)
 	}
 	f := &mover.Follower{API: a.api, Target: begun.Target, Patience: c.Patience, Note: a.noteBesideProgress}
@@ -120,6 +121,7 @@ func (c *volumeMove) report(ctx context.Context, a *access, result mover.Result,
 		return a.sayVolume(ctx, c.Path, "%s is already in pool %s", c.Path, c.Pool)
 	}
 	defer a.noteBesideProgress("earlier metadata backups do not know of this move, so make a new one: localsnap cluster backup FILE")
+	a.noteExpiry(ctx, c.Path)
 	return a.sayVolume(ctx, c.Path, "moved %s to pool %s, with a pause of %v", c.Path, c.Pool, result.Pause.Round(time.Millisecond))
 }
 

@@ -29,3 +29,6 @@ const (
 	// AlsoInUse means that a disk or an NBD client is in the way too.
 	AlsoInUse = ", and is in use"
 )
+
+// Adopted follows the path in the warning that a request has made a disposable clone an ordinary one.
+const Adopted = " is no longer disposable"

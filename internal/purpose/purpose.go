@@ -8,3 +8,6 @@ const (
 	Restore      = "the restore of "
 	Import       = "the import of "
 )
+
+// BackupHold is the prefix of the owner of a backup's hold.
+const BackupHold = "backup to "
