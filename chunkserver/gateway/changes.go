@@ -122,4 +122,5 @@ func (c changes) Status(ctx context.Context, off, n int64) ([]nbd.Status, error)
 	return told, nil
 }
 
-func (c changes) Close() error { return nbdError(c.base.Close()) }
+// Close releases the base as finished. If the client was cut off, its own device reports that.
+func (c changes) Close() error { return nbdError(c.base.close(true)) }

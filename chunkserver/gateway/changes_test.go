@@ -56,5 +56,5 @@ func TestChangedSince(t *testing.T) {
 	if err := d.Close(true); err != nil {
 		t.Error(err)
 	}
-	f.expect(t, "attach /a@tuesday true", "attach /a@monday true", "diff /a@tuesday /a@monday", "close /a@monday", "close /a@tuesday")
+	f.expect(t, "attach /a@tuesday true", "attach /a@monday true", "diff /a@tuesday /a@monday", "finish /a@monday", "close /a@monday", "finish /a@tuesday", "close /a@tuesday")
 }

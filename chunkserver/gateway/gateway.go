@@ -271,7 +271,7 @@ type Device struct {
 }
 
 // Close closes the handle. The last Close releases the attachment.
-func (d *Device) Close() error { return d.close(true) }
+func (d *Device) Close() error { return d.close(false) }
 
 // close implements Close. done reports that the client disconnected cleanly. Any other client may
 // reconnect, so the leader postpones the expiry of its volume.

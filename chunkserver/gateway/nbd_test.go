@@ -256,3 +256,24 @@ func TestOnlyAdministratorsBackupsAreUnlimited(t *testing.T) {
 		d.Close(true)
 	}
 }
+
+// A client that was cut off may reconnect, so the leader must learn how each client has left.
+func TestOnlyACleanDisconnectFinishes(t *testing.T) {
+	t.Parallel()
+	for _, clean := range []bool{true, false} {
+		f := newFakeVolumes()
+		d, err := exports{gateway: newGateway(f, time.Minute), client: root}.Open(t.Context(), "/a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := d.Close(clean); err != nil {
+			t.Fatal(err)
+		}
+
+		if clean {
+			f.expect(t, "attach /a@ false", "finish /a@", "close /a@")
+		} else {
+			f.expect(t, "attach /a@ false", "close /a@")
+		}
+	}
+}
