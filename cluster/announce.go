@@ -32,7 +32,7 @@ func Diagnose(c Config, err error) *inventory.ServerDamage {
 	case errors.Is(err, ErrRestart):
 		return nil
 	case damaged:
-		d.File, d.Fault = absolute(damage.Path), faultText(damage.Err)
+		d.File, d.Fault, d.Stalled = absolute(damage.Path), faultText(damage.Err), damage.stalled()
 	case errors.As(err, new(disagreement)):
 		d.Fault = faultText(err)
 	default:

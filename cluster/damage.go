@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // DamageError means that a file of the member is corrupt or lost, or that its disk fails or hangs.
@@ -18,7 +19,14 @@ type DamageError struct {
 	Err  error  // the fault; its text names the file
 }
 
-func (e *DamageError) Error() string { return e.Err.Error() + "; " + logDamaged }
+func (e *DamageError) Error() string {
+	if e.stalled() {
+		return e.Err.Error() + "; wait first, because the server returns by itself when its disk responds; if the disk never does, run localsnap doctor"
+	}
+	return e.Err.Error() + "; " + logDamaged
+}
+
+func (e *DamageError) stalled() bool { return errors.As(e.Err, new(inventory.StallError)) }
 func (e *DamageError) Unwrap() error { return e.Err }
 
 // logDamaged is the advice of a DamageError.

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // disk stores Raft's log, term and vote.
@@ -94,7 +95,7 @@ func (g *guard) write(what string, op func() error) error {
 	}
 	defer g.writes.Since(time.Now())
 	done := g.watch(func() error {
-		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: the disk takes longer than %v for %s", what, g.limit, g.path)}
+		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: %w for %s", what, inventory.StallError{Limit: g.limit}, g.path)}
 	})
 	err := bolt.Try(g.path, op)
 	done()

@@ -183,7 +183,7 @@ func TestLeaderWithBadDisk(t *testing.T) {
 		why  string
 	}{
 		"fails": {errDisk, false, "input/output error"},
-		"hangs": {nil, true, "the disk takes longer than"},
+		"hangs": {nil, true, "wait first"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

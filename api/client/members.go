@@ -83,6 +83,9 @@ type ServerDamage struct {
 	// files are intact, but their metadata differs from that of the other servers.
 	File  string `json:",omitempty"`
 	Fault string // the error
+
+	// Stalled means that the disk only fails to respond. The server returns by itself when the disk does.
+	Stalled bool `json:",omitempty"`
 }
 
 // ServerRole is a metadata server's role in Raft.

@@ -259,5 +259,8 @@ func short(err error) string {
 
 // DownTitles returns the titles of the findings that report a metadata server, or its node, as down.
 func DownTitles(server string) []string {
-	return []string{serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down", damageTitle(server)}
+	return []string{
+		serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down",
+		damageTitle(&client.ServerDamage{Server: server}), damageTitle(&client.ServerDamage{Server: server, Stalled: true}),
+	}
 }

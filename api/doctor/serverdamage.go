@@ -19,7 +19,7 @@ import (
 //   - If the intact servers are a minority, the cluster is restored from one of them.
 //   - Without an intact server, the cluster is restored from a backup.
 //
-// No step deletes a file.
+// No step deletes a file. A server whose disk only stalls returns by itself, so its first step is to wait.
 
 const lostServersPage = "docs/protect/lost-metadata-servers.md"
 
@@ -27,6 +27,9 @@ const lostServersPage = "docs/protect/lost-metadata-servers.md"
 func damageState(d *client.ServerDamage) string {
 	if d.File == "" {
 		return "has stopped, because its metadata in " + quote.Word(d.Dir) + " differs from that of the other servers"
+	}
+	if d.Stalled {
+		return "has stopped, because the disk of " + quote.Word(d.File) + " does not respond"
 	}
 	return "is damaged, and cannot use " + quote.Word(d.File)
 }
@@ -39,7 +42,29 @@ func damageError(d *client.ServerDamage) string {
 	return fmt.Sprintf("Server %s reports: %s.", d.Server, d.Fault)
 }
 
-func damageTitle(id string) string { return serverKey(client.Server{ID: id}) + " is damaged" }
+func damageTitle(d *client.ServerDamage) string {
+	server := serverKey(client.Server{ID: d.Server})
+	if d.Stalled {
+		return "the disk of " + server + " stalls"
+	}
+	return server + " is damaged"
+}
+
+// awaitStalls returns the steps for some stopped servers. If one's disk stalls, the operator must wait for it
+// first, and takes the other steps only if that disk is lost.
+func awaitStalls(actions []Action, stopped ...*client.ServerDamage) []Action {
+	if !slices.ContainsFunc(stopped, func(d *client.ServerDamage) bool { return d.Stalled }) {
+		return actions
+	}
+
+	for i, a := range actions {
+		if a.If == Replaced {
+			actions[i] = a.in(Lost)
+		}
+	}
+	first := wait("wait first: a server returns by itself when its disk responds, and loses nothing; continue only if the disk will not return", "")
+	return append(steps(first), actions...)
+}
 
 // damageOf returns the damage of a server: the one that another server has reported, or else the one that this machine knows.
 func (e *examination) damageOf(id, address string, reported *client.ServerDamage) *client.ServerDamage {
@@ -65,9 +90,9 @@ func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding 
 		replacement = steps(removeServer(d.Server), at.hand("move the subdirectory server out of the data directory"), at.restart())
 	}
 	return Finding{
-		Key: serverKey(client.Server{ID: d.Server}), Severity: Problem, Title: damageTitle(d.Server), What: damageSummary(d),
+		Key: serverKey(client.Server{ID: d.Server}), Severity: Problem, Title: damageTitle(d), What: damageSummary(d),
 		Why:     damageError(d) + " The other servers continue, and data drives are not affected. " + MayFail(e.Servers.MayFail),
-		Actions: append(steps(at.inspectDamage(d)), allIn(Replaced, replacement)...),
+		Actions: awaitStalls(append(steps(at.inspectDamage(d)), allIn(Replaced, replacement)...), d),
 	}
 }
 
@@ -94,7 +119,7 @@ func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool
 	f.What = noLeader + ": " + strings.Join(causes, "; ")
 	f.Why = strings.Join(faults, " ") + " Without a leader, no volume can be created, opened or deleted, and no server can be removed."
 	if len(start) > 0 {
-		f.Actions = slices.Concat(start, f.Actions, steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor"), restoreLast))
+		f.Actions = slices.Concat(start, awaitStalls(f.Actions, damaged...), steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor"), restoreLast))
 		return f, true
 	}
 	f.Why += fmt.Sprintf(" A restore continues from the metadata of server %s.", q.Server)
@@ -102,6 +127,7 @@ func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool
 		f.Why += " That may lack the last changes."
 	}
 	f.Actions = append(f.Actions, allIn(Replaced, e.restoreFromSurvivor(q, damaged))...)
+	f.Actions = awaitStalls(f.Actions, damaged...)
 	return f, true
 }
 
@@ -156,10 +182,11 @@ func checkLocalDamage(e *examination) {
 func (e *examination) damagedAlone(d *client.ServerDamage, at install) Finding {
 	s := client.Server{ID: d.Server, Address: d.Address}
 	f := Finding{
-		Key: serverKey(s), Severity: Problem, Title: damageTitle(s.ID), What: damageSummary(d),
+		Key: serverKey(s), Severity: Problem, Title: damageTitle(d), What: damageSummary(d),
 		Why:     damageError(d) + " Data drives are not affected.",
 		Actions: steps(at.inspectDamage(d), hand("if the cluster has other servers, start them, and check again with their addresses in --servers")),
 	}
+	f.Actions = awaitStalls(f.Actions, d)
 	if slices.ContainsFunc(e.Asked, func(other Asked) bool { return other.Err == nil || other.Refused }) {
 		return f
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -44,6 +45,25 @@ func TestAdviceForDamageDependsOnWhatIsLeft(t *testing.T) {
 		found := slices.DeleteFunc(Judge(&c.Evidence), func(f Finding) bool { return !strings.Contains(f.What, "server s2 (s2:5555)") })
 		if len(found) != 1 || !strings.Contains(found[0].Do, c.want) || strings.Contains(found[0].Do, c.never) {
 			t.Errorf("%s: want one finding with %q and without %q, got %+v", name, c.want, c.never, found)
+		}
+	}
+}
+
+func TestAdviceForStallIsToWait(t *testing.T) {
+	s2 := damagedMember("s2")
+	s2.Damage.Stalled = true
+	unreachable := []client.UnreachableServer{{ID: s2.ID, Address: s2.Address, Damage: s2.Damage}}
+	leaderless := &NoLeader{client.QuorumReply{Server: "s1", Address: "s1:5555", Dir: "/d", Isolated: true, Reached: 1, Unreachable: unreachable}}
+
+	for name, findings := range map[string][]Finding{
+		"a leader":          Judge(&Evidence{Servers: client.ServersReply{Servers: []client.Server{s2}}}),
+		"no leader":         Judge(&Evidence{Refusal: leaderless}),
+		"the webhook":       {leaderless.Finding(time.Now())},
+		"no server replies": Judge(&Evidence{Refusal: errors.New("refused"), Damaged: []client.ServerDamage{*s2.Damage}}),
+	} {
+		found := slices.DeleteFunc(findings, func(f Finding) bool { return !strings.Contains(f.What, "server s2 (s2:5555)") })
+		if len(found) != 1 || found[0].Actions[0].Do != Wait || strings.Contains(found[0].Title+found[0].What, "damaged") {
+			t.Errorf("%s: want one finding that advises waiting, and names no damage; got %+v", name, found)
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -55,7 +54,7 @@ func (r *damageRecord) watch(s *Server, op func() error) error {
 	recorded := make(chan struct{})
 	overdue := time.AfterFunc(hangTimeout, func() {
 		defer close(recorded)
-		hang := &cluster.DamageError{Path: s.Dir, Err: fmt.Errorf("the disk takes longer than %v", hangTimeout)}
+		hang := &cluster.DamageError{Path: s.Dir, Err: inventory.StallError{Limit: hangTimeout}}
 		r.hanging.Store(cluster.Diagnose(s.member(), hang))
 	})
 	err := op()
@@ -90,7 +89,7 @@ func (r *damageRecord) announcePeriodically(ctx context.Context, member func() c
 // save writes the damage, if there is any, to damageFile.
 func (r *damageRecord) save() {
 	if damage := r.current(); damage != nil {
-		text, _ := json.Marshal(damage)                                      // it has only strings
+		text, _ := json.Marshal(damage)                                      // it has only plain values
 		_ = os.WriteFile(filepath.Join(damage.Dir, damageFile), text, 0o600) // if the disk has failed, only the log has the error
 	}
 }

@@ -85,7 +85,7 @@ func TestServerDirectoryHangs(t *testing.T) {
 		if err := n.superviseServer(ctx, server); !errors.Is(err, errAbandoned) {
 			t.Errorf("the node stops with %v", err)
 		}
-		if d := n.serverDamage.current(); d == nil || d.File != n.Server.Dir {
+		if d := n.serverDamage.current(); d == nil || d.File != n.Server.Dir || !d.Stalled {
 			t.Errorf("during the hang, the node reports %+v", d)
 		}
 

@@ -16,4 +16,10 @@ type ServerDamage struct {
 	Dir             string
 	File            string `json:",omitempty"`
 	Fault           string
+	Stalled         bool `json:",omitempty"`
 }
+
+// A StallError means that a metadata server's disk has not completed an operation in time. The files may be intact.
+type StallError struct{ Limit time.Duration }
+
+func (e StallError) Error() string { return "the disk takes longer than " + e.Limit.String() }
