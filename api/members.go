@@ -49,6 +49,7 @@ func listServers(*params) operation {
 
 func renderServer(m cluster.Member, latest uint64) client.Server {
 	s := client.Server{ID: m.ID, Address: m.API, RaftAddress: m.Raft, Role: client.ServerJoining, Fault: m.Fault, Damage: (*client.ServerDamage)(m.Damage)}
+	s.Stranger = m.Stranger
 	switch {
 	case m.Leader:
 		s.Role = client.ServerLeader

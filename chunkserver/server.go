@@ -304,6 +304,9 @@ func (s *Server) Close() error {
 // Wire returns the data-plane server, for a gateway in the same process. See [wire.Conn.Shortcut].
 func (s *Server) Wire() *wire.Server { return s.wire }
 
+// Cluster returns the ID of the cluster to which the store belongs, or "" for a new store.
+func (s *Server) Cluster() string { return s.store.Cluster() }
+
 // Joined returns a channel that is closed once the cluster has admitted the chunkserver.
 func (s *Server) Joined() <-chan struct{} { return s.joined }
 

@@ -146,6 +146,12 @@ func (c *caller) Read(p []byte) (int, error) {
 // dialMember connects to the member that g addresses, and performs the handshake. If the member rejects
 // the connection, dialMember returns both its reply and an error.
 func (n *Node) dialMember(ctx context.Context, g greeting, address string) (_ net.Conn, r reply, err error) {
+	defer func() {
+		if ctx.Err() == nil { // an abandoned dial shows nothing
+			n.noteStranger(address, r.Cluster)
+		}
+	}()
+
 	id := g.To
 	conn, err := n.stream.connect(ctx, address)
 	if err != nil {
@@ -175,6 +181,15 @@ func (n *Node) dialMember(ctx context.Context, g greeting, address string) (_ ne
 	}
 	n.lastEnds.Delete(id)
 	return conn, r, nil
+}
+
+// noteStranger records whether a dial has reached a server of another cluster. cluster is uuid.Nil without a reply.
+func (n *Node) noteStranger(address string, cluster uuid.UUID) {
+	if cluster != uuid.Nil && foreign(n.Cluster(), cluster) {
+		n.strangers.Store(address, cluster.String())
+	} else {
+		n.strangers.Delete(address)
+	}
 }
 
 // hello returns this member's greeting to another member.

@@ -23,6 +23,8 @@ type Member struct {
 	Fault  string  // why it has stopped or is faulty, if known
 
 	Damage *inventory.ServerDamage // set if it has stopped, and has reported that its directory is the cause
+
+	Stranger string // the ID of another cluster whose server responds at its address
 }
 
 // Membership lists and changes the members of the cluster. Only the leader can change them. A
@@ -124,6 +126,8 @@ func (n *Node) Members(ctx context.Context) []Member {
 			ends, _ := n.lastEnds.Load(m.ID)
 			last, _ := ends.(farewell)
 			m.Fault, m.Damage = last.Ends, last.Damage
+			stranger, _ := n.strangers.Load(m.Raft)
+			m.Stranger, _ = stranger.(string)
 		} else {
 			m.Health, m.Fault = &r.Health, differences[s.ID]
 		}

@@ -69,6 +69,8 @@ type Server struct {
 	Fault string `json:",omitempty"`
 	// Damage is set if the server has stopped, and has reported that its directory is the cause.
 	Damage *ServerDamage `json:",omitempty"`
+	// Stranger is the ID of another cluster whose server responds at this server's address.
+	Stranger string `json:",omitempty"`
 	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
 }

@@ -25,6 +25,10 @@ func checkServers(e *examination) {
 			continue
 		}
 		e.unknown(key("follower", s.ID))
+		if s.Stranger != "" {
+			e.add(e.displacedServer(s))
+			continue
+		}
 		if damage := e.damageOf(s.ID, s.Address, s.Damage); damage != nil {
 			e.add(e.damagedServer(damage, e.atServer(s)))
 			continue
@@ -39,6 +43,17 @@ func checkServers(e *examination) {
 			f.Actions, cause = steps(e.atServer(s).logs("follow the advice in that error")), ""
 		}
 		e.add(f).quiet(excuse(n)).absorbedBy(cmp.Or(e.expiry(s.Address), cause))
+	}
+}
+
+// displacedServer returns the finding for a server at whose address another cluster responds.
+func (e *examination) displacedServer(s client.Server) Finding {
+	at := e.atServer(s)
+	return Finding{
+		Key: serverKey(s), Severity: Problem, Title: "another cluster has the address of " + serverKey(s),
+		What:    fmt.Sprintf("a server of another cluster, %s, responds instead of %s", s.Stranger, serverName(s)),
+		Why:     "Its machine has probably repeated localsnap node init. Commands and load balancers that reach it act on that other cluster. " + MayFail(e.Servers.MayFail),
+		Actions: steps(at.pause(), removeServer(s.ID), at.hand("save any volumes of the other cluster, and then enroll the machine with localsnap node join").in(Lost)),
 	}
 }
 

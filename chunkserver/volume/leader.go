@@ -47,12 +47,28 @@ func (s *Session) keepConnected() {
 	}
 }
 
-// findLeader connects to the leader.
+// bind ties the session to the first cluster whose ID it learns. A rebuilt machine can lead another cluster at a
+// server's address. That leader would not know the open volumes, and would end their attachments.
+func (s *Session) bind(cluster string) {
+	if cluster != "" {
+		s.cluster.CompareAndSwap(nil, &cluster)
+	}
+}
+
+// findLeader connects to the leader. The leader of another cluster rejects the handshake, so the search continues.
 func (s *Session) findLeader() (conn *wire.Conn, err error) {
+	if s.cluster.Load() == nil && s.machineCluster != nil {
+		s.bind(s.machineCluster(s.ctx))
+	}
+	hello := s.hello
+	if cluster := s.cluster.Load(); cluster != nil {
+		hello.Cluster = *cluster
+	}
+
 	_, err = s.servers.Seek(func(address string) (bool, error) {
 		ctx, cancel := context.WithTimeout(s.ctx, leaderTimeout)
 		defer cancel()
-		conn, err = wire.Dial(ctx, s.dial.To(wire.RoleServer), address, s.hello, leaderCalls{s})
+		conn, err = wire.Dial(ctx, s.dial.To(wire.RoleServer), address, hello, leaderCalls{s})
 		return err == nil, err
 	})
 	return conn, err
@@ -70,9 +86,12 @@ func (s *Session) resume(conn *wire.Conn) error {
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}
-	if err := wire.Ask(ctx, conn, wire.KindHeld, held, nil); err != nil {
+	var leader wire.HeldReply
+	if err := wire.Ask(ctx, conn, wire.KindHeld, held, &leader); err != nil {
 		return fmt.Errorf("report attachments: %w", err)
 	}
+	s.bind(leader.Cluster)
+
 	answers := make(chan error, len(volumes))
 	for _, v := range volumes {
 		body, err := json.Marshal(wire.Resume{Attachment: v.attachment.id, Seq: v.attachment.now().Token.Seq})

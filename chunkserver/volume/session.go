@@ -34,6 +34,10 @@ type Config struct {
 	Dial    wire.Dialer // nil: wire.DialTCP
 	Log     *slog.Logger
 
+	// Cluster returns the ID of the cluster to which this machine belongs, or "" if that is unknown. The session then
+	// takes the ID from its first leader. Cluster may wait briefly, and may be nil.
+	Cluster func(context.Context) string
+
 	Near map[string]*wire.Server // chunkservers in this process, by address
 	// Local replaces Near for chunkservers that can restart. It returns nil for any other address.
 	Local func(address string) *wire.Server
@@ -53,6 +57,9 @@ type Session struct {
 	hello   wire.Hello
 	build   string // see Config
 	log     *slog.Logger
+
+	cluster        atomic.Pointer[string]       // see bind; nil until the ID is known
+	machineCluster func(context.Context) string // Config.Cluster
 
 	mapCache mapCache
 	links    links
@@ -125,12 +132,13 @@ func Connect(cfg Config) (*Session, error) {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.timeout = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}
-	s.lease = readersLease
+	s.lease, s.machineCluster = readersLease, cfg.Cluster
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.divertTimeout = divertTimeout
 	s.mapCache.readings.pause = mapPause
 	s.mapCache.ask = func(ctx context.Context, known wire.KnownMap) (m wire.Map, err error) {
 		err = s.ask(ctx, wire.KindMap, known, &m)
+		s.bind(m.Cluster) // a leader before version 0.9.0 names its cluster only here
 		return m, err
 	}
 	if cfg.Local == nil {

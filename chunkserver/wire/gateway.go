@@ -142,6 +142,11 @@ type Held struct {
 	Moves       bool   `json:",omitempty"` // its disks follow a volume that moves
 }
 
+// HeldReply is the reply to Held.
+type HeldReply struct {
+	Cluster string // the ID of the leader's cluster; empty from older leaders
+}
+
 // Renew is a gateway's heartbeat.
 type Renew struct {
 	Traffic map[uint64]meter.Amounts // by attachment, since it began

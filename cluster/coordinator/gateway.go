@@ -139,10 +139,10 @@ func (g *gateway) Closed(conn *wire.Conn, _ error) {
 
 // held ends this process's attachments that the gateway does not list. The gateway opens nothing
 // before the reply, so those stem from a lost connection.
-func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
+func (g *gateway) held(_ context.Context, req wire.Held) (wire.HeldReply, error) {
 	held, err := g.of.attachments(g.Run)
 	if err != nil {
-		return struct{}{}, refusal(err)
+		return wire.HeldReply{}, refusal(err)
 	}
 	named := make(map[uint64]bool, len(req.Attachments))
 	for _, id := range req.Attachments {
@@ -158,7 +158,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (struct{}, error) {
 	g.build, g.firstRangeOnly = req.Build, !req.Ranges
 	g.reported, g.yields, g.moves = true, req.Yields, req.Moves
 	g.of.wake()
-	return struct{}{}, nil
+	return wire.HeldReply{Cluster: g.of.cluster.String()}, nil
 }
 
 // open attaches a volume or snapshot. If this gateway already has an attachment to it, the gateway

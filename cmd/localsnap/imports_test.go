@@ -810,6 +810,7 @@ var imports = map[string][]string{
 		"internal/hosts",
 		"internal/inprocess",
 		"internal/inventory",
+		"internal/poll",
 	},
 	// Uses HTTP, so it works with any version.
 	"cmd/role/scrape":   {},

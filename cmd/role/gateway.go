@@ -117,6 +117,7 @@ func (g *Gateway) open() (err error) {
 	}
 	if g.node != nil {
 		config.Local, config.Secondary, config.Deposit = g.node.localServer, g.node.localSecondary, g.node.deposit
+		config.Cluster = g.node.awaitClusterID
 	}
 	g.session, err = volume.Connect(config)
 	return err

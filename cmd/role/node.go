@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/google/uuid"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api"
@@ -109,6 +110,8 @@ type Node struct {
 	metrics nodeMetrics
 
 	serverDamage damageRecord
+
+	serverCluster atomic.Pointer[uuid.UUID] // of the server's directory, when it was last opened
 
 	gatewayID   atomic.Pointer[string]   // nil until the gateway has one
 	outdated    atomic.Pointer[[]string] // see inventory.Report

@@ -180,6 +180,7 @@ func (r *reporter) post(ctx context.Context, path string, body []byte) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
+	r.nameCluster(request)
 	response, err := r.transport.RoundTrip(request)
 	if outsideValidity(err) {
 		r.reportRejection(ctx, server, err)
@@ -219,18 +220,19 @@ func (r *reporter) logRefusal(body []byte) {
 // server, it may call only ListNodes, RemoveDrive, CheckErase, CheckAdopt and CheckJournal.
 func (n *Node) leader() *client.Client {
 	c := client.New(address.Texts(n.servers())...)
-	c.HTTP.Transport = closing{api.Speak(n.name(), n.Identity), n.network()}
+	c.HTTP.Transport = closing{api.Speak(n.name(), n.Identity), n}
 	return c
 }
 
 // closing is a transport that retains no connection, so that its user needs no cleanup.
 type closing struct {
 	http.RoundTripper
-	on sockets
+	node *Node
 }
 
 func (t closing) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(t.on.onPaths(r.Context()))
+	r = r.Clone(t.node.network().onPaths(r.Context()))
+	t.node.nameCluster(r)
 	r.Close = true
 	return t.RoundTripper.RoundTrip(r)
 }
@@ -254,7 +256,7 @@ func replyStopped(w http.ResponseWriter, r *http.Request, cause error) {
 func (n *Node) relay() http.Handler {
 	var current atomic.Uint32
 	return &httputil.ReverseProxy{
-		Transport: closing{api.Speak(n.name(), n.Identity), n.network()},
+		Transport: closing{api.Speak(n.name(), n.Identity), n},
 		Rewrite: func(r *httputil.ProxyRequest) {
 			servers := n.servers()
 			r.SetURL(&url.URL{Scheme: "http", Host: servers[int(current.Load())%len(servers)].String()})

@@ -166,6 +166,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	s.damage.found.Store(nil)
+	s.machine.noteServerCluster(s.node.Cluster())
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 		KeepSlowDisks: s.KeepSlowDisks,

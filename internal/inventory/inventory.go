@@ -162,3 +162,6 @@ type Sender struct {
 	Name string
 	Key  string // see identity.KeyID
 }
+
+// HeaderCluster, in a node's request, has the ID of the node's cluster. A server of another cluster refuses the request.
+const HeaderCluster = "Localsnap-Cluster"
