@@ -19,6 +19,7 @@ type Owner struct {
 	ID       string
 	Cluster  uuid.UUID // uuid.Nil if it is not known yet
 	Admitted bool      // it is or has been a member, and is not just waiting to join
+	Left     bool      `json:",omitempty"` // it was removed from its cluster, and will not start again
 }
 
 // Owner returns the owner of this member's directory.
@@ -69,6 +70,7 @@ func ownerIn(db *raftlog.Log) (Owner, error) {
 			return Owner{}, err
 		}
 	}
+	_, notExpelled := db.Get(keyExpelled)
 	last, err := db.LastIndex()
-	return Owner{ID: string(id), Cluster: kept.Cluster, Admitted: last > 0}, err
+	return Owner{ID: string(id), Cluster: kept.Cluster, Admitted: last > 0, Left: notExpelled == nil}, err
 }

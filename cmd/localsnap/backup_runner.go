@@ -63,7 +63,7 @@ func (c *backupRunner) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if node := configured(here); node != nil && a.Socket == here.ServerSocket() {
-		if !node.has(identity.Server) || !node.has(identity.Gateway) {
+		if !node.keepsServer(ctx, here) || !node.has(identity.Gateway) {
 			log.Info("this node needs no backup runner, because it lacks a metadata server or a gateway")
 			return nil
 		}

@@ -170,6 +170,9 @@ func (c *clusterLeave) Run(ctx context.Context, a *access) error {
 	if err := known(ctx, a, c.ID); err != nil {
 		return err
 	}
+	if err := a.warnOfLeave(ctx, c.ID); err != nil {
+		return err
+	}
 	if err := tell(ctx, a, a.api.RemoveServer, client.RemoveServerRequest{ID: c.ID}); err != nil {
 		return err
 	}

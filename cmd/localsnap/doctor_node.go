@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -38,6 +39,12 @@ func (a *access) useMachineCertificate() {
 
 // examineNode adds to e why the node in dir, or one of its roles, has stopped.
 func examineNode(ctx context.Context, e *doctor.Evidence, dir string) {
+	serverDir := filepath.Join(dir, "server")
+	e.Roles = slices.DeleteFunc(e.Roles, func(r doctor.Role) bool {
+		stoppedServer := r.Dir == serverDir && notListening(r.Err)
+		return stoppedServer && role.ServerLeft(ctx, dir)
+	})
+
 	dir = filepath.Join(dir, "node")
 	faults, err := role.Faults(ctx, dir) // with a relative path, because that of a socket must be short
 	dir, _ = filepath.Abs(dir)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -45,6 +46,11 @@ func parseServe(dataDir string, flags []string) (*nodeServe, error) {
 	return &c.Node.Serve, err
 }
 
+// keepsServer reports whether the node has a metadata server that has not left the cluster.
+func (c *nodeServe) keepsServer(ctx context.Context, s setup.Dirs) bool {
+	return c.has(identity.Server) && !role.ServerLeft(ctx, s.DataDir)
+}
+
 // A joinedCluster is the cluster of which this machine is a node.
 type joinedCluster struct {
 	node    *nodeServe
@@ -77,7 +83,7 @@ func (a *access) useJoined(s setup.Dirs) {
 	_, noUser := os.Stat(s.UserDir())
 	switch {
 	case node.TLS == "" || a.TLS != "":
-	case node.has(identity.Server): // commands run as root while it is up, so they must not change users now
+	case node.keepsServer(context.Background(), s): // commands run as root while it is up, so they must not change users now
 		a.noServer = fmt.Errorf("%w: this machine's metadata server is not running: see systemctl status %s, or use the others with --tls DIR", errUnreachable, setup.Unit)
 		return
 	case noUser != nil:

@@ -84,6 +84,23 @@ func ServerOwner(ctx context.Context, dir string) (cluster.Owner, error) {
 	return cluster.ReadOwner(dir)
 }
 
+// ServerLeft reports whether the server of the node with a data directory was removed from its cluster. The node then
+// works like one without a server. If the node runs, ServerLeft leaves the server's disk alone, because that may hang.
+func ServerLeft(ctx context.Context, dataDir string) bool {
+	states, err := inspect[map[string]roleState](ctx, filepath.Join(dataDir, "node"), pathRoles)
+	if err != nil {
+		owner, _ := cluster.ReadOwner(filepath.Join(dataDir, "server")) // a server with an unreadable log has not left
+		return owner.Left
+	}
+
+	for _, state := range states {
+		if state.Left {
+			return true
+		}
+	}
+	return false
+}
+
 // Faults returns the last error of each role that has failed in the Node that runs in dir, by the absolute path
 // of the role's directory. A fault that stops all drives has the path of dir.
 func Faults(ctx context.Context, dir string) (map[string]string, error) {

@@ -41,6 +41,7 @@ type roleState struct {
 	Failures int       // since the node started
 	Fault    string    // the last failure
 	Failed   time.Time // when that was
+	Left     bool      `json:",omitempty"` // it is a server that was removed from its cluster
 }
 
 // supervisor restarts one role of a Node when it fails, as a service manager would.
@@ -143,6 +144,7 @@ func (s *supervisor) failed(err error, delays *backoff.Delays) <-chan time.Time 
 	case errors.Is(err, wire.ErrRolledBack): // likewise, because the next run resyncs
 		after.State = inventory.Starting
 	case errors.Is(err, cluster.ErrExpelled), errors.Is(err, wire.ErrDuplicate):
+		after.Left = errors.Is(err, cluster.ErrExpelled)
 		s.log.Warn("a role has stopped permanently; the node's other roles continue", "err", err)
 		return nil
 	}
