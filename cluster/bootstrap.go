@@ -128,7 +128,7 @@ func begin(c Config, from string, revival fsm.Revive) error {
 	if info, err := os.Stat(from); err != nil {
 		return err
 	} else if info.IsDir() {
-		save = c.salvage
+		save = c.saveSurvivor
 	}
 	if err := save(path, from); err != nil {
 		return err
@@ -182,10 +182,10 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	return sink.Close()
 }
 
-// salvage writes the state of the member in dir to a new file. It includes entries that the member
+// saveSurvivor writes the state of the member in dir to a new file. It includes entries that the member
 // received but did not apply, because they may have been acknowledged. The member remains usable.
-// salvage fails while another member responds, because the cluster may not be lost.
-func (c Config) salvage(path, dir string) (err error) {
+// saveSurvivor fails while another member responds, because the cluster may not be lost.
+func (c Config) saveSurvivor(path, dir string) (err error) {
 	c.Dir = dir
 	if _, err := os.Stat(statePath(c)); err != nil {
 		return err // openFiles must not create a new member
@@ -219,10 +219,13 @@ func (f *files) checkNoMemberReachable(c Config) error {
 	if err != nil {
 		return fmt.Errorf("read the membership: %w", err)
 	}
-	for _, m := range members.Servers {
-		if string(m.ID) == c.ID {
-			continue
-		}
+	isSelf := func(m raft.Server) bool { return string(m.ID) == c.ID }
+	return c.checkUnreachable(slices.DeleteFunc(members.Servers, isSelf))
+}
+
+// checkUnreachable returns an error if one of the members accepts a connection.
+func (c Config) checkUnreachable(members []raft.Server) error {
+	for _, m := range members {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		conn, err := c.Dial(ctx, string(m.Address))
 		cancel()

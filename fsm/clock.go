@@ -53,6 +53,9 @@ func (c Tick) recordOutage(s *State) {
 // Clock returns the cluster clock as of the last Tick, in microseconds, or 0 before format 3.
 func (s *State) Clock() uint64 { return s.meta(metaClock) }
 
+// LastTick returns the wall clock of the last Tick, in microseconds since the epoch, or 0 if that is unknown.
+func (s *State) LastTick() uint64 { return s.meta(metaTicked) }
+
 // TickDeadline returns the earliest cluster clock at which a Tick ends a hold, or expires a snapshot or a clone.
 // If there is none, the result is math.MaxUint64.
 func (s *State) TickDeadline() uint64 {

@@ -26,6 +26,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/hashicorp/raft"
 
@@ -215,4 +216,23 @@ func missingIsDamage(err error) error {
 		return damage(failed.Path, "the file is missing")
 	}
 	return err
+}
+
+// OpenIntact opens the newest snapshot in dir that passes its verification, and changes nothing. It returns
+// fs.ErrNotExist if there is none.
+func OpenIntact(dir string, verify func(state io.Reader) error) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	s := &Store{dir: dir, verify: verify}
+	names, err := s.names()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for _, n := range names {
+		meta, state, err := s.Open(n.String())
+		damaged := errors.Is(err, chunk.ErrDamaged) || errors.Is(err, ErrInvalid) || errors.Is(err, syscall.EIO)
+		if !damaged {
+			return meta, state, err
+		}
+	}
+	return nil, nil, fs.ErrNotExist
 }
