@@ -17,7 +17,7 @@ import (
 //   - With a leader, the server is removed, and joins again with an empty directory.
 //   - If another server is merely down, that one must start first.
 //   - If the intact servers are a minority, the cluster is restored from one of them.
-//   - Without an intact server, the cluster is restored from a backup.
+//   - Without an intact server, the cluster is restored from the newest of the damaged directories and the backups.
 //
 // No step deletes a file. A server whose disk only stalls returns by itself, so its first step is to wait.
 
@@ -191,9 +191,10 @@ func (e *examination) damagedAlone(d *client.ServerDamage, at install) Finding {
 		return f
 	}
 
-	f.Why += " A restore from a backup loses the changes to the metadata since that backup."
+	f.Why += " A restore from a backup loses the changes to the metadata since that backup, and frees the data of later snapshots."
+	compare := hand(`first compare the directories of all servers and the latest backup, and salvage a directory that is newer; see "All servers are damaged" in ` + lostServersPage)
 	fetch := hand(`fetch the newest metadata backup as the file BACKUP; see "Only a backup is left" in ` + lostServersPage)
-	restore := slices.Concat(steps(fetch), e.restoreServer(at, s, d.Dir, "BACKUP"), steps(afterRestore))
+	restore := slices.Concat(steps(compare, fetch), e.restoreServer(at, s, d.Dir, "BACKUP"), steps(afterRestore))
 	f.Actions = append(f.Actions, allIn(Alone, restore)...)
 	return f
 }

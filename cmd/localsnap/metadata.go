@@ -58,10 +58,14 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 
 type clusterRestore struct {
 	From         string         `arg:"" help:"Metadata backup, or the data directory of a stopped surviving server."`
-	Data         string         `required:"" placeholder:"DIR" help:"Data directory of the new server. It must be empty or not exist, and may be a mount point."`
-	ID           string         `required:"" help:"ID of the new server. A surviving server keeps its ID."`
-	Server       address.Member `required:"" placeholder:"ID=HOST:PORT" help:"ID and API address of the new server."`
+	Data         string         `placeholder:"DIR" help:"Data directory of the new server. It must be empty or not exist, and may be a mount point."`
+	ID           string         `help:"ID of the new server. A surviving server keeps its ID."`
+	Server       address.Member `placeholder:"ID=HOST:PORT" help:"ID and API address of the new server."`
 	Chunkservers int            `placeholder:"N" help:"Current number of chunkservers. Default: the number recorded in the metadata."`
+
+	Salvage bool `help:"Accept a damaged directory. Take its newest intact state, and the later changes that are proven to be committed."`
+	DryRun  bool `help:"Only print the last log entry and the time of a backup, or of what --salvage would take from a directory."`
+	Force   bool `help:"With --salvage, do not ask whether all other servers are stopped if the damage hides their addresses."`
 }
 
 func (*clusterRestore) Help() string {
@@ -80,6 +84,12 @@ docs/protect/lost-metadata-servers.md describes the full procedure. For example:
 }
 
 func (c *clusterRestore) Validate() error {
+	if c.DryRun {
+		return nil
+	}
+	if c.Data == "" || c.ID == "" || c.Server.ID == "" {
+		return errors.New("a restore requires --data, --id and --server")
+	}
 	if c.Server.ID != c.ID {
 		return fmt.Errorf("--server names %s, not %s", c.Server.ID, c.ID)
 	}
@@ -89,22 +99,43 @@ func (c *clusterRestore) Validate() error {
 	return nil
 }
 
-func (c *clusterRestore) Run(_ context.Context, a *access) error {
-	config := cluster.Config{ID: c.ID, Dir: c.Data, Servers: []cluster.Server{c.Server.Server()}, Log: newLog(a.err, slog.LevelWarn)}
-	if info, err := os.Stat(c.From); err != nil {
+func (c *clusterRestore) Run(ctx context.Context, a *access) error {
+	info, err := os.Stat(c.From)
+	switch {
+	case err != nil:
 		return err
-	} else if info.IsDir() {
-		if _, err := os.Stat(filepath.Join(c.From, "raft.db")); err != nil { // Claim would create a file in any directory
-			return fmt.Errorf("%s is not the data directory of a metadata server: %w", c.From, err)
-		}
-		survivor, err := role.Claim(c.From)
-		if err != nil {
-			return err
-		}
-		defer survivor.Release()
+	case !info.IsDir() && c.DryRun:
+		return c.describe(a, c.From, "")
+	case !info.IsDir():
+		return c.restore(a, c.From)
+	case c.Salvage || c.DryRun:
+		return c.salvage(ctx, a)
 	}
+
+	if _, err := os.Stat(filepath.Join(c.From, "raft.db")); err != nil { // Claim would create a file in any directory
+		return fmt.Errorf("%s is not the data directory of a metadata server: %w", c.From, err)
+	}
+	survivor, err := role.Claim(c.From)
+	if err != nil {
+		return err
+	}
+	defer survivor.Release()
+
+	err = c.restore(a, c.From)
+	if damage, damaged := errors.AsType[*cluster.DamageError](err); damaged {
+		return fmt.Errorf("cannot restore from %s: %w; use an intact server or, if there is none, compare all directories and the latest backup with --dry-run, and then use --salvage", c.From, damage.Err)
+	}
+	return err
+}
+
+func (c *clusterRestore) member(a *access) cluster.Config {
+	return cluster.Config{ID: c.ID, Dir: c.Data, Servers: []cluster.Server{c.Server.Server()}, Log: newLog(a.err, slog.LevelWarn)}
+}
+
+// restore creates the new server from a backup or an intact directory.
+func (c *clusterRestore) restore(a *access, from string) error {
 	revival := fsm.Revive{Time: uint64(time.Now().UnixMicro()), Chunkservers: c.Chunkservers}
-	if err := cluster.Bootstrap(config, c.From, revival); err != nil {
+	if err := cluster.Bootstrap(c.member(a), from, revival); err != nil {
 		return err
 	}
 	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.

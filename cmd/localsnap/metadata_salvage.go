@@ -1,0 +1,89 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
+)
+
+// salvage restores or describes a directory that may be damaged, by way of a temporary backup.
+func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
+	scratch, err := os.MkdirTemp("", "localsnap-salvage-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(scratch)
+
+	backup := filepath.Join(scratch, "metadata")
+	salvaged, err := cluster.Salvage(c.From, backup)
+	if err != nil {
+		return err
+	}
+	if c.DryRun {
+		return c.describe(a, backup, salvaged.Stop)
+	}
+
+	if err := salvaged.CheckLost(c.member(a)); err != nil {
+		return err
+	}
+	if !salvaged.MembersKnown && !c.Force {
+		const question = "The list of servers is damaged, so not all can be checked. Are all metadata servers of the cluster stopped?"
+		if err := confirm(ctx, os.Stdin, a.err, question); err != nil {
+			return fmt.Errorf("%w: stop all servers, and then answer yes or use --force", err)
+		}
+	}
+
+	end, err := endOfBackup(backup, salvaged.Stop)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(a.err, "warning: %s has %v.\nStarting the restored server frees the data of later snapshots, so first compare the other sources with --dry-run.\n", plain(c.From), end)
+	return c.restore(a, backup)
+}
+
+// describe prints how recent a backup is.
+func (c *clusterRestore) describe(a *access, backup, stop string) error {
+	end, err := endOfBackup(backup, stop)
+	if err != nil {
+		return err
+	}
+	return a.say(end, "%s has %v", c.From, end)
+}
+
+// A metadataEnd says how recent a source of a restore is.
+type metadataEnd struct {
+	Cluster string
+	Entry   uint64 // the index of the last command
+	Time    uint64 // microseconds since the epoch, up to a minute before that command; 0 if unknown
+	Stop    string `json:",omitempty"` // see cluster.Salvaged
+}
+
+func (e metadataEnd) String() string {
+	text := fmt.Sprintf("cluster %s up to log entry %d", e.Cluster, e.Entry)
+	if e.Time != 0 {
+		text += ", as of " + time.UnixMicro(int64(e.Time)).UTC().Format("2006-01-02 15:04 UTC")
+	}
+	if e.Stop != "" {
+		text += "; " + e.Stop
+	}
+	return text
+}
+
+func endOfBackup(path, stop string) (end metadataEnd, err error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return end, err
+	}
+	defer file.Close()
+
+	err = fsm.CheckBackup(file, func(s *fsm.State) error {
+		end = metadataEnd{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Time: s.LastTick(), Stop: stop}
+		return nil
+	})
+	return end, err
+}
