@@ -20,6 +20,18 @@ import (
 type Client struct {
 	Address string      // HOST:PORT, or the path of a Unix socket
 	TLS     *tls.Config // nil disables TLS
+
+	// Dialer, if set, opens the connections. Address then only names the server in errors. A failure to dial
+	// becomes ErrShutdown, unless the error has a method Permanent().
+	Dialer interface {
+		Dial(context.Context) (net.Conn, error)
+	}
+}
+
+// permanent is an error of a Dialer that another attempt would get too.
+type permanent interface {
+	error
+	Permanent()
 }
 
 const (
@@ -60,6 +72,9 @@ func (c Client) apply(ctx context.Context, export string, prepare func(*applicat
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	conn, err := c.connect(ctx)
+	if _, refused := errors.AsType[permanent](err); refused {
+		return nil, err
+	}
 	if err != nil {
 		return nil, silence{err}
 	}
@@ -234,6 +249,10 @@ func appendString(to []byte, s string) []byte {
 
 // connect opens the network connection.
 func (c Client) connect(ctx context.Context) (net.Conn, error) {
+	if c.Dialer != nil {
+		return c.Dialer.Dial(ctx)
+	}
+
 	// Keepalive detects a server whose machine has died.
 	alive := net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}
 	dialer := &net.Dialer{Timeout: connectTimeout, KeepAliveConfig: alive}

@@ -97,6 +97,9 @@ func (t *transmission) dispatchRun(ctx context.Context, first *request) error {
 
 // inputArrived reports whether the client has sent bytes that have not been parsed.
 func (t *transmission) inputArrived() bool {
+	if tunnel, ok := t.conn.(interface{ Readable() bool }); ok && tunnel.Readable() {
+		return true
+	}
 	return t.in.Buffered() > 0 || t.replies.socket != nil && t.replies.socket.Readable()
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 // Remote is a [Device] backed by an export of another NBD server. Concurrent calls are multiplexed
@@ -199,7 +200,7 @@ func (r *Remote) send(ctx context.Context, q request, data []byte) {
 	if len(data) > 0 {
 		message = append(message, data)
 	}
-	if _, err := message.WriteTo(r.conn); err != nil {
+	if err := turn.WriteAll(r.conn, &message); err != nil {
 		r.lose(err)
 	}
 }

@@ -130,6 +130,11 @@ func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, er
 	}
 }
 
+// ServeConn is Serve for one connection that the caller has accepted. It closes conn.
+func (s *Server) ServeConn(ctx context.Context, conn net.Conn) {
+	_ = s.serveConn(ctx, conn, func() {}) // logs its own error
+}
+
 // serveConn serves one connection and closes it. It calls negotiated when the handshake has
 // succeeded or failed. It returns nil if the client disconnected between messages or ctx ended.
 func (s *Server) serveConn(ctx context.Context, conn net.Conn, negotiated func()) error {

@@ -4,10 +4,8 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
 	"syscall"
-	"unsafe"
-
-	"golang.org/x/sys/unix"
 )
 
 // Socket reads and writes a connection with raw non-blocking system calls. An ordinary system call
@@ -30,8 +28,12 @@ type Socket struct {
 }
 
 // SocketOf returns the Socket of a TCP or Unix connection, or of a [TLSConn] on one. For any other
-// type it returns nil.
+// type, and on other systems than Linux, it returns nil.
 func SocketOf(conn any) *Socket {
+	if runtime.GOOS != "linux" {
+		return nil
+	}
+
 	var raw syscall.RawConn
 	var err error
 	switch conn := conn.(type) {
@@ -118,11 +120,7 @@ func (s *Socket) Unread() int {
 		t := s.tls.transport
 		return t.in.Buffered() + t.socket.Unread()
 	}
-	var queued int32
-	s.conn.Control(func(fd uintptr) { // the next read reports errors
-		unix.RawSyscall(unix.SYS_IOCTL, fd, unix.SIOCINQ, uintptr(unsafe.Pointer(&queued)))
-	})
-	return int(queued)
+	return unread(s.conn)
 }
 
 // readFrom reports false if the read would block.
@@ -130,8 +128,8 @@ func (s *Socket) readFrom(fd uintptr) bool {
 	in := &s.in
 	for {
 		switch in.n, in.err = read(int(fd), in.p); in.err {
-		case unix.EINTR:
-		case unix.EAGAIN:
+		case syscall.EINTR:
+		case syscall.EAGAIN:
 			return false
 		default:
 			return true
@@ -161,7 +159,7 @@ func (s *Socket) writeTo(fd uintptr) bool {
 	out := &s.out
 	for len(out.rest) > 0 {
 		n, err := out.iovecs.write(int(fd), out.rest[:min(len(out.rest), maxIovecs)])
-		if err == unix.EINTR {
+		if err == syscall.EINTR {
 			continue
 		}
 		if err != nil {

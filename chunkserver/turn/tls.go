@@ -238,12 +238,19 @@ func (t *transport) dequeue() bool {
 
 // WriteAll blocks until all is written to conn, with as few system calls and TLS records as possible.
 // It consumes all, like net.Buffers.WriteTo.
-func WriteAll(conn net.Conn, all *net.Buffers) error {
-	if c, ok := conn.(encrypted); ok {
-		err := c.tlsConn().writeAll(*all)
-		*all = (*all)[len(*all):]
+func WriteAll(conn net.Conn, all *net.Buffers) (err error) {
+	switch c := conn.(type) {
+	case encrypted:
+		err = c.tlsConn().writeAll(*all)
+	case batchWriter:
+		err = c.WriteBuffers(*all)
+	default:
+		_, err = all.WriteTo(conn)
 		return err
 	}
-	_, err := all.WriteTo(conn)
+	*all = (*all)[len(*all):]
 	return err
 }
+
+// A batchWriter is a connection that combines buffers by itself, such as a WebSocket tunnel.
+type batchWriter interface{ WriteBuffers(net.Buffers) error }

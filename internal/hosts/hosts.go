@@ -20,7 +20,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
@@ -269,7 +268,7 @@ func Listen(address string) (net.Listener, error) { return listen(new(net.Listen
 // ListenAbsent is like Listen, but the machine need not have the address yet. Network managers assign an
 // address only while its link is up.
 func ListenAbsent(address string) (net.Listener, error) {
-	return listen(&net.ListenConfig{Control: setOption(syscall.IPPROTO_IP, syscall.IP_FREEBIND, 1)}, address)
+	return listen(&net.ListenConfig{Control: freeBind()}, address)
 }
 
 func listen(config *net.ListenConfig, address string) (net.Listener, error) {

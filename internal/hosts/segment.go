@@ -1,7 +1,6 @@
 package hosts
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"syscall"
@@ -23,15 +22,9 @@ func limitSegments(ctx context.Context, d *net.Dialer) *net.Dialer {
 		return d
 	}
 	limited := *d
-	limited.Control = setOption(syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, size)
+	limited.Control = maxSegment(size)
 	return &limited
 }
 
-// setOption returns a Control function that sets a socket option.
-func setOption(level, name, value int) func(network, address string, raw syscall.RawConn) error {
-	return func(_, _ string, raw syscall.RawConn) error {
-		var failure error
-		err := raw.Control(func(fd uintptr) { failure = syscall.SetsockoptInt(int(fd), level, name, value) })
-		return cmp.Or(err, failure)
-	}
-}
+// A control sets up a socket before it connects or listens.
+type control = func(network, address string, raw syscall.RawConn) error
