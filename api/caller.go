@@ -30,8 +30,9 @@ type caller struct {
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.
 	token string
-	// readOnly and expires are those of the token.
+	// readOnly, data and expires are those of the token.
 	readOnly bool
+	data     bool
 	expires  uint64
 	// credential is the claim of another server that the request came from its admin socket. The
 	// leader verifies it.
@@ -245,7 +246,7 @@ func getCaller(*params) operation {
 		return query(func(s *fsm.State) (reply, error) {
 			settings := s.Settings()
 			return &client.CallerReply{
-				User: who.user, Admin: who.admin, ReadOnly: who.readOnly, Expires: who.expires, Cluster: given(settings.Cluster), Format: s.Format(),
+				User: who.user, Admin: who.admin, ReadOnly: who.readOnly, Data: who.data, Expires: who.expires, Cluster: given(settings.Cluster), Format: s.Format(),
 				ClusterName: settings.Name, RecycleTime: new(settings.TimeInTrash() / second),
 			}, nil
 		})(ctx, m)
@@ -264,7 +265,7 @@ func (s *service) resolve(c caller, now uint64) (_ caller, open bool, err error)
 			t := state.Token(sha256.Sum256([]byte(c.token)))
 			c.expires = t.Expires
 			if !t.Expired(now) {
-				c.user, c.admin, c.readOnly = t.User, t.Admin, t.ReadOnly
+				c.user, c.admin, c.readOnly, c.data = t.User, t.Admin, t.ReadOnly, t.Data
 			}
 		}
 		return nil

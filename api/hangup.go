@@ -1,7 +1,6 @@
 package api
 
 import (
-	"crypto/tls"
 	"net"
 	"net/http"
 	"syscall"
@@ -38,7 +37,7 @@ func hungUp(r *http.Request) bool {
 // socketOf returns the socket below an accepted connection, or nil if it has none.
 func socketOf(conn net.Conn) syscall.RawConn {
 	switch c := conn.(type) {
-	case *tls.Conn:
+	case interface{ NetConn() net.Conn }:
 		return socketOf(c.NetConn())
 	case *limitedConn:
 		return socketOf(c.Conn)

@@ -3,6 +3,8 @@ package api
 import (
 	"net"
 	"sync"
+
+	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // limitConns limits the number of open connections of l. Further ones wait to be accepted.
@@ -44,4 +46,15 @@ type limitedConn struct {
 func (c *limitedConn) Close() error {
 	defer c.release()
 	return c.Conn.Close()
+}
+
+// A tunnelListener accepts connections on which TLS will run, and which may become tunnels.
+type tunnelListener struct{ net.Listener }
+
+func (l tunnelListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return tunnel.BelowTLS(conn), nil
 }

@@ -13,12 +13,14 @@
 // fleet.go and members.go for the cluster itself. API versions 1.5 and 0.0.6 share the actions;
 // the parameters that are present select the form.
 //
+// The routes below /data/ are not actions. They stream the content of volumes (data.go).
+//
 // # Invariants
 //
 //   - The receiving server rejects a malformed request, with or without a leader.
 //   - A request is forwarded at most one hop, and only to an address that Metadata names. It is
 //     retried only if it is certain to have had no effect.
-//   - Every reply is sent within the request's deadline.
+//   - Every reply to an action is sent within the request's deadline.
 //   - If a failed request may have taken effect, its reply says so.
 //   - The receiving server authenticates certificates, and the leader authenticates tokens and
 //     authorizes the request (caller.go). Only a peer with a server certificate can act on behalf
@@ -43,12 +45,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // Metadata is the server's interface to the metadata cluster. cluster.ErrNotLeader means that the
@@ -115,8 +119,14 @@ type Server struct {
 	// Targets, if not nil, serves /metrics/targets to the callers that may read /metrics.
 	Targets http.Handler
 
+	// Exports, if not nil, returns the volumes and snapshots that a user may open through the data routes. Only Run
+	// serves those routes.
+	Exports func(user string) (nbd.Exports, error)
+	// AnonymousData opens the data routes to every caller, as long as the cluster requires no authentication.
+	AnonymousData bool
+
 	// Leaving, if not nil, is closed shortly before Run's context ends. Health checks then direct
-	// load balancers elsewhere, while requests are still served.
+	// load balancers elsewhere, while requests are still served. Data streams end.
 	Leaving <-chan struct{}
 
 	// Timeout is the deadline of each request. The default is 10 s.
@@ -165,15 +175,22 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		ReadTimeout:       service.timeout + slack,
 		WriteTimeout:      service.timeout + 2*slack,
 		IdleTimeout:       idleTimeout,
-		ConnContext:       withConnection,
+		ConnContext:       connContext,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(service.log.Handler(), slog.LevelWarn),
 	}
+
+	var data sync.WaitGroup
+	defer data.Wait()
+	streaming, endStreams := context.WithCancel(ctx)
+	defer endStreams()
+	data.Go(func() { service.data.run(streaming) })
+
 	drained := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() { drained <- service.drain(server) })
 	l = limitConns(l, cmp.Or(s.MaxConns, defaultMaxConns))
 	if s.Identity != nil {
-		l = tls.NewListener(l, s.Identity.Meet())
+		l = tls.NewListener(tunnelListener{l}, s.Identity.Meet())
 	}
 	var peers sync.WaitGroup
 	defer peers.Wait()
@@ -182,9 +199,15 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	}
 	err := server.Serve(l)
 	if stop() { // it failed before ctx ended
+		endStreams()
 		return fmt.Errorf("serve API: %w", errors.Join(err, service.drain(server)))
 	}
 	return <-drained
+}
+
+// connContext returns the context for the requests of a new connection.
+func connContext(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(withConnection(ctx, conn), socketKey{}, conn)
 }
 
 func (s *Server) peerListener() net.Listener {
@@ -240,7 +263,9 @@ func (s *service) routes() http.Handler {
 		router.Handle(method, curveDescriptionPath, serveDescription)
 		router.Handle(method, "/quorum", s.quorum)
 		router.Handle(method, "/metrics", s.serveMetrics)
+		router.Handle(method, downloadPath+"*uuid", s.data.route(s.data.serveDownload))
 	}
+	router.GET(tunnel.Path, s.data.route(s.data.serveNBD))
 	router.Handle(http.MethodPost, inventory.Path, s.serveReport)
 	router.Handle(http.MethodPost, inventory.NoticePath, s.serveReport)
 	if s.targets != nil {

@@ -51,6 +51,7 @@ type service struct {
 	local    bool               // every caller is an administrator
 	slots    chan struct{}      // semaphore of requests in flight
 
+	data   *dataService
 	health sharedHealth
 	led    atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
 }
@@ -60,7 +61,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 	if now == nil {
 		now = time.Now
 	}
-	return &service{
+	api := &service{
 		metadata: s.Metadata,
 		log:      cmp.Or(s.Log, slog.New(slog.DiscardHandler)),
 		now:      now,
@@ -75,6 +76,8 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		identity: s.Identity,
 		slots:    make(chan struct{}, cmp.Or(s.MaxRequests, defaultMaxRequests)),
 	}
+	api.data = newDataService(s, api)
+	return api
 }
 
 func (s *service) isStopping() bool { return closed(s.stopping) }

@@ -84,7 +84,7 @@ func logout(*params) operation {
 const maxTokenSeconds = 100 * 366 * secondsPerDay
 
 func (p *params) token() fsm.Token {
-	t := fsm.Token{Hash: p.hash(), User: p.required("For"), Admin: p.flag("Admin"), ReadOnly: p.flag("Readonly"), Time: p.now}
+	t := fsm.Token{Hash: p.hash(), User: p.required("For"), Admin: p.flag("Admin"), ReadOnly: p.flag("Readonly"), Data: p.flag("Data"), Time: p.now}
 	if seconds := p.number("Seconds", maxTokenSeconds, 0); seconds > 0 {
 		t.Expires = p.now + seconds*second
 	}
@@ -151,7 +151,7 @@ func expiringTokens(s *fsm.State, now uint64) (tokens []client.Token) {
 }
 
 func renderToken(t fsm.Token) client.Token {
-	return client.Token{Hash: t.Hash.String(), User: t.User, Admin: t.Admin, Time: t.Time, Expires: t.Expires, ReadOnly: t.ReadOnly, Session: t.Session}
+	return client.Token{Hash: t.Hash.String(), User: t.User, Admin: t.Admin, Time: t.Time, Expires: t.Expires, ReadOnly: t.ReadOnly, Data: t.Data, Session: t.Session}
 }
 
 // hash returns the required hash of a token's secret.

@@ -80,18 +80,15 @@ func admit(c Command, format uint64) (Command, error) {
 
 // nestedFormat returns the format that the records inside c need. Tags gate only a command's own fields.
 func nestedFormat(c Command) uint64 {
-	var needsFormat8 bool
 	switch c := c.(type) {
 	case Reconfigure:
-		needsFormat8 = c.marksCurrent()
+		if c.marksCurrent() {
+			return 8
+		}
 	case CreateToken:
-		needsFormat8 = c.Token.restricted()
+		return c.Token.format()
 	case CreateLogin:
-		needsFormat8 = c.Token.restricted()
-	}
-
-	if needsFormat8 {
-		return 8
+		return c.Token.format()
 	}
 	return oldestFormat
 }

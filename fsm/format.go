@@ -67,7 +67,7 @@ const (
 	//	   permanent deletions, and deletions with their note (trash.go); commands that are bound to a volume (obstacle.go);
 	//	   writers that advance for several snapshots at once (attachment.go);
 	//	   purges that a second server confirms, and CompareStates (purgeorder.go); the IDs before a revival (dead.go)
-	//	12 snapshot numbers without the jumps of revivals (snapshot.go); the order of a disk's connections (connection.go);
+	//	12 snapshot numbers without the jumps of revivals (snapshot.go); tokens that open data (token.go); the order of a disk's connections (connection.go);
 	//	   idempotency keys (once.go), and the bucket of their receipts (receipt.go);
 	//	   disposable clones (disposable.go), and more obstacles to automatic deletions (expiry.go, deferred.go)
 	Format uint64 = 12

@@ -50,6 +50,9 @@ func (c CreateLogin) apply(s *State) (any, error) {
 	if err := checkUser(c.Token.User); err != nil {
 		return nil, err
 	}
+	if c.Token.Data {
+		return nil, refuse(InvalidArgument, "a login link cannot open data, because browsers may not: create a token instead")
+	}
 	if held, ok := load[login](s, c.Token.key()); ok {
 		if !c.Token.sameRights(held.Token) {
 			return nil, refuse(Exists, "the login link already exists for user %s", held.User)

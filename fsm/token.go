@@ -17,17 +17,30 @@ type Token struct {
 	Expires  uint64 `json:",omitempty"` // in microseconds since the epoch, by the wall clock; 0 for never
 	ReadOnly bool   `json:",omitempty"` // may neither change anything nor read a secret
 	Session  bool   `json:",omitempty"` // a login link has created it, so a logout revokes it
+
+	// Since format 12.
+	Data bool `json:",omitempty"` // may open the content of volumes
 }
 
 // Expired reports whether the token is no longer valid at a time of the wall clock.
 func (t Token) Expired(now uint64) bool { return t.Expires != 0 && now >= t.Expires }
 
-// restricted reports whether servers before format 8 would give the token more rights than it has.
-func (t Token) restricted() bool { return t.Expires != 0 || t.ReadOnly || t.Session }
+// format returns the oldest format whose servers know all of the token's rights and restrictions.
+func (t Token) format() uint64 {
+	switch {
+	case t.Data:
+		return 12
+	case t.Expires != 0, t.ReadOnly, t.Session:
+		return 8
+	}
+	return oldestFormat
+}
 
 // sameRights reports whether t may be a retry of the command that created other. A retry has a later expiry.
 func (t Token) sameRights(other Token) bool {
-	return t.User == other.User && t.Admin == other.Admin && t.ReadOnly == other.ReadOnly && (t.Expires == 0) == (other.Expires == 0)
+	sameHolder := t.User == other.User && t.Admin == other.Admin
+	sameAccess := t.ReadOnly == other.ReadOnly && t.Data == other.Data
+	return sameHolder && sameAccess && (t.Expires == 0) == (other.Expires == 0)
 }
 
 // TokenHash is the SHA-256 of a token's secret. Secrets have 256 random bits, so a slow hash would

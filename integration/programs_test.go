@@ -14,7 +14,7 @@ import (
 
 var programs = flag.Bool("programs", false, "run TestClientPrograms, which downloads and builds oapi-codegen")
 
-// Two programs run the cycle of a CI job through the balancer: the example of package client, and one with a client that
+// Two programs run the cycle of a CI job through the balancer: the example of package volumeio, and one with a client that
 // oapi-codegen has generated from the served description.
 func TestClientPrograms(t *testing.T) {
 	if !*programs {
@@ -33,7 +33,12 @@ func TestClientPrograms(t *testing.T) {
 	}
 
 	r.runGeneratedClient(ctx, balancer)
-	r.runJobExample(ctx, balancer)
+	secret, hash := client.NewToken()
+	if err := api.CreateToken(ctx, client.CreateTokenRequest{Hash: hash, For: "ci", Data: true}); err != nil {
+		t.Fatal(err)
+	}
+	api.Token = secret
+	r.runJobExample(ctx, balancer, secret)
 
 	for _, path := range []string{"/job-16", "/job-17"} {
 		if _, err := api.ListFile(ctx, client.ListFileRequest{User: "ci", File: path}); !client.Refused(err, client.NotExist) {
@@ -59,21 +64,21 @@ func (r *roles) runGeneratedClient(ctx context.Context, balancer string) {
 	}
 }
 
-func (r *roles) runJobExample(ctx context.Context, balancer string) {
-	example, err := os.ReadFile("../api/client/example_job_test.go")
+func (r *roles) runJobExample(ctx context.Context, balancer, token string) {
+	example, err := os.ReadFile("../api/volumeio/example_test.go")
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	program := strings.NewReplacer(
-		"package client_test", "package main", "ExampleClient_CloneVolume", "main",
-		"127.0.0.1:5555", balancer, "127.0.0.1:10809", r.address(nbdOffset),
+		"package volumeio_test", "package main", "Example", "main",
+		"https://disks.example.com", balancer,
 	).Replace(string(example))
 
 	source := filepath.Join(r.t.TempDir(), "main.go")
 	if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
 		r.t.Fatal(err)
 	}
-	if _, err := run(ctx, ".", "go", "run", source); err != nil {
+	if _, err := run(ctx, ".", "env", "CI_TOKEN="+token, "go", "run", source); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -9,7 +9,7 @@
 //	if client.Refused(err, client.Exists) { ... }
 //
 // Any metadata server accepts any request: followers forward it to the leader. The package imports
-// no other localsnap package.
+// no other localsnap package. Package volumeio reads and writes the content of volumes.
 //
 // # Authentication
 //
@@ -42,6 +42,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -102,6 +103,9 @@ func New(servers ...string) *Client {
 	}
 	return c
 }
+
+// URLs returns the base URLs of the client's servers.
+func (c *Client) URLs() []string { return slices.Clone(c.servers) }
 
 // CreateFile creates a volume that reads as zeros.
 func (c *Client) CreateFile(ctx context.Context, r CreateFileRequest) error {

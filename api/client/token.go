@@ -85,6 +85,7 @@ type CallerReply struct {
 	Format  uint64 `json:",omitempty"` // of the cluster's metadata; 0 up to version 0.4.0
 
 	ReadOnly bool   `json:",omitempty"` // as in Token
+	Data     bool   `json:",omitempty"` // as in Token
 	Expires  uint64 `json:",omitempty"` // as in Token
 
 	// The settings that concern every user, as in [ClusterReply]. Servers up to version 0.6.0 omit them.
@@ -100,6 +101,8 @@ type CreateTokenRequest struct {
 
 	ReadOnly bool   `query:"omitzero"` // allow no change, and no access to secrets
 	Seconds  uint64 `query:"omitzero"` // lifetime, or 0 for no limit; it ends with the caller's own token at the latest
+
+	Data bool `query:"omitzero" since:"12"` // allow access to the content of volumes; not for a login link
 }
 
 // LoginReply is the reply of [Client.CreateLogin].
@@ -136,6 +139,7 @@ type Token struct {
 
 	Expires  uint64 `json:",omitempty"` // in microseconds since the Unix epoch; 0 for never
 	ReadOnly bool   `json:",omitempty"`
+	Data     bool   `json:",omitempty"` // it may open the content of volumes
 	Link     bool   `json:",omitempty"` // it is an unused login link
 	Session  bool   `json:",omitempty"` // a login link has created it
 }

@@ -36,6 +36,7 @@ var createTokenAction = action{
 		{Name: "For", Label: "User"},
 		{Name: "Admin", Label: "Administrator: may act as any user and manage the cluster", Check: true},
 		{Name: "ReadOnly", Label: "Read-only: may change nothing, and gets no secrets", Check: true},
+		{Name: "Data", Label: "Data: may read and write the content of volumes or, if read-only, download snapshots", Check: true},
 		{Name: "Days", Label: "Expires after this many days", Optional: true},
 		{Name: "Login", Label: "Create a link instead, which logs in here once, within an hour", Check: true},
 	},
@@ -54,7 +55,7 @@ var createTokenAction = action{
 	},
 	reveal: func(ctx context.Context, v *visitor, form url.Values) ([]string, error) {
 		secret, hash := client.NewToken()
-		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin"), ReadOnly: checked(form, "ReadOnly")}
+		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin"), ReadOnly: checked(form, "ReadOnly"), Data: checked(form, "Data")}
 		if text := form.Get("Days"); text != "" {
 			days, err := strconv.ParseUint(text, 10, 15)
 			if err != nil || days == 0 {

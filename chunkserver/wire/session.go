@@ -204,7 +204,7 @@ func (s *Server) serve(nc net.Conn) {
 		s.Log.Debug("invalid handshake", "peer", nc.RemoteAddr().String(), "err", err)
 		return
 	}
-	if err := identity.Expect(nc, hello.Role); err != nil {
+	if err := checkCaller(nc, hello.Role); err != nil {
 		s.Log.Warn("caller's certificate does not match its role", "err", err)
 		return
 	}
@@ -290,4 +290,13 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 	sess.latest = c
 	c.start(h)
 	return nil
+}
+
+// checkCaller returns an error unless the caller's certificate allows the role that it claims. A metadata server may
+// call as a gateway, because it runs one for the API's data routes.
+func checkCaller(nc net.Conn, claimed Role) error {
+	if claimed == RoleGateway && identity.Expect(nc, RoleServer) == nil {
+		return nil
+	}
+	return identity.Expect(nc, claimed)
 }

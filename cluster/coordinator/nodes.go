@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
@@ -92,7 +93,8 @@ func (m *machines) view(attachments bool) (v *nodes.View, err error) {
 	var gateways []nodes.Gateway
 	known := m.gateways.known()
 	for _, id := range slices.Sorted(maps.Keys(known)) {
-		if g := known[id]; g.Connected {
+		ofServer := strings.HasPrefix(id, inventory.ServerGatewayPrefix)
+		if g := known[id]; g.Connected && !ofServer {
 			gateways = append(gateways, nodes.Gateway{ID: id, Host: g.Host, Version: g.Build, Silent: g.Silent})
 		}
 	}

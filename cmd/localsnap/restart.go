@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // restartOutage is for how long cluster restart waits for a server that it has restarted.
@@ -117,7 +118,8 @@ func warnOfOthers(ctx context.Context, a *access, nodes client.NodesReply) error
 	}
 	for _, g := range attachments.Gateways {
 		listed := slices.ContainsFunc(nodes.Nodes, func(n client.Node) bool { return n.Gateway == g.ID })
-		if !listed && g.Version != newest {
+		separate := !listed && !strings.HasPrefix(g.ID, inventory.ServerGatewayPrefix)
+		if separate && g.Version != newest {
 			fmt.Fprintf(a.err, "warning: the gateway at %s runs version %s: run systemctl restart localsnap-gateway there\n", plain(cmp.Or(g.Host, "the leader's machine")), plain(g.Version))
 		}
 	}

@@ -42,6 +42,7 @@ type tokenCreate struct {
 	For      string          `arg:"" name:"user" help:"User that the token authenticates."`
 	Admin    bool            `help:"Grant administrator rights: act as any user and manage the cluster."`
 	ReadOnly bool            `help:"Allow no change and no access to secrets. With --admin, it suits dashboards and auditors."`
+	Data     bool            `help:"Allow reading and writing the user's volumes through the API's address. With --read-only, allow only downloads of snapshots."`
 	Expires  interval        `placeholder:"DURATION" help:"Lifetime, such as 90d. Default: that of your own token, or unlimited."`
 	Invite   bool            `xor:"form" help:"Print one line for localsnap login, with the token, the servers and the CA certificate."`
 	Login    bool            `xor:"form" help:"Print a link that logs in to the web UI instead. It works once, within an hour."`
@@ -57,6 +58,9 @@ func (*tokenCreate) Help() string {
 }
 
 func (c *tokenCreate) Validate() error {
+	if c.Data && c.Login {
+		return errors.New("a login link cannot open data: omit --data or --login")
+	}
 	if c.Balancer != nil && !c.Invite && !c.Login {
 		return errors.New("--balancer needs --invite or --login")
 	}
@@ -64,7 +68,7 @@ func (c *tokenCreate) Validate() error {
 }
 
 func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
-	return client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin, ReadOnly: c.ReadOnly, Seconds: uint64(c.Expires)}
+	return client.CreateTokenRequest{Hash: hash, For: c.For, Admin: c.Admin, ReadOnly: c.ReadOnly, Data: c.Data, Seconds: uint64(c.Expires)}
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
@@ -177,9 +181,9 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.show(reply.Tokens, func(w io.Writer) error {
-		return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND", len(reply.Tokens), func(i int) row {
+		return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND\tDATA", len(reply.Tokens), func(i int) row {
 			t := reply.Tokens[i]
-			return row{fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t)}
+			return row{fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t), t.Data}
 		})
 	})
 }

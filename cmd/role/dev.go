@@ -121,10 +121,12 @@ func (d *Dev) open(ctx context.Context) (err error) {
 		return err
 	}
 	d.Socket = cmp.Or(d.Socket, filepath.Join(d.Dir, "nbd.sock"))
+	near := make(map[string]*wire.Server)
 	for i, m := range members {
 		s := &Server{
 			ID: m.ID, Members: members, Dir: filepath.Join(d.Dir, fmt.Sprint("server", i+1)),
 			Identity: d.Identity, Version: d.Version, Log: d.Log, locate: d.locate, gatewaySocket: d.Socket,
+			anonymousData: true, near: near,
 		}
 		err := s.open(ctx)
 		if errors.Is(err, cluster.ErrExpelled) { // removed in an earlier run
@@ -135,7 +137,6 @@ func (d *Dev) open(ctx context.Context) (err error) {
 		}
 		d.servers = append(d.servers, s)
 	}
-	near := make(map[string]*wire.Server)
 	for _, c := range chunkservers {
 		if err := c.open(); err != nil {
 			return err

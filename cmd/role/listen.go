@@ -96,9 +96,9 @@ func (s sockets) listenForPeers(at address.HostPort, allAddresses bool, id *iden
 	if failed != nil {
 		log.Warn("cannot listen on the local socket; local peers will use TCP, which is slower", "err", failed)
 	} else {
-		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway))
+		listeners = append(listeners, id.Listen(near, identity.Chunkserver, identity.Gateway, identity.Server))
 	}
-	return append(listeners, id.Listen(far, identity.Chunkserver, identity.Gateway)), nil
+	return append(listeners, id.Listen(far, identity.Chunkserver, identity.Gateway, identity.Server)), nil
 }
 
 // shareSocket lets the members of a group, given by name or ID, connect to a Unix socket.

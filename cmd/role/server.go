@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/api/page"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/coordinator"
@@ -68,6 +69,10 @@ type Server struct {
 
 	gatewaySocket string // where the process's gateway serves NBD; empty if it has none
 	snapshotAfter uint64 // see cluster.Config; tests lower it
+
+	// Only Dev sets these fields.
+	anonymousData bool                    // see api.Server
+	near          map[string]*wire.Server // see volume.Config
 
 	log          *slog.Logger
 	dir          *Directory
@@ -314,7 +319,7 @@ func (s *Server) serveOnce(ctx context.Context) error {
 	g.Go(func() error { return s.admin.Run(ctx) })
 	g.Go(func() error { return s.Identity.Watch(ctx) })
 	g.Go(func() error {
-		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway))
+		return s.coordinator.Run(ctx, s.Identity.Listen(s.control, identity.Chunkserver, identity.Gateway, identity.Server))
 	})
 	g.Go(func() error {
 		users := api.Server{Metadata: s.metadata, Identity: s.Identity, Dial: dial, Log: s.log, Metrics: metrics, Page: ui.Handler, Leaving: leaving, Enrollment: enrollment}
@@ -323,6 +328,10 @@ func (s *Server) serveOnce(ctx context.Context) error {
 		}
 		users.Targets = serveTargets(clientOfHandler(administration))
 		defer s.machine.publish(roleMetrics{visible: users.MetricsFor, process: true})()
+
+		gateway := &serverGateway{server: s}
+		defer gateway.close()
+		users.Exports, users.AnonymousData = gateway.exports, s.anonymousData
 		return users.Run(ctx, s.api)
 	})
 	g.Go(func() error {

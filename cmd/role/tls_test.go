@@ -154,8 +154,8 @@ func TestSecuredCluster(t *testing.T) {
 	// Each port is for those who have something to do there.
 	for port, allowed := range map[address.HostPort][]identity.Role{
 		addresses[0].Raft():      {identity.Server},
-		addresses[0].Control():   {identity.Chunkserver, identity.Gateway},
-		d.chunkservers[0].Listen: {identity.Chunkserver, identity.Gateway},
+		addresses[0].Control():   {identity.Server, identity.Chunkserver, identity.Gateway},
+		d.chunkservers[0].Listen: {identity.Server, identity.Chunkserver, identity.Gateway},
 	} {
 		for _, role := range []identity.Role{identity.Server, identity.Chunkserver, identity.Gateway, identity.User, identity.Admin} {
 			wait := patience // for the refusal to come

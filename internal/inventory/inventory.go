@@ -165,3 +165,7 @@ type Sender struct {
 
 // HeaderCluster, in a node's request, has the ID of the node's cluster. A server of another cluster refuses the request.
 const HeaderCluster = "Localsnap-Cluster"
+
+// ServerGatewayPrefix begins the ID of the gateway with which a metadata server serves the API's data routes. That
+// gateway does not count as a role of its node: it has no NBD port, and its clients turn to other servers by themselves.
+const ServerGatewayPrefix = "api:"

@@ -1,19 +1,20 @@
-package client_test
+package volumeio_test
 
 import (
 	"context"
+	"errors"
 	"log"
+	"os"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/api/volumeio"
 )
 
-// Give a job its own disk, change the disk's first block, and delete the disk.
-// The addresses are those of "localsnap dev".
-func ExampleClient_CloneVolume() {
-	api := client.New("127.0.0.1:5555")
-	gateway := nbd.Client{Address: "127.0.0.1:10809"}
+// Give a job its own disk, change the disk's first bytes, and delete the disk.
+func Example() {
+	api := client.New("https://disks.example.com")
+	api.Token = os.Getenv("CI_TOKEN") // from localsnap token create ci --data
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 
@@ -23,19 +24,12 @@ func ExampleClient_CloneVolume() {
 		log.Fatal(err)
 	}
 
-	disk, err := gateway.Open(ctx, "/job-17")
+	disk, err := volumeio.Open(ctx, api, volumeio.Options{User: "ci", File: "/job-17"})
 	if err != nil {
 		log.Fatal(err)
 	}
-	block, err := disk.Read(ctx, 0, 4096)
-	if err != nil {
-		log.Fatal(err)
-	}
-	copy(block, "job 17")
-	if err := disk.WriteAt(ctx, block, 0); err != nil {
-		log.Fatal(err)
-	}
-	if err := disk.Close(true); err != nil {
+	_, err = disk.WriteAt([]byte("job 17"), 0)
+	if err := errors.Join(err, disk.Close()); err != nil {
 		log.Fatal(err)
 	}
 

@@ -1,0 +1,159 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/streams"
+	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+const (
+	// downloadPath precedes the UUID of a snapshot. With a name, a resumed download could continue in another snapshot.
+	downloadPath = "/data/snapshots/"
+	// maxWindow is the most bytes that a download holds in memory.
+	maxWindow = 1 << 20
+	// downloadStall is how long a download waits for a client that reads nothing, or for unreachable drives.
+	downloadStall = 10 * time.Minute
+)
+
+var errSeveralRanges = statusError{
+	refuse(client.BadRequest, "a download can have only one range: send a request for each"),
+	http.StatusRequestedRangeNotSatisfiable,
+}
+
+// serveDownload is the dataHandler that sends a snapshot as a raw image.
+func (d *dataService) serveDownload(ctx context.Context, w http.ResponseWriter, r *http.Request, rights streams.Rights) error {
+	id, err := uuid.Parse(strings.TrimPrefix(r.URL.Path, downloadPath))
+	if err != nil {
+		return refuse(client.BadRequest, "the UUID of a snapshot must follow %s: GetFileSnapshotInfo returns it", downloadPath)
+	}
+	if strings.Contains(r.Header.Get("Range"), ",") {
+		return errSeveralRanges
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(r.Context(), cancel)
+	defer stop()
+
+	snapshot, err := d.openSnapshot(ctx, rights, id)
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close(true) // if the release fails, the leader ends the attachment
+
+	log := d.api.log.With("user", rights.User, "client", r.RemoteAddr, "snapshot", id)
+	log.Info("api: snapshot opened for a download")
+
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("ETag", `"`+id.String()+`"`)
+	content := &download{ctx: ctx, snapshot: snapshot, reply: http.NewResponseController(w)}
+	defer content.dropWindow()
+	http.ServeContent(w, r, "", time.Time{}, io.NewSectionReader(content, 0, snapshot.Info().Size))
+
+	// After a failure the body is shorter than its Content-Length, so net/http closes the connection.
+	if content.err != nil && ctx.Err() == nil {
+		log.Warn("api: download failed", "err", content.err)
+	}
+	return nil
+}
+
+func (d *dataService) openSnapshot(ctx context.Context, rights streams.Rights, id uuid.UUID) (nbd.Device, error) {
+	exports, err := d.exports(rights)
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, d.api.timeout)
+	defer cancel()
+	snapshot, err := exports.Open(ctx, "backup:"+id.String())
+	switch {
+	case err == nil:
+		return snapshot, nil
+	case errors.Is(err, nbd.ErrUnknownExport):
+		return nil, refuse(client.NotExist, "snapshot %s does not exist", id)
+	case errors.Is(err, nbd.ErrForbidden):
+		return nil, refuse(client.InvalidUser, "snapshot %s does not belong to %s", id, rights.User)
+	case errors.Is(err, nbd.ErrInvalid):
+		return nil, refuse(client.InvalidStatus, "snapshot %s cannot be opened: %v", id, err)
+	}
+	return nil, refuse(client.Stopped, "snapshot %s cannot be opened now, so try again: %v", id, err)
+}
+
+// A download reads a snapshot for one reply. net/http reads in small pieces, so the download reads ahead into a
+// window. That window starts small and doubles, so that a short range costs little.
+type download struct {
+	ctx      context.Context
+	snapshot nbd.Device
+	reply    *http.ResponseController
+
+	window []byte // from package buffer
+	start  int64  // the offset of window
+	err    error  // why a read has failed
+}
+
+// ReadAt is not safe for concurrent use. The range must be within the snapshot.
+func (d *download) ReadAt(p []byte, off int64) (n int, err error) {
+	for n < len(p) {
+		next := off + int64(n)
+		inWindow := next >= d.start && next < d.start+int64(len(d.window))
+		if !inWindow {
+			if d.err = d.moveWindow(next, int64(len(p)-n)); d.err != nil {
+				return n, d.err
+			}
+		}
+		n += copy(p[n:], d.window[next-d.start:])
+	}
+
+	// The deadline of an ordinary request would end a long download.
+	return n, d.reply.SetWriteDeadline(time.Now().Add(downloadStall))
+}
+
+// moveWindow reads the window that begins at off.
+func (d *download) moveWindow(off, needed int64) error {
+	wanted := max(needed, 2*int64(len(d.window)))
+	length := min(wanted, maxWindow, d.snapshot.Info().Size-off)
+
+	err := d.readWindow(off, length)
+	unreadable := err != nil && !errors.Is(err, context.DeadlineExceeded)
+	if unreadable && length > needed { // the unreadable block may be outside the client's range
+		return d.readWindow(off, needed)
+	}
+	return err
+}
+
+func (d *download) readWindow(off, length int64) error {
+	d.dropWindow()
+
+	if limited, ok := d.snapshot.(nbd.Paced); ok {
+		if err := limited.Pace(d.ctx, length); err != nil {
+			return err
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(d.ctx, downloadStall)
+	defer cancel()
+	data, err := d.snapshot.Read(ctx, off, length)
+	if err != nil {
+		return err
+	}
+	d.window, d.start = data, off
+	return nil
+}
+
+func (d *download) dropWindow() {
+	if d.window != nil {
+		buffer.Give(d.window)
+		d.window = nil
+	}
+}

@@ -1,0 +1,55 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// RemoteExports returns the exports for one connection of a user whom the caller has authenticated.
+//
+// A load balancer may keep such a connection open after its client has left, and deliver its writes late. So the
+// client can open only snapshots, and reservations with a connection number. Rate limits apply to all its requests.
+func (g *Gateway) RemoteExports(user string) nbd.Exports {
+	// A user can have many clients, so the name must not make one of them look like another that reconnects.
+	return remoteExports{exports{gateway: g, client: Client{Name: uuid.NewString(), User: user}}}
+}
+
+type remoteExports struct{ exports }
+
+var errUnnumbered = fmt.Errorf("%w: this route opens only snapshots and reservations: reserve the volume, and open %sUUID%sNUMBER",
+	nbd.ErrForbidden, diskPrefix, connectionInfix)
+
+func (e remoteExports) Stat(ctx context.Context, name string) (nbd.Info, error) {
+	if !opensRemotely(name) {
+		return nbd.Info{}, errUnnumbered
+	}
+	return e.exports.Stat(ctx, name)
+}
+
+func (e remoteExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	if !opensRemotely(name) {
+		return nil, errUnnumbered
+	}
+
+	opened, err := e.exports.Open(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	d := opened.(device)
+	d.unlimited = false
+	return d, nil
+}
+
+func opensRemotely(name string) bool {
+	if !isDisk(name) {
+		return parseName(name).snapshot != ""
+	}
+
+	disk, options := cutOptions(name)
+	_, byUUID := reservationOf(disk) // a key would stand for a disk of the gateway's own machine
+	return byUUID && options.connection != 0
+}

@@ -1,0 +1,67 @@
+package role
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/gateway"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/volume"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// A serverGateway serves the data routes of a metadata server. It connects at the first request, so a cluster that
+// does not use those routes has no such gateways.
+type serverGateway struct {
+	server *Server
+
+	mu      sync.Mutex
+	session *volume.Session // nil until the first request
+	volumes *gateway.Gateway
+}
+
+// exports implements api.Server.Exports.
+func (g *serverGateway) exports(user string) (nbd.Exports, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if g.session == nil {
+		session, err := volume.Connect(g.config())
+		if err != nil {
+			return nil, fmt.Errorf("start the server's gateway: %w", err)
+		}
+		g.session, g.volumes = session, gateway.New(session, 0)
+	}
+	return g.volumes.RemoteExports(user), nil
+}
+
+func (g *serverGateway) config() volume.Config {
+	s := g.server
+
+	// The ID need not survive a restart, because a writer's next connection fences the previous one by its number.
+	run := uuid.NewString()
+	config := volume.Config{
+		Gateway: inventory.ServerGatewayPrefix + s.ID + ":" + run, Run: run, Build: s.Version, Log: s.log,
+		Dial: s.network.dialer(s.Identity, identity.Server, identity.Chunkserver), Near: s.near,
+	}
+	for _, member := range append(s.node.Servers(), s.node.Self()) { // a server that is joining knows no members yet
+		config.Servers = append(config.Servers, member.Control)
+	}
+	if n := s.machine; n != nil {
+		config.Local, config.Secondary, config.Deposit = n.localServer, n.localSecondary, n.deposit
+	}
+	return config
+}
+
+// close must follow the end of all streams.
+func (g *serverGateway) close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if g.session != nil {
+		g.session.Close()
+	}
+}
