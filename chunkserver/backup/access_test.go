@@ -2,6 +2,8 @@ package backup
 
 import (
 	"errors"
+	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -47,4 +49,37 @@ func TestBackupsWithoutTheRightToDelete(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Each first backup takes the lock of the ledger's index, and leaves it behind if the deletion fails.
+func TestReleasedLocksCostNothing(t *testing.T) {
+	t.Parallel()
+	for _, refusal := range []error{place.ErrDenied, errors.New("connection reset")} {
+		synctest.Test(t, func(t *testing.T) {
+			const volumes = 30
+			requests, refused := make(map[string]int), make(map[string]bool)
+			at := &placetest.Memory{On: func(operation, name string, _ func()) error {
+				if !strings.HasPrefix(name, locks) {
+					return nil
+				}
+				requests[operation]++
+				if operation == "delete" && (refusal == place.ErrDenied || !refused[name]) {
+					refused[name] = true
+					return refusal
+				}
+				return nil
+			}}
+
+			check(t, Init(t.Context(), at, nil))
+			began := time.Now()
+			for i := range volumes {
+				r, err := Open(t.Context(), at, nil, patience, slog.New(slog.DiscardHandler))
+				check(t, err)
+				create(t, r, newVolume(fmt.Sprint("v", i), 1))
+			}
+			if requests["get"] > 0 || requests["delete"] > 3*volumes || time.Since(began) > 0 {
+				t.Errorf("%v: the backups waited for %v, and sent these requests for locks: %v", refusal, time.Since(began), requests)
+			}
+		})
+	}
 }

@@ -122,7 +122,7 @@ var errLost = errors.New("the repository lock expired: this process was suspende
 
 // lock acquires a lock, waiting up to r.lockTimeout for conflicting ones. The caller must release it.
 func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
-	l := &lock{r: r, purpose: p, object: path.Join(locks, string(p)+"-"+uuid.NewString())}
+	l := &lock{r: r, purpose: p, object: r.lockNames.begin(p)}
 	for began := time.Now(); ; {
 		if err := l.renew(ctx); err != nil {
 			return nil, errors.Join(err, l.remove(ctx))
@@ -151,6 +151,9 @@ func (r *Repository) lock(ctx context.Context, p purpose) (*lock, error) {
 		}
 		if err != nil {
 			return nil, errors.Join(err, l.remove(ctx))
+		}
+		if !stays { // another operation may be about to delete the released lock
+			l.object = r.lockNames.begin(p)
 		}
 	}
 }
@@ -187,7 +190,7 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		if expired && l.cannotDelete {
 			continue
 		}
-		if expired {
+		if expired && !l.r.lockNames.released(o.Name) {
 			if o, err = l.r.refresh(ctx, o); err != nil {
 				return nil, err
 			}
@@ -196,18 +199,18 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		if !expired && !l.purpose.conflicts(theirs.purpose) {
 			continue
 		}
-		text, err := l.r.getConfirmed(ctx, o.Name)
+		theirs.owner, err = l.r.lockOwner(ctx, o.Name)
 		if errors.Is(err, place.ErrNotExist) {
 			continue
 		}
-		if err != nil && !errors.Is(err, ErrDamaged) {
+		if err != nil {
 			return nil, err
-		}
-		if json.Unmarshal(text, &theirs.owner) != nil {
-			theirs.owner = owner{Who: "an unknown process"}
 		}
 		if ended := theirs.owner.Released || theirs.owner.dead(); !expired && !ended {
 			conflicting = append(conflicting, theirs)
+			continue
+		}
+		if l.cannotDelete {
 			continue
 		}
 		err = l.r.backend.Delete(ctx, o.Name)
@@ -218,6 +221,22 @@ func (l *lock) others(ctx context.Context) (conflicting []other, err error) {
 		}
 	}
 	return conflicting, nil
+}
+
+// lockOwner returns the owner of a listed lock. It does not read a lock that this process has released.
+func (r *Repository) lockOwner(ctx context.Context, object string) (o owner, err error) {
+	if r.lockNames.released(object) {
+		return owner{Released: true}, nil
+	}
+
+	text, err := r.getConfirmed(ctx, object)
+	if err != nil && !errors.Is(err, ErrDamaged) {
+		return o, err
+	}
+	if json.Unmarshal(text, &o) != nil {
+		return owner{Who: "an unknown process"}, nil
+	}
+	return o, nil
 }
 
 // refresh requests the time of a listed lock or pin by name. A stale listing would hide its renewals.
@@ -319,6 +338,7 @@ func (l *lock) release(ctx context.Context) {
 
 // remove deletes the lock, or marks it as released if the credentials cannot delete.
 func (l *lock) remove(ctx context.Context) error {
+	l.r.lockNames.end(l.object)
 	err := l.r.cleanUp(ctx, l.object)
 	if !errors.Is(err, place.ErrDenied) {
 		return err

@@ -239,6 +239,7 @@ func open(t testing.TB, at place.Backend, key *Key) *Repository {
 	if err != nil {
 		t.Fatal(err)
 	}
+	r.lockNames = newLockNames() // as in another process
 	return r
 }
 

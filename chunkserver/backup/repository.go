@@ -32,6 +32,7 @@ type Repository struct {
 
 	lockTimeout time.Duration // how long to wait for a conflicting lock
 	lockContent string        // as stored; it is the same for all locks of this process
+	lockNames   *lockNames    // ownLocks, except in tests
 	upgraded    *atomic.Bool  // the repository has format 2 (format.go)
 	index       *indexCache
 	until       time.Time // see Until; zero for no limit
@@ -162,6 +163,7 @@ func newRepository(backend place.Backend, key *Key, log *slog.Logger) (*Reposito
 	}
 	r := &Repository{backend: backend, key: key, log: log, encoder: encoder, decoder: decoder, slots: make(chan struct{}, maxPieces), upgraded: new(atomic.Bool)}
 	r.index = &indexCache{turn: make(chan struct{}, 1)}
+	r.lockNames = ownLocks
 	r.lockContent, err = r.sealOwner(self())
 	return r, err
 }
