@@ -120,6 +120,11 @@ func TestVersionedBucket(t *testing.T) {
 		done
 		localsnap backup prune s3://bucket/localsnap --keep 2 --key backup.key`)
 
+	for _, e := range examples(t, "protect/backup.md", "Protect the bucket") {
+		m.expect(ctx, yours, s.login("cluster"), e)
+	}
+	m.on(ctx, yours, s.login("admin")+"(! localsnap backup probe s3://bucket/localsnap --key backup.key) 2>&1 | grep 'can delete old versions'")
+
 	before := time.Now().UTC().Truncate(time.Second).Add(time.Second) // S3 dates versions in seconds
 	polltest.Await(t, "a later second", func() bool { return time.Since(before) > 1100*time.Millisecond })
 	s.ruinBucket()

@@ -21,11 +21,16 @@ func (b Backup) matches(text string, local *time.Location) bool {
 	if !ok || when == latestName {
 		return ok || text == b.Volume
 	}
+	for _, layout := range []string{displayLayout + "-07:00", displayLayout + "-0700", time.DateTime + " -0700"} {
+		if t, err := time.Parse(layout, when); err == nil {
+			when = t.UTC().Format(time.RFC3339Nano)
+		}
+	}
+	if rest, inUTC := strings.CutSuffix(when, " UTC"); inUTC {
+		when, local = rest, time.UTC
+	}
 	if strings.Contains(when, " ") {
 		return hasFields(b.Time.In(local).Format(time.DateTime+fraction), when)
-	}
-	if t, err := time.Parse(time.RFC3339, when); err == nil && !strings.HasSuffix(when, "Z") {
-		when = t.UTC().Format(time.RFC3339Nano)
 	}
 	return hasFields(b.Time.UTC().Format(displayLayout+fraction), strings.TrimSuffix(when, "Z"))
 }

@@ -164,3 +164,18 @@ func TestFindLatestOfUnrelatedClusters(t *testing.T) {
 	before, _, _ := strings.Cut(err.Error(), " (this cluster)")
 	find("new", before[strings.LastIndex(before, "/db@"):], "restored")
 }
+
+func TestTimesWithZones(t *testing.T) {
+	t.Parallel()
+	b := Backup{Volume: "/db", Time: time.Date(2026, 12, 20, 9, 0, 0, 0, time.UTC)}
+	for when, want := range map[string]bool{
+		"2026-12-20 09:00 UTC":      true,
+		"2026-12-20 14:00 UTC":      false,
+		"2026-12-20T10:00:00+0100":  true,
+		"2026-12-20 10:00:00 +0100": true,
+	} {
+		if got := b.matches("/db@"+when, time.FixedZone("", 5*3600)); got != want {
+			t.Errorf("%s matches: %v", when, got)
+		}
+	}
+}

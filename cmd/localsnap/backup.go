@@ -42,6 +42,7 @@ type backupCmd struct {
 	Mount    backupMount    `cmd:"" help:"Mount a backup read-only, to copy single files from it."`
 	Serve    backupServe    `cmd:"" help:"Serve a backup read-only over NBD."`
 	Verify   backupVerify   `cmd:"" help:"Read all backups in a repository and report corrupt or missing data."`
+	Probe    backupProbe    `cmd:"" help:"Test that the credentials of a bucket cannot destroy its old versions."`
 	Prune    backupPrune    `cmd:"" help:"Apply a retention policy and delete unreferenced data."`
 	Delete   backupDelete   `cmd:"" help:"Delete one backup."`
 	Upgrade  backupUpgrade  `cmd:"" help:"Upgrade a repository, so that it stores volumes that are not whole GiB."`
@@ -94,7 +95,7 @@ func (f repository) open(ctx context.Context, where string, create bool, log *sl
 		}
 	}
 	getenv := os.Getenv
-	allowed, listed := allowedHere(where)
+	allowed, listed := allowedHere(where, log)
 	if listed && os.Getenv("AWS_ACCESS_KEY_ID") == "" && os.Getenv("AWS_PROFILE") == "" && os.Getenv("AWS_ENDPOINT_URL") == "" {
 		getenv = allowed.Getenv
 	}

@@ -63,6 +63,9 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 
 // runAll restores a catalog.
 func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer.Cluster, from *backup.Repository) error {
+	if !c.At.IsZero() {
+		fmt.Fprintf(a.err, "restoring the backups up to %v\n", c.At)
+	}
 	if a.User == fsm.Root && (!c.Follow || c.Overwrite) { // a plain --follow may be a timer's, beside this cluster's own jobs
 		if err := pauseForRestore(ctx, a.within(c.Waiting), from.ID()); err != nil {
 			return err
@@ -77,29 +80,6 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 		return err
 	})
 	return a.showResults(results, err, "; "+bytesize.About(done)+" processed")
-}
-
-// pointInTime is the value of --at. It takes the forms of TIME in VOLUME@TIME.
-type pointInTime struct{ time.Time }
-
-func (p *pointInTime) UnmarshalText(text []byte) error {
-	zone := time.UTC
-	if strings.Contains(string(text), " ") {
-		zone = time.Local
-	}
-
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, "2006-01-02 15:04", time.DateOnly} {
-		t, err := time.ParseInLocation(layout, string(text), zone)
-		if err != nil || t.IsZero() {
-			continue
-		}
-		if layout == time.DateOnly {
-			t = t.Add(day - time.Second)
-		}
-		p.Time = t
-		return nil
-	}
-	return fmt.Errorf("%.64q is not a time such as 2026-12-20T09:00:00Z, or '2026-12-20 10:00' in this machine's zone", text)
 }
 
 // pools returns the --pool flags as a map from old to new names. A plain name has the key "".

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -30,9 +31,13 @@ func readAllowList() (*allowlist.List, error) {
 }
 
 // allowedHere returns the entry of a repository in this machine's allow-list, if the caller may read that.
-func allowedHere(where string) (allowed allowlist.Entry, listed bool) {
+// It warns of an invalid list, but does not fail: the caller may have given the key and the credentials.
+func allowedHere(where string, log *slog.Logger) (allowed allowlist.Entry, listed bool) {
 	list, err := readAllowList()
 	if err != nil {
+		if !errors.Is(err, os.ErrPermission) {
+			log.Warn("ignoring the allow-list with its keys and S3 settings; correct the file", "err", err)
+		}
 		return allowed, false
 	}
 	location, err := allowlist.Location(where)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -145,7 +146,7 @@ const reportTimeout = 3 * time.Second
 // reportBackupFailure records an event, if the cluster responds and supports that. The command
 // prints the failure in any case.
 func (a *access) reportBackupFailure(ctx context.Context, of, repository string, failure error) {
-	allowed, _ := allowedHere(repository)
+	allowed, _ := allowedHere(repository, slog.New(slog.DiscardHandler))
 	reason := allowed.Report(of, 200) + ": " + allowed.Report(errorText(failure), 800)
 	_ = tell(ctx, a.within(reportTimeout), a.api.RecordBackupFailure, client.BackupFailureRequest{User: a.User, Reason: reason})
 }

@@ -42,3 +42,24 @@ func TestPointInTime(t *testing.T) {
 		}
 	}
 }
+
+func TestTimesOfMessages(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2027, 1, 2, 12, 0, 0, 0, time.FixedZone("", 5*3600))
+	nine := time.Date(2026, 12, 20, 9, 0, 0, 0, time.UTC)
+	for text, want := range map[string]time.Time{
+		"2026-12-20 09:00 UTC":      nine,
+		"2026-12-20 09:00:00 UTC":   nine,
+		"2026-12-20 14:00:00":       nine,
+		"2026-12-20T10:00:00+0100":  nine,
+		"2026-12-20 10:00:00 +0100": nine,
+		"2026-12-20 10:00:00+01":    nine,
+		"Dec 20 09:00 UTC":          nine,
+		"Jan 2 09:00:00 UTC":        nine.AddDate(0, 0, 13),
+		"2026-12-20 09:00 CST":      {},
+	} {
+		if got := parseTime(text, now); !got.Equal(want) {
+			t.Errorf("%q is %v, want %v", text, got, want)
+		}
+	}
+}
