@@ -69,11 +69,14 @@ func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[
 			rendered[i].Timings = new(client.Timings(timings))
 		}
 		if a.Snapshot != uuid.Nil {
-			snapshot, err := s.SnapshotByUUID(fsm.Root, a.Snapshot, "")
+			snapshot, err := s.ReadableSnapshot(fsm.Root, a.Snapshot, "")
 			if err != nil {
 				return nil, err
 			}
 			rendered[i].Snapshot = snapshot.Name
+			if snapshot.Hidden {
+				rendered[i].Snapshot = snapshot.UUID.String()
+			}
 		}
 	}
 	return rendered, nil

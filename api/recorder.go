@@ -243,13 +243,13 @@ func readAttachments(s *fsm.State, gateways map[string]cluster.Gateway, volumes 
 	return attachments
 }
 
-// readsBackup reports whether an attachment has a snapshot open that a backup has taken.
+// readsBackup reports whether an attachment has a snapshot open that a backup has taken, or that only backups read.
 func readsBackup(s *fsm.State, a fsm.Attachment) bool {
 	if a.Snapshot == uuid.Nil {
 		return false
 	}
-	snapshot, err := s.SnapshotByUUID(fsm.Root, a.Snapshot, "")
-	return err == nil && snapshot.MadeBy == fsm.ByBackup
+	snapshot, err := s.ReadableSnapshot(fsm.Root, a.Snapshot, "")
+	return err == nil && (snapshot.MadeBy == fsm.ByBackup || snapshot.Hidden)
 }
 
 // addDetached fills the rest of a sample with volumes that are not attached, for their used space.

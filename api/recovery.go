@@ -117,7 +117,7 @@ func beginUpdate(p *params) operation {
 func commitUpdate(p *params) operation {
 	c := fsm.CommitUpdate{
 		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Size: p.volumeSize(), ReadOnly: p.flag("Readonly"),
-		Base: p.flag("Base"), Name: p.optional("Name"), Encrypted: p.flag("Encrypted"), Stage: p.flag("Stage"),
+		Base: p.flag("Base"), Name: p.optional("Name"), Encrypted: p.flag("Encrypted"), Stage: p.flag("Stage"), Deleting: p.flag("Deleting"),
 	}
 	p.required("Time")
 	c.Time = p.number("Time", math.MaxInt64, 0)

@@ -11,6 +11,7 @@ func TestOlderFormatsRefuseEssentialFields(t *testing.T) {
 		Reserve{With: id(1)}:           7,
 		Reserve{Key: id(1)}:            7,
 		LowerLimit{Adjustable: true}:   8,
+		Attach{Hidden: id(1)}:          12,
 		Clone{Label: "ci"}:             11,
 		Clone{Disposable: true}:        12,
 		Clone{ExpiresIn: 1}:            11,

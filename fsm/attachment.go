@@ -83,6 +83,8 @@ type Attach struct {
 	ReadOnly bool
 	Gateway  string
 	Session  uuid.UUID
+
+	Hidden uuid.UUID `json:",omitzero" since:"12,refuse"` // a hidden snapshot, instead of Snapshot
 }
 
 // Reattach is an Attach for a client whose attachment to a volume's head was revoked. The client
@@ -203,9 +205,13 @@ func (s *State) attach(c Attach, line uint64) (any, error) {
 	}
 	a := Attachment{ReadOnly: c.ReadOnly, Gateway: c.Gateway, Session: c.Session, Line: line}
 	var err error
-	if c.Snapshot != "" {
+	switch {
+	case c.Hidden != uuid.Nil:
+		a.Snapshot = c.Hidden
+		a.Volume, err = s.attachableHidden(c)
+	case c.Snapshot != "":
 		a.Volume, a.Snapshot, err = s.attachable(c)
-	} else {
+	default:
 		a.Volume, err = s.attachableHead(c, line)
 	}
 	if err != nil {
@@ -333,6 +339,7 @@ func (c Detach) apply(s *State) (any, error) {
 	}
 	if n, ok := load[Snapshot](s, a.Snapshot[:]); ok {
 		s.markGarbage(n)
+		s.release(n.UUID)
 	}
 	s.erode(a.Volume)
 	clientLeft := c.Closed && !s.reservationMovedOn(a)

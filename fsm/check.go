@@ -279,8 +279,7 @@ func (c *checker) snapshots() {
 		if n.User != v.User {
 			c.fail("snapshot %s belongs to %s, its volume to %s", n.UUID, n.User, v.User)
 		}
-		clones := c.count(byParent, children(n.UUID, true)) + c.count(byParent, children(n.UUID, false))
-		if n.Hidden && (clones == 0 || n.Status != SnapshotDone || n.Name != "") {
+		if n.Hidden && (!c.keepsHidden(n.UUID) || n.Status != SnapshotDone || n.Name != "") {
 			c.fail("hidden snapshot %s has no clones, has a name, or is being deleted: %+v", n.UUID, n)
 		}
 	}
@@ -330,8 +329,8 @@ func (c *checker) attachments() {
 		if a.Snapshot == uuid.Nil {
 			continue
 		}
-		if n, ok := load[Snapshot](c.State, a.Snapshot[:]); !ok || n.Volume != a.Volume || n.Hidden || !a.ReadOnly {
-			c.fail("attachment %d is not a read-only attachment of a visible snapshot %s of its volume", a.ID, a.Snapshot)
+		if n, ok := load[Snapshot](c.State, a.Snapshot[:]); !ok || n.Volume != a.Volume || !a.ReadOnly {
+			c.fail("attachment %d is not a read-only attachment of a snapshot %s of its volume", a.ID, a.Snapshot)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (s *State) ContentOf(user, path, name string) (Content, error) {
 // ContentByUUID returns the content of a snapshot. It must belong to user and, if path is not
 // empty, to the volume there.
 func (s *State) ContentByUUID(user string, id uuid.UUID, path string) (Content, error) {
-	n, err := s.SnapshotByUUID(user, id, path)
+	n, err := s.ReadableSnapshot(user, id, path)
 	if err != nil {
 		return Content{}, err
 	}

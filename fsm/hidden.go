@@ -1,12 +1,47 @@
 package fsm
 
 import (
+	"cmp"
+
 	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // A hidden snapshot has no name, and exists only for its clones, including those in /RecycleBin. A Clone of
 // a volume's current content takes one. A deferred DeleteSnapshot turns a named snapshot into one.
+//
+// Root can read a hidden snapshot by its UUID, so that a backup stores the data that the clones share only once.
+// Such a reader keeps the snapshot, as a clone does.
+
+// ReadableSnapshot is like [State.SnapshotByUUID], but lets Root find a hidden snapshot too.
+func (s *State) ReadableSnapshot(user string, id uuid.UUID, path string) (Snapshot, error) {
+	mayBeHidden := user == Root && path == "" && s.Format() >= 12
+	if n, _ := load[Snapshot](s, id[:]); n.Hidden && mayBeHidden {
+		return s.snapshot(id), nil
+	}
+	return s.SnapshotByUUID(user, id, path)
+}
+
+// attachableHidden returns the volume of the hidden snapshot that c attaches.
+func (s *State) attachableHidden(c Attach) (chunk.VolumeID, error) {
+	n, _ := load[Snapshot](s, c.Hidden[:])
+	switch {
+	case !n.Hidden:
+		return 0, refuse(NotExist, "hidden snapshot %s does not exist", c.Hidden)
+	case !c.ReadOnly:
+		return 0, refuse(Unsupported, "snapshot %s is read-only", c.Hidden)
+	}
+
+	v := s.volume(n.Volume)
+	return v.ID, cmp.Or(v.checkCurrent(), v.checkNotFencing())
+}
+
+// keepsHidden reports whether a hidden snapshot has a clone or a reader.
+func (s *State) keepsHidden(id uuid.UUID) bool {
+	return s.hasClones(id) || s.count(byReader, string(id[:])) > 0
+}
 
 // hasClones reports whether a live or deleted clone reads from a snapshot.
 func (s *State) hasClones(snapshot uuid.UUID) bool {
@@ -35,10 +70,10 @@ func (s *State) hide(n Snapshot) error {
 	return nil
 }
 
-// release removes a hidden snapshot if its last clone no longer depends on it.
+// release removes a hidden snapshot once it has neither clones nor readers.
 func (s *State) release(id uuid.UUID) {
 	n, ok := load[Snapshot](s, id[:])
-	if !ok || !n.Hidden || s.hasClones(id) {
+	if !ok || !n.Hidden || s.keepsHidden(id) {
 		return
 	}
 	remove(s, n)

@@ -90,3 +90,31 @@ func TestLimitNamesDeletedClones(t *testing.T) {
 		t.Errorf("another user learns the path %s", path)
 	}
 }
+
+func TestOnlyRootReadsAHiddenSnapshot(t *testing.T) {
+	f := openGolden(t)
+	readable := func(user string) bool {
+		return ask(t, f, func(s *State) (bool, error) {
+			_, err := s.ContentByUUID(user, id(1), "")
+			return err == nil, nil
+		})
+	}
+	read := Attach{Path: "/gold", Hidden: id(1), ReadOnly: true, Gateway: "g"}
+	wantRefusal(t, f, NotExist, read)
+	reader := do(t, f, cloneGolden("/job", 0), deferV1, read).(Grant)
+	wantRefusal(t, f, Unsupported, Attach{Path: "/gold", Hidden: id(1), Gateway: "g"})
+	if readable("ann") {
+		t.Error("the owner can read a deleted snapshot")
+	}
+
+	do(t, f, Delete{User: "ann", Path: "/job", Volume: volume(t, f, "/job").ID, Permanent: true})
+	wantRefusal(t, f, Occupied, Delete{User: "ann", Path: "/gold"})
+	if !readable(Root) {
+		t.Error("the snapshot was removed under its reader")
+	}
+
+	do(t, f, Detach{Attachment: reader.Attachment.ID})
+	if readable(Root) {
+		t.Error("the snapshot has outlived its last reader")
+	}
+}

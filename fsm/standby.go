@@ -39,6 +39,7 @@ type Restored struct {
 	Staged uuid.UUID `json:",omitzero"` // snapshot of an update that awaits CommitStaged
 
 	ReadOnly bool `json:",omitempty"` // the volume becomes read-only when it is activated
+	Deleting bool `json:",omitempty"` // the source's deletion is deferred; see ActivateStandby
 }
 
 // RestoreState is the state of a restored volume. It is empty for other volumes.
@@ -90,10 +91,12 @@ type CommitUpdate struct {
 	Time        uint64 // of the backup; also becomes the time of the snapshot
 	Size        uint64 // of the backup; the client has zeroed the volume beyond it
 	ReadOnly    bool   // see Restored
-	Encrypted   bool   `json:",omitempty" since:"7,drop"` // of the backup
+	Encrypted   bool   `json:",omitempty" since:"7,drop"`  // of the backup
+	Deleting    bool   `json:",omitempty" since:"12,drop"` // see Restored
 
 	// Base means that the backup is of an earlier snapshot, from which clones will be created. The
-	// volume then stays marked. With a Name, the snapshot is a user snapshot.
+	// volume then stays marked. With a Name, the snapshot is a user snapshot. An earlier user snapshot
+	// of that name is renamed after its time.
 	Base bool
 	Name string
 
@@ -107,7 +110,8 @@ type CommitStaged struct {
 	Snapshots []uuid.UUID
 }
 
-// ActivateStandby puts a complete standby volume into service.
+// ActivateStandby puts a complete standby volume into service. If the source remained only for its clones,
+// and the volume has clones too, the command defers its deletion instead.
 type ActivateStandby struct {
 	User     string
 	Time     uint64
@@ -200,7 +204,7 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 	// A volume that was written in service has outgrown its last update: a failover must not return to that.
 	if n, ok := s.lastUpdate(had); ok && (had.State == Standby || !c.Overwrite) {
 		s.holdUpdate(n)
-		v.Restored.Snapshot, v.Restored.ReadOnly = n.UUID, had.ReadOnly
+		v.Restored.Snapshot, v.Restored.ReadOnly, v.Restored.Deleting = n.UUID, had.ReadOnly, had.Deleting
 		if had.Source == c.Source {
 			v.Restored.Time = had.Time
 		}
@@ -268,18 +272,18 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	n.Name = s.timestampName(c.Time, v)
 	if c.Base && c.Name != "" {
 		n.MadeBy = ByUser
-		if s.find(bySnapshot, number(v.ID), c.Name) == nil {
-			n.Name = c.Name
-		}
 	}
 	if err := s.canCommit(c, v, n); err != nil {
 		return nil, err
+	}
+	if n.MadeBy == ByUser && s.freeName(v, c.Name) {
+		n.Name = c.Name
 	}
 	s.unreserve(r)
 	had := v.Restored
 	v.Size, v.Encrypted = c.Size, c.Encrypted
 	if !c.Base {
-		v.Restored.Staged, v.Restored.ReadOnly = n.UUID, c.ReadOnly
+		v.Restored.Staged, v.Restored.ReadOnly, v.Restored.Deleting = n.UUID, c.ReadOnly, c.Deleting
 	}
 	n = s.freeze(v, n)
 	switch {
@@ -293,6 +297,23 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 		s.expireUpdate(n, updateRetention)
 	}
 	return s.snapshot(n.UUID), nil
+}
+
+// freeName renames the user snapshot of v that has a name, and reports whether the name is free. The snapshot
+// keeps its data, clones, holds and readers.
+func (s *State) freeName(v Volume, name string) bool {
+	id := s.find(bySnapshot, number(v.ID), name)
+	if id == nil {
+		return true
+	}
+	old := s.snapshot(uuid.UUID(id))
+	if s.Format() < 12 || old.MadeBy != ByUser {
+		return false
+	}
+
+	old.Name = s.timestampName(old.Time, v)
+	put(s, old)
+	return true
 }
 
 // completeUpdate makes the staged snapshot n the last update of its volume.
@@ -375,6 +396,11 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 	}
 	if v.Schedule != nil {
 		v.Schedule = &Schedule{Every: v.Schedule.Every, Keep: v.Schedule.Keep, Next: c.Time, Late: s.Clock(), Last: v.Schedule.Last}
+	}
+	if v.Restored.Deleting {
+		// Without clones it would be purged, although a user has just asked for its restore.
+		v.Deleting = len(s.dependents(v)) > 0 && s.checkIdle(v) == nil
+		v.Restored.Deleting = false
 	}
 	staged := v.Restored.Staged
 	v.Restored.Staged = uuid.Nil

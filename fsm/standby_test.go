@@ -178,3 +178,22 @@ func TestStandbyIgnoresQuotaOfRoot(t *testing.T) {
 	do(t, f, Upgrade{Format: 7}, standby(Root, "/empty", 2, uuid.Nil), standby(Root, "/clone", 3, id(1)))
 	wantRefusal(t, f, OverQuota, standby("ann", "/own", 4, uuid.Nil))
 }
+
+func TestBaseTakesItsNameFromAnEarlierSnapshot(t *testing.T) {
+	t.Parallel()
+	for format, want := range map[uint64][]string{11: {"image", "1970-01-01T00:00:02Z"}, 12: {"1970-01-01T00:00:01Z", "image"}} {
+		f := open(t)
+		do(t, f, Upgrade{Format: format}, CreateVolume{User: "ann", Path: "/a", Size: gib},
+			CreateSnapshot{User: "ann", Path: "/a", Name: "image", UUID: id(1), Time: 1e6},
+			Reserve{User: "ann", Path: "/a", Snapshot: "image", ReadOnly: true, Machine: "m", Device: "reader", UUID: id(2)},
+			Reserve{User: Root, Path: "/a", Machine: "m", Device: "d", Mark: Restoring, UUID: id(3)},
+			BeginUpdate{User: Root, Reservation: id(3), Cluster: "c", Source: "s", Size: gib, Overwrite: true})
+
+		commit := CommitUpdate{User: Root, Reservation: id(3), Time: 2e6, Size: gib, Base: true, Name: "image"}
+		base := do(t, f, commit, commit).(Snapshot)
+		old := ask(t, f, func(s *State) (Snapshot, error) { return s.SnapshotByUUID("ann", id(1), "") })
+		if got := []string{old.Name, base.Name}; !slices.Equal(got, want) {
+			t.Errorf("format %d: the names are %v, want %v", format, got, want)
+		}
+	}
+}

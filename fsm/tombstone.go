@@ -192,6 +192,7 @@ func (s *State) isolate(v Volume) {
 	}
 	for _, a := range attachments {
 		remove(s, a)
+		s.release(a.Snapshot)
 	}
 	for _, id := range s.dependents(v) {
 		clone := s.volume(id)

@@ -206,9 +206,10 @@ type CommitUpdateRequest struct {
 	Bytes     uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 	Readonly  bool   // make the volume read-only when it is activated
 	Encrypted bool   `query:"omitzero"` // of the backup
+	Deleting  bool   `query:"omitzero"` // defer the volume's deletion when it is activated, if it has clones
 
 	// Base means that the content is that of an earlier snapshot, from which clones will be created.
-	// The volume then stays marked. With Name, the snapshot is a user's, and has that name if it is free.
+	// The volume then stays marked. With Name, the snapshot is a user's, and takes that name from an earlier one.
 	Base bool
 	Name string
 

@@ -243,6 +243,9 @@ func (g *gateway) attach(ctx context.Context, req wire.Open) (any, error) {
 			return nil, err
 		}
 		attach.Path, attach.Snapshot = named.Path, named.Name // open verifies the UUID afterward
+		if named.Hidden {
+			attach.Hidden = named.UUID
+		}
 	}
 	if req.Line == 0 {
 		return g.of.node.Apply(ctx, attach)
@@ -334,6 +337,9 @@ func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 		if err != nil {
 			return wire.Volume{}, err
 		}
+		if snapshot.Hidden {
+			return describeHidden(state, snapshot)
+		}
 		req.Path, req.Snapshot = snapshot.Path, snapshot.Name
 	}
 	volume, err := state.Volume(fsm.Root, req.Path)
@@ -345,13 +351,20 @@ func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 	return describe(volume, snapshot.UUID, true), err
 }
 
+// describeHidden names Root as the owner of a hidden snapshot, so that the gateway serves it to no other user.
+func describeHidden(state *fsm.State, snapshot fsm.Snapshot) (wire.Volume, error) {
+	volume, err := state.VolumeByID(snapshot.Volume)
+	volume.User, volume.Size = fsm.Root, snapshot.Size
+	return describe(volume, snapshot.UUID, true), err
+}
+
 // byUUID finds a snapshot that a gateway identifies only by its UUID.
 func byUUID(state *fsm.State, req wire.Open) (fsm.Snapshot, error) {
 	id, err := uuid.Parse(req.Snapshot)
 	if err != nil {
 		return fsm.Snapshot{}, fmt.Errorf("%w: neither a path nor the UUID of a snapshot", wire.ErrNotExist)
 	}
-	return state.SnapshotByUUID(fsm.Root, id, "")
+	return state.ReadableSnapshot(fsm.Root, id, "")
 }
 
 // list returns the paths of one user's volumes, or of all, and their snapshots as PATH@NAME.
