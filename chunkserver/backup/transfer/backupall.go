@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,8 +38,9 @@ type clusterBackup struct {
 	work    *backup.Work
 	results results
 	catalog *catalog
-	files   map[string]client.FileInfo // the volumes of the catalog, by ID
-	listed  time.Time                  // when their listing ended
+	files   map[string]client.FileInfo   // the volumes of the catalog, by ID
+	bases   map[string][]client.Snapshot // by the ID of their volume
+	listed  time.Time                    // when their listing ended
 
 	mu       sync.Mutex
 	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
@@ -54,6 +56,9 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	job.listed = time.Now().UTC()
 	previous, err := job.previous(ctx)
 	if err != nil {
+		return err
+	}
+	if err := job.describeBases(ctx, previous); err != nil {
 		return err
 	}
 	if previous == nil { // the first run may take days, and its backups are useful before it ends
@@ -134,6 +139,7 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 		}
 		files = append(found.FileInfos, files...)
 	}
+	var disposable []client.FileInfo
 	for _, f := range files {
 		switch {
 		case f.User != job.User && job.User != root:
@@ -146,14 +152,15 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "standby volume"}, nil)
 		case f.Label == client.ScratchLabel && f.Backup != nil && f.Backup.MaxAge == 0:
 			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "scratch volume"}, nil)
-		case f.Deleting:
-			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: "deleted, and kept only for its snapshots and clones"}, nil)
+		case f.SkipsBackup:
+			disposable = append(disposable, f)
+			job.results.add(Result{Volume: f.File, Outcome: Skipped, Note: disposableNote}, nil)
 		default:
 			job.files[f.ID] = f
 			c.Volumes = append(c.Volumes, describeVolume(f))
 		}
 	}
-	if err := job.describeClones(ctx); err != nil {
+	if err := job.describeClones(ctx, disposable, who.admin); err != nil {
 		return err
 	}
 	if err := job.describePools(ctx); err != nil || !who.admin {
@@ -168,6 +175,9 @@ func describeVolume(f client.FileInfo) volumeEntry {
 		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label, Group: f.Group,
 		PersistentVolume: f.PersistentVolume,
 	}
+	if f.Deleting {
+		v.Deleting, v.Group = true, ""
+	}
 	if s := f.Schedule; s != nil {
 		v.Every, v.Keep = s.Every, s.Keep
 	}
@@ -181,38 +191,6 @@ func describeVolume(f client.FileInfo) volumeEntry {
 		v.Source = f.Restored.Source
 	}
 	return v
-}
-
-// describeClones links each unflattened clone to its parent, if that is in the catalog.
-func (job *clusterBackup) describeClones(ctx context.Context) error {
-	byPath := make(map[string]*volumeEntry)
-	for i := range job.catalog.Volumes {
-		byPath[job.catalog.Volumes[i].Path] = &job.catalog.Volumes[i]
-	}
-	for _, v := range byPath {
-		if job.files[v.ID].Status != client.Unflattened {
-			continue
-		}
-		found, err := get(ctx, job.Cluster, job.API.GetFamily, client.FamilyRequest{User: job.User, File: v.Path})
-		if _, rejected := errors.AsType[*client.Error](err); err != nil && !rejected { // a rejection means that the volume is gone
-			return err
-		}
-		i := slices.IndexFunc(found.Family, func(r client.Relative) bool { return r.ID == v.ID })
-		if i < 0 || found.Family[i].Parent == nil || byPath[found.Family[i].Parent.File] == nil {
-			continue
-		}
-		s := found.Family[i].Parent
-		parent := byPath[s.File]
-		v.Parent = parent.ID
-		if s.Name == "" || micros(s.Time).After(time.Now()) { // a backup from the future would hide the volume's latest
-			continue
-		}
-		v.ParentTime = micros(s.Time)
-		if at, known := slices.BinarySearchFunc(parent.Bases, v.ParentTime, func(b baseEntry, t time.Time) int { return b.Time.Compare(t) }); !known {
-			parent.Bases = slices.Insert(parent.Bases, at, baseEntry{s.Name, v.ParentTime, s.MadeBy != client.ByUser})
-		}
-	}
-	return nil
 }
 
 // describePools adds all pools to a catalog of the entire cluster, and the used ones to another.
@@ -315,16 +293,15 @@ func (job *clusterBackup) complete(ctx context.Context, v volumeEntry, a attempt
 		return Result{}, a.err
 	}
 	made := a.made
-	for _, base := range v.Bases {
-		b, err := job.Backup(ctx, a.volume.File, base.Name, job.to, job.work)
-		if err == nil {
-			err = job.to.Retain(ctx, b, job.catalog.holder())
-		}
-		if err != nil && !client.Refused(err, client.NotExist) && !client.Refused(err, client.InvalidSnapshot) {
-			return Result{}, fmt.Errorf("the volume was backed up, but not its snapshot %s, which has clones: %w", base.Name, err)
+	for _, base := range job.bases[v.ID] {
+		if err := job.backUpBase(ctx, a.volume, base); err != nil {
+			return Result{}, fmt.Errorf("the volume was backed up, but not its snapshot %s, which a restore needs: %w", cmp.Or(base.Name, base.UUID), err)
 		}
 	}
 	result := Result{Outcome: BackedUp, Time: made.Time.UTC()}
+	if v.Deleting {
+		result.Note = deletingNote
+	}
 	if made.Healed.Equal(made.Time) {
 		result.Note = "stored blocks that an earlier backup had missed; the earlier backups are doubtful"
 	}
@@ -338,24 +315,6 @@ func (job *clusterBackup) skip(f client.FileInfo, why string) Result {
 	defer job.mu.Unlock()
 	job.vanished[f.ID] = f.Backup == nil || f.Backup.Time == 0
 	return Result{Volume: f.File, Outcome: Skipped, Note: why}
-}
-
-// holder identifies the pins of the catalog's bases.
-func (c *catalog) holder() string { return "catalog\n" + c.Cluster + "\n" + c.scope() }
-
-// releaseBases removes the pins that only the previous catalog needed.
-func (job *clusterBackup) releaseBases(ctx context.Context, previous *catalog) {
-	needed := make(map[string][]baseEntry)
-	for _, v := range job.catalog.Volumes {
-		needed[v.ID] = v.Bases
-	}
-	for _, v := range previous.Volumes {
-		for _, base := range v.Bases {
-			if !slices.ContainsFunc(needed[v.ID], func(b baseEntry) bool { return b.Time.Equal(base.Time) }) {
-				job.to.Unretain(ctx, backup.Backup{ID: v.ID, Time: base.Time}, previous.holder())
-			}
-		}
-	}
 }
 
 // recordDeletions copies the cluster's records of deleted volumes to the repository.

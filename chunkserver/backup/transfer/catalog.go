@@ -109,22 +109,33 @@ type volumeEntry struct {
 	// Source is the ID of the volume from whose backups this one was restored.
 	Source string `json:",omitempty"`
 
+	// Deleting means that the volume's deletion is deferred. Version 0.8.0 restores it as a live volume.
+	Deleting bool `json:",omitempty"`
+
 	// Parent is the ID of the volume that an unflattened clone reads from, and ParentTime is the Time
-	// of one of its Bases. That is zero if the volume was cloned directly, without a named snapshot.
+	// of one of its Bases. That is zero if the clone's snapshot is not saved.
 	Parent     string    `json:",omitempty"`
 	ParentTime time.Time `json:",omitzero"`
 
-	// Bases are the snapshots that have clones, oldest first. Each has a backup with a standing pin.
+	// Bases are the snapshots that a restore recreates (bases.go), oldest first. Each has a backup with a standing pin.
 	Bases entries[baseEntry] `json:",omitempty"`
+
+	// Hidden has the times of the volume's hidden snapshots, whether they are bases or not.
+	Hidden entries[time.Time] `json:",omitempty"`
+
+	// Published has the first base that had each name, with the most recently used names last.
+	Published entries[baseEntry] `json:",omitempty"`
 
 	implied bool // by a backup; the settings are unknown
 }
 
 type baseEntry struct {
-	Name   string
+	Name   string // empty for a hidden snapshot
 	Time   time.Time
-	System bool `json:",omitempty"` // not created by a user
+	System bool `json:",omitempty"` // hidden, or not created by a user
 }
+
+func (b baseEntry) hidden() bool { return b.Name == "" }
 
 // scope identifies the catalog among those of its cluster.
 func (c *catalog) scope() string { return c.User + "\n" + c.Directory }

@@ -54,11 +54,20 @@ const (
 	Failed    Outcome = "failed"
 )
 
-// Summary counts the outcomes, as in "3 backed up, 1 skipped".
+// Notes of results.
+const (
+	disposableNote = "disposable clone"
+	deletingNote   = "deleted, and kept only for its snapshots and clones"
+)
+
+// Summary counts the outcomes, as in "3 backed up, 1 skipped, 2 skipped as disposable".
 func Summary(results []Result) string {
 	var outcomes []Outcome
 	counts := make(map[Outcome]int)
 	for _, r := range results {
+		if r.Note == disposableNote {
+			r.Outcome += " as disposable"
+		}
 		counts[r.Outcome]++
 		if counts[r.Outcome] == 1 {
 			outcomes = append(outcomes, r.Outcome)

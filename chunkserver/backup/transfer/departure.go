@@ -95,7 +95,7 @@ func (c *catalog) entryOf(b backup.Backup, last volumeEntry) volumeEntry {
 		v.implied = last.ID == ""
 	}
 	v.Path, v.ID, v.Owner, v.Group, v.Source = b.Volume, b.ID, b.User, b.Group, b.Source
-	v.Parent, v.ParentTime = last.Parent, last.ParentTime
+	v.Parent, v.ParentTime, v.Hidden = last.Parent, last.ParentTime, last.Hidden
 	v.Bases = slices.DeleteFunc(slices.Clone(last.Bases), func(base baseEntry) bool { return base.Time.After(b.Time) })
 
 	switch {

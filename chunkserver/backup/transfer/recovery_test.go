@@ -224,6 +224,7 @@ func TestRecovery(t *testing.T) {
 		{"quota", testQuotaOfRoot}, {"gateway", testNoGateway}, {"exact", testExactSizes}, {"group", testGroup},
 		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet}, {"space", testLackOfSpace},
 		{"deletion", testMassDeletion}, {"rewind", testRewoundGroup}, {"listings", testStandbyListings}, {"setlistings", testStandbySetListings},
+		{"hidden", testKilledWithHiddenBase},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

@@ -60,11 +60,13 @@ type clusterRestore struct {
 	machine string
 	catalog *catalog
 	groups  map[groupKey]*groupRestore
-	lacking map[string]error // why a pool of the catalog could not be created, by its name
-	serving map[string]bool  // owners with a volume that is in service here, and so does not follow
+	clones  map[string][]volumeEntry // by the ID of their parent
+	lacking map[string]error         // why a pool of the catalog could not be created, by its name
+	serving map[string]bool          // owners with a volume that is in service here, and so does not follow
 
-	mu    sync.Mutex
-	paths map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
+	mu        sync.Mutex
+	paths     map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
+	attempted []*volumeRestore  // guarded by mu
 }
 
 func (job *clusterRestore) run(ctx context.Context) (err error) {
@@ -115,8 +117,11 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	misplaced := job.arrange(ctx, tree, matches)
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
 	quotas := job.restoreQuotas(ctx)
-	job.groups = job.catalog.groups()
-	return errors.Join(each(ctx, job.catalog.generations(), job.restoreVolume), unreadable, misplaced, quotas)
+	job.groups, job.clones = job.catalog.groups(), job.catalog.clonesByParent()
+	if err = each(ctx, job.catalog.generations(), job.restoreVolume); err == nil {
+		err = job.settleParents(ctx)
+	}
+	return errors.Join(err, unreadable, misplaced, quotas)
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.
@@ -134,7 +139,7 @@ func (job *clusterRestore) findServing(matches map[string]client.FileInfo) error
 	for _, v := range job.catalog.Volumes {
 		f, ok := matches[v.ID]
 		switch state := stateOf(f); {
-		case !ok || f.Readonly:
+		case !ok || f.Readonly || f.Deleting:
 		case state == "" || state == client.FailedOver:
 			serving, job.serving[f.User] = append(serving, f.File), true
 		case f.Restored.Snapshot != "":

@@ -54,6 +54,8 @@ type volumeRestore struct {
 	before client.FileInfo // the same, at the start
 	latest backup.Backup   // that the volume is to have
 
+	activatesLast bool // see settleParents
+
 	outcome Outcome
 	notes   []string
 	lags    bool // see Result.Lags
@@ -65,6 +67,11 @@ type volumeRestore struct {
 func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) error {
 	r := &volumeRestore{clusterRestore: job, entry: v, group: job.groups[v.group()]}
 	r.outcome, r.err = r.run(ctx)
+
+	job.mu.Lock()
+	job.attempted = append(job.attempted, r)
+	job.mu.Unlock()
+
 	switch {
 	case stopsAll(ctx, r.err):
 		return r.err
@@ -108,7 +115,12 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 			return Skipped, err
 		}
 	}
+	if r.entry.Deleting { // a backup that is newer than the catalog may show that the deletion was canceled
+		r.entry.Deleting = r.catalog.entryOf(r.latest, r.entry).Deleting
+	}
 	switch {
+	case r.entry.Deleting && r.file.Deleting && r.related(): // it accepts no writes
+		return Unchanged, nil
 	case r.inServiceAndCurrent(), r.frozen() && !r.mirrors(r.file.User):
 		return Unchanged, nil
 	case r.frozen():
@@ -117,7 +129,10 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 	if err := r.checkStepBack(ctx); err != nil {
 		return "", fmt.Errorf("it stays at its backup of %s: %w", timeText(micros(r.file.Restored.Time)), err)
 	}
-	if outcome, err = r.restoreData(ctx); err != nil || r.staged() {
+	if outcome, err = r.restoreData(ctx); err != nil {
+		return outcome, err
+	}
+	if err := r.noteConflicts(ctx); err != nil || r.staged() {
 		return outcome, err
 	}
 	return outcome, r.finish(ctx)
@@ -175,6 +190,15 @@ func (r *volumeRestore) finish(ctx context.Context) error {
 	if err := r.restoreSettings(ctx, r.entry, r.file); err != nil || r.Follow {
 		return err
 	}
+	if r.entry.Deleting && len(r.clones[r.entry.ID]) > 0 {
+		r.activatesLast = true
+		r.notes = append(r.notes, deletingNote)
+		return nil
+	}
+	return r.activate(ctx)
+}
+
+func (r *volumeRestore) activate(ctx context.Context) error {
 	return send(ctx, r.Cluster, r.API.ActivateStandby, client.ActivateStandbyRequest{User: r.User, File: r.file.File})
 }
 
@@ -272,32 +296,6 @@ func takenAt(snapshots []client.Snapshot, t time.Time) string {
 		}
 	}
 	return ""
-}
-
-// missingBases returns the steps for the snapshots with clones that the volume lacks.
-func (r *volumeRestore) missingBases(ctx context.Context) (steps []step, err error) {
-	if len(r.entry.Bases) == 0 {
-		return nil, nil
-	}
-	have, err := r.snapshots(ctx, r.file.File)
-	if err != nil {
-		return nil, err
-	}
-	for _, base := range r.entry.Bases {
-		if takenAt(have, base.Time) != "" {
-			continue
-		}
-		b, err := r.optional(r.from.At(ctx, r.entry.ID, base.Time))
-		switch {
-		case err != nil:
-			return nil, err
-		case b == nil:
-			r.notes = append(r.notes, "snapshot "+base.Name+" has no backup, so its clones may use more space")
-		default:
-			steps = append(steps, step{*b, &base})
-		}
-	}
-	return steps, nil
 }
 
 // optional converts the result of looking up a backup that the restore can do without.
@@ -421,6 +419,7 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	commit := client.CommitUpdateRequest{
 		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
 		Encrypted: s.backup.Encrypted,
+		Deleting:  r.entry.Deleting,
 		Stage:     r.group.includes(r.entry) && len(r.group.entries) > 1,
 	}
 	if s.base != nil && !s.base.System {

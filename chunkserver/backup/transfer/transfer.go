@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/paths"
+	"github.com/localsnap/localsnap/internal/purpose"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -119,7 +120,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 			return made, err
 		}
 	}
-	h := hold{c, s.UUID, fitName("backup to " + to.String())}
+	h := hold{c, s.UUID, fitName(purpose.BackupHold + to.String())}
 	if err := h.begin(ctx, holdTime); err != nil {
 		return made, err
 	}
@@ -137,20 +138,8 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	if err := c.checkPath(ctx, v); err != nil { // or s may be of another volume
 		return made, err
 	}
-	from := c.openSnapshot(v, s)
-	defer from.close(true)
-	b := backup.Backup{
-		Volume: volume, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
-		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: who.cluster, Job: c.Job,
-		Group: v.Group, Members: set, Pool: poolOf(v),
-	}
-	if had := v.Restored; had != nil && had.State != client.Standby {
-		b.Source, b.SourceTime = had.Source, micros(had.Time)
-	}
-	if b.Settings, err = encode(describeVolume(v)); err != nil {
-		return made, err
-	}
-	made, err = to.Create(ctx, b, from, w)
+	v.Deleting = v.Deleting && own // an earlier snapshot may be from before the deletion
+	made, err = c.upload(ctx, who.cluster, v, s, set, to, w)
 	if errors.Is(err, nbd.ErrUnknownExport) {
 		err = cmp.Or(c.checkGatewayOf(ctx, s, to.ID()), err)
 	}
@@ -165,6 +154,27 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "err", err)
 	}
 	return made, nil
+}
+
+// upload stores the snapshot s of v in a repository, together with the volume's settings.
+func (c *Cluster) upload(ctx context.Context, cluster string, v client.FileInfo, s client.Snapshot, set []string, to *backup.Repository, w *backup.Work) (backup.Backup, error) {
+	entry := describeVolume(v)
+	settings, err := encode(entry)
+	if err != nil {
+		return backup.Backup{}, err
+	}
+	b := backup.Backup{
+		Volume: v.File, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
+		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: cluster, Job: c.Job,
+		Group: entry.Group, Members: set, Pool: poolOf(v), Settings: settings,
+	}
+	if had := v.Restored; had != nil && had.State != client.Standby {
+		b.Source, b.SourceTime = had.Source, micros(had.Time)
+	}
+
+	from := c.openSnapshot(v, s)
+	defer from.close(true)
+	return to.Create(ctx, b, from, w)
 }
 
 func (c *Cluster) volume(ctx context.Context, path string) (client.FileInfo, error) {
@@ -204,7 +214,8 @@ func (c *Cluster) current(ctx context.Context, listed client.FileInfo) (client.F
 		return listed, errors.New("another volume has taken its path")
 	}
 	f := found.FileInfos[0]
-	if f.Deleting || paths.Within(f.File, client.RecycleBin) {
+	deferredSince := f.Deleting && !listed.Deleting
+	if deferredSince || paths.Within(f.File, client.RecycleBin) {
 		return listed, errDeleted
 	}
 	return f, nil

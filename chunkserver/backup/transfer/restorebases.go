@@ -1,0 +1,130 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// Hidden snapshots, and volumes whose deletion is deferred, last only while they have clones. But a restore creates
+// the clones last. So it restores a hidden base as a system snapshot, and leaves such a volume on standby. Once
+// the clones exist, settleParents hides the snapshot and activates the volume, which defers its deletion.
+
+// missingBases returns the steps for the bases that the volume lacks.
+func (r *volumeRestore) missingBases(ctx context.Context) (steps []step, err error) {
+	if len(r.entry.Bases) == 0 {
+		return nil, nil
+	}
+	have, err := r.snapshots(ctx, r.file.File)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, base := range r.entry.Bases {
+		unneeded := base.hidden() && !r.awaitsClone(base) // an earlier run may have hidden it
+		if unneeded || takenAt(have, base.Time) != "" {
+			continue
+		}
+		b, err := r.optional(r.from.At(ctx, r.entry.ID, base.Time))
+		switch {
+		case err != nil:
+			return nil, err
+		case b == nil:
+			r.notes = append(r.notes, "snapshot "+cmp.Or(base.Name, timeText(base.Time))+" has no backup, so its clones may use more space")
+		default:
+			steps = append(steps, step{*b, &base})
+		}
+	}
+	return steps, nil
+}
+
+// awaitsClone reports whether the restore has yet to create a clone of a base.
+func (r *volumeRestore) awaitsClone(base baseEntry) bool {
+	return slices.ContainsFunc(r.clones[r.entry.ID], func(clone volumeEntry) bool {
+		return clone.ParentTime.Equal(base.Time) && r.localPath(clone.ID) == ""
+	})
+}
+
+// noteConflicts reports the names that stand for another snapshot here than at the source. A cluster before
+// metadata format 12 leaves a name with its first snapshot.
+func (r *volumeRestore) noteConflicts(ctx context.Context) error {
+	if len(r.entry.Bases) == 0 {
+		return nil
+	}
+
+	have, err := r.snapshots(ctx, r.file.File)
+	for _, base := range r.entry.Bases {
+		if slices.ContainsFunc(have, base.conflicts) {
+			r.notes = append(r.notes, fmt.Sprintf("its snapshot %s is not the source's: use the snapshot of %s instead", base.Name, timeText(base.Time)))
+		}
+	}
+	return err
+}
+
+// clonesByParent returns the catalog's clones by the ID of their parent.
+func (c *catalog) clonesByParent() map[string][]volumeEntry {
+	clones := make(map[string][]volumeEntry)
+	for _, v := range c.Volumes {
+		if v.Parent != "" {
+			clones[v.Parent] = append(clones[v.Parent], v)
+		}
+	}
+	return clones
+}
+
+// settleParents repeats the source's deferred deletions. It leaves a volume to the next run if one of its
+// clones is missing or unfinished, because that run needs the volume's snapshots.
+func (job *clusterRestore) settleParents(ctx context.Context) (errs error) {
+	waiting := make(map[string]bool) // IDs of parents
+	for _, r := range job.attempted {
+		if r.file.ID == "" || r.unfinished() {
+			waiting[r.entry.Parent] = true
+		}
+	}
+
+	for _, r := range job.attempted {
+		restored := r.err == nil && r.outcome != Skipped
+		if !restored || waiting[r.entry.ID] {
+			continue
+		}
+		err := r.hideSnapshots(ctx)
+		if err == nil && r.activatesLast {
+			err = r.activate(ctx)
+		}
+		if err != nil {
+			errs = errors.Join(errs, fmt.Errorf("%s has its data, but its restore is incomplete: %w; repeat the command", r.file.File, err))
+		}
+	}
+	return errs
+}
+
+// hideSnapshots hides the snapshots that are hidden at the source. In a volume that is in service, it leaves
+// the users' snapshots alone.
+func (r *volumeRestore) hideSnapshots(ctx context.Context) error {
+	if len(r.entry.Hidden) == 0 || r.file.Restored == nil {
+		return nil
+	}
+	have, err := r.snapshots(ctx, r.file.File)
+	if err != nil {
+		return err
+	}
+
+	follows := r.Follow && stateOf(r.file) == client.Standby
+	for _, s := range have {
+		mayHide := s.UUID != r.file.Restored.Snapshot && (follows || s.MadeBy == client.ByBackup)
+		if !mayHide || !slices.ContainsFunc(r.entry.Hidden, micros(s.Time).Equal) {
+			continue
+		}
+		err := send(ctx, r.Cluster, r.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: r.User, UUID: s.UUID, Deferred: true})
+		if _, rejected := errors.AsType[*client.Error](err); rejected { // it is held or attached
+			r.Log.Warn("cannot hide a snapshot that the source has deleted", "snapshot", s.File+"@"+s.Name, "err", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
