@@ -1,6 +1,10 @@
 package main
 
 import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,5 +65,19 @@ func TestTimesOfMessages(t *testing.T) {
 		if got := parseTime(text, now); !got.Equal(want) {
 			t.Errorf("%q is %v, want %v", text, got, want)
 		}
+	}
+}
+
+func TestTypoInAllowListIsNamed(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "repositories.conf")
+	t.Setenv("LOCALSNAP_REPOSITORIES", file)
+	if err := os.WriteFile(file, []byte("[/mnt/backup\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	var stderr strings.Builder
+	_, err := repository{}.open(t.Context(), t.TempDir(), true, newLog(&stderr, slog.LevelWarn))
+	if err != nil || !strings.Contains(stderr.String(), "repositories.conf, line 1") {
+		t.Errorf("open returned %v, and printed %q", err, stderr.String())
 	}
 }
