@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -16,8 +17,9 @@ import (
 
 // Salvaged describes the result of [Salvage].
 type Salvaged struct {
-	Stop         string // why the result has no later entry
-	MembersKnown bool   // false if the damage may hide a member, which CheckLost then cannot ask
+	Stop         string    // why the result has no later entry
+	Time         time.Time // when the leader appended the last entry that was taken; zero if none was
+	MembersKnown bool      // false if the damage may hide a member, which CheckLost then cannot ask
 
 	members []raft.Server
 }
@@ -59,6 +61,9 @@ func Salvage(dir, file string) (result Salvaged, err error) {
 	}
 
 	result.Stop = stop
+	if len(entries) > 0 {
+		result.Time = entries[len(entries)-1].AppendedAt
+	}
 	result.members, result.MembersKnown = log.members(snapshot)
 	return result, nil
 }

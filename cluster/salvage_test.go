@@ -139,6 +139,9 @@ func TestRestoreFromDamagedLog(t *testing.T) {
 		if !maps.Equal(before, filesIn(t, source.Dir)) {
 			t.Error("the source has changed")
 		}
+		if result.Time.IsZero() {
+			t.Error("the result has no time")
+		}
 		if result.MembersKnown || result.CheckLost(source) == nil {
 			t.Errorf("the gap may hide a member, and two members respond, but the result is %+v", result)
 		}

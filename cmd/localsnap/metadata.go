@@ -105,7 +105,7 @@ func (c *clusterRestore) Run(ctx context.Context, a *access) error {
 	case err != nil:
 		return err
 	case !info.IsDir() && c.DryRun:
-		return c.describe(a, c.From, "")
+		return c.describe(a, c.From, cluster.Salvaged{})
 	case !info.IsDir():
 		return c.restore(a, c.From)
 	case c.Salvage || c.DryRun:

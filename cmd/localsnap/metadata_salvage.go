@@ -25,7 +25,7 @@ func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
 		return err
 	}
 	if c.DryRun {
-		return c.describe(a, backup, salvaged.Stop)
+		return c.describe(a, backup, salvaged)
 	}
 
 	if err := salvaged.CheckLost(c.member(a)); err != nil {
@@ -38,7 +38,7 @@ func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
 		}
 	}
 
-	end, err := endOfBackup(backup, salvaged.Stop)
+	end, err := endOfBackup(backup, salvaged)
 	if err != nil {
 		return err
 	}
@@ -47,8 +47,8 @@ func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
 }
 
 // describe prints how recent a backup is.
-func (c *clusterRestore) describe(a *access, backup, stop string) error {
-	end, err := endOfBackup(backup, stop)
+func (c *clusterRestore) describe(a *access, backup string, salvaged cluster.Salvaged) error {
+	end, err := endOfBackup(backup, salvaged)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (e metadataEnd) String() string {
 	return text
 }
 
-func endOfBackup(path, stop string) (end metadataEnd, err error) {
+func endOfBackup(path string, salvaged cluster.Salvaged) (end metadataEnd, err error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return end, err
@@ -82,8 +82,11 @@ func endOfBackup(path, stop string) (end metadataEnd, err error) {
 	defer file.Close()
 
 	err = fsm.CheckBackup(file, func(s *fsm.State) error {
-		end = metadataEnd{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Time: s.LastTick(), Stop: stop}
+		end = metadataEnd{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Time: s.LastTick(), Stop: salvaged.Stop}
 		return nil
 	})
+	if !salvaged.Time.IsZero() {
+		end.Time = uint64(salvaged.Time.UnixMicro())
+	}
 	return end, err
 }
