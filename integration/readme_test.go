@@ -14,6 +14,7 @@ import (
 // request must succeed.
 func TestReadme(t *testing.T) {
 	needTools(t)
+	need(t, "jq")
 	t.Parallel()
 	all, err := pages.Read("../README.md", "")
 	if err != nil {
@@ -27,7 +28,7 @@ func TestReadme(t *testing.T) {
 	gateway := fmt.Sprintf("127.0.0.1:%d", c.port+nbdOffset)
 	here := strings.NewReplacer("127.0.0.1:5555", c.server(0), "127.0.0.1:10809", gateway, "bin/localsnap", binary)
 	const preamble = `set -euo pipefail
-curl() { command curl -sS --fail-with-body "$@"; }
+curl() { command curl -sS --fail "$@"; }
 `
 	environment := "export LOCALSNAP_SERVERS=" + c.server(0) + " LOCALSNAP_GATEWAY=" + gateway + "\n"
 	out, err := run(testContext(t, 3*time.Minute), dir, "bash", "-xc", preamble+environment+here.Replace(readme.Script))
