@@ -254,6 +254,8 @@ lint-go:
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
+	GOOS=darwin GOARCH=arm64 $(GO) test -c -vet=off -o /dev/null ./api/volumeio
+	GOOS=windows GOARCH=amd64 $(GO) test -c -vet=off -o /dev/null ./api/volumeio
 	$(GO) tool staticcheck ./...
 	@$(MAKE) --no-print-directory lint-api
 

@@ -110,7 +110,8 @@ func (d *dataService) route(handle dataHandler) httprouter.Handle {
 			err = refuse(client.Stopped, "%v", err)
 		}
 		if err != nil {
-			d.api.answer(w, new(restCall).status(w.Header(), err), requestID(r), "", nil, err)
+			status := (&restCall{http: r}).status(w.Header(), err)
+			d.api.answer(w, status, requestID(r), "", nil, err)
 		}
 	}
 }

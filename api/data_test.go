@@ -367,3 +367,18 @@ func TestDataDownload(t *testing.T) {
 		r.expectOpenAfter(downloadStall+time.Second, 0)
 	})
 }
+
+func TestPageCreatesDataTokens(t *testing.T) {
+	t.Parallel()
+	admin := browse(t, newWorld(t, func(*fsm.Settings) {}))
+	_, text, _ := admin.submit("/do/create-token", "For", "eve", "Admin", "yes")
+	admin.submit("/login", "token", copied(text))
+	admin.submit("/do/create-token", "For", "ann", "Data", "yes")
+
+	for user, want := range map[string]bool{"ann": true, "eve": false} {
+		_, text, _ := admin.get("/tokens?q=" + user)
+		if got := strings.Contains(text, `<span class="tag">data</span>`); got != want {
+			t.Errorf("the token of %s is listed as a data token: %t", user, got)
+		}
+	}
+}

@@ -44,7 +44,9 @@ func TestRolesAreProven(t *testing.T) {
 	server := Server{Accept: func(*Conn, Hello) (Handler, error) { return silent(), nil }, Log: slog.New(slog.DiscardHandler)}
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(ctx, as(RoleChunkserver).Listen(l, RoleChunkserver, RoleGateway)) }()
+	go func() {
+		ended <- server.Serve(ctx, as(RoleChunkserver).Listen(l, RoleChunkserver, RoleGateway, RoleServer))
+	}()
 	defer func() {
 		stop()
 		if err := <-ended; err != nil {
@@ -55,13 +57,17 @@ func TestRolesAreProven(t *testing.T) {
 		{RoleGateway, RoleGateway, RoleChunkserver},
 		{RoleGateway, RoleChunkserver, RoleChunkserver}, // poses as a chunkserver
 		{RoleGateway, RoleGateway, RoleServer},          // and is lured by one to take it for a server
+		{RoleServer, RoleGateway, RoleChunkserver},      // serves the data routes
+		{RoleServer, RoleChunkserver, RoleChunkserver},
+		{RoleChunkserver, RoleGateway, RoleChunkserver},
 	} {
 		dial := Dialer(as(c.certificate).Dialer(RoleServer, RoleChunkserver))
 		conn, err := Dial(t.Context(), dial.To(c.seeks), l.Addr().String(), Hello{Role: c.says, Session: "s"}, silent())
 		if err == nil {
 			conn.Close()
 		}
-		if ok := c.certificate == c.says && c.seeks == RoleChunkserver; ok != (err == nil) {
+		proven := c.certificate == c.says || c.certificate == RoleServer && c.says == RoleGateway
+		if ok := proven && c.seeks == RoleChunkserver; ok != (err == nil) {
 			t.Errorf("%+v: %v", c, err)
 		}
 		if c.seeks == RoleServer && (err == nil || !strings.Contains(err.Error(), "lacks the role server")) {

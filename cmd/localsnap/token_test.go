@@ -62,6 +62,13 @@ func TestFirstToken(t *testing.T) {
 		t.Errorf("the login link is %q", link)
 	}
 
+	socket := filepath.Join(d.Dir, "server1", role.AdminSocket)
+	run(2, "token", "create", "ci", "--data", "--login", "--socket", socket)
+	run(0, "token", "create", "ci", "--data", "--socket", socket)
+	if list, _ := run(0, "token", "list", "--socket", socket); strings.Count(list, " true\n") != 1 {
+		t.Errorf("the last column must mark one data token:\n%s", list)
+	}
+
 	file := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
 		t.Fatal(err)
