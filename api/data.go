@@ -127,13 +127,16 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 
 	// Only the token counts. The connection's certificate may belong to a load balancer.
 	return d.streams.Serve(tokenOf(r), func(ctx context.Context, rights streams.Rights) error {
-		stop := context.AfterFunc(ctx, func() {
-			tunnel.Abort(socket) // interrupts a write to a client that has stopped reading
-			d.api.log.Info("api: closed a data stream", "user", rights.User, "client", r.RemoteAddr, "reason", context.Cause(ctx))
-		})
-		defer stop()
+		// Only closing the socket interrupts a write to a client that has stopped reading.
+		stop := context.AfterFunc(ctx, func() { tunnel.Abort(socket) })
+		err := handle(ctx, w, r, rights)
+		if reason := context.Cause(ctx); reason != nil {
+			d.api.log.Info("api: closed a data stream", "user", rights.User, "client", r.RemoteAddr, "reason", reason)
+			return nil
+		}
 
-		return handle(ctx, w, r, rights)
+		stop() // the connection can serve further requests
+		return err
 	})
 }
 
