@@ -64,6 +64,10 @@ var actions = map[string]action{
 	"GetFileSnapshotList": {handle: getFileSnapshotList, rights: owners | readers},
 	"GetChangedRanges":    {handle: getChangedRanges, rights: owners | readers},
 
+	"ShareSnapshot":   {handle: shareSnapshot, rights: owners, keyed: true, audit: notesShare("was shared", "all users"), carriesNote: true},
+	"UnshareSnapshot": {handle: unshareSnapshot, rights: owners, keyed: true, audit: notesShare("is no longer shared", "any user"), carriesNote: true},
+	"ListShares":      {handle: listShares, rights: owners | readers},
+
 	"GroupFile":     {handle: groupFile, rights: owners, keyed: true},
 	"GetGroups":     {handle: getGroups, rights: owners | readers},
 	"SnapshotGroup": {handle: snapshotGroup, rights: owners, keyed: true},

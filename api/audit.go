@@ -65,7 +65,7 @@ func audited(action string, p *params, do operation) operation {
 // noteKey is the context key of the *fsm.RecordEvents that the request's command must carry.
 type noteKey struct{}
 
-// withNote adds the request's note, if it has one, to the command of a deletion. Both then take one log entry.
+// withNote adds the request's note, if it has one, to a command that can carry it. Both then take one log entry.
 func withNote(ctx context.Context, command fsm.Command) fsm.Command {
 	note, _ := ctx.Value(noteKey{}).(*fsm.RecordEvents)
 	switch c := command.(type) {
@@ -73,6 +73,12 @@ func withNote(ctx context.Context, command fsm.Command) fsm.Command {
 		c.Note = note
 		return c
 	case fsm.DeleteSnapshot:
+		c.Note = note
+		return c
+	case fsm.ShareSnapshot:
+		c.Note = note
+		return c
+	case fsm.UnshareSnapshot:
 		c.Note = note
 		return c
 	}

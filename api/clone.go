@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// clone creates a lazy clone of the snapshot given by File and Name, or else clones Source.
+// clone creates a lazy clone of the snapshot given by File and either Name or Newest, or else clones Source.
 func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
@@ -20,11 +20,20 @@ func clone(p *params) operation {
 	if c.Disposable && c.ExpiresIn == 0 {
 		p.fail("parameter Disposable requires ExpiresIn")
 	}
-	if bySource(p) {
+
+	switch {
+	case p.flag("Newest"):
+		// Earlier servers ignore Newest. They refuse File alone, but would clone the current content of a Source.
+		if p.optional("Name") != "" || p.optional("Source") != "" {
+			p.fail("parameter Newest excludes Name and Source: give the volume as File")
+		}
+		c.Path, c.Newest = p.required("File"), true
+		c.Lazy, c.ReadOnly = true, p.flag("Readonly")
+	case bySource(p):
 		c.Snapshot, c.Path = source(p)
 		p.required("Lazy")
 		c.Lazy = p.flag("Lazy")
-	} else {
+	default:
 		c.Path, c.Name = p.required("File"), p.required("Name")
 		c.Lazy, c.ReadOnly = true, p.flag("Readonly")
 	}
@@ -95,8 +104,19 @@ func children(p *params) operation {
 			return nil, err
 		}
 		deleted, _, err := s.ChildrenPage(trashed, page)
-		return &client.FilesReply{TotalCount: total, FileInfos: renderVolumes(m, s, p.now, clones), Deleted: renderVolumes(m, s, p.now, deleted)}, err
+		if err != nil {
+			return nil, err
+		}
+
+		answer := &client.FilesReply{TotalCount: total, FileInfos: renderVolumes(m, s, p.now, clones), Deleted: renderVolumes(m, s, p.now, deleted)}
+		answer.GuestClones, err = countGuestClones(s, live.User, live.Path, live.Name)
+		return answer, err
 	})
+}
+
+func countGuestClones(s *fsm.State, user, path, name string) (client.GuestClones, error) {
+	guests, err := s.GuestClones(user, path, name)
+	return client.GuestClones{Live: guests.Live, Deleted: guests.Trashed}, err
 }
 
 // maxFamily limits the descendants in a GetFamily reply.
@@ -106,11 +126,16 @@ func getFamily(p *params) operation {
 	user, file := p.required("User"), p.required("File")
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
 		family, more, err := s.Family(user, file, maxFamily)
+		if err != nil {
+			return nil, err
+		}
+
 		answer := &client.FamilyReply{Family: make([]client.Relative, len(family)), More: more}
 		for i, r := range family {
 			answer.Family[i].FileInfo = renderVolume(m, s, p.now, r.Volume)
 			answer.Family[i].Parent = renderParent(s, r)
 		}
+		answer.GuestClones, err = countGuestClones(s, user, file, "")
 		return answer, err
 	})
 }
@@ -132,8 +157,9 @@ func getCloneRefStatus(p *params) operation {
 		if refusal := (*fsm.Error)(nil); errors.As(err, &refusal) && refusal.Kind == fsm.NotExist {
 			err = nil
 		}
+		guests, _ := s.GuestClones(user, path, "") // it fails as ChildrenPage does
 		status := client.Unreferenced
-		if clones > 0 {
+		if clones > 0 || guests.Live > 0 {
 			status = client.Referenced
 		}
 		return &client.RefStatusReply{RefStatus: status, CloneFileInfo: []client.CloneFile{}}, err

@@ -182,6 +182,16 @@ func (p *params) list(name string) []string {
 	return values
 }
 
+// optionalList is like list, but returns nil if the request has no parameter of the list.
+func (p *params) optionalList(name string) []string {
+	for given := range p.raw {
+		if given == name || strings.HasPrefix(given, name+".") {
+			return p.list(name)
+		}
+	}
+	return nil
+}
+
 // number returns an integer from 0 to most, or otherwise if the parameter is missing.
 func (p *params) number(name string, most, otherwise uint64) uint64 {
 	text := p.optional(name)

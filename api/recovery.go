@@ -58,7 +58,7 @@ func renderBackup(s *fsm.State, v fsm.Volume, now uint64) *client.BackupState {
 	if s.SkipsBackup(v) {
 		return &client.BackupState{Time: v.BackedUp}
 	}
-	b := &client.BackupState{Time: v.BackedUp, Overdue: inUse && now > v.BackupDue()}
+	b := &client.BackupState{Time: v.BackedUp, Overdue: inUse && !v.Deleting && now > v.BackupDue()}
 	if age := v.MaxBackupAge(); age != fsm.NoBackup {
 		b.MaxAge = age / second
 	}
@@ -95,7 +95,7 @@ func createStandby(p *params) operation {
 	}
 	c := fsm.CreateStandby{
 		Reserve: r, Owner: cmp.Or(p.optional("Owner"), r.User), Cluster: p.required("Cluster"), Source: p.required("Source"),
-		Parent: p.uuid("Parent"), Size: p.volumeSize(), Pool: p.optional("Poolset"),
+		Parent: p.uuid("Parent"), FromShare: p.flag("FromShare"), Size: p.volumeSize(), Pool: p.optional("Poolset"),
 		Layout: chunk.Layout{Unit: p.number("StripeUnit", math.MaxUint64, 0), Count: p.number("StripeCount", math.MaxUint64, 0)},
 	}
 	create := sizing(p, c.Size, change(c, replyReservation))

@@ -46,6 +46,7 @@ var aboutThings = []string{
 	"CreateSnapshots&Snapshot.1={volume}@u", "CommitStaged&Snapshot.1={snapshot}",
 	"GroupFile&File={volume}&Group=g", "GetGroups&File={volume}", "SnapshotGroup&File={volume}&Name=g", "RecoverGroup&File={volume}&Name=g",
 	"SetSchedule&File={volume}&Every=60&Keep=1", "RemoveSchedule&File={volume}",
+	"ShareSnapshot&File={volume}&Name=s&With.1=guest", "UnshareSnapshot&UUID={snapshot}",
 	"HoldSnapshot&File={volume}&Name=s&Owner=o&Seconds=9", "ReleaseSnapshot&UUID={snapshot}&Owner=o",
 	"DeleteSnapshot&File={volume}&Name=s", "DeleteSnapshot&UUID={snapshot}",
 	"RestoreFile&File={trash}", "DeleteFile&File={volume}", "DeleteFile&File={dir}",
@@ -55,7 +56,7 @@ var aboutThings = []string{
 var aboutMany = []string{
 	"ListFile&Dir=/&Limit=99", "ListFile&Dir=/RecycleBin&Limit=99", "ListFile&Dir=/common&Limit=99", "ListLabeled&Label=l&Limit=99",
 	"GetFileSnapshotInfo&Limit=99", "GetFileSnapshotList&Limit=99", "GetCloneTasks&Limit=99", "GetCloneTaskList&Limit=99", "GetReservations&Limit=99", "GetSchedules&Limit=99", "GetSchedules&Late=1&Limit=99",
-	"GetGroups&Limit=99", "GetCaller&", "Logout&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "GetRanking&", "RecordBackupFailure&Reason=r",
+	"GetGroups&Limit=99", "ListShares&Limit=99", "GetCaller&", "Logout&", "ListPools&", "GetQuota&", "GetDeletions&", "GetAttachments&", "GetRanking&", "RecordBackupFailure&Reason=r",
 }
 
 // belongings creates objects for a user, each with the user's name in its name, and returns a
@@ -95,7 +96,7 @@ func TestRights(t *testing.T) {
 		things[owner] = belongings(t, w, owner)
 	}
 	secret := "ann's secret"
-	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(secret)), User: "ann"}})
+	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(secret)), User: "ann", Data: true}})
 
 	changes := &counted{world: w}
 	leader := &Server{Metadata: changes, Identity: ca.server(t)}

@@ -68,7 +68,8 @@ func cancelSnapshot(p *params) operation {
 	})
 }
 
-// getFileSnapshotInfo selects by UUID, or else File and Name, or else File, or else User.
+// getFileSnapshotInfo selects by UUID, or else File and Name, or else File, or else User. The first three also find
+// the snapshots that are shared with User.
 func getFileSnapshotInfo(p *params) operation {
 	user, id, file, name, page := p.required("User"), p.uuid("UUID"), p.optional("File"), p.optional("Name"), p.page()
 	made := p.flag("Made")
@@ -77,14 +78,14 @@ func getFileSnapshotInfo(p *params) operation {
 	}
 	return query(func(s *fsm.State) (reply, error) {
 		switch {
-		case id != uuid.Nil:
-			n, err := s.SnapshotByUUID(user, id, file)
-			return renderSnapshots(s, pageOf([]fsm.Snapshot{n}, page), 1), err
-		case name != "":
-			n, err := s.Snapshot(user, file, name)
+		case id != uuid.Nil, name != "":
+			n, err := s.ListedSnapshot(user, id, file, name)
 			return renderSnapshots(s, pageOf([]fsm.Snapshot{n}, page), 1), err
 		case file != "":
 			if _, err := s.Volume(user, file); err != nil {
+				if shared := s.SharesOf(user, file); len(shared) > 0 {
+					return renderSnapshots(s, pageOf(shared, page), len(shared)), nil
+				}
 				return nil, err
 			}
 			return listSnapshots(s, fsm.SnapshotFilter{Path: file, Made: made}, page)
@@ -134,5 +135,8 @@ func renderSnapshot(s *fsm.State, n fsm.Snapshot) client.Snapshot {
 		Progress:   n.Progress,
 		Holds:      renderHolds(n.Holds, s.Clock()),
 		MadeBy:     client.Maker(n.MadeBy),
+
+		SharedWith:    n.Share.Users,
+		SharedWithAll: n.Share.All,
 	}
 }

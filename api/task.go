@@ -96,7 +96,7 @@ func renderTasks(s *fsm.State, tasks []fsm.Task, total int) reply {
 // sourceName returns the name of a task's snapshot, or "" if the task's user can no longer see it.
 func sourceName(s *fsm.State, t fsm.Task) string {
 	id, _ := parseUUID(t.Source)
-	n, err := s.SnapshotByUUID(t.User, id, "")
+	n, err := s.ListedSnapshot(t.User, id, "", "")
 	if err != nil {
 		return ""
 	}

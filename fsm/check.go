@@ -279,6 +279,9 @@ func (c *checker) snapshots() {
 		if n.User != v.User {
 			c.fail("snapshot %s belongs to %s, its volume to %s", n.UUID, n.User, v.User)
 		}
+		if !n.Share.IsZero() && n.checkShareable(v) != nil {
+			c.fail("snapshot %s is shared, but %v", n.UUID, n.checkShareable(v))
+		}
 		if n.Hidden && (!c.keepsHidden(n.UUID) || n.Status != SnapshotDone || n.Name != "") {
 			c.fail("hidden snapshot %s has no clones, has a name, or is being deleted: %+v", n.UUID, n)
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // Children returns the live, unflattened clones of the snapshot name of the volume at path, or of
-// all its snapshots if name is empty. The volume must belong to user.
+// all its snapshots if name is empty. The volume must belong to user. Only Root gets the guest clones.
 func (s *State) Children(user, path, name string) ([]Volume, error) {
 	clones, _, err := s.ChildrenPage(ChildFilter{User: user, Path: path, Name: name}, Page{Limit: math.MaxInt})
 	return clones, err
@@ -29,7 +29,7 @@ type ChildFilter struct {
 
 // ChildrenPage returns one page of the matching clones, and their total number.
 func (s *State) ChildrenPage(f ChildFilter, p Page) (clones []Volume, total int, err error) {
-	parents, err := s.parents(f)
+	owner, parents, err := s.parents(f)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -37,32 +37,46 @@ func (s *State) ChildrenPage(f ChildFilter, p Page) (clones []Volume, total int,
 	clones = []Volume{}
 	for _, parent := range parents {
 		group := children(parent, !f.Trashed)
-		count, offset := s.count(byParent, group), max(0, p.Offset-total)
+		omitted := 0
+		if f.User != Root {
+			omitted = s.countGuests(group, owner)
+		}
+		count, offset := s.count(byParent, group)-omitted, max(0, p.Offset-total)
 		total += count
 		if offset >= count || len(clones) == p.Limit {
 			continue
 		}
 
-		s.scan(byParent, group, s.seek(byParent, group, offset), func(id, _ []byte) bool {
-			clones = append(clones, indexed[Volume](s, id))
+		from := ""
+		if omitted == 0 { // otherwise the ranks of the index do not apply
+			from, offset = s.seek(byParent, group, offset), 0
+		}
+		s.scan(byParent, group, from, func(id, _ []byte) bool {
+			switch {
+			case omitted > 0 && s.isGuest(group, owner, id):
+			case offset > 0:
+				offset--
+			default:
+				clones = append(clones, indexed[Volume](s, id))
+			}
 			return len(clones) < p.Limit
 		})
 	}
 	return clones, total, nil
 }
 
-// parents returns the snapshots that a filter selects.
-func (s *State) parents(f ChildFilter) ([]uuid.UUID, error) {
+// parents returns the snapshots that a filter selects, and their owner.
+func (s *State) parents(f ChildFilter) (owner string, snapshots []uuid.UUID, err error) {
 	if f.Name != "" {
 		n, err := s.Snapshot(f.User, f.Path, f.Name)
-		return []uuid.UUID{n.UUID}, err
+		return n.User, []uuid.UUID{n.UUID}, err
 	}
 
 	v, err := s.Volume(f.User, f.Path)
 	if err != nil {
-		return nil, err
+		return "", nil, err
 	}
-	return slices.Concat(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID)), s.uuids(bySeq, hidden(v.ID))), nil
+	return v.User, slices.Concat(s.uuids(bySeq, visible(v.ID)), s.uuids(bySeq, made(v.ID)), s.uuids(bySeq, hidden(v.ID))), nil
 }
 
 // children returns the byParent group of a snapshot's live clones, or of those in /RecycleBin.

@@ -4,7 +4,7 @@ import "cmp"
 
 // ChangeOwner gives a directory, or a volume with its snapshots and tasks, to another user. The
 // entries of a directory and the clones of a volume keep their owners. The volume leaves its group.
-// The new owner may end up over quota.
+// Its shares end. The new owner may end up over quota.
 type ChangeOwner struct {
 	Path  string
 	Owner string
@@ -41,6 +41,7 @@ func (c ChangeOwner) apply(s *State) (any, error) {
 
 // setOwner changes the owner of a live volume that has no reservations.
 func (s *State) setOwner(v Volume, owner string) Volume {
+	s.endShares(v)
 	for _, n := range s.snapshotsOf(v) {
 		n.User = owner
 		put(s, n)

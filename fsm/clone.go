@@ -18,13 +18,14 @@ type Origin struct {
 	Source   string    // the snapshot's UUID, or the path of a volume
 	Lazy     bool
 	ReadOnly bool
+	NewestOf string `json:",omitempty"` // Clone.Path, if the command had Newest
 }
 
 // Clone creates a copy-on-write volume. Its value is the Task.
 //
 // The source is Snapshot, or else the snapshot Name of the volume Path, or else the current content
 // of Path. In the last case Clone takes a hidden snapshot, for which Writer is as in
-// CreateSnapshot.
+// CreateSnapshot. The source must belong to User, or be a snapshot that is shared with User.
 type Clone struct {
 	User        string
 	Time        uint64
@@ -45,7 +46,13 @@ type Clone struct {
 	Clock     uint64 `json:",omitempty" since:"11,drop"`   // the leader's reading of the cluster clock
 
 	Disposable bool `json:",omitempty" since:"12,refuse"` // requires ExpiresIn; see disposable.go
+
+	// Newest replaces Name. It selects the newest snapshot of Path that is shared by or with User.
+	Newest bool `json:",omitempty" since:"12,refuse"`
 }
+
+// TakesSnapshot reports whether c clones the current content of a volume.
+func (c Clone) TakesSnapshot() bool { return c.Snapshot == uuid.Nil && c.Name == "" && !c.Newest }
 
 // Flatten starts making a clone independent of its parent. The clone is identified by the UUID of
 // its task, or else by Path. Flattening a volume without a parent succeeds and does nothing.
@@ -108,7 +115,8 @@ func (c Clone) create(s *State, checkQuota quotaCheck) (any, error) {
 	if err := cmp.Or(err, s.checkPool(c.Pool)); err != nil {
 		return nil, err
 	}
-	if !owns(c.User, source.User) {
+	shared := snap != nil && snap.Share.includes(c.User)
+	if !shared && !owns(c.User, source.User) {
 		if c.Snapshot != uuid.Nil {
 			return nil, refuse(NotOwner, "snapshot %s does not belong to %s", c.Snapshot, c.User)
 		}
@@ -132,6 +140,10 @@ func (c Clone) check() error {
 	switch {
 	case c.Disposable && c.ExpiresIn == 0:
 		return refuse(InvalidArgument, "a disposable clone requires an expiry time")
+	case c.Newest && (c.Snapshot != uuid.Nil || c.Name != ""):
+		return refuse(InvalidArgument, "a clone of the newest shared snapshot cannot also name a snapshot")
+	case c.Newest:
+		return cmp.Or(err, checkPath(c.Path))
 	case c.Snapshot != uuid.Nil:
 		return err
 	case c.Name != "":
@@ -159,8 +171,12 @@ func (s *State) cloned(c Clone) (Task, bool) {
 		source = n.UUID.String()
 	}
 	v, origin := f.Volume, f.Volume.Origin
-	same := v.User == c.User && (c.Pool == "" || c.Pool == v.Pool) &&
-		origin.Source == source && origin.ReadOnly == c.ReadOnly
+	sameSource := origin.Source == source
+	if c.Newest { // another snapshot may be the newest by now
+		sameSource = origin.NewestOf == c.Path
+	}
+	sameSettings := (c.Pool == "" || c.Pool == v.Pool) && origin.ReadOnly == c.ReadOnly
+	same := v.User == c.User && sameSource && sameSettings
 	return s.cloneTask(*v), same
 }
 
@@ -213,7 +229,7 @@ func (s *State) cloneTask(v Volume) Task {
 // source returns the source volume of c, and the source snapshot unless c clones the current
 // content. It does not check ownership.
 func (s *State) source(c Clone) (Volume, *Snapshot, error) {
-	if c.Snapshot == uuid.Nil && c.Name == "" {
+	if c.TakesSnapshot() {
 		f, ok := s.lookup(c.Path)
 		switch {
 		case !ok:
@@ -224,14 +240,22 @@ func (s *State) source(c Clone) (Volume, *Snapshot, error) {
 		}
 		return *f.Volume, nil, nil
 	}
-	n, err := s.SnapshotByUUID(Root, c.Snapshot, "")
-	if c.Snapshot == uuid.Nil {
-		n, err = s.Snapshot(Root, c.Path, c.Name)
-	}
+
+	n, err := s.sourceSnapshot(c)
 	if err != nil {
 		return Volume{}, nil, err
 	}
 	return s.volume(n.Volume), &n, nil
+}
+
+func (s *State) sourceSnapshot(c Clone) (Snapshot, error) {
+	switch {
+	case c.Newest:
+		return s.newestShared(c.User, c.Path)
+	case c.Snapshot != uuid.Nil:
+		return s.SnapshotByUUID(Root, c.Snapshot, "")
+	}
+	return s.Snapshot(Root, c.Path, c.Name)
 }
 
 // canClone returns an error if the state of the source or destination, or a quota, forbids the
@@ -287,6 +311,10 @@ func (s *State) clone(c Clone, source Volume, snap Snapshot) Task {
 		Origin: &Origin{Task: c.UUID, Source: t.Source, Lazy: c.Lazy, ReadOnly: c.ReadOnly},
 		Parent: snap.UUID, Flattening: !c.Lazy,
 		Label: c.Label, Expiry: Expiry{At: s.expiryTime(c.Clock, c.ExpiresIn), Disposable: c.Disposable},
+	}
+	v.FromShare = c.User != snap.User && snap.Share.includes(c.User)
+	if c.Newest {
+		v.Origin.NewestOf = c.Path
 	}
 	if s.Format() >= 6 {
 		v.Limit, v.Headroom = source.Limit, source.Headroom

@@ -145,6 +145,8 @@ var commands = [...]struct {
 	118: {SetExpiry{}, 11, 1},
 	119: {Once{Command: CreateDir{}}, 12, 1},
 	120: {Supersede{}, 12, 1},
+	121: {ShareSnapshot{}, 12, 1},
+	122: {UnshareSnapshot{}, 12, 1},
 }
 
 // types is the inverse of commands.

@@ -14,6 +14,7 @@ func (s *State) deferDelete(v Volume) error {
 	}
 	v.Deleting = true
 	put(s, v)
+	s.endShares(v)
 	return nil
 }
 

@@ -70,6 +70,7 @@ const (
 	//	12 snapshot numbers without the jumps of revivals (snapshot.go); tokens that open data (token.go); the order of a disk's connections (connection.go);
 	//	   idempotency keys (once.go), and the bucket of their receipts (receipt.go);
 	//	   disposable clones (disposable.go), and more obstacles to automatic deletions (expiry.go, deferred.go);
+	//	   shared snapshots (share.go), and their clones (guestclone.go);
 	//	   readers of hidden snapshots (hidden.go); reused names and deferred deletions in updates (standby.go)
 	Format uint64 = 12
 )

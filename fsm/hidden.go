@@ -10,7 +10,8 @@ import (
 )
 
 // A hidden snapshot has no name, and exists only for its clones, including those in /RecycleBin. A Clone of
-// a volume's current content takes one. A deferred DeleteSnapshot turns a named snapshot into one.
+// a volume's current content takes one. A deferred DeleteSnapshot turns a named snapshot into one. So does
+// any DeleteSnapshot that would otherwise purge a guest clone.
 //
 // Root can read a hidden snapshot by its UUID, so that a backup stores the data that the clones share only once.
 // Such a reader keeps the snapshot, as a clone does.
@@ -60,6 +61,7 @@ func (s *State) hide(n Snapshot) error {
 	s.keepForMove(n)
 	n.Hidden, n.Name, n.MadeBy = true, "", ByUser
 	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
+	n.Share = Share{}
 	put(s, n)
 
 	// A rollback takes no undo snapshot if Saved has the same content, but the user cannot return to a hidden one.
@@ -84,6 +86,10 @@ func (s *State) release(id uuid.UUID) {
 // adviseAtLimit says how to make room for another snapshot of v. Lists omit the hidden snapshots, so it
 // names the deleted clones that keep some.
 func (s *State) adviseAtLimit(v Volume) string {
+	if guests := s.guestClones(v.User, s.uuids(bySeq, hidden(v.ID))...); guests.exist() {
+		return "delete some first. Deleted snapshots count while they have clones: " + guests.explain(v.Path)
+	}
+
 	var paths []string
 	snapshots, clones := 0, 0
 	for _, id := range s.uuids(bySeq, hidden(v.ID)) {

@@ -44,6 +44,7 @@ const (
 	byName        index = 'n' // directories and volumes; group: path of the directory; key: name; value: a fileRef
 	byPossession  index = 'p' // directories and volumes; group: owner, path of the directory; key: name; value: a fileRef
 	byParent      index = 'c' // unflattened clones; group: parent snapshot, live or trashed; key: id
+	byGuest       index = 'q' // unflattened clones from shares; group: as in byParent, then owner or allUsers; key: id; value: id
 	byFlattening  index = 'f' // clones being flattened; key: id
 	byTrash       index = 'x' // volumes in the recycle bin; key: time, id
 	byGrace       index = 'y' // deleted volumes that will linger; key: time of the deletion, id
@@ -57,6 +58,7 @@ const (
 	bySnapshot    index = 'm' // visible snapshots; group: volume; key: name; value: UUID
 	byOwner       index = 'u' // visible snapshots; group: user; key: volume, sequence number; value: UUID
 	byVolume      index = 'v' // visible snapshots; key: volume, sequence number; value: UUID
+	byShare       index = 'a' // shared snapshots; group: user, sharedWithAll or allUsers; key: volume, time, sequence number; value: UUID
 	byDeletion    index = 'd' // snapshots being deleted; group: volume; key: sequence number; value: UUID
 	bySchedule    index = 'k' // volumes with a schedule; group: user, or allUsers; key: path; value: id
 	byGroup       index = 'G' // members of groups; group: user, or allUsers; key: owner, name of the group, id; value: id

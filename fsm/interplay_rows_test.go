@@ -51,6 +51,12 @@ var (
 	commitSubject   = CommitUpdate{User: "ann", Reservation: sceneDisk, Size: gib}
 	cloneChild      = Clone{User: "ann", Snapshot: sceneSnapshot, Destination: "/child", Lazy: true, UUID: id(21)}
 	recycleChild    = Delete{User: "ann", Path: "/child"}
+
+	takeImage    = CreateSnapshot{User: "ann", Path: "/v", Name: "mine", UUID: id(22)}
+	shareImage   = ShareSnapshot{User: "ann", UUID: takeImage.UUID, With: []string{"guest"}}
+	deleteImage  = DeleteSnapshot{User: "ann", UUID: takeImage.UUID}
+	cloneAsGuest = Clone{User: "guest", Path: "/v", Newest: true, Destination: "/guest", Lazy: true, UUID: id(24)}
+	recycleGuest = Delete{User: "guest", Path: "/guest"}
 )
 
 // conditions are the rows of the table. Each begins with /v and its system snapshot /v@s.
@@ -59,7 +65,11 @@ var conditions = []act{
 	fixed("attached", Attach{Path: "/v"}),
 	fixed("disconnected", Attach{Path: "/v"}, Detach{Attachment: 1, Clock: sceneHour}),
 	fixed("reserved", reserveSubject),
-	fixed("snapshotted", CreateSnapshot{User: "ann", Path: "/v", Name: "mine", UUID: id(22)}),
+	fixed("snapshotted", takeImage),
+	fixed("shared", takeImage, shareImage),
+	fixed("guest-cloned", takeImage, shareImage, cloneAsGuest),
+	fixed("guest-recycled", takeImage, shareImage, cloneAsGuest, recycleGuest),
+	fixed("guest-hidden", takeImage, shareImage, cloneAsGuest, recycleGuest, deleteImage),
 	fixed("held", HoldSnapshot{User: "ann", UUID: sceneSnapshot, Owner: "audit", Time: maxHoldTime}),
 	fixed("backed-up", HoldSnapshot{User: "ann", UUID: sceneSnapshot, Owner: purpose.BackupHold + "/mnt", Time: maxHoldTime}),
 	fixed("backing-up", Reserve{User: "ann", Path: "/v", Snapshot: "s", Machine: "m", Device: purpose.BackupDevice + "1", UUID: sceneDisk}, Claim{Reservation: sceneDisk}),
@@ -106,6 +116,10 @@ func operations(v Volume) []act {
 		fixed("DeleteSnapshot of its parent", DeleteSnapshot{User: ann, Path: "/gold", Name: "v1"}),
 		one(HoldSnapshot{User: ann, UUID: sceneSnapshot, Owner: "other", Time: sceneHour}),
 		one(ReleaseSnapshot{User: ann, UUID: sceneSnapshot, Owner: "audit"}),
+		fixed("DeleteSnapshot of a user snapshot", deleteImage),
+		fixed("CreateSnapshot and ShareSnapshot", takeImage, shareImage),
+		one(UnshareSnapshot{User: ann, UUID: takeImage.UUID}),
+		fixed("Clone of the newest, as a guest", Clone{User: "guest", Path: path, Newest: true, Destination: "/new", Lazy: true, UUID: sceneNew}),
 		one(SetSchedule{User: ann, Path: path, Every: sceneHour, Keep: "2"}),
 		one(RemoveSchedule{User: ann, Path: path, Snapshots: true}),
 		one(GroupVolume{User: ann, Path: path, Group: "other"}),
@@ -194,6 +208,7 @@ func (s *scene) traits() map[string]bool {
 		"attached":   len(clients) > 0,
 		"reserved":   state.count(byReservation, heads(v.ID, writer))+state.count(byReservation, heads(v.ID, frozen)) > 0,
 		"scheduled":  v.Schedule != nil,
+		"shared":     state.HasShares(v),
 		"grouped":    v.Group != "",
 		"flattening": v.Flattening,
 		"moving":     v.Move != nil,

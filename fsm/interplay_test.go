@@ -181,6 +181,9 @@ func (s *scene) observe(play func()) string {
 	for _, v := range volumes {
 		if _, exists := s.current(v); !exists {
 			words = append(words, "purges:"+originalPath(v))
+			if v.FromShare && !strings.HasPrefix(s.cell, "Automatic") { // playHarmless judges those steps
+				s.t.Errorf("%s destroys a guest's clone", s.cell)
+			}
 		}
 	}
 	if s.warned {

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"math"
+	"slices"
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -137,11 +138,30 @@ func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
 			gaps.Stale = append(gaps.Stale, id)
 		}
 	}
+	s.omitDeferred(&gaps, now)
 	s.scan(byBackup, healed, number(now-min(now, doubtTime)), func(key, _ []byte) bool {
 		gaps.Doubtful = append(gaps.Doubtful, chunk.VolumeID(fromNumber(key[8:])))
 		return true
 	})
 	return gaps
+}
+
+// omitDeferred removes the volumes whose deletion is deferred from gaps, because backup runs may skip them.
+func (s *State) omitDeferred(gaps *BackupGaps, now uint64) {
+	deferred := make(map[chunk.VolumeID]bool)
+	for _, id := range s.ids(byDeferred, "") {
+		deferred[id] = true
+
+		v := s.volume(id)
+		awaitsFirst := slices.ContainsFunc(v.backupEntries(), func(e indexEntry) bool { return e.group == neverBackedUp })
+		if awaitsFirst && v.BackupDue() >= now {
+			gaps.Pending--
+		}
+	}
+
+	isDeferred := func(id chunk.VolumeID) bool { return deferred[id] }
+	gaps.Stale = slices.DeleteFunc(gaps.Stale, isDeferred)
+	gaps.Missing = slices.DeleteFunc(gaps.Missing, isDeferred)
 }
 
 func (c RecordBackup) apply(s *State) (any, error) {

@@ -45,12 +45,12 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 		v, ok := s.bind(c.User, c.Path, &c.Volume)
 		return c, ok && slices.ContainsFunc(s.Members(v), s.mayBeClosing)
 	case DeleteSnapshot:
-		if !c.Deferred {
+		n, ok, _ := s.named(c)
+		if !ok || !c.hides(s, n) {
 			return c, false
 		}
-		n, ok, _ := s.named(c)
 		c.UUID = n.UUID
-		return c, ok && s.hasClones(n.UUID) && s.readerMayBeClosing(n)
+		return c, s.readerMayBeClosing(n)
 	}
 	return c, false
 }

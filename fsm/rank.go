@@ -29,7 +29,7 @@ const (
 // ranked marks the indexes that support paging. The others count only entire groups.
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
-	bySchedule: true, byGroup: true, byLabel: true, byStage: true,
+	bySchedule: true, byGroup: true, byLabel: true, byStage: true, byShare: true,
 }
 
 // isRanked reports whether the state's format keeps the spans of an index.

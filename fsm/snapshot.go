@@ -41,6 +41,7 @@ type Snapshot struct {
 	Until  uint64 `json:",omitempty"` // expiry on the cluster clock; 0 for none
 
 	Group uuid.UUID `json:",omitzero"` // shared by the snapshots that one command took of several volumes
+	Share Share     `json:",omitzero"`
 }
 
 // Number returns the sequence number that clients see. It grows with each snapshot of a volume, as Seq does. But it
@@ -90,6 +91,7 @@ func (n Snapshot) entries() []indexEntry {
 	if n.Until != 0 && n.Status == SnapshotDone {
 		entries = append(entries, indexEntry{byEnd, "", number(n.Until) + id, id})
 	}
+	entries = append(entries, n.shareEntries()...)
 	return append(entries, n.holdEntries()...)
 }
 
@@ -395,6 +397,9 @@ func (c DeleteSnapshot) delete(s *State) error {
 	if !ok || err != nil || n.Status == SnapshotDeleting {
 		return err
 	}
+	if guests := s.guestClones(n.User, n.UUID); guests.Live > 0 && !c.Deferred {
+		return refuse(SnapshotInUse, "snapshot %s of %s allows only a deferred deletion, which keeps its space in use: %s", n.Name, n.Path, guests.explain(n.Path))
+	}
 	if clones := s.count(byParent, children(n.UUID, true)); clones > 0 && !c.Deferred {
 		return refuse(SnapshotInUse, "snapshot %s of %s has %s not flattened", n.Name, n.Path, english.Plural(clones, "clone that is", "clones that are"))
 	}
@@ -405,11 +410,19 @@ func (c DeleteSnapshot) delete(s *State) error {
 		return refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, n.Path, holds[0].Owner)
 	}
 
-	if c.Deferred && s.hasClones(n.UUID) {
+	if c.hides(s, n) {
 		return s.hide(n)
 	}
 	s.deleteSnapshot(n)
 	return nil
+}
+
+// hides reports whether c must keep the data of n for its clones.
+func (c DeleteSnapshot) hides(s *State, n Snapshot) bool {
+	if c.Deferred {
+		return s.hasClones(n.UUID)
+	}
+	return s.guestClones(n.User, n.UUID).Trashed > 0
 }
 
 // deleteSnapshot starts the deletion of a snapshot. The caller has checked that it is not in use.
@@ -417,6 +430,7 @@ func (s *State) deleteSnapshot(n Snapshot) {
 	s.keepForMove(n)
 	s.purgeTrashed(n.UUID)
 	n.Status, n.Progress, n.Holds = SnapshotDeleting, 0, nil
+	n.Share = Share{}
 	put(s, n)
 	s.markGarbage(n)
 	s.erode(n.Volume)

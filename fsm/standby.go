@@ -71,6 +71,9 @@ type CreateStandby struct {
 	Size   uint64 // bytes
 	Layout chunk.Layout
 	Pool   string
+
+	// FromShare is Volume.FromShare of the source. It has an effect only for Root, which needs no share.
+	FromShare bool `json:",omitempty" since:"12,drop"`
 }
 
 // BeginUpdate makes a reserved volume a standby volume, marks it as Restoring, and grows it to at
@@ -161,6 +164,7 @@ func (c CreateStandby) apply(s *State) (any, error) {
 	v.Mark, v.Restored = Restoring, Restored{State: Standby, Cluster: c.Cluster, Source: c.Source}
 	if r.User == Root {
 		v.Limit, v.Headroom = chunk.Limit{}, headroom{} // the parent's limit would throttle the restore
+		v.FromShare = c.FromShare
 	}
 	s.setOwner(v, c.Owner)
 	reservation, err := r.apply(s)
@@ -401,6 +405,9 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 		// Without clones it would be purged, although a user has just asked for its restore.
 		v.Deleting = len(s.dependents(v)) > 0 && s.checkIdle(v) == nil
 		v.Restored.Deleting = false
+	}
+	if v.Deleting {
+		s.endShares(v)
 	}
 	staged := v.Restored.Staged
 	v.Restored.Staged = uuid.Nil

@@ -157,6 +157,9 @@ func (s *State) checkDiscard(v Volume) error {
 		return refuse(UnderSnapshot, "%s has snapshots%s", v.Path, s.alsoInUse(v))
 	}
 	others := s.unlisted(v)
+	if guests := s.guestClones(v.User, others...); guests.exist() {
+		return refuse(UnderSnapshot, "%s cannot be deleted yet: %s", v.Path, guests.explain(v.Path))
+	}
 	for _, id := range others {
 		if s.count(byParent, children(id, true)) > 0 {
 			return refuse(UnderSnapshot, "%s%s%s", v.Path, advice.HasClones, s.alsoInUse(v))
@@ -262,7 +265,8 @@ func (s *State) startPurge(v Volume) {
 	s.release(parent)
 }
 
-// purgeTrashed starts purging the clones of a snapshot that are in /RecycleBin.
+// purgeTrashed starts purging the clones of a snapshot that are in /RecycleBin. The caller has checked that
+// none is a guest clone.
 func (s *State) purgeTrashed(snapshot uuid.UUID) {
 	for _, id := range s.ids(byParent, children(snapshot, false)) {
 		s.startPurge(s.volume(id))

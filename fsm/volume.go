@@ -43,6 +43,8 @@ type Volume struct {
 	Recovered  uuid.UUID // last recover task, until the volume is next modified
 	Was        string    // path before the last rename or restore, to detect a repeated command
 
+	FromShare bool `json:",omitempty"` // it was cloned through a share; see guestclone.go
+
 	Mark      Mark `json:",omitempty"` // set while the content is incomplete
 	Encrypted bool `json:",omitempty"` // see encryption.go
 
@@ -122,6 +124,7 @@ func (v Volume) entries() []indexEntry {
 	if v.Eroding {
 		entries = append(entries, indexEntry{byErosion, "", number(v.ID), ""})
 	}
+	entries = append(entries, v.guestEntries()...)
 	entries = append(entries, v.groupEntries()...)
 	entries = append(entries, v.labelEntries()...)
 	entries = append(entries, v.expiryEntries()...)

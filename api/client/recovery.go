@@ -175,6 +175,7 @@ type CreateStandbyRequest struct {
 	// The volume is a lazy clone of the snapshot with the UUID Parent. Without one it is empty, as
 	// [CreateFileRequest] describes.
 	Parent      string
+	FromShare   bool   `query:"omitzero"` // FileInfo.FromShare of the source; only for root
 	Size        uint64 `query:"or=Bytes"` // GiB
 	Bytes       uint64 `query:"omitzero"` // instead of Size; see CreateFileRequest
 	StripeUnit  uint64

@@ -35,6 +35,8 @@ type FilesReply struct {
 	// Deleted is set only by Children. It lists the dependent clones in /RecycleBin, which do not
 	// count toward TotalCount. Deleting the snapshot or its volume destroys them permanently.
 	Deleted []FileInfo `json:",omitempty"`
+
+	GuestClones GuestClones `json:",omitzero"` // set only by Children
 }
 
 // FileInfo describes a volume or directory.
@@ -69,6 +71,9 @@ type FileInfo struct {
 	Disposable bool `json:",omitempty"`
 	// SkipsBackup means that a backup of all volumes, or of a directory, leaves this disposable clone out.
 	SkipsBackup bool `json:",omitempty"`
+
+	HasShares bool `json:",omitempty"` // one of its snapshots is shared; see Client.ShareSnapshot
+	FromShare bool `json:",omitempty"` // it was cloned through a share
 
 	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
 	// Time in which the cluster is off postpones it. It is set only by ListFile.
@@ -134,6 +139,10 @@ type Snapshot struct {
 	MadeBy Maker  `json:",omitempty"`
 
 	Encrypted bool `json:",omitempty"` // as in FileInfo
+
+	// See Client.ShareSnapshot. A user other than the owner sees no further users, no Holds and no SeqNum.
+	SharedWith    []string `json:",omitempty"`
+	SharedWithAll bool     `json:",omitempty"`
 }
 
 // SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone and SnapshotDeleting;
@@ -244,6 +253,8 @@ type FamilyReply struct {
 	Reply
 	Family []Relative
 	More   bool // descendants beyond the first 200 were omitted
+
+	GuestClones GuestClones `json:",omitzero"` // of the volume itself
 }
 
 // Relative is a volume and the snapshot that it reads from. A Parent without a Name is a hidden

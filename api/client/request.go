@@ -173,6 +173,10 @@ type CloneRequest struct {
 
 	// Disposable lets the clone expire even if it has clients or snapshots. It requires ExpiresIn.
 	Disposable bool `query:"omitzero" since:"12"`
+
+	// Newest replaces Name. It selects the newest snapshot of File that is shared by or with User.
+	// A repeated request returns the first clone, even if a newer snapshot has been shared since.
+	Newest bool `query:"omitzero" since:"12"`
 }
 
 // RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is

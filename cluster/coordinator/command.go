@@ -59,7 +59,7 @@ func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying)
 	case fsm.CreateSnapshot:
 		return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return keyed(c) })
 	case fsm.Clone:
-		if c.Snapshot == uuid.Nil && c.Name == "" {
+		if c.TakesSnapshot() {
 			return l.writers.withCut(ctx, at(c.Path), func(writer chunk.Token) fsm.Command { c.Writer = writer; return keyed(c) })
 		}
 	case fsm.CreateSnapshots:

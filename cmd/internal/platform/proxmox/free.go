@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -69,6 +71,10 @@ func (s *Storage) checkNoClones(ctx context.Context, v volume, snapshot string) 
 		if !clone.Deleting {
 			return fmt.Errorf("%s has the clone %s: delete that first, or run localsnap clone flatten on it", v.at(snapshot), clone.File)
 		}
+	}
+	if guests := clones.GuestClones.Live; guests > 0 {
+		return fmt.Errorf("other users have %s of %s through shares: an administrator can find them with localsnap clone list, and flatten or delete them",
+			english.Plural(guests, "clone", ""), v.at(snapshot))
 	}
 	return err
 }

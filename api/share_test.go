@@ -1,0 +1,226 @@
+package api
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/testseed"
+)
+
+// newShareWorld returns a world with the snapshot /gold@v1 of ann. The data tokens of ann and bob are their names.
+func newShareWorld(t *testing.T) *tokenWorld {
+	w := newTokenWorld(t)
+	for _, user := range []string{"ann", "bob"} {
+		w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(user)), User: user, Data: true}})
+	}
+	w.expect("ann", "CreateFile&User=ann&File=/gold&Size=1", succeeds)
+	w.expect("ann", "CreateSnapshot&User=ann&File=/gold&Name=v1", succeeds)
+	return w
+}
+
+func TestSharingNeedsTheRightToData(t *testing.T) {
+	w := newShareWorld(t)
+	w.expect("boss", "CreateToken&For=ann&Hash="+hashOfSecret("plain"), succeeds)
+	w.expect("plain", "ShareSnapshot&User=ann&File=/gold&Name=v1&All=1", "token create --data")
+	w.expect("bob", "ListShares&User=bob", `"TotalCount":0`)
+	w.expect("boss", "ShareSnapshot&User=ann&File=/gold&Name=v1&All=1", succeeds)
+	w.expect("plain", "UnshareSnapshot&User=ann&File=/gold&Name=v1", succeeds)
+}
+
+func TestChangesOfSharesLeaveNotes(t *testing.T) {
+	w := newShareWorld(t)
+	for _, request := range []string{
+		"ShareSnapshot&With.1=bob&With.2=ci", "ShareSnapshot&With.1=ci", "UnshareSnapshot&With.1=eve", "UnshareSnapshot&With.1=ci", "UnshareSnapshot",
+	} {
+		w.expect("ann", request+"&User=ann&File=/gold&Name=v1", succeeds)
+	}
+
+	var got []string
+	w.fsm.View(func(s *fsm.State) error {
+		for _, e := range s.Events() {
+			if e.Actor == "ann" {
+				got = append(got, strings.TrimPrefix(e.What, "snapshot /gold@v1 "))
+			}
+		}
+		return nil
+	})
+	if want := []string{"was shared with bob, ci", "is no longer shared with ci", "is no longer shared with any user"}; !slices.Equal(got, want) {
+		t.Errorf("the notes are %q, want %q", got, want)
+	}
+}
+
+// A sharing has the objects of an owner and a guest.
+type sharing struct {
+	*tokenWorld
+	secrets    map[string][]string // by user: the texts that the other one must not learn
+	paths, ids []string            // of both users
+}
+
+func newSharing(t *testing.T) *sharing {
+	w := &sharing{
+		tokenWorld: newShareWorld(t),
+		secrets:    map[string][]string{"ann": {"ann-"}, "bob": {"bob-"}},
+		paths:      []string{"/gold", "/gold", "/gold", "/ann-clone", "/bob-live", "/new"},
+	}
+	secretID := func(user string) uuid.UUID {
+		id := uuid.New()
+		w.secrets[user] = append(w.secrets[user], id.String())
+		w.ids = append(w.ids, id.String())
+		return id
+	}
+
+	for _, name := range []string{"v1", "v2"} {
+		n := w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/gold", Name: name, UUID: uuid.New()}).(fsm.Snapshot)
+		w.must(t, fsm.ShareSnapshot{User: "ann", UUID: n.UUID, With: []string{"bob", "ann-friend"}})
+		w.ids = append(w.ids, n.UUID.String())
+	}
+	for _, c := range []fsm.Command{
+		fsm.HoldSnapshot{User: "ann", Path: "/gold", Name: "v1", Owner: "ann-hold", Time: second},
+		fsm.CreateSnapshot{User: "ann", Path: "/gold", Name: "ann-private", UUID: secretID("ann")},
+		fsm.LabelVolume{User: "ann", Path: "/gold", Label: "ann-label"},
+		fsm.Clone{User: "ann", Path: "/gold", Name: "v1", Destination: "/ann-clone", Lazy: true, UUID: secretID("ann")},
+		fsm.Reserve{User: "ann", Path: "/ann-clone", Machine: "ann-machine", Device: "d", UUID: secretID("ann")},
+		fsm.Clone{User: "bob", Path: "/gold", Name: "v1", Destination: "/bob-live", Lazy: true, UUID: secretID("bob")},
+		fsm.CreateSnapshot{User: "bob", Path: "/bob-live", Name: "bob-private", UUID: secretID("bob")},
+		fsm.Reserve{User: "bob", Path: "/bob-live", Machine: "bob-machine", Device: "d", UUID: secretID("bob")},
+		fsm.Clone{User: "bob", Path: "/gold", Name: "v2", Destination: "/bob-deleted", Lazy: true, UUID: secretID("bob")},
+	} {
+		w.must(t, c)
+	}
+
+	w.paths = append(w.paths, fsm.RecycleBin+"/"+fsm.TrashName("bob-deleted", w.volume(t, "/bob-deleted").ID))
+	w.must(t, fsm.Delete{User: "bob", Path: "/bob-deleted"})
+	return w
+}
+
+// randomQuery returns parameters for an action that name objects of either user.
+func (w *sharing) randomQuery(r *rand.Rand, action string) url.Values {
+	names := []string{"v1", "v2", "ann-private", "bob-private", "new"}
+	choices := map[string][]string{
+		"File": w.paths, "Destination": w.paths, "Source": slices.Concat(w.paths, w.ids), "Dir": {"/", fsm.RecycleBin},
+		"Name": names, "UUID": w.ids, "Parent": w.ids, "Base": slices.Concat(names, w.ids),
+		"Snapshot.1": append([]string{"/gold@new", "/bob-live@new"}, w.ids...), "With.1": {"eve"},
+		"Size": {"1", "2"}, "Every": {"60"}, "Keep": {"1"}, "Record": {"{}"}, "Limit": {"99"},
+	}
+	query := url.Values{}
+	choose := func(name string) {
+		query.Set(name, "1")
+		if values := choices[name]; values != nil {
+			query.Set(name, values[r.IntN(len(values))])
+		}
+	}
+
+	for _, p := range signatures()[action].parameters {
+		name := p.usualName()
+		if p.typ.Kind() == reflect.Slice {
+			name += ".1"
+		}
+		matters := choices[name] != nil || p.typ.Kind() == reflect.Bool
+		if matters && r.IntN(2) == 0 {
+			choose(name)
+		}
+	}
+
+	p := parse(query.Encode(), 0)
+	actions[action].handle(p)
+	for _, name := range p.missing {
+		choose(name)
+	}
+	return query
+}
+
+// property returns all that a user stores, and the snapshots from which the user's volumes read.
+func (w *sharing) property(user string) (records string, parents []string) {
+	w.fsm.View(func(s *fsm.State) error {
+		for v := range s.Volumes() {
+			if v.User != user {
+				continue
+			}
+			snapshots, _, _ := s.Snapshots(fsm.SnapshotFilter{Path: v.Path, Made: true}, fsm.Page{Limit: 99})
+			text, _ := json.Marshal([]any{v, snapshots})
+			records += string(text) + "\n"
+			parents = append(parents, v.Parent.String())
+		}
+		return nil
+	})
+	return records, parents
+}
+
+// callEveryAction sends random requests as user, in a random order, and checks each one's effect on other.
+func (w *sharing) callEveryAction(r *rand.Rand, user, other string) {
+	names := slices.DeleteFunc(actionNames(), func(name string) bool { return !actions[name].rights.include(owners) })
+	const repeats = 12
+	names = slices.Repeat(names, repeats)
+	r.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+
+	handler := w.service.routes()
+	before, _ := w.property(other)
+	secrets := slices.Clone(w.secrets[other])
+	for _, action := range names {
+		query := w.randomQuery(r, action)
+		query.Set("User", user)
+		target := servicePath + "?Version=1&Action=" + action + "&" + query.Encode()
+
+		// These actions would give the user's own objects a secret as their name.
+		namesSecret := slices.ContainsFunc(secrets, func(s string) bool { return strings.Contains(query.Get("Name")+query.Get("Source"), s) })
+		if namesSecret && slices.Contains([]string{"CreateSnapshot", "SnapshotGroup", "CreateStandby", "BeginUpdate", "CommitUpdate"}, action) {
+			continue
+		}
+
+		request := httptest.NewRequest(http.MethodGet, target, nil)
+		request.Header.Set("Authorization", bearer+user)
+		reply := body(w.t, do(handler, request))
+		for _, secret := range secrets {
+			echoed := strings.Contains(target, secret) && !strings.Contains(reply, succeeds)
+			if strings.Contains(reply, secret) && !echoed {
+				w.t.Fatalf("%s reveals %s: %s", target, secret, reply)
+			}
+		}
+		if after, _ := w.property(other); after != before {
+			w.t.Fatalf("%s has changed the objects of %s:\n%s", target, other, cmp.Diff(before, after))
+		}
+		if _, parents := w.property(user); slices.ContainsFunc(parents, func(id string) bool { return slices.Contains(secrets, id) }) {
+			w.t.Fatalf("%s has cloned a snapshot that is not shared", target)
+		}
+	}
+}
+
+func TestNeitherSideOfAShareReachesTheOther(t *testing.T) {
+	t.Parallel()
+	for stream := range uint64(3) {
+		t.Run(fmt.Sprint("owner", stream), func(t *testing.T) { newSharing(t).callEveryAction(testseed.Rand(t, stream), "ann", "bob") })
+		t.Run(fmt.Sprint("guest", stream), func(t *testing.T) { newSharing(t).callEveryAction(testseed.Rand(t, stream), "bob", "ann") })
+	}
+}
+
+// A share grants no action that TestRights reserves for the owner, except for listing and cloning the snapshot.
+func TestGuestMayOnlyListAndClone(t *testing.T) {
+	w := newShareWorld(t)
+	things := belongings(t, w.world, "ann")
+	w.expect("ann", things.Replace("ShareSnapshot&User=ann&UUID={snapshot}&All=1"), succeeds)
+
+	for _, about := range aboutThings {
+		want := `"Code":"-7"`
+		for _, allowed := range []string{"GetFileSnapshotInfo&", "Clone&File=", "Clone&Source={snapshot}"} {
+			if strings.HasPrefix(about, allowed) {
+				want = succeeds
+			}
+		}
+		w.expect("bob", things.Replace(about)+"&User=bob", want)
+	}
+	w.expect("bob", things.Replace("GetChangedRanges&User=bob&File=/another&Base={snapshot}"), `"Code":"-7"`)
+	w.expect("bob", things.Replace("CreateReservation&User=bob&File={volume}&Name=s&Machine=m&Device=e"), `"Code":"-7"`)
+}
