@@ -28,6 +28,9 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	w.Name = cmp.Or(w.Name, NameOf(w.Volume))
 	w.Copy = w.Copy && snapshot != ""
 	w.ReadOnly = w.ReadOnly || snapshot != "" && !w.Copy
+	if err := m.reviveRelay(ctx, w.Name); err != nil {
+		return Disk{}, err
+	}
 	r, err := m.open(ctx, w.Name, true)
 	if err != nil {
 		return Disk{}, err
@@ -122,6 +125,9 @@ func (m *Machine) reattach(ctx context.Context, r *record, w Wish, found error) 
 			return fmt.Errorf("%s is already attached with %d-byte sectors: detach it first", r.disk.Volume, size)
 		}
 	}
+	if err := m.updateRemote(r); err != nil {
+		return err
+	}
 	if reserved, err = m.activate(ctx, r.disk, reserved, w.TakeOver); err != nil {
 		return err
 	}
@@ -149,6 +155,9 @@ func (m *Machine) createDevice(ctx context.Context, r *record, w Wish) error {
 	}
 	// A killed attach may have left a connection, and the gateway allows one per disk.
 	if err := r.disk.driver().disconnect(r.disk); err != nil {
+		return err
+	}
+	if err := m.chooseRoute(ctx, r); err != nil {
 		return err
 	}
 	var found content

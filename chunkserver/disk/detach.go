@@ -32,6 +32,8 @@ func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 		if err != nil {
 			return err
 		}
+	} else if err := m.reviveRelay(ctx, name); err != nil {
+		return err
 	}
 	r, err := m.open(ctx, name, false)
 	if err != nil {
@@ -47,6 +49,9 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 		// The gateway rejects a replaced disk, so flushing it would block.
 		if _, err = m.reservation(ctx, r.disk); errors.Is(err, ErrReplaced) {
 			err = cmp.Or(r.disk.driver().disconnect(r.disk), errEnded)
+		}
+		if err == nil {
+			err = r.disk.checkAdmitted(ctx)
 		}
 	}
 	d := r.disk
@@ -71,6 +76,9 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 		}
 	}
 	if err != nil {
+		return err
+	}
+	if err := d.stopRelay(ctx); err != nil {
 		return err
 	}
 	if err := d.unlink(); err != nil {

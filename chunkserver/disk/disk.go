@@ -95,6 +95,12 @@ type Machine struct {
 	Gateway string         // the gateway for new disks: a socket path or HOST:PORT
 	Log     *slog.Logger   // may be nil
 
+	// Remote, if set, describes API, whose token may open data. A new disk then uses Gateway only if that is set and
+	// belongs to the same cluster. Otherwise it reaches its data through the metadata servers.
+	Remote *Remote
+	// Program is the path of the localsnap executable, which runs the relays of such disks.
+	Program string
+
 	// Name identifies this machine in new reservations. Empty means the host name.
 	Name string
 
@@ -200,6 +206,9 @@ type Disk struct {
 	Reservation string // UUID of its reservation
 	Mount       string `json:",omitempty"` // where Mount mounted it, with symbolic links resolved
 
+	Remote  *Remote `json:",omitempty"` // set if Gateway is the socket of the disk's relay
+	NoRelay bool    `json:"-"`          // that relay has been killed, so I/O waits
+
 	Device string    `json:"-"` // such as /dev/nbd0; empty if there is none, as after a reboot
 	Lost   time.Time `json:"-"` // when a reconnect last failed; zero while connected
 	Ended  bool      `json:"-"` // the device is disconnected but still open, and fails all I/O
@@ -279,6 +288,7 @@ func (m *Machine) Disk(name string) (Disk, error) {
 		return d, err
 	}
 	d.Failed = d.Fuse && !fuse{}.running(d)
+	d.NoRelay = d.lacksRelay()
 	mounts, own, err := d.mounts()
 	d.Mount = ""
 	if own != nil {

@@ -18,7 +18,6 @@ import (
 
 // reserve reserves the volume for a disk that has no device.
 func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved client.Reservation, err error) {
-	r.disk.Gateway = m.Gateway
 	if err := r.write(); err != nil { // before the cluster learns the disk's ID
 		return reserved, err
 	}
@@ -128,7 +127,7 @@ func (m *Machine) reservation(ctx context.Context, d Disk) (client.Reservation, 
 	reply, err := call(ctx, m, m.API.GetReservations, client.ReservationsRequest{User: m.User, UUID: d.Reservation})
 	switch {
 	case client.Refused(err, client.NotExist):
-		return client.Reservation{}, d.replaced()
+		return client.Reservation{}, cmp.Or(m.checkCluster(ctx, d), d.replaced())
 	case err != nil:
 		return client.Reservation{}, err
 	case len(reply.Reservations) != 1:

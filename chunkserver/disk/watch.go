@@ -281,11 +281,30 @@ func (w *watcher) attempt(ctx context.Context, name string) (taken bool, err err
 	if err != nil || d.Fuse {
 		return false, err
 	}
+	if d.Remote != nil {
+		return w.attemptRemote(ctx, d)
+	}
 	taken, err = w.driver.reconnect(ctx, d)
 	if errors.Is(err, nbd.ErrUnknownExport) {
 		err = w.machine.failIfReplaced(ctx, d, err)
 	}
 	return taken, err
+}
+
+// attemptRemote is attempt for a remote disk. Its relay handles the loss of the reservation.
+func (w *watcher) attemptRemote(ctx context.Context, d Disk) (taken bool, err error) {
+	// A new connection would end the working one. The kernel would report that, and cause yet another attempt.
+	if d.relayConnected() {
+		return false, nil
+	}
+
+	if _, err := d.transport().find(d); err != nil {
+		return false, err
+	}
+	if err := w.machine.ensureRelay(ctx, d); err != nil {
+		return false, err
+	}
+	return w.driver.reconnect(ctx, d)
 }
 
 // failIfReplaced checks whether the gateway rejects a disk because it was taken over. If so it

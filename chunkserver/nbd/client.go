@@ -43,7 +43,7 @@ const (
 // Open connects to an export. The error wraps ErrUnknownExport if the export does not exist, and
 // ErrShutdown if the server is currently unavailable.
 func (c Client) Open(ctx context.Context, export string) (*Remote, error) {
-	a, err := c.apply(ctx, export, (*application).structure)
+	a, err := c.apply(ctx, export, optGo, (*application).structure)
 	if err != nil {
 		return nil, err
 	}
@@ -60,15 +60,25 @@ type Bare struct {
 
 // Connect is like Open, but leaves the transmission phase to the caller.
 func (c Client) Connect(ctx context.Context, export string) (Bare, error) {
-	a, err := c.apply(ctx, export, nil)
+	a, err := c.apply(ctx, export, optGo, nil)
 	if err != nil {
 		return Bare{}, err
 	}
 	return Bare{a.conn, a.size, a.flags}, nil
 }
 
-// apply connects and opens an export. If prepare is set, it negotiates further options first.
-func (c Client) apply(ctx context.Context, export string, prepare func(*application) error) (*application, error) {
+// Stat describes an export without opening it. Its errors are those of Open.
+func (c Client) Stat(ctx context.Context, export string) (Info, error) {
+	a, err := c.apply(ctx, export, optInfo, nil)
+	if err != nil {
+		return Info{}, err
+	}
+	a.conn.Close()
+	return a.info(), nil
+}
+
+// apply connects, and ends the negotiation with last, which is GO or INFO. If prepare is set, it negotiates further options first.
+func (c Client) apply(ctx context.Context, export string, last uint32, prepare func(*application) error) (*application, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	conn, err := c.connect(ctx)
@@ -79,7 +89,7 @@ func (c Client) apply(ctx context.Context, export string, prepare func(*applicat
 		return nil, silence{err}
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(longAgo) })
-	a := &application{conn: conn, in: newReader(conn), export: export}
+	a := &application{conn: conn, in: newReader(conn), export: export, last: last}
 	err = a.run(ctx, c.TLS, prepare)
 	if !stop() { // the deadline has been or will be set, so the connection is unusable
 		err = errors.Join(err, context.Cause(ctx))
@@ -96,6 +106,7 @@ type application struct {
 	conn   net.Conn
 	in     *bufio.Reader // reads conn
 	export string
+	last   uint32 // see apply
 
 	size       uint64
 	flags      uint16
@@ -141,7 +152,7 @@ func (a *application) run(ctx context.Context, config *tls.Config, prepare func(
 		}
 	}
 	data := binary.BigEndian.AppendUint16(appendString(nil, a.export), 0) // no information requests
-	return a.option(optGo, data, func(kind uint32, data []byte) {
+	return a.option(a.last, data, func(kind uint32, data []byte) {
 		if kind == repInfo && len(data) == 12 && binary.BigEndian.Uint16(data) == infoExport {
 			a.size, a.flags = binary.BigEndian.Uint64(data[2:]), binary.BigEndian.Uint16(data[10:])
 		}

@@ -70,7 +70,8 @@ func (g gatewayAddress) address() string {
 
 // local returns the disks of this machine for commands that attach none.
 func (s diskState) local(a *access) *disk.Machine {
-	return &disk.Machine{API: a.api, User: a.User, Dir: s.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
+	self, _ := os.Executable() // only a remote disk needs it, and reports that it is missing
+	return &disk.Machine{Program: self, API: a.api, User: a.User, Dir: s.State, Timeout: a.Timeout, Log: newLog(a.err, slog.LevelInfo)}
 }
 
 // machine returns the disks of this machine, with the gateway for new ones.
@@ -123,7 +124,8 @@ file system if the volume was extended. For example, as root:
   localsnap attach --fs ext4 --mount /srv/db /db
   localsnap attach --mount /mnt/monday /db@monday
 
-While the gateway restarts or is upgraded, I/O waits and does not fail. To attach a disk at boot, see docs/use/disks.md.`
+While the gateway restarts or is upgraded, I/O waits and does not fail. To attach a disk at boot, see docs/use/disks.md.
+With a token from localsnap token create --data, the machine needs no gateway: see docs/use/ci.md.`
 }
 
 func (c *attachCmd) Validate() error {
@@ -143,10 +145,10 @@ func (c *attachCmd) Validate() error {
 }
 
 func (c *attachCmd) Run(ctx context.Context, a *access) error {
-	if a.noServer != nil {
-		return a.noServer
+	m, err := c.attachingMachine(ctx, a)
+	if err != nil {
+		return err
 	}
-	m := c.machine(a)
 	name, repeated, err := diskName(ctx, m, c.Volume)
 	if err != nil {
 		return a.diskError(err)
@@ -230,7 +232,7 @@ func ensureWatcher(m *disk.Machine, a *access, fuse bool) error {
 	if err != nil {
 		return err
 	}
-	watcher := exec.Command(self, "disks", "--while-attached", "--gateway", m.Gateway)
+	watcher := exec.Command(self, "disks", "--while-attached")
 	watcher.Env = append(os.Environ(), a.environ()...)
 	watcher.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives the terminal
 	watcher.Dir = "/"
@@ -243,8 +245,8 @@ func ensureWatcher(m *disk.Machine, a *access, fuse bool) error {
 // environ returns the environment that gives a child process the same access to the cluster.
 func (a *access) environ() []string {
 	return []string{
-		"LOCALSNAP_SERVERS=" + strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET=" + a.Socket,
-		"LOCALSNAP_TLS=" + a.TLS, "LOCALSNAP_TOKEN_FILE=" + a.TokenFile, "LOCALSNAP_USER=" + a.User,
+		"LOCALSNAP_SERVERS=" + strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET=" + absolutePath(a.Socket),
+		"LOCALSNAP_TLS=" + absolutePath(a.TLS), "LOCALSNAP_TOKEN_FILE=" + absolutePath(a.TokenFile), "LOCALSNAP_USER=" + a.User,
 	}
 }
 
@@ -261,6 +263,11 @@ func (*detachCmd) Help() string {
 }
 
 func (c *detachCmd) Run(ctx context.Context, a *access) error {
+	if d, found := c.remoteDisk(c.Volume); found && !a.reaches(ctx, d.Remote.Cluster) {
+		if err := a.useRemote(*d.Remote); err != nil {
+			return a.diskError(err)
+		}
+	}
 	if a.noServer != nil {
 		return a.noServer
 	}
@@ -297,7 +304,7 @@ func (c *attachedCmd) AfterApply(k *kong.Context) error {
 
 func (*attachedCmd) Help() string { return "For example, as root:\n\n  localsnap attached" }
 
-func (c *attachedCmd) Run() error {
+func (c *attachedCmd) Run(ctx context.Context) error {
 	m := &disk.Machine{Dir: c.State}
 	list, err := m.Disks()
 	if errors.Is(err, os.ErrPermission) {
@@ -312,9 +319,17 @@ func (c *attachedCmd) Run() error {
 		}
 	}
 	shown := make([]diskInfo, len(list))
+	var asking sync.WaitGroup
 	for i, d := range list {
-		shown[i] = shownDisk(d)
+		asking.Go(func() {
+			unwatched := d.Fuse && d.Remote == nil
+			if unwatched && d.Device != "" {
+				d.Ended = d.Ended || d.Rejected(ctx)
+			}
+			shown[i] = shownDisk(d)
+		})
 	}
+	asking.Wait()
 	return show(c.out, c.JSON, shown, func(w io.Writer) error {
 		return table(w, "VOLUME\tDEVICE\tSIZE\tMOUNTED AT\tSTATE", len(shown), func(i int) row {
 			d := shown[i]
@@ -352,6 +367,10 @@ func shownDisk(d disk.Disk) diskInfo {
 		info.State = "has ended (disconnected, as after a takeover): detach it"
 	case d.Failed:
 		info.State = "has failed (nbdfuse or qemu-nbd exited): detach it with --force"
+	case d.NoRelay:
+		info.State = "waits for its relay, which was killed: repeat attach"
+	case !d.Lost.IsZero() && d.Remote != nil:
+		info.State = "waits for " + d.Remote.Servers + " since " + d.Lost.Format(time.DateTime)
 	case !d.Lost.IsZero():
 		info.State = "waits for the gateway since " + d.Lost.Format(time.DateTime)
 	}

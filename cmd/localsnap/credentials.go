@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/internal/hosts"
+	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // credentials holds the authentication flags of client commands.
@@ -95,7 +96,7 @@ func dialPublic(ctx context.Context, address string) (net.Conn, error) {
 		return nil, err
 	}
 
-	secured := tls.Client(conn, &tls.Config{ServerName: hosts.Of(address)})
+	secured := tls.Client(tunnel.BelowTLS(conn), &tls.Config{ServerName: hosts.Of(address)})
 	if err := secured.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err

@@ -38,6 +38,20 @@ func (f imageTransfer) cluster(ctx context.Context, a *access, path string) (*tr
 	return a.transfers(f.Gateway, repository{Waiting: f.Patience})
 }
 
+// imageCluster is cluster for an import or export, which needs no gateway if it has a data token.
+func (f imageTransfer) imageCluster(ctx context.Context, a *access, path string) (*transfer.Cluster, error) {
+	cluster, err := f.cluster(ctx, a, path)
+	if err != nil {
+		return nil, err
+	}
+
+	remote, err := a.remoteAccess(ctx, f.Gateway)
+	if remote != nil {
+		cluster.Remote, cluster.Gateway.Address = true, f.Gateway.configured()
+	}
+	return cluster, err
+}
+
 type volumeImport struct {
 	imageTransfer `embed:""`
 	filling       `embed:""`
@@ -62,7 +76,7 @@ qemu-img. If such an image is compressed or comes from a pipe, it is first store
 }
 
 func (c *volumeImport) Run(ctx context.Context, a *access) error {
-	cluster, err := c.cluster(ctx, a, c.Path)
+	cluster, err := c.imageCluster(ctx, a, c.Path)
 	if err != nil {
 		return err
 	}
@@ -149,7 +163,7 @@ func (c *volumeExport) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	defer to.close()
-	cluster, err := c.cluster(ctx, a, c.Volume.file)
+	cluster, err := c.imageCluster(ctx, a, c.Volume.file)
 	if err != nil {
 		return err
 	}

@@ -160,6 +160,7 @@ var imports = map[string][]string{
 		"internal/copyspace",
 		"internal/paths",
 		"internal/purpose",
+		"internal/tunnel",
 	},
 	"chunkserver/bolt": {
 		"chunkserver/chunk",
@@ -179,10 +180,12 @@ var imports = map[string][]string{
 	// Privileged, so it uses the cluster only through the API.
 	"chunkserver/disk": {
 		"api/client",
+		"chunkserver/internal/nbdrelay",
 		"chunkserver/nbd",
 		"chunkserver/sleep",
 		"cluster/durable",
 		"internal/program",
+		"internal/tunnel",
 	},
 	"chunkserver/gateway": {
 		"chunkserver/chunk",
@@ -218,6 +221,10 @@ var imports = map[string][]string{
 		"chunkserver/meter",
 		"chunkserver/wire",
 		"internal/hosts",
+	},
+	"chunkserver/internal/nbdrelay": {
+		"chunkserver/sleep",
+		"internal/backoff",
 	},
 	// Pure, like replica.
 	"chunkserver/internal/ancestry": {
@@ -788,6 +795,7 @@ var imports = map[string][]string{
 		"internal/percent",
 		"internal/poll",
 		"internal/program",
+		"internal/tunnel",
 	},
 	// Wires the packages together.
 	"cmd/role": {
@@ -854,6 +862,7 @@ var imports = map[string][]string{
 	},
 	"integration/bench": {
 		"api/client",
+		"chunkserver/disk",
 		"integration/internal/modeldrive",
 		"internal/launch",
 		"internal/poll",

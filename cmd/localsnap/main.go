@@ -81,6 +81,7 @@ type commands struct {
 	Gateway     gatewayCmd     `cmd:"" help:"Run a gateway, which exports volumes over NBD."`
 
 	Disks        disksCmd        `cmd:"" help:"Run the service that keeps attached disks connected to the gateway." example:""`
+	Relay        relayCmd        `cmd:"" hidden:"" help:"Connect a disk to the metadata servers. Started by attach."`
 	Docker       dockerCmd       `cmd:"" help:"Run the Docker volume plugin." example:""`
 	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver." example:"--listen /csi/csi.sock"`
 	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart." example:"--namespace localsnap --template storage --dir /run/localsnap"`

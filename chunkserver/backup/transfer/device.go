@@ -32,6 +32,8 @@ type device struct {
 	mu     sync.Mutex
 	open   *nbd.Remote // nil until connected; guarded by mu
 	warned bool        // the current outage has been logged; guarded by mu
+
+	attempts uint64 // see nextExport; guarded by mu
 }
 
 func (c *Cluster) open(export string) *device { return &device{cluster: c, export: export} }
@@ -73,6 +75,8 @@ var errNoGateway = errors.New("start the gateway" + advice.Gateway)
 func (c *Cluster) checkOutage(lasts time.Duration, cause error) error {
 	first := min(cmp.Or(c.FirstPatience, c.Patience), c.Patience)
 	switch {
+	case lasts > c.Patience && c.tunneled():
+		return fmt.Errorf("no metadata server has served the data for %v: %w", c.Patience, cause)
 	case lasts > first && atomic.LoadUint32(&c.reached) == 0:
 		return fmt.Errorf("no gateway has responded at %s for %v (%w): %w", c.Gateway.Address, first, cause, errNoGateway)
 	case lasts > c.Patience:
@@ -115,7 +119,7 @@ func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
 		d.open = nil
 	}
 	if d.open == nil {
-		r, err := d.cluster.Gateway.Open(ctx, d.export)
+		r, err := d.cluster.Gateway.Open(ctx, d.nextExport())
 		if errors.Is(err, nbd.ErrUnknownExport) && d.fallback != "" {
 			r, err = d.cluster.Gateway.Open(ctx, d.fallback)
 		}

@@ -31,7 +31,7 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 	if err != nil {
 		return err
 	}
-	if err := c.reachGateway(ctx); err != nil {
+	if c, err = c.reach(ctx); err != nil {
 		return err
 	}
 	if name != "" {
@@ -82,6 +82,7 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 		err = fmt.Errorf("%s has no snapshot %s", volume, name)
 	}
 	if err == nil {
+		c = c.routeTo(ctx, "backup:"+reply.Snapshots[0].UUID)
 		err = c.checkGatewayKnows(ctx, reply.Snapshots[0])
 	}
 	h := hold{Cluster: c, owner: "export " + uuid.NewString()[:8]}
@@ -102,7 +103,11 @@ func (c *Cluster) exportSnapshot(ctx context.Context, volume, name string, read 
 			}
 		}
 	}()
-	d := &Disk{cluster: c, device: c.open(volume + "@" + name), volume: volume, size: int64(reply.Snapshots[0].FileLength)}
+	export := volume + "@" + name
+	if c.tunneled() { // the name may belong to another snapshot after a reconnect
+		export = "backup:" + h.uuid
+	}
+	d := &Disk{cluster: c, device: c.open(export), volume: volume, size: int64(reply.Snapshots[0].FileLength)}
 	err = read(d)
 	d.device.close(true)
 	stop()

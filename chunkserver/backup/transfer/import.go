@@ -51,7 +51,7 @@ func (c *Cluster) Import(ctx context.Context, o ImportOptions, write func(*Disk)
 	if err != nil {
 		return err
 	}
-	if err := c.reachGateway(ctx); err != nil {
+	if c, err = c.reach(ctx); err != nil {
 		return err
 	}
 	sum := sha256.Sum256([]byte(machine + "\n" + o.Volume))
@@ -162,6 +162,7 @@ func (job *importJob) fill(ctx context.Context, o ImportOptions, write func(*Dis
 		job.stopped = job.earlier > 0 && client.Refused(err, client.InvalidStatus)
 		return err
 	}
+	c = c.routeTo(ctx, job.reservation.Export())
 	d := &Disk{cluster: c, device: c.openCopy(job.reservation), volume: o.Volume, size: int64(volumeSize(o.Size, o.Exact)), exact: o.Exact, earlier: job.earlier}
 	defer d.device.close(true)
 	if err := c.checkGateway(ctx, d.device, job.reservation); err != nil {

@@ -37,6 +37,10 @@ type Cluster struct {
 	Patience time.Duration // how long to retry while a gateway or metadata server is unreachable
 	Log      *slog.Logger
 
+	// Remote means that the token of API may open data. Import and Export then use Gateway only if that has an address
+	// and belongs to the same cluster. Otherwise they reach the data through the metadata servers.
+	Remote bool
+
 	// Job is the name of the backup job that the backups belong to, if any.
 	Job string
 

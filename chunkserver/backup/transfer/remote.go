@@ -1,0 +1,66 @@
+package transfer
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/tunnel"
+)
+
+// statTimeout limits a question to a gateway that may not be working.
+const statTimeout = 3 * time.Second
+
+// reach is reachGateway for an import or export. It returns the Cluster with which that continues.
+func (c *Cluster) reach(ctx context.Context) (*Cluster, error) {
+	if c.Remote && c.Gateway.Address != "" { // routeTo decides later
+		return c, nil
+	}
+	if c.Remote {
+		c = c.throughServers()
+	}
+	return c, c.reachGateway(ctx)
+}
+
+// routeTo returns the Cluster through which to open an export. Its name must contain a UUID, which the gateway of
+// another cluster cannot know.
+func (c *Cluster) routeTo(ctx context.Context, export string) *Cluster {
+	if !c.Remote || c.tunneled() {
+		return c
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, statTimeout)
+	defer cancel()
+	if _, err := c.Gateway.Stat(ctx, export); err != nil {
+		c.Log.Warn("the gateway does not serve this volume, so the copy uses the metadata servers", "err", err)
+		return c.throughServers()
+	}
+	return c
+}
+
+// throughServers returns a copy of c that uses the metadata servers as its gateway.
+func (c *Cluster) throughServers() *Cluster {
+	dialer := &tunnel.Dialer{HTTP: c.API.HTTP, Servers: c.API.URLs(), Token: c.API.Token, ReloadToken: c.API.ReloadToken}
+	remote := *c
+	remote.Gateway = nbd.Client{Address: "the metadata servers", Dialer: dialer}
+	remote.FirstPatience = 0 // the API has responded at the same address
+	return &remote
+}
+
+func (c *Cluster) tunneled() bool { return c.Remote && c.Gateway.Dialer != nil }
+
+// nextExport returns the export name for the next attempt to connect. A load balancer can deliver the writes of a lost
+// connection late, so a reservation's connections get rising numbers there. They can start at 1, because each run of an
+// import has its own reservation. The caller must hold d.mu.
+func (d *device) nextExport() string {
+	reserved := strings.HasPrefix(d.export, client.Reservation{}.Export())
+	if !reserved || !d.cluster.tunneled() {
+		return d.export
+	}
+
+	d.attempts++
+	return fmt.Sprint(d.export, "//connection=", d.attempts)
+}

@@ -1,0 +1,188 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/internal/nbdrelay"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/tunnel"
+)
+
+// relayPeriod is how often a relay reads its disk's record and, while it has no connection, checks the reservation.
+const relayPeriod = 2 * time.Second
+
+var (
+	errNewRemote = errors.New("the disk has new servers or credentials, so the relay restarts")
+	errDiskGone  = errors.New("the disk no longer needs its relay")
+)
+
+// Relay is the main function of the command "relay" of Machine.Program. It serves the named remote disk until that
+// is detached or loses its reservation, or until ctx ends. connect returns a client for the disk's cluster.
+func (m *Machine) Relay(ctx context.Context, name string, connect func(Remote) (*client.Client, error)) error {
+	d, err := m.read(name)
+	if errors.Is(err, ErrNotAttached) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if d.Remote == nil {
+		return fmt.Errorf("%s uses a gateway, and needs no relay", d.Volume)
+	}
+
+	if os.Getenv(workerVariable) != d.ID {
+		return m.superviseRelay(ctx, d)
+	}
+	listener, err := becomeWorker()
+	if err != nil {
+		return err
+	}
+	r := &relay{machine: m, disk: d, connect: connect}
+	return r.run(ctx, listener)
+}
+
+// A relay is the state of the process that passes a remote disk's connections to its cluster.
+type relay struct {
+	machine *Machine // without an API
+	disk    Disk
+	connect func(Remote) (*client.Client, error)
+
+	mu      sync.Mutex
+	api     *client.Client // nil until connect has succeeded
+	dialer  *tunnel.Dialer
+	failing bool // the last dial has failed
+}
+
+func (r *relay) run(ctx context.Context, listener net.Listener) error {
+	var following sync.WaitGroup
+	defer following.Wait()
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	following.Go(func() { end(r.followDisk(ctx)) })
+
+	numbers := &connectionNumbers{path: filepath.Join(r.machine.dirOf(r.disk.Name), numbersFile)}
+	connections := nbdrelay.Relay{Dial: r.dial, Number: numbers.next, Opened: r.showConnected}
+	if err := connections.Serve(ctx, listener); err != nil {
+		return err
+	}
+	if cause := context.Cause(ctx); !errors.Is(cause, errDiskGone) {
+		return cause
+	}
+	return nil
+}
+
+// cluster returns the clients of the disk's cluster. It fails until the token file is readable.
+func (r *relay) cluster() (*client.Client, *tunnel.Dialer, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.api == nil {
+		api, err := r.connect(*r.disk.Remote)
+		if err != nil {
+			return nil, nil, err
+		}
+		r.api = api
+		r.dialer = &tunnel.Dialer{HTTP: api.HTTP, Servers: api.URLs(), Token: api.Token, ReloadToken: api.ReloadToken}
+	}
+	return r.api, r.dialer, nil
+}
+
+func (r *relay) dial(ctx context.Context) (conn net.Conn, err error) {
+	_, dialer, err := r.cluster()
+	if err == nil {
+		conn, err = dialer.Dial(ctx)
+	}
+	r.recordDial(err)
+	return conn, err
+}
+
+// recordDial logs the beginning and the end of an outage, and shows it in Disk.Lost.
+func (r *relay) recordDial(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	switch {
+	case err == nil:
+		r.machine.setLost(r.disk.Name, false)
+		if r.failing {
+			r.machine.log().Info("reached the cluster again")
+		}
+	case !r.failing && !r.disk.relayConnected():
+		r.machine.setLost(r.disk.Name, true)
+		r.machine.log().Warn("cannot connect: I/O on the disk is waiting", "err", err)
+	default:
+		return
+	}
+	r.failing = err != nil
+}
+
+// followDisk returns when this process should stop serving the disk.
+func (r *relay) followDisk(ctx context.Context) error {
+	for sleep.For(ctx, relayPeriod) == nil {
+		d, err := r.machine.read(r.disk.Name)
+		switch {
+		case errors.Is(err, ErrNotAttached):
+			return errDiskGone
+		case err != nil: // an unreadable record is no reason to stop the disk
+		case d.ID != r.disk.ID || d.Remote == nil:
+			return errDiskGone
+		case *d.Remote != *r.disk.Remote:
+			return errNewRemote
+		case !d.relayConnected() && r.endIfReplaced(ctx, d):
+			return errDiskGone
+		}
+	}
+	return nil
+}
+
+// endIfReplaced disconnects the device of a disk that has lost its reservation, and reports whether it has done so.
+// The watcher cannot, because it may have no access to the disk's cluster.
+func (r *relay) endIfReplaced(ctx context.Context, d Disk) bool {
+	api, _, err := r.cluster()
+	if err != nil {
+		return false
+	}
+
+	m := *r.machine
+	m.API, m.User = api, d.Remote.User
+	err = m.failIfReplaced(ctx, d, nil)
+	if !errors.Is(err, ErrReplaced) {
+		return false
+	}
+	m.log().Error("disk disconnected permanently", "err", err)
+	return true
+}
+
+// showConnected makes relayConnected true, until undo is called or this process dies.
+func (r *relay) showConnected() (undo func()) {
+	dir, err := os.Open(r.disk.relayDir())
+	if err != nil { // the disk is being detached
+		return func() {}
+	}
+
+	_ = unix.FcntlFlock(dir.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}) // no process takes a write lock
+	return func() { dir.Close() }
+}
+
+// relayConnected reports whether the disk has a relay with an open connection.
+func (d Disk) relayConnected() bool {
+	dir, err := os.Open(d.relayDir())
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	err = unix.FcntlFlock(dir.Fd(), unix.F_OFD_GETLK, &lock)
+	return err == nil && lock.Type != unix.F_UNLCK
+}

@@ -1,0 +1,229 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/sleep"
+)
+
+// A relay must outlive the command that starts it, on a machine that may have no service manager. So it has its own
+// session, with two processes. The supervisor opens the socket, and restarts the worker if that dies. Both hold a flock
+// on the relay's directory, so a disk has only one relay. If both are killed, Attach, Detach or Watch starts a new one.
+
+const (
+	relaySocket = "nbd.sock"
+	relayLog    = "log"
+
+	// workerVariable holds the disk's ID in the environment of a worker.
+	workerVariable = "LOCALSNAP_RELAY_WORKER"
+	// workerListener is the descriptor of the socket that a worker inherits.
+	workerListener = 3
+
+	restartPause = 500 * time.Millisecond
+	// relayTimeout limits the wait for a relay to start or to exit.
+	relayTimeout = 20 * time.Second
+)
+
+// relayScope takes a relay out of its caller's unit, whose processes systemd kills when that unit stops. Without the
+// default dependencies, the relay still runs when a shutdown unmounts the disk.
+var relayScope = []string{"systemd-run", "--scope", "--quiet", "--collect", "--property=DefaultDependencies=no", "--description=localsnap relay"}
+
+func (d Disk) relayDir() string { return "/run/localsnap/relays/" + d.ID }
+
+func (d Disk) relayFile(name string) string { return filepath.Join(d.relayDir(), name) }
+
+// findRelay reports whether the disk's relay runs. group is its process group, or 0 if that is in another PID namespace.
+func (d Disk) findRelay() (group int, running bool) {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return 0, false
+	}
+	defer unix.Close(fd)
+
+	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: d.relayFile(relaySocket)}); err != nil {
+		return 0, false
+	}
+	supervisor, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil {
+		return 0, true
+	}
+	return int(supervisor.Pid), true
+}
+
+// lacksRelay reports whether the disk needs a relay, and has none.
+func (d Disk) lacksRelay() bool {
+	if d.Remote == nil {
+		return false
+	}
+	_, running := d.findRelay()
+	return !running
+}
+
+// reviveRelay is ensureRelay for the named disk, if that has a device. It must precede the wait for the disk's lock,
+// because the lock's holder may be blocked in I/O.
+func (m *Machine) reviveRelay(ctx context.Context, name string) error {
+	d, err := m.read(name)
+	if err != nil || d.Remote == nil { // the caller reads the record again
+		return nil
+	}
+	if _, err := d.transport().find(d); err != nil {
+		return nil
+	}
+	return m.ensureRelay(ctx, d)
+}
+
+// ensureRelay starts the relay of a remote disk, unless it runs.
+func (m *Machine) ensureRelay(ctx context.Context, d Disk) error {
+	if !d.lacksRelay() {
+		return nil
+	}
+	if m.Program == "" {
+		return fmt.Errorf("the relay of %s is not running: repeat localsnap attach", d.Volume)
+	}
+	records, err := filepath.Abs(filepath.Dir(m.dirOf("")))
+	if err != nil {
+		return err
+	}
+
+	args := []string{m.Program, "relay", "--state", records, "--", d.Name}
+	if _, err := os.Stat("/run/systemd/system"); err == nil {
+		if d.startRelay(ctx, slices.Concat(relayScope, args)) == nil {
+			return nil
+		}
+	}
+	if err := d.startRelay(ctx, args); err != nil {
+		output, _ := os.ReadFile(d.relayFile(relayLog))
+		return fmt.Errorf("start the relay of %s: %w: %s", d.Volume, err, strings.TrimSpace(string(output)))
+	}
+	return nil
+}
+
+// startRelay runs a command line that becomes the supervisor, and waits until a relay listens.
+func (d Disk) startRelay(ctx context.Context, args []string) error {
+	if err := os.MkdirAll(d.relayDir(), 0o700); err != nil {
+		return err
+	}
+	log, err := os.OpenFile(d.relayFile(relayLog), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+
+	cmd, err := command(context.WithoutCancel(ctx), args[0], args[1:]...)
+	if err != nil {
+		return err
+	}
+	cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	ctx, fail := context.WithCancelCause(ctx)
+	go func() { fail(cmd.Wait()) }() // ends with the supervisor
+	for d.lacksRelay() {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		sleep.For(ctx, lockPause)
+	}
+	return nil
+}
+
+// stopRelay kills the relay of a disk that has no device, and removes its files.
+func (d Disk) stopRelay(ctx context.Context) error {
+	if d.Remote == nil {
+		return nil
+	}
+
+	group, running := d.findRelay()
+	if running && group <= 1 { // it is out of reach, and exits when the record is gone
+		return nil
+	}
+	if running {
+		_ = unix.Kill(-group, unix.SIGKILL) // the lock shows whether it has exited
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	locked, err := openDir(ctx, d.relayDir())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("stop the relay of %s: %w", d.Volume, err)
+	}
+	defer locked.close()
+	return locked.remove()
+}
+
+// superviseRelay opens the relay's socket, and runs workers until one exits without an error.
+func (m *Machine) superviseRelay(ctx context.Context, d Disk) error {
+	brief, cancel := context.WithTimeout(ctx, time.Second) // a killed relay may still be exiting
+	defer cancel()
+	locked, err := openDir(brief, d.relayDir())
+	if err != nil {
+		return err
+	}
+	defer locked.close()
+
+	socket, err := listenAt(d.relayFile(relaySocket))
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+
+	// The relay's death would free little memory, and keep the kernel from writing back the disk's dirty pages.
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
+		m.log().Warn("the relay lacks CAP_SYS_RESOURCE, so it may stall or be killed when memory is scarce", "err", err)
+	}
+
+	for ctx.Err() == nil {
+		worker := exec.CommandContext(ctx, "/proc/self/exe") // the program's file may have been deleted
+		worker.Args, worker.Env = os.Args, append(os.Environ(), workerVariable+"="+d.ID)
+		worker.Stderr, worker.ExtraFiles = os.Stderr, []*os.File{socket, locked.dir}
+		err := worker.Run()
+		if err == nil {
+			return locked.remove()
+		}
+		m.log().Warn("the relay's worker has exited", "err", err)
+		sleep.For(ctx, restartPause)
+	}
+	return nil
+}
+
+// listenAt returns a listening Unix socket, which replaces any earlier one.
+func listenAt(path string) (*os.File, error) {
+	os.Remove(path)
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+	if err != nil {
+		return nil, err
+	}
+
+	listener.SetUnlinkOnClose(false)
+	defer listener.Close()
+	return listener.File()
+}
+
+// becomeWorker returns the socket that the supervisor has passed to this process.
+func becomeWorker() (net.Listener, error) {
+	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // ps would show "exe"
+
+	socket := os.NewFile(workerListener, relaySocket)
+	defer socket.Close()
+	return net.FileListener(socket)
+}

@@ -1,0 +1,114 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// A remote disk needs no gateway on its machine. It reaches its data through the metadata servers, with NBD inside a
+// WebSocket. Neither the kernel nor qemu-nbd can open a WebSocket, so each such disk has a relay (relay.go). The
+// relay's socket is the disk's Gateway, and the drivers use it like that of a real gateway.
+
+// Remote says how a disk reaches its cluster with a token. It holds no secret, and its paths are absolute.
+type Remote struct {
+	Cluster   string // UUID
+	Servers   string // URLs or addresses, separated by commas
+	User      string
+	TokenFile string
+
+	TLS         string `json:",omitempty"` // the directory with the cluster's CA certificate
+	SSLCertFile string `json:",omitempty"` // the value of SSL_CERT_FILE
+	SSLCertDir  string `json:",omitempty"` // the value of SSL_CERT_DIR
+}
+
+// statTimeout limits a question to a gateway that may not be working.
+const statTimeout = 3 * time.Second
+
+// statAt returns nil if a gateway would serve the disk. It does not disturb the disk's connection.
+func (d Disk) statAt(ctx context.Context, gateway string) error {
+	ctx, cancel := context.WithTimeout(ctx, statTimeout)
+	defer cancel()
+	_, err := nbd.Client{Address: gateway}.Stat(ctx, d.export())
+	return err
+}
+
+// Rejected reports whether the gateway no longer knows the disk's reservation. An idle Fuse disk shows no other
+// sign of that, because qemu-nbd reconnects only for a request.
+func (d Disk) Rejected(ctx context.Context) bool {
+	return errors.Is(d.statAt(ctx, d.Gateway), nbd.ErrUnknownExport)
+}
+
+// chooseRoute records whether a reserved disk without a device uses the machine's gateway or a relay, and starts
+// that relay. A remote disk stays remote, because the cluster refuses its connections without a number.
+func (m *Machine) chooseRoute(ctx context.Context, r *record) error {
+	if m.Remote != nil && !m.gatewayServes(ctx, r.disk) {
+		r.disk.Remote = m.Remote
+	}
+	if r.disk.Remote == nil {
+		r.disk.Gateway = m.Gateway
+		return nil
+	}
+
+	r.disk.Gateway = r.disk.relayFile(relaySocket)
+	if err := r.write(); err != nil {
+		return err
+	}
+	if err := r.disk.stopRelay(ctx); err != nil { // that of an earlier reservation may be about to exit
+		return err
+	}
+	return m.ensureRelay(ctx, r.disk)
+}
+
+// gatewayServes reports whether the machine has a gateway that the disk can use.
+func (m *Machine) gatewayServes(ctx context.Context, d Disk) bool {
+	if d.Remote != nil || m.Gateway == "" {
+		return false
+	}
+
+	err := d.statAt(ctx, m.Gateway)
+	if err != nil {
+		m.log().Info("the gateway does not serve this volume, so the disk uses the metadata servers", "err", err)
+	}
+	return err == nil
+}
+
+// updateRemote gives a remote disk the caller's servers and token file. Its relay then restarts with those.
+func (m *Machine) updateRemote(r *record) error {
+	if r.disk.Remote == nil || m.Remote == nil {
+		return nil
+	}
+	r.disk.Remote = m.Remote
+	return r.write()
+}
+
+// checkCluster returns an error unless m.API leads to the cluster of a remote disk. Another cluster does not know
+// the disk's reservation, which must not be mistaken for a takeover.
+func (m *Machine) checkCluster(ctx context.Context, d Disk) error {
+	if d.Remote == nil {
+		return nil
+	}
+
+	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
+	if err == nil && who.Cluster != d.Remote.Cluster {
+		return fmt.Errorf("%s is attached from another cluster, at %s: detach it first", d.Volume, d.Remote.Servers)
+	}
+	return err
+}
+
+// checkAdmitted returns an error if the cluster refuses the token of a remote disk. A flush would then block.
+func (d Disk) checkAdmitted(ctx context.Context) error {
+	if d.Remote == nil {
+		return nil
+	}
+
+	err := d.statAt(ctx, d.Gateway)
+	if err == nil || errors.Is(err, nbd.ErrShutdown) {
+		return nil
+	}
+	return fmt.Errorf("cannot flush %s: %w; put a valid token into %s", d.Volume, err, d.Remote.TokenFile)
+}

@@ -1,0 +1,174 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cmd/internal/node/login"
+	"github.com/localsnap/localsnap/internal/program"
+)
+
+// With a data token, attach, volume import and volume export need no gateway: the metadata servers serve the data.
+
+var errNoDataToken = errors.New("this machine has no gateway, and your token may not open data: ask an administrator for one from localsnap token create --data")
+
+// remoteAccess returns how the command can reach data through the servers, or nil if it has to use a gateway.
+func (a *access) remoteAccess(ctx context.Context, gateway gatewayAddress) (*disk.Remote, error) {
+	usesToken := a.TokenFile != "" && a.Socket == ""
+	if !usesToken || a.hasGateway {
+		return nil, nil
+	}
+
+	who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+	if err != nil && !client.Refused(err, client.BadRequest) { // old servers lack that action
+		return nil, err
+	}
+	if !who.Data {
+		if gateway.configured() == "" && !listens(devGateway) {
+			return nil, commandError{a.command, errNoDataToken}
+		}
+		return nil, nil
+	}
+
+	certDirs := filepath.SplitList(os.Getenv("SSL_CERT_DIR"))
+	for i, dir := range certDirs {
+		certDirs[i] = absolutePath(dir)
+	}
+	return &disk.Remote{
+		Cluster: who.Cluster, Servers: strings.Join(a.endpoints(), ","), User: a.User,
+		TokenFile: absolutePath(a.TokenFile), TLS: absolutePath(a.TLS),
+		SSLCertFile: absolutePath(os.Getenv("SSL_CERT_FILE")), SSLCertDir: strings.Join(certDirs, ":"),
+	}, nil
+}
+
+// configured returns the given gateway, or else the socket of the installed one, or else "". It omits the port of
+// localsnap dev, on which any user of the machine could listen.
+func (g gatewayAddress) configured() string {
+	if address := g.address(); g != "" || address != devGateway {
+		return address
+	}
+	return ""
+}
+
+func listens(address string) bool {
+	conn, err := net.DialTimeout("tcp", address, dialTimeout)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// absolutePath returns a path that a process in another directory can use. An empty path stays empty.
+func absolutePath(path string) string {
+	if path == "" {
+		return ""
+	}
+	absolute, _ := filepath.Abs(path) // without a working directory, opening the path fails later
+	return cmp.Or(absolute, path)
+}
+
+// useRemote directs a to the cluster of a remote disk.
+func (a *access) useRemote(r disk.Remote) error {
+	a.Endpoints = nil
+	for text := range strings.SplitSeq(r.Servers, ",") {
+		var e login.Endpoint
+		if err := e.UnmarshalText([]byte(text)); err != nil {
+			return err
+		}
+		a.Endpoints = append(a.Endpoints, e)
+	}
+	a.User, a.credentials = r.User, credentials{TLS: r.TLS, TokenFile: r.TokenFile}
+	a.noServer, a.hasGateway, a.joined = nil, false, nil
+
+	if err := errors.Join(os.Setenv("SSL_CERT_FILE", r.SSLCertFile), os.Setenv("SSL_CERT_DIR", r.SSLCertDir)); err != nil {
+		return err
+	}
+	_, err := a.connect()
+	return err
+}
+
+// remoteDisk returns the remote disk that was attached by a path, if there is one.
+func (s diskState) remoteDisk(volume string) (d disk.Disk, found bool) {
+	d, err := (&disk.Machine{Dir: s.State}).Disk(disk.NameOf(volume))
+	return d, err == nil && d.Remote != nil
+}
+
+// reaches reports whether a's servers belong to a cluster, and accept a's credentials.
+func (a *access) reaches(ctx context.Context, cluster string) bool {
+	who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+	return err == nil && who.Cluster == cluster
+}
+
+// attachingMachine returns the machine on which attach runs, with the routes that its disk may take.
+func (c *attachCmd) attachingMachine(ctx context.Context, a *access) (*disk.Machine, error) {
+	recorded, found := c.remoteDisk(c.Volume)
+	if found {
+		c.Fuse = c.Fuse || recorded.Fuse
+	}
+	if found && a.noServer != nil { // as under sudo, or after a reboot
+		if err := a.useRemote(*recorded.Remote); err != nil {
+			return nil, err
+		}
+	}
+	if a.noServer != nil {
+		return nil, a.noServer
+	}
+
+	m := c.machine(a)
+	remote, err := a.remoteAccess(ctx, c.Gateway)
+	if err != nil || remote == nil {
+		return m, err
+	}
+	if file, err := os.Stat(remote.TokenFile); err != nil || !file.Mode().IsRegular() {
+		return nil, fmt.Errorf("--token-file: %s must be a regular file, because the disk reads it again to reconnect", a.TokenFile)
+	}
+	m.Remote, m.Gateway = remote, c.Gateway.configured()
+
+	if !c.Fuse && onlyFuseWorks(ctx) {
+		fmt.Fprintln(a.err, "note: this kernel has no usable nbd driver, so the disk uses --fuse")
+		c.Fuse = true
+	}
+	return m, nil
+}
+
+// onlyFuseWorks tries to load the nbd driver, which is otherwise the job of the package's units. It reports whether
+// the driver is still missing, while the machine has all that --fuse needs.
+func onlyFuseWorks(ctx context.Context) bool {
+	works := func(fuse bool) bool { return len(disk.Missing(fuse, "")) == 0 }
+	if works(false) || os.Geteuid() != 0 {
+		return false
+	}
+
+	if modprobe, err := program.Command(ctx, "modprobe", "nbd"); err == nil {
+		_ = modprobe.Run() // the next check shows the result
+	}
+	return !works(false) && works(true)
+}
+
+type relayCmd struct {
+	diskState `embed:""`
+
+	Disk string `arg:"" help:"Name of the disk."`
+}
+
+func (c *relayCmd) Run(ctx context.Context, k *kong.Context) error {
+	m := &disk.Machine{Dir: c.State, Log: newLog(k.Stderr, slog.LevelInfo).With("disk", c.Disk)}
+	defer guardMemory(ctx, m.Log)()
+
+	return m.Relay(ctx, c.Disk, func(r disk.Remote) (*client.Client, error) {
+		a := &access{err: k.Stderr}
+		err := a.useRemote(r)
+		return a.api, err
+	})
+}
