@@ -25,6 +25,7 @@ type setup struct {
 	gigabit  bool // the links are shaped to 1 GbE
 	tls      bool
 	separate bool // a process per role, instead of localsnap node
+	balancer bool // see balancer.go
 
 	// For model drives. Both are empty on the machine's own disk.
 	medium     string // hdd or ssd
@@ -43,6 +44,7 @@ var setups = append([]setup{
 	{name: "witness", drives: 2},
 	{name: "witness-1gbe", drives: 2, gigabit: true},
 	{name: "separate", drives: 3, separate: true},
+	{name: "balancer", drives: 3, balancer: true},
 }, append(modelSetups(), journalSetups()...)...)
 
 // servers is the number of metadata servers. They run on the first machines.
@@ -90,7 +92,11 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 			err = fmt.Errorf("start %s: %w", binary, err)
 		}
 	}()
-	c.network = network{name: "localsnap-bench-" + filepath.Base(c.dir), machines: max(s.drives, servers)}
+	nodes := max(s.drives, servers)
+	c.network = network{name: "localsnap-bench-" + filepath.Base(c.dir), machines: nodes}
+	if s.balancer {
+		c.network.machines++
+	}
 	if err := c.network.create(ctx); err != nil {
 		return nil, err
 	}
@@ -99,7 +105,7 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 			return nil, err
 		}
 	}
-	for i := range c.network.machines {
+	for i := range nodes {
 		if err := c.startMachine(ctx, i); err != nil {
 			return nil, err
 		}
@@ -152,6 +158,9 @@ func (c *cluster) boot(ctx context.Context, i int) error {
 	for _, args := range c.commands(i) {
 		if c.cache != "" && (args[0] == "node" || args[0] == "chunkserver") {
 			args = append(args, "--cache-size="+c.cache)
+		}
+		if c.balancer {
+			args = append(args, "--nbd-host="+address(i))
 		}
 		enter := []string{"netns", "exec", c.network.namespace(i), c.binary}
 		cmd := exec.Command("ip", slices.Concat(enter, args, []string{security, "--log-level=error"})...)
@@ -236,7 +245,11 @@ func (c *cluster) ready(ctx context.Context) error {
 
 // uri returns the NBD URI of an export on machine i.
 func (c *cluster) uri(i int, export string) string {
-	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, filepath.Join(c.machine(i), "gateway", "nbd.sock"))
+	return socketURI(filepath.Join(c.machine(i), "gateway", "nbd.sock"), export)
+}
+
+func socketURI(socket, export string) string {
+	return fmt.Sprintf("nbd+unix:///%s?socket=%s", export, socket)
 }
 
 // traffic returns the bytes sent on all links, and the bytes written to drives divided by the number of

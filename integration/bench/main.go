@@ -30,6 +30,7 @@ import (
 
 func main() {
 	modeldrive.ServeIfChild()
+	relayIfChild()
 	var b bench
 	var names []string
 	for _, s := range setups {
@@ -40,7 +41,7 @@ func main() {
 		b.baselines = append(b.baselines, path)
 		return nil
 	})
-	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
+	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,balancer,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
 	flag.TextVar(&b.only, "only", regexp.MustCompile(""), "run the jobs whose name matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and system")
 	flag.DurationVar(&b.span, "time", 8*time.Second, "duration of each run")
@@ -104,6 +105,9 @@ func (b *bench) rows(s setup) ([]job, []command) {
 	if s.medium != "" {
 		allJobs, allCommands = modelJobs(), nil
 	}
+	if s.balancer {
+		allJobs, allCommands = slices.DeleteFunc(allJobs, func(j job) bool { return !frontDoor{}.supports(j) }), nil
+	}
 	if s.journal != "" { // the new drive would have no journal device
 		allJobs = slices.DeleteFunc(allJobs, func(j job) bool { return j.rebuild })
 	}
@@ -149,7 +153,6 @@ func (b *bench) runSetup(ctx context.Context, s setup) error {
 	if err != nil {
 		return err
 	}
-	us := systems[0].target.(*localsnap)
 	printHeader(s)
 	for _, j := range b.jobs {
 		if err := b.runJob(ctx, s, j, systems); err != nil {
@@ -157,7 +160,7 @@ func (b *bench) runSetup(ctx context.Context, s setup) error {
 		}
 	}
 	for _, c := range b.commands {
-		took, err := c.run(ctx, us)
+		took, err := c.run(ctx, systems[0].target.(*localsnap))
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
@@ -192,6 +195,10 @@ func (b *bench) runJob(ctx context.Context, s setup, j job, systems []system) er
 // start starts and fills all systems at once. The first is the cluster of b.binary. The caller must stop
 // them, even after an error.
 func (b *bench) start(ctx context.Context, s setup) ([]system, error) {
+	if s.balancer {
+		return b.startBalanced(ctx, s)
+	}
+
 	var names []string
 	var starts []func() (target, error)
 	add := func(name string, start func() (target, error)) {
