@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -105,6 +106,7 @@ func explain(server string, reply *http.Response) error {
 	var body struct{ Detail string }
 	_ = json.NewDecoder(reply.Body).Decode(&body) // balancers and older servers send other formats
 
+	server = strings.TrimPrefix(server, "http://") // that scheme would mislead if the HTTP client's dialer adds TLS
 	status := reply.StatusCode
 	overloaded := status == http.StatusRequestTimeout || status == http.StatusTooManyRequests
 	if overloaded || status >= http.StatusInternalServerError {
