@@ -12,13 +12,13 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/pages"
 )
 
-// TestCIPage follows the page "A disk for each CI job", with other ports.
+// TestCIPage follows the page "A disk for each CI job", with other ports. TestRemoteJob of package nemesis runs its first section.
 func TestCIPage(t *testing.T) {
-	need(t, "haproxy", "curl", "jq", "qemu-io")
+	need(t, "haproxy", "curl", "jq")
 	t.Parallel()
 
 	var steps []pages.Example
-	for _, heading := range []string{"Start the cluster", "Replace a server", "Prepare an image", "Run a job", "Clean up"} {
+	for _, heading := range []string{"Start a trial cluster", "Replace a server", "Use the REST API", "Clean up"} {
 		steps = append(steps, examples(t, "use/ci.md", heading)...)
 	}
 	page := pages.Join(steps)
@@ -39,7 +39,7 @@ func TestCIPage(t *testing.T) {
 		beginSmall(t, filepath.Join(dir, "trial", fmt.Sprint("c", port+30+i)))
 	}
 
-	changes := []string{"mkdir trial", "", "deploy/haproxy.cfg", config, "10809", strconv.Itoa(port + nbdOffset)}
+	changes := []string{"mkdir trial", "", "deploy/haproxy.cfg", config}
 	for _, offset := range []int{0, 1, 2, 3, 30, 31, 32, 45} {
 		changes = append(changes, strconv.Itoa(5555+offset), strconv.Itoa(port+offset))
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 func TestConnectionNumbersRise(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // the clock stands still, so it cannot replace the file
+	synctest.Test(t, func(t *testing.T) { // the clock is stopped, so it cannot replace the file
 		path := filepath.Join(t.TempDir(), numbersFile)
 		var last uint64
 		restart := func(connections int) {

@@ -12,23 +12,27 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/internal/pages"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 
-// A CI job imports an image, mounts a clone of it and exports the result, with only a URL and a token.
+// A CI job follows the manual to mount a clone, and exports the result, with only a URL and a token.
 func TestRemoteJob(t *testing.T) {
 	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
 		if kind != balancer.HAProxy {
 			needLong(t)
 		}
-		startOutsider(t, kind).sh(
-			"mkdir tree && echo golden >tree/file && mkfs.ext4 -q -d tree image 32M",
-			"localsnap volume import --exact image /golden",
-			"localsnap snapshot create /golden@v1",
-			"localsnap clone create /golden@v1 /job-17 --expires-in 1h --disposable",
-			"localsnap attach $driver --mount /srv/db /job-17 2>notes || ! cat notes",
-			"grep 'note: /job-17 expires at .*, even if it is in use' notes",
+		o := startOutsider(t, kind)
+		examples, err := pages.Read("../../docs/use/ci.md", "Run a job")
+		must(t, err)
+		adapt := strings.NewReplacer("disks.example.com", o.balancer.address, "attach", "attach $1")
+		o.putFile("page", adapt.Replace(pages.Join(examples).Script))
+
+		o.sh(
+			"mkdir tree && echo golden >tree/file && mkfs.ext4 -q -d tree golden.img 32M",
+			"sh -ex page $driver 2>notes || ! cat notes",
+			"sed 1,/attach/d notes | grep 'note: /job-17 expires at .*, even if it is in use'",
 			"grep golden /srv/db/file && echo changed >/srv/db/file",
 			`grep -rF "$PWD/ci.token" disks && grep -rF $LOCALSNAP_SERVERS disks`,
 			"! grep -rsFf ci.token disks /run/localsnap/relays /proc/[0-9]*/cmdline | grep .",
