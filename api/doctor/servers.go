@@ -52,7 +52,7 @@ func (e *examination) displacedServer(s client.Server) Finding {
 	return Finding{
 		Key: serverKey(s), Severity: Problem, Title: "another cluster has the address of " + serverKey(s),
 		What:    fmt.Sprintf("a server of another cluster, %s, responds instead of %s", s.Stranger, serverName(s)),
-		Why:     "Its machine has probably repeated localsnap node init. Commands and load balancers that reach it act on that other cluster. " + MayFail(e.Servers.MayFail),
+		Why:     "Its machine was probably rebuilt, and has created a cluster instead of joining this one. Commands and load balancers that reach it act on that other cluster. " + MayFail(e.Servers.MayFail),
 		Actions: steps(at.pause(), removeServer(s.ID), at.hand("save any volumes of the other cluster, and then enroll the machine with localsnap node join").in(Lost)),
 	}
 }
