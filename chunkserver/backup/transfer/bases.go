@@ -16,7 +16,9 @@ import (
 // A snapshot becomes a base, through addBase, for one of these reasons:
 //
 //   - It has a name and clones. The restored clones then share its blocks again.
-//   - It is hidden, and several clones read from its volume's hidden snapshots. Only an administrator can save it.
+//   - It is shared with other users.
+//   - It is hidden, and several clones or a guest's clone read from its volume's hidden snapshots. Only an
+//     administrator can save it.
 //   - It has the name of an earlier base. A standby site would otherwise keep the old content under that name.
 
 // maxPublished bounds volumeEntry.Published.
@@ -67,7 +69,8 @@ func (job *clusterBackup) describeClones(ctx context.Context, disposable []clien
 	}
 
 	for _, siblings := range hidden {
-		if admin && len(siblings) > 1 {
+		needed := len(siblings) > 1 || volumes[siblings[0].clone].FromShare // see volumeRestore.parent
+		if admin && needed {
 			job.addHiddenBases(ctx, siblings, volumes)
 		}
 	}
@@ -167,14 +170,14 @@ func (job *clusterBackup) knownEqual(ctx context.Context, a, b client.Snapshot) 
 	return err == nil && unchanged && a.FileLength == b.FileLength
 }
 
-// describeBases adds the snapshots that reuse a name, and enters all bases in the catalog. Previous may be nil.
+// describeBases adds the snapshots that are shared or reuse a name, and enters all bases in the catalog. Previous may be nil.
 func (job *clusterBackup) describeBases(ctx context.Context, previous *catalog) error {
 	before := cmp.Or(previous, new(catalog)).byID()
 	for id, v := range job.catalog.byID() {
 		if had := before[id]; had != nil {
 			v.Published = publish(had.Published, had.Bases) // version 0.8.0 records only the bases
 		}
-		if err := job.addReusedNames(ctx, v); err != nil {
+		if err := job.addPublishedBases(ctx, v); err != nil {
 			return err
 		}
 
@@ -186,25 +189,41 @@ func (job *clusterBackup) describeBases(ctx context.Context, previous *catalog) 
 	return nil
 }
 
-// addReusedNames makes a base of each snapshot that has taken the name of an earlier base.
-func (job *clusterBackup) addReusedNames(ctx context.Context, v *volumeEntry) error {
-	if len(v.Published) == 0 {
-		return nil
-	}
-	snapshots, err := job.snapshots(ctx, v.Path)
-	if err == nil && job.checkPath(ctx, job.files[v.ID]) != nil { // they may be of another volume
-		return nil
-	}
-	if _, rejected := errors.AsType[*client.Error](err); rejected { // the volume is gone
+// addPublishedBases makes a base of each snapshot that is shared, or has taken the name of an earlier base.
+func (job *clusterBackup) addPublishedBases(ctx context.Context, v *volumeEntry) error {
+	if len(v.Published) == 0 && !job.files[v.ID].HasShares {
 		return nil
 	}
 
+	snapshots, err := job.snapshotsOf(ctx, job.files[v.ID])
 	for _, s := range snapshots {
-		if slices.ContainsFunc(v.Published, func(b baseEntry) bool { return b.conflicts(s) }) {
+		if s.Shared() {
+			v.Shares = append(v.Shares, shareEntry{Time: micros(s.Time), With: s.SharedWith, All: s.SharedWithAll})
+		}
+		if s.Shared() || slices.ContainsFunc(v.Published, func(b baseEntry) bool { return b.conflicts(s) }) {
 			job.addBase(v.ID, s)
 		}
 	}
 	return err
+}
+
+// snapshotsOf returns the snapshots of a listed volume, which may have been renamed since. It returns none if the
+// volume is gone, or keeps changing its path.
+func (job *clusterBackup) snapshotsOf(ctx context.Context, f client.FileInfo) ([]client.Snapshot, error) {
+	for range maxRenames + 1 {
+		snapshots, listErr := job.snapshots(ctx, f.File)
+		now, err := job.current(ctx, f)
+		switch {
+		case errors.Is(err, errDeleted), client.Refused(err, client.InvalidUser):
+			return nil, nil
+		case err != nil:
+			return nil, err
+		case now.File == f.File && !client.Refused(listErr, client.NotExist):
+			return snapshots, listErr
+		}
+		f = now
+	}
+	return nil, nil
 }
 
 // conflicts reports whether s is another snapshot with the name of a user's base.

@@ -112,6 +112,8 @@ type volumeEntry struct {
 	// Deleting means that the volume's deletion is deferred. Version 0.8.0 restores it as a live volume.
 	Deleting bool `json:",omitempty"`
 
+	FromShare bool `json:",omitempty"` // it was cloned through a share
+
 	// Parent is the ID of the volume that an unflattened clone reads from, and ParentTime is the Time
 	// of one of its Bases. That is zero if the clone's snapshot is not saved.
 	Parent     string    `json:",omitempty"`
@@ -119,6 +121,9 @@ type volumeEntry struct {
 
 	// Bases are the snapshots that a restore recreates (bases.go), oldest first. Each has a backup with a standing pin.
 	Bases entries[baseEntry] `json:",omitempty"`
+
+	// Shares has the guests of the shared bases (shares.go).
+	Shares entries[shareEntry] `json:",omitempty"`
 
 	// Hidden has the times of the volume's hidden snapshots, whether they are bases or not.
 	Hidden entries[time.Time] `json:",omitempty"`

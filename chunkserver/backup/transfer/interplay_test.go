@@ -36,6 +36,7 @@ const interplayLegend = `# Backups and restores of each state. To update: go tes
 #   g@image   has that snapshot          a<image   reads from that snapshot
 #   g!        its deletion is deferred   a<hidden  reads from a hidden snapshot
 #   (42)      blocks that were written   a<TIME    reads from a snapshot that is named after its time
+#   @s+bob    is shared with bob         c*        was cloned through a share
 #
 # The standby site has also followed an earlier backup. The test compares all content with the source's.
 
@@ -144,6 +145,17 @@ var interplayStates = []struct {
 		f.backUp(f.dir)
 		f.publish()
 	}},
+	{"shared", func(f *family) {
+		f.cloneAsGuest()
+		f.takeSnapshot("new")
+		f.share("new")
+	}},
+	{"guest-of-hidden", func(f *family) {
+		f.cloneAsGuest()
+		f.remove(f.a)
+		f.remove(f.b)
+		f.deferSnapshot()
+	}},
 	{"held", func(f *family) {
 		f.must(f.API.HoldSnapshot(f.ctx, client.HoldSnapshotRequest{User: "ann", File: f.g, Name: "image", Owner: "ann", Seconds: 3600}))
 	}},
@@ -177,6 +189,9 @@ func (f *family) survey(s *site) (cell string, content map[string]blocks) {
 	content = make(map[string]blocks)
 	for _, v := range files {
 		word := path.Base(v.File)
+		if v.FromShare {
+			word += "*"
+		}
 		switch {
 		case v.Deleting:
 			word += "!"
@@ -188,7 +203,7 @@ func (f *family) survey(s *site) (cell string, content map[string]blocks) {
 		s.must(err)
 		for _, n := range snapshots {
 			if n.MadeBy == client.ByUser {
-				word += "@" + snapshotWord(n)
+				word += "@" + snapshotWord(n) + guestsWord(n)
 				content[v.File+"@"+n.Name] = s.read(v.File + "@" + n.Name)
 			}
 		}

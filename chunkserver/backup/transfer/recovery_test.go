@@ -225,6 +225,7 @@ func TestRecovery(t *testing.T) {
 		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet}, {"space", testLackOfSpace},
 		{"deletion", testMassDeletion}, {"rewind", testRewoundGroup}, {"listings", testStandbyListings}, {"setlistings", testStandbySetListings},
 		{"hidden", testKilledWithHiddenBase},
+		{"shares", testStandbyFollowsShares}, {"unshared", testRewindAddsNoShare},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

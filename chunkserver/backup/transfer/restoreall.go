@@ -358,7 +358,8 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 			if stateOf(f) == client.Standby {
 				r.Time = micros(f.Restored.Time)
 			}
-			job.results.add(r, job.ungroup(ctx, f)) // it is no longer updated with its group
+			// It is no longer updated with its group, and would miss the end of a share.
+			job.results.add(r, errors.Join(job.ungroup(ctx, f), job.endShares(ctx, volumeEntry{}, f)))
 		}
 	}
 	return problems

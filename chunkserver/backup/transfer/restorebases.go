@@ -26,7 +26,11 @@ func (r *volumeRestore) missingBases(ctx context.Context) (steps []step, err err
 
 	for _, base := range r.entry.Bases {
 		unneeded := base.hidden() && !r.awaitsClone(base) // an earlier run may have hidden it
-		if unneeded || takenAt(have, base.Time) != "" {
+		candidates := have
+		if r.entry.shareAt(base.Time).exists() { // the snapshot of an update can have the same time
+			candidates = shareable(have)
+		}
+		if unneeded || takenAt(candidates, base.Time) != "" {
 			continue
 		}
 		b, err := r.optional(r.from.At(ctx, r.entry.ID, base.Time))

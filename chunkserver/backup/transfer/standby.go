@@ -107,6 +107,11 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 		return "", err
 	}
 	r.before = r.file
+	if stateOf(r.file) == client.Standby && r.related() {
+		if err := r.endShares(ctx, r.entry, r.file); err != nil {
+			return "", err
+		}
+	}
 	if err := r.choose(ctx); err != nil {
 		return "", fmt.Errorf("find its latest backup: %w", err)
 	}
@@ -124,7 +129,7 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 	case r.inServiceAndCurrent(), r.frozen() && !r.mirrors(r.file.User):
 		return Unchanged, nil
 	case r.frozen():
-		return Unchanged, r.restoreSettings(ctx, r.entry, r.file)
+		return Unchanged, r.restoreSettingsAndShares(ctx)
 	}
 	if err := r.checkStepBack(ctx); err != nil {
 		return "", fmt.Errorf("it stays at its backup of %s: %w", timeText(micros(r.file.Restored.Time)), err)
@@ -187,7 +192,7 @@ func (r *volumeRestore) finish(ctx context.Context) error {
 	if had := r.before.Restored; had != nil && had.Time != 0 && (!r.Follow || had.Source != r.entry.ID || !micros(had.Time).Equal(r.latest.Time)) {
 		r.from.Unretain(ctx, backup.Backup{ID: had.Source, Time: micros(had.Time)}, r.holder())
 	}
-	if err := r.restoreSettings(ctx, r.entry, r.file); err != nil || r.Follow {
+	if err := r.restoreSettingsAndShares(ctx); err != nil || r.Follow {
 		return err
 	}
 	if r.entry.Deleting && len(r.clones[r.entry.ID]) > 0 {
@@ -196,6 +201,14 @@ func (r *volumeRestore) finish(ctx context.Context) error {
 		return nil
 	}
 	return r.activate(ctx)
+}
+
+// restoreSettingsAndShares restores the shares last, because a new owner would end them.
+func (r *volumeRestore) restoreSettingsAndShares(ctx context.Context) error {
+	if err := r.restoreSettings(ctx, r.entry, r.file); err != nil {
+		return err
+	}
+	return r.restoreShares(ctx)
 }
 
 func (r *volumeRestore) activate(ctx context.Context) error {
@@ -467,7 +480,7 @@ func (r *volumeRestore) leastGrowth(ctx context.Context, s step) (uint64, error)
 func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation, error) {
 	v := r.entry
 	request := client.CreateStandbyRequest{
-		User: r.User, File: v.Path, Owner: v.Owner, Cluster: r.catalog.Cluster, Source: v.ID,
+		User: r.User, File: v.Path, Owner: v.Owner, Cluster: r.catalog.Cluster, Source: v.ID, FromShare: v.FromShare,
 		Bytes: s.backup.Size, StripeUnit: v.StripeUnit, StripeCount: v.StripeCount, Poolset: r.pool(v.Pool),
 		Machine: r.machine, Device: s.device(fillDevice), Purpose: fitName(purpose.Restore + s.backup.String()),
 	}
@@ -497,6 +510,7 @@ func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation,
 
 // parent returns the snapshot of at most size bytes that the volume should be a clone of, if any: the one
 // that its source was cloned from, or else the last update of that snapshot's volume.
+// A guest's clone never gets the latter, because the guest could read that content until the restore has replaced it.
 func (r *volumeRestore) parent(ctx context.Context, size uint64) (landmark, error) {
 	at := r.localPath(r.entry.Parent)
 	if at == "" {
@@ -509,7 +523,7 @@ func (r *volumeRestore) parent(ctx context.Context, size uint64) (landmark, erro
 	have, err := r.snapshots(ctx, at)
 	have = slices.DeleteFunc(have, func(s client.Snapshot) bool { return s.FileLength > size })
 	times := []time.Time{r.entry.ParentTime}
-	if f.Restored != nil && f.Restored.Source == r.entry.Parent {
+	if f.Restored != nil && f.Restored.Source == r.entry.Parent && !r.entry.FromShare {
 		times = append(times, micros(f.Restored.Time))
 	}
 	for _, t := range times {

@@ -1,0 +1,111 @@
+package transfer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// A restore gives each snapshot the share that the source's snapshot of the same time has. A name could stand for
+// other content here. An update ends shares before it writes, so that a failing update keeps no former guest.
+// It adds shares last, when their snapshots exist.
+
+// A shareEntry names the guests of a base.
+type shareEntry struct {
+	Time time.Time
+	With entries[string] `json:",omitempty"`
+	All  bool            `json:",omitempty"`
+}
+
+// shareAt returns the share of the base with a time. It is zero if there is none.
+func (v volumeEntry) shareAt(t time.Time) shareEntry {
+	for _, share := range v.Shares {
+		if share.Time.Equal(t) {
+			return share
+		}
+	}
+	return shareEntry{}
+}
+
+func (e shareEntry) exists() bool { return e.All || len(e.With) > 0 }
+
+// shareable returns the user snapshots of a list.
+func shareable(snapshots []client.Snapshot) []client.Snapshot {
+	return slices.DeleteFunc(slices.Clone(snapshots), func(s client.Snapshot) bool { return s.MadeBy != client.ByUser })
+}
+
+// without returns the users that are not among others.
+func without(users, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(users), func(user string) bool { return slices.Contains(others, user) })
+}
+
+// endShares removes the guests of f's snapshots that its source v does not have.
+func (job *clusterRestore) endShares(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	if !f.HasShares || job.rewinds() {
+		return nil
+	}
+	have, err := job.snapshots(ctx, f.File)
+	if err != nil {
+		return err
+	}
+
+	for _, s := range have {
+		want := v.shareAt(micros(s.Time))
+		former := without(s.SharedWith, want.With) // empty for a share with all, which the request then ends
+		tooWide := s.SharedWithAll || len(former) > 0
+		if want.All || !tooWide {
+			continue
+		}
+		if err := send(ctx, job.Cluster, job.API.UnshareSnapshot, client.UnshareSnapshotRequest{User: job.User, UUID: s.UUID, With: former}); err != nil {
+			return fmt.Errorf("end the share of its snapshot %s: %w", s.Name, err)
+		}
+	}
+	return nil
+}
+
+// restoreShares gives the volume the shares of its source. A restore to an earlier time adds none, because the
+// owner may have ended them since.
+func (r *volumeRestore) restoreShares(ctx context.Context) error {
+	if err := r.endShares(ctx, r.entry, r.file); err != nil {
+		return err
+	}
+	if len(r.entry.Shares) == 0 || r.rewinds() {
+		return nil
+	}
+	have, err := r.snapshots(ctx, r.file.File)
+	if err != nil {
+		return err
+	}
+
+	have = shareable(have)
+	for _, want := range r.entry.Shares {
+		i := slices.IndexFunc(have, func(s client.Snapshot) bool { return micros(s.Time).Equal(want.Time) })
+		if i < 0 {
+			r.notes = append(r.notes, "its shared snapshot of "+timeText(want.Time)+" is missing")
+			continue
+		}
+		if err := r.addShare(ctx, have[i], want); err != nil {
+			return fmt.Errorf("share its snapshot %s: %w", have[i].Name, err)
+		}
+	}
+	return nil
+}
+
+// addShare gives s the guests that it lacks. The restore continues without them if the cluster or the token
+// cannot share.
+func (r *volumeRestore) addShare(ctx context.Context, s client.Snapshot, want shareEntry) error {
+	lacking := without(want.With, s.SharedWith)
+	if s.SharedWithAll == want.All && len(lacking) == 0 {
+		return nil
+	}
+
+	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{User: r.User, UUID: s.UUID, With: lacking, All: want.All})
+	if unsupported(err) || client.Refused(err, client.InvalidUser) {
+		r.notes = append(r.notes, fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
+		return nil
+	}
+	return err
+}
