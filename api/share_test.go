@@ -224,3 +224,23 @@ func TestGuestMayOnlyListAndClone(t *testing.T) {
 	w.expect("bob", things.Replace("GetChangedRanges&User=bob&File=/another&Base={snapshot}"), `"Code":"-7"`)
 	w.expect("bob", things.Replace("CreateReservation&User=bob&File={volume}&Name=s&Machine=m&Device=e"), `"Code":"-7"`)
 }
+
+func TestPageSharesASnapshot(t *testing.T) {
+	w := newShareWorld(t)
+	owner, guest := browse(t, w.world), browse(t, w.world)
+	owner.submit("/login", "token", "ann")
+	guest.submit("/login", "token", "bob")
+	const image = "?File=/gold&Name=v1"
+
+	_, text, _ := owner.submit("/do/share"+image, "File", "/gold", "Name", "v1", "With", "bob, <i>ci")
+	checkPage(t, "the shared volume", text, []string{"Snapshot shared.", "&lt;i&gt;ci", "/do/unshare"}, []string{"<i>"})
+	_, text, _ = guest.get("/shares")
+	checkPage(t, "the guest's list", text, []string{"/do/clone-shared"}, []string{"&gt;ci", "/do/unshare"})
+	_, text, _ = guest.submit("/do/clone-shared"+image, "File", "/gold", "Name", "v1", "Destination", "/bobs")
+	checkPage(t, "the clone", text, []string{"Clone created."}, nil)
+
+	_, text, _ = owner.submit("/do/unshare"+image, "File", "/gold", "Name", "v1", "With", "bob")
+	checkPage(t, "the ended share", text, []string{"other users have 1 clone", "&gt;ci"}, []string{"bob"})
+	_, text, _ = owner.get("/do/delete-snapshot" + image)
+	checkPage(t, "the deletion", text, []string{"not possible, because other users have 1 clone"}, []string{"bob"})
+}

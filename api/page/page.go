@@ -74,6 +74,7 @@ func (u *UI) Handler(api http.Handler) http.Handler {
 	mux.HandleFunc("GET /tokens", p.authenticated(p.tokens))
 	mux.HandleFunc("GET /volumes", p.authenticated(p.volumes))
 	mux.HandleFunc("GET /volume", p.authenticated(p.volume))
+	mux.HandleFunc("GET /shares", p.authenticated(p.shares))
 	mux.HandleFunc("GET /schedules", p.authenticated(p.schedules))
 	mux.HandleFunc("GET /backups", p.authenticated(p.backups))
 	mux.HandleFunc("GET /job", p.authenticated(p.job))

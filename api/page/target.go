@@ -103,7 +103,17 @@ func (v *visitor) previewDeletion(ctx context.Context, t target) (d deletion, er
 	if clones.TotalCount > 0 {
 		d.Obstacle = "it has " + english.Plural(clones.TotalCount, "clone", "") + " that must be flattened or deleted first"
 	}
-	if len(clones.Deleted) > 0 {
+
+	guests := clones.GuestClones
+	blocking := guests.Total()
+	if t.Name != "" { // deleted clones only make the deletion hide the snapshot
+		blocking = guests.Live
+	}
+	if blocking > 0 {
+		d.Obstacle = "other users have " + english.Plural(blocking, "clone", "") + " through shares, which they or an administrator must flatten or permanently delete first"
+	}
+
+	if len(clones.Deleted) > 0 && guests.Total() == 0 {
 		hash := sha256.New()
 		for _, clone := range clones.Deleted {
 			fmt.Fprintln(hash, clone.ID)

@@ -23,6 +23,7 @@ type volumeView struct {
 	Trash   bool
 	Movable bool // the visitor can move it to another pool
 	Lineage lineage
+	Guests  client.GuestClones
 	Taken   client.VolumeSpace
 	Graphs  *graphs
 	Rate    overview.Rate
@@ -102,7 +103,7 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 	if err != nil {
 		return err
 	}
-	view.Lineage = newLineage(file, family)
+	view.Lineage, view.Guests = newLineage(file, family), family.GuestClones
 	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: v.user(), File: file})
 	if failed(err) {
 		return err

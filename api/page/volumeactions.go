@@ -144,6 +144,9 @@ var volumeActions = map[string]action{
 			return "/volumes", v.api.RestoreFile(ctx, client.RestoreFileRequest{User: v.user(), File: form.Get("File")})
 		},
 	},
+	"share":           shareAction,
+	"unshare":         unshareAction,
+	"clone-shared":    cloneSharedAction,
 	"schedule":        scheduleAction,
 	"remove-schedule": removeScheduleAction,
 	"expire":          expireAction,
