@@ -164,6 +164,12 @@ func pveSnapshots(p *pveCluster, a, b, _ *pveNode) {
 	a.refuses("has the clone", "volume_snapshot_delete", v, "one")
 	a.refuses("has the clone", "vdisk_free", v)
 	a.call("vdisk_free", clone)
+
+	a.must(a.command("snapshot", "share", p.path(v)+"@one", "--with", "guest").Run())
+	a.must(a.command("clone", "create", p.path(v)+"@one", "/guest", "--user", "guest").Run())
+	a.refuses("through shares", "volume_snapshot_delete", v, "one")
+	a.refuses("through shares", "vdisk_free", v)
+	a.must(a.command("volume", "delete", "/guest", "--user", "guest").Run())
 	a.call("volume_snapshot_delete", v, "one")
 }
 

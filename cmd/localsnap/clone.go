@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,7 @@ type cloneCmd struct {
 type cloneCreate struct {
 	Source      source   `arg:"" help:"A snapshot, as in /vol@monday, or a volume, as in /vol."`
 	Destination string   `arg:"" help:"Path of the new volume."`
+	Newest      bool     `help:"Clone the newest shared snapshot of the source volume, instead of its current content."`
 	ReadOnly    bool     `help:"Create a read-only clone. The source must be a snapshot."`
 	Flatten     bool     `help:"Start flattening the clone, which makes it independent of its source."`
 	Poolset     string   `aliases:"pool" placeholder:"NAME" help:"Fail unless the source is in this pool. A clone is always in the pool of its source. Alias: --pool."`
@@ -45,11 +47,15 @@ func (c *cloneCreate) Validate() error {
 		return errors.New("--wait is for --flatten: a clone is usable immediately")
 	case c.Disposable && c.ExpiresIn == 0:
 		return errors.New("--disposable requires --expires-in")
-	case c.ReadOnly && c.Source.name == "":
+	case c.Newest && c.Source.name != "":
+		return errors.New("--newest selects the snapshot: name only the volume")
+	case c.ReadOnly && !c.ofSnapshot():
 		return errors.New("--read-only is for clones of a snapshot")
 	}
 	return nil
 }
+
+func (c *cloneCreate) ofSnapshot() bool { return c.Newest || c.Source.name != "" }
 
 func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	had, err := a.volume(ctx, c.Destination)
@@ -81,14 +87,15 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 		client.TaskInfo
 		ID string `json:",omitempty"` // of the volume
 	}{task, created.ID}
-	return a.say(result, "created %s as a clone of %v", c.Destination, c.Source)
+	return a.say(result, "created %s as a clone of %v", c.Destination, cmp.Or(task.SrcName, c.Source.String()))
 }
 
 // clone creates the clone. A source volume that is attached here is flushed first.
 func (c *cloneCreate) clone(ctx context.Context, a *access) (created client.CloneReply, err error) {
 	request := client.CloneRequest{User: a.User, Destination: c.Destination, Poolset: c.Poolset, Label: c.Label, ExpiresIn: uint64(c.ExpiresIn), Disposable: c.Disposable}
-	if c.Source.name != "" {
+	if c.ofSnapshot() {
 		request.File, request.Name, request.Readonly = c.Source.file, c.Source.name, c.ReadOnly
+		request.Newest = c.Newest
 		return get(ctx, a, a.api.CloneVolume, request)
 	}
 
@@ -126,6 +133,7 @@ func (c *cloneList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return advise(err, c.Of.String())
 	}
+	a.noteGuestClones(reply)
 	return a.show(reply.FileInfos, func(w io.Writer) error { return printVolumes(w, reply.FileInfos) })
 }
 

@@ -24,6 +24,12 @@ func (a *access) confirmPurge(ctx context.Context, file, name string, force bool
 	if err != nil {
 		return advise(err, object)
 	}
+	if guests := clones.GuestClones; guests.Total() > 0 { // the deletion fails, or only hides the snapshot
+		if name != "" && guests.Live == 0 {
+			fmt.Fprintf(a.err, "the space of %s stays in use until other users' clones have left /RecycleBin\n", plain(object))
+		}
+		return nil
+	}
 	if len(clones.Deleted) == 0 || len(clones.FileInfos) > 0 { // live clones make the deletion fail
 		return nil
 	}

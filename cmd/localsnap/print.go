@@ -138,10 +138,14 @@ func printVolumes(w io.Writer, files []client.FileInfo) error {
 func snapshotState(s client.Snapshot) string {
 	switch s.Status {
 	case client.SnapshotDone:
+		state := "ready"
 		if len(s.Holds) > 0 {
-			return "held for " + owners(s.Holds)
+			state = "held for " + owners(s.Holds)
 		}
-		return "ready"
+		if s.Shared() {
+			state += ", " + shareText(s, showMost)
+		}
+		return state
 	case client.SnapshotPending:
 		return "pending"
 	case client.SnapshotDeleting:

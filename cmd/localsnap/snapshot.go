@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -19,6 +20,8 @@ type snapshotCmd struct {
 	Show     snapshotShow     `cmd:"" help:"Show one snapshot."`
 	Diff     snapshotDiff     `cmd:"" help:"List the byte ranges that changed between two snapshots, or since one."`
 	Rollback snapshotRollback `cmd:"" help:"Roll a volume back to a snapshot."`
+	Share    snapshotShare    `cmd:"" help:"Let other users clone a snapshot."`
+	Unshare  snapshotUnshare  `cmd:"" help:"End a share. Existing clones stay." example:"/golden@v2 --with web"`
 	Delete   snapshotDelete   `cmd:"" help:"Delete a snapshot. Its space is freed in the background."`
 }
 
@@ -104,7 +107,15 @@ func (a *access) snapshot(ctx context.Context, name snapshotName) (client.Snapsh
 type snapshotList struct {
 	Volume string `arg:"" optional:"" help:"Volume whose snapshots to list. Default: all of your volumes."`
 	All    bool   `help:"List the snapshots of all users."`
+	Shared bool   `help:"List the snapshots that are shared by you or with you."`
 	window
+}
+
+func (c *snapshotList) Validate() error {
+	if c.Shared && (c.All || c.Volume != "") {
+		return errors.New("--shared excludes a volume and --all: to list the shares of all users, add --user root")
+	}
+	return nil
 }
 
 func (*snapshotList) Help() string {
@@ -113,6 +124,10 @@ func (*snapshotList) Help() string {
 
 func (c *snapshotList) Run(ctx context.Context, a *access) error {
 	list, err := collect(c.window, func(p client.Page) ([]client.Snapshot, error) {
+		if c.Shared {
+			reply, err := get(ctx, a, a.api.ListShares, client.ListSharesRequest{User: a.User, Page: p})
+			return reply.Snapshots, err
+		}
 		if c.All {
 			reply, err := get(ctx, a, a.api.GetFileSnapshotList, client.SnapshotListRequest{File: c.Volume, Made: true, Page: p})
 			return reply.Snapshots, err

@@ -67,14 +67,14 @@ func (s *Storage) free(ctx context.Context, r Request) (none Reply, err error) {
 // checkNoClones returns an error if a snapshot, or any snapshot for "", has clones that are not being deleted.
 func (s *Storage) checkNoClones(ctx context.Context, v volume, snapshot string) error {
 	clones, err := s.API.Children(ctx, client.ChildrenRequest{User: s.User, File: v.path, Name: snapshot})
+	if guests := clones.GuestClones.Live; guests > 0 {
+		return fmt.Errorf("other users have %s of %s through shares: an administrator can find them with localsnap clone list, and flatten or delete them",
+			english.Plural(guests, "clone", ""), v.at(snapshot))
+	}
 	for _, clone := range clones.FileInfos {
 		if !clone.Deleting {
 			return fmt.Errorf("%s has the clone %s: delete that first, or run localsnap clone flatten on it", v.at(snapshot), clone.File)
 		}
-	}
-	if guests := clones.GuestClones.Live; guests > 0 {
-		return fmt.Errorf("other users have %s of %s through shares: an administrator can find them with localsnap clone list, and flatten or delete them",
-			english.Plural(guests, "clone", ""), v.at(snapshot))
 	}
 	return err
 }
