@@ -2,6 +2,7 @@ package nemesis
 
 import (
 	"bufio"
+	"encoding/base64"
 	"flag"
 	"fmt"
 	"io"
@@ -160,7 +161,7 @@ func (o *outsider) awaitStatus(command string) {
 
 func (o *outsider) putFile(name, text string) {
 	o.t.Helper()
-	o.sh(fmt.Sprintf("(umask 077; cat >%s) <<'END'\n%s\nEND", name, text))
+	o.sh(fmt.Sprintf("(umask 077; echo %s | base64 -d >%s)", base64.StdEncoding.EncodeToString([]byte(text)), name))
 }
 
 // putToken gives the outsider a file with a new token, and returns the token.
