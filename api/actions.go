@@ -152,6 +152,14 @@ var actions = map[string]action{
 	"ListTokens":  {handle: listTokens, rights: admins | readers},
 	"CreateLogin": {handle: createLogin, rights: admins},
 
+	"ListUsers":        {handle: listUsers, rights: admins | readers},
+	"CheckDisableUser": {handle: checkDisableUser, rights: admins | readers},
+	"DisableUser":      {handle: disableUser, rights: admins, keyed: true, audit: notes("user %s was disabled", "For"), carriesNote: true},
+	"EnableUser":       {handle: enableUser, rights: admins, keyed: true, audit: notes("user %s was enabled", "For"), carriesNote: true},
+
+	"ProtectFile":   {handle: protectFile, rights: admins, keyed: true, audit: notes("%.400s was protected", "File"), carriesNote: true},
+	"UnprotectFile": {handle: unprotectFile, rights: admins, keyed: true, audit: notes("%.400s is no longer protected", "File"), carriesNote: true},
+
 	"ListEvents":      {handle: listEvents, rights: admins | readers},
 	"SetWebhook":      {handle: setWebhook, rights: admins, secret: true},
 	"RemoveWebhook":   {handle: removeWebhook, rights: admins, audit: notes("the webhook was removed")},

@@ -75,6 +75,12 @@ func withNote(ctx context.Context, command fsm.Command) fsm.Command {
 	case fsm.DeleteSnapshot:
 		c.Note = note
 		return c
+	case fsm.ProtectVolume:
+		c.Note = note
+		return c
+	case fsm.DisableUser:
+		c.Note = note
+		return c
 	case fsm.ShareSnapshot:
 		c.Note = note
 		return c

@@ -27,6 +27,12 @@ type caller struct {
 	admin bool
 	// node is the name in the certificate of a machine with drives. It does not name a user.
 	node string
+	// serial is the serial number of the certificate that names user or node, in hexadecimal.
+	serial string
+
+	// disabled replaces user and all rights if that user is disabled.
+	disabled string
+
 	// token is the secret that the caller presented, if any. Only the leader is certain to know
 	// which tokens are valid.
 	token string
@@ -65,6 +71,9 @@ const (
 	// headerNode replaces headerCaller, with a percent-encoded name, for a node. An older server ignores
 	// it and so rejects the caller.
 	headerNode = "Localsnap-Node"
+
+	// headerSerial accompanies the name of a caller who has shown a certificate.
+	headerSerial = "Localsnap-Serial"
 )
 
 // callerOf identifies the caller of r without resolving a token. A token takes precedence over the
@@ -88,19 +97,26 @@ func (s *service) callerOf(r *http.Request) (caller, error) {
 		return caller{}, unauthenticated("%v", err)
 	}
 	if peer.Is(identity.Server) {
-		return vouched(r.Header), nil
+		c := vouched(r.Header)
+		c.serial = r.Header.Get(headerSerial)
+		return c, nil
+	}
+
+	var serial string
+	if shown := r.TLS.PeerCertificates; len(shown) > 0 {
+		serial = shown[0].SerialNumber.Text(16)
 	}
 	if peer.Is(identity.Chunkserver, identity.Gateway) && !peer.Is(identity.User, identity.Admin) {
-		return nodeCaller(peer)
+		return nodeCaller(peer, serial)
 	}
-	return caller{user: peer.Name, admin: peer.Is(identity.Admin)}, nil
+	return caller{user: peer.Name, admin: peer.Is(identity.Admin), serial: serial}, nil
 }
 
-func nodeCaller(peer identity.Holder) (caller, error) {
+func nodeCaller(peer identity.Holder, serial string) (caller, error) {
 	if !peer.Is(identity.Chunkserver) {
 		return caller{}, refuse(client.InvalidUser, "the certificate of %q is not that of a user or administrator", peer)
 	}
-	return caller{node: peer.Name}, nil
+	return caller{node: peer.Name, serial: serial}, nil
 }
 
 const bearer = "Bearer "
@@ -163,6 +179,10 @@ func reconsiderRejected(h http.Handler) http.Handler {
 
 // vouch sets the headers that identify c in a forwarded request.
 func (c caller) vouch(header http.Header) {
+	if c.serial != "" {
+		header.Set(headerSerial, c.serial)
+	}
+
 	kind := identity.User
 	if c.admin {
 		kind = identity.Admin
@@ -268,10 +288,16 @@ func (s *service) resolve(c caller, now uint64) (_ caller, open bool, err error)
 				c.user, c.admin, c.readOnly, c.data = t.User, t.Admin, t.ReadOnly, t.Data
 			}
 		}
+		if !c.isServer() && state.Disabled(c.user) {
+			c = caller{token: c.token, disabled: c.user}
+		}
 		return nil
 	})
 	return c, open && err == nil, err
 }
+
+// isServer reports whether a server or its admin socket is the caller. A server's name may also be that of a user.
+func (c caller) isServer() bool { return c.admin && c.token == "" && c.serial == "" }
 
 // verify makes the caller an administrator if it has another server's credential.
 func (s *service) verify(ctx context.Context, c caller) (caller, error) {
@@ -303,6 +329,8 @@ func (s *service) authorize(ctx context.Context, c caller, r request) (context.C
 	switch {
 	case err != nil:
 		return nil, err
+	case c.disabled != "":
+		return nil, errDisabled(c.disabled)
 	case c.readOnly && !rights.include(readers):
 		return nil, refuse(client.InvalidUser, "your token is read-only, so it may neither change anything nor read secrets")
 	case c.admin, open:

@@ -93,6 +93,9 @@ func (s *service) visible(r *http.Request, all prometheus.Gatherer) (prometheus.
 	}
 	// A server that cannot read its state still serves metrics, to a caller whose token it ignores.
 	who, open, _ := s.resolve(who, uint64(s.now().UnixMicro()))
+	if who.disabled != "" {
+		return nil, errDisabled(who.disabled)
+	}
 	if !open && !who.admin && who.user != fsm.Root && who.user != monitoringUser {
 		return onlyUser(all, who.user), nil
 	}

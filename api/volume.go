@@ -35,6 +35,12 @@ func setEncrypted(p *params) operation {
 	return just(fsm.SetEncrypted{User: p.required("User"), Path: p.required("File"), Encrypted: p.flag("Encrypted")})
 }
 
+func protectFile(p *params) operation {
+	return just(fsm.ProtectVolume{Path: p.required("File"), Protect: true})
+}
+
+func unprotectFile(p *params) operation { return just(fsm.ProtectVolume{Path: p.required("File")}) }
+
 func extend(p *params) operation {
 	c := fsm.Extend{User: p.required("User"), Path: p.required("File"), Size: p.volumeSize()}
 	return sizing(p, c.Size, just(c))
@@ -65,6 +71,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Label:       v.Label,
 		Encrypted:   v.Encrypted,
 		Group:       v.Group,
+		Protection:  client.Protection(v.Protection),
 		Deleting:    v.Deleting,
 		Limit:       renderLimit(v.Limit),
 		Space:       spaceOf(m, v.ID),

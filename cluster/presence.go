@@ -186,6 +186,17 @@ type Gateway struct {
 	Renewed   time.Time                  // when those three arrived
 	Host      string                     // address of its host, if it is Connected from another host than the leader's
 	Build     string                     // program version; empty for older versions
+
+	Admits  bool            // its version refuses disabled users
+	Clients []GatewayClient // its authenticated clients
+}
+
+// A GatewayClient is a connection to a gateway that has authenticated as a user.
+type GatewayClient struct {
+	User        string
+	Volume      chunk.VolumeID // its first ID
+	Snapshot    string         // UUID, or empty
+	Reservation string         // if it is set, Volume and Snapshot are not
 }
 
 // Released is an attachment that its gateway has released, with its final counters.

@@ -225,6 +225,10 @@ func (c *checker) volumes() {
 		if writers > 1 || writers == 1 && (readers > 0 || v.ReadOnly) {
 			c.fail("volume %d has %d writers and %d readers", v.ID, writers, readers)
 		}
+		doomed := v.Trash != nil || v.Purging || v.Deleting
+		if v.protected() && (doomed || v.Expiry.At != 0) {
+			c.fail("volume %d is protected, but is deleted or expires", v.ID)
+		}
 		if v.grouped() {
 			c.membership(v)
 		}

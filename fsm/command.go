@@ -147,6 +147,8 @@ var commands = [...]struct {
 	120: {Supersede{}, 12, 1},
 	121: {ShareSnapshot{}, 12, 1},
 	122: {UnshareSnapshot{}, 12, 1},
+	123: {ProtectVolume{}, 12, 1},
+	124: {DisableUser{}, 12, 1},
 }
 
 // types is the inverse of commands.

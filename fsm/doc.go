@@ -55,7 +55,7 @@
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
-//   - Snapshots: snapshot.go, lineage.go, hold.go, schedule.go, group.go, membership.go, recover.go, undo.go
+//   - Snapshots: snapshot.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go
 //   - Clones: clone.go, children.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
 //   - Deletion: trash.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go
 //   - Freeing data: garbage.go, erosion.go, purge.go, purgeorder.go, dead.go
@@ -66,7 +66,7 @@
 //   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
 //   - Disasters: revive.go, loss.go, unreadable.go
 //   - The cluster: settings.go, clock.go, server.go, node.go, nodejob.go
-//   - Credentials: token.go, login.go, machine.go
+//   - Credentials: token.go, user.go, login.go, machine.go
 //   - Events: event.go, eventrepeats.go, activity.go
 //   - Deprecated names: v01.go
 package fsm

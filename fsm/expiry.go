@@ -82,6 +82,8 @@ func (c SetExpiry) apply(s *State) (any, error) {
 		value := v.removeExpiry(nil)
 		put(s, v)
 		return value, nil
+	case v.protected():
+		return nil, v.checkUnprotected("given an expiry")
 	case v.Origin == nil:
 		return nil, refuse(Unsupported, "%s was not created as a clone, and only clones can expire", v.Path)
 	case v.Restored.State == Standby:
@@ -99,6 +101,8 @@ func (s *State) checkExpiry(v Volume) error {
 	switch {
 	case s.Format() < 12:
 		return s.checkDiscard(v)
+	case s.Disabled(v.User):
+		return refuse(BadStatus, "the owner of %s is disabled", v.Path)
 	case v.Expiry.Disposable:
 		return s.checkDisposal(v)
 	case v.Schedule != nil:

@@ -71,6 +71,7 @@ const (
 	//	   idempotency keys (once.go), and the bucket of their receipts (receipt.go);
 	//	   disposable clones (disposable.go), and more obstacles to automatic deletions (expiry.go, deferred.go);
 	//	   shared snapshots (share.go), and their clones (guestclone.go);
+	//	   protected volumes (protection.go); disabled users (user.go);
 	//	   readers of hidden snapshots (hidden.go); reused names and deferred deletions in updates (standby.go)
 	Format uint64 = 12
 )

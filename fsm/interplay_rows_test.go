@@ -49,6 +49,7 @@ var (
 	scheduleSubject = SetSchedule{User: "ann", Path: "/v", Every: sceneHour, Keep: "1"}
 	updateSubject   = BeginUpdate{User: "ann", Reservation: sceneDisk, Cluster: "c", Source: "s", Size: gib, Overwrite: true}
 	commitSubject   = CommitUpdate{User: "ann", Reservation: sceneDisk, Size: gib}
+	protectSubject  = ProtectVolume{Path: "/v", Protect: true}
 	cloneChild      = Clone{User: "ann", Snapshot: sceneSnapshot, Destination: "/child", Lazy: true, UUID: id(21)}
 	recycleChild    = Delete{User: "ann", Path: "/child"}
 
@@ -84,6 +85,13 @@ var conditions = []act{
 	fixed("flattening", Flatten{User: "ann", Path: "/v"}),
 	fixed("moving", BeginMove{Path: "/v", Pool: "fast", Mover: sceneMover}),
 	fixed("standby", reserveSubject, updateSubject, commitSubject),
+	fixed("protected", protectSubject),
+	fixed("protected-reserved", reserveSubject, protectSubject),
+	fixed("protected-group", GroupVolume{User: "ann", Path: "/v", Group: "g"}, GroupVolume{User: "ann", Path: "/gold", Group: "g"}, scheduleSubject,
+		ProtectVolume{Path: "/gold", Protect: true}),
+	fixed("protected-moving", protectSubject, BeginMove{Path: "/v", Pool: "fast", Mover: sceneMover}),
+	fixed("protection-pending", reserveSubject, updateSubject, commitSubject, protectSubject),
+	fixed("owner-disabled", DisableUser{User: "ann", Disable: true}),
 	fixed("recycled", Delete{User: "ann", Path: "/v"}),
 }
 
@@ -100,6 +108,9 @@ func operations(v Volume) []act {
 		one(RestoreFile{User: ann, Path: path}),
 		one(Rename{User: ann, Path: path, Destination: "/w"}),
 		one(ChangeOwner{Path: path, Owner: "bob"}),
+		one(ProtectVolume{Path: path, Protect: true}),
+		fixed("ProtectVolume, off", ProtectVolume{Path: path}),
+		one(DisableUser{User: ann, Disable: true}),
 		one(Extend{User: ann, Path: path, Size: 3 * gib}),
 		one(SetExpiry{User: ann, Path: path, ExpiresIn: sceneHour}),
 		fixed("SetExpiry, never", SetExpiry{User: ann, Path: path}),
@@ -200,18 +211,20 @@ func (s *scene) traits() map[string]bool {
 	v, _ := state.VolumeByFirstID(s.v.ID)
 	clients := state.AttachmentsOf(v.ID)
 	return map[string]bool{
-		"recycled":   v.Trash != nil,
-		"deferred":   v.Deleting,
-		"expiring":   v.Expiry.At != 0,
-		"disposable": v.Expiry.Disposable,
-		"fencing":    len(clients) > 0 && clients[0].Revoked,
-		"attached":   len(clients) > 0,
-		"reserved":   state.count(byReservation, heads(v.ID, writer))+state.count(byReservation, heads(v.ID, frozen)) > 0,
-		"scheduled":  v.Schedule != nil,
-		"shared":     state.HasShares(v),
-		"grouped":    v.Group != "",
-		"flattening": v.Flattening,
-		"moving":     v.Move != nil,
-		"standby":    v.Restored.State == Standby,
+		"recycled":           v.Trash != nil,
+		"deferred":           v.Deleting,
+		"expiring":           v.Expiry.At != 0,
+		"disposable":         v.Expiry.Disposable,
+		"fencing":            len(clients) > 0 && clients[0].Revoked,
+		"attached":           len(clients) > 0,
+		"reserved":           state.count(byReservation, heads(v.ID, writer))+state.count(byReservation, heads(v.ID, frozen)) > 0,
+		"scheduled":          v.Schedule != nil,
+		"shared":             state.HasShares(v),
+		"protected":          v.protected(),
+		"protection-pending": v.Protection == ProtectionPending,
+		"grouped":            v.Group != "",
+		"flattening":         v.Flattening,
+		"moving":             v.Move != nil,
+		"standby":            v.Restored.State == Standby,
 	}
 }

@@ -51,6 +51,8 @@ type ExpectBackup struct {
 	User   string
 	Path   string
 	MaxAge uint64 // microseconds, or NoBackup
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // Deletion records that a volume with a backup was deleted permanently.
@@ -185,6 +187,9 @@ func (c ExpectBackup) apply(s *State) (any, error) {
 	}
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
+		return nil, err
+	}
+	if err := v.checkMayChange(c.ByAdmin, "change its backup expectation"); err != nil {
 		return nil, err
 	}
 	v.BackupAge = c.MaxAge

@@ -85,6 +85,9 @@ func (c RedeemLogin) Check(s *State) error {
 	if !ok || l.expired(c.Time) || l.Redeemed != (TokenHash{}) && l.Redeemed != c.Hash {
 		return refuse(NotOwner, "the login link has expired or was already used: create another with localsnap token create --login")
 	}
+	if s.Disabled(l.User) {
+		return refuse(NotOwner, "user %s is disabled: ask an administrator", l.User)
+	}
 	if c.Hash == (TokenHash{}) || c.Hash == c.Login {
 		return refuse(InvalidArgument, "the token needs a secret of its own")
 	}

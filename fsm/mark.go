@@ -19,6 +19,8 @@ type MarkVolume struct {
 	User        string
 	Reservation uuid.UUID
 	Mark        Mark // empty when the content is complete
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 func (m Mark) check() error {
@@ -52,6 +54,10 @@ func (c MarkVolume) apply(s *State) (any, error) {
 	case c.Mark != v.Mark && c.Mark != "" && r.Whole:
 		return nil, refuse(BadStatus, "disk %s has already reported %s as complete: detach it and reserve the volume again", r.UUID, v.Path)
 	}
+	if err := v.checkMayChange(c.ByAdmin, "format it or restore into it"); err != nil {
+		return nil, err
+	}
+
 	r.Whole = r.Whole || c.Mark == ""
 	r.Formats = r.Formats || c.Mark == Formatting
 	put(s, r)

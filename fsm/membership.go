@@ -21,6 +21,8 @@ type GroupVolume struct {
 	Time  uint64
 	Path  string
 	Group string
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // RecoverGroup rolls all members of a volume's group back to one set, or none of them. Its value is
@@ -99,7 +101,14 @@ func (c GroupVolume) apply(s *State) (any, error) {
 	if err != nil || v.Group == c.Group {
 		return nil, err
 	}
+	const change = "change its group"
+	leaveErr := s.checkMayChangeGroup(v, c.ByAdmin, change)
 	v.Group = c.Group
+	joinErr := s.checkMayChangeGroup(v, c.ByAdmin, change)
+	if err := cmp.Or(leaveErr, joinErr); err != nil {
+		return nil, err
+	}
+
 	if c.Group == "" {
 		put(s, v)
 		return nil, nil

@@ -2,7 +2,7 @@ package fsm
 
 import "github.com/localsnap/localsnap/internal/size"
 
-// Account holds the usage and quotas of a user. It exists for each user with volumes or a quota.
+// Account holds the usage and quotas of a user. It exists for each user who has volumes or a quota, or is disabled.
 type Account struct {
 	User string
 	Size uint64 // provisioned bytes of the user's volumes; see Provisioned
@@ -16,6 +16,8 @@ type Account struct {
 	// If SpaceQuota is 0, there is no limit and Space is not recorded.
 	Space      uint64 `json:",omitempty"`
 	SpaceQuota uint64 `json:",omitempty"`
+
+	DisabledAt uint64 `json:",omitempty"` // on the cluster clock; 0 unless the user is disabled (user.go)
 }
 
 func (a Account) table() string { return "accounts" }
@@ -132,6 +134,9 @@ const maxPinnedOverQuota = 4
 func (s *State) checkSystemQuota(v Volume, by Maker) error {
 	over := s.checkQuota(v.User, 0)
 	if over == nil || s.Format() < 6 {
+		return nil
+	}
+	if by == BySchedule && s.hasProtectedSchedule(v) {
 		return nil
 	}
 	pinned := 0

@@ -27,6 +27,8 @@ type Receipt struct {
 // path of its volume, by which package client recognizes it.
 func WarningOf(value any) string {
 	switch value := value.(type) {
+	case protectionGaps:
+		return string(value)
 	case Adoption:
 		return value.Warning
 	case Task:

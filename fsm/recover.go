@@ -30,6 +30,8 @@ type Recover struct {
 	Clock uint64  `json:",omitempty" since:"5,drop"` // the leader's reading of the cluster clock
 
 	Volume chunk.VolumeID `json:",omitempty" since:"11,drop"` // as in Delete
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 const (
@@ -213,6 +215,12 @@ func (s *State) canRecover(c Recover, v Volume, n Snapshot, checkIdle func(Volum
 	}
 	if v.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", v.Path)
+	}
+	// A failover must be able to discard an interrupted update.
+	discardsUpdate := v.Restored.State == Standby && v.Mark == Restoring && n.UUID == v.Restored.Snapshot
+	exempt := c.ByAdmin && discardsUpdate
+	if err := v.checkUnprotected("rolled back"); err != nil && !exempt {
+		return err
 	}
 	if err := v.checkCurrent(); err != nil {
 		return err

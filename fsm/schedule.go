@@ -54,6 +54,8 @@ type SetSchedule struct {
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
 	Clock uint64 // the leader's reading of the cluster clock
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // RemoveSchedule removes the schedule of a volume and its group. If Snapshots is set, it also deletes
@@ -62,6 +64,8 @@ type RemoveSchedule struct {
 	User      string
 	Path      string
 	Snapshots bool
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // RunSchedule executes a due run. Writer is as in CreateSnapshot. The command's value is the
@@ -180,6 +184,9 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	if had := v.Schedule; had != nil && had.Every == c.Every && had.Keep == c.Keep {
 		return v, nil
 	}
+	if err := s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule"); err != nil {
+		return nil, err
+	}
 	if s.Format() >= 6 && v.quotaApplies(c.User) && (v.Schedule == nil || policy.Most() > v.Schedule.policy().Most()) {
 		if err := s.checkQuota(v.User, 0); err != nil {
 			return nil, err
@@ -211,6 +218,9 @@ func (d Schedule) same(other *Schedule) bool { return d.Every == other.Every && 
 func (c RemoveSchedule) apply(s *State) (any, error) {
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule"); err != nil {
 		return nil, err
 	}
 	members := s.Members(v)
@@ -288,7 +298,7 @@ func (c RunGroupSchedule) apply(s *State) (any, error) {
 	if err := s.checkWriters(c.Set, volumes); err != nil {
 		return nil, err
 	}
-	next := v.Schedule.after(s.MemberIDs(v)[0], c.Set.Time, max(s.Clock(), c.Clock))
+	next := v.Schedule.after(s.offsetSource(v), c.Set.Time, max(s.Clock(), c.Clock))
 	var taken any
 	if refusal != nil {
 		next.Missed = refusal.(*Error).Kind

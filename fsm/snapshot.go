@@ -141,6 +141,8 @@ type DeleteSnapshot struct {
 	Deferred bool `json:",omitempty" since:"11,refuse"`
 
 	Note *RecordEvents `json:",omitempty" since:"11,drop"` // as in Delete
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // SnapshotFilter selects snapshots. Zero fields match all.
@@ -350,7 +352,19 @@ func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
 	if by != ByUser {
 		had, limit = others, maxSystemSnapshots
 	}
-	if had >= limit || users+others >= maxSnapshotLimit {
+
+	// A protected schedule has maxSystemSnapshots to itself.
+	totalLimit := maxSnapshotLimit
+	crowded := had >= limit || users+others >= maxSnapshotLimit-maxSystemSnapshots
+	if crowded && s.hasProtectedSchedule(v) {
+		if by == BySchedule {
+			had = len(s.madeBy(v, BySchedule))
+		} else {
+			totalLimit -= maxSystemSnapshots
+		}
+	}
+
+	if had >= limit || users+others >= totalLimit {
 		advice := "delete some first"
 		if by == ByUser {
 			advice = s.adviseAtLimit(v)
@@ -389,6 +403,9 @@ func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 func (c DeleteSnapshot) apply(s *State) (any, error) {
 	n, _, _ := s.named(c) // delete reports the error
 	note := s.noteUnlessRoutine(c.Note, n.Path)
+	if n.Status == SnapshotDeleting && s.Format() >= 12 { // an earlier request has deleted it
+		note = nil
+	}
 	return nil, s.noteSuccess(note, c.delete(s))
 }
 
@@ -396,6 +413,11 @@ func (c DeleteSnapshot) delete(s *State) error {
 	n, ok, err := s.named(c)
 	if !ok || err != nil || n.Status == SnapshotDeleting {
 		return err
+	}
+	if n.MadeBy == BySchedule {
+		if err := s.volume(n.Volume).checkMayChange(c.ByAdmin, "delete its scheduled snapshots"); err != nil {
+			return err
+		}
 	}
 	if guests := s.guestClones(n.User, n.UUID); guests.Live > 0 && !c.Deferred {
 		return refuse(SnapshotInUse, "snapshot %s of %s allows only a deferred deletion, which keeps its space in use: %s", n.Name, n.Path, guests.explain(n.Path))

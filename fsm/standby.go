@@ -58,6 +58,9 @@ const (
 	updateRetention = 7 * 24 * 3600 * 1_000_000
 )
 
+// changeStandby names the commands of this file in the refusal for a protected volume.
+const changeStandby = "change its standby state"
+
 // CreateStandby creates a standby volume that is marked as Restoring, and reserves it. Its value is
 // the Reservation.
 type CreateStandby struct {
@@ -85,6 +88,8 @@ type BeginUpdate struct {
 	Source      string
 	Size        uint64
 	Overwrite   bool // the volume has content of its own, which the client has saved in a snapshot
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // CommitUpdate completes an update after the client has disconnected. Its value is the Snapshot.
@@ -105,12 +110,16 @@ type CommitUpdate struct {
 
 	// Stage leaves the update incomplete until a CommitStaged. It has no effect with Base.
 	Stage bool `json:",omitempty" since:"7,drop"`
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // CommitStaged completes the staged updates that have these snapshots, or none of them.
 type CommitStaged struct {
 	User      string
 	Snapshots []uuid.UUID
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // ActivateStandby puts a complete standby volume into service. If the source remained only for its clones,
@@ -120,6 +129,8 @@ type ActivateStandby struct {
 	Time     uint64
 	Path     string
 	Failover bool
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // quotaCheck is [State.checkQuota], or a substitute for a volume that is exempt.
@@ -190,6 +201,9 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 	}
 	_, v, err := s.updater(c.User, c.Reservation)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkMayChangeGroup(v, c.ByAdmin, changeStandby); err != nil {
 		return nil, err
 	}
 	had := v.Restored
@@ -277,7 +291,7 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	if c.Base && c.Name != "" {
 		n.MadeBy = ByUser
 	}
-	if err := s.canCommit(c, v, n); err != nil {
+	if err := cmp.Or(v.checkMayChange(c.ByAdmin, changeStandby), s.canCommit(c, v, n)); err != nil {
 		return nil, err
 	}
 	if n.MadeBy == ByUser && s.freeName(v, c.Name) {
@@ -340,7 +354,11 @@ func (c CommitStaged) apply(s *State) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		switch v := s.volume(n.Volume); {
+		v := s.volume(n.Volume)
+		if err := v.checkMayChange(c.ByAdmin, changeStandby); err != nil {
+			return nil, err
+		}
+		switch {
 		case v.Restored.Snapshot == id || slices.ContainsFunc(staged, func(other Snapshot) bool { return other.UUID == id }):
 		case v.Restored.Staged != id || v.Saved != id || v.Mark != Restoring || n.Status != SnapshotDone:
 			return nil, refuse(BadStatus, "%s no longer has the staged update %s", v.Path, n.Name)
@@ -391,6 +409,11 @@ func (c ActivateStandby) apply(s *State) (any, error) {
 		}
 		v.ReadOnly = true
 	}
+	if err := s.checkMayChangeGroup(v, c.ByAdmin, changeStandby); err != nil {
+		return nil, err
+	}
+
+	v.beginProtection()
 	v.Restored.State = Active
 	if c.Failover {
 		v.Restored.State = FailedOver

@@ -95,6 +95,11 @@ func (s *State) Trashed() (ids []chunk.VolumeID) {
 
 func (c Delete) apply(s *State) (any, error) {
 	note := s.noteUnlessRoutine(c.Note, c.Path)
+	if c.Deferred && s.Format() >= 12 {
+		if v, _ := s.Volume(Root, c.Path); v.Deleting { // an earlier request has deleted it
+			note = nil
+		}
+	}
 	return nil, s.noteSuccess(note, c.delete(s))
 }
 
@@ -153,6 +158,9 @@ func (s *State) unlisted(v Volume) []uuid.UUID {
 
 // checkDiscard returns the reason why a live volume cannot be deleted, or nil.
 func (s *State) checkDiscard(v Volume) error {
+	if err := v.checkUnprotected("deleted"); err != nil {
+		return err
+	}
 	if s.count(bySeq, visible(v.ID)) > 0 {
 		return refuse(UnderSnapshot, "%s has snapshots%s", v.Path, s.alsoInUse(v))
 	}

@@ -56,6 +56,8 @@ type Volume struct {
 
 	PersistentVolume *PersistentVolume `json:",omitempty"`
 
+	Protection Protection `json:",omitempty"`
+
 	Deleting bool   `json:",omitempty"` // deletion is deferred; see deferred.go
 	Expiry   Expiry `json:",omitzero"`
 
@@ -170,6 +172,8 @@ type Rename struct {
 	User        string
 	Path        string
 	Destination string
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // Extend increases the size of a volume. Its value is the Volume.
@@ -326,6 +330,9 @@ func (c Rename) apply(s *State) (any, error) {
 	}
 	if c.Path == c.Destination {
 		return v, nil
+	}
+	if err := v.checkMayChange(c.ByAdmin, "rename it"); err != nil {
+		return nil, err
 	}
 	if v.Flattening {
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)

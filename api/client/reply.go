@@ -72,6 +72,8 @@ type FileInfo struct {
 	// SkipsBackup means that a backup of all volumes, or of a directory, leaves this disposable clone out.
 	SkipsBackup bool `json:",omitempty"`
 
+	Protection Protection `json:",omitempty"` // see Client.ProtectFile
+
 	HasShares bool `json:",omitempty"` // one of its snapshots is shared; see Client.ShareSnapshot
 	FromShare bool `json:",omitempty"` // it was cloned through a share
 

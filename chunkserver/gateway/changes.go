@@ -41,6 +41,9 @@ func (e exports) Contexts(ctx context.Context, export, query string, list bool) 
 	if isDisk(export) {
 		return nil, nil
 	}
+	if err := e.checkEnabled(ctx); err != nil {
+		return nil, err
+	}
 	of, err := e.gateway.Stat(ctx, e.client, export)
 	if err != nil || !of.ReadOnly {
 		return nil, nbdError(err)

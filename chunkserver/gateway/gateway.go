@@ -45,6 +45,8 @@ type volumes interface {
 	StatKey(ctx context.Context, key, machine string) (wire.Volume, error)
 	Attach(ctx context.Context, req wire.Open) (attached, error)
 	Keep(reservation string) (release func())
+	Admit(ctx context.Context, c wire.Client) error
+	Watch(c wire.Client, disconnect func()) (stop func())
 	Diff(of, base attached) (extents, error)
 }
 

@@ -459,3 +459,7 @@ func TestReplaceDetached(t *testing.T) {
 	mustOpen(t, g, "/a") // joins the second
 	f.expect(t, "attach /a@ false", "attach /a@ false", "close /a@")
 }
+
+func (*fakeVolumes) Admit(context.Context, wire.Client) error { return nil }
+
+func (*fakeVolumes) Watch(wire.Client, func()) (stop func()) { return func() {} }

@@ -18,7 +18,9 @@ import (
 )
 
 // ExportsOf returns the exports that a connection's client may use.
-func (g *Gateway) ExportsOf(conn net.Conn) nbd.Exports { return exports{g, clientOf(conn), conn} }
+func (g *Gateway) ExportsOf(conn net.Conn) nbd.Exports {
+	return exports{gateway: g, client: clientOf(conn), conn: conn, holder: holderOf(conn)}
+}
 
 // SharedExportsOf is ExportsOf for a Unix socket that other users can open, such as the one
 // that runs virtual machines. They can use only reserved disks whose names they know. Root and
@@ -87,14 +89,21 @@ type exports struct {
 	gateway *Gateway
 	client  Client
 	conn    net.Conn
+	holder  string // the user whose credential the client has shown, or ""; see disabled.go
 }
 
 func (e exports) List(ctx context.Context) ([]string, error) {
+	if err := e.checkEnabled(ctx); err != nil {
+		return nil, err
+	}
 	names, err := e.gateway.List(ctx, e.client)
 	return names, nbdError(err)
 }
 
 func (e exports) Stat(ctx context.Context, name string) (nbd.Info, error) {
+	if err := e.checkEnabled(ctx); err != nil {
+		return nbd.Info{}, err
+	}
 	if isDisk(name) {
 		reservation, err := e.gateway.resolve(ctx, e.client, name)
 		if err != nil {
@@ -108,6 +117,9 @@ func (e exports) Stat(ctx context.Context, name string) (nbd.Info, error) {
 }
 
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	if err := e.checkEnabled(ctx); err != nil {
+		return nil, err
+	}
 	if isDisk(name) {
 		reservation, err := e.gateway.resolve(ctx, e.client, name)
 		if err != nil {
@@ -118,7 +130,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 		if err != nil {
 			return nil, nbdError(err)
 		}
-		return device{use: d, single: true, close: d.Close}, nil
+		return e.watch(ctx, device{use: d, single: true, close: d.Close}, wire.Client{Reservation: reservation})
 	}
 	d, err := e.gateway.Open(ctx, e.client, name)
 	if err != nil {
@@ -126,7 +138,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	}
 	_, isBackup := uuidAfter(backupPrefix, name)
 	unlimited := isBackup && e.client.User == fsm.Root
-	return device{use: d, unlimited: unlimited, close: d.close}, nil
+	return e.watch(ctx, device{use: d, unlimited: unlimited, close: d.close}, wire.Client{Volume: d.what.volume, Snapshot: d.what.snapshot})
 }
 
 // use is the methods that Device and Disk share with the underlying volume.
@@ -231,6 +243,7 @@ var meanings = []struct{ err, meaning error }{
 	{wire.ErrChanged, nbd.ErrBusy},
 	{wire.ErrUnavailable, nbd.ErrShutdown},
 	{errForbidden, nbd.ErrForbidden},
+	{volume.ErrDisabled, nbd.ErrForbidden},
 }
 
 // nbdError wraps err in the matching NBD error, and keeps its text.

@@ -15,7 +15,7 @@ import (
 // client can open only snapshots, and reservations with a connection number. Rate limits apply to all its requests.
 func (g *Gateway) RemoteExports(user string) nbd.Exports {
 	// A user can have many clients, so the name must not make one of them look like another that reconnects.
-	return remoteExports{exports{gateway: g, client: Client{Name: uuid.NewString(), User: user}}}
+	return remoteExports{exports{gateway: g, client: Client{Name: uuid.NewString(), User: user}, holder: user}}
 }
 
 type remoteExports struct{ exports }

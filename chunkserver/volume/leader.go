@@ -82,7 +82,7 @@ func (s *Session) resume(conn *wire.Conn) error {
 	s.unreleased.Store(false)
 	s.limited.as = 0 // a restored cluster may have restarted the count
 	volumes := s.tracked()
-	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true, Moves: true}
+	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true, Moves: true, Admits: true}
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}
@@ -160,6 +160,7 @@ func (s *Session) signal(conn *wire.Conn) error {
 	renewed := time.Now()
 	volumes := s.tracked()
 	sign := wire.Renew{Traffic: traffic(volumes), Timings: timings(volumes), Worst: worst(volumes), Limited: s.limited.ask(volumes)}
+	sign.Clients = s.clients.list()
 	readers := slices.DeleteFunc(slices.Clone(volumes), func(v *Volume) bool { return !v.readOnly })
 	for _, v := range readers {
 		sign.Readers = append(sign.Readers, v.attachment.id)
@@ -175,6 +176,7 @@ func (s *Session) signal(conn *wire.Conn) error {
 	}
 	s.limited.learn(volumes, answer.Limits)
 	setThrottles(volumes, answer.Throttles)
+	s.disconnectUsers(answer.Disabled)
 	s.setLeader(conn, renewed)
 	s.servers.Learn(answer.Heard)
 	return nil

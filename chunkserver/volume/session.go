@@ -99,6 +99,7 @@ type Session struct {
 	unreleased atomic.Bool
 
 	limited limited
+	clients watchedClients
 
 	opening atomic.Int32 // Open requests in flight
 

@@ -140,6 +140,8 @@ type Held struct {
 	Ranges      bool   `json:",omitempty"` // as in Open
 	Yields      bool   `json:",omitempty"` // the gateway supports KindYield
 	Moves       bool   `json:",omitempty"` // its disks follow a volume that moves
+
+	Admits bool `json:",omitempty"` // it refuses disabled users
 }
 
 // HeldReply is the reply to Held.
@@ -158,6 +160,8 @@ type Renew struct {
 	// Limited is the Limits.As value up to which the gateway knows the limits of all its volumes.
 	// Older gateways omit it and enforce no limits.
 	Limited *uint64 `json:",omitempty"`
+
+	Clients []Client `json:",omitempty"` // gateways before version 0.9.0 omit it
 }
 
 // Renewed is the reply to a Renew.
@@ -169,6 +173,18 @@ type Renewed struct {
 
 	// Throttles limits the writers of moving volumes until the next heartbeat. It has bytes per second, by attachment.
 	Throttles map[uint64]uint64 `json:",omitempty"`
+
+	Disabled []string `json:",omitempty"` // the users among Renew.Clients whose connections must end
+}
+
+// A Client is a connection to a gateway that has authenticated as a user.
+type Client struct {
+	User string
+
+	// These name the export. They are zero until the client has opened one.
+	Volume      chunk.VolumeID `json:",omitempty"` // its first ID
+	Snapshot    string         `json:",omitempty"` // UUID
+	Reservation string         `json:",omitempty"` // instead of the other two
 }
 
 // Limits holds the rate limits of a gateway's volumes.

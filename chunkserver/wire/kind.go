@@ -84,6 +84,7 @@ const (
 	KindRenew   Kind = 38 // Renew -> Renewed
 	KindHeld    Kind = 39 // Held -> empty
 	KindOwn     Kind = 40 // Own -> []string; older leaders don't know it
+	KindAdmit   Kind = 97 // Client -> whether its user is enabled; older leaders don't know it
 
 	// From the metadata leader to gateways.
 	KindRevoke Kind = 50 // Revoke -> empty

@@ -19,7 +19,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 
 	command, keyed := l.splitKey(command)
 	switch command.(type) {
-	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken,
+	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken, fsm.DisableUser,
 		fsm.CreateLogin, fsm.RedeemLogin, fsm.RecordEvents, fsm.SetWebhook, fsm.SetHeartbeat, fsm.RecordDelivery, fsm.ReportRunner,
 		fsm.CreateJoinToken, fsm.EnrollMachine, fsm.RecordCertificate, fsm.RevokeMachine:
 	default:
@@ -135,6 +135,9 @@ func withClock(command fsm.Command, clock func() uint64) fsm.Command {
 		c.Clock = clock()
 		return c
 	case fsm.Delete:
+		c.Clock = clock()
+		return c
+	case fsm.DisableUser:
 		c.Clock = clock()
 		return c
 	case fsm.HoldSnapshot:

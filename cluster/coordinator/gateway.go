@@ -43,6 +43,9 @@ type gateway struct {
 	firstRangeOnly bool // its version does not route by wire.Volume.Range
 	reported       bool // it has sent wire.Held
 	yields, moves  bool // see wire.Held
+
+	admits  bool          // see wire.Held
+	clients []wire.Client // as of the last heartbeat, and those admitted since
 }
 
 // Handle dispatches the gateway's requests.
@@ -66,6 +69,8 @@ func (g *gateway) Handle(r *wire.Request) {
 		wire.Answer(r, g.stat)
 	case wire.KindList:
 		wire.Answer(r, func(ctx context.Context, _ struct{}) ([]string, error) { return g.list(ctx, wire.Own{}) })
+	case wire.KindAdmit:
+		wire.Answer(r, g.admit)
 	case wire.KindOwn:
 		wire.Answer(r, g.list)
 	case wire.KindMap:
@@ -95,10 +100,14 @@ func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renew
 			return answer, err
 		}
 	}
+	if answer.Disabled, err = g.of.disabledAmong(sign.Clients); err != nil {
+		return answer, err
+	}
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
 	g.traffic, g.timings = sign.Traffic, sign.Timings
 	g.worst, g.renewed = sign.Worst, arrived
+	g.clients = sign.Clients
 	answer.Heard = g.of.acknowledge()
 	answer.Throttles = g.of.throttles()
 	return answer, nil
@@ -157,6 +166,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (wire.HeldReply, error)
 	}
 	g.build, g.firstRangeOnly = req.Build, !req.Ranges
 	g.reported, g.yields, g.moves = true, req.Yields, req.Moves
+	g.admits = req.Admits
 	g.of.wake()
 	return wire.HeldReply{Cluster: g.of.cluster.String()}, nil
 }

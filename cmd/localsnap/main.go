@@ -93,6 +93,7 @@ type commands struct {
 
 	Login loginCmd `cmd:"" help:"Save access to a cluster, from an administrator's invitation."`
 	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`
+	User  userCmd  `cmd:"" help:"List, disable and enable users."`
 	Quota quotaCmd `cmd:"" help:"Manage per-user capacity quotas."`
 	Cert  certCmd  `cmd:"" help:"Create TLS certificates for machines and users."`
 	Store storeCmd `cmd:"" help:"Inspect or verify the data directory of a stopped chunkserver."`

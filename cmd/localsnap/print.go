@@ -96,6 +96,7 @@ var optionalColumns = []struct {
 	{"PURGED BY", func(f client.FileInfo) bool { return f.PurgedBy != 0 }, purgeText},
 	{"EXPIRES", func(f client.FileInfo) bool { return f.Expires != 0 }, expiryText},
 	{"DISPOSABLE", func(f client.FileInfo) bool { return f.Disposable }, disposableText},
+	{"PROTECTED", func(f client.FileInfo) bool { return f.Protection != "" }, protectionText},
 }
 
 func purgeText(f client.FileInfo) string {

@@ -28,6 +28,8 @@ type volumeCmd struct {
 	Rename    volumeRename    `cmd:"" help:"Change the path of a volume."`
 	Move      volumeMove      `cmd:"" help:"Move a volume to another pool while it is in use."`
 	Chown     volumeChown     `cmd:"" help:"Give a volume or directory to another user."`
+	Protect   volumeProtect   `cmd:"" help:"Keep a volume and its scheduled snapshots from being deleted."`
+	Unprotect volumeUnprotect `cmd:"" help:"End the protection of a volume." example:"/db"`
 	Delete    volumeDelete    `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore   volumeRestore   `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
 	Manifests volumeManifests `cmd:"" help:"Print the PersistentVolumes with which Kubernetes claims get their volumes back."`

@@ -1,0 +1,61 @@
+package gateway
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/identity"
+)
+
+// The gateway asks the leader about a client's user at each step of the negotiation, and afterward with each
+// heartbeat. A client without TLS names no user, so disabling a user does not affect it.
+
+// holderOf returns the name in the certificate of a connection's client, or "".
+func holderOf(conn net.Conn) string {
+	secured, ok := conn.(*tls.Conn)
+	if !ok {
+		return ""
+	}
+	peer, _ := identity.PeerOf(secured.ConnectionState())
+	return peer.Name
+}
+
+// checkEnabled returns an error if the client's user is disabled.
+func (e exports) checkEnabled(ctx context.Context) error {
+	if e.holder == "" {
+		return nil
+	}
+	return nbdError(e.gateway.volumes.Admit(ctx, wire.Client{User: e.holder}))
+}
+
+// watch returns a form of d whose connection ends when the client's user is disabled. c names the export.
+// If watch fails, it closes d.
+func (e exports) watch(ctx context.Context, d device, c wire.Client) (nbd.Device, error) {
+	if e.holder == "" {
+		return d, nil
+	}
+
+	c.User = e.holder
+	stop, closeDevice := e.gateway.volumes.Watch(c, e.disconnect), d.close
+	d.close = func(done bool) error {
+		stop()
+		return closeDevice(done)
+	}
+
+	if err := e.gateway.volumes.Admit(ctx, c); err != nil {
+		return nil, nbdError(errors.Join(err, d.close(false)))
+	}
+	return d, nil
+}
+
+// disconnect closes the socket below TLS, because closing TLS itself can wait for the client. The API ends the
+// connections of [Gateway.RemoteExports] by itself.
+func (e exports) disconnect() {
+	if secured, ok := e.conn.(*tls.Conn); ok {
+		secured.NetConn().Close()
+	}
+}

@@ -1,0 +1,142 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+type userCmd struct {
+	access `embed:""`
+
+	List    userList    `cmd:"" help:"List each user's volumes, tokens and state." example:""`
+	Disable userDisable `cmd:"" help:"Refuse all credentials of a user, and end their connections."`
+	Enable  userEnable  `cmd:"" help:"Accept the credentials of a disabled user again." example:"ann"`
+}
+
+type userList struct{}
+
+func (*userList) Run(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.ListUsers, client.ListUsersRequest{})
+	if err != nil {
+		return err
+	}
+	return a.show(reply.Users, func(w io.Writer) error {
+		return table(w, "USER\tVOLUMES\tTOKENS\tSTATE", len(reply.Users), func(i int) row {
+			u, state := reply.Users[i], "enabled"
+			if u.Disabled {
+				state = "disabled"
+			}
+			return row{u.Name, u.Volumes, u.Tokens, state}
+		})
+	})
+}
+
+// findUser returns a user's row of the list, and whether the cluster knows the name.
+func (a *access) findUser(ctx context.Context, name string) (u client.UserSummary, known bool, err error) {
+	reply, err := get(ctx, a, a.api.ListUsers, client.ListUsersRequest{})
+	i := slices.IndexFunc(reply.Users, func(u client.UserSummary) bool { return u.Name == name })
+	if i < 0 {
+		return client.UserSummary{Name: name}, false, err
+	}
+	return reply.Users[i], true, nil
+}
+
+type userDisable struct {
+	Name string `arg:"" help:"The user."`
+	Yes  bool   `help:"Do not ask if the user has disks."`
+}
+
+func (*userDisable) Help() string {
+	return `First names the disks that will stop, and those that it cannot stop. It deletes nothing, and pauses the expiry of the user's clones. For example:
+
+  localsnap user disable ann`
+}
+
+func (c *userDisable) Run(ctx context.Context, a *access) error {
+	request := client.UserRequest{For: c.Name}
+	effects, err := get(ctx, a, a.api.CheckDisableUser, request)
+	if err != nil {
+		return err
+	}
+	u, known, err := a.findUser(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+
+	if !known {
+		fmt.Fprintf(a.err, "warning: %s has neither volumes nor tokens, so this affects only certificates with that name\n", word(c.Name))
+	}
+	printDisableEffects(a.err, effects)
+	interactive := isTerminal(os.Stdin) && isTerminal(a.err)
+	if len(effects.Disks) > 0 && interactive && !c.Yes {
+		if err := confirm(ctx, os.Stdin, a.err, "Disable "+word(c.Name)+"?"); err != nil {
+			return err
+		}
+	}
+
+	if err := tell(ctx, a, a.api.DisableUser, request); err != nil {
+		return err
+	}
+	u.Disabled = true
+	result := struct {
+		client.UserSummary
+		Disks []client.UserDisk
+	}{u, effects.Disks}
+	return a.say(result, "disabled %s; to undo: localsnap user enable %s", c.Name, argument(c.Name))
+}
+
+func printDisableEffects(w io.Writer, effects client.CheckDisableUserReply) {
+	section := func(effect client.DiskEffect, heading string) {
+		disks := slices.DeleteFunc(slices.Clone(effects.Disks), func(d client.UserDisk) bool { return d.Effect != effect })
+		if len(disks) > 0 {
+			fmt.Fprintln(w, heading)
+		}
+		for _, d := range disks {
+			fmt.Fprintln(w, " ", userDiskText(d))
+		}
+	}
+	section(client.DiskStops, "These disks will stop:")
+	section(client.DiskContinues, "These disks cannot be stopped, because they need no credential of the user. Detach them on their machines:")
+	section(client.DiskDisconnected, "These disks are not connected, but can connect again from a joined machine:")
+
+	for _, gap := range effects.Gaps {
+		fmt.Fprintln(w, "warning:", plain(gap))
+	}
+}
+
+func userDiskText(d client.UserDisk) string {
+	name := d.File
+	if d.Snapshot != "" {
+		name += "@" + d.Snapshot
+	}
+	if d.Machine == "" {
+		return word(name) + ", NBD client"
+	}
+	return word(name) + " on " + word(d.Machine)
+}
+
+type userEnable struct {
+	Name string `arg:"" help:"The user."`
+}
+
+func (c *userEnable) Run(ctx context.Context, a *access) error {
+	u, _, err := a.findUser(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	if !u.Disabled {
+		return a.say(u, "%s is not disabled, so nothing was changed", c.Name)
+	}
+
+	if err := tell(ctx, a, a.api.EnableUser, client.UserRequest{For: c.Name}); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.err, "warning: the old tokens, login links and certificates of %s work again: revoke any that may have been stolen\n", word(c.Name))
+	u.Disabled = false
+	return a.say(u, "enabled %s", c.Name)
+}

@@ -1,0 +1,189 @@
+package fsm
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/retention"
+)
+
+// Protection keeps a stolen credential of a volume's owner from destroying the volume's scheduled snapshots.
+// It has three rules:
+//
+//  1. No user can delete the volume, roll it back or give it an expiry.
+//  2. Only an administrator can rename it, delete its scheduled snapshots, or change a setting on which its
+//     schedule and its backups depend.
+//  3. The owner's other snapshots and the owner's quota cannot stop the schedule.
+//
+// The members of a group share one schedule, so the rules for the schedule cover all members. Each command
+// that makes a run due needs an administrator, because extra runs would make retention drop older snapshots.
+type Protection string
+
+const (
+	Unprotected       Protection = ""
+	Protected         Protection = "on"
+	ProtectionPending Protection = "pending" // a standby volume becomes Protected when it is activated
+)
+
+// ProtectVolume protects a volume and removes its expiry, or ends its protection. Only administrators may
+// request it. Its value is for [WarningOf].
+type ProtectVolume struct {
+	Path    string
+	Protect bool
+
+	Note *RecordEvents `json:",omitempty"` // recorded only if the protection changes
+}
+
+// ByAdmin returns c as an administrator's request, by setting its field ByAdmin if it has one. The field User
+// cannot show that: an administrator may act as the owner, and Root need not be an administrator.
+func ByAdmin(c Command) Command {
+	field, found := reflect.TypeOf(c).FieldByName("ByAdmin")
+	if !found {
+		return c
+	}
+
+	marked := reflect.New(reflect.TypeOf(c)).Elem()
+	marked.Set(reflect.ValueOf(c))
+	marked.FieldByIndex(field.Index).SetBool(true)
+	return marked.Interface().(Command)
+}
+
+func (c ProtectVolume) apply(s *State) (any, error) {
+	v, err := s.liveVolume(Root, c.Path)
+	if err != nil {
+		return nil, err
+	}
+
+	before := v.Protection
+	switch {
+	case !c.Protect:
+		v.Protection = Unprotected
+	case v.protected():
+	case v.Deleting:
+		return nil, refuse(BadStatus, "the deletion of %s is pending: cancel it first with localsnap volume restore", v.Path)
+	case v.Restored.State == Standby:
+		v.Protection, v.Expiry = ProtectionPending, Expiry{}
+	case v.Mark != "": // the mark stops the schedule, and the owner could no longer clear it
+		return nil, v.unfinished()
+	default:
+		v.Protection, v.Expiry = Protected, Expiry{}
+	}
+
+	if v.Protection == before {
+		return s.protectionGaps(v), nil
+	}
+	put(s, v)
+	return s.protectionGaps(v), s.noteSuccess(c.Note, nil)
+}
+
+// protectionGaps is a warning about the data that a volume's protection does not cover. It may be empty.
+type protectionGaps string
+
+func (s *State) protectionGaps(v Volume) protectionGaps {
+	var gaps []string
+	switch {
+	case v.Protection == Unprotected:
+		return ""
+	case v.Protection == ProtectionPending:
+		return protectionGaps(v.Path + " is a standby volume, so its protection begins at its activation")
+	case v.Schedule == nil:
+		gaps = append(gaps, v.Path+" has no schedule, so its owner can still overwrite all its data: add one with localsnap schedule set")
+	case !v.Schedule.keepsYesterday():
+		gaps = append(gaps, v.Path+" keeps its scheduled snapshots for at most a day: keep more with localsnap schedule set")
+	}
+
+	var others []string
+	for _, m := range s.Members(v) {
+		if m.Protection == Unprotected {
+			others = append(others, m.Path)
+		}
+	}
+	if len(others) > 0 {
+		gaps = append(gaps, v.Path+" is in a group with unprotected volumes: "+abridge(others))
+	}
+	return protectionGaps(strings.Join(gaps, "; "))
+}
+
+// keepsYesterday reports whether a volume that is written all the time always has a snapshot of an earlier day.
+func (d Schedule) keepsYesterday() bool {
+	const day = 24 * time.Hour
+	return slices.ContainsFunc(d.policy(), func(rule retention.Rule) bool {
+		period := day // or longer
+		switch rule.Period {
+		case 0, retention.Minute:
+			period = time.Minute
+		case retention.Hour:
+			period = time.Hour
+		}
+		spacing := min(max(period, duration(d.Every)), day)
+		return time.Duration(rule.Count-1)*spacing >= day
+	})
+}
+
+func (v Volume) protected() bool { return v.Protection == Protected }
+
+// beginProtection puts a pending protection into force, unless a user has deleted the standby volume.
+func (v *Volume) beginProtection() {
+	switch {
+	case v.Protection == Unprotected:
+	case v.Deleting:
+		v.Protection = Unprotected
+	default:
+		v.Protection, v.Restored.Deleting = Protected, false
+	}
+}
+
+// checkUnprotected enforces the first rule. participle completes "it cannot be".
+func (v Volume) checkUnprotected(participle string) error {
+	if !v.protected() {
+		return nil
+	}
+	return refuse(BadStatus, "%s is protected, so it cannot be %s: an administrator can end that with localsnap volume unprotect", v.Path, participle)
+}
+
+// checkMayChange enforces the second rule. change completes "only an administrator can".
+func (v Volume) checkMayChange(byAdmin bool, change string) error {
+	if byAdmin || !v.protected() {
+		return nil
+	}
+	return refuse(BadStatus, "%s is protected, so only an administrator can %s", v.Path, change)
+}
+
+// checkMayChangeGroup is checkMayChange for a change that reaches all members of v's group.
+func (s *State) checkMayChangeGroup(v Volume, byAdmin bool, change string) error {
+	if byAdmin || v.protected() {
+		return v.checkMayChange(byAdmin, change)
+	}
+	if m, found := s.protectedMember(v); found {
+		return refuse(BadStatus, "%s: only an administrator can %s, because %s in group %s is protected", v.Path, change, m.Path, v.Group)
+	}
+	return nil
+}
+
+// protectedMember returns the first protected volume among [State.Members].
+func (s *State) protectedMember(v Volume) (Volume, bool) {
+	for _, m := range s.Members(v) {
+		if m.protected() {
+			return m, true
+		}
+	}
+	return Volume{}, false
+}
+
+// hasProtectedSchedule reports whether the third rule covers v.
+func (s *State) hasProtectedSchedule(v Volume) bool {
+	_, found := s.protectedMember(v)
+	return found
+}
+
+// offsetSource returns the member of v's group whose ID decides when in each interval the schedule runs. That is
+// a protected member if possible. An owner could otherwise cause extra runs by deleting and restoring the first one.
+func (s *State) offsetSource(v Volume) chunk.VolumeID {
+	if m, found := s.protectedMember(v); found {
+		return m.ID
+	}
+	return s.MemberIDs(v)[0]
+}

@@ -1,0 +1,112 @@
+package fsm
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
+
+// DisableUser disables a user, or enables the user again. The API and the gateways refuse all credentials of a
+// disabled user. The user's clones do not expire meanwhile, and get that time back afterward.
+//
+// The name need not be known, because the state has no record of users' certificates.
+type DisableUser struct {
+	User    string
+	Disable bool
+	Clock   uint64 // the leader's reading of the cluster clock
+
+	Note *RecordEvents `json:",omitempty"` // recorded only if the user's state changes
+}
+
+// Check returns the error with which every state refuses c.
+func (c DisableUser) Check() error {
+	if c.Disable && c.User == Root {
+		return refuse(InvalidArgument, "%s cannot be disabled, because the cluster's own services use that name: revoke its tokens and certificates instead", Root)
+	}
+	return checkUser(c.User)
+}
+
+func (c DisableUser) apply(s *State) (any, error) {
+	if err := c.Check(); err != nil {
+		return nil, err
+	}
+	if s.Disabled(c.User) == c.Disable {
+		return nil, nil
+	}
+
+	a, now := s.account(c.User), max(s.Clock(), c.Clock)
+	if c.Disable {
+		a.DisabledAt = now
+	} else {
+		s.delayExpiries(c.User, now-min(now, a.DisabledAt))
+		a.DisabledAt = 0
+	}
+	s.putAccount(a)
+	return nil, s.noteSuccess(c.Note, nil)
+}
+
+// Disabled reports whether an administrator has disabled a user.
+func (s *State) Disabled(user string) bool { return user != "" && s.account(user).DisabledAt != 0 }
+
+// delayExpiries adds some microseconds to the expiry of each clone of a user.
+func (s *State) delayExpiries(user string, delay uint64) {
+	var expiring []chunk.VolumeID
+	s.scan(byExpiry, "", "", func(key, _ []byte) bool {
+		expiring = append(expiring, chunk.VolumeID(fromNumber(key[8:])))
+		return true
+	})
+
+	for _, id := range expiring {
+		if v := s.volume(id); v.User == user {
+			v.Expiry.At += delay
+			v.Expiry.Refused = 0
+			put(s, v)
+		}
+	}
+}
+
+// A UserSummary counts the objects of a user.
+type UserSummary struct {
+	Name     string
+	Volumes  int // outside /RecycleBin
+	Tokens   int // valid ones, including unused login links
+	Disabled bool
+}
+
+// Users returns the users that own something, have a token or a quota, or are disabled, sorted by name.
+// now is the wall clock.
+func (s *State) Users(now uint64) []UserSummary {
+	users := make(map[string]*UserSummary)
+	named := func(name string) *UserSummary {
+		if users[name] == nil {
+			users[name] = &UserSummary{Name: name}
+		}
+		return users[name]
+	}
+
+	for _, a := range s.Accounts() {
+		named(a.User).Disabled = a.DisabledAt != 0
+	}
+	for _, t := range slices.Concat(s.Tokens(), s.Logins(now)) {
+		if !t.Expired(now) {
+			named(t.User).Tokens++
+		}
+	}
+	s.scan(byPossession, "", "", func(key, ref []byte) bool {
+		owner, dirAndName, _ := strings.Cut(string(key), text(""))
+		u := named(owner)
+		deleted := strings.HasPrefix(dirAndName, text(RecycleBin))
+		if ref[0] == isVolume && !deleted {
+			u.Volumes++
+		}
+		return true
+	})
+
+	var sorted []UserSummary
+	for _, name := range slices.Sorted(maps.Keys(users)) {
+		sorted = append(sorted, *users[name])
+	}
+	return sorted
+}
