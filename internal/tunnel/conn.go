@@ -10,9 +10,11 @@ package tunnel
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"net"
 	"slices"
 	"sync"
@@ -30,6 +32,8 @@ const (
 
 	// batchSize is the size of the largest message, and the amount of output from which a write sends its frames.
 	batchSize = 256 << 10
+	// joinLimit is the size of the largest buffer that is copied to share a message.
+	joinLimit = 32 << 10
 )
 
 var errText = errors.New("the peer sent a text message, but the stream must be binary")
@@ -136,7 +140,7 @@ func (c *conn) WriteBuffers(all net.Buffers) error {
 	defer func() { <-c.link.sending }()
 
 	batched := 0
-	for _, p := range all {
+	for p := range joinSmall(all) {
 		for message := range slices.Chunk(p, batchSize) {
 			if batched >= batchSize {
 				if err := c.link.flush(); err != nil {
@@ -153,6 +157,28 @@ func (c *conn) WriteBuffers(all net.Buffers) error {
 		}
 	}
 	return c.link.flush()
+}
+
+// joinSmall yields the bytes of all, with adjacent small buffers joined. Each Read returns at most one message, so a
+// relay would otherwise make a system call for each header and each block.
+func joinSmall(all net.Buffers) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		joined := buffers.Get().(*bytes.Buffer)
+		defer recycle(joined)
+
+		for _, p := range all {
+			fits := len(p) <= joinLimit && joined.Len()+len(p) <= batchSize
+			if fits && len(all) > 1 {
+				joined.Write(p)
+				continue
+			}
+			if !yield(joined.Bytes()) || !yield(p) {
+				return
+			}
+			joined.Reset()
+		}
+		yield(joined.Bytes())
+	}
 }
 
 // Close omits the WebSocket's closing handshake, which would wait for the peer. NBD has its own request to disconnect.

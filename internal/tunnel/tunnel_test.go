@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -58,6 +59,26 @@ func bothWays(t *testing.T, test func(t *testing.T, a, b *conn)) {
 			test(t, ends[first], ends[1-first])
 		})
 	}
+}
+
+func TestSmallBuffersShareAMessage(t *testing.T) {
+	var all net.Buffers
+	for i, size := range slices.Concat([]int{16, 4096, joinLimit + 1, 0}, slices.Repeat([]int{joinLimit}, 20)) {
+		all = append(all, bytes.Repeat([]byte{byte(i)}, size))
+	}
+	want := slices.Concat(all...)
+
+	bothWays(t, func(t *testing.T, a, b *conn) {
+		go a.WriteBuffers(all)
+		got := make([]byte, len(want))
+		first, err := b.Read(got)
+		if first != 16+4096 {
+			t.Fatalf("the first message has %d bytes: %v", first, err)
+		}
+		if _, err := io.ReadFull(b, got[first:]); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("the stream differs: %v", err)
+		}
+	})
 }
 
 func TestIdleConnectionStaysOpen(t *testing.T) {
