@@ -119,12 +119,25 @@ func TestReboot(t *testing.T) {
 	h.on("a", `
 		systemd-run --wait --pipe localsnap snapshot create /db@unit
 		if fsfreeze -u /srv/db; then echo "the file system was still frozen"; exit 1; fi`)
-	wrote := h.on("a", "head -c 64M /dev/urandom | tee /srv/db/file | sha256sum")
-	h.run("shut_down a; " + boot)
-	// With the option nofail, the boot does not wait for the mount.
-	h.on("a", `timeout 60 sh -c 'until mountpoint -q /srv/db; do sleep 0.1; done'`)
-	if read := h.on("a", "sha256sum </srv/db/file"); read != wrote {
-		t.Errorf("checksum after the reboot is %q, want %q", read, wrote)
+	reboot := func() {
+		wrote := h.on("a", "head -c 64M /dev/urandom | tee /srv/db/file | sha256sum")
+		h.run("shut_down a; " + boot)
+		// With the option nofail, the boot does not wait for the mount.
+		h.on("a", `timeout 60 sh -c 'until mountpoint -q /srv/db; do sleep 0.1; done'`)
+		if read := h.on("a", "sha256sum </srv/db/file"); read != wrote {
+			t.Errorf("checksum after the reboot is %q, want %q", read, wrote)
+		}
 	}
+	reboot()
 	h.on("a", `test "$(blockdev --getss /dev/disk/by-localsnap/db)" = 4096`)
+
+	// With a data token and no gateway, the disk gets a relay, which must outlast the unmount.
+	h.on("a", `
+		systemctl stop srv-db.mount localsnap-disk@db
+		(umask 077; localsnap token create root --data >/etc/localsnap/token)
+		printf 'LOCALSNAP_%s\n' SERVERS=127.0.0.1:5555 TOKEN_FILE=/etc/localsnap/token GATEWAY=/none >/etc/localsnap/disks.conf
+		systemctl start localsnap-disk@db
+		systemctl start srv-db.mount
+		systemctl list-units --type=scope | grep 'localsnap relay'`)
+	reboot()
 }

@@ -194,6 +194,13 @@ func TestRemotePostgres(t *testing.T) {
 		o.sh("umount /srv/db", "e2fsck -fn /dev/disk/by-localsnap/db", "localsnap detach /db")
 		if *guestDir != "" {
 			o.sh(attach, "squeeze_relay", "localsnap detach /db", "kernel_is_content")
+			o.sh( // a reader of an expired clone gets an error, instead of waiting
+				"localsnap snapshot create /db@v1",
+				"localsnap clone create /db@v1 /job --expires-in 1h --disposable",
+				"localsnap attach --mount /srv/db /job && localsnap clone expire /job --in 1s",
+				"eventually shows 'has ended' && ! cat /srv/db/much >/dev/null",
+				"eventually no_relay && localsnap detach /job",
+			)
 		}
 	})
 }
