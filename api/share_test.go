@@ -139,6 +139,7 @@ func (w *sharing) randomQuery(r *rand.Rand, action string) url.Values {
 	for _, name := range p.missing {
 		choose(name)
 	}
+	query.Del("User")
 	return query
 }
 
@@ -159,30 +160,48 @@ func (w *sharing) property(user string) (records string, parents []string) {
 	return records, parents
 }
 
-// callEveryAction sends random requests as user, in a random order, and checks each one's effect on other.
-func (w *sharing) callEveryAction(r *rand.Rand, user, other string) {
-	names := slices.DeleteFunc(actionNames(), func(name string) bool { return !actions[name].rights.include(owners) })
+// randomRequests returns several requests for each action that a user may call, in a random order.
+func (w *sharing) randomRequests(r *rand.Rand, other string) (requests []string) {
 	const repeats = 12
-	names = slices.Repeat(names, repeats)
-	r.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
-
-	handler := w.service.routes()
-	before, _ := w.property(other)
-	secrets := slices.Clone(w.secrets[other])
-	for _, action := range names {
-		query := w.randomQuery(r, action)
-		query.Set("User", user)
-		target := servicePath + "?Version=1&Action=" + action + "&" + query.Encode()
-
-		// These actions would give the user's own objects a secret as their name.
-		namesSecret := slices.ContainsFunc(secrets, func(s string) bool { return strings.Contains(query.Get("Name")+query.Get("Source"), s) })
-		if namesSecret && slices.Contains([]string{"CreateSnapshot", "SnapshotGroup", "CreateStandby", "BeginUpdate", "CommitUpdate"}, action) {
+	for _, action := range slices.Repeat(actionNames(), repeats) {
+		if !actions[action].rights.include(owners) {
 			continue
 		}
+		query := w.randomQuery(r, action)
 
+		// The user's own objects must not get a secret as their name.
+		storesName := slices.Contains([]string{"CreateSnapshot", "SnapshotGroup", "CreateStandby", "BeginUpdate", "CommitUpdate"}, action)
+		inName := func(secret string) bool { return strings.Contains(query.Get("Name")+query.Get("Source"), secret) }
+		if !storesName || !slices.ContainsFunc(w.secrets[other], inName) {
+			requests = append(requests, action+"&"+query.Encode())
+		}
+	}
+
+	r.Shuffle(len(requests), func(i, j int) { requests[i], requests[j] = requests[j], requests[i] })
+	return requests
+}
+
+// cloneAndDeleteAll returns the requests that random ones rarely hit: they list the clones, and then clone and delete each snapshot.
+func (w *sharing) cloneAndDeleteAll() (requests []string) {
+	requests = []string{"Children&File=/gold", "GetFamily&File=/gold", "GetFamily&File=/bob-live"}
+	for i, id := range w.ids {
+		requests = append(requests, fmt.Sprintf("Clone&Source=%s&Lazy=1&Destination=/copy%d", id, i), fmt.Sprint("DeleteFile&File=/copy", i),
+			"DeleteSnapshot&Held=1&UUID="+id, "DeleteSnapshot&Held=1&Deferred=1&UUID="+id)
+	}
+	return requests
+}
+
+// send sends requests as user, and checks that none reveals, changes or clones the objects of other.
+func (w *sharing) send(requests []string, user, other string) {
+	handler, secrets := w.service.routes(), w.secrets[other]
+	before, _ := w.property(other)
+	succeeded := 0
+	for _, query := range requests {
+		target := servicePath + "?Version=1&User=" + user + "&Action=" + query
 		request := httptest.NewRequest(http.MethodGet, target, nil)
 		request.Header.Set("Authorization", bearer+user)
 		reply := body(w.t, do(handler, request))
+		succeeded += strings.Count(reply, succeeds)
 		for _, secret := range secrets {
 			echoed := strings.Contains(target, secret) && !strings.Contains(reply, succeeds)
 			if strings.Contains(reply, secret) && !echoed {
@@ -196,13 +215,24 @@ func (w *sharing) callEveryAction(r *rand.Rand, user, other string) {
 			w.t.Fatalf("%s has cloned a snapshot that is not shared", target)
 		}
 	}
+
+	if succeeded < len(requests)/10 {
+		w.t.Errorf("only %d of %d requests have succeeded, so the test shows little", succeeded, len(requests))
+	}
 }
 
 func TestNeitherSideOfAShareReachesTheOther(t *testing.T) {
 	t.Parallel()
-	for stream := range uint64(3) {
-		t.Run(fmt.Sprint("owner", stream), func(t *testing.T) { newSharing(t).callEveryAction(testseed.Rand(t, stream), "ann", "bob") })
-		t.Run(fmt.Sprint("guest", stream), func(t *testing.T) { newSharing(t).callEveryAction(testseed.Rand(t, stream), "bob", "ann") })
+	for user, other := range map[string]string{"ann": "bob", "bob": "ann"} {
+		for stream := range uint64(3) {
+			t.Run(fmt.Sprint(user, stream), func(t *testing.T) {
+				w := newSharing(t)
+				if stream == 0 {
+					w.send(w.cloneAndDeleteAll(), user, other)
+				}
+				w.send(w.randomRequests(testseed.Rand(t, stream), other), user, other)
+			})
+		}
 	}
 }
 
