@@ -5,6 +5,7 @@ type action struct {
 	handle handler
 	rights rights
 	audit  auditor // nil if the action leaves no note among the events
+	probe  probe   // suppresses the note of a request without an effect; nil if audit or the command does that
 
 	keyed       bool // it accepts an idempotency key, so it must call apply exactly once; see idempotency.go
 	carriesNote bool // its command can record the note of audit; see withNote
@@ -71,7 +72,7 @@ var actions = map[string]action{
 	"GroupFile":     {handle: groupFile, rights: owners, keyed: true},
 	"GetGroups":     {handle: getGroups, rights: owners | readers},
 	"SnapshotGroup": {handle: snapshotGroup, rights: owners, keyed: true},
-	"RecoverGroup":  {handle: recoverGroup, rights: owners, keyed: true, audit: notes("the group of %.400s was rolled back to snapshot %s", "File", "Name")},
+	"RecoverGroup":  {handle: recoverGroup, rights: owners, keyed: true, audit: notes("the group of %.400s was rolled back to snapshot %s", "File", "Name"), probe: probeRollback},
 
 	"Clone":             {handle: clone, rights: owners, keyed: true},
 	"Flatten":           {handle: flatten, rights: owners, keyed: true},
@@ -80,7 +81,7 @@ var actions = map[string]action{
 	"Children":          {handle: children, rights: owners | readers},
 	"GetCloneRefStatus": {handle: getCloneRefStatus, rights: owners | readers},
 	"GetFamily":         {handle: getFamily, rights: owners | readers},
-	"Recover":           {handle: recoverVolume, rights: owners, keyed: true, audit: notesRollback},
+	"Recover":           {handle: recoverVolume, rights: owners, keyed: true, audit: notesRollback, probe: probeRollback},
 	"CheckRecover":      {handle: checkRecover, rights: owners},
 
 	"GetCloneTasks":    {handle: getCloneTasks, rights: owners | readers},
@@ -90,7 +91,7 @@ var actions = map[string]action{
 	"CreateReservation": {handle: createReservation, rights: owners, keyed: true},
 	"DeleteReservation": {handle: deleteReservation, rights: owners, keyed: true, audit: notesDeletedReservation},
 	"PairReservation":   {handle: pairReservation, rights: owners, keyed: true},
-	"TakeOver":          {handle: takeOver, rights: owners, keyed: true, audit: notesTakeOver},
+	"TakeOver":          {handle: takeOver, rights: owners, keyed: true, audit: notesTakeOver, probe: probeTakeOver},
 	"GetReservations":   {handle: getReservations, rights: owners | readers},
 	"MarkFile":          {handle: markFile, rights: owners, keyed: true},
 
@@ -120,7 +121,7 @@ var actions = map[string]action{
 
 	"ListChunkservers":  {handle: listChunkservers, rights: admins | readers},
 	"DrainChunkserver":  {handle: drainChunkserver, rights: admins},
-	"RemoveChunkserver": {handle: removeChunkserver, rights: admins, audit: notes("chunkserver %s was removed", "ID")},
+	"RemoveChunkserver": {handle: removeChunkserver, rights: admins, audit: notes("chunkserver %s was removed", "ID"), probe: probeChunkservers},
 	"LimitRebuild":      {handle: limitRebuild, rights: admins},
 	"AcceptLoss":        {handle: acceptLoss, rights: admins},
 	"DiscardLastCopies": {handle: discardLastCopies, rights: admins},
@@ -130,8 +131,8 @@ var actions = map[string]action{
 
 	"CreatePool":      {handle: createPool, rights: admins},
 	"SetPool":         {handle: setPool, rights: admins},
-	"DeletePool":      {handle: deletePool, rights: admins, audit: notes("pool %s was deleted", "Name")},
-	"DiscardCopysets": {handle: discardCopysets, rights: admins, audit: notes("unknown copysets were discarded")},
+	"DeletePool":      {handle: deletePool, rights: admins, audit: notes("pool %s was deleted", "Name"), probe: probePools},
+	"DiscardCopysets": {handle: discardCopysets, rights: admins, audit: notes("unknown copysets were discarded"), probe: probePools},
 
 	"QueueMove":     {handle: queueMove, rights: admins},
 	"GetMove":       {handle: getMove, rights: admins | readers},
@@ -147,10 +148,10 @@ var actions = map[string]action{
 	"CancelMove":    {handle: cancelMove, rights: admins},
 	"AdoptMove":     {handle: adoptMove, rights: admins},
 
-	"CreateToken": {handle: createToken, rights: admins},
-	"RevokeToken": {handle: revokeToken, rights: admins, audit: notes("token %.16s was revoked", "Hash")},
+	"CreateToken": {handle: createToken, rights: admins, audit: notes("token %.16s was created for %s", "Hash", "For"), probe: probeToken},
+	"RevokeToken": {handle: revokeToken, rights: admins, audit: notes("token %.16s was revoked", "Hash"), probe: probeToken},
 	"ListTokens":  {handle: listTokens, rights: admins | readers},
-	"CreateLogin": {handle: createLogin, rights: admins},
+	"CreateLogin": {handle: createLogin, rights: admins, audit: notes("login link %.16s was created for %s", "Hash", "For"), probe: probeToken},
 
 	"ListUsers":        {handle: listUsers, rights: admins | readers},
 	"CheckDisableUser": {handle: checkDisableUser, rights: admins | readers},
@@ -162,40 +163,40 @@ var actions = map[string]action{
 
 	"ListEvents":      {handle: listEvents, rights: admins | readers},
 	"SetWebhook":      {handle: setWebhook, rights: admins, secret: true},
-	"RemoveWebhook":   {handle: removeWebhook, rights: admins, audit: notes("the webhook was removed")},
+	"RemoveWebhook":   {handle: removeWebhook, rights: admins, audit: notes("the webhook was removed"), probe: probeNotifications},
 	"GetWebhook":      {handle: getWebhook, rights: admins},
 	"SetHeartbeat":    {handle: setHeartbeat, rights: admins, secret: true},
-	"RemoveHeartbeat": {handle: removeHeartbeat, rights: admins, audit: notes("the heartbeat was removed")},
+	"RemoveHeartbeat": {handle: removeHeartbeat, rights: admins, audit: notes("the heartbeat was removed"), probe: probeNotifications},
 	"GetWatch":        {handle: getWatch, rights: admins | readers},
 
 	"GetHistoryFrames": {handle: getHistoryFrames, rights: admins | readers},
 
 	"ListNodes":      {handle: listNodes, rights: admins | readers | nodes},
-	"RemoveDrive":    {handle: removeDrive, rights: admins | nodes, audit: notes("the removal of drive %s began", "Name")},
+	"RemoveDrive":    {handle: removeDrive, rights: admins | nodes, audit: notes("the removal of drive %s began", "Name"), probe: probeRemovals},
 	"CheckAdopt":     {handle: checkAdopt, rights: admins | nodes},
 	"CheckJournal":   {handle: checkJournal, rights: admins | nodes},
 	"CheckErase":     {handle: checkErase, rights: admins | nodes},
-	"RetireNode":     {handle: retireNode, rights: admins, audit: notes("the retirement of node %s began", "Name")},
+	"RetireNode":     {handle: retireNode, rights: admins, audit: notes("the retirement of node %s began", "Name"), probe: probeRemovals},
 	"MaintainNode":   {handle: maintainNode, rights: admins},
 	"RestartCluster": {handle: restartCluster, rights: admins},
 
 	"CreateJoinToken": {handle: createJoinToken, rights: admins},
 	"ListMachines":    {handle: listMachines, rights: admins | readers},
-	"RevokeMachine":   {handle: revokeMachine, rights: admins, audit: notes("the certificate of node %s was revoked", "Name")},
+	"RevokeMachine":   {handle: revokeMachine, rights: admins, audit: notes("the certificate of node %s was revoked", "Name"), probe: probeMachines},
 
 	"LimitFile":  {handle: limitFile, rights: admins, keyed: true},
 	"SetQuota":   {handle: setQuota, rights: admins},
 	"ListQuotas": {handle: listQuotas, rights: admins | readers},
 
-	"ChangeOwner":        {handle: changeOwner, rights: admins, keyed: true},
+	"ChangeOwner":        {handle: changeOwner, rights: admins, keyed: true, audit: notes("%.400s was given to %s", "File", "Owner"), probe: probeOwner},
 	"ListOverdueClones":  {handle: listOverdueClones, rights: admins | readers},
 	"ListOverdueBackups": {handle: listOverdueBackups, rights: admins | readers},
 
-	"SetBackupJob":    {handle: setBackupJob, rights: admins, audit: notes("backup job %s was created or changed", "Name")},
+	"SetBackupJob":    {handle: setBackupJob, rights: admins, audit: notes("backup job %s was created or changed", "Name"), probe: probeBackupJob},
 	"ListBackupJobs":  {handle: listBackupJobs, rights: admins | readers},
 	"PauseBackupJob":  {handle: pauseBackupJob, rights: admins},
 	"ResumeBackupJob": {handle: resumeBackupJob, rights: admins},
-	"RemoveBackupJob": {handle: removeBackupJob, rights: admins, audit: notes("backup job %s was removed", "Name")},
+	"RemoveBackupJob": {handle: removeBackupJob, rights: admins, audit: notes("backup job %s was removed", "Name"), probe: probeBackupJob},
 	"RunBackupJob":    {handle: runBackupJob, rights: admins},
 	"FindBackups":     {handle: findBackups, rights: admins},
 	"RestoreBackup":   {handle: restoreBackup, rights: admins},
@@ -204,10 +205,10 @@ var actions = map[string]action{
 	"ClaimBackupRun":  {handle: claimBackupRun, rights: admins},
 	"UpdateBackupRun": {handle: updateBackupRun, rights: admins, frequent: true},
 
-	"SetCluster":         {handle: setCluster, rights: admins, audit: notes("the cluster's settings were changed")},
+	"SetCluster":         {handle: setCluster, rights: admins, audit: notes("the cluster's settings were changed"), probe: probeSettings},
 	"GetCluster":         {handle: getCluster, rights: admins | readers},
 	"ListServers":        {handle: listServers, rights: admins | readers},
 	"JoinServer":         {handle: joinServer, rights: admins},
-	"RemoveServer":       {handle: removeServer, rights: admins, deposes: true, audit: notes("server %s was removed", "ID")},
+	"RemoveServer":       {handle: removeServer, rights: admins, deposes: true, audit: notes("server %s was removed", "ID"), probe: probeServers},
 	"TransferLeadership": {handle: transferLeadership, rights: admins, deposes: true},
 }

@@ -18,7 +18,7 @@ type auditor func(p *params) describer
 // A describer returns the note about a request, from the state before it. It returns "" for no note.
 type describer func(*fsm.State) string
 
-// audited returns an operation that notes among the events who has removed something with do.
+// audited returns an operation that notes among the events who has changed something with do.
 func audited(action string, p *params, do operation) operation {
 	row := actions[action]
 	if row.audit == nil {
@@ -53,9 +53,11 @@ func audited(action string, p *params, do operation) operation {
 			return do(context.WithValue(ctx, noteKey{}, &note), m)
 		}
 
+		before := row.probe.take(m, p)
 		answer, err := do(ctx, m)
-		if err == nil {
-			// The removal has succeeded, also if its event is lost with the leadership or the format is too old.
+		unchanged := before != "" && row.probe.take(m, p) == before
+		if err == nil && !unchanged {
+			// The change has succeeded, also if its event is lost with the leadership or the format is too old.
 			_, _ = m.Do(ctx, note)
 		}
 		return answer, err

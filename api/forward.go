@@ -90,6 +90,7 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 		request.Header.Set(headerForwardedKey, f.key)
 	}
 	f.who.vouch(request.Header)
+	request.Header.Set(headerPeer, f.original.RemoteAddr)
 	if deadline, ok := ctx.Deadline(); ok {
 		request.Header.Set(headerForwarded, time.Until(deadline).String())
 	}

@@ -16,6 +16,7 @@ var optionalInterfaces = []reflect.Type{
 	reflect.TypeFor[quorumObserver](),
 	reflect.TypeFor[readiness](),
 	reflect.TypeFor[releaseKeeper](),
+	reflect.TypeFor[serverLister](),
 	reflect.TypeFor[watcher](),
 	reflect.TypeFor[writerControl](),
 }

@@ -47,9 +47,10 @@ func (oneNode) ReportNode(context.Context, inventory.Sender, inventory.Report) (
 	return inventory.Orders{}, nil
 }
 
-func (w oneNode) StartJob(_ context.Context, job inventory.Job) error {
+func (w oneNode) StartJob(ctx context.Context, job inventory.Job) error {
 	w.jobs <- job
-	return nil
+	_, err := w.Do(ctx, fsm.RegisterChunkserver{Store: uuid.New(), Address: "test"}) // only a job that changes the drives leaves a note
+	return err
 }
 
 // The first page shows the drives, and its links start the jobs or show their commands.

@@ -111,9 +111,10 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	ctx, cancel := context.WithTimeout(trace.With(r.Context(), id), left)
 	defer cancel()
 	request, err := c.decode(s.now())
+	who, unidentified := s.callerOf(r)
 	answer := func(reply reply, err error) {
 		code := s.answer(w, c.status(w.Header(), err), id, request.warnings, reply, err)
-		s.recordRequest(ctx, request.action, c.logged(), code, time.Since(began))
+		s.recordRequest(ctx, request.action, c.logged(), code, time.Since(began), sender{r, who})
 	}
 	select {
 	case s.slots <- struct{}{}:
@@ -122,12 +123,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 		answer(nil, refuse(client.Stopped, "the server is at its limit of %d requests in flight; nothing was done", cap(s.slots)))
 		return
 	}
-	if err := cmp.Or(admit(r), err); err != nil {
-		answer(nil, err)
-		return
-	}
-	who, err := s.callerOf(r)
-	if err != nil {
+	if err := cmp.Or(admit(r), err, unidentified); err != nil {
 		answer(nil, err)
 		return
 	}
@@ -184,7 +180,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 
 // recordRequest records a completed request in the metrics and the log. Queries and the heartbeats of
 // runners and movers are frequent, so they are logged at debug level.
-func (s *service) recordRequest(ctx context.Context, action, query string, code client.Code, took time.Duration) {
+func (s *service) recordRequest(ctx context.Context, action, query string, code client.Code, took time.Duration, from sender) {
 	s.metrics.answered(action, code, took)
 	level := slog.LevelInfo
 	if isQuery(action) || actions[action].frequent {
@@ -193,7 +189,7 @@ func (s *service) recordRequest(ctx context.Context, action, query string, code 
 	if actions[action].secret || strings.Contains(query, "URL=") { // the second catches a mistyped action
 		query = "Action=" + action
 	}
-	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query))
+	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query), slog.Any("", from))
 }
 
 // validRequestID matches the request IDs that a client may supply, up to maxRequestID bytes.

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inprocess"
@@ -121,10 +123,12 @@ func TestRemovalsNameTheirUser(t *testing.T) {
 	things := belongings(t, w.world, "ann")
 	w.expect("boss", "CreateToken&For=ann&Hash="+hashOfSecret("ann"), succeeds)
 	w.expect("ann", things.Replace("CreateSnapshot&User=ann&File={volume}&Name=t"), succeeds)
+	next := fsm.Reserve{User: "ann", Path: "/ann's disk", Machine: "n", Device: "d", UUID: uuid.New(), After: uuid.MustParse(things.Replace("{reservation}"))}
+	w.must(t, next)
 	for query, note := range map[string]string{
 		"Recover&File={volume}&Name=s":        "was rolled back to snapshot s",
 		"DeleteSnapshot&File={volume}&Name=t": "@t was deleted",
-		"TakeOver&UUID={reservation}":         "disk was taken over by a disk of m",
+		"TakeOver&UUID=" + next.UUID.String(): "disk was taken over by a disk of n",
 		"DeleteFile&File={clone}":             "clone was deleted",
 	} {
 		w.expect("ann", things.Replace(query)+"&User=ann", succeeds)

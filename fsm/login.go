@@ -32,6 +32,12 @@ func (s *State) Logins(now uint64) (links []Token) {
 	return links
 }
 
+// KnowsSecret reports whether the state has a token or a login link with a hash, even an expired or used one.
+func (s *State) KnowsSecret(hash TokenHash) bool {
+	_, isLogin := load[login](s, hash[:])
+	return isLogin || s.Token(hash).User != ""
+}
+
 // revokeLogin removes a login. It also removes its token, because the link may have been used since it was listed.
 func (s *State) revokeLogin(hash TokenHash) {
 	if l, ok := load[login](s, hash[:]); ok {

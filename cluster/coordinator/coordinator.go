@@ -194,3 +194,6 @@ func (c *Coordinator) Leader() (apiAddress string, self, known bool) {
 	}
 	return leader.API, false, true
 }
+
+// Servers returns the metadata servers, without querying them.
+func (c *Coordinator) Servers() []cluster.Server { return c.node.Servers() }
