@@ -90,6 +90,10 @@ var adminActions = map[string]action{
 	"remove-heartbeat": removeHeartbeatAction,
 	"set-webhook":      setWebhookAction,
 	"remove-webhook":   removeWebhookAction,
+	"protect":          protectAction,
+	"unprotect":        unprotectAction,
+	"disable-user":     disableUserAction,
+	"enable-user":      enableUserAction,
 	"create-token":     createTokenAction,
 	"revoke-token":     revokeTokenAction,
 }

@@ -24,6 +24,7 @@ type actionView struct {
 
 	ID       string // of the target of a pinned action
 	deletion        // any action may set its Obstacle, which replaces the fields and the button
+	disabling
 }
 
 // field returns the field with the given name, which must exist.

@@ -49,8 +49,11 @@ func (*visitor) lossObstacle(_ context.Context, volume client.FileInfo) (string,
 	return "", nil
 }
 
-// useObstacle finds a flatten, a client or a disk that uses the volume itself, and not just one of its snapshots.
+// useObstacle finds a protection, a flatten, or a client or disk that uses the volume itself, and not just one of its snapshots.
 func (v *visitor) useObstacle(ctx context.Context, volume client.FileInfo) (string, error) {
+	if volume.Protection == client.Protected {
+		return "the volume is protected", nil
+	}
 	if volume.Status == client.Flattening {
 		return v.flatteningObstacle(ctx, volume)
 	}

@@ -1,5 +1,5 @@
 // Package page implements the web UI. It shows an overview of the cluster, its nodes and drives, events, volumes,
-// schedules, backups and their jobs, quotas, pools, tokens and settings, and offers a form for each common operation on them.
+// schedules, backups and their jobs, quotas, pools, users, tokens and settings, and offers a form for each common operation on them.
 //
 // The UI is an ordinary API client. Every metadata server serves it and calls the API in-process
 // as the visitor, so the API's access rules apply unchanged. It keeps no sessions, so any server
@@ -71,6 +71,7 @@ func (u *UI) Handler(api http.Handler) http.Handler {
 	mux.HandleFunc("GET /metadata-backup", p.authenticated(p.metadataBackup))
 	mux.HandleFunc("GET /history", p.authenticated(p.history))
 	mux.HandleFunc("GET /events", p.authenticated(p.events))
+	mux.HandleFunc("GET /users", p.authenticated(p.users))
 	mux.HandleFunc("GET /tokens", p.authenticated(p.tokens))
 	mux.HandleFunc("GET /volumes", p.authenticated(p.volumes))
 	mux.HandleFunc("GET /volume", p.authenticated(p.volume))

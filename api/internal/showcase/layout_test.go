@@ -55,7 +55,7 @@ func (s site) fillRows(t *testing.T) {
 // checkLayout checks that pages with full rows fit a phone, the narrowest window that has tables, and a large one.
 func (s site) checkLayout(b browser) {
 	s.fillRows(b.t)
-	for _, page := range []string{"settings", "events", "history?period=week", "nodes", "schedules", "backups", "volumes"} {
+	for _, page := range []string{"settings", "users", "events", "history?period=week", "nodes", "schedules", "backups", "volumes"} {
 		b.do(chromedp.Navigate(s.url + "/" + page))
 		for _, width := range []int64{360, 1090, 1920} {
 			b.do(chromedp.EmulateViewport(width, 900))
