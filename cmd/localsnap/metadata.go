@@ -138,7 +138,10 @@ func (c *clusterRestore) restore(a *access, from string) error {
 	if err := cluster.Bootstrap(c.member(a), from, revival); err != nil {
 		return err
 	}
-	return a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.
+
+	err := a.say(struct{ ID, Data string }{c.ID, c.Data}, `created %s: start server %s with it, then join other servers with empty directories.
 Later metadata changes are discarded. Never restart the other old servers.
 Backup jobs start paused: see localsnap backup job list.`, c.Data, c.ID)
+	fmt.Fprintln(a.err, "warning: shares, protection, tokens and disabled users are as of the backup: repeat any later changes to them")
+	return err
 }

@@ -173,7 +173,7 @@ func describeVolume(f client.FileInfo) volumeEntry {
 	v := volumeEntry{
 		Path: f.File, ID: f.ID, Owner: f.User, Pool: poolOf(f),
 		StripeUnit: f.StripeUnit, StripeCount: f.StripeCount, ReadOnly: f.Readonly, Label: f.Label, Group: f.Group,
-		PersistentVolume: f.PersistentVolume, FromShare: f.FromShare,
+		PersistentVolume: f.PersistentVolume, Protected: f.Protection != "", FromShare: f.FromShare,
 	}
 	if f.Deleting {
 		v.Deleting, v.Group = true, ""

@@ -112,6 +112,7 @@ type volumeEntry struct {
 	// Deleting means that the volume's deletion is deferred. Version 0.8.0 restores it as a live volume.
 	Deleting bool `json:",omitempty"`
 
+	Protected bool `json:",omitempty"`
 	FromShare bool `json:",omitempty"` // it was cloned through a share
 
 	// Parent is the ID of the volume that an unflattened clone reads from, and ParentTime is the Time

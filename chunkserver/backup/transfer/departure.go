@@ -95,6 +95,7 @@ func (c *catalog) entryOf(b backup.Backup, last volumeEntry) volumeEntry {
 		v.implied = last.ID == ""
 	}
 	v.Path, v.ID, v.Owner, v.Group, v.Source = b.Volume, b.ID, b.User, b.Group, b.Source
+	v.Protected = v.Protected || last.Protected // an earlier time removes no protection
 	v.Parent, v.ParentTime, v.Hidden = last.Parent, last.ParentTime, last.Hidden
 	v.Bases = slices.DeleteFunc(slices.Clone(last.Bases), func(base baseEntry) bool { return base.Time.After(b.Time) })
 

@@ -37,6 +37,7 @@ const interplayLegend = `# Backups and restores of each state. To update: go tes
 #   g!        its deletion is deferred   a<hidden  reads from a hidden snapshot
 #   (42)      blocks that were written   a<TIME    reads from a snapshot that is named after its time
 #   @s+bob    is shared with bob         c*        was cloned through a share
+#   g#        is protected
 #
 # The standby site has also followed an earlier backup. The test compares all content with the source's.
 
@@ -156,6 +157,7 @@ var interplayStates = []struct {
 		f.remove(f.b)
 		f.deferSnapshot()
 	}},
+	{"protected", func(f *family) { f.must(f.API.ProtectFile(f.ctx, client.ProtectFileRequest{File: f.g})) }},
 	{"held", func(f *family) {
 		f.must(f.API.HoldSnapshot(f.ctx, client.HoldSnapshotRequest{User: "ann", File: f.g, Name: "image", Owner: "ann", Seconds: 3600}))
 	}},
@@ -178,6 +180,7 @@ var interplayStates = []struct {
 			return failed(f.API.BeginMove(f.ctx, client.BeginMoveRequest{File: f.a, Pool: "other", Mover: uuid.NewString(), Fill: true})) == nil
 		})
 	}},
+	{"owner-disabled", func(f *family) { f.must(f.API.DisableUser(f.ctx, client.UserRequest{For: "ann"})) }},
 }
 
 // survey returns the cell of the table for the family in a cluster, and the content of its volumes and user snapshots.
@@ -189,6 +192,9 @@ func (f *family) survey(s *site) (cell string, content map[string]blocks) {
 	content = make(map[string]blocks)
 	for _, v := range files {
 		word := path.Base(v.File)
+		if v.Protection == client.Protected {
+			word += "#"
+		}
 		if v.FromShare {
 			word += "*"
 		}

@@ -226,6 +226,7 @@ func TestRecovery(t *testing.T) {
 		{"deletion", testMassDeletion}, {"rewind", testRewoundGroup}, {"listings", testStandbyListings}, {"setlistings", testStandbySetListings},
 		{"hidden", testKilledWithHiddenBase},
 		{"shares", testStandbyFollowsShares}, {"unshared", testRewindAddsNoShare},
+		{"protection", testStandbyFollowsProtection}, {"protectedlater", testRewindKeepsProtection},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

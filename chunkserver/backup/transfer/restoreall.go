@@ -465,6 +465,7 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	if v.BackupAge != nil && (have.BackupAge == nil || *have.BackupAge != *v.BackupAge) {
 		errs = append(errs, send(ctx, job.Cluster, job.API.ExpectBackup, client.ExpectBackupRequest{User: user, File: f.File, MaxAge: *v.BackupAge}))
 	}
+	errs = append(errs, job.restoreProtection(ctx, v, f))
 	return errors.Join(errs...)
 }
 
@@ -475,6 +476,33 @@ func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volume
 	err := send(ctx, job.Cluster, job.API.SetPersistentVolume, client.SetPersistentVolumeRequest{User: job.User, File: f.File, PersistentVolume: *v.PersistentVolume})
 	if unsupported(err) {
 		job.Log.Warn("this cluster cannot store a PersistentVolume until it is upgraded", "volume", f.File)
+		return nil
+	}
+	return err
+}
+
+// restoreProtection gives a volume the protection of its source. Only a standby site ends a protection that is
+// in force, because an administrator of this cluster may have added it after the backup.
+func (job *clusterRestore) restoreProtection(ctx context.Context, v volumeEntry, f client.FileInfo) error {
+	pending := f.Protection == client.ProtectionPending
+	mayEnd := job.Follow || pending && !job.rewinds()
+
+	change := job.API.ProtectFile
+	switch {
+	case v.Protected && f.Protection == "":
+	case !v.Protected && f.Protection != "" && mayEnd:
+		change = job.API.UnprotectFile
+	default:
+		return nil
+	}
+
+	if !job.admin {
+		job.Log.Warn("only an administrator can restore the protection of a volume", "volume", f.File)
+		return nil
+	}
+	err := send(ctx, job.Cluster, change, client.ProtectFileRequest{File: f.File})
+	if unsupported(err) {
+		job.Log.Warn("this cluster cannot protect a volume until it is upgraded", "volume", f.File)
 		return nil
 	}
 	return err
