@@ -36,7 +36,7 @@ func TestProxmox(t *testing.T) {
 	for name, scenario := range map[string]func(p *pveCluster, a, b, c *pveNode){
 		"disks": pveDisks, "snapshots": pveSnapshots, "templates": pveTemplates, "streams": pveStreams, "migration": pveMigration,
 		"guest": pveGuest, "recovery": pveRecovery, "guards": pveGuards, "killed": pveKilled, "borrowed": pveBorrowed, "fleecing": pveFleecing,
-		"replugged": pveReplugged, "restored": pveRestored,
+		"replugged": pveReplugged, "restored": pveRestored, "protected": pveProtected,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -546,4 +546,17 @@ func pveKilled(p *pveCluster, a, b, _ *pveNode) {
 		b.wantList()
 	}
 	p.awaitPurge()
+}
+
+func pveProtected(p *pveCluster, a, _, _ *pveNode) {
+	v := a.allocate(100, 1024)
+	a.activate(v)
+	a.write(v, 1)
+	a.call("volume_snapshot", v, "one")
+	a.must(p.api.ProtectFile(p.Context(), client.ProtectFileRequest{File: p.path(v)}))
+
+	a.refuses("is protected", "volume_rollback_is_possible", v, "one")
+	a.refuses("is protected", "vdisk_free", v)
+	a.wantData(1, v)
+	a.deactivate(v)
 }

@@ -160,6 +160,16 @@ func TestPlugin(t *testing.T) {
 			t.Errorf("in use: %t, attached: %q, %v", inUse, machine.Disks(), err)
 		}
 	}
+
+	db := client.ProtectFileRequest{File: "/docker/db"}
+	if err := api.ProtectFile(ctx, db); err != nil {
+		t.Fatal(err)
+	}
+	refused("VolumeDriver.Remove", `{"Name":"db"}`, "/docker/db is protected")
+	if err := api.UnprotectFile(ctx, db); err != nil {
+		t.Fatal(err)
+	}
+
 	for _, name := range names {
 		succeeds("VolumeDriver.Remove", `{"Name":"`+name+`"}`)
 	}

@@ -24,6 +24,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 	}{
 		{fsm.Clone{}, stamped},
 		{fsm.Delete{}, stamped},
+		{fsm.DisableUser{}, stamped},
 		{fsm.HoldSnapshot{}, stamped},
 		{fsm.Once{}, stamped},
 		{fsm.Recover{}, stamped},

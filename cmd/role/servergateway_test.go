@@ -36,6 +36,10 @@ type dataCluster struct {
 	restart    func()         // restarts the server
 	content    []byte
 	snapshotID string
+
+	server *Server
+	at     address.Server
+	ca     string // the directory of the authority
 }
 
 func succeed(t *testing.T, err error) {
@@ -51,8 +55,10 @@ func startDataCluster(t *testing.T) *dataCluster {
 	ca, dir := filepath.Join(t.TempDir(), "ca"), t.TempDir()
 	at := address.Server{HostPort: address.Loopback(freePorts(t))}
 
+	c := &dataCluster{ctx: ctx, at: at, ca: ca, admin: userWith(t, issueFor(t, ca, testDay, identity.Admin), at)}
 	start := func() (stop func()) {
 		s := &Server{ID: "s", Members: []address.Member{{ID: "s", At: at}}, Dir: dir, Identity: issueFor(t, ca, testDay, identity.Server)}
+		c.server = s
 		return launch.Ready(t, &s.Ready, s.Run)
 	}
 	stop := start()
@@ -64,7 +70,6 @@ func startDataCluster(t *testing.T) *dataCluster {
 		launch.Run(t, drive.Run)
 	}
 
-	c := &dataCluster{ctx: ctx, admin: userWith(t, issueFor(t, ca, testDay, identity.Admin), at)}
 	c.restart = func() {
 		stop()
 		stop = start()

@@ -37,6 +37,9 @@ func (s *Storage) free(ctx context.Context, r Request) (none Reply, err error) {
 	if err != nil {
 		return none, err
 	}
+	if f.Protection == client.Protected { // refuse before the disk is detached
+		return none, fmt.Errorf("%s is protected, so it cannot be deleted: an administrator can end that with localsnap volume unprotect", v.path)
+	}
 	if err := s.checkNoClones(ctx, v, ""); err != nil {
 		return none, err
 	}

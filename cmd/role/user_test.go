@@ -1,0 +1,81 @@
+package role
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/tunnel"
+)
+
+func TestDisablingAUserEndsItsConnections(t *testing.T) {
+	t.Parallel()
+	c := startDataCluster(t)
+	ctx, ann := c.ctx, client.UserRequest{For: "ann"}
+	g := &Gateway{Dir: t.TempDir(), Servers: []address.Server{c.at}, NBD: address.Loopback(freePorts(t)), Identity: issueFor(t, c.ca, testDay, identity.Gateway)}
+	launch.Ready(t, &g.Ready, g.Run)
+
+	// The administrator's certificate has ann's name too.
+	secret, hash := client.NewToken()
+	succeed(t, c.admin.CreateToken(ctx, client.CreateTokenRequest{Hash: hash, For: "root", Admin: true}))
+	c.admin.Token = secret
+
+	reserve := func(file string) string {
+		succeed(t, c.ann.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: file, Size: 1}))
+		r, err := c.ann.CreateReservation(ctx, client.CreateReservationRequest{User: "ann", File: file, Machine: "m", Device: "d"})
+		succeed(t, err)
+		return r.Export()
+	}
+	open := func(through nbd.Client, export string) (works func() bool) {
+		remote, err := through.Open(ctx, export)
+		succeed(t, err)
+		t.Cleanup(func() { remote.Close(true) })
+		works = func() bool { _, err := remote.Read(ctx, 0, 4096); return err == nil }
+		polltest.Await(t, export, works)
+		return works
+	}
+	withCertificate := func(role identity.Role) nbd.Client {
+		return nbd.Client{Address: g.NBD.String(), TLS: issueFor(t, c.ca, testDay, role).Reach("127.0.0.1", identity.Gateway)}
+	}
+	user, admin := withCertificate(identity.User), withCertificate(identity.Admin)
+	token := nbd.Client{Dialer: &tunnel.Dialer{HTTP: c.ann.HTTP, Servers: c.ann.URLs(), Token: c.ann.Token}}
+	stopping := []func() bool{open(user, reserve("/disk")), open(admin, "/v"), open(token, "/v@s")}
+	joined := open(nbd.Client{Address: g.unix.Addr().String()}, reserve("/joined"))
+	reserve("/off")
+
+	// A heartbeat that was in flight can omit the newest client.
+	const want = "[{/disk  m stops} {/joined  m continues} {/off  m disconnected} {/v   stops} {/v s  stops}] []"
+	polltest.Await(t, want, func() bool {
+		effects, err := c.admin.CheckDisableUser(ctx, ann)
+		return err == nil && fmt.Sprint(effects.Disks, effects.Gaps) == want
+	})
+
+	refused := func() {
+		t.Helper()
+		for _, through := range []nbd.Client{user, admin, token} {
+			if _, err := through.Open(ctx, "/v@s"); !strings.Contains(fmt.Sprint(err), "ann is disabled") {
+				t.Errorf("a new connection: %v", err)
+			}
+		}
+	}
+	succeed(t, c.admin.DisableUser(ctx, ann))
+	refused()
+	polltest.Await(t, "the connections to end", func() bool {
+		return !slices.ContainsFunc(stopping, func(works func() bool) bool { return works() })
+	})
+	if !joined() {
+		t.Error("the disk of the joined machine has stopped")
+	}
+
+	c.restart()
+	refused()
+	succeed(t, c.admin.EnableUser(ctx, ann))
+	open(user, "/v@s")
+}

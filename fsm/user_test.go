@@ -1,0 +1,26 @@
+package fsm
+
+import "testing"
+
+func TestDisablingPausesExpiries(t *testing.T) {
+	f := withImage(t)
+	for i, user := range []string{"ann", "bob"} {
+		do(t, f, Clone{User: user, Snapshot: id(1), Destination: "/" + user, Lazy: true, UUID: id(uint64(20 + i)), ExpiresIn: 2 * sceneHour, Disposable: true})
+	}
+	exists := func(path string) bool {
+		return f.View(func(s *State) error { _, err := s.Volume(Root, path); return err }) == nil
+	}
+
+	do(t, f, DisableUser{User: "bob", Disable: true, Clock: sceneHour}, Tick{Clock: 10 * sceneHour}, DisableUser{User: "bob", Disable: true})
+	if exists("/ann") {
+		t.Error("the clone of another user has not expired")
+	}
+	do(t, f, DisableUser{User: "bob"}, Tick{Clock: 11 * sceneHour})
+	if !exists("/bob") {
+		t.Error("the clone has lost its remaining hour")
+	}
+	do(t, f, Tick{Clock: 11*sceneHour + 1})
+	if exists("/bob") {
+		t.Error("the clone has not expired")
+	}
+}
