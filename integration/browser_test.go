@@ -33,3 +33,12 @@ func browseStep(ctx context.Context, t *testing.T, name string, actions ...chrom
 		t.Fatalf("%s: %v; the page says: %s", name, err, text)
 	}
 }
+
+// loadingPage performs an action that opens another page, and waits until that page has loaded. Its elements appear
+// before its scripts have arrived, but Chromium gives them new IDs afterward, which would fail the next action.
+func loadingPage(action chromedp.Action[chromedp.Void]) chromedp.Action[chromedp.Void] {
+	return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
+		_, err := chromedp.RunResponse(ctx, action)
+		return err
+	})
+}

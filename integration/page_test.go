@@ -42,12 +42,12 @@ func TestPageInABrowser(t *testing.T) {
 		do   []chromedp.Action[chromedp.Void]
 	}
 	press := func(link string) chromedp.Action[chromedp.Void] {
-		return chromedp.Click(`//main//a[text()="` + link + `"]`)
+		return loadingPage(chromedp.Click(`//main//a[text()="` + link + `"]`))
 	}
 	fill := func(field, text string) chromedp.Action[chromedp.Void] {
 		return chromedp.SetValue(`//input[@name="`+field+`"]`, text)
 	}
-	send := chromedp.Click("form.card button")
+	send := loadingPage(chromedp.Click("form.card button"))
 	says := func(text string) chromedp.Action[chromedp.Void] {
 		return chromedp.WaitVisible(`//main//*[local-name()!="title" and contains(text(), "` + text + `")]`)
 	}
@@ -62,7 +62,7 @@ func TestPageInABrowser(t *testing.T) {
 	}
 	selectAll := chromedp.Click("[data-all]")
 	forSelected := func(button string) chromedp.Action[chromedp.Void] {
-		return chromedp.Click(`//form[@class="selection"]//button[text()="` + button + `"]`)
+		return loadingPage(chromedp.Click(`//form[@class="selection"]//button[text()="` + button + `"]`))
 	}
 	// holds checks a JavaScript expression.
 	holds := func(expression string) chromedp.Action[chromedp.Void] {
@@ -76,7 +76,7 @@ func TestPageInABrowser(t *testing.T) {
 	}
 	// choose selects the option of a filter, which loads the filtered list.
 	choose := func(filter, value string) chromedp.Action[chromedp.Void] {
-		return chromedp.Steps(chromedp.SetValue(`select[name=`+filter+`]`, value), chromedp.WaitReady(`option[selected][value="`+value+`"]`))
+		return chromedp.Steps(loadingPage(chromedp.SetValue(`select[name=`+filter+`]`, value)), chromedp.WaitReady(`option[selected][value="`+value+`"]`))
 	}
 	// fits checks that every cell, link and button of a page is visible in full, without scrolling sideways.
 	fits := func(path string) chromedp.Action[chromedp.Void] {
@@ -107,11 +107,11 @@ func TestPageInABrowser(t *testing.T) {
 	for _, s := range []step{
 		{"look at the cluster", []chromedp.Action[chromedp.Void]{
 			chromedp.Navigate("http://" + c.server(0)), says("The cluster"), chromedp.WaitVisible(".node meter"),
-			chromedp.Click(".node h2 a"), says("NBD gateway"), chromedp.Click("td a"), says("Recent events"), says("the drive itself"),
+			loadingPage(chromedp.Click(".node h2 a")), says("NBD gateway"), loadingPage(chromedp.Click("td a")), says("Recent events"), says("the drive itself"),
 			press("Overview"), press("Details for experts"), says("Metadata servers"), says("connected"),
 		}},
 		{"create a volume", []chromedp.Action[chromedp.Void]{
-			chromedp.Click(`//nav/a[text()="Volumes"]`), press("Create a volume"),
+			loadingPage(chromedp.Click(`//nav/a[text()="Volumes"]`)), press("Create a volume"),
 			fill("File", "/db"), fill("Size", "10G"), send, says("Volume created."),
 		}},
 		{"take a snapshot", []chromedp.Action[chromedp.Void]{press("Take a snapshot"), fill("Name", "monday"), send, says("Snapshot created."), says("monday")}},
