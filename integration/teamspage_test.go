@@ -8,6 +8,7 @@ import (
 )
 
 const beforeTeamsPage = privateSrv + `
+mkdir -p /dev/disk/by-localsnap && mount -t tmpfs links /dev/disk/by-localsnap # other tests have a disk named db
 (umask 077; localsnap token create boss --admin --force >boss.token)
 export LOCALSNAP_TOKEN_FILE=$PWD/boss.token
 unset LOCALSNAP_GATEWAY # the disks use their tokens`
