@@ -139,7 +139,7 @@ func (s *extremeSite) showAll(u *extremeUser) {
 		{"volume", "space", u.volume}, {"snapshot", "list", "--all"}, {"snapshot", "list", u.volume}, {"snapshot", "show", u.snapshot},
 		{"snapshot", "diff", u.snapshot}, {"clone", "list", u.volume}, {"task", "list", "--all"}, {"task", "show", u.task},
 		{"schedule", "list"}, {"reservation", "list"}, {"quota", "list"}, {"token", "list"}, {"pool", "list"}, {"node", "list"},
-		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"}, {"group", "list"},
+		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"}, {"group", "list"}, {"user", "list"},
 		{"copyset", "list"}, {"chunkserver", "list"}, {"cluster", "status"}, {"status"}, {"top", "--once"}, {"doctor", "--data=" + s.t.TempDir()},
 	} {
 		s.run(args...)
@@ -157,14 +157,14 @@ func (s *extremeSite) showAll(u *extremeUser) {
 	for _, page := range []string{
 		"/cluster", "/volumes", "/volumes?q=a&sort=-size", "/volumes?dir=/RecycleBin", "/volumes?dir=" + url.QueryEscape(u.dir),
 		"/volume?" + file, "/volume?file=" + url.QueryEscape(u.clone), "/volume?file=" + url.QueryEscape(u.standby),
-		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools", "/nodes", "/events", "/tokens",
+		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools", "/nodes", "/events", "/tokens", "/users", "/shares",
 	} {
 		reply, err := s.api.HTTP.Get("http://" + s.server + page)
 		s.must(err)
 		body, err := io.ReadAll(reply.Body)
 		s.must(err, reply.Body.Close())
 		if reply.StatusCode != http.StatusOK || bytes.Contains(body, []byte(markup)) {
-			s.t.Errorf("%.40s: %s, or a name became markup", page, reply.Status)
+			s.t.Errorf("%.40s: %s, or a name became markup: %s", page, reply.Status, abridged(string(body)))
 		}
 	}
 }
@@ -239,6 +239,7 @@ func (u *extremeUser) storeAll() {
 	u.many(3, 1024, func(i int) error {
 		return errorOf(api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: u.name, File: u.volume, Name: numbered(i)}))
 	})
+	must(api.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: u.name, File: u.volume, Name: numbered(0), With: []string{numbered(1)}}))
 	u.many(16, 16, func(i int) error {
 		return api.HoldSnapshot(ctx, client.HoldSnapshotRequest{User: u.name, File: u.volume, Name: numbered(0), Owner: numbered(i), Seconds: 10 * 365 * 24 * 3600})
 	})
