@@ -195,6 +195,7 @@ test-long: deps deps-balancers ## run what make test leaves out or shortens; par
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
 	$(TEST) ./integration -run '^Test(LoginWithOwnCertificate|SiteRecovery)$$'
 	$(TEST) -parallel 4 ./integration -run Balancer
+	$(TEST) $(IN_MEMORY) ./cmd/role -run '^TestStolenTokenCannotDestroyYesterday$$' -stolen-token
 	$(TEST) ./integration/nemesis -run '^TestLeaderIsUnpluggedBehindABalancer$$' -long
 	$(TEST) ./integration/nemesis -run '^TestRemote(Job|DiskMishaps|CopiesResume)$$' -long
 	$(TEST) $(IN_MEMORY) -parallel 4 ./integration -run '^TestProxmox$$'

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -23,10 +24,12 @@ import (
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
+var stolenToken = flag.Bool("stolen-token", false, "run TestStolenTokenCannotDestroyYesterday, as make test-long does")
+
 // The policy keeps yesterday's snapshot for exactly 24 more runs, so the owner must not be able to cause another.
 func TestStolenTokenCannotDestroyYesterday(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends thousands of requests")
+	if !*stolenToken {
+		t.Skip("sends thousands of requests; enable it with -stolen-token")
 	}
 	t.Parallel()
 	c := &theft{dataCluster: startDataCluster(t), t: t, rand: testseed.Rand(t, 0), refused: make(map[string]bool)}
