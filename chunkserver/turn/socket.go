@@ -70,6 +70,10 @@ func Reader(of io.Reader) io.Reader {
 	if _, ok := of.(encrypted); ok { // it calls End itself, and only if it has no buffered record
 		return of
 	}
+	if messages, ok := of.(interface{ BeforeWait(func()) }); ok { // one turn then covers all messages that arrive together
+		messages.BeforeWait(End)
+		return of
+	}
 	if s := SocketOf(of); s != nil {
 		return reader{s}
 	}

@@ -121,6 +121,9 @@ func (c *conn) readMessage(p []byte) (int, error) {
 	return n, nil
 }
 
+// BeforeWait makes Read call fn whenever it has used up the buffered messages, and may therefore block.
+func (c *conn) BeforeWait(fn func()) { c.link.beforeWait = fn }
+
 // Readable reports whether unread input is known to have arrived. Only the connection's reader may call it.
 func (c *conn) Readable() bool {
 	buffered := c.input != nil && c.input.Buffered() > 0

@@ -27,10 +27,11 @@ func recycle(b *bytes.Buffer) {
 // the frames, for two reasons. The library closes a connection on which a ping or pong has to wait for five seconds.
 // And the library's client writes in pieces of 4 KiB, each of which would cost a system call.
 type link struct {
-	conn    net.Conn
-	in      io.Reader   // reads conn, after the input that net/http has buffered
-	socket  *socket     // below the TLS of conn; may be nil
-	silence *time.Timer // runs while Read waits
+	conn       net.Conn
+	in         io.Reader   // reads conn, after the input that net/http has buffered
+	socket     *socket     // below the TLS of conn; may be nil
+	silence    *time.Timer // runs while Read waits
+	beforeWait func()      // see conn.BeforeWait; may be nil
 
 	sending chan struct{} // a semaphore that the caller of flush holds
 	sendErr error         // the first failure; guarded by sending
@@ -50,6 +51,10 @@ func newLink(conn net.Conn, in io.Reader) *link {
 }
 
 func (l *link) Read(p []byte) (int, error) {
+	if l.beforeWait != nil {
+		l.beforeWait()
+	}
+
 	l.silence.Reset(maxSilence)
 	n, err := l.in.Read(p)
 	if expired := !l.silence.Stop(); expired {
