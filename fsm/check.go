@@ -286,9 +286,20 @@ func (c *checker) snapshots() {
 		if !n.Share.IsZero() && n.checkShareable(v) != nil {
 			c.fail("snapshot %s is shared, but %v", n.UUID, n.checkShareable(v))
 		}
-		if n.Hidden && (!c.keepsHidden(n.UUID) || n.Status != SnapshotDone || n.Name != "") {
-			c.fail("hidden snapshot %s has no clones, has a name, or is being deleted: %+v", n.UUID, n)
+		if n.Hidden {
+			c.hiddenSnapshot(n)
 		}
+	}
+}
+
+func (c *checker) hiddenSnapshot(n Snapshot) {
+	switch {
+	case !c.keepsHidden(n.UUID):
+		c.fail("hidden snapshot %s has no clones and no readers", n.UUID)
+	case n.Status != SnapshotDone:
+		c.fail("hidden snapshot %s is being deleted", n.UUID)
+	case n.Name != "":
+		c.fail("hidden snapshot %s has the name %s", n.UUID, n.Name)
 	}
 }
 
