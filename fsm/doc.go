@@ -25,7 +25,7 @@
 //   - A volume has one writer or any number of readers. The same holds for its reservations.
 //   - A volume in the recycle bin has no attachments, no reservations, and only system snapshots. A
 //     volume that is being purged has no snapshots at all.
-//   - A hidden snapshot has at least one clone.
+//   - A hidden snapshot has at least one clone or reader.
 //   - Only live user snapshots of live volumes are shared.
 //   - [State.Purges] finds all garbage, and no view references that garbage.
 //   - A path has at most one clone task and one recover task.
@@ -55,7 +55,7 @@
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
-//   - Snapshots: snapshot.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go
+//   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go
 //   - Clones: clone.go, children.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
 //   - Deletion: trash.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go
 //   - Freeing data: garbage.go, erosion.go, purge.go, purgeorder.go, dead.go

@@ -20,6 +20,8 @@ type CreateSnapshots struct {
 	Members []Member
 
 	MadeBy Maker `json:",omitempty" since:"7,drop"` // ByUser or ByBackup
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // Member is one volume of a CreateSnapshots command.
@@ -87,7 +89,7 @@ func (s *State) members(c CreateSnapshots) (volumes []Volume, done []Snapshot, e
 		return nil, done, nil
 	}
 	for i, v := range volumes {
-		if err := cmp.Or(s.checkSnapshotQuota(v, c.MadeBy), s.canFreeze(v, c.Members[i].UUID, c.MadeBy)); err != nil {
+		if err := s.canSnapshot(v, c.Members[i].UUID, c.MadeBy, c.ByAdmin); err != nil {
 			return nil, nil, err
 		}
 	}

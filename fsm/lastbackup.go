@@ -44,6 +44,8 @@ type RecordBackup struct {
 	Snapshot uuid.UUID
 	// Healed is the time of the volume's last backup that found wrong blocks in its predecessor.
 	Healed uint64 `json:",omitempty" since:"7,drop"`
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // ExpectBackup sets the age at which the last backup of a volume is overdue.
@@ -172,6 +174,10 @@ func (c RecordBackup) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v := s.volume(n.Volume)
+	if err := v.checkMayChange(c.ByAdmin, "record its backups"); err != nil { // a false record would hide a gap
+		return nil, err
+	}
+
 	// A time in the future came from a wrong clock, and would hide every later gap.
 	if n.Time > v.BackedUp || v.BackedUp > c.Time {
 		v.BackedUp = n.Time

@@ -14,9 +14,10 @@ import (
 // It has three rules:
 //
 //  1. No user can delete the volume, roll it back or give it an expiry.
-//  2. Only an administrator can rename it, delete its scheduled snapshots, or change a setting on which its
-//     schedule and its backups depend.
-//  3. The owner's other snapshots and the owner's quota cannot stop the schedule.
+//  2. Only an administrator can rename it, delete its scheduled snapshots, record its backups, or change a
+//     setting on which its schedule and its backups depend.
+//  3. The owner's other snapshots and the owner's quota cannot stop the schedule, a move, or an administrator's
+//     backup (snapshotlimit.go).
 //
 // The members of a group share one schedule, so the rules for the schedule cover all members. Each command
 // that makes a run due needs an administrator, because extra runs would make retention drop older snapshots.
@@ -173,8 +174,8 @@ func (s *State) protectedMember(v Volume) (Volume, bool) {
 	return Volume{}, false
 }
 
-// hasProtectedSchedule reports whether the third rule covers v.
-func (s *State) hasProtectedSchedule(v Volume) bool {
+// inProtectedGroup reports whether v or another member of its group is protected. The third rule then covers v.
+func (s *State) inProtectedGroup(v Volume) bool {
 	_, found := s.protectedMember(v)
 	return found
 }

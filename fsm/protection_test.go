@@ -118,3 +118,34 @@ func TestCloneOfAProtectedVolumeIsUnprotected(t *testing.T) {
 	g := newProtectedGroup(t)
 	g.do(Clone{User: "ann", Snapshot: g.run()[1].UUID, Destination: "/copy", Lazy: true, UUID: sceneNew}, Delete{User: "ann", Path: "/copy"})
 }
+
+func TestOwnerCannotStopAnAdministratorsBackup(t *testing.T) {
+	g := newProtectedGroup(t)
+	backUp := func() Command {
+		return CreateSnapshot{User: "ann", Path: "/log", Name: uuid.NewString(), UUID: uuid.New(), MadeBy: ByBackup}
+	}
+	for range maxSystemSnapshots {
+		g.do(backUp())
+	}
+	g.do(SetQuota{User: "ann", Quota: gib})
+	g.run()
+
+	if _, err := g.State().nameMoveSnapshot(g.volume("/log"), sceneNew); err != nil {
+		t.Errorf("a move gets no snapshot: %v", err)
+	}
+
+	set := CreateSnapshots{User: Root, Group: sceneNew, MadeBy: ByBackup, Members: []Member{{Path: "/log", Name: "set", UUID: sceneNew}}}
+	g.refuses(set, OverQuota)
+	g.do(ByAdmin(set))
+	for range adminReserve - 1 {
+		g.do(ByAdmin(backUp()))
+	}
+	g.refuses(ByAdmin(backUp()), SnapshotLimit)
+}
+
+func TestOnlyAnAdministratorRecordsABackupOfAProtectedVolume(t *testing.T) {
+	g := newProtectedGroup(t)
+	record := RecordBackup{User: "ann", Snapshot: g.run()[1].UUID}
+	g.refuses(record, BadStatus)
+	g.do(ByAdmin(record))
+}

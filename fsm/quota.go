@@ -136,7 +136,7 @@ func (s *State) checkSystemQuota(v Volume, by Maker) error {
 	if over == nil || s.Format() < 6 {
 		return nil
 	}
-	if by == BySchedule && s.hasProtectedSchedule(v) {
+	if by == BySchedule && s.inProtectedGroup(v) {
 		return nil
 	}
 	pinned := 0

@@ -10,14 +10,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-const (
-	// maxSnapshotLimit is the upper bound for Settings.SnapshotLimit. One chunk operation must be
-	// able to carry the views of the head and of all snapshots.
-	maxSnapshotLimit = chunk.MaxViews - 1
-	// maxSystemSnapshots is the maximum number of system snapshots per volume.
-	maxSystemSnapshots = 2048
-)
-
 // Snapshot is the content of a volume at one point in time.
 type Snapshot struct {
 	UUID     uuid.UUID
@@ -125,6 +117,8 @@ type CreateSnapshot struct {
 	MadeBy Maker `json:",omitempty" since:"5,drop"` // ByUser or ByBackup
 
 	Volume chunk.VolumeID `json:",omitempty" since:"11,drop"` // as in Delete
+
+	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
 
 // DeleteSnapshot deletes the snapshot identified by UUID, or else by Path and Name. Deleting a
@@ -307,7 +301,7 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 		}
 		return n, nil
 	}
-	if err := cmp.Or(s.checkSnapshotQuota(v, c.MadeBy), s.canFreeze(v, c.UUID, c.MadeBy), s.checkWriter(v, c.Writer)); err != nil {
+	if err := cmp.Or(s.canSnapshot(v, c.UUID, c.MadeBy, c.ByAdmin), s.checkWriter(v, c.Writer)); err != nil {
 		return nil, err
 	}
 	return s.freeze(v, Snapshot{UUID: c.UUID, Name: c.Name, Time: c.Time, MadeBy: c.MadeBy}), nil
@@ -336,42 +330,29 @@ func checkUUID(id uuid.UUID) error {
 	return nil
 }
 
+// canSnapshot is canFreeze with the owner's quota. It exempts an administrator's backup of a protected volume.
+func (s *State) canSnapshot(v Volume, id uuid.UUID, by Maker, byAdmin bool) error {
+	adminsBackup := byAdmin && by == ByBackup
+	if adminsBackup && s.inProtectedGroup(v) {
+		return cmp.Or(s.checkFreezable(v, id), s.checkAdminReserve(v))
+	}
+	return cmp.Or(s.checkSnapshotQuota(v, by), s.canFreeze(v, id, by))
+}
+
 // canFreeze returns an error if v cannot get another snapshot. It does not check the writer.
 func (s *State) canFreeze(v Volume, id uuid.UUID, by Maker) error {
+	return cmp.Or(s.checkFreezable(v, id), s.checkSnapshotLimit(v, by))
+}
+
+// checkFreezable is canFreeze without the limits.
+func (s *State) checkFreezable(v Volume, id uuid.UUID) error {
 	if _, ok := load[Snapshot](s, id[:]); ok {
 		return refuse(Exists, "another snapshot has the UUID %s", id)
 	}
 	if v.Mark != "" {
 		return v.unfinished()
 	}
-	if err := v.checkCurrent(); err != nil {
-		return err
-	}
-	users, others := s.count(bySeq, visible(v.ID))+s.count(bySeq, hidden(v.ID)), s.count(bySeq, made(v.ID))
-	had, limit := users, s.Settings().SnapshotLimit
-	if by != ByUser {
-		had, limit = others, maxSystemSnapshots
-	}
-
-	// A protected schedule has maxSystemSnapshots to itself.
-	totalLimit := maxSnapshotLimit
-	crowded := had >= limit || users+others >= maxSnapshotLimit-maxSystemSnapshots
-	if crowded && s.hasProtectedSchedule(v) {
-		if by == BySchedule {
-			had = len(s.madeBy(v, BySchedule))
-		} else {
-			totalLimit -= maxSystemSnapshots
-		}
-	}
-
-	if had >= limit || users+others >= totalLimit {
-		advice := "delete some first"
-		if by == ByUser {
-			advice = s.adviseAtLimit(v)
-		}
-		return refuse(SnapshotLimit, "%s has %s, which is the limit: %s", v.Path, english.Plural(had, "snapshot", ""), advice)
-	}
-	return nil
+	return v.checkCurrent()
 }
 
 // checkWriter returns a Stale error unless v has no writer, or writer is its token for a later
