@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/advice"
-	"github.com/localsnap/localsnap/internal/purpose"
 )
 
 // A clone can expire. The first Tick after its time moves it to /RecycleBin. No user confirms that deletion, so it
@@ -140,7 +138,7 @@ func (s *State) checkNoClones(v Volume) error {
 func (s *State) checkNoUserHolds(v Volume) error {
 	for _, n := range s.snapshotsOf(v) {
 		for _, h := range s.held(n) {
-			if !strings.HasPrefix(h.Owner, purpose.BackupHold) {
+			if h.byUser() {
 				return refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, v.Path, h.Owner)
 			}
 		}

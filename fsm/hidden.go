@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
@@ -49,8 +50,23 @@ func (s *State) hasClones(snapshot uuid.UUID) bool {
 	return s.count(byParent, children(snapshot, true))+s.count(byParent, children(snapshot, false)) > 0
 }
 
-// hide makes a snapshot with clones a hidden one. The caller has checked its holds and reservations.
-func (s *State) hide(n Snapshot) error {
+// overtakesBackup reports whether c deletes n although backups hold it. The deferred deletion of a shared snapshot
+// does so, because the owner cannot know when an administrator's backup reads that image.
+func (c DeleteSnapshot) overtakesBackup(s *State, n Snapshot) bool {
+	retiresImage := c.Deferred && !n.Share.IsZero()
+	holds := s.held(n)
+	onlyBackups := len(holds) > 0 && !slices.ContainsFunc(holds, Hold.byUser)
+	return retiresImage && onlyBackups
+}
+
+// hideForBackup hides a snapshot that a backup may be reading. It removes one that has neither clones nor readers.
+func (s *State) hideForBackup(n Snapshot) {
+	s.hide(n)
+	s.release(n.UUID)
+}
+
+// hideForClones hides a snapshot that has clones. The caller has checked its holds and reservations.
+func (s *State) hideForClones(n Snapshot) error {
 	switch {
 	case s.count(byReader, string(n.UUID[:])) > 0:
 		return refuse(SnapshotInUse, "snapshot %s of %s is attached", n.Name, n.Path)
@@ -58,6 +74,11 @@ func (s *State) hide(n Snapshot) error {
 		return refuse(SnapshotInUse, "snapshot %s of %s belongs to a move and has clones: flatten or delete them first", n.Name, n.Path)
 	}
 
+	s.hide(n)
+	return nil
+}
+
+func (s *State) hide(n Snapshot) {
 	s.keepForMove(n)
 	n.Hidden, n.Name, n.MadeBy = true, "", ByUser
 	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
@@ -69,7 +90,6 @@ func (s *State) hide(n Snapshot) error {
 		v.Saved = uuid.Nil
 		put(s, v)
 	}
-	return nil
 }
 
 // release removes a hidden snapshot once it has neither clones nor readers.

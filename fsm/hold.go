@@ -3,17 +3,23 @@ package fsm
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/internal/purpose"
 )
 
 // Hold protects a snapshot for a client, such as a backup that is reading it or will diff against
-// it. A held snapshot is deleted only with DeleteSnapshot.Held. A hold expires unless it is
-// renewed, because its owner may be gone.
+// it. A held snapshot is deleted only with DeleteSnapshot.Held, but see overtakesBackup. A hold expires
+// unless it is renewed, because its owner may be gone.
 type Hold struct {
 	Owner string // describes the holder to users; each owner has at most one hold per snapshot
 	Until uint64 // expiry on the cluster clock, in microseconds
 }
+
+// byUser reports whether the holder is not a backup.
+func (h Hold) byUser() bool { return !strings.HasPrefix(h.Owner, purpose.BackupHold) }
 
 const (
 	// maxHolds is the maximum number of holds per snapshot.

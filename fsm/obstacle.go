@@ -50,7 +50,7 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 			return c, false
 		}
 		c.UUID = n.UUID
-		return c, s.readerMayBeClosing(n)
+		return c, s.readerMayBeClosing(n) && !c.overtakesBackup(s, n)
 	}
 	return c, false
 }

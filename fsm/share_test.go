@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/purpose"
 )
 
 // withImage returns a state in which ann shares /gold@v1 with bob.
@@ -110,4 +112,26 @@ func TestDeferredVolumeNeedsNoBackup(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+func TestDeferredDeletionOfAnImageOvertakesABackup(t *testing.T) {
+	f := withImage(t)
+	hold := func(owner string) Command {
+		return HoldSnapshot{User: Root, Path: "/gold", Name: "v1", Owner: owner, Time: maxHoldTime}
+	}
+	retire := DeleteSnapshot{User: "ann", Path: "/gold", Name: "v1", Deferred: true}
+	reader := do(t, f, hold(purpose.BackupHold+"/mnt"), hold("audit"), Attach{Path: "/gold", Snapshot: "v1", ReadOnly: true}).(Grant)
+	rejects(t, f, retire, SnapshotInUse)
+
+	do(t, f, ReleaseSnapshot{User: Root, UUID: id(1), Owner: "audit"})
+	rejects(t, f, DeleteSnapshot{User: "ann", UUID: id(1)}, SnapshotInUse)
+	do(t, f, retire)
+	rejects(t, f, Delete{User: "ann", Path: "/gold"}, Occupied)
+
+	// The backup of the next image has yet to connect.
+	do(t, f, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(2)}, hold(purpose.BackupHold+"/mnt"))
+	rejects(t, f, retire, SnapshotInUse)
+	do(t, f, ShareSnapshot{User: "ann", UUID: id(2), All: true}, retire)
+
+	do(t, f, Detach{Attachment: reader.Attachment.ID}, Delete{User: "ann", Path: "/gold"})
 }

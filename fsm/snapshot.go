@@ -409,12 +409,16 @@ func (c DeleteSnapshot) delete(s *State) error {
 	if r, ok := s.snapshotReserved(n); ok {
 		return refuse(SnapshotInUse, "%v", s.reservedError("snapshot "+n.Name+" of "+n.Path, r))
 	}
+	if c.overtakesBackup(s, n) {
+		s.hideForBackup(n)
+		return nil
+	}
 	if holds := s.held(n); len(holds) > 0 && !c.Held {
 		return refuse(SnapshotInUse, "snapshot %s of %s is held for %s", n.Name, n.Path, holds[0].Owner)
 	}
 
 	if c.hides(s, n) {
-		return s.hide(n)
+		return s.hideForClones(n)
 	}
 	s.deleteSnapshot(n)
 	return nil

@@ -208,7 +208,9 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	if len(s.Holds) > 0 && !c.Held {
+	held := len(s.Holds) > 0 && !c.Held
+	retiresImage := c.Deferred && s.Shared() // the servers decide, because they ignore the holds of backups
+	if held && !retiresImage {
 		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}
 	if !c.Deferred {

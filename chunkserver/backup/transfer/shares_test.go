@@ -2,7 +2,9 @@ package transfer
 
 import (
 	"context"
+	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -105,6 +107,35 @@ func testRewindAddsNoShare(t *testing.T, a, b *site) {
 	f.restoreTo(b, RestoreAllOptions{At: time.Now()})
 
 	if got, _ := f.survey(b); got != "a<image b<image c*<image g@image" {
+		t.Errorf("restored %s", got)
+	}
+}
+
+// The owner replaces an image while its first backup holds it.
+func testRefreshDuringBackup(t *testing.T, a, b *site) {
+	f := newFamily(a, "/refresh")
+	f.share("image")
+	image, err := a.snapshots(f.ctx, f.g)
+	a.must(err)
+	_, content := f.survey(a)
+
+	refresh := sync.OnceFunc(func() {
+		f.must(f.API.DeleteSnapshot(f.ctx, client.DeleteSnapshotRequest{User: "ann", UUID: image[0].UUID, Deferred: true}))
+		f.publish()
+	})
+	intercept := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		if query := r.URL.Query(); query.Get("Action") == "GetChangedRanges" && query.Get("UUID") == image[0].UUID {
+			refresh()
+		}
+		return next.RoundTrip(r)
+	}
+	a.intercept.Store(&intercept)
+	f.backUp(f.dir)
+	a.intercept.Store(nil)
+	f.wantShares(a, "bob", "")
+
+	f.restoreTo(b, RestoreAllOptions{})
+	if got := f.compare(b, content); got != "a<image b<image g@image+all" {
 		t.Errorf("restored %s", got)
 	}
 }

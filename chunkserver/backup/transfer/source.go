@@ -28,7 +28,7 @@ type snapshot struct {
 // that renaming volumes neither breaks the backup nor gives it the data of another volume.
 func (c *Cluster) openSnapshot(v client.FileInfo, s client.Snapshot) *snapshot {
 	d := c.open("backup:" + s.UUID)
-	if s.Name != "" {
+	if keepsName := s.Name != "" && !s.Shared(); keepsName { // a shared snapshot can be deleted despite the hold
 		d.fallback = s.File + "@" + s.Name // for gateways before version 0.5.0
 	}
 	return &snapshot{device: d, cluster: c, volume: v, uuid: s.UUID, size: int64(s.FileLength), gaps: make(map[string]backup.Range)}

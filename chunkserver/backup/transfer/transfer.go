@@ -154,7 +154,9 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	if !made.Healed.IsZero() {
 		record.Healed = uint64(made.Healed.UnixMicro())
 	}
-	if err := send(ctx, c, c.API.RecordBackup, record); err != nil && !unsupported(err) {
+	err = send(ctx, c, c.API.RecordBackup, record)
+	retired := s.Shared() && snapshotGone(err) // its owner has deleted it meanwhile
+	if expected := retired || unsupported(err); err != nil && !expected {
 		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "err", err)
 	}
 	return made, nil
