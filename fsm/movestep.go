@@ -102,6 +102,7 @@ func (s *State) keepForMove(n Snapshot) {
 	}
 	n.UUID, n.Name, n.MadeBy = id, name, ByMove
 	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
+	n.Share = Share{}
 	put(s, n)
 }
 

@@ -135,3 +135,17 @@ func TestDeferredDeletionOfAnImageOvertakesABackup(t *testing.T) {
 
 	do(t, f, Detach{Attachment: reader.Attachment.ID}, Delete{User: "ann", Path: "/gold"})
 }
+
+// The mover keeps a copy of a snapshot that is deleted while it reads it.
+func TestDeletionDuringAMoveEndsTheShare(t *testing.T) {
+	m := newMover(t)
+	m.snapshot()
+	m.round()
+	image := m.do(snapshotOfV("image")).(Snapshot)
+	m.do(ShareSnapshot{User: Root, UUID: image.UUID, All: true})
+	m.snapshot()
+	m.advance(MoveStep{})
+
+	m.do(DeleteSnapshot{User: Root, UUID: image.UUID})
+	rejects(t, m.f, Clone{User: "guest", Path: "/v", Newest: true, Destination: "/job", Lazy: true, UUID: id(90)}, NotExist)
+}
