@@ -174,9 +174,8 @@ func (job *clusterBackup) knownEqual(ctx context.Context, a, b client.Snapshot) 
 func (job *clusterBackup) describeBases(ctx context.Context, previous *catalog) error {
 	before := cmp.Or(previous, new(catalog)).byID()
 	for id, v := range job.catalog.byID() {
-		if had := before[id]; had != nil {
-			v.Published = publish(had.Published, had.Bases) // version 0.8.0 records only the bases
-		}
+		had := cmp.Or(before[id], new(volumeEntry))
+		v.Published = publish(had.Published, had.Bases) // version 0.8.0 records only the bases
 		if err := job.addPublishedBases(ctx, v); err != nil {
 			return err
 		}
@@ -185,6 +184,7 @@ func (job *clusterBackup) describeBases(ctx context.Context, previous *catalog) 
 			v.Bases = append(v.Bases, baseEntry{Name: s.Name, Time: micros(s.Time), System: s.MadeBy != client.ByUser || s.Name == ""})
 		}
 		v.Published = publish(v.Published, v.Bases)
+		v.Unshared = v.unsharedSince(*had)
 	}
 	return nil
 }

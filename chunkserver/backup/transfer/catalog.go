@@ -126,6 +126,9 @@ type volumeEntry struct {
 	// Shares has the guests of the shared bases (shares.go).
 	Shares entries[shareEntry] `json:",omitempty"`
 
+	// Unshared has the times of the snapshots whose shares have ended, with the most recent end last.
+	Unshared entries[time.Time] `json:",omitempty"`
+
 	// Hidden has the times of the volume's hidden snapshots, whether they are bases or not.
 	Hidden entries[time.Time] `json:",omitempty"`
 

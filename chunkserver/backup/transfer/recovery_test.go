@@ -225,7 +225,7 @@ func TestRecovery(t *testing.T) {
 		{"noset", testGroupWithoutSet}, {"kin", testGroupClones}, {"resumed", testResumedSet}, {"space", testLackOfSpace},
 		{"deletion", testMassDeletion}, {"rewind", testRewoundGroup}, {"listings", testStandbyListings}, {"setlistings", testStandbySetListings},
 		{"hidden", testKilledWithHiddenBase},
-		{"shares", testStandbyFollowsShares}, {"unshared", testRewindAddsNoShare}, {"refresh", testRefreshDuringBackup},
+		{"shares", testStandbyFollowsShares}, {"unshared", testRewindAddsNoShare}, {"refresh", testRefreshDuringBackup}, {"retired", testStandbyDropsOldImages},
 		{"protection", testStandbyFollowsProtection}, {"protectedlater", testRewindKeepsProtection},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {

@@ -95,7 +95,7 @@ func (job *clusterRestore) settleParents(ctx context.Context) (errs error) {
 		if !restored || waiting[r.entry.ID] {
 			continue
 		}
-		err := r.hideSnapshots(ctx)
+		err := r.deleteObsolete(ctx)
 		if err == nil && r.activatesLast {
 			err = r.activate(ctx)
 		}
@@ -106,10 +106,10 @@ func (job *clusterRestore) settleParents(ctx context.Context) (errs error) {
 	return errs
 }
 
-// hideSnapshots hides the snapshots that are hidden at the source. In a volume that is in service, it leaves
-// the users' snapshots alone.
-func (r *volumeRestore) hideSnapshots(ctx context.Context) error {
-	if len(r.entry.Hidden) == 0 || r.file.Restored == nil {
+// deleteObsolete deletes the snapshots that the source has hidden or retired. Their clones keep the data. In a volume
+// that is in service, it leaves the users' snapshots alone.
+func (r *volumeRestore) deleteObsolete(ctx context.Context) error {
+	if len(r.entry.Hidden)+len(r.entry.Unshared) == 0 || r.file.Restored == nil {
 		return nil
 	}
 	have, err := r.snapshots(ctx, r.file.File)
@@ -119,13 +119,15 @@ func (r *volumeRestore) hideSnapshots(ctx context.Context) error {
 
 	follows := r.Follow && stateOf(r.file) == client.Standby
 	for _, s := range have {
-		mayHide := s.UUID != r.file.Restored.Snapshot && (follows || s.MadeBy == client.ByBackup)
-		if !mayHide || !slices.ContainsFunc(r.entry.Hidden, micros(s.Time).Equal) {
+		mayDelete := s.UUID != r.file.Restored.Snapshot && (follows || s.MadeBy == client.ByBackup)
+		hidden := slices.ContainsFunc(r.entry.Hidden, micros(s.Time).Equal)
+		obsolete := hidden || r.entry.retired(micros(s.Time))
+		if !mayDelete || !obsolete {
 			continue
 		}
 		err := send(ctx, r.Cluster, r.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: r.User, UUID: s.UUID, Deferred: true})
 		if _, rejected := errors.AsType[*client.Error](err); rejected { // it is held or attached
-			r.Log.Warn("cannot hide a snapshot that the source has deleted", "snapshot", s.File+"@"+s.Name, "err", err)
+			r.Log.Warn("cannot delete a snapshot that the source has deleted or no longer shares", "snapshot", s.File+"@"+s.Name, "err", err)
 		} else if err != nil {
 			return err
 		}

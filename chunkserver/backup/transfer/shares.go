@@ -32,6 +32,27 @@ func (v volumeEntry) shareAt(t time.Time) shareEntry {
 
 func (e shareEntry) exists() bool { return e.All || len(e.With) > 0 }
 
+// maxUnshared bounds volumeEntry.Unshared. A standby site that misses more ends of shares keeps the older snapshots.
+const maxUnshared = 256
+
+// unsharedSince returns v.Unshared, given the volume's entry in the previous catalog.
+func (v volumeEntry) unsharedSince(previous volumeEntry) []time.Time {
+	times := slices.Clone(previous.Unshared)
+	for _, share := range previous.Shares {
+		times = append(times, share.Time)
+	}
+
+	times = slices.DeleteFunc(times, func(t time.Time) bool { return v.shareAt(t).exists() })
+	return times[max(0, len(times)-maxUnshared):]
+}
+
+// retired reports whether the snapshot of a time was once shared, and is no longer a base. A standby site deletes
+// its copy, or it would gain an image with each refresh.
+func (v volumeEntry) retired(t time.Time) bool {
+	isBase := slices.ContainsFunc(v.Bases, func(b baseEntry) bool { return b.Time.Equal(t) })
+	return !isBase && slices.ContainsFunc(v.Unshared, t.Equal)
+}
+
 // shareable returns the user snapshots of a list.
 func shareable(snapshots []client.Snapshot) []client.Snapshot {
 	return slices.DeleteFunc(slices.Clone(snapshots), func(s client.Snapshot) bool { return s.MadeBy != client.ByUser })

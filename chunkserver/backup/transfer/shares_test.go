@@ -139,3 +139,25 @@ func testRefreshDuringBackup(t *testing.T, a, b *site) {
 		t.Errorf("restored %s", got)
 	}
 }
+
+func testStandbyDropsOldImages(t *testing.T, a, b *site) {
+	f := newFamily(a, "/retired")
+	f.share("image")
+	f.takeSnapshot("v1")
+	f.share("v1")
+	f.backUp(f.dir)
+	f.restoreTo(b, RestoreAllOptions{Follow: true})
+	b.must(failed(b.API.CreateSnapshot(f.ctx, client.CreateSnapshotRequest{User: "ann", File: f.g, Name: "local"})))
+
+	f.unshare("image") // it still has clones
+	f.takeSnapshot("v2")
+	f.share("v2")
+	f.must(f.API.DeleteSnapshot(f.ctx, client.DeleteSnapshotRequest{User: "ann", File: f.g, Name: "v1", Deferred: true}))
+	f.backUp(f.dir) // the standby site misses this one
+	f.backUp(f.dir)
+	f.restoreTo(b, RestoreAllOptions{Follow: true})
+
+	if got, _ := f.survey(b); got != "a<image b<image g@image@local@v2+all" {
+		t.Errorf("the standby site has %s", got)
+	}
+}
