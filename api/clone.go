@@ -134,6 +134,9 @@ func getFamily(p *params) operation {
 		for i, r := range family {
 			answer.Family[i].FileInfo = renderVolume(m, s, p.now, r.Volume)
 			answer.Family[i].Parent = renderParent(s, r)
+			if v := r.Volume; v.Path == file {
+				answer.Flattened = v.Origin != nil && v.Parent == uuid.Nil
+			}
 		}
 		answer.GuestClones, err = countGuestClones(s, user, file, "")
 		return answer, err

@@ -26,6 +26,25 @@ func TestPageChangesAnExpiry(t *testing.T) {
 	checkPage(t, "a removal", text, []string{"no longer disposable", "<dt>Expires<dd>never"}, []string{">disposable<"})
 }
 
+func TestPageOffersAnExpiryWhereTheAPIAcceptsOne(t *testing.T) {
+	w := withDisposable(t)
+	b := browse(t, w)
+	offer := []string{"/do/expire?"}
+	_, text, _ := b.get("/volume?file=/v")
+	checkPage(t, "a volume that is no clone", text, []string{"/do/clone?"}, offer)
+
+	w.must(t, fsm.Flatten{User: "ann", Path: "/job"})
+	w.must(t, fsm.FlattenDone{Volume: w.volume(t, "/job").ID})
+	_, text, at := b.submit("/do/remove-expiry?File=/job", "File", "/job")
+	checkPage(t, "a flattened clone", text, offer, nil)
+
+	disk := uuid.New()
+	w.must(t, fsm.Reserve{User: "ann", Path: "/job", Machine: "m", Device: "d", UUID: disk})
+	w.must(t, fsm.BeginUpdate{User: "ann", Reservation: disk, Cluster: "c", Source: "s", Size: 1 << 30, Overwrite: true})
+	_, text, _ = b.get(at)
+	checkPage(t, "a standby volume", text, []string{"/do/clone?"}, offer)
+}
+
 func TestLateCopyRepeatsTheWarning(t *testing.T) {
 	w := withDisposable(t)
 	for range 2 {

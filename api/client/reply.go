@@ -256,7 +256,8 @@ type FamilyReply struct {
 	Family []Relative
 	More   bool // descendants beyond the first 200 were omitted
 
-	GuestClones GuestClones `json:",omitzero"` // of the volume itself
+	GuestClones GuestClones `json:",omitzero"`  // of the volume itself
+	Flattened   bool        `json:",omitempty"` // the volume was created as a clone, and no longer has a parent
 }
 
 // Relative is a volume and the snapshot that it reads from. A Parent without a Name is a hidden

@@ -28,6 +28,8 @@ type volumeView struct {
 	Graphs  *graphs
 	Rate    overview.Rate
 
+	flattened bool // see client.FamilyReply
+
 	List      *listing
 	Snapshots []snapshotRow
 
@@ -63,6 +65,13 @@ func (v *volumeView) URI() string {
 		names[i] = url.PathEscape(name)
 	}
 	return "nbd+unix:///" + strings.Join(names, "/") + "?socket=/run/localsnap-gateway/nbd.sock"
+}
+
+// MayExpire reports whether the API would give the volume an expiry.
+func (v *volumeView) MayExpire() bool {
+	clone := v.flattened || v.Status == client.Unflattened || v.Status == client.Flattening
+	standby := v.Restored != nil && v.Restored.State == client.Standby
+	return clone && !standby && v.Protection != client.Protected
 }
 
 // inTrash reports whether file is the path of a deleted volume.
@@ -104,6 +113,7 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 		return err
 	}
 	view.Lineage, view.Guests = newLineage(file, family), family.GuestClones
+	view.flattened = family.Flattened
 	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: v.user(), File: file})
 	if failed(err) {
 		return err
