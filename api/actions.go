@@ -115,6 +115,7 @@ var actions = map[string]action{
 	"GetHistory":     {handle: getHistory, rights: owners | readers},
 	"GetRanking":     {handle: getRanking, rights: owners | readers},
 
+	// A session leaves only the note of CreateLogin. Two more would displace the notes about changes.
 	"RedeemLogin":         {handle: redeemLogin, rights: anonymous},
 	"Logout":              {handle: logout, rights: anyUser | readers},
 	"RecordBackupFailure": {handle: recordBackupFailure, rights: owners},
@@ -180,7 +181,7 @@ var actions = map[string]action{
 	"MaintainNode":   {handle: maintainNode, rights: admins},
 	"RestartCluster": {handle: restartCluster, rights: admins},
 
-	"CreateJoinToken": {handle: createJoinToken, rights: admins},
+	"CreateJoinToken": {handle: createJoinToken, rights: admins, audit: notes("a join token was created for node %s", "Name"), probe: probeMachines},
 	"ListMachines":    {handle: listMachines, rights: admins | readers},
 	"RevokeMachine":   {handle: revokeMachine, rights: admins, audit: notes("the certificate of node %s was revoked", "Name"), probe: probeMachines},
 

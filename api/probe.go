@@ -80,7 +80,7 @@ func probePools(_ Metadata, s *fsm.State, _ *params) string {
 }
 
 func probeMachines(_ Metadata, s *fsm.State, _ *params) string {
-	return fmt.Sprint(s.RevokedKeys(), len(s.JoinTokens()))
+	return fingerprint(s.RevokedKeys()) + fingerprint(s.JoinTokens())
 }
 
 func probeSettings(_ Metadata, s *fsm.State, _ *params) string { return fingerprint(s.Settings()) }
