@@ -41,9 +41,9 @@ var (
 // dataService is the runtime state of the data routes.
 type dataService struct {
 	api       *service
-	self      *http.Client                           // calls api without a connection
-	exportsOf func(user string) (nbd.Exports, error) // see Server.Exports
-	anonymous bool                                   // see Server.AnonymousData
+	self      *http.Client                                       // calls api without a connection
+	exportsOf func(user string, admin bool) (nbd.Exports, error) // see Server.Exports
+	anonymous bool                                               // see Server.AnonymousData
 	streams   *streams.Table
 	memory    *nbd.Memory
 }
@@ -143,14 +143,6 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 // socketKey is the context key of the net.Conn on which a request has arrived.
 type socketKey struct{}
 
-// exports returns the volumes and snapshots that the holder of a token may open.
-func (d *dataService) exports(rights streams.Rights) (nbd.Exports, error) {
-	if rights.Admin {
-		return d.exportsOf(fsm.Root)
-	}
-	return d.exportsOf(rights.User)
-}
-
 // serveNBD is the dataHandler of the WebSocket.
 func (d *dataService) serveNBD(ctx context.Context, w http.ResponseWriter, r *http.Request, rights streams.Rights) error {
 	if rights.ReadOnly {
@@ -159,7 +151,7 @@ func (d *dataService) serveNBD(ctx context.Context, w http.ResponseWriter, r *ht
 	if r.Header.Get("Upgrade") == "" {
 		return refuse(client.BadRequest, "%s requires a WebSocket: a load balancer must pass the headers Upgrade and Connection", tunnel.Path)
 	}
-	exports, err := d.exports(rights)
+	exports, err := d.exportsOf(rights.User, rights.Admin)
 	if err != nil {
 		return err
 	}

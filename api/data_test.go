@@ -108,8 +108,8 @@ func withDataRig(t *testing.T, format uint64, anonymous bool, test func(*testing
 
 		leader := Server{Metadata: r, Log: log}
 		follower := Server{Metadata: &member{leader: back.Addr().String()}, Dial: memnet.Dial, Log: log, AnonymousData: anonymous, MaxRequests: 8}
-		follower.Exports = func(user string) (nbd.Exports, error) {
-			r.actsAs.Store(user)
+		follower.Exports = func(user string, admin bool) (nbd.Exports, error) {
+			r.actsAs.Store(fmt.Sprint(user, " admin=", admin))
 			return &r.image, nil
 		}
 		launch.Run(t, func(ctx context.Context) error { return leader.Run(ctx, back) })
@@ -203,7 +203,7 @@ func TestDataRights(t *testing.T) {
 		}
 
 		r.expect("a read-only data token", 200, 403, r.token(fsm.Token{User: "ann", Data: true, ReadOnly: true}))
-		for user, token := range map[string]string{"ann": data, "root": r.token(fsm.Token{User: "ops", Admin: true, Data: true})} {
+		for user, token := range map[string]string{"ann admin=false": data, "ops admin=true": r.token(fsm.Token{User: "ops", Admin: true, Data: true})} {
 			r.expect(user, 200, 101, token)
 			if got := r.actsAs.Load(); got != user {
 				t.Errorf("the gateway acts as %q, want %q", got, user)

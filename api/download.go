@@ -69,7 +69,7 @@ func (d *dataService) serveDownload(ctx context.Context, w http.ResponseWriter, 
 }
 
 func (d *dataService) openSnapshot(ctx context.Context, rights streams.Rights, id uuid.UUID) (nbd.Device, error) {
-	exports, err := d.exports(rights)
+	exports, err := d.exportsOf(rights.User, rights.Admin)
 	if err != nil {
 		return nil, err
 	}

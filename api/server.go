@@ -121,7 +121,7 @@ type Server struct {
 
 	// Exports, if not nil, returns the volumes and snapshots that a user may open through the data routes. Only Run
 	// serves those routes.
-	Exports func(user string) (nbd.Exports, error)
+	Exports func(user string, admin bool) (nbd.Exports, error)
 	// AnonymousData opens the data routes to every caller, as long as the cluster requires no authentication.
 	AnonymousData bool
 

@@ -7,15 +7,21 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // RemoteExports returns the exports for one connection of a user whom the caller has authenticated.
+// An administrator can open the volumes of all users.
 //
 // A load balancer may keep such a connection open after its client has left, and deliver its writes late. So the
 // client can open only snapshots, and reservations with a connection number. Rate limits apply to all its requests.
-func (g *Gateway) RemoteExports(user string) nbd.Exports {
+func (g *Gateway) RemoteExports(user string, admin bool) nbd.Exports {
 	// A user can have many clients, so the name must not make one of them look like another that reconnects.
-	return remoteExports{exports{gateway: g, client: Client{Name: uuid.NewString(), User: user}, holder: user}}
+	client := Client{Name: uuid.NewString(), User: user}
+	if admin {
+		client.User = fsm.Root
+	}
+	return remoteExports{exports{gateway: g, client: client, holder: user}}
 }
 
 type remoteExports struct{ exports }

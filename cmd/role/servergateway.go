@@ -24,7 +24,7 @@ type serverGateway struct {
 }
 
 // exports implements api.Server.Exports.
-func (g *serverGateway) exports(user string) (nbd.Exports, error) {
+func (g *serverGateway) exports(user string, admin bool) (nbd.Exports, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
@@ -35,7 +35,7 @@ func (g *serverGateway) exports(user string) (nbd.Exports, error) {
 		}
 		g.session, g.volumes = session, gateway.New(session, 0)
 	}
-	return g.volumes.RemoteExports(user), nil
+	return g.volumes.RemoteExports(user, admin), nil
 }
 
 func (g *serverGateway) config() volume.Config {

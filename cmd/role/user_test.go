@@ -47,11 +47,21 @@ func TestDisablingAUserEndsItsConnections(t *testing.T) {
 	user, admin := withCertificate(identity.User), withCertificate(identity.Admin)
 	token := nbd.Client{Dialer: &tunnel.Dialer{HTTP: c.ann.HTTP, Servers: c.ann.URLs(), Token: c.ann.Token}}
 	stopping := []func() bool{open(user, reserve("/disk")), open(admin, "/v"), open(token, "/v@s")}
+
+	// An administrator's token with ann's name opens another user's snapshot.
+	secret, hash = client.NewToken()
+	succeed(t, c.admin.CreateToken(ctx, client.CreateTokenRequest{Hash: hash, For: "ann", Admin: true, Data: true}))
+	succeed(t, c.admin.CreateFile(ctx, client.CreateFileRequest{User: "eve", File: "/w", Size: 1}))
+	_, err := c.admin.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: "eve", File: "/w", Name: "s"})
+	succeed(t, err)
+	adminToken := nbd.Client{Dialer: &tunnel.Dialer{HTTP: c.ann.HTTP, Servers: c.ann.URLs(), Token: secret}}
+	stopping = append(stopping, open(adminToken, "/w@s"))
+
 	joined := open(nbd.Client{Address: g.unix.Addr().String()}, reserve("/joined"))
 	reserve("/off")
 
 	// A heartbeat that was in flight can omit the newest client.
-	const want = "[{/disk  m stops} {/joined  m continues} {/off  m disconnected} {/v   stops} {/v s  stops}] []"
+	const want = "[{/disk  m stops} {/joined  m continues} {/off  m disconnected} {/v   stops} {/v s  stops} {/w s  stops}] []"
 	polltest.Await(t, want, func() bool {
 		effects, err := c.admin.CheckDisableUser(ctx, ann)
 		return err == nil && fmt.Sprint(effects.Disks, effects.Gaps) == want
@@ -59,7 +69,7 @@ func TestDisablingAUserEndsItsConnections(t *testing.T) {
 
 	refused := func() {
 		t.Helper()
-		for _, through := range []nbd.Client{user, admin, token} {
+		for _, through := range []nbd.Client{user, admin, token, adminToken} {
 			if _, err := through.Open(ctx, "/v@s"); !strings.Contains(fmt.Sprint(err), "ann is disabled") {
 				t.Errorf("a new connection: %v", err)
 			}
