@@ -223,7 +223,10 @@ func (s *scene) followUp() {
 		s.refusal = nil
 		s.playHarmless(step)
 	}
+	s.checkInvariants()
+}
 
+func (s *scene) checkInvariants() {
 	s.State().setMeta(metaApplied, s.applied)
 	c := checker{State: s.State()}
 	c.run(c.volumes, c.snapshots, c.purges, c.attachments, c.reservations, c.moves)
