@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 	"unicode"
 
@@ -134,9 +133,9 @@ func tokenOf(r *http.Request) string {
 	return strings.TrimSpace(text[len(bearer):])
 }
 
-// connection caches the verification of one connection's certificate.
+// connection is an accepted connection. It caches the verification of the client's certificate.
 type connection struct {
-	socket syscall.RawConn // for hungUp; may be nil
+	socket net.Conn
 
 	once     sync.Once
 	peer     identity.Holder
@@ -148,7 +147,15 @@ type connection struct {
 type connectionKey struct{}
 
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
-	return context.WithValue(ctx, connectionKey{}, &connection{socket: socketOf(conn)})
+	return context.WithValue(ctx, connectionKey{}, &connection{socket: conn})
+}
+
+// socketOf returns the connection on which r has arrived, or nil unless Server.Run has accepted it.
+func socketOf(r *http.Request) net.Conn {
+	if c, ok := r.Context().Value(connectionKey{}).(*connection); ok {
+		return c.socket
+	}
+	return nil
 }
 
 // peerOf returns the holder of the certificate on r's connection.
@@ -171,7 +178,7 @@ func reconsiderRejected(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connectionKey{}).(*connection); ok && c.rejected.Load() {
 			w.Header().Set("Connection", "close")
-			r = r.WithContext(withConnection(r.Context(), nil))
+			r = r.WithContext(withConnection(r.Context(), c.socket))
 		}
 		h.ServeHTTP(w, r)
 	})

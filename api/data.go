@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"time"
 
@@ -120,8 +119,8 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 	if err := admit(r); err != nil {
 		return err
 	}
-	socket, ok := r.Context().Value(socketKey{}).(net.Conn)
-	if !ok || d.exportsOf == nil {
+	socket := socketOf(r)
+	if socket == nil || d.exportsOf == nil {
 		return errNoGateway
 	}
 
@@ -139,9 +138,6 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 		return err
 	})
 }
-
-// socketKey is the context key of the net.Conn on which a request has arrived.
-type socketKey struct{}
 
 // serveNBD is the dataHandler of the WebSocket.
 func (d *dataService) serveNBD(ctx context.Context, w http.ResponseWriter, r *http.Request, rights streams.Rights) error {

@@ -43,6 +43,9 @@ type limitedConn struct {
 	release func()
 }
 
+// NetConn returns the underlying connection.
+func (c *limitedConn) NetConn() net.Conn { return c.Conn }
+
 func (c *limitedConn) Close() error {
 	defer c.release()
 	return c.Conn.Close()

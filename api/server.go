@@ -175,7 +175,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		ReadTimeout:       service.timeout + slack,
 		WriteTimeout:      service.timeout + 2*slack,
 		IdleTimeout:       idleTimeout,
-		ConnContext:       connContext,
+		ConnContext:       withConnection,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(service.log.Handler(), slog.LevelWarn),
 	}
@@ -203,11 +203,6 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		return fmt.Errorf("serve API: %w", errors.Join(err, service.drain(server)))
 	}
 	return <-drained
-}
-
-// connContext returns the context for the requests of a new connection.
-func connContext(ctx context.Context, conn net.Conn) context.Context {
-	return context.WithValue(withConnection(ctx, conn), socketKey{}, conn)
 }
 
 func (s *Server) peerListener() net.Listener {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/hangup"
 )
 
 func TestHangUpBelowTLS(t *testing.T) {
@@ -21,11 +22,11 @@ func TestHangUpBelowTLS(t *testing.T) {
 	defer conn.Close()
 
 	secured := turn.NewTLSConn(conn, new(tls.Config), tls.Server).Conn // as in nbd.Server.ExportsOf
-	if hungUp(secured) {
+	if hangup.Received(secured) {
 		t.Error("an open connection counts as closed")
 	}
 	listener.Close() // closes the other end, which is still in its queue
-	if !hungUp(secured) {
+	if !hangup.Received(secured) {
 		t.Error("a closed connection counts as open")
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/hangup"
 )
 
 // ExportsOf returns the exports that a connection's client may use.
@@ -126,7 +127,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 			return nil, nbdError(err)
 		}
 		_, options := cutOptions(name)
-		d, err := e.gateway.openDisk(ctx, e.client, reservation, options, func() bool { return hungUp(e.conn) })
+		d, err := e.gateway.openDisk(ctx, e.client, reservation, options, func() bool { return hangup.Received(e.conn) })
 		if err != nil {
 			return nil, nbdError(err)
 		}

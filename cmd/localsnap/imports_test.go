@@ -21,6 +21,7 @@ var imports = map[string][]string{
 		"fsm",
 		"internal/advice",
 		"internal/copyspace",
+		"internal/hangup",
 		"internal/hosts",
 		"internal/inprocess",
 		"internal/inventory",
@@ -198,6 +199,7 @@ var imports = map[string][]string{
 		"cluster/identity",
 		"cluster/local",
 		"fsm",
+		"internal/hangup",
 	},
 	"chunkserver/internal/race": {},
 	// Knows no store and no copyset: it only orders messages.
@@ -930,6 +932,7 @@ var imports = map[string][]string{
 	},
 	"internal/envfile":       {},
 	"internal/flock":         {},
+	"internal/hangup":        {},
 	"internal/hosts":         {},
 	"internal/inprocess":     {},
 	"internal/memfile":       {},

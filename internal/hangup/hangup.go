@@ -1,4 +1,5 @@
-package gateway
+// Package hangup detects that a peer has closed a connection, without reading from it.
+package hangup
 
 import (
 	"net"
@@ -7,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hungUp reports whether the peer has closed or shut down its end of a connection, even if unread
-// data remains.
-func hungUp(conn net.Conn) bool {
-	if secured, ok := conn.(interface{ NetConn() net.Conn }); ok {
-		return hungUp(secured.NetConn())
+// Received reports whether the peer has closed or shut down its end of a connection, even if unread
+// data remains. It returns false if conn is nil, or has no socket.
+func Received(conn net.Conn) bool {
+	if upper, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		return Received(upper.NetConn())
 	}
 	plain, ok := conn.(syscall.Conn)
 	if !ok {
