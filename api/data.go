@@ -131,7 +131,7 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 		err := handle(ctx, w, r, rights)
 		if reason := context.Cause(ctx); reason != nil {
 			d.api.log.Info("api: closed a data stream", "user", rights.User, "client", r.RemoteAddr, "reason", reason)
-			return nil
+			return err // the socket may still be open, and net/http would send an empty success
 		}
 
 		stop() // the connection can serve further requests

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -365,6 +366,27 @@ func TestDataDownload(t *testing.T) {
 
 		r.send("GET", imagePath, "")
 		r.expectOpenAfter(downloadStall+time.Second, 0)
+	})
+}
+
+// A stream ends while its snapshot is being opened. The reply can leave before the socket closes, and must not
+// look like an empty image.
+func TestDataStreamEndsBeforeItsReply(t *testing.T) {
+	withDataRig(t, fsm.Format, true, func(t *testing.T, r *dataRig) {
+		server := Server{Metadata: r, AnonymousData: true, Exports: func(string, bool) (nbd.Exports, error) { return &r.image, nil }}
+		data := server.service(nil).data
+		interrupted := data.route(func(ctx context.Context, _ http.ResponseWriter, _ *http.Request, _ streams.Rights) error {
+			go data.streams.Close()
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+
+		socket, _ := net.Pipe()
+		reply := httptest.NewRecorder()
+		interrupted(reply, httptest.NewRequestWithContext(withConnection(t.Context(), socket), "GET", imagePath, nil), nil)
+		if reply.Code != http.StatusServiceUnavailable {
+			t.Errorf("the reply has status %d: %q", reply.Code, reply.Body)
+		}
 	})
 }
 
