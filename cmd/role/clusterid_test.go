@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/internal/launch"
@@ -54,6 +55,17 @@ func TestGatewaySkipsForeignLeader(t *testing.T) {
 		if _, err := session.Attach(ctx, wire.Open{Path: "/v"}); err != nil {
 			t.Error(err)
 		}
+
+		// A server's own gateway starts with the first data request, and may try the stranger first.
+		config := (&serverGateway{server: f.servers[f.leader()].server}).config()
+		config.Servers = slices.Insert(config.Servers, 0, rebuilt.At.Control().String())
+		late, err := volume.Connect(config)
+		succeed(t, err)
+		defer late.Close()
+		if _, err := late.Stat(ctx, "/v", ""); err != nil {
+			t.Errorf("the gateway of a server: %v", err)
+		}
+
 		servers, err := clientOf(t, slices.Delete(slices.Clone(f.addresses), i, i+1)).ListServers(ctx, client.ListServersRequest{})
 		namesStranger := func(f doctor.Finding) bool { return strings.Contains(f.What, stranger.node.Cluster().String()) }
 		if !slices.ContainsFunc(doctor.Judge(&doctor.Evidence{Servers: servers}), namesStranger) {
@@ -102,4 +114,21 @@ func TestNodeTakesClusterFromItsDrives(t *testing.T) {
 		t.Fatal(err)
 	}
 	remote.Close(true)
+}
+
+// A restore keeps the cluster's ID, so a gateway that has run since before the backup accepts the new leader.
+func TestGatewaySurvivesRestore(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		places := scattered(1)[:2]
+		v := startViews(t, places...)
+		v.create("/v", 1)
+		v.write("/v", places[0])
+		running := v.session
+
+		v.restore(v.backup())
+		_, err := running.Stat(v.ctx, "/v", "")
+		succeed(t, err)
+		v.write("/v", places[1])
+		v.compare()
+	})
 }

@@ -1,6 +1,7 @@
 package role
 
 import (
+	"context"
 	"fmt"
 	"sync"
 
@@ -45,7 +46,7 @@ func (g *serverGateway) config() volume.Config {
 	run := uuid.NewString()
 	config := volume.Config{
 		Gateway: inventory.ServerGatewayPrefix + s.ID + ":" + run, Run: run, Build: s.Version, Log: s.log,
-		Dial: s.network.dialer(s.Identity, identity.Server, identity.Chunkserver), Near: s.near,
+		Dial: s.network.dialer(s.Identity, identity.Server, identity.Chunkserver), Near: s.near, Cluster: g.clusterID,
 	}
 	for _, member := range append(s.node.Servers(), s.node.Self()) { // a server that is joining knows no members yet
 		config.Servers = append(config.Servers, member.Control)
@@ -54,6 +55,14 @@ func (g *serverGateway) config() volume.Config {
 		config.Local, config.Secondary, config.Deposit = n.localServer, n.localSecondary, n.deposit
 	}
 	return config
+}
+
+// clusterID returns the server's cluster, or "" while that is unknown. Its tokens must open no other cluster's volumes.
+func (g *serverGateway) clusterID(context.Context) string {
+	if id := g.server.node.Cluster(); id != uuid.Nil {
+		return id.String()
+	}
+	return ""
 }
 
 // close must follow the end of all streams.

@@ -192,6 +192,19 @@ func (c *testCluster) wantRenewed(m machine, want bool) {
 	}
 }
 
+// A second cluster with the same CA has no record of the machine's key, so it cannot redirect the machine.
+func TestCheckInSkipsForeignLeader(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	m := c.join(c.token(profile("m2", "gateway")), t.TempDir())
+	stranger := c.serve(c.first, newMetadata(t))
+
+	reply, err := CheckIn(t.Context(), m.Identity, []string{stranger, c.address})
+	if err != nil || !reflect.DeepEqual(reply.Servers, []string{c.address}) {
+		t.Errorf("the machine learns the servers %v, %v; want %s", reply.Servers, err, c.address)
+	}
+}
+
 func TestJoin(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
