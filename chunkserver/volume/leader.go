@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -21,14 +23,22 @@ const (
 	// leaderTimeout bounds a server's handshake, and the leader's reply to a heartbeat or a
 	// resume. After that the session tries another server.
 	leaderTimeout = 3 * time.Second
+	// strangerReminder is how often a session logs that it finds only another cluster.
+	strangerReminder = time.Minute
 )
 
 // keepConnected maintains a connection to the leader until the session ends. Each new
 // connection first resumes all attachments.
 func (s *Session) keepConnected() {
 	pause := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
+	warnOfStranger := rate.Sometimes{Interval: strangerReminder}
 	for s.ctx.Err() == nil {
 		conn, err := s.findLeader()
+		if errors.Is(err, wire.ErrForeign) {
+			warnOfStranger.Do(func() {
+				s.log.Warn("only another cluster's leader responds; if you have replaced the cluster on purpose, restart this gateway", "err", err)
+			})
+		}
 		if err == nil {
 			renewed := time.Now()
 			if err = s.resume(conn); err == nil {
