@@ -3,7 +3,7 @@
 //
 // # Keepalive
 //
-// Both ends send a ping every five seconds. An end takes its peer for dead only if a read has waited 15 seconds
+// Both ends send a ping every five seconds. An end takes its peer for dead only if it has waited 15 seconds
 // without any input. It does not require pongs, because a peer that has stopped reading sends none. Such a peer still
 // sends its own pings, so backpressure never ends a connection.
 package tunnel
@@ -61,6 +61,7 @@ func newConn(ws *websocket.Conn, l *link, input *bufio.Reader) *conn {
 	c := &conn{Conn: l.conn, ws: ws, link: l, input: input, stop: stop}
 	c.background.Go(func() { c.sendPings(ctx) })
 	c.background.Go(func() { l.sendControlFrames(ctx) })
+	c.background.Go(func() { l.in.watchPauses(ctx) })
 	return c
 }
 
@@ -127,7 +128,7 @@ func (c *conn) BeforeWait(fn func()) { c.link.beforeWait = fn }
 // Readable reports whether unread input is known to have arrived. Only the connection's reader may call it.
 func (c *conn) Readable() bool {
 	buffered := c.input != nil && c.input.Buffered() > 0
-	return buffered || c.link.socket.hasInput()
+	return buffered || c.link.in.hasInput()
 }
 
 func (c *conn) Write(p []byte) (int, error) {

@@ -3,7 +3,6 @@ package tunnel
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -13,8 +12,6 @@ import (
 // closeTimeout bounds the wait to send the last TLS alert to a peer that has stopped reading.
 const closeTimeout = 100 * time.Millisecond
 
-var errSilent = fmt.Errorf("the peer has sent nothing for %v", maxSilence)
-
 // buffers holds output until it is sent. An idle connection has none.
 var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
@@ -23,15 +20,14 @@ func recycle(b *bytes.Buffer) {
 	buffers.Put(b)
 }
 
-// A link is the connection as the WebSocket library sees it. Its Read detects a silent peer. Its Write only queues
-// the frames, for two reasons. The library closes a connection on which a ping or pong has to wait for five seconds.
+// A link is the connection as the WebSocket library sees it. Its Write only queues the frames, for two reasons.
+// The library closes a connection on which a ping or pong has to wait for five seconds.
 // And the library's client writes in pieces of 4 KiB, each of which would cost a system call.
 type link struct {
 	conn       net.Conn
-	in         io.Reader   // reads conn, after the input that net/http has buffered
-	socket     *socket     // below the TLS of conn; may be nil
-	silence    *time.Timer // runs while Read waits
-	beforeWait func()      // see conn.BeforeWait; may be nil
+	in         *receiver
+	socket     *socket // below the TLS of conn; may be nil
+	beforeWait func()  // see conn.BeforeWait; may be nil
 
 	sending chan struct{} // a semaphore that the caller of flush holds
 	sendErr error         // the first failure; guarded by sending
@@ -43,24 +39,17 @@ type link struct {
 }
 
 func newLink(conn net.Conn, in io.Reader) *link {
-	l := &link{conn: conn, in: in, socket: socketBelow(conn), sending: make(chan struct{}, 1), wake: make(chan struct{}, 1)}
-	l.socket.startReadAhead()
-	l.silence = time.AfterFunc(maxSilence, func() { Abort(conn) })
-	l.silence.Stop()
-	return l
+	return &link{
+		conn: conn, in: newReceiver(conn, in), socket: socketBelow(conn),
+		sending: make(chan struct{}, 1), wake: make(chan struct{}, 1),
+	}
 }
 
 func (l *link) Read(p []byte) (int, error) {
 	if l.beforeWait != nil {
 		l.beforeWait()
 	}
-
-	l.silence.Reset(maxSilence)
-	n, err := l.in.Read(p)
-	if expired := !l.silence.Stop(); expired {
-		return 0, errSilent
-	}
-	return n, err
+	return l.in.Read(p)
 }
 
 // Write queues p, and never blocks.

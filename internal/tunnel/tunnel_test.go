@@ -10,12 +10,14 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/coder/websocket"
 
+	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/internal/memnet"
 )
 
@@ -117,6 +119,72 @@ func TestDeadPeer(t *testing.T) {
 		}
 		if err := <-written; err == nil || time.Since(began) != 15*time.Second {
 			t.Errorf("the write ends after %v with %v", time.Since(began), err)
+		}
+	})
+}
+
+// An NBD server reads no further request while its replies are blocked.
+func TestDeadPeerEndsWriteWithoutRead(t *testing.T) {
+	bothWays(t, func(t *testing.T, a, b *conn) {
+		b.stop()
+		go b.Write([]byte("request"))
+		defer time.AfterFunc(time.Minute, func() { a.Close() }).Stop()
+
+		began := time.Now()
+		_, err := a.Write(make([]byte, batchSize))
+		if took := time.Since(began); err == nil || took > maxSilence+2*pauseCheck {
+			t.Errorf("the write ends after %v with %v", took, err)
+		}
+	})
+}
+
+// A pause of the reader neither ends the connection, nor delays or reorders the input.
+func TestReadsAfterPauses(t *testing.T) {
+	bothWays(t, func(t *testing.T, a, b *conn) {
+		for _, size := range []int{1, maxUnread / 2, 3 * maxUnread, 1} {
+			sent := bytes.Repeat([]byte("1234567"), size)[:size]
+			go a.Write(sent)
+			time.Sleep(time.Minute + pingInterval/3)
+			b.link.in.mu.Lock()
+			if n := b.link.in.unread.Len(); n > maxUnread {
+				t.Errorf("%d bytes are buffered", n)
+			}
+			b.link.in.mu.Unlock()
+
+			began, got := time.Now(), make([]byte, size)
+			if _, err := io.ReadFull(b, got); err != nil || !bytes.Equal(got, sent) {
+				t.Fatalf("%d bytes have not arrived intact: %v", size, err)
+			}
+			if took := time.Since(began); took > 0 {
+				t.Errorf("reading %d bytes took %v", size, took)
+			}
+		}
+	})
+}
+
+func TestMessagesThatArriveTogetherShareATurn(t *testing.T) {
+	bothWays(t, func(t *testing.T, a, b *conn) {
+		t.Cleanup(turn.Isolate())
+		const messages = 8
+		a.link.expectFlush()
+		for range messages - 1 {
+			a.ws.Write(t.Context(), websocket.MessageBinary, []byte{1})
+		}
+		go a.Write([]byte{1})
+
+		var turns atomic.Int32
+		reply := &turn.Task{Do: func() { turns.Add(1) }}
+		go func() {
+			for in := turn.Reader(b); ; turn.Later(reply) {
+				if _, err := in.Read(make([]byte, messages)); err != nil {
+					return
+				}
+			}
+		}()
+
+		synctest.Wait()
+		if n := turns.Load(); n != 1 {
+			t.Errorf("the reader waits after %d turns, want 1", n)
 		}
 	})
 }
