@@ -37,6 +37,7 @@ type fleet struct {
 	servers, chunkservers, gateways []*process
 	api                             *client.Client
 	access                          string // the flag with which commands reach the API, unless that is --servers
+	authority                       string // the file that verifies the servers; set by startSecureFleet
 }
 
 // A layout describes a fleet. It always has three servers.

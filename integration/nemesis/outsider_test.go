@@ -2,6 +2,7 @@ package nemesis
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/base64"
 	"flag"
 	"fmt"
@@ -33,9 +34,14 @@ type outsider struct {
 }
 
 func startOutsider(t *testing.T, kind balancer.Kind) *outsider {
+	return newOutsider(startFleet(t, layout{chunkservers: 3, gateways: 1}), kind)
+}
+
+func newOutsider(f *fleet, kind balancer.Kind) *outsider {
+	t := f.t
 	testneed.Programs(t, "nbdfuse", "nsenter")
 	testneed.Devices(t, "/dev/fuse", "/dev/loop-control")
-	o := &outsider{fleet: startFleet(t, layout{chunkservers: 3, gateways: 1})}
+	o := &outsider{fleet: f}
 	o.whole(patient)
 	o.api.Token = o.administer("token", "create", "root", "--admin")
 	authority := o.startSecureBalancer(kind)
@@ -58,7 +64,8 @@ func startOutsider(t *testing.T, kind balancer.Kind) *outsider {
 // administer runs a command as root on the first server, and returns its output.
 func (o *outsider) administer(args ...string) string {
 	o.t.Helper()
-	cmd := exec.CommandContext(o.t.Context(), o.program, append(args, "--socket="+filepath.Join(o.servers[0].dir, "admin.sock"))...)
+	access := cmp.Or(o.access, "--socket="+filepath.Join(o.servers[0].dir, "admin.sock"))
+	cmd := exec.CommandContext(o.t.Context(), o.program, append(args, access)...)
 	out, err := program.Output(cmd)
 	must(o.t, err)
 	return out
@@ -72,7 +79,7 @@ func (o *outsider) startSecureBalancer(kind balancer.Kind) string {
 	must(o.t, tool("", o.program, "cert", "node", "api", "--ca", ca, "--role=balancer", "--host", b.address, "--out", own))
 	must(o.t, os.WriteFile(pair, []byte(o.readFile(own+"/server-cert.pem")+o.readFile(own+"/server-key.pem")), 0o600))
 
-	setup := balancer.Setup{Kind: kind, Deploy: "../../deploy", Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), Certificate: pair}
+	setup := balancer.Setup{Kind: kind, Deploy: "../../deploy", Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
 	cmd := setup.Command(o.t)
 	b.program, b.args, b.env = cmd.Path, cmd.Args[1:], cmd.Env
 	b.start()

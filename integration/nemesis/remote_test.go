@@ -1,7 +1,9 @@
 package nemesis
 
 import (
+	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -11,19 +13,22 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/integration/internal/pages"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
-// A CI job follows the manual to mount a clone, and exports the result, with only a URL and a token.
+// A CI job follows the manual to mount a clone, and exports the result, with only a URL and a token. The servers
+// use TLS, and with -long each kind of node serves the disk.
 func TestRemoteJob(t *testing.T) {
 	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
 		if kind != balancer.HAProxy {
 			needLong(t)
 		}
-		o := startOutsider(t, kind)
+		o := newOutsider(startSecureFleet(t), kind)
 		examples, err := pages.Read("../../docs/use/ci.md", "Run a job")
 		must(t, err)
 		adapt := strings.NewReplacer("disks.example.com", o.balancer.address, "attach", "attach $1")
@@ -37,6 +42,13 @@ func TestRemoteJob(t *testing.T) {
 			`grep -rF "$PWD/ci.token" disks && grep -rF $LOCALSNAP_SERVERS disks`,
 			"! grep -rsFf ci.token disks /run/localsnap/relays /proc/[0-9]*/cmdline | grep .",
 			"kill_worker && writes",
+		)
+		if *long {
+			for _, s := range o.servers {
+				o.moveDisk("/job-17", s, "writes")
+			}
+		}
+		o.sh(
 			"localsnap volume export /job-17 result",
 			"debugfs -R 'cat file' result | grep changed",
 			"bare localsnap detach /job-17",
@@ -169,11 +181,11 @@ func TestRemotePostgres(t *testing.T) {
 		o.sh("localsnap volume create /db 1G", attach, "create_database", "start_database", "start_load", "commits")
 
 		for _, s := range o.servers {
-			o.moveDiskTo(s)
+			o.moveDisk("/db", s, "commits")
 			o.survive("killing "+s.name, s.kill)
 			s.start()
 
-			o.moveDiskTo(s)
+			o.moveDisk("/db", s, "commits")
 			o.survive("unplugging "+s.name, func() { must(t, s.cut()) })
 			must(t, s.heal())
 		}
@@ -228,18 +240,47 @@ func (o *outsider) resumeOldConnection() {
 
 	old.signal(syscall.SIGCONT)
 	o.awaitServers()
+	o.deliverLateWrite(old)
 	o.survive("starting the balancer", o.balancer.start)
 }
 
-// moveDiskTo kills the relay's worker until the balancer has given its connection to a server.
-func (o *outsider) moveDiskTo(server *process) {
+// deliverLateWrite acts as an old connection that claims the volume only now, while that is free. The paused
+// connection had an attachment, which the cluster has fenced. This one has none, so only its number can stop it.
+func (o *outsider) deliverLateWrite(server *process) {
+	ctx, cancel := context.WithTimeout(o.t.Context(), patient)
+	defer cancel()
+	reply, err := o.api.GetReservations(ctx, client.ReservationsRequest{User: user})
+	must(o.t, err)
+	export := reply.Reservations[0].Export() + "//connection=1"
+
+	dialer := &tunnel.Dialer{
+		HTTP: o.api.HTTP, Servers: []string{"http://" + server.address + ":" + apiPort},
+		Token: o.administer("token", "create", user, "--data"),
+	}
+	var late *nbd.Remote
+	polltest.AwaitWithin(o.t, patient, server.name+" to serve data", func() bool {
+		late, err = nbd.Client{Dialer: dialer}.Open(ctx, export)
+		return !errors.Is(err, nbd.ErrShutdown)
+	})
+	must(o.t, err)
+	defer late.Close(false)
+
+	bootSector := make([]byte, 512) // ext4 does not use it
+	if err := late.WriteAt(ctx, bootSector, 0); err == nil || ctx.Err() != nil {
+		o.t.Errorf("the old connection's write was not refused: %v", err)
+	}
+}
+
+// moveDisk kills the relay's worker until the balancer has given its connection to a server. The command
+// must wait for I/O on the disk.
+func (o *outsider) moveDisk(volume string, server *process, command string) {
 	o.t.Helper()
 	o.awaitServers()
 	polltest.AwaitWithin(o.t, 3*patient, "the disk to connect to "+server.name, func() bool {
-		if o.serverOf("/db") == server {
+		if o.serverOf(volume) == server {
 			return true
 		}
-		o.sh("kill_worker", "commits")
+		o.sh("kill_worker", command)
 		return false
 	})
 }
@@ -273,7 +314,7 @@ func (o *outsider) attachments(volume string) []client.Attachment {
 
 func (o *outsider) awaitServers() {
 	o.t.Helper()
-	c := http.Client{Timeout: time.Second}
+	c := http.Client{Transport: o.api.HTTP.Transport, Timeout: time.Second}
 	defer c.CloseIdleConnections()
 
 	for _, s := range o.servers {
