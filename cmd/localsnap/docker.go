@@ -25,7 +25,7 @@ func (*dockerCmd) Help() string {
 
   docker volume create -d localsnap -o size=10G db
   docker volume create -d localsnap -o from=/docker/db@monday yesterday
-  docker run --mount type=volume,src=db,dst=/var/lib/postgresql/data postgres
+  docker run --mount type=volume,volume-driver=localsnap,src=db,dst=/var/lib/postgresql/data postgres
 
 The plugin can be restarted while containers run. See docs/use/docker.md for the volume options and for Podman.`
 }

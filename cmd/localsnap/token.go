@@ -31,11 +31,9 @@ authentication for all requests. Create it through the admin socket of any serve
 
   export LOCALSNAP_SOCKET=/var/lib/localsnap/server/admin.sock
   (umask 077; localsnap token create ann >ann.token)
-  curl --cacert ca-cert.pem -H "Authorization: Bearer $(cat ann.token)" https://10.0.0.1:5555/api/GetQuota
+  sed 's/^/Authorization: Bearer /' ann.token | curl --cacert ca-cert.pem -H @- https://10.0.0.1:5555/api/GetQuota
 
-Clients that support only basic authentication can send the token as the password:
-
-  curl -u "ann:$(cat ann.token)" ...`
+Clients that support only basic authentication can send the token as the password.`
 }
 
 type tokenCreate struct {
