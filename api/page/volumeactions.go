@@ -155,12 +155,14 @@ var volumeActions = map[string]action{
 }
 
 // takeSnapshot creates a snapshot. It rejects an existing name, which the API would treat as a retry.
+// If a deleted snapshot still has the name, the leader waits for its purge.
 func (v *visitor) takeSnapshot(ctx context.Context, file, name string) error {
 	found, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: file, Name: name})
 	if err != nil && !client.Refused(err, client.NotExist) {
 		return err
 	}
-	if name != "" && found.TotalCount > 0 {
+	taken := len(found.Snapshots) > 0 && found.Snapshots[0].Status != client.SnapshotDeleting
+	if name != "" && taken {
 		return &client.Error{Code: client.Exists, Detail: fmt.Sprintf("%s@%s already exists: choose another name", file, name)}
 	}
 	_, err = v.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: v.user(), File: file, Name: name})

@@ -194,8 +194,7 @@ func (c *groupSnapshot) Run(ctx context.Context, a *access) error {
 	}
 	for _, volume := range members {
 		name := snapshotName{volume, c.Snapshot.name}
-		_, err := a.snapshot(ctx, name)
-		if err := missing(name.String(), err); err != nil {
+		if err := a.checkUnusedName(ctx, name); err != nil {
 			return err
 		}
 	}

@@ -38,8 +38,7 @@ func (*snapshotCreate) Help() string {
 
 func (c *snapshotCreate) Run(ctx context.Context, a *access) error {
 	for _, name := range c.Snapshots {
-		_, err := a.snapshot(ctx, name)
-		if err := missing(name.String(), err); err != nil {
+		if err := a.checkUnusedName(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -90,6 +89,16 @@ func (d diskState) frozen(ctx context.Context, a *access, volumes []string, take
 		take = func() error { return d.local(a).Frozen(ctx, volume, inner) }
 	}
 	return take()
+}
+
+// checkUnusedName returns an error if a snapshot has the name. A deleted snapshot does not count: the leader waits
+// for its purge, and refuses the request only if that takes too long.
+func (a *access) checkUnusedName(ctx context.Context, name snapshotName) error {
+	s, err := a.snapshot(ctx, name)
+	if s.Status == client.SnapshotDeleting {
+		return nil
+	}
+	return missing(name.String(), err)
 }
 
 // snapshot looks up a snapshot by name.
