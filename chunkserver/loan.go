@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // This file connects the margin.Lender to the metadata leader.
@@ -21,11 +22,9 @@ const (
 
 // repayLoans asks the leader to purge the blocks that overwrites have replaced, until the server stops.
 func (s *Server) repayLoans() {
-	tick := time.NewTicker(loanPeriod)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-time.After(poll.UntilNext(loanPeriod)):
 		case <-s.lender.Urgent():
 		case <-s.ctx.Done():
 			return

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 	// pingPeriod is the interval between pings. A responsive peer is pinged only once in seldom
 	// periods if it shares no copyset, and once in idlePeriods while all local copysets are idle.
 	pingPeriod  = 500 * time.Millisecond
-	seldom      = 20
+	seldom      = 5 * idlePeriods
 	idlePeriods = 4
 	// maxMissedPings is the number of missed pings after which a peer is reported as silent. That report
 	// must reach the leader before the peer is reported as lagging (replica.Core.Report), or a
@@ -121,15 +122,13 @@ func (p *peer) sendPing(conn *wire.Conn) {
 // watchPeers pings peers and counts missed replies until the server stops. Time during which this
 // process is paused does not count. Peers that share no copyset are pinged rarely, which limits the
 // traffic in large clusters and suffices for choosing where replicas can move.
+//
+// The wall clock numbers the periods. Chunkservers whose clocks agree therefore ping each other at the same moment,
+// and each wakes once for all those pings. Clocks that differ cost only more wakeups.
 func (s *Server) watchPeers() {
-	tick := time.NewTicker(pingPeriod)
-	defer tick.Stop()
-	for period := 0; ; period++ {
-		select {
-		case <-tick.C:
-		case <-s.ctx.Done():
-			return
-		}
+	for sleep.For(s.ctx, poll.UntilNext(pingPeriod)) == nil {
+		period := int(time.Now().UnixNano() / int64(pingPeriod) % seldom)
+
 		// Peers may have become silent, or have passed on a configuration with new members.
 		if period%idlePeriods == 0 {
 			s.choosePeers()
@@ -149,12 +148,16 @@ func (s *Server) watchPeers() {
 func (s *Server) due(period int) (due []*peer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var shares map[chunk.ChunkserverID]bool
-	if s.active.Swap(false) || period%idlePeriods == 0 {
-		shares = s.copysetMembers()
-	}
+
+	members := s.copysetMembers()
+	membersDue := s.active.Swap(false) || period%idlePeriods == 0
+
 	for id, p := range s.peers {
-		if shares[id] || p.missed.Load() > 0 || (period+int(id))%seldom == 0 {
+		hasTurn := membersDue
+		if !members[id] {
+			hasTurn = (period+int(id))%seldom == 0
+		}
+		if hasTurn || p.missed.Load() > 0 {
 			due = append(due, p)
 		}
 	}

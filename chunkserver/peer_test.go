@@ -49,17 +49,17 @@ func TestIdleChunkserverPingsRarely(t *testing.T) {
 	c.members.Store(&[]chunk.Member{{Chunkserver: 1}, {Chunkserver: 2}})
 	s.copysets = map[chunk.CopysetID]*copyset{0: c}
 	pings := func(before func()) (n int) {
-		for period := range idlePeriods {
+		for period := range seldom {
 			before()
 			n += len(s.due(period))
 		}
 		return n
 	}
-	if busy, idle := pings(c.tick), pings(func() {}); busy != idlePeriods || idle != 1 {
-		t.Errorf("%d pings while busy and %d while idle, want %d and 1", busy, idle, idlePeriods)
+	if busy, idle := pings(c.tick), pings(func() {}); busy != seldom || idle != seldom/idlePeriods {
+		t.Errorf("%d pings while busy and %d while idle, want %d and %d", busy, idle, seldom, seldom/idlePeriods)
 	}
 	s.peers[2].missed.Store(1)
-	if n := pings(func() {}); n != idlePeriods {
-		t.Errorf("%d pings to a peer that has missed one, want %d", n, idlePeriods)
+	if n := pings(func() {}); n != seldom {
+		t.Errorf("%d pings to a peer that has missed one, want %d", n, seldom)
 	}
 }

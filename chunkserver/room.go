@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // shedPeriod is the minimum interval between attempts to free space. Attempts that remain
@@ -19,7 +20,7 @@ const shedPeriod = 2 * time.Second
 // measure polls the free space, the speed of the drive and the client load until the server stops, so that requests need
 // not compute them.
 func (s *Server) measure() {
-	for sleep.For(s.ctx, pingPeriod) == nil {
+	for sleep.For(s.ctx, poll.UntilNext(pingPeriod)) == nil {
 		s.usage()
 		s.measureSpeed()
 		s.pace.sample(s.writes.Seen().Total, s.clients.Seen().Reads)

@@ -675,6 +675,7 @@ var imports = map[string][]string{
 	},
 	"cmd/internal/node/memory": {
 		"chunkserver/buffer",
+		"internal/poll",
 	},
 	// Knows addresses and sockets, and none of the protocols on them.
 	"cmd/internal/node/netpath": {

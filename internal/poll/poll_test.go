@@ -47,3 +47,17 @@ func TestUntilChecksBeforeTheContext(t *testing.T) {
 		t.Errorf("a condition that holds returned %v", err)
 	}
 }
+
+func TestUntilNextJoinsWakeups(t *testing.T) {
+	for _, offset := range []time.Duration{0, time.Nanosecond, 300 * time.Millisecond, time.Second - time.Nanosecond} {
+		synctest.Test(t, func(t *testing.T) {
+			midnight := time.Now()
+			time.Sleep(offset)
+
+			time.Sleep(UntilNext(time.Second))
+			if woke := time.Since(midnight); woke != time.Second {
+				t.Errorf("a wait that began after %v ended after %v", offset, woke)
+			}
+		})
+	}
+}

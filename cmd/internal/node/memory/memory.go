@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 const (
@@ -81,8 +82,6 @@ func Watch(ctx context.Context) error {
 	limit := processLimit()
 	b := ballast{headroom: func() int64 { return headroomBelow(limit) }}
 	defer g.setScarce(false)
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	head := make([]byte, 256) // MemAvailable is the third line
 	for {
 		n, err := meminfo.ReadAt(head, 0)
@@ -96,7 +95,7 @@ func Watch(ctx context.Context) error {
 		b.observe(allocatedBytes(), g.scarce || available < lowWater) // first, so that the governor frees the block
 		g.observe(available)
 		select {
-		case <-ticker.C:
+		case <-time.After(poll.UntilNext(pollInterval)):
 		case <-ctx.Done():
 			return nil
 		}
