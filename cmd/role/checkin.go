@@ -48,7 +48,7 @@ func (n *Node) checkInPeriodically(ctx context.Context) {
 			}
 		case enroll.Rejected(err) && time.Since(logged) > checkInReminder:
 			logged = time.Now()
-			n.log.Error("this machine's certificate will not be renewed; to enroll it again, run localsnap node join --replace with a new token", "err", err)
+			n.log.Error("this machine's certificate will not be renewed; unless localsnap doctor reports another cluster, run localsnap node join --replace with a new token", "err", err)
 		default: // the roles report an unreachable cluster, and the identity an approaching expiry
 			n.log.Debug("cannot check in with the leader", "err", err)
 		}
