@@ -26,6 +26,7 @@ type setup struct {
 	tls      bool
 	separate bool // a process per role, instead of localsnap node
 	balancer bool // see balancer.go
+	clones   bool // see clones.go
 
 	// For model drives. Both are empty on the machine's own disk.
 	medium     string // hdd or ssd
@@ -45,6 +46,7 @@ var setups = append([]setup{
 	{name: "witness-1gbe", drives: 2, gigabit: true},
 	{name: "separate", drives: 3, separate: true},
 	{name: "balancer", drives: 3, balancer: true},
+	{name: "clones", drives: 3, tls: true, clones: true},
 }, append(modelSetups(), journalSetups()...)...)
 
 // servers is the number of metadata servers. They run on the first machines.

@@ -95,15 +95,8 @@ func flattenFull(ctx context.Context, l *localsnap) ([]time.Duration, error) {
 			return nil, err
 		}
 		began := time.Now()
-		if err := l.api.Flatten(ctx, client.FlattenRequest{User: user, File: clone}); err != nil {
+		if err := l.flatten(ctx, clone); err != nil {
 			return nil, err
-		}
-		for done := false; !done; time.Sleep(10 * time.Millisecond) {
-			files, err := l.api.ListFile(ctx, client.ListFileRequest{User: user, File: clone})
-			if err != nil {
-				return nil, err
-			}
-			done = len(files.FileInfos) == 1 && files.FileInfos[0].Status == client.FileDone
 		}
 		took = append(took, time.Since(began))
 	}

@@ -138,6 +138,5 @@ func (l *localsnap) clone(ctx context.Context) (string, error) {
 func (l *localsnap) snapshot(ctx context.Context) (name string, err error) {
 	l.snapshots++
 	name = "s" + strconv.Itoa(l.snapshots)
-	_, err = l.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: user, File: baseVolume, Name: name})
-	return name, err
+	return name, l.snapshotVolume(ctx, baseVolume, name)
 }

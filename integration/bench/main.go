@@ -41,7 +41,7 @@ func main() {
 		b.baselines = append(b.baselines, path)
 		return nil
 	})
-	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,balancer,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
+	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,balancer,clones,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
 	flag.TextVar(&b.only, "only", regexp.MustCompile(""), "run the jobs whose name matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and system")
 	flag.DurationVar(&b.span, "time", 8*time.Second, "duration of each run")
@@ -108,6 +108,9 @@ func (b *bench) rows(s setup) ([]job, []command) {
 	if s.balancer {
 		allJobs, allCommands = slices.DeleteFunc(allJobs, func(j job) bool { return !frontDoor{}.supports(j) }), nil
 	}
+	if s.clones {
+		allJobs, allCommands = cloneJobs(), nil
+	}
 	if s.journal != "" { // the new drive would have no journal device
 		allJobs = slices.DeleteFunc(allJobs, func(j job) bool { return j.rebuild })
 	}
@@ -144,6 +147,10 @@ func (b *bench) run(ctx context.Context) (err error) {
 // runSetup prints the table of a setup.
 func (b *bench) runSetup(ctx context.Context, s setup) error {
 	b.jobs, b.commands = b.rows(s)
+	if s.clones {
+		return b.runClones(ctx, s)
+	}
+
 	systems, err := b.start(ctx, s)
 	defer func() {
 		for _, system := range systems {
