@@ -48,8 +48,13 @@ type catalog struct {
 // memory than their text.
 type entries[E any] []E
 
-// maxGrowth bounds the size of an entry in memory, relative to its text. No valid entry reaches it.
-const maxGrowth = 8
+const (
+	// maxGrowth bounds the size of an entry in memory, relative to its text.
+	maxGrowth = 8
+	// ampleText is a length of text that suffices for an entry of any size. Each new field makes a volume's entry
+	// larger in memory, and that must not invalidate stored catalogs.
+	ampleText = len(`{"Path":"","ID":"","Owner":"","Pool":""}`)
+)
 
 func (list *entries[E]) UnmarshalJSON(text []byte) error {
 	d := json.NewDecoder(bytes.NewReader(text))
@@ -59,13 +64,16 @@ func (list *entries[E]) UnmarshalJSON(text []byte) error {
 		}
 		return err
 	}
-	for size := int64(reflect.TypeFor[E]().Size()); d.More(); {
+
+	size := int(reflect.TypeFor[E]().Size())
+	minText := min(size/maxGrowth, ampleText)
+	for d.More() {
 		var e E
 		if err := d.Decode(&e); err != nil {
 			return err
 		}
 		*list = append(*list, e)
-		if int64(len(*list))*size > maxGrowth*d.InputOffset() {
+		if d.InputOffset() < int64(len(*list)*minText) {
 			return fmt.Errorf("entry %d of a list is incomplete", len(*list))
 		}
 	}
