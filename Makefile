@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-short-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,7 +65,7 @@ SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >
 # from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-devices test-simulations test-backups
+	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-short-races test-devices test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -177,9 +177,15 @@ test-roles: $(TEST_DEPS) test-binary
 test-backups: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
+# These tests send thousands of requests, one at a time. test-long runs them with the race detector.
+API_TABLES := '^Test(Rights|NeitherSideOfAShareReachesTheOther|PageOffersReadersNoForms)$$'
+
 test-races: $(TEST_DEPS)
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
-	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED))
+	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED)) -skip $(API_TABLES)
+	@$(TEST) $(IN_MEMORY) ./api -run $(API_TABLES)
+
+test-short-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
@@ -187,6 +193,7 @@ test-races: $(TEST_DEPS)
 test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(STORES)
+	$(RACE) $(IN_MEMORY) ./api -run $(API_TABLES)
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(RACE) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 	$(TEST) ./cluster/fleet -run '^TestSmallCases$$'
@@ -264,8 +271,10 @@ lint-go:
 # apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format and
 # store.Newest are the newest formats, so their values are meant to change.
 lint-api:
+	@mkdir -p bin
+	@$(GO) tool apidiff -m -w bin/current.api $$($(GO) list -m)
 	@for api in .ci/*.api; do \
-	  report=$$($(GO) tool apidiff -m -incompatible $$api $$($(GO) list -m) 2>&1) || { echo "$$report"; exit 1; }; \
+	  report=$$($(GO) tool apidiff -m -incompatible $$api bin/current.api 2>&1) || { echo "$$report"; exit 1; }; \
 	  if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
 	    echo "these changes are incompatible with release $$(basename $$api .api)"; exit 1; fi; done
 
