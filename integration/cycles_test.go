@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -34,6 +35,10 @@ func TestCloneCycles(t *testing.T) {
 	defer cancel()
 
 	jobs := cloneJobs{api: client.New(r.startBalancer()), gateway: nbd.Client{Address: r.address(nbdOffset)}}
+	checksLevel := *cloneCycles >= levelCycles
+	if checksLevel {
+		jobs.api.HTTP.Transport = withoutKeys{jobs.api.HTTP.Transport}
+	}
 	r.awaitLabels(ctx, jobs.api)
 	if err := jobs.createOrigin(ctx); err != nil {
 		t.Fatal(err)
@@ -57,7 +62,7 @@ func TestCloneCycles(t *testing.T) {
 	startJobs(func() bool { return begun.Load() < *cloneCycles/10 })
 	workers.Wait()
 	var early footprint
-	if *cloneCycles >= levelCycles {
+	if checksLevel {
 		early = r.footprint(ctx)
 	}
 
@@ -89,6 +94,16 @@ func TestCloneCycles(t *testing.T) {
 	}
 	r.remove(ctx, jobs.api, "/origin")
 	r.await(ctx, "the space to be reclaimed", func() (bool, error) { return r.taken() == 0, nil })
+}
+
+// withoutKeys removes the idempotency keys from requests. The servers keep the last 100,000 keys, which is more than
+// levelCycles send. So their table would grow during the whole test, and hide a leak. Package fsm tests its bound.
+type withoutKeys struct{ next http.RoundTripper }
+
+func (w withoutKeys) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Header.Del("Idempotency-Key")
+	return w.next.RoundTrip(r)
 }
 
 // awaitLabels waits until a new cluster has raised its format to one with labels and expiry.
