@@ -41,7 +41,7 @@ func main() {
 		b.baselines = append(b.baselines, path)
 		return nil
 	})
-	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,balancer,clones,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
+	selected := flag.String("setups", "three,three-1gbe,three-1gbe-tls,five-1gbe,witness-1gbe,balancer,hdd,ssd,hdd-xfs-tls,ssd-xfs-tls,hdd-journal-ssd,hdd-journal-plp,ssd-journal-plp", "comma-separated `list` out of "+strings.Join(names, ", "))
 	flag.TextVar(&b.only, "only", regexp.MustCompile(""), "run the jobs whose name matches this regular `expression`")
 	flag.IntVar(&b.rounds, "rounds", 3, "number of runs per job and system")
 	flag.DurationVar(&b.span, "time", 8*time.Second, "duration of each run")
