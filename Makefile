@@ -153,8 +153,10 @@ test-binary: $(AFTER)
 test-integration: $(TEST_DEPS) test-binary
 	@$(TEST) -parallel 4 -short ./integration
 
+# The tests of the commands assume a leader. An election takes several fsyncs, so on a busy disk it can last for seconds.
 test-clusters: $(TEST_DEPS) test-binary
-	@$(TEST) -parallel 4 $(filter-out %/integration,$(CLUSTERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap
+	@$(TEST) -parallel 4 $(filter-out %/integration %/cmd/localsnap,$(CLUSTERS))
 
 test-stores: $(TEST_DEPS) test-binary
 	@$(TEST) $(filter-out $(DEVICES),$(STORES))
