@@ -179,13 +179,9 @@ test-roles: $(TEST_DEPS) test-binary
 test-backups: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
 
-# These tests send thousands of requests, one at a time. test-long runs them with the race detector.
-API_TABLES := '^Test(Rights|NeitherSideOfAShareReachesTheOther|PageOffersReadersNoForms)$$'
-
 test-races: $(TEST_DEPS)
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
-	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED)) -skip $(API_TABLES)
-	@$(TEST) $(IN_MEMORY) ./api -run $(API_TABLES)
+	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED))
 
 test-short-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
@@ -195,7 +191,6 @@ test-short-races: $(TEST_DEPS) test-binary
 test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(STORES)
-	$(RACE) $(IN_MEMORY) ./api -run $(API_TABLES)
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(RACE) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 	$(TEST) ./cluster/fleet -run '^TestSmallCases$$'
