@@ -81,8 +81,7 @@ func (s *State) hideForClones(n Snapshot) error {
 func (s *State) hide(n Snapshot) {
 	s.keepForMove(n)
 	n.Hidden, n.Name, n.MadeBy = true, "", ByUser
-	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
-	n.Share = Share{}
+	n.clearAttributes()
 	put(s, n)
 
 	// A rollback takes no undo snapshot if Saved has the same content, but the user cannot return to a hidden one.
@@ -90,6 +89,13 @@ func (s *State) hide(n Snapshot) {
 		v.Saved = uuid.Nil
 		put(s, v)
 	}
+}
+
+// clearAttributes removes the holds, the deadline, the group and the share of a deleted snapshot whose data stays,
+// as it does for clones, a backup or a move.
+func (n *Snapshot) clearAttributes() {
+	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
+	n.Share = Share{}
 }
 
 // release removes a hidden snapshot once it has neither clones nor readers.

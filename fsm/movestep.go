@@ -101,8 +101,7 @@ func (s *State) keepForMove(n Snapshot) {
 		return // the mover falls back to an older base
 	}
 	n.UUID, n.Name, n.MadeBy = id, name, ByMove
-	n.Holds, n.Until, n.Group = nil, 0, uuid.Nil
-	n.Share = Share{}
+	n.clearAttributes()
 	put(s, n)
 }
 
