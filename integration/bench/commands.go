@@ -21,8 +21,7 @@ func commands() []command {
 	return []command{
 		{"snapshot under small writes", 10 * time.Millisecond, snapshotUnderLoad},
 		{"snapshot of 1 TiB", 10 * time.Millisecond, onHuge(func(ctx context.Context, l *localsnap, volume, name string) error {
-			_, err := l.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: user, File: volume, Name: name})
-			return err
+			return l.snapshotVolume(ctx, volume, name)
 		})},
 		{"clone of 1 TiB", 10 * time.Millisecond, onHuge(func(ctx context.Context, l *localsnap, volume, name string) error {
 			_, err := l.api.Clone(ctx, client.CloneRequest{User: user, File: volume, Name: "first", Destination: "/" + name})
@@ -46,7 +45,7 @@ func onHuge(do func(ctx context.Context, l *localsnap, volume, name string) erro
 		if err := l.api.CreateFile(ctx, client.CreateFileRequest{User: user, File: volume, Size: hugeGiB}); err != nil {
 			return nil, err
 		}
-		if _, err := l.api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: user, File: volume, Name: "first"}); err != nil {
+		if err := l.snapshotVolume(ctx, volume, "first"); err != nil {
 			return nil, err
 		}
 		var took []time.Duration
