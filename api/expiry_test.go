@@ -31,7 +31,7 @@ func TestPageOffersAnExpiryWhereTheAPIAcceptsOne(t *testing.T) {
 	b := browse(t, w)
 	offer := []string{"/do/expire?"}
 	_, text, _ := b.get("/volume?file=/v")
-	checkPage(t, "a volume that is no clone", text, []string{"/do/clone?"}, offer)
+	checkPage(t, "a volume that is not a clone", text, []string{"/do/clone?"}, offer)
 
 	w.must(t, fsm.Flatten{User: "ann", Path: "/job"})
 	w.must(t, fsm.FlattenDone{Volume: w.volume(t, "/job").ID})

@@ -217,8 +217,10 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+
+	// A backup's hold does not block the deferred deletion of a shared snapshot, so the leader checks those holds.
 	held := len(s.Holds) > 0 && !c.Held
-	retiresImage := c.Deferred && s.Shared() // the servers decide, because they ignore the holds of backups
+	retiresImage := c.Deferred && s.Shared()
 	if held && !retiresImage {
 		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}

@@ -31,11 +31,11 @@ type receiver struct {
 	silence *time.Timer // runs during a read of source
 
 	mu     sync.Mutex
-	idle   sync.Cond    // signals the end of busy
+	idle   sync.Cond    // signaled when a read of source ends
 	busy   bool         // a goroutine is reading source
-	called bool         // Read was called since the last check
-	unread bytes.Buffer // has arrived during a pause
-	err    error        // the failure of source, which follows unread
+	called bool         // Read was called since the last check for a pause
+	unread bytes.Buffer // input that arrived while the caller was not reading
+	err    error        // the failure of source; Read returns it after the buffered input
 }
 
 // newReceiver returns the receiver of conn. source reads conn, after the input that net/http has buffered.
