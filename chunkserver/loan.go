@@ -23,8 +23,13 @@ const (
 // repayLoans asks the leader to purge the blocks that overwrites have replaced, until the server stops.
 func (s *Server) repayLoans() {
 	for {
+		var nextCheck <-chan time.Time
+		if !s.lender.Idle() {
+			nextCheck = time.After(poll.UntilNext(loanPeriod))
+		}
+
 		select {
-		case <-time.After(poll.UntilNext(loanPeriod)):
+		case <-nextCheck:
 		case <-s.lender.Urgent():
 		case <-s.ctx.Done():
 			return

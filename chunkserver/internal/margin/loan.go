@@ -180,6 +180,7 @@ func (l *Lender) borrower(now time.Time, volume chunk.VolumeID) *borrower {
 	if b == nil {
 		b = new(borrower)
 		l.borrowers[volume] = b
+		l.signal()
 	}
 	b.used = now
 	return b
@@ -198,8 +199,15 @@ func (l *Lender) signal() {
 	}
 }
 
-// Urgent signals that Due may have a request for which a write waits.
+// Urgent signals that Due may have a request for which a write waits, or that the Lender is no longer idle.
 func (l *Lender) Urgent() <-chan struct{} { return l.urgent }
+
+// Idle reports whether no request can become due before the next signal of Urgent.
+func (l *Lender) Idle() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.borrowers) == 0
+}
 
 // A Request is a message for the leader.
 type Request struct {
@@ -209,7 +217,7 @@ type Request struct {
 }
 
 // Due returns the requests to send now. The caller must pass each to Answered. It must call Due after each signal of
-// Urgent, and a few times per second.
+// Urgent, and a few times per second unless the Lender is idle.
 func (l *Lender) Due(now time.Time) (requests []Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -49,8 +49,24 @@ func TestWritesWaitForCurrentViews(t *testing.T) {
 	expect("after an older leader's rejection", 3, nil)
 
 	l.Due(now.Add(idleTimeout))
-	if len(l.borrowers) > 0 {
+	if !l.Idle() {
 		t.Error("an idle volume is not forgotten")
+	}
+}
+
+// Nobody polls an idle Lender. Without a signal, its first loan would never be repaid.
+func TestFirstLoanEndsIdleness(t *testing.T) {
+	l := NewLender()
+	if !l.Idle() {
+		t.Fatal("a new Lender is not idle")
+	}
+
+	granted, err := l.Lend(time.Unix(1e9, 0), Loan{chunk.Ref{Volume: 1}, mib}, 100*mib)
+	if !granted || err != nil {
+		t.Fatalf("the loan: %t, %v", granted, err)
+	}
+	if signaled := len(l.Urgent()) > 0; !signaled || l.Idle() {
+		t.Errorf("after the first loan, signaled is %t and idle is %t", signaled, l.Idle())
 	}
 }
 
