@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"time"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
@@ -16,7 +17,7 @@ import (
 const (
 	ballastBytes = 32 << 20
 
-	// A process is busy for busyPolls polls after it has allocated busyBytes between two polls.
+	// A process is busy for busyPolls polls after it has allocated busyBytes per pollInterval.
 	busyBytes = 4 << 20
 	busyPolls = 40
 )
@@ -29,8 +30,10 @@ type ballast struct {
 	pollsLeft int
 }
 
-func (b *ballast) observe(allocated uint64, scarce bool) {
-	busy := b.allocated > 0 && allocated-b.allocated >= busyBytes
+// observe takes or drops the block. interval is the time since the last poll, a multiple of pollInterval.
+func (b *ballast) observe(allocated uint64, interval time.Duration, scarce bool) {
+	threshold := busyBytes * uint64(interval/pollInterval)
+	busy := b.allocated > 0 && allocated-b.allocated >= threshold
 	b.allocated = allocated
 	b.pollsLeft = max(0, b.pollsLeft-1)
 	if busy {
@@ -38,12 +41,14 @@ func (b *ballast) observe(allocated uint64, scarce bool) {
 	}
 
 	switch {
-	case scarce || b.pollsLeft == 0 || b.nearLimit():
+	case scarce || !b.busy() || b.nearLimit():
 		b.block = nil
 	case b.block == nil:
 		b.block = make([]byte, ballastBytes)
 	}
 }
+
+func (b *ballast) busy() bool { return b.pollsLeft > 0 }
 
 // nearLimit reports whether the process has too little headroom for the block. Taking the block needs more
 // than keeping it, so that the heap's growth after that does not drop it again.

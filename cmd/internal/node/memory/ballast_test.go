@@ -22,10 +22,21 @@ func TestBallastIsHeldOnlyUnderLoad(t *testing.T) {
 	} {
 		for range step.polls {
 			allocated += step.bytes
-			b.observe(allocated, step.scarce)
+			b.observe(allocated, pollInterval, step.scarce)
 		}
 		if held := b.block != nil; held != step.held {
 			t.Errorf("%s: held is %t", step.name, held)
+		}
+	}
+}
+
+func TestBusyRateIsEqualForBothIntervals(t *testing.T) {
+	const threshold = busyBytes * uint64(calmInterval/pollInterval)
+	for bytes, want := range map[uint64]bool{threshold - 1: false, threshold: true} {
+		b := ballast{allocated: 1, headroom: func() int64 { return 0 }}
+		b.observe(1+bytes, calmInterval, false)
+		if b.busy() != want {
+			t.Errorf("after %d bytes in %v, busy is %t", bytes, calmInterval, b.busy())
 		}
 	}
 }
@@ -37,7 +48,7 @@ func TestBallastNeedsHeadroom(t *testing.T) {
 		held     bool
 	}{{highWater - 1, false}, {highWater, true}, {lowWater, true}, {lowWater - 1, false}, {lowWater, false}} {
 		b.headroom = func() int64 { return step.headroom }
-		b.observe(b.allocated+busyBytes, false)
+		b.observe(b.allocated+busyBytes, pollInterval, false)
 		if held := b.block != nil; held != step.held {
 			t.Errorf("with %d bytes of headroom, held is %t", step.headroom, held)
 		}

@@ -34,7 +34,11 @@ const (
 	// scarceGCPercent replaces GOGC while memory is scarce.
 	scarceGCPercent = 25
 
+	// Each poll wakes the process. An idle one therefore polls only every calmInterval while more than
+	// ampleMemory is available, which programs need longer than that interval to fill.
 	pollInterval = 250 * time.Millisecond
+	calmInterval = time.Second
+	ampleMemory  = 4 << 30
 )
 
 // mlockOnFault is MLOCK_ONFAULT of mlock2(2).
@@ -83,6 +87,7 @@ func Watch(ctx context.Context) error {
 	b := ballast{headroom: func() int64 { return headroomBelow(limit) }}
 	defer g.setScarce(false)
 	head := make([]byte, 256) // MemAvailable is the third line
+	interval := pollInterval
 	for {
 		n, err := meminfo.ReadAt(head, 0)
 		if n == 0 {
@@ -92,14 +97,24 @@ func Watch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		b.observe(allocatedBytes(), g.scarce || available < lowWater) // first, so that the governor frees the block
+		b.observe(allocatedBytes(), interval, g.scarce || available < lowWater) // first, so that the governor frees the block
 		g.observe(available)
+
+		interval = nextInterval(available, b.busy())
 		select {
-		case <-time.After(poll.UntilNext(pollInterval)):
+		case <-time.After(poll.UntilNext(interval)):
 		case <-ctx.Done():
 			return nil
 		}
 	}
+}
+
+// nextInterval returns the interval until the next poll.
+func nextInterval(available int64, busy bool) time.Duration {
+	if busy || available <= ampleMemory {
+		return pollInterval
+	}
+	return calmInterval
 }
 
 // parseAvailable returns MemAvailable, in bytes.

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"runtime/debug"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -32,6 +33,22 @@ func TestGovernor(t *testing.T) {
 		g.observe(step.available)
 		if percent := debug.SetGCPercent(step.gcPercent); buffer.Scarce() != step.scarce || percent != step.gcPercent {
 			t.Errorf("%+v: got scarce=%v, GOGC=%d", step, buffer.Scarce(), percent)
+		}
+	}
+}
+
+func TestOnlyIdleProcessWithAmpleMemoryPollsRarely(t *testing.T) {
+	for _, tt := range []struct {
+		available int64
+		busy      bool
+		want      time.Duration
+	}{
+		{ampleMemory + 1, false, calmInterval},
+		{ampleMemory + 1, true, pollInterval},
+		{ampleMemory, false, pollInterval},
+	} {
+		if got := nextInterval(tt.available, tt.busy); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
 		}
 	}
 }
