@@ -40,11 +40,19 @@ func (l *link) due(now time.Time, to Peer) bool {
 	if to.Silent || l.failures > 0 || len(l.samples) < window || now.Sub(l.probed) >= calmPeriod {
 		return true
 	}
-	// A fault may be beginning or ending while only some of the samples show it.
+
+	// Packet loss may be beginning or ending while only some of the samples show it.
 	lossy := l.count(func(s sample) bool { return s.lost > 0 })
-	slow := l.count(func(s sample) bool { return s.rate < ampleRate })
-	return 0 < lossy && lossy < window || 0 < slow && slow < window
+	lossChanges := 0 < lossy && lossy < window
+
+	// The summary has the best rate of the window, so one fast sample proves that the link is not slow.
+	newest := l.samples[window-1]
+	becomesSlow := newest.slow() && l.count(sample.slow) < window
+
+	return lossChanges || becomesSlow
 }
+
+func (s sample) slow() bool { return s.rate < ampleRate }
 
 func (l *link) count(which func(sample) bool) (n int) {
 	for _, s := range l.samples {
