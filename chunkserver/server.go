@@ -375,7 +375,8 @@ func (s *Server) copyset(id chunk.CopysetID) *copyset {
 func (s *Server) all() []*copyset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.copysets))
+	all := make([]*copyset, 0, len(s.copysets))
+	return slices.AppendSeq(all, maps.Values(s.copysets))
 }
 
 // accept admits or rejects a data-plane connection.
