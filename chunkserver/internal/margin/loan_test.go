@@ -54,7 +54,7 @@ func TestWritesWaitForCurrentViews(t *testing.T) {
 	}
 }
 
-// Nobody polls an idle Lender. Without a signal, its first loan would never be repaid.
+// The chunkserver does not poll an idle Lender. Without a signal, it would never repay the first loan.
 func TestFirstLoanEndsIdleness(t *testing.T) {
 	l := NewLender()
 	if !l.Idle() {
