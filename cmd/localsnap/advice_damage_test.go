@@ -25,8 +25,10 @@ import (
 )
 
 // TestAdviceReplacesDamagedServer destroys the logs of stopped servers, starts them, and follows doctor's steps.
+//
+// The test is not parallel, because it starts 13 servers at once in this process. On a busy machine, the clusters of
+// other tests would lose their leaders meanwhile.
 func TestAdviceReplacesDamagedServer(t *testing.T) {
-	t.Parallel()
 	var cases sync.WaitGroup // they mostly wait for timeouts, so more of them can overlap than t.Parallel allows
 	defer cases.Wait()
 	for _, c := range []struct {

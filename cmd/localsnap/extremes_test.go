@@ -31,8 +31,10 @@ var (
 
 // A plain user stores extreme but accepted values in every field. Then every command that shows or backs
 // up users' objects, and every page, must work for an administrator, and so must a standby site.
+//
+// The test is not parallel. Its two clusters run in this process, and status fails while they have no leader.
+// On a busy machine, further clusters in the process would delay their heartbeats.
 func TestExtremeValues(t *testing.T) {
-	t.Parallel()
 	if testing.Short() {
 		t.Skip("long")
 	}
