@@ -1,6 +1,7 @@
 package bolt
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -77,11 +78,13 @@ func TestDamageIsAnError(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// bbolt doubles the size of a growing file, so up to half of it can be zeros that it never reads.
+	written := len(bytes.TrimRight(whole, "\x00"))
 	found := 0
 	for seed := range testseed.Range(t, 300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		b := append([]byte(nil), whole...)
-		switch at := rng.IntN(len(b)); rng.IntN(4) {
+		switch at := rng.IntN(written); rng.IntN(4) {
 		case 0: // any bit
 			b[at] ^= 1 << rng.IntN(8)
 		case 1: // one near the beginning of a page, where it hurts
