@@ -143,8 +143,8 @@ func (w *sharing) randomQuery(r *rand.Rand, action string) url.Values {
 	return query
 }
 
-// property returns all that a user stores, and the snapshots from which the user's volumes read.
-func (w *sharing) property(user string) (records string, parents []string) {
+// property returns all that a user stores.
+func (w *sharing) property(user string) (records string) {
 	w.fsm.View(func(s *fsm.State) error {
 		for v := range s.Volumes() {
 			if v.User != user {
@@ -153,11 +153,23 @@ func (w *sharing) property(user string) (records string, parents []string) {
 			snapshots, _, _ := s.Snapshots(fsm.SnapshotFilter{Path: v.Path, Made: true}, fsm.Page{Limit: 99})
 			text, _ := json.Marshal([]any{v, snapshots})
 			records += string(text) + "\n"
-			parents = append(parents, v.Parent.String())
 		}
 		return nil
 	})
-	return records, parents
+	return records
+}
+
+// hasClone reports whether a user has a volume that reads from one of the snapshots.
+func (w *sharing) hasClone(user string, snapshots []string) (found bool) {
+	w.fsm.View(func(s *fsm.State) error {
+		for v := range s.Volumes() {
+			if v.User == user && slices.Contains(snapshots, v.Parent.String()) {
+				found = true
+			}
+		}
+		return nil
+	})
+	return found
 }
 
 // randomRequests returns several requests for each action that a user may call, in a random order.
@@ -194,7 +206,7 @@ func (w *sharing) cloneAndDeleteAll() (requests []string) {
 // send sends requests as user, and checks that none reveals, changes or clones the objects of other.
 func (w *sharing) send(requests []string, user, other string) {
 	handler, secrets := w.service.routes(), w.secrets[other]
-	before, _ := w.property(other)
+	before := w.property(other)
 	succeeded := 0
 	for _, query := range requests {
 		target := servicePath + "?Version=1&User=" + user + "&Action=" + query
@@ -208,10 +220,10 @@ func (w *sharing) send(requests []string, user, other string) {
 				w.t.Fatalf("%s reveals %s: %s", target, secret, reply)
 			}
 		}
-		if after, _ := w.property(other); after != before {
+		if after := w.property(other); after != before {
 			w.t.Fatalf("%s has changed the objects of %s:\n%s", target, other, cmp.Diff(before, after))
 		}
-		if _, parents := w.property(user); slices.ContainsFunc(parents, func(id string) bool { return slices.Contains(secrets, id) }) {
+		if w.hasClone(user, secrets) {
 			w.t.Fatalf("%s has cloned a snapshot that is not shared", target)
 		}
 	}
