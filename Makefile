@@ -65,7 +65,7 @@ SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >
 # from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-short-races test-devices test-simulations test-backups
+	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-short-races test-stores test-devices test-simulations test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -95,38 +95,37 @@ ifneq ($(NO_RACE),)
 RACE := $(TEST) -cpu 1
 endif
 
+# ALL lists the directories of all packages. The groups below are patterns that select from it.
+ALL = $(patsubst $(shell $(GO) list -m)/%,./%,$(shell $(GO) list -find ./...))
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems.
-CLUSTERS = $(shell $(GO) list \
-	./cmd/localsnap \
-	./integration/...)
-STORES = $(shell $(GO) list \
-	./chunkserver/store/...) $(DEVICES)
+CLUSTERS = ./cmd/localsnap ./integration ./integration/%
+STORES = ./chunkserver/store ./chunkserver/store/% $(DEVICES)
 # DEVICES mostly wait for disks and mounts. At the end of the stores' part, they would leave the cores idle.
-DEVICES = $(shell $(GO) list \
+DEVICES = \
 	./chunkserver/disk \
 	./api/csi \
-	./api/docker)
-OTHERS = $(filter-out $(CLUSTERS) $(STORES),$(shell $(GO) list ./...))
+	./api/docker
+OTHERS = $(filter-out $(CLUSTERS) $(STORES),$(ALL))
 # RACED packages hold the goroutines of the data path and the control plane. They run with the race
 # detector. TWICE packages run with it and -short, and in full without it: they count allocations or test models.
-RACED = $(shell $(GO) list \
+RACED = \
 	./api \
 	./chunkserver \
 	./chunkserver/gateway \
 	./cluster \
-	./cluster/coordinator)
+	./cluster/coordinator
 TWICE = \
 	./chunkserver/nbd \
 	./chunkserver/turn \
 	./chunkserver/volume \
 	./chunkserver/wire
 # SHORT packages run with -short. test-long runs them in full.
-SHORT = $(shell $(GO) list \
+SHORT = \
 	./chunkserver/backup \
 	./chunkserver/backup/transfer \
-	./cmd/internal/backup/image)
+	./cmd/internal/backup/image
 # PURE packages start no goroutines, so the race detector has nothing to find there.
-PURE = $(shell $(GO) list \
+PURE = \
 	./api/bytesize \
 	./api/doctor \
 	./chunkserver/chunk \
@@ -140,7 +139,7 @@ PURE = $(shell $(GO) list \
 	./cluster/awake \
 	./cluster/fleet \
 	./cluster/lease \
-	./cluster/retention)
+	./cluster/retention
 
 # The other packages use tmpfs if it has 4 GiB free, so that their fsyncs do not wait for the data of other tests.
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")
@@ -156,10 +155,10 @@ test-integration: $(TEST_DEPS) test-binary
 # The tests of the commands assume a leader. An election takes several fsyncs, so on a busy disk it can last for seconds.
 test-clusters: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap
-	@$(TEST) -parallel 4 $(filter-out %/integration %/cmd/localsnap,$(CLUSTERS))
+	@$(TEST) -parallel 4 $(filter-out %/integration %/cmd/localsnap,$(filter $(CLUSTERS),$(ALL)))
 
 test-stores: $(TEST_DEPS) test-binary
-	@$(TEST) $(filter-out $(DEVICES),$(STORES))
+	@$(TEST) ./chunkserver/store/...
 
 test-devices: $(TEST_DEPS) test-binary
 	@$(TEST) $(DEVICES)
@@ -190,7 +189,7 @@ test-short-races: $(TEST_DEPS) test-binary
 
 test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
-	$(RACE) -p 2 -short $(STORES)
+	$(RACE) -p 2 -short $(filter $(STORES),$(ALL))
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(RACE) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 	$(TEST) ./cluster/fleet -run '^TestSmallCases$$'
