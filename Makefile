@@ -296,7 +296,7 @@ lint-text:
 PACKAGES := \
 	age:age \
 	mkfs.btrfs:btrfs-progs \
-	chromium:chromium \
+	$(if $(shell command -v chromium),,chromium-headless-shell:chromium-headless-shell) \
 	curl:curl \
 	mkfs.ext4:e2fsprogs \
 	fio:fio \

@@ -7,12 +7,16 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // openChromium starts a browser that lives until the test ends, and returns its context.
 func openChromium(t *testing.T, more ...chromedp.ExecAllocatorOption) context.Context {
 	t.Helper()
-	own := []chromedp.ExecAllocatorOption{chromedp.NoSandbox, chromedp.WindowSize(1100, 900), chromedp.UserDataDir(t.TempDir())}
+	own := []chromedp.ExecAllocatorOption{
+		chromedp.ExecPath(testneed.Chromium(t)), chromedp.NoSandbox, chromedp.WindowSize(1100, 900), chromedp.UserDataDir(t.TempDir()),
+	}
 	ctx, end := chromedp.NewExecAllocator(t.Context(), slices.Concat(chromedp.DefaultExecAllocatorOptions[:], own, more)...)
 	t.Cleanup(end)
 	ctx, closeTab := chromedp.NewContext(ctx)

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // TestLoginWithOwnCertificate follows the manual to a load balancer that has a certificate of the operator's
@@ -23,7 +25,8 @@ func TestLoginWithOwnCertificate(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four machines and a browser")
 	}
-	need(t, "haproxy", "curl", "chromium")
+	need(t, "haproxy", "curl")
+	testneed.Chromium(t)
 	t.Parallel()
 	if *withMachines {
 		t.Skip("the browser cannot reach the containers")

@@ -10,6 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // inputsHaveContrast is true if, in both themes, the border of each input has a contrast of 3 or more with the
@@ -30,7 +31,7 @@ const inputsHaveContrast = `["light", "dark"].every((theme) => {
 // TestPageInABrowser drives the web UI in Chromium. It checks that the content security policy
 // allows the UI's scripts and styles, that pages refresh by themselves, and that they fit a phone.
 func TestPageInABrowser(t *testing.T) {
-	need(t, "chromium")
+	testneed.Chromium(t)
 	t.Parallel()
 	c := start(t, t.TempDir())
 	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // of notifications

@@ -75,3 +75,18 @@ func logSkip(test, need string) error {
 	_, err = fmt.Fprintf(log, "%s\t%s.%s\n", oneLine, pkg, test)
 	return errors.Join(err, log.Close())
 }
+
+// Chromium returns the path of Chromium, or calls [Missing]. It prefers the build without
+// a user interface, which needs less CPU time. Some distributions have only the full one.
+func Chromium(t testing.TB) string {
+	t.Helper()
+	const headless = "chromium-headless-shell"
+	for _, name := range []string{headless, "chromium"} {
+		if path, err := program.Find(name); err == nil {
+			return path
+		}
+	}
+
+	Missing(t, headless)
+	return ""
+}

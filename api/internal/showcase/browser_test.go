@@ -30,7 +30,8 @@ type browser struct {
 // openBrowser starts Chromium in a time zone.
 func openBrowser(t *testing.T, zone string, options ...chromedp.ExecAllocatorOption) browser {
 	options = append(options, chromedp.DefaultExecAllocatorOptions[:]...)
-	options = append(options, chromedp.NoSandbox, chromedp.WindowSize(1120, 1100), chromedp.UserDataDir(t.TempDir()), chromedp.Env("TZ="+zone))
+	options = append(options, chromedp.ExecPath(testneed.Chromium(t)), chromedp.NoSandbox)
+	options = append(options, chromedp.WindowSize(1120, 1100), chromedp.UserDataDir(t.TempDir()), chromedp.Env("TZ="+zone))
 	ctx, end := chromedp.NewExecAllocator(context.Background(), options...)
 	t.Cleanup(end)
 	ctx, closeTab := chromedp.NewContext(ctx)
@@ -95,7 +96,7 @@ var pages = map[string]string{
 
 // An administrator finds the cause of a slow night.
 func TestSlowNight(t *testing.T) {
-	testneed.Programs(t, "chromium")
+	testneed.Chromium(t)
 	s := start(t, 36*time.Hour)
 	b := openBrowser(t, "Asia/Kolkata") // 01:00 UTC is 06:30 there
 	night := s.slowNight()
