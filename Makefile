@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-short-races test-stores test-devices test-packages test-roles test-simulations test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-short-races test-stores test-devices test-packages test-roles test-simulations test-fsm test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,7 +65,7 @@ SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >
 # from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-short-races test-stores test-devices test-simulations test-backups
+	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-short-races test-stores test-devices test-simulations test-fsm test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -85,6 +85,8 @@ test-changed: lint-text ## lint and test only the packages that differ from BASE
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS). A larger GOGC costs more in page faults than it saves in collections.
 TEST := GOGC=150 GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 9m -p 1 $(TESTFLAGS)
+# The tests of fleet and fsm allocate much and retain little, so they do gain from a larger GOGC.
+MODEL := $(subst GOGC=150,GOGC=600,$(TEST))
 # The race detector crashes if two threads run timers of one synctest bubble at once (go.dev/issue/78156).
 # -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
 # It clears the shadow memory of buffers up to 16 MiB in place, because a new mapping costs a fault for each page.
@@ -164,16 +166,20 @@ test-devices: $(TEST_DEPS) test-binary
 	@$(TEST) $(DEVICES)
 
 test-packages: $(TEST_DEPS) test-binary
-	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet,$(OTHERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(SHORT) %/cmd/role %/fleet ./fsm,$(OTHERS))
 
 # test-long adds what takes a minute each: TestSmallCases with two faults, and all these Raft runs with the race detector.
 test-simulations: $(TEST_DEPS) test-binary
-	@$(TEST) $(IN_MEMORY) ./cluster/fleet -skip '^TestSmallCases$$'
-	@$(TEST) $(IN_MEMORY) ./cluster/fleet -run '^TestSmallCases$$' -faults 1
+	@$(MODEL) $(IN_MEMORY) ./cluster/fleet -skip '^TestSmallCases$$'
+	@$(MODEL) $(IN_MEMORY) ./cluster/fleet -run '^TestSmallCases$$' -faults 1
 	@$(TEST) $(IN_MEMORY) ./cluster -run '^TestRandomFaults$$'
 
 test-roles: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/role
+	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
+
+test-fsm: $(TEST_DEPS) test-binary
+	@$(MODEL) $(IN_MEMORY) -parallel 4 ./fsm
 
 test-backups: $(TEST_DEPS) test-binary
 	@$(TEST) $(IN_MEMORY) -parallel 4 -short $(SHORT)
@@ -185,7 +191,6 @@ test-races: $(TEST_DEPS)
 test-short-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
-	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
 test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
