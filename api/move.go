@@ -47,12 +47,20 @@ func startMove(c fsm.BeginMove) operation {
 				return err
 			}
 			c.Total = 2*begun.Bytes - begun.Copied // the mover copies the data, and then compares it
+			var finishing bool
 			answer, err = change(c, func(v fsm.Volume) reply {
+				finishing = awaitsTombstones(v)
 				if v.Move != nil {
 					begun.Target = uint64(v.Move.Target)
 				}
 				return &begun
 			})(ctx, m)
+
+			// A reply without a target would mean that the volume is ready. This code makes the client retry.
+			if finishing {
+				answer = nil
+				return refuse(client.Stopped, "the move of %s is not yet recorded on the drives of both pools: retry, or run localsnap doctor", c.Path)
+			}
 			return err
 		})
 		return answer, err

@@ -68,7 +68,7 @@ func getMove(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) {
 		target, _ := s.VolumeByID(id)
 		if target.First != 0 { // the target has become the volume
-			return &client.MoveReply{Move: client.VolumeMove{File: target.Path, Pool: target.Pool, State: client.MoveDone, Percent: 100}, Pause: target.Pause}, nil
+			return renderSwapped(target), nil
 		}
 		v, _ := s.VolumeByID(target.TargetOf)
 		if v.Move == nil || v.Move.Target != id {
@@ -78,6 +78,23 @@ func getMove(p *params) operation {
 		return &client.MoveReply{Move: renderMove(s, v, now), Total: j.Total, Done: j.Done}, nil
 	})
 }
+
+// renderSwapped describes a move whose copy has become the volume v. Clients cannot open v until the drives have
+// stored the move's tombstones, so only then is the move done.
+func renderSwapped(v fsm.Volume) *client.MoveReply {
+	move := client.VolumeMove{File: v.Path, Pool: v.Pool}
+	if awaitsTombstones(v) {
+		move.State, move.Percent = client.MoveRunning, 99
+		move.Note = "waiting for the drives of both pools to record the move"
+		return &client.MoveReply{Move: move}
+	}
+
+	move.State, move.Percent = client.MoveDone, 100
+	return &client.MoveReply{Move: move, Pause: v.Pause}
+}
+
+// awaitsTombstones reports whether the move of v is between fsm.SwapMove and fsm.FinishMove.
+func awaitsTombstones(v fsm.Volume) bool { return v.Replaces != 0 && !v.Purging }
 
 func renderMoves(s *fsm.State, now uint64) (moves []client.VolumeMove) {
 	for _, v := range s.Moving() {

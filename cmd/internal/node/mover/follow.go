@@ -48,7 +48,12 @@ func (f *Follower) Wait(ctx context.Context) (Result, error) {
 	if err := f.API.StopMove(stopping, client.StopMoveRequest{MoveRun: client.MoveRun{Target: f.Target}}); err != nil {
 		return Result{}, errors.New("cannot stop the move, so it may continue (see localsnap status): " + describe(err))
 	}
-	return f.await(stopping) // the swap may have come first
+
+	result, err = f.await(stopping) // the swap may have come first
+	if err != nil && stopping.Err() != nil {
+		return Result{}, errors.New("the move has neither stopped nor finished in time: run localsnap doctor")
+	}
+	return result, err
 }
 
 // await polls the move until it ends.
@@ -81,9 +86,11 @@ func (f *Follower) await(ctx context.Context) (Result, error) {
 		if first {
 			skipped = found.Done
 		}
-		f.mu.Lock()
-		f.total, f.done = found.Total-min(found.Total, skipped), found.Done-min(found.Done, skipped)
-		f.mu.Unlock()
+		if found.Total > 0 { // after the swap, the leader reports no sizes
+			f.mu.Lock()
+			f.total, f.done = found.Total-min(found.Total, skipped), found.Done-min(found.Done, skipped)
+			f.mu.Unlock()
+		}
 		if err := sleep.For(ctx, pollPeriod); err != nil {
 			return Result{}, err
 		}
