@@ -34,11 +34,12 @@ const (
 	// scarceGCPercent replaces GOGC while memory is scarce.
 	scarceGCPercent = 25
 
-	// Each poll wakes the process. An idle one therefore polls only every calmInterval while more than
-	// ampleMemory is available, which programs need longer than that interval to fill.
+	// Each poll wakes the process. While memory is ample, an idle process therefore polls only every calmInterval.
 	pollInterval = 250 * time.Millisecond
 	calmInterval = time.Second
-	ampleMemory  = 4 << 30
+
+	// ampleMemory is more than programs usually fill within calmInterval.
+	ampleMemory = 4 << 30
 )
 
 // mlockOnFault is MLOCK_ONFAULT of mlock2(2).
@@ -97,7 +98,9 @@ func Watch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		b.observe(allocatedBytes(), interval, g.scarce || available < lowWater) // first, so that the governor frees the block
+
+		// When memory becomes scarce, the governor returns all garbage to the kernel. The ballast must be garbage by then.
+		b.observe(allocatedBytes(), interval, g.scarce || available < lowWater)
 		g.observe(available)
 
 		interval = nextInterval(available, b.busy())
