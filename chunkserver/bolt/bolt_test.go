@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -109,6 +110,55 @@ func TestDamageIsAnError(t *testing.T) {
 	if found < 50 {
 		t.Errorf("%d of 300 damaged files were found", found)
 	}
+}
+
+// bbolt allocates space beyond its last page in advance. Damage there must not make the file unusable.
+func TestDamagedTailIsHarmless(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "file")
+	rng := testseed.Rand(t, 0)
+	if err := use(path, rng); err != nil {
+		t.Fatal(err)
+	}
+	pages := readPages(t, path)
+
+	for _, tail := range []struct {
+		name    string
+		content []byte
+	}{
+		{"missing", nil},
+		{"cut inside a page", make([]byte, 100)},
+		{"overwritten", bytes.Repeat([]byte{0xff}, len(pages))},
+	} {
+		damaged := filepath.Join(t.TempDir(), "file")
+		if err := os.WriteFile(damaged, slices.Concat(pages, tail.content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 { // the second use reads the pages that the first has added
+			if err := use(damaged, rng); err != nil {
+				t.Errorf("the tail is %s: %v", tail.name, err)
+			}
+		}
+	}
+}
+
+// readPages returns a database's file up to the end of its last page.
+func readPages(t *testing.T, path string) []byte {
+	db, err := Open(path, 0o600, options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+
+	var pages bytes.Buffer
+	err = db.View(func(tx *bbolt.Tx) error {
+		_, err := tx.WriteTo(&pages)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pages.Bytes()
 }
 
 func TestTry(t *testing.T) {
