@@ -16,6 +16,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/localsnap/localsnap/internal/browsertest"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 
@@ -50,7 +51,7 @@ func TestLoginWithOwnCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkSample(t, "use/web-ui.md", "--admin --login", string(link))
-	browser := openChromium(t, chromedp.Flag("host-resolver-rules", "MAP "+name+" "+site.network+"10"), chromedp.Flag("no-proxy-server", true),
+	browser := browsertest.Open(t, chromedp.Flag("host-resolver-rules", "MAP "+name+" "+site.network+"10"), chromedp.Flag("no-proxy-server", true),
 		chromedp.Flag("ignore-certificate-errors-spki-list", pin))
 	const address = "https://" + name + ":5555"
 	browseStep(browser, t, "see the name before the login", chromedp.Navigate(address), chromedp.WaitVisible("#token"),

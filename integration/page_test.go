@@ -10,6 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/browsertest"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 
@@ -36,7 +37,7 @@ func TestPageInABrowser(t *testing.T) {
 	c := start(t, t.TempDir())
 	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // of notifications
 	defer receiver.Close()
-	ctx := openChromium(t)
+	ctx := browsertest.Open(t)
 
 	type step struct {
 		name string

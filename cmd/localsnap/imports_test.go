@@ -927,7 +927,10 @@ var imports = map[string][]string{
 	"integration/nemesis": {},
 	"internal/advice":     {},
 	"internal/backoff":    {},
-	"internal/copyspace":  {},
+	"internal/browsertest": {
+		"internal/testneed",
+	},
+	"internal/copyspace": {},
 	"internal/damagetest": {
 		"internal/memfile",
 	},

@@ -13,6 +13,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"github.com/localsnap/localsnap/internal/browsertest"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 
@@ -29,17 +30,8 @@ type browser struct {
 
 // openBrowser starts Chromium in a time zone.
 func openBrowser(t *testing.T, zone string, options ...chromedp.ExecAllocatorOption) browser {
-	options = append(options, chromedp.DefaultExecAllocatorOptions[:]...)
-	options = append(options, chromedp.ExecPath(testneed.Chromium(t)), chromedp.NoSandbox)
-	options = append(options, chromedp.WindowSize(1120, 1100), chromedp.UserDataDir(t.TempDir()), chromedp.Env("TZ="+zone))
-	ctx, end := chromedp.NewExecAllocator(context.Background(), options...)
-	t.Cleanup(end)
-	ctx, closeTab := chromedp.NewContext(ctx)
-	t.Cleanup(closeTab)
-	if err := chromedp.Do(ctx); err != nil {
-		t.Fatal(err)
-	}
-	return browser{t, ctx}
+	options = append(options, chromedp.WindowSize(1120, 1100), chromedp.Env("TZ="+zone))
+	return browser{t, browsertest.Open(t, options...)}
 }
 
 func (b browser) do(steps ...chromedp.Action[chromedp.Void]) {
