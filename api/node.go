@@ -71,6 +71,7 @@ func renderNode(n inventory.NodeStatus) client.Node {
 		Manager: n.Manager, Server: n.Server, Gateway: n.Gateway, Metrics: n.Metrics, Outdated: n.Outdated, Retirable: n.Retirable,
 		Maintenance: uint64(n.Maintenance.Microseconds()), Waiting: n.Waiting, Drives: []client.Drive{},
 		Unreported: uint64(n.Unreported.Microseconds()), Fault: n.Fault, RejectsCertificates: n.RejectsCertificates, LostAddress: n.LostAddress,
+		ServerDamage: (*client.ServerDamage)(n.ServerDamage),
 	}
 	if n.ClockOffset != nil {
 		rendered.ClockOffset = new(n.ClockOffset.Microseconds())

@@ -137,6 +137,8 @@ type Node struct {
 	// SystemDisks has the file system of its own directory and, if that is another one, that of its metadata
 	// server. It is empty without a recent report.
 	SystemDisks []SystemDisk `json:",omitempty"`
+	// ServerDamage is set while its metadata server cannot use its directory, even if that server is not a member.
+	ServerDamage *ServerDamage `json:",omitempty"`
 	// ClockOffset is the number of microseconds by which its clock is ahead of the leader's; nil if unknown.
 	ClockOffset *int64 `json:",omitempty"`
 	// LostAddress is set if no interface of its machine has its Address, or the one to which that name resolves.

@@ -85,9 +85,14 @@ func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding 
 		}
 	}
 
-	replacement := slices.Concat(steps(at.pause(), removeServer(d.Server), e.setAside(at, d.Dir)), at.rejoin(others))
+	var removal []Action
+	if !e.isFormerMember(d.Server) {
+		removal = steps(removeServer(d.Server))
+	}
+
+	replacement := slices.Concat(steps(at.pause()), removal, steps(e.setAside(at, d.Dir)), at.rejoin(others))
 	if at.manager == kubernetes { // a pod cannot be stopped, but its server does not start on an emptied directory
-		replacement = steps(removeServer(d.Server), at.hand("move the subdirectory server out of the data directory"), at.restart())
+		replacement = append(removal, at.hand("move the subdirectory server out of the data directory"), at.restart())
 	}
 	return Finding{
 		Key: serverKey(client.Server{ID: d.Server}), Severity: Problem, Title: damageTitle(d), What: damageSummary(d),
@@ -158,6 +163,29 @@ func (e *examination) restoreServer(at install, s client.Server, dir, from strin
 		quote.Argument(from), quote.Argument(s.ID), quote.Argument(s.ID+"="+s.Address), quote.Argument(dir))
 	chown := fmt.Sprintf("chown -R --reference=%s %s", quote.Argument(dir), quote.Argument(dir+"/"))
 	return steps(at.pause(), e.setAside(at, dir), at.run("", restore), at.run("", chown), at.start()[0])
+}
+
+// isFormerMember reports whether the leader has listed the members, and a server is not among them.
+func (e *examination) isFormerMember(id string) bool {
+	listed := slices.ContainsFunc(e.Servers.Servers, func(s client.Server) bool { return s.ID == id })
+	return len(e.Servers.Servers) > 0 && !listed
+}
+
+// checkFormerMembers reports the damaged servers that only their nodes know of. A restore drops all other members,
+// so without these findings the cluster would look healthy with a single server.
+func checkFormerMembers(e *examination) {
+	for _, n := range e.Nodes.Nodes {
+		d := n.ServerDamage
+		damaged := d != nil && !d.Stalled
+		leaving := n.State == client.NodeRetiring || n.State == client.NodeRetired
+		if !damaged || leaving || !e.isFormerMember(d.Server) {
+			continue
+		}
+
+		at := installOf(n)
+		at.role, at.ids = "server", []string{d.Server}
+		e.add(e.damagedServer(d, at))
+	}
 }
 
 // checkLocalDamage reports the damaged servers of this machine that the findings about the cluster have not named.

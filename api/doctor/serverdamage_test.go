@@ -35,6 +35,7 @@ func TestAdviceForDamageDependsOnWhatIsLeft(t *testing.T) {
 		"a leader":                 {Evidence{Servers: listing(s2), Damaged: local}, remove, restore},
 		"a different state":        {Evidence{Servers: listing(differing)}, "choose whose metadata", restore},
 		"already removed":          {Evidence{Damaged: local}, empty, restore},
+		"not a member":             {Evidence{Servers: listing(client.Server{ID: "s1"}), Damaged: local}, empty, remove},
 		"one survivor":             {Evidence{Refusal: without(1, damaged)}, restore + " /d/lost+found/", remove},
 		"only this machine knows":  {Evidence{Refusal: without(1, silent), Damaged: local}, restore + " /d/lost+found/", remove},
 		"several survivors":        {Evidence{Refusal: without(2, damaged)}, lostServersPage, empty},
@@ -46,6 +47,32 @@ func TestAdviceForDamageDependsOnWhatIsLeft(t *testing.T) {
 		found := slices.DeleteFunc(Judge(&c.Evidence), func(f Finding) bool { return !strings.Contains(f.What, "server s2 (s2:5555)") })
 		if len(found) != 1 || !strings.Contains(found[0].Do, c.want) || strings.Contains(found[0].Do, c.never) {
 			t.Errorf("%s: want one finding with %q and without %q, got %+v", name, c.want, c.never, found)
+		}
+	}
+}
+
+func TestNodeReportsDamageOfFormerMember(t *testing.T) {
+	s2 := damagedMember("s2")
+	for name, c := range map[string]struct {
+		change func(*Evidence)
+		want   int
+	}{
+		"after a restore":   {func(*Evidence) {}, 1},
+		"on its machine":    {func(e *Evidence) { e.Damaged = []client.ServerDamage{*s2.Damage} }, 1},
+		"still a member":    {func(e *Evidence) { e.Servers.Servers = append(e.Servers.Servers, s2) }, 1},
+		"unknown members":   {func(e *Evidence) { e.Servers.Servers = nil }, 0},
+		"a retiring node":   {func(e *Evidence) { e.Nodes.Nodes[0].State = client.NodeRetiring }, 0},
+		"a retired node":    {func(e *Evidence) { e.Nodes.Nodes[0].State = client.NodeRetired }, 0},
+		"a disk that hangs": {func(e *Evidence) { e.Nodes.Nodes[0].ServerDamage.Stalled = true }, 0},
+	} {
+		e := new(Evidence)
+		e.Servers.Servers = []client.Server{{ID: "s1", Connected: true, Healthy: true}}
+		e.Nodes.Nodes = []client.Node{{Name: "m2", Up: true, Reports: true, ServerDamage: new(*s2.Damage)}}
+		c.change(e)
+
+		found := slices.DeleteFunc(Judge(e), func(f Finding) bool { return !strings.Contains(f.What, "server s2 (s2:5555)") })
+		if len(found) != c.want {
+			t.Errorf("%s: got %+v, want %d findings", name, found, c.want)
 		}
 	}
 }

@@ -44,6 +44,7 @@ func checkServers(e *examination) {
 		}
 		e.add(f).quiet(excuse(n)).absorbedBy(cmp.Or(e.expiry(s.Address), cause))
 	}
+	checkFormerMembers(e)
 }
 
 // displacedServer returns the finding for a server at whose address another cluster responds.

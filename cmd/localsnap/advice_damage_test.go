@@ -35,7 +35,7 @@ func TestAdviceReplacesDamagedServer(t *testing.T) {
 		command          string
 		servers, damaged int
 	}{
-		{"node", 1, 1}, {"node", 2, 1}, {"node", 3, 1}, {"server", 1, 1}, {"server", 3, 1}, {"server", 3, 2},
+		{"node", 1, 1}, {"node", 2, 1}, {"node", 3, 1}, {"node", 3, 3}, {"server", 1, 1}, {"server", 3, 1}, {"server", 3, 2},
 	} {
 		test := func(t *testing.T) {
 			s := newServerSite(t, c.command, c.servers)
@@ -53,12 +53,13 @@ func TestAdviceReplacesDamagedServer(t *testing.T) {
 				logs = append(logs, log)
 				s.start(id)
 			}
-			data := s.noRoles
-			if c.servers == 1 { // only its own machine knows
-				data = "--data=" + filepath.Join(s.dir, "s1")
-			}
-			for _, step := range s.awaitFinding(data, logs).Actions {
-				s.perform(step)
+			if c.damaged < c.servers {
+				s.follow(s.noRoles, logs...)
+			} else {
+				s.follow("--data="+filepath.Join(s.dir, "s1"), logs[0]) // only its own machine knows
+				for _, log := range logs[1:] {
+					s.follow(s.noRoles, log)
+				}
 			}
 
 			s.awaitVoters()
@@ -190,6 +191,13 @@ func (s *serverSite) awaitFinding(data string, files []string) (f doctor.Finding
 	})
 	s.t.Logf("%s\n%s\n%s", f.What, f.Why, strings.Join(f.Steps(), "\n"))
 	return f
+}
+
+// follow waits for a finding that names all files, and executes its steps.
+func (s *serverSite) follow(data string, files ...string) {
+	for _, step := range s.awaitFinding(data, files).Actions {
+		s.perform(step)
+	}
 }
 
 // perform executes one step of a replacement.

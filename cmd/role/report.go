@@ -57,6 +57,7 @@ func (n *Node) describe(process string) inventory.Report {
 	}
 	if n.Server != nil {
 		r.Server = n.Server.ID
+		r.ServerDamage = n.serverDamage.current()
 	}
 	r.Network, r.LostAddress = n.paths.Report(), n.lostAddress.Load()
 	if id := n.gatewayID.Load(); id != nil {

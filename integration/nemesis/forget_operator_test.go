@@ -73,7 +73,7 @@ func (f *forgetfulFleet) follow(finding doctor.Finding) bool {
 	if finding.Check == "rolled-back" {
 		finding = f.afterAMinute(finding)
 	}
-	for _, remedy := range []string{"copyset accept-loss", "cluster restore BACKUP", "cluster restore /", "cluster remove-dead"} {
+	for _, remedy := range []string{"copyset accept-loss", "cluster restore BACKUP", "cluster restore /", "cluster remove-dead", "set its files aside"} {
 		needed := finding.Check == "rolled-back" || strings.Contains(finding.Do, "set its files aside")
 		if !needed || !strings.Contains(finding.Do, remedy) {
 			continue

@@ -26,6 +26,8 @@ type Report struct {
 	Network     *Network `json:",omitempty"` // nil unless it has storage addresses
 	LostAddress bool     `json:",omitempty"` // no interface of its machine has the host of Address
 
+	ServerDamage *ServerDamage `json:",omitempty"` // set while its metadata server cannot use its directory
+
 	SystemDisks []SystemDisk `json:",omitempty"`
 	Clock       time.Time    `json:",omitzero"` // when it was sent
 }

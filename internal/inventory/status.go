@@ -22,6 +22,7 @@ type NodeStatus struct {
 	Unused                            []UnusedDevice
 	Network                           *Network
 	SystemDisks                       []SystemDisk
+	ServerDamage                      *ServerDamage
 	ClockOffset                       *time.Duration
 	Unreported                        time.Duration
 	Fault                             string

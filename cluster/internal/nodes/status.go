@@ -37,6 +37,7 @@ func (v *View) Status() inventory.Status {
 		}
 		if n.report != nil && n.up {
 			s.Unused = n.report.Unused
+			s.ServerDamage = n.report.ServerDamage
 		}
 		if n.server != nil {
 			s.Server = n.server.ID
