@@ -2,10 +2,13 @@ package turn
 
 import (
 	"bytes"
+	"iter"
 	"runtime"
 	"strconv"
 	"sync"
 	"sync/atomic"
+
+	"github.com/localsnap/localsnap/chunkserver/internal/race"
 )
 
 var (
@@ -57,10 +60,28 @@ func listOfBubble() *list {
 // bubbleID returns the ID of the caller's bubble, or 0 outside one. The runtime tells it only in the
 // first line of a stack trace: "goroutine 7 [running, synctest bubble 2]:".
 func bubbleID() int {
-	var buffer [128]byte
-	trace := buffer[:runtime.Stack(buffer[:], false)]
-	_, rest, _ := bytes.Cut(trace, []byte("synctest bubble "))
+	_, rest, _ := bytes.Cut(traceHead(), []byte("synctest bubble "))
 	digits := len(rest) - len(bytes.TrimLeft(rest, "0123456789"))
 	id, _ := strconv.Atoi(string(rest[:digits]))
 	return id
+}
+
+// traceHead returns the start of the stack trace of a goroutine in the caller's bubble.
+//
+// The runtime formats every frame, however short the buffer is. A new coroutine has few frames, so its trace is
+// cheaper than the caller's. With the race detector, starting a coroutine costs more than that saves.
+func traceHead() []byte {
+	if race.Enabled {
+		return ownTraceHead()
+	}
+
+	next, stop := iter.Pull(func(yield func([]byte) bool) { yield(ownTraceHead()) })
+	defer stop()
+	head, _ := next()
+	return head
+}
+
+func ownTraceHead() []byte {
+	buffer := make([]byte, 128)
+	return buffer[:runtime.Stack(buffer, false)]
 }

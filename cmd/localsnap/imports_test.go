@@ -417,7 +417,9 @@ var imports = map[string][]string{
 		"chunkserver/store/vfs",
 	},
 	"chunkserver/trace": {},
-	"chunkserver/turn":  {},
+	"chunkserver/turn": {
+		"chunkserver/internal/race",
+	},
 	// Never the store: data is reached through a primary.
 	"chunkserver/volume": {
 		"chunkserver/buffer",
