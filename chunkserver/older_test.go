@@ -213,12 +213,16 @@ func flipAll(t *testing.T, name string, pattern []byte) (found bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if !bytes.Contains(b, pattern) {
+		return false
+	}
+
 	flipped := bytes.Clone(pattern)
 	flipped[len(flipped)-1] ^= 1
 	if err := os.WriteFile(name, bytes.ReplaceAll(b, pattern, flipped), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return bytes.Contains(b, pattern)
+	return true
 }
 
 func flipData(t *testing.T, dir string, _ spot, version uint32) bool {
