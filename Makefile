@@ -269,15 +269,8 @@ lint-go:
 	$(GO) tool staticcheck ./...
 	@$(MAKE) --no-print-directory lint-api
 
-# apidiff exits 0 even if it finds incompatible changes, so its output decides. fsm.Format and
-# store.Newest are the newest formats, so their values are meant to change.
 lint-api:
-	@mkdir -p bin
-	@$(GO) tool apidiff -m -w bin/current.api $$($(GO) list -m)
-	@for api in .ci/*.api; do \
-	  report=$$($(GO) tool apidiff -m -incompatible $$api bin/current.api 2>&1) || { echo "$$report"; exit 1; }; \
-	  if printf %s "$$report" | grep -v -e '^Ignoring internal package' -e '/fsm.Format: value changed' -e '/store.Newest: value changed'; then \
-	    echo "these changes are incompatible with release $$(basename $$api .api)"; exit 1; fi; done
+	$(GO) run ./integration/internal/apicheck .ci/*.api
 
 # The Proxmox plugin is compiled against the stand-ins of its test.
 NO_PERLCRITIC := $(if $(shell command -v perlcritic),,yes)

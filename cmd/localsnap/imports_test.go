@@ -882,6 +882,7 @@ var imports = map[string][]string{
 		"internal/program",
 		"internal/testneed",
 	},
+	"integration/internal/apicheck": {},
 	"integration/internal/chaos": {
 		"integration/internal/columns",
 	},
