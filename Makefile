@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-short-races test-stores test-devices test-packages test-roles test-simulations test-fsm test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-integration test-clusters test-races test-raft-races test-short-races test-stores test-devices test-packages test-roles test-simulations test-fsm test-backups test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,7 +65,7 @@ SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >
 # from this shell, lets the kernel merge those wakeups.
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@echo 1000000 >/proc/self/timerslack_ns; \
-	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-short-races test-stores test-devices test-simulations test-fsm test-backups
+	.ci/skips $(MAKE) --no-print-directory -k -j4 AFTER=lint test-races test-integration test-packages test-clusters test-roles test-stores test-raft-races test-devices test-short-races test-simulations test-fsm test-backups
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -188,8 +188,10 @@ test-races: $(TEST_DEPS)
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
 	@$(RACE) $(IN_MEMORY) $(filter-out %/cluster,$(RACED))
 
-test-short-races: $(TEST_DEPS) test-binary
+test-raft-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) ./cluster -raft.runs 2
+
+test-short-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 
 test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
