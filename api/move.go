@@ -56,7 +56,7 @@ func startMove(c fsm.BeginMove) operation {
 				return &begun
 			})(ctx, m)
 
-			// A reply without a target would mean that the volume is ready. This code makes the client retry.
+			// A reply without a target would mean that the volume is ready. The client retries after client.Stopped.
 			if finishing {
 				answer = nil
 				return refuse(client.Stopped, "the move of %s is not yet recorded on the drives of both pools: retry, or run localsnap doctor", c.Path)

@@ -68,7 +68,7 @@ func readRelease(file string) (*apidiff.Module, error) {
 		}
 		module.Packages = append(module.Packages, p)
 	}
-	if len(module.Packages) == 0 { // any module would be compatible with it
+	if len(module.Packages) == 0 { // an empty release would make every change look compatible
 		return nil, errNoPackages
 	}
 	return module, nil

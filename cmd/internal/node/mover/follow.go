@@ -49,7 +49,7 @@ func (f *Follower) Wait(ctx context.Context) (Result, error) {
 		return Result{}, errors.New("cannot stop the move, so it may continue (see localsnap status): " + describe(err))
 	}
 
-	result, err = f.await(stopping) // the swap may have come first
+	result, err = f.await(stopping) // the move may have swapped the volume before StopMove arrived
 	if err != nil && stopping.Err() != nil {
 		return Result{}, errors.New("the move has neither stopped nor finished in time: run localsnap doctor")
 	}
