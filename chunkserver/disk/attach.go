@@ -225,6 +225,10 @@ func (m *Machine) markBlank(ctx context.Context, r *record, reserved *client.Res
 
 // connect creates the device of a disk's transport.
 func (m *Machine) connect(ctx context.Context, r *record) error {
+	if err := m.planStatus(ctx, &r.disk); err != nil {
+		return err
+	}
+
 	err := m.withGateway(ctx, func() (err error) {
 		r.disk.Device, err = r.disk.transport().connect(ctx, r.disk)
 		return err

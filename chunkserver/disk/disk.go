@@ -234,7 +234,8 @@ type Disk struct {
 	Failed bool      `json:"-"` // nbdfuse or qemu-nbd has exited, so the device fails all I/O
 	At     string    `json:"-"` // a mount point of the disk, whether or not Mount created it
 
-	staged bool // Machine.Staging, during Detach
+	staged   bool // Machine.Staging, during Detach
+	noStatus bool // the export should offer no block status; see Machine.planStatus
 }
 
 // Path returns the disk's stable device path.

@@ -241,13 +241,13 @@ func (d device) Extents(_ context.Context, off, n int64) ([]nbd.Extent, error) {
 }
 
 // serve serves exports until the test ends, and returns the address.
-func serve(t *testing.T, e exports) string {
+func serve(t *testing.T, e nbd.Exports) string {
 	address, _ := serveUntil(t, e)
 	return address
 }
 
 // serveUntil is like serve, but also stops when stop is called.
-func serveUntil(t *testing.T, e exports) (address string, stop func()) {
+func serveUntil(t *testing.T, e nbd.Exports) (address string, stop func()) {
 	dir, err := os.MkdirTemp("", "disk") // shorter than TempDir, as a socket's path must be
 	if err != nil {
 		t.Fatal(err)

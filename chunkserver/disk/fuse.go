@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
@@ -34,6 +35,29 @@ const fuseStart = 40 * time.Second
 
 // fuseDir returns the mount point of a disk's nbdfuse, which contains one file, "volume".
 func fuseDir(d Disk) string { return "/run/localsnap/disks/" + d.ID }
+
+// noStatusFormat is the metadata format from which all metadata servers know the export option no-status.
+const noStatusFormat = 13
+
+// planStatus decides whether a disk opens an export without block status. If an export offers block status,
+// qemu-nbd queries it before each read, which doubles the round trips.
+//
+// qemu-nbd keeps one export name for all its connections, and any server may get the next one. So the disk uses the
+// option only when the upgrade is complete. A gateway cannot hide the status unasked: qemu-nbd repeats a pending query
+// after a reconnect, and fails the read if the new connection rejects that query.
+func (m *Machine) planStatus(ctx context.Context, d *Disk) error {
+	if !d.Fuse {
+		return nil
+	}
+	if d.Job { // jobs need the same format
+		d.noStatus = true
+		return nil
+	}
+
+	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
+	d.noStatus = who.Format >= noStatusFormat
+	return err
+}
 
 func (fuse) check() error {
 	for _, name := range []string{"nbdfuse", "qemu-nbd", "losetup", "setsid"} {
@@ -129,6 +153,9 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 		loop = append([]string{"--read-only"}, loop...)
 	}
 	device, err := run(ctx, nil, "losetup", loop...)
+	if err == nil {
+		err = setReadAhead(device, readAheadKiB)
+	}
 	if err != nil {
 		return "", errors.Join(err, f.disconnect(d))
 	}
@@ -171,7 +198,8 @@ func (f fuse) disconnect(d Disk) error {
 		return err
 	}
 	for _, device := range f.devices(d) {
-		if err := detachLoop(device); err != nil {
+		// A loop device keeps its read-ahead for its next user.
+		if err := errors.Join(setReadAhead(device, defaultReadAheadKiB), detachLoop(device)); err != nil {
 			return err
 		}
 	}

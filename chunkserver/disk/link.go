@@ -21,20 +21,30 @@ type link struct {
 	flags uint16
 }
 
-// dial connects a disk to its gateway, and returns the export that it has opened. The first name that it tries tells
-// the gateway how long writes should wait for space. A gateway before version 0.6.0 does not know that name.
+// dial connects a disk to its gateway, and returns the first of its export names that the gateway has opened.
 func (d Disk) dial(ctx context.Context) (l *link, export string, err error) {
+	for _, export = range d.exportNames() {
+		l, err = dial(ctx, d.Gateway, export)
+		if err == nil || errors.Is(err, nbd.ErrShutdown) {
+			break
+		}
+	}
+	return l, export, err
+}
+
+// exportNames returns the names of a disk's export, from the most options to none. Gateways know io-timeout, which is
+// how long writes wait for space, since version 0.6.0. They know no-status since 0.10.0.
+func (d Disk) exportNames() []string {
 	seconds := min(d.Patience/time.Second, math.MaxUint32)
 	if d.Draft { // see witness.go
 		seconds = math.MaxUint32
 	}
-	export = fmt.Sprintf("%s//io-timeout=%d", d.export(), seconds)
-	l, err = dial(ctx, d.Gateway, export)
-	if err != nil && !errors.Is(err, nbd.ErrShutdown) {
-		export = d.export()
-		l, err = dial(ctx, d.Gateway, export)
+
+	timed := fmt.Sprintf("%s//io-timeout=%d", d.export(), seconds)
+	if d.noStatus {
+		return []string{timed + "//no-status", timed, d.export()}
 	}
-	return l, export, err
+	return []string{timed, d.export()}
 }
 
 // dial connects to an export. The gateway is a socket path or HOST:PORT.

@@ -32,6 +32,15 @@ func detachLoop(device string) error {
 	return err
 }
 
+// defaultReadAheadKiB is the read-ahead that Linux gives a new loop device.
+const defaultReadAheadKiB = 128
+
+// setReadAhead sets the read-ahead of a loop device. It uses an ioctl, because a container's /sys may be read-only.
+func setReadAhead(device string, kib int) error {
+	sectors := kib << 10 / smallSector
+	return controlLoop("set the read-ahead of", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.BLKRASET, sectors) })
+}
+
 // loopTries limits the attempts to get a free loop device before another process does.
 const loopTries = 64
 

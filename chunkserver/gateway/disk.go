@@ -44,20 +44,23 @@ const (
 // finds no volume of such a name.
 const (
 	timeoutInfix    = "//io-timeout=" // precedes the seconds that writes wait for space
+	noStatusOption  = "//no-status"   // the export offers no block status, which qemu-nbd would query before each read
 	connectionInfix = "//connection=" // precedes the number of the connection; see fsm.Supersede
 )
 
-// diskOptions are the options in an export name. A field is 0 if the name omits it.
+// diskOptions are the options in an export name. A field is zero if the name omits it.
 type diskOptions struct {
 	timeout    time.Duration // see volume.Volume.SetSpaceTimeout
+	noStatus   bool
 	connection uint64
 }
 
 // cutOptions splits an export name into the name of a disk and its options. A malformed option stays in the name.
 func cutOptions(called string) (disk string, options diskOptions) {
 	disk, connection := cutNumber(called, connectionInfix, 63)
+	disk, noStatus := strings.CutSuffix(disk, noStatusOption)
 	disk, seconds := cutNumber(disk, timeoutInfix, 32)
-	return disk, diskOptions{timeout: time.Duration(seconds) * time.Second, connection: connection}
+	return disk, diskOptions{timeout: time.Duration(seconds) * time.Second, noStatus: noStatus, connection: connection}
 }
 
 func cutNumber(called, infix string, bits int) (rest string, number uint64) {

@@ -43,6 +43,21 @@ func TestEachNameOfDiskAllowsBlockStatus(t *testing.T) {
 	}
 }
 
+func TestOnlyTheOptionHidesBlockStatus(t *testing.T) {
+	t.Parallel()
+	e := exports{gateway: newGateway(diskWorld(), time.Minute), client: Client{User: "ann"}}
+	for options, want := range map[string]bool{
+		"":                              false,
+		"//io-timeout=60//connection=2": false,
+		"//no-status":                   true,
+		"//io-timeout=60//no-status//connection=2": true,
+	} {
+		if info, err := e.Stat(t.Context(), "disk:"+someDisk+options); err != nil || info.NoStatus != want {
+			t.Errorf("with the options %q: %+v, %v", options, info, err)
+		}
+	}
+}
+
 func openDisk(t *testing.T, g *Gateway, gone *atomic.Bool) *Disk {
 	t.Helper()
 	d, err := g.OpenDisk(t.Context(), Client{User: "ann"}, someDisk, gone.Load)

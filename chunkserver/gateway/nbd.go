@@ -111,7 +111,8 @@ func (e exports) Stat(ctx context.Context, name string) (nbd.Info, error) {
 			return nbd.Info{}, nbdError(err)
 		}
 		v, err := e.gateway.statDisk(ctx, e.client, reservation)
-		return nbd.Info{Size: int64(v.Size), ReadOnly: v.ReadOnly, Single: true}, nbdError(err)
+		_, options := cutOptions(name)
+		return nbd.Info{Size: int64(v.Size), ReadOnly: v.ReadOnly, Single: true, NoStatus: options.noStatus}, nbdError(err)
 	}
 	v, err := e.gateway.Stat(ctx, e.client, name)
 	return nbd.Info{Size: int64(v.Size), ReadOnly: v.ReadOnly}, nbdError(err)

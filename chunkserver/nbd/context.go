@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// A metadata context reports a property of an export's blocks. Every export has base:allocation,
-// which comes from the Device's Extents. An Exports may add more.
+// A metadata context reports a property of an export's blocks. Unless Info.NoStatus is set, an export has
+// base:allocation, which comes from the Device's Extents. An Exports may add more.
 
 // Describer is an Exports with further metadata contexts.
 type Describer interface {
@@ -87,7 +87,8 @@ func (n *negotiation) metaContexts(ctx context.Context, option uint32, d *decode
 	if !n.structured {
 		return fmt.Errorf("%w: metadata contexts need structured replies", ErrInvalid)
 	}
-	if _, err := n.exports.Stat(ctx, export); err != nil {
+	info, err := n.exports.Stat(ctx, export)
+	if err != nil || info.NoStatus {
 		return err
 	}
 	all := list && len(queries) == 0

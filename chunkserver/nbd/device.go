@@ -23,6 +23,7 @@ type Info struct {
 	Size     int64 // in bytes
 	ReadOnly bool
 	Single   bool // serves one connection at a time, so multi-conn is not advertised
+	NoStatus bool // offers no metadata context, not even base:allocation; only the result of Stat counts
 }
 
 // Device is an open export. Except for Close, its methods are called concurrently, with nonempty

@@ -1,0 +1,126 @@
+package disk
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// countingGateway is a fake gateway that counts the reads and the block status queries of its exports.
+type countingGateway struct {
+	exports
+	old            bool // it does not know the option no-status, like version 0.9.0
+	reads, queries atomic.Int64
+}
+
+func (g *countingGateway) Stat(ctx context.Context, name string) (nbd.Info, error) {
+	info, err := g.exports.Stat(ctx, name)
+	info.NoStatus = strings.HasSuffix(name, "//no-status")
+	if info.NoStatus && g.old {
+		return nbd.Info{}, nbd.ErrUnknownExport
+	}
+	return info, err
+}
+
+func (g *countingGateway) Open(ctx context.Context, name string) (nbd.Device, error) {
+	info, err := g.Stat(ctx, name)
+	return countingDevice{device{info: info}, g}, err
+}
+
+type countingDevice struct {
+	device
+	gateway *countingGateway
+}
+
+func (d countingDevice) Read(ctx context.Context, off, n int64) ([]byte, error) {
+	d.gateway.reads.Add(1)
+	return d.device.Read(ctx, off, n)
+}
+
+func (d countingDevice) Extents(_ context.Context, _, n int64) ([]nbd.Extent, error) {
+	d.gateway.queries.Add(1)
+	return []nbd.Extent{{Length: n}}, nil
+}
+
+// connectFuse connects a new Fuse disk to a gateway of a cluster that has the given metadata format.
+func connectFuse(t *testing.T, gateway nbd.Exports, format uint64) Disk {
+	t.Helper()
+	cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(client.CallerReply{Reply: client.Reply{Message: "well"}, Format: format})
+	}))
+	t.Cleanup(cluster.Close)
+	m := &Machine{API: client.New(cluster.URL)}
+
+	r := &record{disk: Disk{Name: "fuse", ID: uuid.NewString(), Reservation: uuid.NewString(), Patience: time.Hour, Fuse: true, Gateway: serve(t, gateway)}}
+	t.Cleanup(func() { fuse{}.disconnect(r.disk) })
+	if err := m.connect(t.Context(), r); err != nil {
+		t.Fatal(err)
+	}
+	return r.disk
+}
+
+func TestFuseReadsWithoutBlockStatus(t *testing.T) {
+	needFuse(t)
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		oldGateway  bool
+		format      uint64
+		wantQueries bool
+	}{
+		"upgraded":    {format: 13},
+		"old servers": {format: 12, wantQueries: true},
+		"old gateway": {format: 13, oldGateway: true, wantQueries: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const blocks = 50
+			gateway := &countingGateway{old: tt.oldGateway}
+			d := connectFuse(t, gateway, tt.format)
+
+			if _, err := run(t.Context(), nil, "dd", "if="+d.Device, "of=/dev/null", "iflag=direct", "bs=4096", fmt.Sprint("count=", blocks)); err != nil {
+				t.Fatal(err)
+			}
+
+			reads, queries := gateway.reads.Load(), gateway.queries.Load()
+			if reads < blocks || (queries > 0) != tt.wantQueries {
+				t.Errorf("%d blocks took %d reads and %d block status queries", blocks, reads, queries)
+			}
+		})
+	}
+}
+
+func TestFuseRestoresTheReadAhead(t *testing.T) {
+	needFuse(t)
+	t.Parallel()
+	d := connectFuse(t, exports{-1}, noStatusFormat)
+	check := func(when, want string) {
+		t.Helper()
+		text, err := os.ReadFile(filepath.Join(sysfs, filepath.Base(d.Device), "queue/read_ahead_kb"))
+		if got := strings.TrimSpace(string(text)); err != nil || got != want {
+			t.Errorf("the read-ahead %s is %s KiB, %v, want %s", when, got, err, want)
+		}
+	}
+	check("of the disk", "1024")
+
+	held, err := os.Open(d.Device) // no other test gets the loop device while it is open
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	if err := (fuse{}).disconnect(d); err != nil {
+		t.Fatal(err)
+	}
+	check("after the disconnect", "128")
+}
