@@ -22,7 +22,7 @@ func (in *Input) DataSize(ctx context.Context, exact bool) (uint64, error) {
 		return uint64(bytes), err
 	}
 	var p Progress
-	err := p.measure(ctx, rawFile{in.file, in.Size})
+	_, err := p.measure(ctx, rawFile{in.file, in.Size})
 	bytes, _ := p.Get()
 	return bytes, err
 }

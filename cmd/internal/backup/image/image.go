@@ -14,9 +14,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-
-	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 
 // Format is an image format, by its usual extension.
@@ -73,8 +70,6 @@ const (
 	// chunkSize is the size of one read, and chunksAtOnce the number of chunks in flight.
 	chunkSize    = 4 << 20
 	chunksAtOnce = 8
-	// window is the range of one query for allocated ranges. It bounds the size of the reply.
-	window = 1 << 30
 )
 
 // writeFunc stores p at off.
@@ -101,28 +96,4 @@ func writeSparse(ctx context.Context, write writeFunc, p []byte, off int64) erro
 		return nil
 	}
 	return write(ctx, p[start:], off+int64(start))
-}
-
-// eachRange calls visit in order for the allocated ranges of a disk.
-func eachRange(ctx context.Context, d nbdserve.Disk, visit func(backup.Range) error) error {
-	for off := int64(0); off < d.Size(); off += window {
-		ranges, err := d.Allocated(ctx, off, min(window, d.Size()-off))
-		if err != nil {
-			return err
-		}
-		for _, r := range ranges {
-			if err := visit(r); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// measure sets the total of p to the allocated bytes of a disk.
-func (p *Progress) measure(ctx context.Context, d nbdserve.Disk) error {
-	var total int64
-	err := eachRange(ctx, d, func(r backup.Range) error { total += r.Length; return nil })
-	p.total.Store(total)
-	return err
 }

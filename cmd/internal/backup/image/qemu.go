@@ -94,7 +94,8 @@ func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) err
 
 // convert writes a disk to an image file in a format other than Raw. Path is absolute.
 func convert(ctx context.Context, from nbdserve.Disk, path string, format Format, p *Progress) error {
-	if err := p.measure(ctx, from); err != nil {
+	from, err := p.measure(ctx, from)
+	if err != nil {
 		return err
 	}
 	args := []string{"convert", "-f", "raw", "-O", format.driver()}

@@ -58,12 +58,13 @@ func (f rawFile) Allocated(_ context.Context, off, n int64) (ranges []backup.Ran
 
 // copySparse copies the nonzero blocks of a disk to a destination that reads as zeros.
 func copySparse(ctx context.Context, from nbdserve.Disk, write writeFunc, p *Progress) error {
-	if err := p.measure(ctx, from); err != nil {
+	from, err := p.measure(ctx, from)
+	if err != nil {
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(chunksAtOnce)
-	err := eachRange(ctx, from, func(r backup.Range) error {
+	err = eachRange(ctx, from, func(r backup.Range) error {
 		for off, end := r.Offset, r.Offset+r.Length; off < end && inner.Err() == nil; off += chunkSize {
 			group.Go(func() error {
 				data := buffer.Take(int(min(chunkSize, end-off)))
