@@ -256,6 +256,7 @@ var imports = map[string][]string{
 	"chunkserver/disk": {
 		"api/client",
 		"chunkserver/internal/nbdrelay",
+		"chunkserver/internal/readahead",
 		"chunkserver/nbd",
 		"chunkserver/sleep",
 		"cluster/durable",
@@ -299,9 +300,12 @@ var imports = map[string][]string{
 		"internal/hosts",
 	},
 	"chunkserver/internal/nbdrelay": {
+		"chunkserver/buffer",
+		"chunkserver/internal/readahead",
 		"chunkserver/sleep",
 		"internal/backoff",
 	},
+	"chunkserver/internal/readahead": {},
 	// Pure, like replica.
 	"chunkserver/internal/ancestry": {
 		"chunkserver/chunk",

@@ -1,7 +1,8 @@
 // Package nbdrelay connects the NBD client of one disk to a server that this client cannot dial itself.
 //
-// The relay takes part in the negotiation only to add a number to the export name. After that it copies bytes. It
-// neither acknowledges nor repeats a request: when either side fails, it closes the other, and the client reconnects.
+// In the negotiation, the relay adds a number to the export name. After that it passes requests and replies. To save
+// round trips, it answers some flushes (flush.go), and reads from its cache (fetch.go). It never acknowledges a write
+// and never repeats a request: when either side fails, it closes the other, and the client reconnects.
 //
 // # Invariant
 //
@@ -12,11 +13,11 @@ package nbdrelay
 import (
 	"context"
 	"errors"
-	"io"
 	"net"
 	"sync"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/internal/readahead"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/backoff"
 )
@@ -27,9 +28,6 @@ const (
 	dialPatience = 20 * time.Second
 	// negotiationTimeout includes dialPatience.
 	negotiationTimeout = 35 * time.Second
-
-	// bufferSize is the memory that each direction of a connection takes.
-	bufferSize = 256 << 10
 )
 
 var errOvertaken = errors.New("the client has opened a newer connection")
@@ -42,6 +40,11 @@ type Relay struct {
 	Number func() (uint64, error)
 	// Opened is called when a connection begins to carry requests. Its result is called when that ends.
 	Opened func() (closed func())
+	// CacheSize is the memory, in bytes, into which the relay reads ahead. It must be zero unless the export can
+	// change only through this relay. Each connection begins with an empty cache.
+	CacheSize int64
+
+	fetchPause pause
 
 	mu      sync.Mutex
 	highest uint64   // the highest number that has been opened
@@ -92,7 +95,8 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 	}
 	context.AfterFunc(ctx, func() { server.Close() })
 
-	if err := negotiate(client, server, first, number); err != nil {
+	opened, err := negotiate(client, server, first, number)
+	if err != nil {
 		return
 	}
 	if err := r.replaceCurrent(client, number); err != nil {
@@ -107,9 +111,25 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 		hangUp()
 	})
 	defer end()
-	if err := writeReply(client, optGo, repAck, nil); err == nil {
-		transmit(client, server, end)
+	if err := writeReply(client, optGo, repAck, nil); err != nil {
+		return
 	}
+
+	cache := r.newCache(opened.size)
+	if cache != nil {
+		defer cache.Close()
+	}
+	newSession(client, server, opened, &r.fetchPause).run(ctx, cache, end)
+}
+
+// newCache returns the cache for one connection, or nil.
+func (r *Relay) newCache(diskSize int64) *readahead.Cache {
+	if r.CacheSize == 0 {
+		return nil
+	}
+
+	cache, _ := readahead.New(diskSize, r.CacheSize) // without the memory, the disk is only slower
+	return cache
 }
 
 // dial tries to reach the server for up to dialPatience.
@@ -143,18 +163,4 @@ func (r *Relay) replaceCurrent(client net.Conn, number uint64) error {
 	}
 	r.highest, r.current = number, client
 	return nil
-}
-
-// transmit copies in both directions. When one of them stops, it calls end, which must close both connections.
-func transmit(client, server net.Conn, end func()) {
-	forward := func(to io.Writer, from io.Reader) {
-		defer end()
-		// The wrappers hide WriteTo and ReadFrom, which would use a smaller buffer.
-		_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, bufferSize))
-	}
-
-	var replies sync.WaitGroup
-	replies.Go(func() { forward(client, server) })
-	forward(server, client)
-	replies.Wait()
 }

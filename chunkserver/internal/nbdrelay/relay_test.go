@@ -50,7 +50,7 @@ func (m mirror) Read(_ context.Context, _, n int64) ([]byte, error) {
 	return data, nil
 }
 
-// A rig is a relay in front of a server of mirrors.
+// A rig is a relay in front of a server.
 type rig struct {
 	t          *testing.T
 	client     nbd.Client
@@ -64,8 +64,12 @@ func (d dialer) Dial(ctx context.Context) (net.Conn, error) {
 	return memnet.Dial(ctx, d.Addr().String())
 }
 
-// startRig runs a rig until the test ends. beforeDial can delay or fail each dial of the relay.
+// startRig runs a rig of mirrors until the test ends. beforeDial can delay or fail each dial of the relay.
 func startRig(t *testing.T, beforeDial func(attempt int64) error) *rig {
+	return startRelay(t, nbd.Server{Exports: mirrors{}}, 0, beforeDial)
+}
+
+func startRelay(t *testing.T, server nbd.Server, cacheSize int64, beforeDial func(attempt int64) error) *rig {
 	front, back := memnet.Listen(), memnet.Listen()
 	serving, stop := context.WithCancel(t.Context())
 	r := &rig{t: t, client: nbd.Client{Dialer: dialer{front}}, stopServer: stop}
@@ -84,8 +88,9 @@ func startRig(t *testing.T, beforeDial func(attempt int64) error) *rig {
 			r.open.Add(1)
 			return func() { r.open.Add(-1) }
 		},
+		CacheSize: cacheSize,
 	}
-	server := nbd.Server{Exports: mirrors{}, Log: slog.New(slog.DiscardHandler)}
+	server.Log = slog.New(slog.DiscardHandler)
 
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
@@ -202,5 +207,17 @@ func TestMalformedOptions(t *testing.T) {
 	}
 	if _, err := readOption(strings.NewReader("IHAVEOPT\x00\x00\x00\x07\xff\xff\xff\xff")); !errors.Is(err, errProtocol) {
 		t.Errorf("an option of 4 GiB: %v", err)
+	}
+}
+
+// A newer gateway may accept extended headers.
+func TestExtendedHeadersAreRefused(t *testing.T) {
+	var client, server bytes.Buffer
+	err := new(export).ask(&client, &server, option{kind: optExtendedHeaders}, 1)
+
+	var want bytes.Buffer
+	_ = writeReply(&want, optExtendedHeaders, repErrUnsup, nil)
+	if err != nil || server.Len() > 0 || client.String() != want.String() {
+		t.Errorf("the server got %q, and the client %q, with the error %v", &server, &client, err)
 	}
 }
