@@ -92,7 +92,8 @@ func targets(releases []string) []target {
 		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
-			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants")),
+			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants"),
+			goTest("chunkserver/internal/nbdrelay", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
 			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
@@ -162,6 +163,7 @@ func targets(releases []string) []target {
 			return []step{
 				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
 				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
+				raceTest("chunkserver/internal/nbdrelay", "TestModel", "-seeds 10"),
 			}
 		}),
 		repeated("leader-kills", 2, 90*time.Second, func(uint64) []step {
