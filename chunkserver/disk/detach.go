@@ -176,7 +176,7 @@ func (d Disk) removeDevice(ctx context.Context) error {
 		return err
 	}
 	if !d.ReadOnly {
-		if err := f.Sync(); err != nil {
+		if err := flushAtGateway(f); err != nil {
 			return fmt.Errorf("%s: %w: %w", d.Volume, ErrFailed, err)
 		}
 	}
@@ -190,6 +190,15 @@ func (d Disk) removeDevice(ctx context.Context) error {
 		}
 	}
 	return d.driver().disconnect(d)
+}
+
+// flushAtGateway flushes a device that has no other writer, and makes sure that a gateway confirms the flush.
+// A relay may answer a flush itself, but never the second of two in a row.
+func flushAtGateway(device *os.File) error {
+	if err := device.Sync(); err != nil {
+		return err
+	}
+	return device.Sync()
 }
 
 // unmount flushes the file system and undoes Mount, unless the disk is in use.

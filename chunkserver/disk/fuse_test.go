@@ -56,7 +56,7 @@ func (d countingDevice) Extents(_ context.Context, _, n int64) ([]nbd.Extent, er
 }
 
 // connectFuse connects a new Fuse disk to a gateway of a cluster that has the given metadata format.
-func connectFuse(t *testing.T, gateway nbd.Exports, format uint64) Disk {
+func connectFuse(t *testing.T, gateway string, format uint64) Disk {
 	t.Helper()
 	cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		json.NewEncoder(w).Encode(client.CallerReply{Reply: client.Reply{Message: "well"}, Format: format})
@@ -64,7 +64,7 @@ func connectFuse(t *testing.T, gateway nbd.Exports, format uint64) Disk {
 	t.Cleanup(cluster.Close)
 	m := &Machine{API: client.New(cluster.URL)}
 
-	r := &record{disk: Disk{Name: "fuse", ID: uuid.NewString(), Reservation: uuid.NewString(), Patience: time.Hour, Fuse: true, Gateway: serve(t, gateway)}}
+	r := &record{disk: Disk{Name: "fuse", ID: uuid.NewString(), Reservation: uuid.NewString(), Patience: time.Hour, Fuse: true, Gateway: gateway}}
 	t.Cleanup(func() { fuse{}.disconnect(r.disk) })
 	if err := m.connect(t.Context(), r); err != nil {
 		t.Fatal(err)
@@ -87,7 +87,7 @@ func TestFuseReadsWithoutBlockStatus(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			const blocks = 50
 			gateway := &countingGateway{old: tt.oldGateway}
-			d := connectFuse(t, gateway, tt.format)
+			d := connectFuse(t, serve(t, gateway), tt.format)
 
 			if _, err := run(t.Context(), nil, "dd", "if="+d.Device, "of=/dev/null", "iflag=direct", "bs=4096", fmt.Sprint("count=", blocks)); err != nil {
 				t.Fatal(err)
@@ -104,7 +104,7 @@ func TestFuseReadsWithoutBlockStatus(t *testing.T) {
 func TestFuseRestoresTheReadAhead(t *testing.T) {
 	needFuse(t)
 	t.Parallel()
-	d := connectFuse(t, exports{-1}, noStatusFormat)
+	d := connectFuse(t, serve(t, exports{-1}), noStatusFormat)
 	check := func(when, want string) {
 		t.Helper()
 		text, err := os.ReadFile(filepath.Join(sysfs, filepath.Base(d.Device), "queue/read_ahead_kb"))

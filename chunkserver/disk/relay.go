@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/internal/nbdrelay"
+	"github.com/localsnap/localsnap/chunkserver/internal/readahead"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
@@ -73,6 +74,9 @@ func (r *relay) run(ctx context.Context, listener net.Listener) error {
 
 	numbers := &connectionNumbers{path: filepath.Join(r.machine.dirOf(r.disk.Name), numbersFile)}
 	connections := nbdrelay.Relay{Dial: r.dial, Number: numbers.next, Opened: r.showConnected}
+	if r.disk.Cacheable {
+		connections.CacheSize = readahead.Memory()
+	}
 	if err := connections.Serve(ctx, listener); err != nil {
 		return err
 	}
@@ -80,6 +84,14 @@ func (r *relay) run(ctx context.Context, listener net.Listener) error {
 		return cause
 	}
 	return nil
+}
+
+// isCacheable reports whether only the disk of a reservation can change its content. Any other disk can be paired with a
+// second writer, and its relay would not learn of that.
+func isCacheable(r client.Reservation) bool {
+	isSnapshot := r.Name != ""
+	isOnlyWriter := r.Exclusive && !r.Readonly
+	return isSnapshot || isOnlyWriter
 }
 
 // cluster returns the clients of the disk's cluster. It fails until the token file is readable.

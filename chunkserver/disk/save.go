@@ -117,7 +117,7 @@ func (m *Machine) closeDraft(ctx context.Context, name string) error {
 	if err := d.whenIdle(ctx, d.checkUnclaimed); err != nil {
 		return err
 	}
-	if err := device.Sync(); err != nil {
+	if err := flushAtGateway(device); err != nil {
 		return fmt.Errorf("the flush has failed: %w", err)
 	}
 	device.Close()
