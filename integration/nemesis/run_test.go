@@ -255,3 +255,36 @@ func TestRunRevivesRelayDuringSetup(t *testing.T) {
 		"wait $job && eventually clean",
 	)
 }
+
+// Only a disk that no other can be paired with has a cache. TestKernel runs this test with -guest.
+func TestRunReadsAhead(t *testing.T) {
+	o := startRunner(t)
+	o.sh(
+		`received() { for pid in $(relays); do cat /proc/$pid/io; done | awk '$1 == "rchar:" { n += $2 } END { print n }'; }`,
+		`reread() { before=$(received); dd if=$1 of=got bs=4k count=256 skip=$2 iflag=direct && fetched=$(($(received) - before)); }`,
+		`cached() { reread "$@" && [ $fetched -lt 500000 ]; }`,
+		"golden /image && head -c 1048576 /dev/urandom >data && head -c 4096 /dev/urandom >page",
+	)
+
+	t.Log("== an ordinary disk")
+	o.sh(
+		"localsnap attach $driver --mount /srv/db /image && remember && cp data /srv/db && sync -f /srv/db",
+		"reread /srv/db/data 0 && ! cached /srv/db/data 0 && cmp data got",
+		"localsnap detach /srv/db && localsnap snapshot create /image@v2",
+	)
+
+	t.Log("== a snapshot")
+	o.sh(
+		"localsnap attach $driver /image@v2 && remember && eventually cached /dev/disk/by-localsnap/image@v2 256",
+		"localsnap detach /image@v2",
+	)
+
+	t.Log("== a job overwrites a cached page, and loses its relay")
+	o.sh(
+		"run /image --background --expires-in 1h && remember && eventually cached /srv/db/data 0 && cmp data got",
+		"dd if=page of=/srv/db/data bs=4k seek=100 oflag=direct conv=notrunc && dd if=page of=data bs=4k seek=100 conv=notrunc",
+		"reread /srv/db/data 0 && cmp data got",
+		"kill_worker && reread /srv/db/data 0 && cmp data got && eventually cached /srv/db/data 0 && cmp data got",
+		"localsnap detach /srv/db && eventually clean",
+	)
+}
