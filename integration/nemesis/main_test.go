@@ -86,7 +86,8 @@ func runInside() (int, error) {
 		return 1, err
 	}
 	runtime.LockOSThread() // the child dies with the thread that started it
-	inside := exec.Command(self, os.Args[1:]...)
+	// The first process of a PID namespace inherits all orphans. A shell reaps them, but this program would not.
+	inside := exec.Command("sh", append([]string{"-c", `"$0" "$@"; exit`, self}, os.Args[1:]...)...)
 	others := func(variable string) bool { return strings.HasPrefix(variable, "LOCALSNAP_") } // which name another cluster
 	inside.Env = append(slices.DeleteFunc(os.Environ(), others), binaryVariable+"="+binary, previousVariable+"="+old, "TMPDIR="+dir)
 	inside.Stdin, inside.Stdout, inside.Stderr = os.Stdin, os.Stdout, os.Stderr
