@@ -13,8 +13,8 @@ import (
 // would only delay their removal.
 const imageLabel = "docker image"
 
-// cloneImage creates a draft that is a clone of a volume's newest image. The user may be a guest of that image, so it
-// learns the size and the encryption only from the clone.
+// cloneImage clones a volume's newest image to draft, the temporary path of a new Docker volume. The user may be a
+// guest of that image, so it learns the size and the encryption only from the clone.
 func (p *Plugin) cloneImage(ctx context.Context, wanted options, draft string) error {
 	request := client.CloneRequest{User: p.User, File: wanted.image, Image: true, Destination: draft, Poolset: wanted.pool, Label: imageLabel}
 	_, err := p.API.Clone(ctx, request)

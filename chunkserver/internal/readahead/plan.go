@@ -8,7 +8,8 @@ import (
 const (
 	// pageSize is the unit in which a plan counts reads.
 	pageSize = 4 << 10
-	// zoneSize is the largest range that a plan selects.
+	// zoneSize is the largest range that a plan selects. It is the size of a chunk, so on a volume without stripes,
+	// a fetch needs only drives that a read has needed too.
 	zoneSize = 16 << 20
 	// maxZones bounds the history of reads, which takes 4 KiB for each zone.
 	maxZones = 1024
