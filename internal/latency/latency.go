@@ -75,6 +75,20 @@ func (t Timings) Summary() (s Summary, known bool) {
 	return Summary{Mean: micros(mean), P99: micros(max(percentile, t.Waiting))}, true
 }
 
+// Reconcile makes s consistent with the longest of its requests, and returns both. P99 is the upper bound of a bucket, so
+// it can exceed the longest request, which is then the better estimate. The longest request is measured separately, and
+// may have been missed. It cannot have been shorter than the mean, or than the lower bound of the bucket of P99.
+func (s Summary) Reconcile(longest time.Duration) (Summary, time.Duration) {
+	bucket, _ := slices.BinarySearch(bounds[:], uint64(s.P99.Microseconds()))
+	if bucket > 0 {
+		longest = max(longest, micros(bounds[bucket-1]))
+	}
+
+	longest = max(longest, s.Mean)
+	s.P99 = min(s.P99, longest)
+	return s, longest
+}
+
 // Text formats a latency of some microseconds with at least two digits, such as "0.42 ms" or "17 s".
 func Text(microseconds uint64) string {
 	value, unit := float64(microseconds)/1000, "ms"

@@ -88,14 +88,20 @@ func (f *Frame) activity(subjects ...Subject) (a client.Activity) {
 	if during := min(all.observed, f.observed); during > 0 {
 		a.Rate = all.rate(during)
 	}
-	a.LatencyMax = uint64(all.longest.Microseconds())
 	a.Degraded, a.Backups = all.degraded, all.backups
+
+	longest := all.longest
 	if summary, known := all.latency.Summary(); known {
+		if longest > 0 { // drives and older gateways report none
+			summary, longest = summary.Reconcile(longest)
+		}
 		a.Latency = uint64(summary.Mean.Microseconds())
 		if !subjects[0].isDrive() {
 			a.LatencyP99 = uint64(summary.P99.Microseconds())
 		}
 	}
+	a.LatencyMax = uint64(longest.Microseconds())
+
 	if summary, known := all.readLatency.Summary(); known {
 		a.ReadLatency = uint64(summary.Mean.Microseconds())
 	}

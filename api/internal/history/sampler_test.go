@@ -62,6 +62,25 @@ func TestLatency(t *testing.T) {
 	}
 }
 
+func TestPercentileDoesNotExceedTheLongestRequest(t *testing.T) {
+	t.Parallel()
+	slow := latency.Timings{Counts: map[uint64]uint64{1024: 14, 786_432: 1}, Total: 544_000}
+	for longest, want := range map[time.Duration]uint64{
+		530 * time.Millisecond: 530_000,
+		time.Millisecond:       524_288, // the report has missed the slow request, so only the lower bound of its bucket is known
+	} {
+		reading := attached(15, slow)
+		a := reading.Attachments[7]
+		a.Worst = latency.Worst{Number: 1, Peaks: []latency.Wait{{Report: 1, Took: longest}}}
+		reading.Attachments[7] = a
+
+		for _, subject := range []Subject{Volume("v"), Pool("p"), Cluster} {
+			got := activities(t, subject, attached(0, latency.Timings{}), reading)[0]
+			expect(t, string(subject), []uint64{got.LatencyP99, got.LatencyMax}, []uint64{want, want})
+		}
+	}
+}
+
 func TestOlderGatewayHasNoLatency(t *testing.T) {
 	t.Parallel()
 	got := activities(t, Volume("v"), attached(0, latency.Timings{}), attached(300, latency.Timings{}))
