@@ -317,3 +317,30 @@ func TestPageRefusesDamagedAndUnfinishedVolumes(t *testing.T) {
 		checkPage(t, path, text, []string{want.present}, []string{want.absent})
 	}
 }
+
+func TestPageSortsNamesNaturally(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("secret")), User: "old-1", Admin: true}})
+	for _, name := range []string{"old-1", "old-10", "old-2"} {
+		w.must(t, fsm.CreateVolume{User: name, Path: "/" + name, Size: 1 << 30})
+		w.must(t, fsm.CreateSnapshot{User: "old-1", Path: "/old-1", Name: name, UUID: uuid.New()})
+		w.must(t, fsm.SetSchedule{User: name, Path: "/" + name, Every: 3600e6, Keep: "1"})
+		w.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(name)), User: name}})
+	}
+	b := browse(t, w)
+	b.submit("/login", "token", "secret")
+
+	inOrder := regexp.MustCompile(`(?s)old-1</bdi>.*old-2</bdi>.*old-10</bdi>`)
+	for _, path := range []string{
+		"/volumes", "/volumes?dir=/", "/volumes?sort=-size", "/volumes?sort=owner", "/volume?file=/old-1&sort=name",
+		"/schedules", "/backups", "/quotas", "/users", "/tokens",
+	} {
+		_, text := b.rows(path)
+		if _, table, _ := strings.Cut(text, "<tbody>"); !inOrder.MatchString(table) {
+			t.Errorf("%s is not in the natural order:\n%s", path, table)
+		}
+	}
+	_, text := b.rows("/volumes")
+	checkPage(t, "the filter", text, []string{`>old-2<option value="old-10">`}, nil)
+}

@@ -213,7 +213,7 @@ func (p *page) actBulk(w http.ResponseWriter, r *http.Request, v *visitor) {
 		}
 		body.Outcomes = append(body.Outcomes, result)
 	}
-	slices.SortStableFunc(body.Outcomes, by(func(o outcome) string { return first(o.Failure != "") }))
+	slices.SortStableFunc(body.Outcomes, byName(func(o outcome) string { return first(o.Failure != "") }))
 	p.show(w, r, http.StatusOK, "outcomes", view{Title: body.Title, At: "/volumes", Visitor: v, Body: body})
 }
 

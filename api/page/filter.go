@@ -33,7 +33,7 @@ func (f *filter) admits(value string) bool {
 
 // offerSeen adds an option for the selected value, and for those of the rows that have been read.
 func (f *filter) offerSeen() {
-	values := slices.Sorted(maps.Keys(f.seen))
+	values := slices.SortedFunc(maps.Keys(f.seen), compareNames)
 	values = values[:min(len(values), maxChoices)]
 	if f.Value != "" && !slices.Contains(values, f.Value) {
 		values = append(values, f.Value)

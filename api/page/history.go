@@ -98,9 +98,7 @@ func (p *page) history(w http.ResponseWriter, r *http.Request, v *visitor) {
 		body.Drives[i].Rate = allWrites(d.Rate)
 	}
 	if err == nil && v.Admin {
-		var pools client.PoolsReply
-		pools, err = v.api.ListPools(r.Context(), client.ListPoolsRequest{})
-		body.Pools = pools.Pools
+		body.Pools, err = v.pools(r.Context())
 		body.Graphs = v.graphs(r, client.HistoryRequest{Pool: body.Pool})
 		body.Graphs.Ranking = ""
 	}

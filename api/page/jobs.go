@@ -25,6 +25,7 @@ func (v *visitor) jobs(ctx context.Context) (client.BackupJobsReply, error) {
 	if client.Refused(err, client.BadRequest) {
 		err = nil
 	}
+	slices.SortFunc(reply.Jobs, byName(func(job client.BackupJob) string { return job.Name }))
 	return reply, err
 }
 
@@ -87,7 +88,7 @@ func offerPlan(form *actionView, plan client.BackupPlan, runners []client.Runner
 		}
 	}
 	repository := form.field("Repository")
-	for _, location := range slices.Compact(slices.Sorted(slices.Values(locations))) {
+	for _, location := range slices.Compact(sortedNames(locations)) {
 		if location != "" {
 			repository.Options = append(repository.Options, option{location, location})
 		}

@@ -1,7 +1,6 @@
 package page
 
 import (
-	"cmp"
 	"iter"
 	"net/http"
 	"slices"
@@ -47,13 +46,8 @@ func newListing(r *http.Request, fixed ...string) *listing {
 // columns describes how the rows of a listing are searched and sorted.
 type columns[T any] struct {
 	text   func(T) []string            // the fields that are searched
-	orders map[string]func(a, b T) int // by key; "" is the default, and may be absent
+	orders map[string]func(a, b T) int // by key; the default is "", or else "name"
 	hidden func(T) bool                // entries that are never rows, but count toward the bounds of a scan; may be nil
-}
-
-// by returns the ascending order of a key.
-func by[T any, K cmp.Ordered](key func(T) K) func(a, b T) int {
-	return func(a, b T) int { return cmp.Compare(key(a), key(b)) }
 }
 
 // arrange reads all entries and returns the rows that l selects. A row matches if it contains every
@@ -77,16 +71,30 @@ func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) (rows []T, err 
 			rows = append(rows, row)
 		}
 	}
-	key, descending := strings.CutPrefix(l.Sort, "-")
-	if order := c.orders[key]; order != nil && descending {
-		slices.SortStableFunc(rows, func(a, b T) int { return order(b, a) })
-	} else if order != nil {
-		slices.SortStableFunc(rows, order)
-	}
+	slices.SortStableFunc(rows, c.order(l.Sort))
 	l.Total = len(rows)
 	rows = rows[min(l.from, len(rows)):min(l.from+pageRows, len(rows))]
 	l.shown = len(rows)
 	return rows, nil
+}
+
+// order returns the order that the parameter sort selects. Rows with equal keys are sorted by name. Rows without any
+// order stay as they were read.
+func (c columns[T]) order(sort string) func(a, b T) int {
+	key, descending := strings.CutPrefix(sort, "-")
+	selected, names := c.orders[key], c.orders["name"]
+	return func(a, b T) (result int) {
+		if selected != nil {
+			result = selected(a, b)
+		}
+		if descending {
+			result = -result
+		}
+		if result == 0 && names != nil {
+			result = names(a, b)
+		}
+		return result
+	}
 }
 
 // each adapts a slice for arrange.

@@ -77,8 +77,10 @@ const (
 func newOverview(now *overview.Cluster, e *doctor.Evidence) overviewView {
 	view := overviewView{
 		Cluster: now, Progress: doctor.ProgressOf(now.Rebuild), RebuildLimit: e.Fleet.RebuildLimits.Rebalance,
-		Nodes: e.Nodes.Nodes, Replicas: countReplicas(e.Pool.Copysets), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken,
+		Nodes:    slices.SortedFunc(slices.Values(e.Nodes.Nodes), byName(func(n client.Node) string { return n.Name })),
+		Replicas: countReplicas(e.Pool.Copysets), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken,
 	}
+	now.Pools = sortedPools(now.Pools)
 	view.setFindings(doctor.Judge(e))
 	if now.Rebuild != nil && now.Rebuild.Missing {
 		view.RebuildLimit = e.Fleet.RebuildLimits.Rebuild

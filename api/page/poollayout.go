@@ -67,7 +67,7 @@ func layoutOptions(chunkservers []client.Chunkserver, current layout) (options [
 		classes[class] = append(classes[class], c)
 	}
 	allMachines := countMachines(usable)
-	for _, class := range slices.SortedFunc(maps.Keys(classes), by(func(name string) string { return first(name == defaultName) + name })) {
+	for _, class := range slices.SortedFunc(maps.Keys(classes), byName(func(name string) string { return first(name == defaultName) + name })) {
 		drives, machines := len(classes[class]), countMachines(classes[class])
 		most := machines
 		if machines == allMachines {

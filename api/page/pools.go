@@ -41,7 +41,12 @@ func (v *visitor) pools(ctx context.Context) ([]client.Pool, error) {
 	if client.Refused(err, client.BadRequest) {
 		return nil, nil
 	}
-	return reply.Pools, err
+	return sortedPools(reply.Pools), err
+}
+
+// sortedPools returns a copy of some pools with the default pool first, which forms preselect, and the others by name.
+func sortedPools(pools []client.Pool) []client.Pool {
+	return slices.SortedFunc(slices.Values(pools), byName(func(p client.Pool) string { return first(p.Name == defaultName) + p.Name }))
 }
 
 // offerPools lets the visitor choose the pool of a new volume, if there is more than one. It omits the

@@ -14,7 +14,7 @@ import (
 var quotaColumns = columns[client.Quota]{
 	text: func(q client.Quota) []string { return []string{q.User} },
 	orders: map[string]func(a, b client.Quota) int{
-		"name": by(func(q client.Quota) string { return q.User }),
+		"name": byName(func(q client.Quota) string { return q.User }),
 		"size": by(func(q client.Quota) uint64 { return q.Size }),
 		"used": by(func(q client.Quota) uint64 { return *cmp.Or(q.Used, new(uint64)) }),
 	},

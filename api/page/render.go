@@ -89,6 +89,7 @@ func parse() map[string]*template.Template {
 		"prose":             prose,
 		"proseAt":           proseAt,
 		"link":              link,
+		"sorted":            sortedNames,
 		"sum":               func(a, b uint64) uint64 { return a + b },
 		"quoted":            quoted,
 		"silent":            doctor.Silent,

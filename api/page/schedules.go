@@ -18,8 +18,8 @@ import (
 var scheduleColumns = columns[client.Schedule]{
 	text: func(s client.Schedule) []string { return []string{s.File, s.User} },
 	orders: map[string]func(a, b client.Schedule) int{
-		"":      by(func(s client.Schedule) string { return first(s.Late) + s.File }),
-		"name":  by(func(s client.Schedule) string { return s.File }),
+		"":      byName(func(s client.Schedule) string { return first(s.Late) + s.File }),
+		"name":  byName(func(s client.Schedule) string { return s.File }),
 		"every": by(func(s client.Schedule) uint64 { return s.Every }),
 		"last":  by(func(s client.Schedule) uint64 { return s.Last }),
 		"next":  by(func(s client.Schedule) uint64 { return s.Next }),
@@ -29,9 +29,9 @@ var scheduleColumns = columns[client.Schedule]{
 // first returns a prefix of a sort key that puts the rows with a property before the others.
 func first(property bool) string {
 	if property {
-		return "0"
+		return "a"
 	}
-	return "1"
+	return "b"
 }
 
 // schedules lists the snapshot schedules, the late ones first.

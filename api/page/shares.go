@@ -15,9 +15,9 @@ var shareColumns = columns[client.Snapshot]{
 		return append([]string{s.File + "@" + s.Name, s.User}, s.SharedWith...)
 	},
 	orders: map[string]func(a, b client.Snapshot) int{
-		"":        by(func(s client.Snapshot) string { return s.File }),
-		"name":    by(func(s client.Snapshot) string { return s.File + "@" + s.Name }),
-		"owner":   by(func(s client.Snapshot) string { return s.User }),
+		"":        byName(func(s client.Snapshot) string { return s.File }),
+		"name":    byName(func(s client.Snapshot) string { return s.File + "@" + s.Name }),
+		"owner":   byName(func(s client.Snapshot) string { return s.User }),
 		"created": by(func(s client.Snapshot) uint64 { return s.Time }),
 	},
 }
@@ -72,7 +72,7 @@ var unshareAction = action{
 		found, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: form.File, Name: form.Name})
 		choices := []option{{"", "all users"}}
 		for _, s := range found.Snapshots {
-			for _, user := range s.SharedWith {
+			for _, user := range sortedNames(s.SharedWith) {
 				choices = append(choices, option{user, "only " + user})
 			}
 		}

@@ -14,8 +14,9 @@ import (
 var tokenColumns = columns[client.Token]{
 	text: func(t client.Token) []string { return []string{t.User, t.Name, t.Hash} },
 	orders: map[string]func(a, b client.Token) int{
-		"user":    by(func(t client.Token) string { return t.User }),
-		"name":    by(func(t client.Token) string { return t.Name }),
+		"":        byName(func(t client.Token) string { return t.User }),
+		"user":    byName(func(t client.Token) string { return t.User }),
+		"name":    byName(func(t client.Token) string { return t.Name }),
 		"used":    by(func(t client.Token) uint64 { return t.LastUsed }),
 		"created": by(func(t client.Token) uint64 { return t.Time }),
 	},

@@ -11,7 +11,7 @@ import (
 var userColumns = columns[client.UserSummary]{
 	text: func(u client.UserSummary) []string { return []string{u.Name} },
 	orders: map[string]func(a, b client.UserSummary) int{
-		"name":    by(func(u client.UserSummary) string { return u.Name }),
+		"name":    byName(func(u client.UserSummary) string { return u.Name }),
 		"volumes": by(func(u client.UserSummary) int { return u.Volumes }),
 		"tokens":  by(func(u client.UserSummary) int { return u.Tokens }),
 	},

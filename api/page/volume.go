@@ -43,12 +43,15 @@ type snapshotRow struct {
 	client.Snapshot
 	Frees  uint64 // bytes freed by deleting only this snapshot
 	Clones int
+
+	age int // the number of newer snapshots
 }
 
 var snapshotColumns = columns[snapshotRow]{
 	text: func(s snapshotRow) []string { return []string{s.Name, string(s.MadeBy)} },
 	orders: map[string]func(a, b snapshotRow) int{
-		"name":    by(func(s snapshotRow) string { return s.Name }),
+		"":        by(func(s snapshotRow) int { return s.age }),
+		"name":    byName(func(s snapshotRow) string { return s.Name }),
 		"size":    by(func(s snapshotRow) uint64 { return s.FileLength }),
 		"frees":   by(func(s snapshotRow) uint64 { return s.Frees }),
 		"created": by(func(s snapshotRow) uint64 { return s.Time }),
@@ -159,9 +162,11 @@ func (view *volumeView) fetchSnapshots(ctx context.Context, v *visitor) (err err
 		if err != nil {
 			return err
 		}
-		rows = append(rows, snapshotRow{s, spaces[s.UUID].Free(), spaces[s.UUID].Clones})
+		rows = append(rows, snapshotRow{Snapshot: s, Frees: spaces[s.UUID].Free(), Clones: spaces[s.UUID].Clones})
 	}
-	slices.Reverse(rows)
+	for i := range rows {
+		rows[i].age = len(rows) - 1 - i
+	}
 	view.Snapshots, err = snapshotColumns.arrange(view.List, each(rows))
 	return err
 }

@@ -32,12 +32,12 @@ func crumbs(dir string) []crumb {
 var fileColumns = columns[client.FileInfo]{
 	text: func(f client.FileInfo) []string { return []string{f.File, f.User, f.Label, poolOf(f)} },
 	orders: map[string]func(a, b client.FileInfo) int{
-		"name":    by(func(f client.FileInfo) string { return f.File }),
+		"name":    byName(func(f client.FileInfo) string { return f.File }),
 		"size":    by(func(f client.FileInfo) uint64 { return f.FileLength }),
 		"used":    by(func(f client.FileInfo) uint64 { return cmp.Or(f.Space, &client.Space{}).Used }),
-		"pool":    by(poolOf),
+		"pool":    byName(poolOf),
 		"backup":  by(func(f client.FileInfo) uint64 { return backupOf(f).Time }),
-		"owner":   by(func(f client.FileInfo) string { return f.User }),
+		"owner":   byName(func(f client.FileInfo) string { return f.User }),
 		"created": by(func(f client.FileInfo) uint64 { return f.Time }),
 	},
 }
@@ -135,20 +135,27 @@ func hasHealth(f client.FileInfo, choice string) bool {
 	return string(f.Health) == choice
 }
 
+// maxSortedDirectory is the number of entries up to which a directory is sorted without a request. A larger one keeps
+// the API's order, by bytes, so that a page needs only one query, and no bound of a scan hides the last pages.
+const maxSortedDirectory = 10_000
+
 // directory returns the entries of a directory that l selects. A search includes the subdirectories.
-func (v *visitor) directory(ctx context.Context, dir string, l *listing) (rows []client.FileInfo, err error) {
-	list := v.lister(ctx)
-	switch {
-	case l.Query != "":
-		rows, err = fileColumns.arrange(l, client.Walk(dir, list))
-	case l.Sort != "":
-		rows, err = fileColumns.arrange(l, client.All(func(p client.Page) ([]client.FileInfo, error) { return list(dir, p) }))
-	default: // the API's own order, so one page suffices
-		var reply client.FilesReply
-		reply, err = v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), Dir: dir, Page: client.Page{Limit: pageRows, Offset: uint64(l.from)}})
-		rows, l.shown, l.Total = reply.FileInfos, len(reply.FileInfos), reply.TotalCount
+func (v *visitor) directory(ctx context.Context, dir string, l *listing) ([]client.FileInfo, error) {
+	columns, list := fileColumns, v.lister(ctx)
+	columns.hidden = func(f client.FileInfo) bool { return f.File == client.RecycleBin } // it has its own tab
+	if l.Query != "" {
+		return columns.arrange(l, client.Walk(dir, list))
 	}
-	return slices.DeleteFunc(rows, func(f client.FileInfo) bool { return f.File == client.RecycleBin }), err // it has its own tab
+
+	reply, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), Dir: dir, Page: client.Page{Limit: pageRows, Offset: uint64(l.from)}})
+	if err != nil {
+		return nil, err
+	}
+	if l.Sort == "" && reply.TotalCount > maxSortedDirectory {
+		l.shown, l.Total = len(reply.FileInfos), reply.TotalCount
+		return slices.DeleteFunc(reply.FileInfos, columns.hidden), nil
+	}
+	return columns.arrange(l, client.All(func(p client.Page) ([]client.FileInfo, error) { return list(dir, p) }))
 }
 
 // attached returns the machines on which the visitor's volumes, or their snapshots, are attached. Only
