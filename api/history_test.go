@@ -2,11 +2,14 @@ package api
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/history"
@@ -143,5 +146,49 @@ func TestOutagesOfUsers(t *testing.T) {
 	h, err := w.clientFor(t, fsm.Token{User: "ann"}).GetHistory(t.Context(), client.HistoryRequest{User: "ann", File: "/ann"})
 	if err != nil || len(h.Marks) != 1 || h.Marks[0].What != "requests hung for 11s" {
 		t.Errorf("the marks are %+v, %v", h.Marks, err)
+	}
+}
+
+// The notes about a volume mark its own graphs, also after a rename, and no others. A job leaves none.
+func TestVolumeNotesMarkOnlyTheirVolume(t *testing.T) {
+	t.Parallel()
+	w, ctx := newWorld(t, func(*fsm.Settings) {}), t.Context()
+	admin := w.clientFor(t, fsm.Token{User: "boss", Admin: true})
+	w.createVolumes(t, "/db", "/db other", "/job")
+	snapshot, disk, draft := uuid.New(), uuid.New(), uuid.New()
+	w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/db", Name: "s", UUID: snapshot})
+	w.must(t, fsm.Reserve{User: "ann", Path: "/db", Machine: "m", Device: "d", UUID: disk})
+	w.must(t, fsm.BeginDraft{User: fsm.Root, Path: "/cache", Size: 1 << 30, Machine: "m", Device: "e", UUID: draft, ExpiresIn: 600e6})
+	w.must(t, fsm.Clone{User: "ann", Path: "/db other", Destination: "/expiring", Lazy: true, UUID: uuid.New(), Hidden: uuid.New(), ExpiresIn: 1})
+	w.must(t, fsm.Tick{Clock: 1e6, Time: micros(time.Now())})
+
+	err := errors.Join(
+		admin.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: "ann", UUID: snapshot.String()}),
+		admin.DeleteReservation(ctx, client.DeleteReservationRequest{User: "ann", UUID: disk.String()}),
+		admin.DeleteReservation(ctx, client.DeleteReservationRequest{User: fsm.Root, UUID: draft.String()}),
+		admin.ProtectFile(ctx, client.ProtectFileRequest{File: "/db other"}),
+		admin.DeleteFile(ctx, client.DeleteFileRequest{User: "ann", File: "/job"}),
+		admin.Rename(ctx, client.RenameRequest{User: "ann", File: "/db", Destination: "/renamed"}),
+		admin.DisableUser(ctx, client.UserRequest{For: "ann"}),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const general = "user ann was disabled"
+	for file, want := range map[string][]string{
+		"":          {general},
+		"/cache":    {general},
+		"/db other": {"/db other was protected", general},
+		"/renamed":  {"snapshot /db@s was deleted", "the reservation of /db for m was deleted", general},
+	} {
+		h, err := admin.GetHistory(ctx, client.HistoryRequest{User: fsm.Root, File: file})
+		var got []string
+		for _, mark := range h.Marks {
+			got = append(got, mark.What)
+		}
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("the marks of %q are %q, %v; want %q", file, got, err, want)
+		}
 	}
 }

@@ -60,6 +60,10 @@ func (s *State) setOwner(v Volume, owner string) Volume {
 	}
 	remove(s, v) // takes its size off the former owner's account
 	v.User, v.Group = owner, ""
+	if v.Origin != nil { // the new owner may never have been a guest of the source
+		v.Origin = new(*v.Origin)
+		v.Origin.SharedFrom = ""
+	}
 	put(s, v)
 	return v
 }

@@ -320,6 +320,9 @@ func TestPrivateCopyEndsWithItsDisk(t *testing.T) {
 		if !s.State().volume(v.ID).Purging {
 			t.Errorf("%s: the copy is not purged", name)
 		}
+		if events := s.State().Events(); slices.ContainsFunc(events, Event.NotesExpiry) {
+			t.Errorf("%s: the job has left a note: %+v", name, events)
+		}
 	}
 }
 

@@ -21,6 +21,7 @@ type Event struct {
 	What, Why string
 	Do        string `json:",omitempty"` // what the operator should do, one step on each line; since format 8
 	Actor     string `json:",omitempty"` // set from RecordEvents.Actor; see activity.go
+	Volume    string `json:",omitempty"` // the ID that clients know of the volume that an actor has changed; since format 13
 
 	Time  uint64 // wall clock of the last occurrence, in microseconds since the epoch
 	First uint64 // the same for the first one

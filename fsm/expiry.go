@@ -218,7 +218,8 @@ func (s *State) expireClones(now uint64) {
 		}
 
 		if v.Expiry.Disposable {
-			if !v.Expiry.Fencing && s.evictClients(&v) {
+			hadClients := !v.Expiry.Fencing && s.evictClients(&v)
+			if hadClients && !v.Expiry.Private {
 				evicted = append(evicted, v.Path)
 			}
 			if len(s.AttachmentsOf(id)) > 0 {
@@ -230,8 +231,9 @@ func (s *State) expireClones(now uint64) {
 		}
 
 		must(s.discard(v, s.Clock()))
-		if v.Expiry.Private {
+		if v.Expiry.Private { // each job ends this way, so it leaves no note
 			s.purgeDiscarded(id)
+			continue
 		}
 		deleted = append(deleted, v.Path)
 	}
@@ -251,6 +253,11 @@ func (s *State) postponeExpiry(v Volume) {
 // It is a key of an index, and therefore part of the format.
 const expiryActor = "the expiry of clones"
 
+const expiryEventKey = "expiry"
+
+// NotesExpiry reports whether e is a note about the expiry of some clones.
+func (e Event) NotesExpiry() bool { return e.Key == expiryEventKey && e.Actor == expiryActor }
+
 // An expiryOutcome is what has happened to the clones of an event.
 type expiryOutcome struct {
 	topic     string // part of the format
@@ -268,7 +275,7 @@ func (s *State) noteExpiry(e Event, paths []string, outcome expiryOutcome) {
 	if len(paths) == 0 {
 		return
 	}
-	e.Key, e.What = "expiry", english.Plural(len(paths), "clone", "")+" "+outcome.predicate+": "+abridge(paths)
+	e.Key, e.What = expiryEventKey, english.Plural(len(paths), "clone", "")+" "+outcome.predicate+": "+abridge(paths)
 	e.Topic = s.topic(outcome.topic, paths...)
 	s.recordEvents(expiryActor, e)
 }

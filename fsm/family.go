@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/google/uuid"
 )
@@ -12,6 +13,46 @@ type Relative struct {
 	// Parent is the snapshot that the volume reads from. Its UUID is uuid.Nil if there is none, or
 	// if it belongs to another user.
 	Parent Snapshot
+	// Source describes the parent if Parent cannot name it. It is zero otherwise, and for a clone of a volume's
+	// current content.
+	Source Source
+}
+
+// A Source is the parent of a clone that has been deleted, or that belongs to another user.
+type Source struct {
+	Path, Name string // each is empty if it is unknown, or if the user has no right to know it
+	Foreign    bool   // it belongs to another user
+	Gone       bool   // it was deleted or, if it is foreign, is not shared with the user
+}
+
+// relative returns v as user may see it.
+func (s *State) relative(user string, v Volume) Relative {
+	if v.Parent == uuid.Nil {
+		return Relative{Volume: v}
+	}
+
+	n := s.snapshot(v.Parent)
+	if !owns(user, n.User) {
+		return Relative{Volume: v, Source: n.foreignSource(user, v)}
+	}
+
+	r := Relative{Volume: v, Parent: n}
+	if direct := strings.HasPrefix(v.Origin.Source, "/"); n.Hidden && !direct {
+		r.Source = Source{Path: n.Path, Name: v.Origin.Name, Gone: true}
+	}
+	return r
+}
+
+// foreignSource describes n to the owner of a clone of n. After the share has ended, that user learns only the name that
+// it has cloned: neither a later rename, nor whether n still exists.
+func (n Snapshot) foreignSource(user string, clone Volume) Source {
+	switch {
+	case n.Share.includes(user):
+		return Source{Path: n.Path, Name: n.Name, Foreign: true}
+	case clone.Origin.SharedFrom != "":
+		return Source{Path: clone.Origin.SharedFrom, Name: clone.Origin.Name, Foreign: true, Gone: true}
+	}
+	return Source{Foreign: true, Gone: true}
 }
 
 // Family returns the ancestors of the volume at path, oldest first, then the volume, then up to
@@ -24,12 +65,12 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 		return nil, false, err
 	}
 	for at := v; ; {
-		parent, ok := s.origin(user, at)
-		family = append(family, Relative{at, parent})
-		if !ok {
+		r := s.relative(user, at)
+		family = append(family, r)
+		if r.Parent.UUID == uuid.Nil {
 			break
 		}
-		at = s.volume(parent.Volume)
+		at = s.volume(r.Parent.Volume)
 	}
 	slices.Reverse(family)
 	limit += len(family)
@@ -38,7 +79,6 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 		snapshots := s.snapshotsOf(of)
 		slices.SortFunc(snapshots, func(a, b Snapshot) int { return int(b.Seq) - int(a.Seq) })
 		for _, n := range snapshots {
-			n.Path = of.Path
 			for _, id := range s.ids(byParent, children(n.UUID, true)) {
 				clone := s.volume(id)
 				if !owns(user, clone.User) {
@@ -48,23 +88,11 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 				if more {
 					return
 				}
-				family = append(family, Relative{clone, n})
+				family = append(family, s.relative(user, clone))
 				below(clone)
 			}
 		}
 	}
 	below(v)
 	return family, more, nil
-}
-
-// origin returns the parent snapshot of v, if there is one and it belongs to user.
-func (s *State) origin(user string, v Volume) (Snapshot, bool) {
-	if v.Parent == uuid.Nil {
-		return Snapshot{}, false
-	}
-	n := s.snapshot(v.Parent)
-	if !owns(user, n.User) {
-		return Snapshot{}, false
-	}
-	return n, true
 }

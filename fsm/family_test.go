@@ -57,3 +57,52 @@ func TestFamily(t *testing.T) {
 		}
 	}
 }
+
+func TestFamilyNamesSources(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	clone := func(n uint64, user, name, destination string) Clone {
+		return Clone{User: user, Path: "/golden", Name: name, Destination: destination, Lazy: true, UUID: id(n), Hidden: id(n + 100)}
+	}
+	expect := func(user, path string, want Source) {
+		t.Helper()
+		f.View(func(s *State) error {
+			family, _, err := s.Family(user, path, 0)
+			if err != nil || family[len(family)-1].Source != want {
+				t.Errorf("%s sees of %s: %+v, %v; want the source %+v", user, path, family[len(family)-1].Source, err, want)
+			}
+			return nil
+		})
+	}
+
+	do(t, f, Upgrade{Format: 12},
+		CreateVolume{User: "ann", Path: "/golden", Size: gib},
+		CreateSnapshot{User: "ann", Path: "/golden", Name: "v1", UUID: id(11)},
+		ShareSnapshot{User: "ann", UUID: id(11), With: []string{"bob"}},
+		clone(21, "bob", "v1", "/old"),
+		Upgrade{Format: Format},
+		clone(22, "bob", "v1", "/guest"), clone(23, "bob", "v1", "/given"), clone(24, "ann", "v1", "/own"), clone(25, "ann", "", "/direct"),
+		ChangeOwner{Path: "/given", Owner: "eve"},
+	)
+	unknown := Source{Foreign: true, Gone: true}
+	expect("bob", "/old", Source{Path: "/golden", Name: "v1", Foreign: true})
+	expect("bob", "/guest", Source{Path: "/golden", Name: "v1", Foreign: true})
+	expect("eve", "/given", unknown)
+	expect("ann", "/own", Source{})
+
+	// The guest can tell neither of these steps from the end of the share.
+	for _, c := range []Command{
+		UnshareSnapshot{User: "ann", UUID: id(11)},
+		Rename{User: "ann", Path: "/golden", Destination: "/secret"},
+		DeleteSnapshot{User: "ann", UUID: id(11), Deferred: true},
+	} {
+		do(t, f, c)
+		expect("bob", "/old", unknown)
+		expect("bob", "/guest", Source{Path: "/golden", Name: "v1", Foreign: true, Gone: true})
+	}
+
+	expect("ann", "/own", Source{Path: "/secret", Name: "v1", Gone: true})
+	expect("ann", "/direct", Source{})
+	expect(Root, "/guest", Source{Path: "/secret", Name: "v1", Gone: true})
+	expect(Root, "/old", Source{Path: "/secret", Gone: true})
+}

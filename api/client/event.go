@@ -65,6 +65,8 @@ type Event struct {
 
 	// Incident marks a problem of the last week that no event resolves, such as a user's last failed backup.
 	Incident bool `json:",omitempty"`
+	// VolumeNote marks a note about the change of a volume by a user or by its expiry, such as a deletion.
+	VolumeNote bool `json:",omitempty"`
 }
 
 // EventRepeats describes the occurrences of a merged event.

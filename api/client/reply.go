@@ -268,10 +268,20 @@ type FamilyReply struct {
 }
 
 // Relative is a volume and the snapshot that it reads from. A Parent without a Name is a hidden
-// snapshot, taken when a volume was cloned directly.
+// snapshot: it was deleted if there is a Source, and otherwise taken when a volume was cloned directly.
 type Relative struct {
 	FileInfo
-	Parent *Snapshot `json:",omitempty"`
+	Parent *Snapshot    `json:",omitempty"` // nil if it belongs to another user
+	Source *CloneSource `json:",omitempty"` // set if the parent was deleted, or belongs to another user
+}
+
+// CloneSource names the parent snapshot of a clone. After a share has ended, it has the name that the guest has cloned.
+type CloneSource struct {
+	File string `json:",omitempty"` // empty if it is unknown
+	Name string `json:",omitempty"` // empty if it is unknown
+
+	Foreign bool `json:",omitempty"` // it belongs to another user
+	Gone    bool `json:",omitempty"` // it was deleted or, if it is foreign, is not shared with the caller
 }
 
 // VolumeHealth tells whether a volume is available, and whether it would survive the loss of a machine.

@@ -22,6 +22,7 @@ func (*volumeShow) Help() string {
 type volumeDetails struct {
 	client.FileInfo
 	Parent       *client.Snapshot     `json:",omitempty"` // the snapshot that an unflattened clone reads from
+	Source       *client.CloneSource  `json:",omitempty"`
 	Snapshots    []client.Snapshot    `json:",omitempty"` // oldest first
 	Attachments  []client.Attachment  `json:",omitempty"`
 	Reservations []client.Reservation `json:",omitempty"`
@@ -54,7 +55,7 @@ func (d *volumeDetails) fetch(ctx context.Context, a *access) (err error) {
 			return err
 		}
 		if i := slices.IndexFunc(family.Family, func(r client.Relative) bool { return r.File == d.File }); i >= 0 {
-			d.Parent = family.Family[i].Parent
+			d.Parent, d.Source = family.Family[i].Parent, family.Family[i].Source
 		}
 	}
 	d.Snapshots, err = collect(window{}, func(p client.Page) ([]client.Snapshot, error) {
@@ -116,12 +117,24 @@ func (d *volumeDetails) parentText() string {
 	switch {
 	case d.Status == client.FileDone:
 		return "none"
+	case d.Source != nil && d.Source.Name != "":
+		return word(d.Source.File+"@"+d.Source.Name) + sourceState(*d.Source)
 	case d.Parent == nil:
 		return "a volume of another user"
 	case d.Parent.Name == "":
 		return fmt.Sprintf("%s, as of %s", word(d.Parent.File), timeText(d.Parent.Time))
 	}
 	return word(d.Parent.File + "@" + d.Parent.Name)
+}
+
+func sourceState(s client.CloneSource) string {
+	switch {
+	case !s.Foreign:
+		return " (deleted)"
+	case s.Gone:
+		return " (no longer shared)"
+	}
+	return " (shared)"
 }
 
 func (d *volumeDetails) snapshotLines() (lines []string) {

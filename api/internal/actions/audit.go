@@ -29,13 +29,17 @@ func audited(action string, p *params, do operation) operation {
 	if describe == nil {
 		return do
 	}
+	changed := changedVolume(action, p)
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		var what string
+		var what, volume string
 		var inCommand bool
 		err := m.ReadLocal(func(s *fsm.State) error {
 			inCommand = row.carriesNote && s.Format() >= 11
 			if !row.rights.Include(access.Owners) || s.Format() >= 8 { // before, users' notes would displace failures
 				what = describe(s)
+			}
+			if s.Format() >= 13 {
+				volume = changed(s)
 			}
 			return nil
 		})
@@ -48,7 +52,7 @@ func audited(action string, p *params, do operation) operation {
 
 		who := access.CallerOf(ctx)
 		actor := cmp.Or(who.User, who.Node, "an unauthenticated client")
-		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + actor, Time: p.now}
+		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + actor, Time: p.now, Volume: volume}
 		note := fsm.RecordEvents{Events: []fsm.Event{event}, Actor: actor}
 		if inCommand {
 			return do(context.WithValue(ctx, noteKey{}, &note), m)
@@ -169,7 +173,7 @@ func describeDeletedReservation(s *fsm.State, id uuid.UUID, parks bool) string {
 
 // isRoutine reports whether a reservation belongs to a job or a transfer that deletes it as its last step.
 func isRoutine(r fsm.Reservation, v fsm.Volume) bool {
-	if v.Expiry.Disposable {
+	if v.Expiry.Disposable || r.IsDraft() {
 		return true
 	}
 

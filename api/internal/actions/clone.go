@@ -146,6 +146,7 @@ func getFamily(p *params) operation {
 		for i, r := range family {
 			answer.Family[i].FileInfo = renderVolume(m, s, p.now, r.Volume)
 			answer.Family[i].Parent = renderParent(s, r)
+			answer.Family[i].Source = renderSource(r.Source)
 			if v := r.Volume; v.Path == file {
 				answer.Flattened = v.Origin != nil && v.Parent == uuid.Nil
 			}
@@ -161,6 +162,13 @@ func renderParent(s *fsm.State, r fsm.Relative) *client.Snapshot {
 	}
 	parent := renderSnapshot(s, r.Parent)
 	return &parent
+}
+
+func renderSource(source fsm.Source) *client.CloneSource {
+	if source == (fsm.Source{}) {
+		return nil
+	}
+	return &client.CloneSource{File: source.Path, Name: source.Name, Foreign: source.Foreign, Gone: source.Gone}
 }
 
 // getCloneRefStatus never returns RefUnchecked, because dependencies are known exactly. A volume

@@ -22,7 +22,7 @@ func listEvents(p *params) operation {
 		for _, e := range slices.Backward(s.Events()) {
 			events = append(events, client.Event{
 				Severity: string(e.Highest()), What: e.What, Why: e.Why, Do: e.Do, Open: e.Open && !superseded[e.Key], Time: e.Time, First: e.First, Count: e.Count,
-				Incident: incidents[e.Number], Repeats: repeatsOf(e),
+				Incident: incidents[e.Number], Repeats: repeatsOf(e), VolumeNote: isVolumeNote(e),
 			})
 			superseded[e.Key] = true
 		}

@@ -155,7 +155,7 @@ func getHistory(p *params) operation {
 			cluster = store.Series(period, history.Cluster)
 		}
 		return answer, m.Read(ctx, func(s *fsm.State) error {
-			answer.Marks = sortMarks(append(answer.Marks, marksOf(s, period, cluster)...))
+			answer.Marks = sortMarks(append(answer.Marks, marksOf(s, subjects, period, cluster)...))
 			return nil
 		})
 	})

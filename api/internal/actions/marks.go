@@ -11,9 +11,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// marksOf returns what may explain the figures of a period: events, backups and missing replicas. cluster is the
+// marksOf returns what may explain the figures of some subjects in a period: events, backups and missing replicas. cluster is the
 // cluster's series of that period. It reaches further back than the metadata, which retains only the latest events and runs.
-func marksOf(s *fsm.State, period history.Period, cluster []client.HistoryPoint) []client.HistoryMark {
+func marksOf(s *fsm.State, subjects []history.Subject, period history.Period, cluster []client.HistoryPoint) []client.HistoryMark {
 	step := uint64(period.Step().Microseconds())
 	runs := runMarks(s, microsOf(period.Now))
 	backups := spansOf(cluster, step, fsm.Note, "backups were running", func(a client.Activity) bool { return a.Backups > 0 })
@@ -22,7 +22,7 @@ func marksOf(s *fsm.State, period history.Period, cluster []client.HistoryPoint)
 	})
 	degraded := spansOf(cluster, step, fsm.Warning, "data was missing a replica", func(a client.Activity) bool { return a.Degraded > 0 })
 
-	marks := slices.DeleteFunc(slices.Concat(eventMarks(s), runs, backups, degraded), func(m client.HistoryMark) bool {
+	marks := slices.DeleteFunc(slices.Concat(eventMarks(s, subjects), runs, backups, degraded), func(m client.HistoryMark) bool {
 		return m.Time > microsOf(period.To) || max(m.Time, m.End) < microsOf(period.From)
 	})
 	return sortMarks(marks)
@@ -57,9 +57,12 @@ func outageMarks(outages []history.Outage, created uint64) (marks []client.Histo
 	return sortMarks(marks)
 }
 
-// eventMarks marks each retained occurrence of each event.
-func eventMarks(s *fsm.State) (marks []client.HistoryMark) {
+// eventMarks marks each retained occurrence of each event. A volume note marks only the graphs of its own volume.
+func eventMarks(s *fsm.State, subjects []history.Subject) (marks []client.HistoryMark) {
 	for _, e := range s.Events() {
+		if isVolumeNote(e) && !slices.Contains(subjects, history.Volume(e.Volume)) {
+			continue
+		}
 		for _, o := range e.Occurrences() {
 			marks = append(marks, client.HistoryMark{Time: o.Time, Severity: string(o.Severity), What: e.What})
 		}

@@ -30,7 +30,7 @@ func TestMarks(t *testing.T) {
 		{Time: step(9), Activity: client.Activity{Backups: 2}},
 	}
 	var got []client.HistoryMark
-	w.FSM.View(func(s *fsm.State) error { got = marksOf(s, period, cluster); return nil })
+	w.FSM.View(func(s *fsm.State) error { got = marksOf(s, nil, period, cluster); return nil })
 	want := []client.HistoryMark{
 		{Time: step(5), Severity: "problem", What: "down"},
 		{Time: step(6), End: step(8), Severity: "warning", What: "data was missing a replica"},

@@ -1,6 +1,7 @@
 package actions
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -49,6 +50,19 @@ func TestHandlersReadTheDescribedParameters(t *testing.T) {
 		}
 		if diff := cmp.Diff(described, read); diff != "" {
 			t.Errorf("the parameters of %s (-described +read):\n%s", action.Name, diff)
+		}
+	}
+}
+
+func TestOwnersLeaveOnlyVolumeNotes(t *testing.T) {
+	for name, action := range table {
+		if action.audit != nil && action.rights.Include(access.Owners) && !slices.Contains(volumeActions, name) {
+			t.Errorf("volumeActions lacks %s", name)
+		}
+	}
+	for _, name := range volumeActions {
+		if table[name].audit == nil {
+			t.Errorf("%s leaves no note", name)
 		}
 	}
 }
