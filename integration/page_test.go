@@ -183,10 +183,14 @@ func TestPageInABrowser(t *testing.T) {
 		{"filter the lists", []chromedp.Action[chromedp.Void]{
 			open("/volumes"), choose("health", "data-lost"), says("Nothing matches the filters"),
 			open("/volumes"), choose("pool", "default"), choose("owner", "root"), says("test19"),
-			open("/events"), choose("severity", "note"), says("/test4 was deleted"),
+			open("/events"), choose("severity", "note"), says("pool scratch was deleted"), press("Changes of volumes"), says("/test4 was deleted"),
 			holds(`[...document.querySelectorAll("time")].every((e) => /^\d{4}-\d\d-\d\d \d\d:\d\d/.test(e.textContent))`),
 		}},
 		{"see the borders of inputs", []chromedp.Action[chromedp.Void]{open("/volumes"), holds(inputsHaveContrast), open("/do/create"), holds(inputsHaveContrast)}},
+		{"copy a command for a name that has two spaces in a row", []chromedp.Action[chromedp.Void]{
+			volume("/test5"), press("Rename"), fill("Destination", "/a  b"), send,
+			holds(`getSelection().selectAllChildren(document.querySelector(".copy code")), getSelection().toString().includes("attach '/a  b' --fs")`),
+		}},
 		{"use a phone", []chromedp.Action[chromedp.Void]{
 			chromedp.EmulateViewport(390, 844), fits("/cluster"), fits("/volumes"), fits("/volume?file=/db"), fits("/schedules"), fits("/quotas"), fits("/pools"),
 			fits("/nodes"), fits("/events"), fits("/tokens"), fits("/settings"), fits("/roles"), fits("/volumes?dir=/RecycleBin"),
@@ -204,6 +208,19 @@ func TestPageInABrowser(t *testing.T) {
 				return err
 			}),
 			chromedp.WaitVisible(`//form[@class="who"]/bdi[text()="eve"]`),
+		}},
+		{"find a shared image as its guest, and clone it for an hour", []chromedp.Action[chromedp.Void]{
+			open("/do/share?File=/db&Name=tuesday"), fill("With", "ci"), send,
+			open("/do/create-token"), fill("For", "ci"), send,
+			chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
+				token, err := chromedp.Run(ctx, chromedp.Text(".copy code"))
+				if err != nil {
+					return err
+				}
+				return chromedp.Do(ctx, open("/login"), fill("token", token), send)
+			}),
+			says("Images shared with you"), fits("/volumes"), fits("/shares"),
+			press("Clone"), fill("Destination", "/review"), chromedp.SetValue("#ExpiresIn", "3600"), send, says("shared with you"), says("expires"),
 		}},
 	} {
 		browseStep(ctx, t, s.name, s.do...)

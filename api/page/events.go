@@ -56,15 +56,23 @@ func restates(statement, title string) bool {
 type eventsView struct {
 	List      *listing
 	Rows      []client.Event
+	OfVolumes bool // the rows are the notes about changes of volumes, instead of all other events
 	NoWebhook bool
 }
 
-// events lists the events.
+// events lists the events. The notes about changes of volumes have a tab of their own, because CI jobs can leave thousands.
 func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 	l, columns := newListing(r), eventColumns
-	severity := l.addFilter(r, "severity", "Severity", "All severities",
-		option{"problem", "Problems"}, option{"warning", "Warnings"}, option{"resolved", "Resolved"}, option{"note", "Notes"})
-	columns.hidden = func(e client.Event) bool { return !severity.admits(e.Severity) }
+	ofVolumes := r.FormValue("of") == "volumes"
+	if ofVolumes {
+		l.Fixed = []string{"of", "volumes"}
+		columns.hidden = func(e client.Event) bool { return !e.VolumeNote }
+	} else {
+		severity := l.addFilter(r, "severity", "Severity", "All severities",
+			option{"problem", "Problems"}, option{"warning", "Warnings"}, option{"resolved", "Resolved"}, option{"note", "Notes"})
+		columns.hidden = func(e client.Event) bool { return e.VolumeNote || !severity.admits(e.Severity) }
+	}
+
 	events, err := v.events(r.Context())
 	if err == nil {
 		events, err = columns.arrange(l, each(events))
@@ -74,7 +82,7 @@ func (p *page) events(w http.ResponseWriter, r *http.Request, v *visitor) {
 		return
 	}
 
-	body := eventsView{List: l, Rows: events}
+	body := eventsView{List: l, Rows: events, OfVolumes: ofVolumes}
 	if set, err := v.notifications(r.Context()); err == nil { // a read-only visitor can neither query nor set them
 		body.NoWebhook = !set.Webhook
 	}

@@ -18,11 +18,32 @@ type lineage struct {
 type branch struct {
 	ID       string           // stable across reloads, so that the browser can keep it unfolded
 	Volume   *client.FileInfo // nil for a snapshot
-	Snapshot string           // empty for the group of clones of the volume itself
+	Snapshot *source          // nil for a volume
 	Self     bool             // the volume whose page this is
 	Children []*branch
 	Clones   int // volumes below it; 0 for ancestors, whose other clones are unknown
 	Open     bool
+}
+
+// A source is the snapshot from which a clone reads.
+type source struct {
+	client.CloneSource
+	Direct bool // the volume's current content was cloned
+}
+
+// sourceOf returns nil unless r is a clone that has a parent.
+func sourceOf(r client.Relative) *source {
+	switch {
+	case r.Source != nil:
+		return &source{CloneSource: *r.Source}
+	case r.Parent != nil:
+		return &source{CloneSource: client.CloneSource{File: r.Parent.File, Name: r.Parent.Name}, Direct: r.Parent.Name == ""}
+	}
+	return nil
+}
+
+func indexOf(file string, family []client.Relative) int {
+	return slices.IndexFunc(family, func(r client.Relative) bool { return r.File == file })
 }
 
 const (
@@ -35,7 +56,7 @@ const (
 // newLineage builds the lineage of file.
 func newLineage(file string, reply client.FamilyReply) lineage {
 	family := reply.Family
-	self := slices.IndexFunc(family, func(r client.Relative) bool { return r.File == file })
+	self := indexOf(file, family)
 	if self < 0 || len(family) == 1 {
 		return lineage{}
 	}
@@ -47,14 +68,26 @@ func newLineage(file string, reply client.FamilyReply) lineage {
 		if r.Parent == nil || branches[r.Parent.File] == nil {
 			continue
 		}
-		id := "@" + r.Parent.File + "//" + r.Parent.Name // distinct from every path
+
+		// All direct clones of a volume share one branch. The ID is distinct from every path.
+		snapshot := sourceOf(r)
+		id := "@" + r.Parent.File + "//" + r.Parent.Name
+		if snapshot.Gone {
+			id += "/" + r.Parent.UUID
+		}
 		if branches[id] == nil {
-			branches[id] = &branch{ID: id, Snapshot: r.Parent.Name, Open: true}
+			branches[id] = &branch{ID: id, Snapshot: snapshot, Open: true}
 			parent := branches[r.Parent.File]
 			parent.Children = append(parent.Children, branches[id])
 		}
 		branches[id].Children = append(branches[id].Children, volume)
 	}
+	for _, b := range branches {
+		if b.Snapshot != nil {
+			slices.SortFunc(b.Children, byName(func(clone *branch) string { return clone.ID }))
+		}
+	}
+
 	branches[file].count()
 	branches[file].unfold(openRows)
 	return lineage{Earlier: family[:first], Root: branches[family[first].File], More: reply.More}

@@ -11,9 +11,9 @@ import (
 
 // visible returns the rows of b that are not folded away.
 func visible(b *branch) string {
-	text := "@" + b.Snapshot
-	if b.Volume != nil {
-		text = b.Volume.File
+	text := b.ID
+	if b.Snapshot != nil {
+		text = "@" + b.Snapshot.Name
 	}
 	if len(b.Children) > 0 && !b.Open {
 		return fmt.Sprintf("%s+%d", text, b.Clones)
@@ -39,6 +39,7 @@ func TestLineageFolds(t *testing.T) {
 		want    string
 	}{
 		{"/0", []string{"/0@s /a", "/a@ /b", "/0@s /c"}, 0, "/0 @s /a @ /b /c"},
+		{"/0", []string{"/0@s /c10", "/0@s /c9"}, 0, "/0 @s /c9 /c10"},
 		{"/0", append(repeat(20, "/0@new /c#"), "/0@old /a"), 0, "/0 @new+20 @old /a"},
 		{"/0", repeat(20, "/0@s# /c#"), 0, "/0+20"},
 		{"/0", repeat(20, "/#@s /^"), 0, "/0 @s /1 @s /2 @s /3 @s /4+16"},

@@ -33,6 +33,7 @@ type listing struct {
 	Filters []*filter
 
 	from, shown int
+	others      int  // entries that were read for other parts of the page
 	Total       int  // rows that match Query
 	Scanned     int  // entries that were read
 	Partial     bool // there are more entries than were read
@@ -50,32 +51,53 @@ type columns[T any] struct {
 	hidden func(T) bool                // entries that are never rows, but count toward the bounds of a scan; may be nil
 }
 
-// arrange reads all entries and returns the rows that l selects. A row matches if it contains every
-// word of the query, in any case.
-func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) (rows []T, err error) {
-	words, deadline := strings.Fields(strings.ToLower(l.Query)), time.Now().Add(scanTime)
-	for row, err := range all {
+// bounded returns the entries up to the bounds of a scan, and records their number in l.
+func bounded[T any](l *listing, all iter.Seq2[T, error]) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		deadline := time.Now().Add(scanTime)
+		for entry, err := range all {
+			l.Partial = err == nil && (l.Scanned == maxScan || time.Now().After(deadline))
+			if l.Partial {
+				return
+			}
+
+			l.Scanned++
+			if !yield(entry, err) {
+				return
+			}
+		}
+	}
+}
+
+// arrange reads all entries and returns the rows that l selects.
+func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) ([]T, error) {
+	var entries []T
+	for entry, err := range bounded(l, all) {
 		if err != nil {
 			return nil, err
 		}
-		l.Partial = l.Scanned == maxScan || time.Now().After(deadline)
-		if l.Partial {
-			break
-		}
-		l.Scanned++
+		entries = append(entries, entry)
+	}
+	return c.selectRows(l, entries), nil
+}
+
+// selectRows returns the rows that l selects, and overwrites entries. A row matches if it contains every word of the query,
+// in any case.
+func (c columns[T]) selectRows(l *listing, entries []T) []T {
+	words := strings.Fields(strings.ToLower(l.Query))
+	rows := slices.DeleteFunc(entries, func(row T) bool {
 		if c.hidden != nil && c.hidden(row) {
-			continue
+			return true
 		}
 		text := strings.ToLower(strings.Join(c.text(row), "\n"))
-		if !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) }) {
-			rows = append(rows, row)
-		}
-	}
+		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
+	})
+
 	slices.SortStableFunc(rows, c.order(l.Sort))
 	l.Total = len(rows)
 	rows = rows[min(l.from, len(rows)):min(l.from+pageRows, len(rows))]
 	l.shown = len(rows)
-	return rows, nil
+	return rows
 }
 
 // order returns the order that the parameter sort selects. Rows with equal keys are sorted by name. Rows without any
@@ -109,7 +131,7 @@ func each[T any](rows []T) iter.Seq2[T, error] {
 }
 
 // Live reports whether the listing is cheap enough to reload automatically.
-func (l *listing) Live() bool { return l.Scanned <= maxLive }
+func (l *listing) Live() bool { return l.Scanned+l.others <= maxLive }
 
 // Narrowed reports whether the search text or a filter can hide rows.
 func (l *listing) Narrowed() bool {

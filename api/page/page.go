@@ -34,6 +34,8 @@ type UI struct {
 	Invite invite
 	// ClusterName, if set, names the cluster on the pages that cannot query the leader, such as the login.
 	ClusterName func() string
+	// Authorities returns the certificates of the cluster's CA, in PEM. It is nil without TLS.
+	Authorities func() ([]byte, error)
 }
 
 type invite = func(context.Context, *client.Client, client.CreateJoinTokenRequest) (string, error)
@@ -45,10 +47,11 @@ func (u *UI) Record(ctx context.Context, admin http.Handler) { <-ctx.Done() }
 
 // page is the state shared by the UI's handlers.
 type page struct {
-	api      http.Handler
-	observer overview.Observer
-	invite   invite
-	name     func() string // see UI.ClusterName
+	api         http.Handler
+	observer    overview.Observer
+	invite      invite
+	name        func() string          // see UI.ClusterName
+	authorities func() ([]byte, error) // see UI.Authorities
 }
 
 // New returns the handler of a web UI without Invite. It sends its API requests to api.
@@ -56,7 +59,7 @@ func New(api http.Handler) http.Handler { return new(UI).Handler(api) }
 
 // Handler returns the UI's handler. It sends its API requests to api.
 func (u *UI) Handler(api http.Handler) http.Handler {
-	p := &page{api: api, invite: u.Invite, name: u.ClusterName}
+	p := &page{api: api, invite: u.Invite, name: u.ClusterName, authorities: u.Authorities}
 	mux := http.NewServeMux()
 	mux.Handle("GET /assets/", http.FileServerFS(files))
 	mux.HandleFunc("GET /login", p.showLogin)

@@ -21,7 +21,6 @@ import (
 	"github.com/localsnap/localsnap/internal/hosts"
 	"github.com/localsnap/localsnap/internal/latency"
 	"github.com/localsnap/localsnap/internal/percent"
-	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // shown replaces each invisible character in name with U+FFFD.
@@ -32,14 +31,6 @@ func shown(name string) string {
 		}
 		return '\uFFFD'
 	}, name)
-}
-
-// quoted quotes name for a shell. It returns "" if name contains invisible characters.
-func quoted(name string) string {
-	if shown(name) != name {
-		return ""
-	}
-	return quote.Argument(name)
 }
 
 // link returns a URL with the given name and value pairs as its query. It omits empty values.
@@ -91,7 +82,6 @@ func parse() map[string]*template.Template {
 		"link":              link,
 		"sorted":            sortedNames,
 		"sum":               func(a, b uint64) uint64 { return a + b },
-		"quoted":            quoted,
 		"silent":            doctor.Silent,
 		"procedure":         procedureOf,
 		"percent":           func(used, free uint64) string { return fmt.Sprintf("%.0f", 100*float64(used)/float64(used+free)) },

@@ -117,7 +117,7 @@ func period(seconds uint64) string {
 
 // offerPeriods makes f a choice among periods and the current value, which it selects.
 func (f *field) offerPeriods(current uint64, periods ...uint64) {
-	for _, seconds := range slices.Compact(slices.Sorted(slices.Values(append(periods, current)))) {
+	for _, seconds := range slices.Compact(slices.Sorted(slices.Values(append([]uint64{current}, periods...)))) {
 		label := "never"
 		if seconds > 0 {
 			label = period(seconds)

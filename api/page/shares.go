@@ -3,50 +3,11 @@ package page
 import (
 	"context"
 	"errors"
-	"net/http"
 	"net/url"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 )
-
-var shareColumns = columns[client.Snapshot]{
-	text: func(s client.Snapshot) []string {
-		return append([]string{s.File + "@" + s.Name, s.User}, s.SharedWith...)
-	},
-	orders: map[string]func(a, b client.Snapshot) int{
-		"":        byName(func(s client.Snapshot) string { return s.File }),
-		"name":    byName(func(s client.Snapshot) string { return s.File + "@" + s.Name }),
-		"owner":   byName(func(s client.Snapshot) string { return s.User }),
-		"created": by(func(s client.Snapshot) uint64 { return s.Time }),
-	},
-}
-
-// sharesView is the data of the list of shared snapshots.
-type sharesView struct {
-	List *listing
-	Rows []client.Snapshot
-	user string
-}
-
-// Owns reports whether the visitor may change the share of a snapshot, and see its volume.
-func (view sharesView) Owns(s client.Snapshot) bool {
-	return view.user == "root" || view.user == s.User
-}
-
-// shares lists the snapshots that are shared by or with the visitor.
-func (p *page) shares(w http.ResponseWriter, r *http.Request, v *visitor) {
-	list := newListing(r)
-	rows, err := shareColumns.arrange(list, client.All(func(page client.Page) ([]client.Snapshot, error) {
-		reply, err := v.api.ListShares(r.Context(), client.ListSharesRequest{User: v.user(), Page: page})
-		return reply.Snapshots, unlessOlder(err)
-	}))
-	if err != nil {
-		p.fail(w, r, v, err)
-		return
-	}
-	p.show(w, r, http.StatusOK, "shares", view{Title: "Shared snapshots", At: "/volumes", Visitor: v, Body: sharesView{list, rows, v.user()}})
-}
 
 var shareAction = action{
 	Title: "Share", done: "Snapshot shared.", pinned: true,
@@ -92,14 +53,18 @@ var unshareAction = action{
 var cloneSharedAction = action{
 	Title: "Clone", done: "Clone created.", pinned: true,
 	Says:   "The clone belongs to you, and counts toward your quota. It stays if the share ends.",
-	Fields: []field{{Name: "Destination", Label: "Path of the new volume", Hint: "For example /copy"}},
+	Fields: []field{{Name: "Destination", Label: "Path of the new volume", Hint: "For example /copy"}, cloneExpiryField()},
 	prepare: func(_ context.Context, _ *visitor, form *actionView) error {
 		form.Back = "/shares"
 		return nil
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-		request := client.CloneRequest{User: v.user(), Source: form.Get("ID"), Lazy: true, Destination: form.Get("Destination")}
-		_, err := v.api.Clone(ctx, request)
+		seconds, err := cloneExpiry(form)
+		if err != nil {
+			return "", err
+		}
+		request := client.CloneRequest{User: v.user(), Source: form.Get("ID"), Lazy: true, Destination: form.Get("Destination"), ExpiresIn: seconds}
+		_, err = v.api.Clone(ctx, request)
 		return volumePage(request.Destination), err
 	},
 }

@@ -35,6 +35,7 @@ type visitor struct {
 	Admin    bool   // has access to everything
 	Hash     string // of the visitor's token
 	ReadOnly bool   // may change nothing
+	Data     bool   // the token may open the data of volumes
 
 	expires uint64 // of that token; 0 for never
 	api     *client.Client
@@ -76,7 +77,7 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 		return nil, err
 	}
 	v.Name, v.Admin = who.User, who.Admin || who.User == ""
-	v.ReadOnly, v.expires = who.ReadOnly, who.Expires
+	v.ReadOnly, v.Data, v.expires = who.ReadOnly, who.Data, who.Expires
 	v.cluster, v.recycleTime = who.ClusterName, who.RecycleTime
 	return v, nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"path"
 	"slices"
 	"strings"
@@ -23,6 +22,8 @@ type volumeView struct {
 	Trash   bool
 	Movable bool // the visitor can move it to another pool
 	Lineage lineage
+	Source  *source // nil unless the volume reads from a parent
+	Shell   shell
 	Guests  client.GuestClones
 	Taken   client.VolumeSpace
 	Graphs  *graphs
@@ -61,15 +62,6 @@ var snapshotColumns = columns[snapshotRow]{
 // maxAttached is the number of disks, and of other NBD clients, that a volume's page lists.
 const maxAttached = 5
 
-// URI returns the volume's NBD URI at the socket of an installed gateway, which works with and without TLS.
-func (v *volumeView) URI() string {
-	names := strings.Split(v.File, "/")
-	for i, name := range names {
-		names[i] = url.PathEscape(name)
-	}
-	return "nbd+unix:///" + strings.Join(names, "/") + "?socket=/run/localsnap-gateway/nbd.sock"
-}
-
 // MayExpire reports whether the API would give the volume an expiry.
 func (v *volumeView) MayExpire() bool {
 	clone := v.flattened || v.Status == client.Unflattened || v.Status == client.Flattening
@@ -83,7 +75,7 @@ func inTrash(file string) bool { return strings.HasPrefix(file, client.RecycleBi
 // volume shows one volume.
 func (p *page) volume(w http.ResponseWriter, r *http.Request, v *visitor) {
 	file := r.FormValue("file")
-	body := &volumeView{Crumbs: crumbs(path.Dir(file)), Trash: inTrash(file), List: newListing(r, "file", file)}
+	body := &volumeView{Crumbs: crumbs(path.Dir(file)), Trash: inTrash(file), List: newListing(r, "file", file), Shell: p.shell(r, v)}
 	if err := body.fetch(r.Context(), v, file); err != nil {
 		p.fail(w, r, v, err)
 		return
@@ -117,6 +109,9 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 	}
 	view.Lineage, view.Guests = newLineage(file, family), family.GuestClones
 	view.flattened = family.Flattened
+	if self := indexOf(file, family.Family); self >= 0 {
+		view.Source = sourceOf(family.Family[self])
+	}
 	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: v.user(), File: file})
 	if failed(err) {
 		return err

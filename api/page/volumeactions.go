@@ -81,11 +81,16 @@ var volumeActions = map[string]action{
 		Title: "Clone", Says: "The clone is a new volume with the same content. It is usable immediately and uses space only for its own writes.", done: "Clone created.",
 		Fields: []field{
 			{Name: "Destination", Label: "Path of the new volume", Hint: "For example /copy"},
+			cloneExpiryField(),
 			{Name: "Flatten", Label: "Flatten the clone, so that it does not depend on its source", Check: true},
 		},
 		prepare: ifDataLost.prepare,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			request := client.CloneRequest{File: form.Get("File"), Name: form.Get("Name"), Destination: form.Get("Destination")}
+			seconds, err := cloneExpiry(form)
+			if err != nil {
+				return "", err
+			}
+			request := client.CloneRequest{File: form.Get("File"), Name: form.Get("Name"), Destination: form.Get("Destination"), ExpiresIn: seconds}
 			if request.Name == "" {
 				request.File, request.Source, request.Lazy = "", form.Get("File"), true
 			}

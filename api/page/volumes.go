@@ -50,9 +50,14 @@ type volumesView struct {
 	Flat   bool // these are the volumes of all directories
 	Trash  bool // these are deleted volumes
 
+	Shared *shareTable // the images that others share with the visitor; only on the first page
+
 	Attached map[string][]string      // where each volume is attached, by path
 	Rates    map[string]overview.Rate // of the active volumes, by ID
 }
+
+// isFirstPage reports whether v is the page at which a user starts.
+func (v volumesView) isFirstPage() bool { return v.Flat && !v.List.Narrowed() && v.List.from == 0 }
 
 // Prefix returns the directory with a trailing slash, which is how the path of a new volume begins.
 func (v volumesView) Prefix() string { return strings.TrimSuffix(v.Dir, "/") + "/" }
@@ -65,6 +70,22 @@ var copyPath = regexp.MustCompile(`/copy-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{1
 
 // temporary reports whether a volume is deleted when its disk is detached.
 func temporary(file string) bool { return copyPath.MatchString(file) }
+
+// CommonRisk returns the risk that several volumes have, if all rows have the same. The page then states it once, so that
+// it does not hide what is unusual about a volume.
+func (v volumesView) CommonRisk() string {
+	volumes := slices.DeleteFunc(slices.Clone(v.Files), func(f client.FileInfo) bool { return f.Type != client.Volume })
+	if len(volumes) < 2 || v.Trash {
+		return ""
+	}
+
+	risk := volumes[0].Risk
+	differs := func(f client.FileInfo) bool { return f.Health != client.VolumeAtRisk || f.Risk != risk || f.DataLost }
+	if slices.ContainsFunc(volumes, differs) {
+		return ""
+	}
+	return risk
+}
 
 // BackedUp reports whether the table needs a column for backups.
 func (v volumesView) BackedUp() bool {
@@ -82,6 +103,11 @@ func (p *page) volumes(w http.ResponseWriter, r *http.Request, v *visitor) {
 	} else {
 		body.List = newListing(r, "dir", dir)
 		body.Files, err = v.directory(r.Context(), dir, body.List)
+	}
+	if err == nil && body.isFirstPage() && !v.Admin {
+		scan := new(listing)
+		body.Shared, err = p.sharedImages(r, v, scan)
+		body.List.others = scan.Scanned
 	}
 	if err == nil {
 		body.Attached, err = v.attached(r.Context())

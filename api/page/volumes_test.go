@@ -26,3 +26,33 @@ func TestHealthFilter(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyUnusualHealthHasATag(t *testing.T) {
+	t.Parallel()
+	for health, tagged := range map[client.VolumeHealth]bool{
+		"": false, client.VolumeHealthy: false, client.VolumeAtRisk: true, client.VolumeFull: true, client.VolumeUnavailable: true,
+	} {
+		var tag strings.Builder
+		if err := templates()["volumes"].ExecuteTemplate(&tag, "health", client.FileInfo{Health: health}); err != nil || (tag.Len() > 0) != tagged {
+			t.Errorf("%q has the tag %q, %v", health, tag.String(), err)
+		}
+	}
+}
+
+func TestCommonRisk(t *testing.T) {
+	t.Parallel()
+	atRisk := func(risk string) client.FileInfo {
+		return client.FileInfo{Type: client.Volume, Health: client.VolumeAtRisk, Risk: risk}
+	}
+	lost := atRisk("a")
+	lost.DataLost = true
+	for _, c := range []struct {
+		second client.FileInfo
+		want   string
+	}{{atRisk("a"), "a"}, {atRisk("b"), ""}, {lost, ""}, {client.FileInfo{Type: client.Volume, Health: client.VolumeHealthy}, ""}} {
+		view := volumesView{Files: []client.FileInfo{{Type: client.Directory}, atRisk("a"), c.second}}
+		if got := view.CommonRisk(); got != c.want {
+			t.Errorf("with %+v, the common risk is %q, want %q", c.second, got, c.want)
+		}
+	}
+}

@@ -303,6 +303,7 @@ func (s *Server) serveOnce(ctx context.Context) error {
 	administration, ui := administrators.Administration(ctx), new(page.UI)
 	ui.ClusterName = s.clusterName
 	if s.Identity != nil {
+		ui.Authorities = s.Identity.Authorities
 		ui.Invite = func(ctx context.Context, c *client.Client, r client.CreateJoinTokenRequest) (string, error) {
 			return enroll.Invite(ctx, c, r)
 		}

@@ -14,9 +14,18 @@ function localize(root) {
   }
 }
 
+// Keep a line from breaking inside a flag, because "--" at the end of a line reads as an argument of its own.
+function keepFlags(code) {
+  for (const text of [...code.childNodes].filter((node) => node instanceof Text)) {
+    const parts = text.data.split(/(?<= )(--[a-z-]{1,20})/); // each second part is a flag
+    text.replaceWith(...parts.map((part, i) => i % 2 ? Object.assign(document.createElement("span"), {className: "flag", textContent: part}) : part));
+  }
+}
+
 // Add a Copy button to each command.
 function copyable(root) {
   for (const line of root.querySelectorAll(".copy")) {
+    keepFlags(line.querySelector("code"));
     const button = document.createElement("button");
     button.type = "button"; // does not submit a form
     button.textContent = "Copy";
@@ -28,6 +37,15 @@ function copyable(root) {
       setTimeout(() => button.blur(), 2000); // the page does not refresh while the button has the focus
     };
     line.append(button);
+  }
+}
+
+// Put the browser's address into the commands, because a load balancer may hide it from the server.
+function address(root) {
+  if (!/^[\w.:[\]-]+$/.test(location.hostname)) return; // it would need other quoting
+  const port = location.protocol === "http:" && !location.port ? ":80" : "";
+  for (const span of root.querySelectorAll("[data-origin]")) {
+    span.textContent = location.hostname.startsWith("[") ? `'${location.origin}${port}'` : location.origin + port;
   }
 }
 
@@ -66,6 +84,7 @@ function selectable(root) {
 function dress(root) {
   selectable(root);
   localize(root);
+  address(root);
   copyable(root);
   label(root);
   drawTimeAxes(root);
