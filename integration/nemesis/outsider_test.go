@@ -27,6 +27,7 @@ var guestDir = flag.String("guest", "", "make the outsider a virtual machine wit
 type outsider struct {
 	*fleet
 	balancer *process
+	machine  *host
 
 	keyboard io.Writer
 	screen   *os.File
@@ -47,6 +48,7 @@ func newOutsider(f *fleet, kind balancer.Kind) *outsider {
 	authority := o.startSecureBalancer(kind)
 
 	machine := o.newHost("outsider")
+	o.machine = machine
 	must(t, machine.filter("ip saddr != "+o.balancer.address+" drop", "ip daddr != "+o.balancer.address+" drop"))
 	if *guestDir != "" {
 		o.bootGuest(machine)
