@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // A shareRow is a shared snapshot in a table.
@@ -64,7 +65,7 @@ func (v *visitor) sharedVolumes(ctx context.Context, scan *listing) (volumes [][
 		if err != nil {
 			return nil, err
 		}
-		byFile[s.File] = append(byFile[s.File], shareRow{Snapshot: s, Owned: v.Admin || v.Name == s.User})
+		byFile[s.File] = append(byFile[s.File], shareRow{Snapshot: s, Owned: v.user() == fsm.Root || v.Name == s.User})
 	}
 
 	newestFirst := func(a, b shareRow) int { return cmp.Compare(b.Time, a.Time) }

@@ -22,7 +22,7 @@ func (*volumeShow) Help() string {
 type volumeDetails struct {
 	client.FileInfo
 	Parent       *client.Snapshot     `json:",omitempty"` // the snapshot that an unflattened clone reads from
-	Source       *client.CloneSource  `json:",omitempty"`
+	Source       *client.CloneSource  `json:",omitempty"` // set if that snapshot was deleted, or belongs to another user
 	Snapshots    []client.Snapshot    `json:",omitempty"` // oldest first
 	Attachments  []client.Attachment  `json:",omitempty"`
 	Reservations []client.Reservation `json:",omitempty"`
