@@ -31,6 +31,7 @@ type crowd struct {
 	entrances []string // host:port
 	http      http.Client
 	timeout   time.Duration
+	hasKeys   bool // the cluster honors idempotency keys
 	began     time.Time
 	members   sync.WaitGroup
 	stopped   atomic.Bool
@@ -74,6 +75,8 @@ const (
 	unknownDifficulty = 20
 	// promisedReply is the time within which the service guarantees a reply.
 	promisedReply = 10 * time.Second
+	// keysFormat is the first metadata format with idempotency keys.
+	keysFormat = 12
 )
 
 // gather starts the clients, each with its own random source and the given request timeout.
@@ -87,6 +90,7 @@ func gather(f *fleet, users int, seed uint64, timeout time.Duration, entrances .
 	for i := range c.open {
 		c.moveOn(i)
 	}
+	c.hasKeys = *previous == "" || f.format() >= keysFormat
 	for user := range users {
 		c.members.Go(func() { c.wonder(user, rand.New(rand.NewPCG(seed, uint64(user)))) })
 	}
@@ -129,7 +133,7 @@ func (c *crowd) wonder(user int, random *rand.Rand) {
 			continue
 		}
 		c.ask(p, user, p.think(random), c.entrances[random.IntN(len(c.entrances))])
-		if hasKeys := *previous == ""; hasKeys && random.IntN(3) == 0 {
+		if c.hasKeys && random.IntN(3) == 0 {
 			c.deliverLateCopy(p, random)
 		}
 		if p.leave() {

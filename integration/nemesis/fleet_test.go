@@ -38,6 +38,7 @@ type fleet struct {
 	api                             *client.Client
 	access                          string // the flag with which commands reach the API, unless that is --servers
 	authority                       string // the file that verifies the servers; set by startSecureFleet
+	deploy                          string // the directory of an outsider's balancer files; empty for this version's
 }
 
 // A layout describes a fleet. It always has three servers.
@@ -171,6 +172,18 @@ func (f *fleet) leader() (leader *process) {
 		return false
 	})
 	return leader
+}
+
+// format returns the format of the metadata, or 0 if the leader is too old to report it.
+func (f *fleet) format() uint64 {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
+	defer cancel()
+	who, err := f.api.GetCaller(ctx, client.CallerRequest{})
+	if !client.Refused(err, client.BadRequest) {
+		must(f.t, err)
+	}
+	return who.Format
 }
 
 // createVolume makes a volume of 1 GiB.

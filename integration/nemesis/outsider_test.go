@@ -81,7 +81,7 @@ func (o *outsider) startSecureBalancer(kind balancer.Kind) string {
 	must(o.t, tool("", o.program, "cert", "node", "api", "--ca", ca, "--role=balancer", "--host", b.address, "--out", own))
 	must(o.t, os.WriteFile(pair, []byte(o.readFile(own+"/server-cert.pem")+o.readFile(own+"/server-key.pem")), 0o600))
 
-	setup := balancer.Setup{Kind: kind, Deploy: "../../deploy", Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
+	setup := balancer.Setup{Kind: kind, Deploy: cmp.Or(o.deploy, "../../deploy"), Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
 	cmd := setup.Command(o.t)
 	b.program, b.args, b.env = cmd.Path, cmd.Args[1:], cmd.Env
 	b.start()

@@ -61,11 +61,12 @@ func targets(releases []string) []target {
 			onMachines += " TestNodesUpgrade"
 			underLoad += " TestNodesUnderLargeWrites TestPowerFailures"
 		}
-		turns := amongReleases
+		turns, minutes := amongReleases, time.Duration(6)
 		if release == lastRelease {
-			turns = everyRun
+			underLoad += " TestUpgradeWithTokens"
+			turns, minutes = everyRun, 9
 		}
-		all = append(all, fixed("upgrade-"+release, 6,
+		all = append(all, fixed("upgrade-"+release, minutes,
 			goTest("integration", tests, "-previous %s", release),
 			goTest("integration", onMachines, "-machines -previous %s", release),
 			goTest(nemesis, underLoad, "-previous %s", release)).in(turns))

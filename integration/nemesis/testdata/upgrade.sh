@@ -1,0 +1,44 @@
+# Functions that put a verified load on the disks of an outsider. They follow outsider.sh.
+loaded=
+
+# start_disk NAME mounts a new volume, and starts its load.
+start_disk() {
+  localsnap volume create /$1 1G && localsnap attach $driver --fs ext4 --mount /srv/$1 /$1 || return
+  mkdir -p /srv/$1/files copies/$1 && : >rounds.$1 || return
+  rewrite $1 || touch failed &
+  loaded="$loaded $1"
+  progresses
+}
+
+# rewrite NAME overwrites eight files in turn, and keeps their copies outside the disk. It reads each file before and
+# after its write, and bypasses the page cache.
+rewrite() (
+  matches() { dd if=/srv/$1/files/$2 bs=64k iflag=direct status=none | cmp - copies/$1/$2; }
+  round=0
+  until [ -e stop ]; do
+    file=$((round % 8)) round=$((round + 1))
+    [ ! -e copies/$1/$file ] || matches $1 $file || exit
+    head -c 1M /dev/urandom >copies/$1/$file
+    dd if=copies/$1/$file of=/srv/$1/files/$file bs=128k oflag=direct conv=notrunc,fsync status=none && matches $1 $file || exit
+    echo >>rounds.$1
+  done
+)
+
+has_rounds() { [ -e failed ] || [ "$(wc -l <rounds.$1)" -ge "$2" ]; }
+
+# progresses waits for a complete round on each disk.
+progresses() {
+  for name in $loaded; do eventually has_rounds $name $(($(wc -l <rounds.$name) + 2)) || return; done
+  [ ! -e failed ]
+}
+
+# stop_disks ends the load and detaches the disks. It then checks each volume through a new disk.
+stop_disks() {
+  touch stop && wait && [ ! -e failed ] || return
+  for name in $loaded; do
+    echo "$name: $(wc -l <rounds.$name) rounds"
+    localsnap detach /$name && localsnap attach $driver --mount /srv/$name /$name || return
+    diff -r copies/$name /srv/$name/files && umount /srv/$name || return
+    e2fsck -fn /dev/disk/by-localsnap/$name && localsnap detach /$name || return
+  done
+}
