@@ -49,7 +49,7 @@ func TestWebUICommands(t *testing.T) {
 	direct.follow(admin, pageOf(image), `sh -c 'cat /mnt/a*/version'`, "second second")
 	for _, token := range []string{owner, admin} {
 		direct.follow(token, pageOf(disk), "", "")
-		o.sh("touch /mnt/disk*/file && localsnap detach /mnt/disk*")
+		o.sh("(cd /mnt/disk* && touch file) && localsnap detach /mnt/disk*")
 	}
 }
 

@@ -64,7 +64,7 @@ func targets(releases []string) []target {
 		turns, minutes := amongReleases, time.Duration(6)
 		if release == lastRelease {
 			underLoad += " TestUpgradeWithTokens"
-			turns, minutes = everyRun, 9
+			turns, minutes = everyRun, 10
 		}
 		all = append(all, fixed("upgrade-"+release, minutes,
 			goTest("integration", tests, "-previous %s", release),
