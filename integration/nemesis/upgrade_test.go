@@ -29,7 +29,7 @@ func TestUpgradeWithTokens(t *testing.T) {
 	t.Log("== all but one server are upgraded, and so is the outsider")
 	u.replace(current, allButOneServer)
 	u.install(current)
-	u.sh("kill_worker && progresses", "start_disk new")
+	u.sh("kill_worker && progresses", "start_disk new", "check_snapshot old2")
 	u.checkServers(oldFormat)
 
 	t.Log("== they go back")
