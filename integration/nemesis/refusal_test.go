@@ -2,6 +2,7 @@ package nemesis
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -91,7 +93,7 @@ type sentRequest struct {
 // newRefusalLog creates the scene.
 func newRefusalLog(o *outsider) *refusalLog {
 	l := &refusalLog{t: o.t, servers: o.servers, tokens: map[string]string{"root": o.api.Token}}
-	l.http = http.Client{Transport: new(http.Transport), Timeout: 2 * promisedReply}
+	l.http = http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrentRetries}, Timeout: 2 * promisedReply}
 	o.t.Cleanup(l.http.CloseIdleConnections)
 	for _, name := range []string{"ann", "bob"} {
 		l.tokens[name] = o.administer("token", "create", name, "--data")
@@ -183,10 +185,13 @@ func (l *refusalLog) keepSending() (stop func()) {
 		}
 	})
 
-	stop = sync.OnceFunc(func() { close(stopped); sending.Wait() })
-	l.t.Cleanup(stop)
-	return stop
+	return func() {
+		close(stopped)
+		sending.Wait()
+	}
 }
+
+const concurrentRetries = 8
 
 // retryAll checks that the leader repeats each outcome from its own state. Another request with the same key must fail,
 // which proves that the first one has left a receipt.
@@ -196,11 +201,18 @@ func (l *refusalLog) retryAll(leader string) {
 	sent := slices.Clone(l.sent)
 	l.mu.Unlock()
 
+	var retries errgroup.Group
+	retries.SetLimit(concurrentRetries)
 	for _, r := range sent {
-		if got := l.send(r.keyedRequest, r.key); got != r.first {
-			l.t.Fatalf("%s: the retry of %v gets %+v, but the first attempt got %+v", leader, r.keyedRequest, got, r.first)
-		}
+		retries.Go(func() error {
+			if got := l.send(r.keyedRequest, r.key); got != r.first {
+				return fmt.Errorf("%s: the retry of %v gets %+v, but the first attempt got %+v", leader, r.keyedRequest, got, r.first)
+			}
+			return nil
+		})
 	}
+	must(l.t, retries.Wait())
+
 	for _, r := range sent[len(sent)-len(refusedRequests):] {
 		if got := l.send(keyedRequest{r.user, "CreateDir", "File=/reused"}, r.key); got.Code != client.InvalidArgument {
 			l.t.Fatalf("%s has no receipt of %v: %+v", leader, r.keyedRequest, got)

@@ -41,7 +41,6 @@ func TestUpgradeWithTokens(t *testing.T) {
 	u.checkServers(oldFormat)
 	u.replace(current, allButOneServer)
 	polltest.AwaitWithin(t, patient, "the new format", func() bool { return u.format() == fsm.Format })
-	u.stopRefusals()
 	u.checkServers(fsm.Format)
 
 	t.Log("== the disks have all their data")
@@ -55,9 +54,8 @@ func TestUpgradeWithTokens(t *testing.T) {
 // An upgrade is a fleet with the load of a story, of an outsider's disks, and of refused requests.
 type upgrade struct {
 	*outsider
-	story        *story
-	refusals     *refusalLog
-	stopRefusals func()
+	story    *story
+	refusals *refusalLog
 }
 
 // beginUpgrade starts a fleet, its balancer and the load, all with the files of the previous version.
@@ -73,7 +71,6 @@ func beginUpgrade(t *testing.T, program string) *upgrade {
 
 	u.refusals = newRefusalLog(u.outsider)
 	u.refusals.sendEach()
-	u.stopRefusals = u.refusals.keepSending()
 	return u
 }
 
@@ -85,6 +82,9 @@ func (u *upgrade) install(program string) {
 // replace restarts some processes with another binary, and checks after each one that all disks still work.
 func (u *upgrade) replace(program string, processes []*process) {
 	u.t.Helper()
+	stopRefusals := u.refusals.keepSending()
+	defer stopRefusals()
+
 	for _, p := range processes {
 		p.program = program
 		u.story.survives(p.name+" is restarted", silenceLimit, p.restart, u.awaitServers)
