@@ -119,13 +119,13 @@ func (c *Cache) Copy(p []byte, offset int64) {
 }
 
 // Hit records a read that the cache has answered without a request to the server.
-func (c *Cache) Hit(r Range) { c.plan.hit(r, c.link.tripBytes()) }
+func (c *Cache) Hit(r Range) { c.plan.hit(r, c.link.tripValue()) }
 
 // BeginRead records a read that goes to the server. The cache may then have new fetches.
 func (c *Cache) BeginRead(r Range) Trip {
 	if c.contains(r) {
 		isKept := c.blocks[r.Offset/BlockSize] != nil
-		c.plan.miss(r, isKept, c.link.tripBytes())
+		c.plan.miss(r, isKept, c.link.tripValue())
 	}
 	return c.link.begin()
 }

@@ -2,12 +2,8 @@ package readahead
 
 import "time"
 
-const (
-	// assumedRate is the rate of a link, in bytes per second, until it has shown a higher one. It equals 100 Mbit/s.
-	assumedRate = 12_500_000
-	// maxTripBytes is what the cache's fetches can carry in one round trip.
-	maxTripBytes = maxFetches * BlockSize
-)
+// maxTripBytes is what the cache's fetches can carry in one round trip.
+const maxTripBytes = maxFetches * BlockSize
 
 // A link measures the path to the server, as BBR does. Queues only ever make a read slower. So the fastest read gives
 // the round-trip time, and the most data that has arrived during one read gives the rate.
@@ -36,9 +32,13 @@ func (l *link) end(t Trip, n int64) {
 	l.rate = max(l.rate, float64(l.received-t.received)/elapsed.Seconds())
 }
 
-// tripBytes returns the bytes that the link carries in the time of one round trip. Fetching that many bytes therefore
-// costs as much time as one missed read.
+// tripValue returns how many fetched bytes cost as much as one missed read. By the link's time alone, that would be
+// tripBytes. But a fetch also takes the link and the servers from other jobs, so its bytes count twice.
+func (l *link) tripValue() int64 { return l.tripBytes() / 2 }
+
+// tripBytes returns the bytes that the link carries in the time of one round trip. It is at least a block, so that
+// there are fetches by which a new link can show its rate.
 func (l *link) tripBytes() int64 {
-	carried := int64(max(l.rate, assumedRate) * l.roundTrip.Seconds())
+	carried := int64(l.rate * l.roundTrip.Seconds())
 	return min(max(carried, BlockSize), maxTripBytes)
 }

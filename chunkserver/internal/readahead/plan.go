@@ -21,18 +21,18 @@ const (
 
 	firstCredit = 4 << 20
 	// maxCredit limits how long past hits can pay for useless fetches.
-	maxCredit = 32 << 20
+	maxCredit = 16 << 20
 	// missShare is the inverse of the part of a missed read's time that the plan may risk on fetches.
 	missShare = 4
 )
 
 // A plan selects the blocks to fetch, by two rules.
 //
-// Reads cluster in an aligned range if they lie in at least two of its quarters, and their round trips would have
-// sufficed to transfer the whole range. A missed read selects the largest such range around it. So the ranges are large
-// where round trips are long, or where reads are dense.
+// Reads cluster in an aligned range if they lie in at least two of its quarters, and their round trips have cost
+// as much as fetching the whole range would. A missed read selects the largest such range around it. So the ranges are
+// large where round trips are long, or where reads are dense.
 //
-// Fetches must pay. Each one spends credit, and each hit earns the bytes of the round trip that it has saved.
+// Fetches must pay. Each one spends credit, and each hit earns the value of the round trip that it has saved.
 // A miss earns a little too, so that the plan tries again when the pattern of reads changes.
 type plan struct {
 	zones  map[int64]*zone
@@ -83,13 +83,13 @@ func (p *plan) earn(n int64) { p.credit = min(p.credit+n, maxCredit) }
 // count adds a read to the history.
 func (p *plan) count(r Range) { p.zoneAt(r.Offset).reads[r.Offset%zoneSize/pageSize] = 1 }
 
-func (p *plan) hit(r Range, tripBytes int64) {
+func (p *plan) hit(r Range, tripValue int64) {
 	p.count(r)
-	p.earn(tripBytes + r.Length)
+	p.earn(tripValue + r.Length)
 }
 
 // miss records a read that goes to the server. isKept says whether the cache has or awaits the read's first block.
-func (p *plan) miss(r Range, isKept bool, tripBytes int64) {
+func (p *plan) miss(r Range, isKept bool, tripValue int64) {
 	block := r.Offset / BlockSize
 	isStream := r.Length >= streamSize && block > 0 && *p.sent(block - 1)
 
@@ -105,15 +105,15 @@ func (p *plan) miss(r Range, isKept bool, tripBytes int64) {
 	}
 
 	p.count(r)
-	p.earn(tripBytes / missShare)
-	if size := p.zoneAt(r.Offset).clusterAround(r.Offset%zoneSize, tripBytes); size > 0 {
+	p.earn(tripValue / missShare)
+	if size := p.zoneAt(r.Offset).clusterAround(r.Offset%zoneSize, tripValue); size > 0 {
 		count := size / BlockSize
 		p.add(sweep{first: block - block%count, count: count, start: block})
 	}
 }
 
 // clusterAround returns the size of the largest aligned range around an offset in which reads cluster, or 0.
-func (z *zone) clusterAround(offset, tripBytes int64) int64 {
+func (z *zone) clusterAround(offset, tripValue int64) int64 {
 	for size := int64(zoneSize); size >= BlockSize; size /= 4 {
 		pages := z.reads[(offset-offset%size)/pageSize:][:size/pageSize]
 
@@ -124,7 +124,7 @@ func (z *zone) clusterAround(offset, tripBytes int64) int64 {
 			usedQuarters += min(n, 1)
 		}
 
-		if usedQuarters >= 2 && reads*tripBytes >= size {
+		if usedQuarters >= 2 && reads*tripValue >= size {
 			return size
 		}
 	}

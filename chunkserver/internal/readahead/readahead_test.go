@@ -34,16 +34,17 @@ func miss(c *Cache, offset int64) (fetched int64) {
 
 // The reads of each zone look like the beginning of a cluster, but no further read follows.
 func TestUselessFetchesStop(t *testing.T) {
-	const zones, readsPerZone = 100, 4
+	const zones, readsPerZone = 100, 8
 
 	synctest.Test(t, func(t *testing.T) {
 		c := newCache(t, zones*zoneSize)
+		c.link = link{roundTrip: time.Second, rate: maxTripBytes}
 		var fetched int64
 		for read := range int64(zones * readsPerZone) {
 			fetched += miss(c, read*zoneSize/readsPerZone)
 		}
 
-		risked := firstCredit + zones*readsPerZone*c.link.tripBytes()/missShare
+		risked := firstCredit + zones*readsPerZone*c.link.tripValue()/missShare
 		if fetched == 0 || fetched > risked {
 			t.Errorf("the cache has fetched %d MiB, want some, but at most %d", fetched>>20, risked>>20)
 		}
