@@ -75,8 +75,6 @@ func (n *Node) start() (err error) {
 		ServerAddressProvider: byID{},
 		Logger:                conf.Logger,
 		MaxPool:               3,
-		// One request at a time per member. Pipelining gains little, and was seen to stall members.
-		MaxRPCsInFlight: 1,
 		// Bounds a request that is lost in a partition. Raft scales it for large snapshots.
 		Timeout: 5 * n.config.Timeout,
 	})

@@ -47,6 +47,42 @@
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and
 //     cannot be bootstrapped again. store.go; TestCrashDuringBootstrap.
 //
+// # The leader writes while its followers do
+//
+// The library stores an entry on the leader before it sends it, so a command would wait for two disks in a
+// row. Section 10.2.1 of the Raft thesis lets the two writes overlap. Here, the leader's StoreLogs returns at
+// once, and a goroutine writes the entries in order (pending.go). Until they are durable they are pending: the
+// library reads them from memory and counts them as stored, but a power failure loses them.
+//
+// That is safe, because the leader commits no pending entry, and no member acknowledges one:
+//
+//  1. Entries are pending only at a leader whose membership has another voter. Each majority then includes a
+//     follower, so the library commits an entry only after a follower's acknowledgment. A sole voter writes
+//     synchronously. TestSynchronousWrites.
+//  2. The transport withholds each acknowledgment until the leader's copy is durable, and releases none after
+//     a failed write. It refuses pipelines, whose replies it would not see. A snapshot's acknowledgment needs
+//     no wait, because a snapshot has only committed entries. TestCommitWaitsForLeader and TestFailedPendingWrite.
+//  3. A change of the membership waits for the pending entries, and is synchronous. So the membership of step 1
+//     holds for as long as an entry is pending. TestSynchronousWrites.
+//  4. Storing a term, a vote or other entries, truncating, and replacing the log with a snapshot first wait for
+//     the pending entries. So the disk gets the main loop's writes in order, and a crash loses only the last
+//     ones. TestWritesWaitForPendingEntries.
+//  5. A deposed leader acknowledges entries only once they are durable. It votes and campaigns only in a later
+//     term, which it stores first, so it never compares logs for a vote while entries are pending. A pre-vote
+//     may count them, but binds no member. TestDeposedLeaderWaits.
+//
+// So a committed entry is durable on a majority that includes the leader, and a member applies only entries
+// that its disk has. Snapshots, compaction, backups and the other readers of the Disk use only applied entries.
+//
+// One state is new: after a crash, a leader may lack entries of its own term that followers have. They are not
+// committed, and a later leader keeps or overwrites them like any others. The member cannot create different
+// entries with the same index and term, because its term was durable before it led, and it never leads that
+// term again. The messages are unchanged, so the other members may run any version.
+//
+// Heartbeats and probes never wait, so a slow disk causes no election and delays no read. The owner of the Disk
+// must fail it if a write hangs. The transport then passes on no acceptance, and the leader steps down.
+// TestSlowPendingWrite and TestHungPendingWrite.
+//
 // # Upgrading the library
 //
 // This command removes one guard at a time, and checks that its test then fails:

@@ -10,6 +10,7 @@ import (
 func TestMutants(t *testing.T) {
 	const handler = "SetHeartbeatHandler(func(raft.RPC)) {\n\tt.NetworkTransport.SetHeartbeatHandler(t.guards.answerHeartbeat)"
 	const deposed = "\n\tif req.Term != t.guards.currentTerm() {"
+	const drain, overtakes = "s.pending.drain()\n\t", "TestWritesWaitForPendingEntries"
 	mutants.Hunt{Args: []string{"-test.timeout=1m"}}.Catch(t, []mutants.Mutant{
 		{Name: "library handles heartbeats", By: "TestHeartbeatDuringElection", File: "heartbeat.go",
 			Old: handler, New: "SetHeartbeatHandler(fn func(raft.RPC)) {\n\tt.NetworkTransport.SetHeartbeatHandler(fn)"},
@@ -92,5 +93,36 @@ func TestMutants(t *testing.T) {
 		{Name: "stuck transfer is ignored", By: "TestStuckTransfer", File: "transfer.go", Old: "g.store.Fail(ErrStuck)", New: ""},
 		{Name: "any member can start an election", By: "TestLateTimeoutNow", File: "transfer.go",
 			Old: "string(leader) != string(req.ID) {", New: `leader == "none" {`},
+
+		{Name: "leader writes before it sends", By: "TestCommitWaitsForLeader", File: "store.go", Old: "if s.mayPend(l) {", New: "if false {"},
+		{Name: "pending entries are unreadable", By: "TestCommitWaitsForLeader", File: "store.go", Old: "if s.pending.get(index, l) {", New: "if false {"},
+		{Name: "acknowledgment does not wait", By: "TestCommitWaitsForLeader", File: "append.go", Old: "if resp.Success {", New: "if false {"},
+		{Name: "acknowledgment ignores its last entry", By: "TestCommitWaitsForLeader", File: "pending.go",
+			Old: "p.entries[0].Index <= index", New: "p.entries[0].Index < index"},
+		{Name: "any write releases an acknowledgment", By: "TestCommitFollowsEachWrite", File: "pending.go",
+			Old: "case <-written:", New: "case <-written:\n\t\t\treturn p.disk.Err()"},
+		{Name: "pipeline bypasses the wait", By: "TestCommitWaitsForLeader", File: "pending.go",
+			Old: "func (transport) AppendEntriesPipeline(", New: "func (transport) unused("},
+		{Name: "failed write releases acknowledgments", By: "TestFailedPendingWrite", File: "pending.go", Old: "return p.disk.Err()", New: "return nil"},
+		{Name: "failed write is forgotten", By: "TestPendingWriteFailsDisk", File: "pending.go", Old: "p.disk.Fail(err)", New: ""},
+		{Name: "member campaigns after a failed write", By: "TestFailedWrite", File: "pending.go", Old: "t.guards.store.Err(); err != nil {", New: "error(nil); err != nil {"},
+		{Name: "sole voter does not wait", By: "TestSynchronousWrites", File: "pending.go", Old: " && s.ID != g.id", New: ""},
+		{Name: "nonvoter counts as a follower", By: "TestSynchronousWrites", File: "pending.go", Old: "s.Suffrage == raft.Voter && ", New: ""},
+		{Name: "membership does not wait", By: "TestSynchronousWrites", File: "pending.go", Old: "l.Type == raft.LogConfiguration", New: "false"},
+		{Name: "follower does not wait", By: "TestSynchronousWrites", File: "pending.go", Old: "case g.Raft.State() != raft.Leader:", New: "case false:"},
+		{Name: "term overtakes pending entries", By: overtakes, File: "store.go", Old: drain + "return s.returns(s.Disk.SetUint64", New: "return s.returns(s.Disk.SetUint64"},
+		{Name: "vote overtakes pending entries", By: overtakes, File: "store.go", Old: drain + "err := s.Disk.Set(", New: "err := s.Disk.Set("},
+		{Name: "entries overtake pending ones", By: overtakes, File: "store.go", Old: drain + "return s.returns(s.Disk.StoreLogs", New: "return s.returns(s.Disk.StoreLogs"},
+		{Name: "truncation overtakes pending entries", By: overtakes, File: "store.go", Old: drain + "return s.returns(s.Disk.DeleteRange", New: "return s.returns(s.Disk.DeleteRange"},
+		{Name: "snapshot overtakes pending entries", By: overtakes, File: "store.go", Old: drain + "dropped, err :=", New: "dropped, err :="},
+		{Name: "deposed leader acknowledges pending entries", By: "TestDeposedLeaderWaits", File: "append.go",
+			Old: "return g.acceptOnceDurable(end(req).index, response)", New: "return response"},
+		{Name: "heartbeats wait for pending entries", By: "TestSlowPendingWrite", File: "append.go",
+			Old: "await(context.Background(), end(req).index)", New: "await(context.Background(), t.guards.Raft.LastIndex())"},
+		{Name: "pending entries have no bound", By: "TestSlowPendingWrite", File: "pending.go", Old: "last-min(last, maxPending)", New: "last-last"},
+		{Name: "heartbeats keep a hung leader", By: "TestHungPendingWrite", File: "append.go", Old: "if resp.Success {", New: "if resp.Success && end(req).index > 0 {"},
+		{Name: "shutdown leaves pending entries", By: "TestShutdownWaitsForPendingEntries", File: "guards.go", Old: "s.pending.drain()", New: ""},
+		{Name: "transfer does not wait for pending entries", By: "TestTransferFromSlowDisk", File: "transfer.go", Old: "await(ctx, g.Raft.LastIndex())", New: "await(ctx, 0)"},
+		{Name: "entries are pending during a transfer", By: "TestTransferFromSlowDisk", File: "pending.go", Old: "case len(g.transferring) > 0:", New: "case false:"},
 	})
 }

@@ -35,10 +35,10 @@ func (w *wires) listen(id string) *endpoint {
 	return e
 }
 
-// transport has a long timeout, so that only the guards end a wait.
+// transport has a long timeout, so that only the guards end a wait. It offers pipelines, which the guards refuse.
 func (e *endpoint) transport() *raft.NetworkTransport {
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: e, Logger: hclog.NewNullLogger(), MaxPool: 3, MaxRPCsInFlight: 1, Timeout: time.Minute,
+		Stream: e, Logger: hclog.NewNullLogger(), MaxPool: 3, Timeout: time.Minute,
 	})
 }
 

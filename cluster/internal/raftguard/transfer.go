@@ -32,8 +32,11 @@ const (
 )
 
 // Transfer hands the leadership to the first of the targets that replies and has the whole log. It waits
-// for an earlier transfer to end. Its errors are ErrSilent, ErrBehind, the cause of ctx and the library's.
+// for an earlier transfer to end. Its errors are ErrSilent, ErrBehind, the cause of ctx, the disk's and the library's.
 // Once the library has begun the transfer, ctx no longer cancels it.
+//
+// The leader writes synchronously during a transfer. The library allows the target one election timeout to
+// acknowledge the whole log, and a slow disk of the leader would withhold that acknowledgment for longer.
 func (g *Guards) Transfer(ctx context.Context, targets []raft.Server) error {
 	select {
 	case g.transferring <- struct{}{}:
@@ -41,6 +44,10 @@ func (g *Guards) Transfer(ctx context.Context, targets []raft.Server) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+	if err := g.store.pending.await(ctx, g.Raft.LastIndex()); err != nil {
+		return err
+	}
+
 	target, err := g.awaitTarget(ctx, targets)
 	if err != nil {
 		return err
