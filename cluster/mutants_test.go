@@ -18,6 +18,10 @@ func TestMutants(t *testing.T) {
 			Old: "req.LeaderCommitIndex = min(req.LeaderCommitIndex, end(req).index)", New: ""},
 		{Name: "dropped entries have no stand-ins", File: guards + "store.go",
 			Old: "s.dropped.Store(max(dropped, s.dropped.Load()))", New: "_ = dropped"},
+		{Name: "acknowledgment does not wait", File: guards + "append.go", Old: "if resp.Success {", New: "if false {"},
+		{Name: "failed write releases acknowledgments", File: guards + "pending.go", Old: "return p.disk.Err()", New: "return nil"},
+		{Name: "commit is not flushed", File: "internal/raftlog/raftlog.go", Old: "l.file.save, l.file.sync, finish", New: "l.file.save, finish"},
+		{Name: "meta page overtakes the pages", File: "internal/raftlog/file.go", Old: "if err := f.sync(); err != nil {", New: "if err != nil {"},
 
 		{Name: "read ignores a canceled caller", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: "c.caller.Err() != nil || ", New: ""},
 		{Name: "read ignores a hidden timeout", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: ">= minCallerTimeout", New: ">= time.Hour"},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -36,6 +37,7 @@ const refereeKeys = 4
 //   - Each term has at most one leader, and a member's stored term never falls.
 //   - Two logs that have an entry of the same index and term agree up to that entry.
 //   - All members apply the same entry at each index.
+//   - A member applies only entries that are durable on its own disk.
 //   - An acknowledged write has been applied, and a rejected one never is.
 //   - A read sees exactly the applied writes up to some entry. That entry is no older than any write that
 //     was acknowledged, or seen by a read, before the read began.
@@ -46,13 +48,16 @@ type referee struct {
 	events     bytes.Buffer
 	violations []string
 	counts     tally
-	leaders    map[uint64]string         // by term
-	terms      map[string]uint64         // the last that each member has stored
-	stored     map[[2]uint64]storedEntry // by index and term
-	history    map[uint64]appliedEntry   // by index
-	writes     map[string]*clientWrite   // by their encoded command
-	visible    uint64                    // index of the newest write that a client knows to be applied
+	leaders    map[uint64]string // by term
+	terms      map[string]uint64 // the last that each member has stored
+	stored     map[entryID]storedEntry
+	flushed    map[entryID][]string    // the members on whose disks each entry has been durable
+	history    map[uint64]appliedEntry // by index
+	writes     map[string]*clientWrite // by their encoded command
+	visible    uint64                  // index of the newest write that a client knows to be applied
 }
+
+type entryID struct{ index, term uint64 }
 
 type storedEntry struct {
 	sum          uint32
@@ -75,7 +80,8 @@ type clientWrite struct {
 func newReferee() *referee {
 	return &referee{
 		began: time.Now(), counts: make(tally), leaders: make(map[uint64]string), terms: make(map[string]uint64),
-		stored: make(map[[2]uint64]storedEntry), history: make(map[uint64]appliedEntry), writes: make(map[string]*clientWrite),
+		stored: make(map[entryID]storedEntry), flushed: make(map[entryID][]string),
+		history: make(map[uint64]appliedEntry), writes: make(map[string]*clientWrite),
 	}
 }
 
@@ -132,6 +138,12 @@ func (r *referee) elected(id string, term uint64) {
 	r.leaders[term] = id
 }
 
+func (r *referee) leaderOf(term uint64) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.leaders[term]
+}
+
 func (r *referee) storedTerm(id string, term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -151,7 +163,7 @@ func (r *referee) storedEntries(id string, previousTerm uint64, logs []*raft.Log
 	first, last := logs[0], logs[len(logs)-1]
 	r.eventLocked("%s stores the entries %d/%d to %d/%d", id, first.Index, first.Term, last.Index, last.Term)
 	for _, l := range logs {
-		at := [2]uint64{l.Index, l.Term}
+		at := entryID{l.Index, l.Term}
 		entry := storedEntry{crc32.ChecksumIEEE(l.Data) + uint32(l.Type), previousTerm}
 		known, seen := r.stored[at]
 		if entry.previousTerm == 0 {
@@ -163,6 +175,31 @@ func (r *referee) storedEntries(id string, previousTerm uint64, logs []*raft.Log
 			r.violatedLocked("%s stores entry %d of term %d as %+v, and another member as %+v", id, l.Index, l.Term, entry, known)
 		}
 		r.stored[at], previousTerm = entry, l.Term
+	}
+}
+
+// flushedEntries records that entries are durable on a member's disk.
+func (r *referee) flushedEntries(id string, logs []*raft.Log) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range logs {
+		if at := (entryID{l.Index, l.Term}); !slices.Contains(r.flushed[at], id) {
+			r.flushed[at] = append(r.flushed[at], id)
+		}
+	}
+}
+
+// holders returns the members on whose disks an entry has been durable.
+func (r *referee) holders(entry entryID) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.flushed[entry])
+}
+
+// checkDurable checks an entry that a member is about to apply.
+func (r *referee) checkDurable(id string, l *raft.Log) {
+	if holders := r.holders(entryID{l.Index, l.Term}); !slices.Contains(holders, id) {
+		r.violated("%s applies entry %d of term %d, which is durable only at %v", id, l.Index, l.Term, holders)
 	}
 }
 

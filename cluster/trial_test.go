@@ -22,39 +22,48 @@ import (
 
 var (
 	trialSeed  = testseed.Flag("raft.seed", "seed of the first run of TestRandomFaults")
-	trialRuns  = flag.Uint64("raft.runs", 24, "number of runs of TestRandomFaults")
+	trialRuns  = flag.Uint64("raft.runs", shortSeries, "number of runs of TestRandomFaults")
 	trialDebug = flag.Bool("raft.debug", false, "add the Raft library's messages to the events of a failed run")
 )
 
-// TestRandomFaults runs three or five real members in virtual time, under faults of single messages, disks
-// and processes, while clients write and operators change the cluster. referee_test.go has the invariants.
+// TestRandomFaults runs three or five real members in virtual time, under faults of single messages, disks,
+// processes and the power, while clients write and operators change the cluster. referee_test.go has the invariants.
 //
 // A seed selects the kinds and rates of the faults. It does not fix the order of goroutines or the library's
 // timers, so a failure prints the run's events, and may need many runs of its seed (-count) to recur.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	var total tally
+	runs := 0 // -run may select fewer than -raft.runs
 	for i := range *trialRuns {
 		seed := *trialSeed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			runs++
 			synctest.Test(t, func(t *testing.T) { total.add(runTrial(t, seed)) })
 		})
 	}
-	t.Logf("%d runs: %v", *trialRuns, total)
-	if *trialRuns < 200 {
-		return
-	}
-	for _, event := range expectedEvents {
-		if total[event] == 0 {
-			t.Errorf("no run has had %s", event)
+	t.Logf("%d runs: %v", runs, total)
+	for series, events := range expectedEvents {
+		for _, event := range events {
+			if runs >= series && total[event] == 0 {
+				t.Errorf("no run has had %s", event)
+			}
 		}
 	}
 }
 
-// expectedEvents must all occur in a series of runs, or the faults no longer reach what they are meant for.
-var expectedEvents = []string{
-	"writes", "reads", "elections", "lost requests", "lost replies", "duplicates", "pauses", "crashes", "restarts",
-	"truncations", "installed snapshots", "transfers", "joins", "removals", "moves", "rebuilds", "refused files",
+// These are numbers of runs.
+const shortSeries, longSeries = 24, 200
+
+// expectedEvents must all occur in a series of at least that many runs, or the faults no longer reach what they
+// are meant for. Each event of the short series occurs in about half of the runs, or in more.
+var expectedEvents = map[int][]string{
+	shortSeries: {"power failures", "old sectors", "new sectors", "vanished entries"},
+	longSeries: {
+		"writes", "reads", "elections", "lost requests", "lost replies", "duplicates", "pauses", "crashes", "restarts",
+		"truncations", "installed snapshots", "transfers", "joins", "removals", "moves", "rebuilds", "refused files",
+		"blackouts", "vanished entries that a follower has", "surviving entries",
+	},
 }
 
 const (
@@ -209,6 +218,9 @@ func (tr *trial) startFaults(r *rand.Rand) {
 		if r.IntN(2) == 0 {
 			tr.every(r, fault.mean, func(r *rand.Rand) { fault.strike(pick(r, tr.all()...), r) })
 		}
+	}
+	if r.IntN(3) > 0 {
+		tr.every(r, pick(r, time.Second, 2*time.Second), tr.planPowerFailure)
 	}
 }
 

@@ -33,6 +33,9 @@ type trialMember struct {
 	flip    atomic.Pointer[rand.Rand] // set while a flip is planned
 	flipped atomic.Bool               // the open state has a flipped bit
 
+	device      atomic.Pointer[volatileDevice] // of the latest start
+	interrupted atomic.Pointer[entryID]        // the first pending entry at a power failure, until the next start
+
 	mu        sync.Mutex
 	random    *rand.Rand
 	writeTime time.Duration // the longest
@@ -102,7 +105,7 @@ func (m *trialMember) config() Config {
 		Log:      slog.New(slog.NewTextHandler(tr.referee, &slog.HandlerOptions{Level: level, ReplaceAttr: omitTime})).With("at", m.id),
 		Listener: tr.net.listen(m.server().Raft),
 		Dial:     tr.net.dialer(m.server()),
-		disk:     func(d disk) disk { return trialDisk{d, m} },
+		disk:     func(d disk) disk { return trialDisk{m.powerOn(d), m} },
 		machine:  func(f raft.BatchingFSM) raft.BatchingFSM { return &trialMachine{BatchingFSM: f, member: m} },
 	}
 	for _, other := range tr.all() {
@@ -138,6 +141,8 @@ func (m *trialMember) run() {
 			return
 		case errors.Is(err, errPlannedCrash):
 			tr.count("crashes")
+		case errors.Is(err, errPowerFailure):
+			next = plannedRestart{down: m.device.Load().outage}
 		case flipped && errors.As(err, new(corruptState)):
 			tr.count("rebuilds")
 			continue
@@ -190,8 +195,12 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 	if !next.clean {
 		n.leave()
 	}
-	if closeErr := n.Close(); closeErr != nil {
+	closeErr := n.Close()
+	if closeErr != nil && !errors.Is(closeErr, errPowerFailure) {
 		tr.violated("%s does not close: %v", m.id, closeErr)
+	}
+	if err == nil && m.device.Load().isOff() { // the power has failed during a planned restart
+		err = errPowerFailure
 	}
 	return next, err
 }
@@ -242,10 +251,11 @@ func (d trialDisk) write(what string, op func() error) error {
 
 func (d trialDisk) Set(key, value []byte) error {
 	return d.write(string(key), func() error {
-		if string(key) == "CurrentTerm" {
+		err := d.disk.Set(key, value)
+		if err == nil && string(key) == "CurrentTerm" { // a power failure may undo a write that has not returned
 			d.member.trial.storedTerm(d.member.id, binary.BigEndian.Uint64(value))
 		}
-		return d.disk.Set(key, value)
+		return err
 	})
 }
 
@@ -253,12 +263,20 @@ func (d trialDisk) StoreLogs(logs []*raft.Log) error {
 	if n := d.member.node.Load(); n != nil && logs[0].Type == raft.LogNoop && n.raft.State() == raft.Leader {
 		d.member.trial.net.healSoon()
 	}
-	return d.write("entries", func() error {
+	err := d.write("entries", func() error {
 		var previous raft.Log // stays zero if the log does not have it
 		_ = d.disk.GetLog(logs[0].Index-1, &previous)
 		d.member.trial.storedEntries(d.member.id, previous.Term, logs)
-		return d.disk.StoreLogs(logs)
+		if err := d.disk.StoreLogs(logs); err != nil {
+			return err
+		}
+		d.member.trial.flushedEntries(d.member.id, logs)
+		return nil
 	})
+	if errors.Is(err, errPowerFailure) {
+		d.member.recordIfPending(logs[0])
+	}
+	return err
 }
 
 func (d trialDisk) DeleteRange(first, last uint64) error {
@@ -290,6 +308,7 @@ func (m *trialMachine) ApplyBatch(logs []*raft.Log) []any {
 		for skipped := m.reached + 1; m.reached > 0 && skipped < l.Index; skipped++ {
 			tr.applied(m.member.id, &raft.Log{Index: skipped, Type: raft.LogNoop})
 		}
+		tr.checkDurable(m.member.id, l)
 		tr.applied(m.member.id, l)
 		m.reached = l.Index
 	}

@@ -127,7 +127,7 @@ func summaryOfImage(t *testing.T, image []byte) (string, error) {
 
 // A volatileDevice remembers what a power failure would leave at least.
 type volatileDevice struct {
-	device
+	Device
 	t          *testing.T
 	path       string
 	durable    []byte
@@ -135,7 +135,7 @@ type volatileDevice struct {
 }
 
 func makeVolatile(t *testing.T, l *Log) *volatileDevice {
-	d := &volatileDevice{device: l.file.disk, t: t, path: l.file.path, durable: read(t, l.file.path)}
+	d := &volatileDevice{Device: l.file.disk, t: t, path: l.file.path, durable: read(t, l.file.path)}
 	d.beforeSync = func() error { return nil }
 	l.file.disk = d
 	return d
