@@ -387,7 +387,7 @@ bench-scale: ## measure a chunkserver at 16 GiB, 256 GiB and 4 TiB, fresh and ag
 
 ETCD ?= $(or $(shell command -v etcd),bin/etcd)
 
-bench-metadata: build deps $(ETCD) ## compare the metadata's reads and writes with etcd, and time the cycle of a clone; BASELINE=/path/binary adds another build
+bench-metadata: build deps $(ETCD) ## compare the metadata's reads and writes with etcd, and time the cycle of a clone, as root also on model SSDs; BASELINE=/path/binary adds another build
 	$(GO) run ./integration/internal/metabench -binary $(BIN) -etcd $(ETCD) $(if $(BASELINE),-baseline $(BASELINE)) $(METAFLAGS)
 
 # Installing Debian's package would start a server, so this only unpacks the program.

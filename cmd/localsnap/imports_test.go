@@ -999,6 +999,7 @@ var imports = map[string][]string{
 		"chunkserver/sleep",
 		"integration",
 		"integration/internal/columns",
+		"integration/internal/modeldrive",
 		"internal/launch",
 		"internal/poll",
 	},

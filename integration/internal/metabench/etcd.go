@@ -23,8 +23,8 @@ type etcd struct {
 // etcdValue has about the size of a volume's record.
 var etcdValue = strings.Repeat("x", 400)
 
-func (e *etcd) start(ctx context.Context, s *settings) error {
-	if err := e.prepare(s.dir); err != nil {
+func (e *etcd) start(ctx context.Context, s *settings, on *storage) error {
+	if err := e.prepare(on); err != nil {
 		return err
 	}
 	var protocols http.Protocols

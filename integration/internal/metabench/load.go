@@ -119,7 +119,7 @@ func (l load) round(ctx context.Context, s subject, length time.Duration, t *tal
 }
 
 // profile runs one more round on the last subject, whose nodes are n, and saves their CPU profiles.
-func (l load) profile(ctx context.Context, s *settings, n *nodes) error {
+func (l load) profile(ctx context.Context, s *settings, setup string, n *nodes) error {
 	seconds := int(math.Ceil(s.length.Seconds())) * s.rounds
 	var running errgroup.Group
 	for i := range members {
@@ -127,7 +127,7 @@ func (l load) profile(ctx context.Context, s *settings, n *nodes) error {
 		if i == n.leader {
 			role = "leader"
 		}
-		path := filepath.Join(s.profiles, l.name+"."+role+".pprof")
+		path := filepath.Join(s.profiles, setup+"."+l.name+"."+role+".pprof")
 		running.Go(func() error { return n.saveProfile(ctx, i, seconds, path) })
 	}
 

@@ -1,5 +1,6 @@
 // Command metabench compares the metadata service of three nodes with a three-member etcd, and times the
-// cycle of a short-lived clone through HAProxy. All processes share one machine and one disk, and use no TLS.
+// cycle of a short-lived clone through HAProxy. All processes share one machine, and use no TLS.
+// It prints one table for the machine's disk, which all members share, and one for a model SSD under each member.
 //
 // The systems take turns in each round, so that other load on the machine affects them alike. The table has
 // the medians of the rounds.
@@ -13,10 +14,12 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/columns"
+	"github.com/localsnap/localsnap/integration/internal/modeldrive"
 )
 
 // settings holds the flags.
@@ -24,12 +27,16 @@ type settings struct {
 	binary, baseline, etcd string
 	balancerConfig         string
 	dir, profiles          string
+	setups                 string
+	flush                  time.Duration
 	only                   regexp.Regexp
 	length                 time.Duration
 	rounds                 int
 }
 
 func main() {
+	modeldrive.ServeIfChild()
+
 	var s settings
 	flag.StringVar(&s.binary, "binary", "bin/localsnap", "the build to measure")
 	flag.StringVar(&s.baseline, "baseline", "", "another build to compare it with")
@@ -37,6 +44,8 @@ func main() {
 	flag.StringVar(&s.balancerConfig, "haproxy-config", "deploy/haproxy.cfg", "the balancer's configuration")
 	flag.StringVar(&s.dir, "dir", os.TempDir(), "directory on the disk to measure")
 	flag.StringVar(&s.profiles, "profiles", "", "save the nodes' CPU profiles from one more round of each load in this `directory`")
+	flag.StringVar(&s.setups, "setups", defaultSetups(), "comma-separated `list` of disk and ssd; ssd needs root")
+	flag.DurationVar(&s.flush, "flush", 4*time.Millisecond, "mean duration of a flush of the model SSDs")
 	flag.TextVar(&s.only, "loads", regexp.MustCompile(""), "run only the loads that match this `expression`")
 	flag.DurationVar(&s.length, "time", 2*time.Second, "length of one round of one system")
 	flag.IntVar(&s.rounds, "rounds", 3, "rounds of each load")
@@ -50,14 +59,43 @@ func main() {
 	}
 }
 
-func (s *settings) run(ctx context.Context) error {
-	if s.rounds < 1 || s.length <= 0 {
-		return errors.New("-rounds and -time must be positive")
+func defaultSetups() string {
+	if os.Geteuid() != 0 {
+		return ownDisk
 	}
+	return ownDisk + "," + modelSSD
+}
+
+func (s *settings) run(ctx context.Context) error {
+	if s.rounds < 1 || s.length <= 0 || s.flush <= 0 {
+		return errors.New("-rounds, -time and -flush must be positive")
+	}
+	setups := strings.Split(s.setups, ",")
+	for _, setup := range setups {
+		if setup != ownDisk && setup != modelSSD {
+			return fmt.Errorf("-setups has %q: use %s or %s", setup, ownDisk, modelSSD)
+		}
+	}
+
+	for _, setup := range setups {
+		if err := s.measure(ctx, setup); err != nil {
+			return fmt.Errorf("setup %s: %w", setup, err)
+		}
+	}
+	return nil
+}
+
+// measure starts all systems in one setup, runs the loads, and prints their table.
+func (s *settings) measure(ctx context.Context, setup string) (err error) {
+	on, err := newStorage(ctx, s.dir, setup)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, on.close()) }()
 
 	reference := &etcd{processes: processes{title: "etcd"}}
 	defer reference.stop()
-	if err := reference.start(ctx, s); err != nil {
+	if err := reference.start(ctx, s, on); err != nil {
 		return fmt.Errorf("start %s: %w", s.etcd, err)
 	}
 
@@ -75,10 +113,14 @@ func (s *settings) run(ctx context.Context) error {
 		}
 		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys}
 		defer n.stop()
-		if err := n.start(ctx, s, b.binary); err != nil {
+		if err := n.start(ctx, s, on, b.binary); err != nil {
 			return fmt.Errorf("start %s: %w", b.binary, err)
 		}
 		builds = append(builds, n)
+	}
+
+	if err := on.setFlush(s.flush); err != nil {
+		return err
 	}
 
 	table := [][]string{{"LOAD", "SYSTEM", "PER SECOND", "RATIO", "P50 MS", "P99 MS", "SERVER CPU US"}}
@@ -88,13 +130,14 @@ func (s *settings) run(ctx context.Context) error {
 		}
 		rows, err := l.compare(ctx, s)
 		if err == nil && s.profiles != "" {
-			err = l.profile(ctx, s, builds[len(builds)-1])
+			err = l.profile(ctx, s, setup, builds[len(builds)-1])
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", l.name, err)
 		}
 		table = append(table, rows...)
 	}
+	fmt.Printf("\nSetup %s:\n", setup)
 	columns.Print(os.Stdout, table)
 	return nil
 }

@@ -24,8 +24,8 @@ type nodes struct {
 	writer    *nbd.Remote // keeps the origin open, as a database would
 }
 
-func (n *nodes) start(ctx context.Context, s *settings, binary string) error {
-	if err := n.prepare(s.dir); err != nil {
+func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary string) error {
+	if err := n.prepare(on); err != nil {
 		return err
 	}
 	n.leads = func(ctx context.Context, member int) bool {

@@ -30,7 +30,8 @@ const (
 // processes is a running system. Its members listen on the same ports of different loopback addresses.
 type processes struct {
 	title   string
-	dir     string
+	dir     string            // for the logs
+	data    [members]string   // the members' directories
 	port    int               // the first of its block
 	running []*launch.Process // the members come first
 
@@ -38,10 +39,15 @@ type processes struct {
 	leader int
 }
 
-// prepare creates the system's directory in parent, and reserves its ports.
-func (p *processes) prepare(parent string) (err error) {
-	if p.dir, err = os.MkdirTemp(parent, "metabench-"); err != nil {
+// prepare creates the system's directories, and reserves its ports.
+func (p *processes) prepare(on *storage) (err error) {
+	if p.dir, err = os.MkdirTemp(on.dir, "logs-"); err != nil {
 		return err
+	}
+	for i := range members {
+		if p.data[i], err = os.MkdirTemp(on.memberDir(i), ""); err != nil {
+			return err
+		}
 	}
 	p.port, err = integration.FreePorts()
 	return err
@@ -53,9 +59,11 @@ func (p *processes) address(member, portOffset int) string {
 	return fmt.Sprintf("%s:%d", host(member), p.port+portOffset)
 }
 
-func (p *processes) dataDir(member int) string { return filepath.Join(p.dir, fmt.Sprint("m", member)) }
+func (p *processes) dataDir(member int) string { return p.data[member] }
 
-func (p *processes) logFile(process int) string { return p.dataDir(process) + ".log" }
+func (p *processes) logFile(process int) string {
+	return filepath.Join(p.dir, fmt.Sprint(process, ".log"))
+}
 
 func (p *processes) launch(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -66,12 +74,11 @@ func (p *processes) launch(cmd *exec.Cmd) error {
 	return err
 }
 
-// stop kills the processes, and deletes their data.
+// stop kills the processes.
 func (p *processes) stop() {
 	for _, process := range p.running {
 		process.Kill()
 	}
-	os.RemoveAll(p.dir)
 }
 
 // await repeats each step of a start until it succeeds.
