@@ -15,6 +15,7 @@
 // fail a system call (see packages raftlog and snapstore).
 //
 // The Raft library runs behind package raftguard, which lists its known faults and guards against them.
+// That package also lets the leader write its log while its followers do.
 //
 // # Membership
 //
@@ -35,8 +36,8 @@
 //
 // # Invariants
 //
-//   - An acknowledged command is durable in the logs of a quorum, and is in the state of every
-//     later leader before that leader serves requests.
+//   - An acknowledged command is durable in the logs of a quorum and of its leader, and is in the
+//     state of every later leader before that leader serves requests.
 //   - fsm.db is never ahead of the log and the snapshots, because an entry is durable before it is
 //     applied. Open rejects a directory in which it is ahead: the log has been lost.
 //   - fsm.db may be behind. The log is replayed, skipping the entries up to the index that fsm.db

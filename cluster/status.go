@@ -12,7 +12,7 @@ import (
 type Status struct {
 	State    string // leader, follower, candidate or shutdown
 	Term     uint64
-	Last     uint64             // index of the last entry in the log
+	Last     uint64             // index of the last entry in the log; a leader may still be writing it
 	Commit   uint64             // index of the last entry known to be committed
 	Applied  uint64             // index of the last applied entry
 	Silence  time.Duration      // time since the last contact with the leader; 0 on the leader, -1 if there was none

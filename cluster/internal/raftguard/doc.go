@@ -19,7 +19,8 @@
 //     TestSnapshotWithinLog.
 //   - VerifyLeader counts nonvoters, and replies to heartbeats that were sent before the call.
 //     quorum.go; TestConfirm.
-//   - The library continues, or panics, after a failed write. store.go; TestFailedWrite.
+//   - The library continues, or panics, after a failed write. store.go and pending.go; TestFailedWrite and
+//     TestFailedWriteOfMembership.
 //
 // # Faults that stall a member or the cluster
 //
@@ -91,4 +92,7 @@
 //
 // If a mutant survives with a newer library, that guard is no longer needed. The guards on received
 // requests and on sent ones must stay while a cluster can have members with the older library.
+//
+// Also check that the newer library learns of a follower's entries only from the replies to AppendEntries and
+// InstallSnapshot, and that only its main loop appends. The pending entries depend on both.
 package raftguard

@@ -142,3 +142,18 @@ func TestFailedWrite(t *testing.T) {
 		}
 	})
 }
+
+// The library would adopt a membership although it could not write it.
+func TestFailedWriteOfMembership(t *testing.T) {
+	withLeader(t, func(t *testing.T, m *member) {
+		m.disk.crashAt(1)
+		if m.Wait(m.Raft.RemoveServer("c", 0, 0)) == nil {
+			t.Error("a removal without a write has succeeded")
+		}
+
+		synctest.Wait()
+		if members := m.Raft.GetConfiguration().Configuration().Servers; len(members) != 3 {
+			t.Errorf("the members are %v", members)
+		}
+	})
+}

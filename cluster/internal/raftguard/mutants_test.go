@@ -40,7 +40,7 @@ func TestMutants(t *testing.T) {
 			Old: "s.voteTerm = value\n\t\treturn nil", New: "s.voteTerm = value"},
 		{Name: "bootstrap is not repeated", By: "TestCrashDuringBootstrap", File: "store.go",
 			Old: "\tif term == 0 {", New: "\tif term > 0 {\n\t\treturn raft.ErrCantBootstrap\n\t} else {"},
-		{Name: "library sees failed writes", By: "TestFailedWrite", File: "store.go",
+		{Name: "library sees failed writes", By: "TestFailedWriteOfMembership", File: "store.go",
 			Old: "return s.returns(s.Disk.StoreLogs(l))", New: "return s.Disk.StoreLogs(l)"},
 
 		{Name: "snapshot within the log is installed", By: "TestSnapshotWithinLog", File: "install.go", Old: "; resp.Success {", New: "; false {"},
