@@ -81,7 +81,7 @@ func TestReadWaitsOnlyForAbandonedCommands(t *testing.T) {
 		c.startAll()
 		time.Sleep(10 * time.Second) // the leader records the directories and the format
 		leader := c.node[c.leader()]
-		delay.Store(int64(minCallerTimeout)) // a command takes two writes
+		delay.Store(int64(2 * minCallerTimeout)) // a command takes as long as one write
 
 		for _, test := range []struct {
 			name               string

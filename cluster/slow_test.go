@@ -52,3 +52,26 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 		})
 	}
 }
+
+// The leader's write overlaps with those of its followers. The test's network takes no time.
+func TestCommandWaitsForOneWrite(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const write = 10 * time.Millisecond
+		c, delay := newTrio(t), new(atomic.Int64)
+		for i := range c.config {
+			c.config[i].disk = func(d disk) disk { return delayedLog{d, delay} }
+		}
+		c.startAll()
+		time.Sleep(10 * time.Second) // the leader records the directories and the format
+		leader := c.node[c.leader()]
+		delay.Store(int64(write))
+
+		began := time.Now()
+		if _, err := leader.Apply(t.Context(), register(1, "one")); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took != write {
+			t.Errorf("the command took %v, and one write takes %v", took, write)
+		}
+	})
+}
