@@ -56,7 +56,7 @@ func TestRandomFaults(t *testing.T) {
 const shortSeries, longSeries = 24, 200
 
 // expectedEvents must all occur in a series of at least that many runs, or the faults no longer reach what they
-// are meant for. Each event of the short series occurs in about half of the runs, or in more.
+// are meant for. Each event of the short series occurs in most of the runs with power failures.
 var expectedEvents = map[int][]string{
 	shortSeries: {"power failures", "old sectors", "new sectors", "vanished entries"},
 	longSeries: {
@@ -219,7 +219,7 @@ func (tr *trial) startFaults(r *rand.Rand) {
 			tr.every(r, fault.mean, func(r *rand.Rand) { fault.strike(pick(r, tr.all()...), r) })
 		}
 	}
-	if r.IntN(3) > 0 {
+	if tr.seed%2 == 0 { // not at random, so that each short series has power failures
 		tr.every(r, pick(r, time.Second, 2*time.Second), tr.planPowerFailure)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -75,7 +76,7 @@ func (m *trialMember) slowDisk(r *rand.Rand) {
 	m.writeTime = pick(r, 0, 0, 20*time.Millisecond, 200*time.Millisecond, time.Second)
 }
 
-// pause stops the member's network, disk and state machine for a while. Its timers fire, as they would
+// pause stops the member's network, disk, role and state machine for a while. Its timers fire, as they would
 // when a paused process continues.
 func (m *trialMember) pause(r *rand.Rand) { m.trial.net.pause(m.id, atMost(r, 3*time.Second)) }
 
@@ -176,12 +177,7 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 	}
 	delete(m.damage.intact, logPath(n.config)) // the start has rewritten a bad meta page
 	tr.event("%s starts at %s", m.id, n.self.Raft)
-	n.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
-		if o.Data == raft.Leader {
-			tr.elected(m.id, o.Raft.CurrentTerm())
-		}
-		return false
-	}))
+	n.raft.RegisterObserver(raft.NewObserver(nil, false, m.observe))
 	m.node.Store(n)
 	select {
 	case next = <-m.restarts:
@@ -203,6 +199,40 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 		err = errPowerFailure
 	}
 	return next, err
+}
+
+// observe is the filter of an observer, and selects nothing. The library calls it in its main loop, so it can
+// delay that loop, which a leader's writes in the background do not.
+func (m *trialMember) observe(o *raft.Observation) bool {
+	tr := m.trial
+	switch event := o.Data.(type) {
+	case raft.RaftState:
+		if event == raft.Leader {
+			tr.elected(m.id, o.Raft.CurrentTerm())
+		}
+	case raft.LeaderObservation: // it precedes a change of the role, so a paused leader does not step down
+		if !m.mayShutDown() {
+			tr.net.awaitRunning(m.id)
+		}
+	case raft.PeerObservation: // a new leader appends its first entry once it replicates to its last peer
+		peers := slices.DeleteFunc(slices.Clone(o.Raft.GetConfiguration().Configuration().Servers),
+			func(s raft.Server) bool { return string(s.ID) == m.id })
+		if len(peers) > 0 && event.Peer.ID == peers[len(peers)-1].ID {
+			tr.net.healSoon()
+		}
+	}
+	return false
+}
+
+// mayShutDown reports whether the member is stopping, has failed or has lost its vote. The library's shutdown
+// calls observe while it holds a mutex, and a wait for that mutex would stop the virtual clock.
+func (m *trialMember) mayShutDown() bool {
+	n := m.node.Load()
+	if n == nil || n.disk.err() != nil {
+		return true
+	}
+	self, listed := n.raftMember(m.id)
+	return !listed || !self.votes()
 }
 
 // trialDisk is slow, crashes before or after a write, and reports its writes to the referee.
@@ -260,9 +290,6 @@ func (d trialDisk) Set(key, value []byte) error {
 }
 
 func (d trialDisk) StoreLogs(logs []*raft.Log) error {
-	if n := d.member.node.Load(); n != nil && logs[0].Type == raft.LogNoop && n.raft.State() == raft.Leader {
-		d.member.trial.net.healSoon()
-	}
 	err := d.write("entries", func() error {
 		var previous raft.Log // stays zero if the log does not have it
 		_ = d.disk.GetLog(logs[0].Index-1, &previous)

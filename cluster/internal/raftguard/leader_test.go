@@ -73,7 +73,7 @@ func TestConfirm(t *testing.T) {
 	})
 }
 
-// The leader keeps sending heartbeats while its disk is slow and many reads arrive.
+// The leader keeps sending heartbeats while its main loop waits for a slow disk and many reads arrive.
 func TestReadsDuringWrite(t *testing.T) {
 	withLeader(t, func(t *testing.T, m *member) {
 		m.c.script(nil)
@@ -89,7 +89,7 @@ func TestReadsDuringWrite(t *testing.T) {
 		read := func() { m.confirms(2, voters("a", "b", "c")) }
 		clients.Go(read)
 		synctest.Wait()
-		clients.Go(func() { m.Raft.Apply([]byte("slow"), 0) })
+		clients.Go(func() { m.Raft.AddNonvoter("d", "d", 0, 0) }) // a command would be written in the background
 		synctest.Wait()
 		for range 100 {
 			clients.Go(read)
