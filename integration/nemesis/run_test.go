@@ -52,8 +52,7 @@ func TestRunPrivateCopy(t *testing.T) {
 	t.Log("== a copy lasts while run renews it, and expires when its machine is silent")
 	o.sh(
 		`pause --patience 3s && copy=$(localsnap volume list | grep -o '/run-[a-z0-9]*')`,
-		`expiry() { localsnap volume show $copy --json | grep '"Expires"'; }; renewed() { now=$(expiry) && [ "$now" != "$before" ]; }`,
-		"for turn in 1 2 3 4; do before=$(expiry); eventually renewed || break; done && [ $turn = 4 ] && expiry",
+		"renewed $copy && renewed $copy && renewed $copy && renewed $copy",
 		"silent=$(holder); kill -STOP $silent && eventually gone $copy && ! localsnap volume list /RecycleBin | grep run-",
 		"kill -CONT $silent && eventually grep 'has expired' said && gone $copy && resume && eventually clean",
 	)

@@ -87,8 +87,7 @@ func TestRunnerStaysClean(t *testing.T) {
 	t.Log("== a snapshot's copy lasts as long as its relay, and a killed container leaves no device")
 	o.sh(
 		"localsnap attach $driver --patience 2s --mount /srv/db /golden@v1",
-		`expiry() { localsnap clone list /golden@v1 | grep copy-; localsnap volume show "$(localsnap volume list | grep -o '/copy-[0-9a-f-]*')" --json | grep '"Expires"'; }`,
-		`before=$(expiry); renewed() { [ "$(expiry)" != "$before" ]; }; eventually renewed`,
+		`renewed "$(localsnap volume list | grep -o '/copy-[0-9a-f-]*')"`,
 		"localsnap detach /srv/db && clean",
 		"contained 'localsnap attach $driver --patience 2s --mount /srv/db /golden@v1; remember; localsnap attach $driver /fifth; remember; [ $(devices | wc -l) = 2 ]'",
 		"expire /fifth && eventually clean",

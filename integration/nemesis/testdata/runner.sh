@@ -5,6 +5,13 @@ unmounted() { ! mounted "$1"; }
 ended() { [ ! -e /proc/$1/cwd ]; }
 gone() { localsnap volume show "$1" 2>&1 | grep -q 'does not exist'; }
 
+# expiry VOLUME prints when a clone expires, in seconds since the epoch.
+expiry() { localsnap volume show "$1" --json | sed -n 's/.*"Expires": \([0-9]*\)[0-9]\{6\}.*/\1/p'; }
+expires_after() { [ "$(expiry "$1")" -gt "$2" ]; }
+
+# renewed VOLUME waits until the expiry has moved by more than a second. Each tick of the cluster's clock can move it a little.
+renewed() { before=$(expiry "$1") && [ -n "$before" ] && eventually expires_after "$1" $((before + 1)); }
+
 # devices prints the block devices that are connected to a volume.
 devices() {
   for id in $(sort -u ids 2>/dev/null); do grep -ls "/$id/volume" /sys/block/loop*/loop/backing_file || true; done
