@@ -12,8 +12,8 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/pages"
 )
 
-// TestCIPage follows the page "A trial cluster behind a load balancer", with other ports.
-func TestCIPage(t *testing.T) {
+// TestTrialPage follows the page "A trial cluster behind a load balancer", with other ports.
+func TestTrialPage(t *testing.T) {
 	need(t, "haproxy", "curl", "jq")
 	t.Parallel()
 
