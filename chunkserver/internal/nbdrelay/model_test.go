@@ -1,6 +1,7 @@
 package nbdrelay
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -27,7 +29,8 @@ const (
 )
 
 // A model runs random requests through a relay with a small cache, and compares each byte that they read.
-// The volume reorders the requests, fails writes half way, fails fetches, and loses its connections.
+// The volume reorders the requests, fails writes half way, fails fetches, and loses its connections. Memory
+// is scarce now and then.
 type model struct {
 	t      *testing.T
 	seed   uint64
@@ -104,6 +107,12 @@ func (m *model) choose(random *rand.Rand, c call) fate {
 
 // load runs the workers of one connection. The first one to finish ends that connection under the others.
 func (m *model) load(c client, connection uint64) {
+	ctx, stop := context.WithCancel(m.t.Context())
+	var squeezing sync.WaitGroup
+	defer squeezing.Wait()
+	defer stop()
+	squeezing.Go(func() { squeeze(ctx) })
+
 	var workers sync.WaitGroup
 	for worker := range uint64(modelWorkers) {
 		workers.Go(func() {
@@ -115,6 +124,18 @@ func (m *model) load(c client, connection uint64) {
 		})
 	}
 	workers.Wait()
+}
+
+// squeeze makes memory scarce for a moment around every fourth check of a new session, so that fetches are in flight.
+func squeeze(ctx context.Context) {
+	const moment = 2 * time.Millisecond
+	defer buffer.SetScarce(false)
+
+	for wait := 4*watchPeriod - moment/2; sleep.For(ctx, wait) == nil; wait = 4*watchPeriod - moment {
+		buffer.SetScarce(true)
+		time.Sleep(moment)
+		buffer.SetScarce(false)
+	}
 }
 
 func (m *model) work(c client, random *rand.Rand) {

@@ -140,7 +140,7 @@ func (c *Cache) BeginWrite(r Range) {
 	first, last := r.blocks()
 	if last-first < int64(len(c.blocks)) {
 		for block := first; block <= last; block++ {
-			delete(c.blocks, block)
+			c.invalidate(block)
 		}
 		return
 	}
@@ -148,8 +148,16 @@ func (c *Cache) BeginWrite(r Range) {
 	// A trim can cover far more blocks than the cache has.
 	for block := range c.blocks {
 		if r.Overlaps(rangeOf(block)) {
-			delete(c.blocks, block)
+			c.invalidate(block)
 		}
+	}
+}
+
+// invalidate discards a block or its fetch, and allows the plan to select that block again.
+func (c *Cache) invalidate(block int64) {
+	if c.blocks[block] != nil {
+		delete(c.blocks, block)
+		*c.plan.sent(block) = false
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 const (
 	// pageSize is the unit in which a plan counts reads.
 	pageSize = 4 << 10
-	// zoneSize is the largest range that a plan selects. It is the size of a chunk, so on a volume without stripes,
-	// a fetch needs only drives that a read has needed too.
+	// zoneSize is the largest range that a plan selects. It is the size of a chunk, so a fetch needs only drives
+	// that a read has needed too. That is why a volume with stripes gets no cache.
 	zoneSize = 16 << 20
 	// maxZones bounds the history of reads, which takes 4 KiB for each zone.
 	maxZones = 1024
@@ -24,6 +24,8 @@ const (
 	maxCredit = 16 << 20
 	// missShare is the inverse of the part of a missed read's time that the plan may risk on fetches.
 	missShare = 4
+	// maxHalvings limits how often useless fetches halve that part. Without any fetch, there could be no new hit.
+	maxHalvings = 6
 )
 
 // A plan selects the blocks to fetch, by two rules.
@@ -33,11 +35,13 @@ const (
 // large where round trips are long, or where reads are dense.
 //
 // Fetches must pay. Each one spends credit, and each hit earns the value of the round trip that it has saved.
-// A miss earns a little too, so that the plan tries again when the pattern of reads changes.
+// A miss earns a little too, so that the plan tries again when the pattern of reads changes. That amount halves each
+// time the plan has spent firstCredit without a hit.
 type plan struct {
 	zones  map[int64]*zone
 	sweeps []sweep // the newest is last, and comes first
 	credit int64   // in bytes
+	risked int64   // the bytes that were fetched since the last hit
 }
 
 // A zone is the history of one aligned range of zoneSize.
@@ -86,6 +90,7 @@ func (p *plan) count(r Range) { p.zoneAt(r.Offset).reads[r.Offset%zoneSize/pageS
 func (p *plan) hit(r Range, tripValue int64) {
 	p.count(r)
 	p.earn(tripValue + r.Length)
+	p.risked = 0
 }
 
 // miss records a read that goes to the server. isKept says whether the cache has or awaits the read's first block.
@@ -105,7 +110,9 @@ func (p *plan) miss(r Range, isKept bool, tripValue int64) {
 	}
 
 	p.count(r)
-	p.earn(tripValue / missShare)
+	halvings := min(p.risked/firstCredit, maxHalvings)
+	p.earn(tripValue / missShare >> halvings)
+
 	if size := p.zoneAt(r.Offset).clusterAround(r.Offset%zoneSize, tripValue); size > 0 {
 		count := size / BlockSize
 		p.add(sweep{first: block - block%count, count: count, start: block})
@@ -144,7 +151,12 @@ func (p *plan) add(s sweep) {
 
 // next returns the next selected block that the cache needs, and pays for it.
 func (p *plan) next(needs func(block int64) bool) (block int64, ok bool) {
-	for len(p.sweeps) > 0 && p.credit >= BlockSize {
+	if p.credit < BlockSize { // the sweeps that have not paid must not spend what later ones earn
+		p.sweeps = p.sweeps[max(0, len(p.sweeps)-1):]
+		return 0, false
+	}
+
+	for len(p.sweeps) > 0 {
 		s := &p.sweeps[len(p.sweeps)-1]
 		if s.visited == s.count {
 			p.sweeps = p.sweeps[:len(p.sweeps)-1]
@@ -156,6 +168,7 @@ func (p *plan) next(needs func(block int64) bool) (block int64, ok bool) {
 		if sent := p.sent(block); !*sent && needs(block) {
 			*sent = true
 			p.credit -= BlockSize
+			p.risked += BlockSize
 			return block, true
 		}
 	}

@@ -8,22 +8,28 @@ import (
 
 // The tests of package nbdrelay check the cache's content, through a relay.
 
+// newCache returns a cache on a link with long round trips.
 func newCache(t *testing.T, diskSize int64) *Cache {
 	c, err := New(diskSize, minMemory)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
+
+	c.link = link{roundTrip: time.Second, rate: maxTripBytes}
 	return c
 }
 
-// miss reads a page on a link with long round trips, completes all fetches, and returns their bytes.
-func miss(c *Cache, offset int64) (fetched int64) {
+// miss reads a page, completes all fetches, and returns their bytes.
+func miss(c *Cache, offset int64) int64 {
 	r := Range{offset, pageSize}
 	trip := c.BeginRead(r)
 	time.Sleep(time.Second)
 	c.EndRead(r, trip)
+	return fetchAll(c)
+}
 
+func fetchAll(c *Cache) (fetched int64) {
 	for f := c.BeginFetch(); f != nil; f = c.BeginFetch() {
 		fetched += f.Length
 		time.Sleep(time.Second)
@@ -37,16 +43,51 @@ func TestUselessFetchesStop(t *testing.T) {
 	const zones, readsPerZone = 100, 8
 
 	synctest.Test(t, func(t *testing.T) {
-		c := newCache(t, zones*zoneSize)
-		c.link = link{roundTrip: time.Second, rate: maxTripBytes}
-		var fetched int64
-		for read := range int64(zones * readsPerZone) {
-			fetched += miss(c, read*zoneSize/readsPerZone)
+		c := newCache(t, 3*zones*zoneSize)
+		tease := func(from int64) (fetched int64) {
+			for read := range int64(zones * readsPerZone) {
+				fetched += miss(c, from+read*zoneSize/readsPerZone)
+			}
+			return fetched
 		}
 
-		risked := firstCredit + zones*readsPerZone*c.link.tripValue()/missShare
-		if fetched == 0 || fetched > risked {
-			t.Errorf("the cache has fetched %d MiB, want some, but at most %d", fetched>>20, risked>>20)
+		early, late := tease(0), tease(zones*zoneSize)
+		if early == 0 || late > 2*zones*readsPerZone*pageSize+BlockSize {
+			t.Errorf("the cache has fetched %d KiB at first, and %d KiB later", early>>10, late>>10)
+		}
+
+		if misses := readPages(c, Range{2 * zones * zoneSize, zoneSize}); misses > 100 {
+			t.Errorf("%d of 4,096 dense reads have missed afterward", misses)
+		}
+	})
+}
+
+// readPages reads each page of a range, and returns the number of misses.
+func readPages(c *Cache, r Range) (misses int) {
+	for offset := r.Offset; offset < r.end(); offset += pageSize {
+		if page := (Range{offset, pageSize}); c.Has(page) {
+			c.Hit(page)
+			fetchAll(c)
+		} else {
+			miss(c, offset)
+			misses++
+		}
+	}
+	return misses
+}
+
+// A database writes to the blocks that it reads. That must not make the plan forget where the reads cluster.
+func TestWrittenBlockIsFetchedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCache(t, 2*zoneSize)
+		readPages(c, Range{zoneSize, 16 * BlockSize})
+
+		written := Range{zoneSize + BlockSize, pageSize}
+		c.BeginWrite(written)
+		c.EndWrite(written)
+
+		if misses := readPages(c, Range{written.Offset, BlockSize}); misses != 1 {
+			t.Errorf("%d reads of the written block have missed, want 1", misses)
 		}
 	})
 }
