@@ -2,7 +2,6 @@ package nbdrelay
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -14,8 +13,8 @@ import (
 // A read that misses the cache always goes to the server, even if a fetch of its block is in flight. The client gets
 // whichever data arrives first. So a read neither fails with a fetch, nor waits for one.
 //
-// But a gateway that is short of memory reads no further requests until earlier ones are complete. Stalled fetches could
-// then hold up the client's requests. NBD cannot cancel a request, so the relay ends such a connection.
+// But at times, as when it is short of memory, a gateway starts no request until earlier ones are complete. Stalled
+// fetches could then hold up the client's requests. NBD cannot cancel a request, so the relay ends such a connection.
 
 const (
 	// watchPeriod is how often a session looks for stalled fetches and for scarce memory.
@@ -25,8 +24,6 @@ const (
 	// stallPause is how long the relay fetches nothing after that.
 	stallPause = time.Minute
 )
-
-var errStalled = errors.New("a request may be waiting for a stalled fetch")
 
 // A pause is a time without fetches. It outlasts the connection that has caused it.
 type pause struct {
@@ -82,6 +79,9 @@ func (s *session) appendFetches(b []byte) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	if s.closing {
+		return b
+	}
 	for fetch := s.cache.BeginFetch(); fetch != nil; fetch = s.cache.BeginFetch() {
 		r := request{command: cmdRead, Range: fetch.Range}
 		r.cookie = s.addLocked(&flight{request: r, fetch: fetch})
@@ -138,8 +138,9 @@ func (s *session) watchFetches(ctx context.Context) error {
 			s.emptyCache()
 		}
 		if s.isStalled() {
+			s.log.Warn("a request is waiting behind a stalled read-ahead, so the disk reconnects, and reads ahead again later", "pause", stallPause)
 			s.fetchPause.begin()
-			return errStalled
+			return nil
 		}
 	}
 	return nil

@@ -13,6 +13,7 @@ package nbdrelay
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -43,6 +44,8 @@ type Relay struct {
 	// CacheSize is the memory, in bytes, into which the relay reads ahead. It must be zero unless the export can
 	// change only through this relay. Each connection begins with an empty cache.
 	CacheSize int64
+	// Log gets the faults of the cache. It may be nil if CacheSize is zero.
+	Log *slog.Logger
 
 	fetchPause pause
 
@@ -119,7 +122,7 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 	if cache != nil {
 		defer cache.Close()
 	}
-	newSession(client, server, opened, &r.fetchPause).run(ctx, cache, end)
+	r.newSession(client, server, opened).run(ctx, cache, end)
 }
 
 // newCache returns the cache for one connection, or nil.
@@ -128,7 +131,10 @@ func (r *Relay) newCache(diskSize int64) *readahead.Cache {
 		return nil
 	}
 
-	cache, _ := readahead.New(diskSize, r.CacheSize) // without the memory, the disk is only slower
+	cache, err := readahead.New(diskSize, r.CacheSize)
+	if err != nil {
+		r.Log.Warn("the relay has no memory for its cache, so reads are slower", "err", err)
+	}
 	return cache
 }
 

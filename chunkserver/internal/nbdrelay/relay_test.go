@@ -89,8 +89,9 @@ func startRelay(t *testing.T, server nbd.Server, cacheSize int64, beforeDial fun
 			return func() { r.open.Add(-1) }
 		},
 		CacheSize: cacheSize,
+		Log:       slog.New(slog.DiscardHandler),
 	}
-	server.Log = slog.New(slog.DiscardHandler)
+	server.Log = relay.Log
 
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)

@@ -2,8 +2,10 @@ package nbdrelay
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -21,12 +23,14 @@ type session struct {
 	requests, replies *stream
 	structured        bool // the client expects structured replies
 
+	log        *slog.Logger
 	fetchPause *pause
 	mayFetch   chan struct{} // signals that the cache may have new fetches
 
 	mu         sync.Mutex // never held during I/O
 	cache      *readahead.Cache
 	flushes    flushProof
+	closing    bool // the client has sent DISC, which no fetch may follow
 	lastCookie uint64
 	inFlight   map[uint64]*flight // by the session's cookie
 }
@@ -44,10 +48,10 @@ type flight struct {
 	failed   bool // a part of the server's reply was an error
 }
 
-func newSession(client, server net.Conn, e export, fetchPause *pause) *session {
+func (r *Relay) newSession(client, server net.Conn, e export) *session {
 	return &session{
 		requests: newStream(client, server), replies: newStream(server, client), structured: e.structured,
-		fetchPause: fetchPause, mayFetch: make(chan struct{}, 1), inFlight: make(map[uint64]*flight),
+		log: r.Log, fetchPause: &r.fetchPause, mayFetch: make(chan struct{}, 1), inFlight: make(map[uint64]*flight),
 	}
 }
 
@@ -81,7 +85,8 @@ func (s *session) passRequests(context.Context) error {
 
 		cookie, own := s.admit(r)
 		if own != nil {
-			if err := s.send(*own); err != nil {
+			// The answer may have to wait for a long reply, so the earlier requests leave first.
+			if err := errors.Join(s.requests.flush(), s.send(*own)); err != nil {
 				return err
 			}
 			continue
@@ -119,6 +124,8 @@ func (s *session) admit(r request) (cookie uint64, own *answer) {
 	switch {
 	case r.command == cmdFlush && s.flushes.use():
 		return 0, &answer{to: r}
+	case r.command == cmdDisc:
+		s.closing = true
 	case s.cache == nil:
 	case s.isCachedLocked(r):
 		s.cache.Hit(r.Range)
