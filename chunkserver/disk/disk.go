@@ -223,7 +223,7 @@ type Disk struct {
 	Draft      bool   `json:",omitempty"` // see Machine.Save
 	Transient  bool   `json:",omitempty"` // see Wish
 	Contained  bool   `json:",omitempty"` // the device goes with the container in which it was created
-	Cacheable  bool   `json:",omitempty"` // no other disk can change the content, so a relay may cache it
+	Cacheable  bool   `json:",omitempty"` // its relay may read ahead; no other disk can change the content
 	Formatted  bool   `json:"-"`          // this call of Attach has created the file system
 
 	Remote  *Remote `json:",omitempty"` // set if Gateway is the socket of the disk's relay

@@ -84,13 +84,14 @@ func (r *relay) renewCopy(ctx context.Context) {
 }
 
 // recordVolume records which volume a disk has reserved, and whether its content is cacheable and disposable. If the
-// query fails, a clone counts as an ordinary one, which is the safe side.
+// query fails, it counts as neither, which is the safe side.
 func (m *Machine) recordVolume(ctx context.Context, d *Disk, reserved client.Reservation) {
-	d.Cacheable = isCacheable(reserved)
+	d.Cacheable = false // an earlier reservation may have set it
 
 	reply, _ := call(ctx, m, m.API.ListFile, client.ListFileRequest{User: m.User, File: reserved.File})
 	for _, f := range reply.FileInfos {
 		d.VolumeID, d.Disposable = f.ID, f.Disposable || d.Job
+		d.Cacheable = isCacheable(reserved, f)
 	}
 }
 

@@ -73,7 +73,7 @@ func (r *relay) run(ctx context.Context, listener net.Listener) error {
 	following.Go(func() { r.renewCopy(ctx) })
 
 	numbers := &connectionNumbers{path: filepath.Join(r.machine.dirOf(r.disk.Name), numbersFile)}
-	connections := nbdrelay.Relay{Dial: r.dial, Number: numbers.next, Opened: r.showConnected}
+	connections := nbdrelay.Relay{Dial: r.dial, Number: numbers.next, Opened: r.showConnected, Log: r.machine.log()}
 	if r.disk.Cacheable {
 		connections.CacheSize = readahead.Memory()
 	}
@@ -86,12 +86,16 @@ func (r *relay) run(ctx context.Context, listener net.Listener) error {
 	return nil
 }
 
-// isCacheable reports whether only the disk of a reservation can change its content. Any other disk can be paired with a
-// second writer, and its relay would not learn of that.
-func isCacheable(r client.Reservation) bool {
+// isCacheable reports whether the relay may read ahead for a reservation of a volume.
+//
+// No other disk may be able to change the content, because the relay would not learn of a pairing. The volume must
+// also have no stripes. A fetch could otherwise wait for a lost drive that no read needs, and a server disconnects the
+// whole disk for such a wait.
+func isCacheable(r client.Reservation, volume client.FileInfo) bool {
 	isSnapshot := r.Name != ""
 	isOnlyWriter := r.Exclusive && !r.Readonly
-	return isSnapshot || isOnlyWriter
+	isStriped := volume.StripeCount > 1
+	return (isSnapshot || isOnlyWriter) && !isStriped
 }
 
 // cluster returns the clients of the disk's cluster. It fails until the token file is readable.

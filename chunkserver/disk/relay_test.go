@@ -25,8 +25,11 @@ func TestOnlyUnpairableDisksAreCacheable(t *testing.T) {
 		"exclusive writer": {client.Reservation{Exclusive: true}, true},
 		"snapshot":         {client.Reservation{Name: "monday", Readonly: true}, true},
 	} {
-		if got := isCacheable(tt.reservation); got != tt.want {
+		if got := isCacheable(tt.reservation, client.FileInfo{}); got != tt.want {
 			t.Errorf("%s: cacheable is %v", name, got)
+		}
+		if isCacheable(tt.reservation, client.FileInfo{StripeUnit: 1 << 16, StripeCount: 4}) {
+			t.Errorf("%s: cacheable with stripes", name)
 		}
 	}
 }

@@ -182,7 +182,7 @@ func (m *Machine) superviseRelay(ctx context.Context, d Disk) error {
 	}
 	defer socket.Close()
 
-	// The relay's death would free little memory, and keep the kernel from writing back the disk's dirty pages.
+	// The relay's death would keep the kernel from writing back the disk's dirty pages.
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
 		m.log().Warn("the relay lacks CAP_SYS_RESOURCE, so it may stall or be killed when memory is scarce", "err", err)
 	}
