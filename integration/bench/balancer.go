@@ -62,31 +62,67 @@ func (d frontDoor) open(context.Context, job) ([]string, error) { return d.optio
 
 func (d frontDoor) stop() { d.close() }
 
-// startBalanced starts a cluster, and returns the two paths to it.
-func (b *bench) startBalanced(ctx context.Context, s setup) (_ []system, err error) {
-	t, err := b.startLocalsnap(ctx, s, b.binary)
-	if t == nil {
+// startBalanced starts a cluster for each binary. It returns the two paths to the first cluster, and then the
+// WebSocket of each baseline.
+func (b *bench) startBalanced(ctx context.Context, s setup) ([]system, error) {
+	ours, err := b.startFrontDoor(ctx, s, b.binary)
+	if ours.cluster == nil {
 		return nil, err
 	}
+	relayed := frontDoor{cluster: ours.cluster, close: func() {}, uri: socketURI(filepath.Join(ours.dir, tlsRelaySocket), plainVolume)}
+	systems := []system{{"WebSocket", ours}, {"TLS relay", relayed}}
+	if err != nil {
+		return systems, err
+	}
+
+	for _, binary := range b.baselines {
+		theirs, err := b.startFrontDoor(ctx, s, binary)
+		if theirs.cluster != nil {
+			systems = append(systems, system{filepath.Base(binary), theirs})
+		}
+		if err != nil {
+			return systems, err
+		}
+	}
+
+	self, err := os.Executable()
+	if err != nil {
+		return systems, err
+	}
+	return systems, ours.startOutside(ctx, self, tlsRelayArgument)
+}
+
+// startFrontDoor starts a cluster, and returns the path through a disk's relay. If that has a cluster, the caller must
+// stop it, even after an error.
+func (b *bench) startFrontDoor(ctx context.Context, s setup, binary string) (frontDoor, error) {
+	t, err := b.startLocalsnap(ctx, s, binary)
+	if t == nil {
+		return frontDoor{}, err
+	}
 	l := t.(*localsnap)
-	ours := frontDoor{cluster: l.cluster, close: l.detach}
-	baseline := frontDoor{cluster: l.cluster, close: l.stop, uri: socketURI(filepath.Join(l.dir, tlsRelaySocket), plainVolume)}
+	door := frontDoor{cluster: l.cluster, close: func() {
+		l.detach()
+		l.stop()
+	}}
 
 	if err == nil {
-		err = l.startBalancer(ctx)
+		err = l.startHAProxy(ctx, "127.0.0.1", fmt.Sprintf(balancerConfig, address(0)))
 	}
 	if err == nil {
-		ours.uri, err = l.attach(ctx)
+		door.uri, err = l.attach(ctx)
 	}
 	if err == nil {
-		err = fill(ctx, l.size, ours.options())
+		err = fill(ctx, l.size, door.options())
 	}
-	return []system{{"WebSocket", ours}, {"TLS relay", baseline}}, err
+	return door, err
 }
+
+// outsideNamespace returns the network namespace of the further machine.
+func (c *cluster) outsideNamespace() string { return c.network.namespace(c.network.machines - 1) }
 
 // outside returns a command that runs on the further machine, in the cluster's directory.
 func (c *cluster) outside(ctx context.Context, args ...string) *exec.Cmd {
-	enter := []string{"--net=/run/netns/" + c.network.namespace(c.network.machines-1)}
+	enter := []string{"--net=/run/netns/" + c.outsideNamespace()}
 	cmd := exec.CommandContext(ctx, "nsenter", slices.Concat(enter, args)...)
 	cmd.Dir, cmd.Stderr = c.dir, os.Stderr
 	cmd.Env = []string{
@@ -96,34 +132,31 @@ func (c *cluster) outside(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// startBalancer starts HAProxy and the plain relay, and creates a token.
-func (c *cluster) startBalancer(ctx context.Context) error {
+// startHAProxy starts HAProxy with a certificate for host, and creates a token.
+func (c *cluster) startHAProxy(ctx context.Context, host, config string) error {
 	const script = `umask 077
-"$1" cert ca --out ca
-"$1" cert node api --ca ca --role balancer --host 127.0.0.1 --out api
+[ -d ca ] || "$1" cert ca --out ca
+"$1" cert node api --ca ca --role balancer --host "$3" --out api
 cat api/server-cert.pem api/server-key.pem >api.pem
 LOCALSNAP_TOKEN_FILE= "$1" token create ` + user + ` --data --socket "$2" >token
-echo "$3" >haproxy.cfg`
-	prepare := c.outside(ctx, "sh", "-ec", script, "sh", c.binary, c.adminSocket(), fmt.Sprintf(balancerConfig, address(0)))
+echo "$4" >haproxy.cfg`
+	prepare := c.outside(ctx, "sh", "-ec", script, "sh", c.binary, c.adminSocket(), host, config)
 	prepare.Stderr = nil
-	if out, err := prepare.CombinedOutput(); err != nil {
-		return fmt.Errorf("prepare the balancer: %w\n%s", err, out)
+	if err := finish(prepare); err != nil {
+		return fmt.Errorf("prepare the balancer: %w", err)
 	}
+	return c.startOutside(ctx, "haproxy", "-db", "-f", "haproxy.cfg")
+}
 
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	for _, args := range [][]string{{"haproxy", "-db", "-f", "haproxy.cfg"}, {self, tlsRelayArgument}} {
-		cmd := c.outside(context.WithoutCancel(ctx), args...) // detach needs HAProxy after an interrupt
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		process, err := launch.Start(cmd, "")
-		if err != nil {
-			return err
-		}
+// startOutside starts a server on the further machine, which runs until the cluster stops.
+func (c *cluster) startOutside(ctx context.Context, args ...string) error {
+	cmd := c.outside(context.WithoutCancel(ctx), args...) // detach needs HAProxy after an interrupt
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	process, err := launch.Start(cmd, "")
+	if err == nil {
 		c.processes = append(c.processes, process)
 	}
-	return nil
+	return err
 }
 
 // attach creates a disk, and returns the URI of its relay. An idle FUSE disk does not reconnect, so fio can take its place.

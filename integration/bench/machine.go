@@ -22,6 +22,14 @@ func execute(ctx context.Context, program string, args ...string) error {
 	return nil
 }
 
+// finish is like execute, for a prepared command.
+func finish(cmd *exec.Cmd) error {
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w\n%s", err, out)
+	}
+	return nil
+}
+
 // busy returns the CPU time that the whole machine has used, from proc_stat(5).
 func busy() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")
