@@ -25,10 +25,15 @@ const (
 )
 
 // cloneJobs returns the jobs of the setup. Reads come first, because writes replace the aged data.
+//
+// The page cache holds the scattered blocks after the first pass of large reads. A run of a fixed time would mix both
+// kinds of pass, in a proportion that depends on the volume's size.
 func cloneJobs() []job {
+	const largeReads = "--rw=read --bs=1m --iodepth=8"
 	return []job{
 		{name: "4k read d32", options: read32},
-		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
+		{name: "1m read d8, first pass", options: largeReads, once: true},
+		{name: "1m read d8, later passes", options: largeReads + " --ramp_time=1"},
 		{name: "4k write d32", options: write32},
 		{name: "1m write d8", options: "--rw=write --bs=1m --iodepth=8"},
 	}

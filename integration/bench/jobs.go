@@ -18,6 +18,7 @@ type job struct {
 	beside  string // options of an unmeasured background job
 	rotate  bool   // snapshots are created and deleted meanwhile
 	fresh   bool   // each run writes to a new, empty volume
+	once    bool   // it ends after one pass over the volume
 	rebuild bool   // it replaces a drive, instead of running fio
 
 	neighbor neighbor // none if zero

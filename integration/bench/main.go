@@ -312,7 +312,7 @@ func (b *bench) execute(ctx context.Context, j job, t target, where []string) (r
 		defer func() { err = errors.Join(err, stop()) }()
 	}
 	timed := b.runtime()
-	if !j.fresh { // a second pass would overwrite
+	if !j.fresh && !j.once { // a second pass would overwrite a fresh volume
 		timed = append(timed, "--time_based")
 	}
 	return runFio(ctx, t, slices.Concat(where, timed, strings.Fields(j.options)))
