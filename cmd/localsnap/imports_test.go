@@ -972,6 +972,7 @@ var imports = map[string][]string{
 		"api/client",
 		"chunkserver/disk",
 		"integration/internal/modeldrive",
+		"integration/internal/source",
 		"internal/launch",
 		"internal/poll",
 	},

@@ -27,6 +27,7 @@ type setup struct {
 	separate bool // a process per role, instead of localsnap node
 	balancer bool // see balancer.go
 	clones   bool // see clones.go
+	ci       bool // see ci.go
 
 	// For model drives. Both are empty on the machine's own disk.
 	medium     string // hdd or ssd
@@ -47,6 +48,7 @@ var setups = append([]setup{
 	{name: "separate", drives: 3, separate: true},
 	{name: "balancer", drives: 3, balancer: true},
 	{name: "clones", drives: 3, tls: true, clones: true},
+	{name: "ci", drives: 3, tls: true, ci: true},
 }, append(modelSetups(), journalSetups()...)...)
 
 // servers is the number of metadata servers. They run on the first machines.
@@ -96,7 +98,7 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 	}()
 	nodes := max(s.drives, servers)
 	c.network = network{name: "localsnap-bench-" + filepath.Base(c.dir), machines: nodes}
-	if s.balancer {
+	if s.balancer || s.ci {
 		c.network.machines++
 	}
 	if err := c.network.create(ctx); err != nil {

@@ -49,6 +49,7 @@ func main() {
 	flag.StringVar(&b.cache, "cache", "", "the nodes' --cache-size; a small `size` gives a volume the index misses of a larger one")
 	flag.IntVar(&b.rpm, "rpm", 7200, "revolutions per minute of the model hard disks")
 	flag.DurationVar(&b.flush, "flush", 2*time.Millisecond, "mean duration of a flush of the model SSDs")
+	flag.StringVar(&b.goCache, "gocache", "bin/bench-gocache", "`directory` in which the setup ci builds its Go cache, and finds it in later runs")
 	flag.BoolVar(&b.floor, "disk", false, "also compare writes with the disk itself")
 	flag.StringVar(&b.ceph, "ceph", "", "also compare with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
 	flag.StringVar(&b.vitastor, "vitastor", "", "also compare with Vitastor, using these fio `options` for an image of --size GiB; the image is overwritten")
@@ -82,6 +83,7 @@ type bench struct {
 	cache     string
 	rpm       int
 	flush     time.Duration
+	goCache   string
 	floor     bool
 	ceph      string // path of ceph.conf, if any
 	vitastor  string // fio's options, if any
@@ -91,6 +93,7 @@ type bench struct {
 	// The selected rows of the current setup.
 	jobs     []job
 	commands []command
+	ciRows   []ciRow // of the setup "ci"
 }
 
 // system is a target with the name of its rows.
@@ -119,7 +122,11 @@ func (b *bench) rows(s setup) ([]job, []command) {
 }
 
 func (b *bench) run(ctx context.Context) (err error) {
+	b.ciRows = slices.DeleteFunc(ciRows(), func(row ciRow) bool { return !b.only.MatchString(row.name) })
 	b.setups = slices.DeleteFunc(b.setups, func(s setup) bool {
+		if s.ci {
+			return len(b.ciRows) == 0
+		}
 		jobs, commands := b.rows(s)
 		return len(jobs)+len(commands) == 0
 	})
@@ -146,6 +153,10 @@ func (b *bench) run(ctx context.Context) (err error) {
 
 // runSetup prints the table of a setup.
 func (b *bench) runSetup(ctx context.Context, s setup) error {
+	if s.ci {
+		return b.runCI(ctx, s)
+	}
+
 	b.jobs, b.commands = b.rows(s)
 	if s.clones {
 		return b.runClones(ctx, s)
@@ -240,24 +251,32 @@ func (b *bench) start(ctx context.Context, s setup) ([]system, error) {
 	return slices.DeleteFunc(systems, func(s system) bool { return s.target == nil }), err
 }
 
-// alternate measures each system once per round, and returns the results by system and round. Every
-// other round runs in reverse order, so that no system always follows the same one.
+// alternate measures each system once per round, and returns the results by system and round.
 func alternate[R any](rounds int, systems []system, measure func(target) (R, error)) ([][]R, error) {
 	runs := make([][]R, len(systems))
-	for round := range rounds {
-		order := slices.All(systems)
-		if round%2 == 1 {
-			order = slices.Backward(systems)
+	for _, i := range turns(rounds, len(systems)) {
+		r, err := measure(systems[i].target)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", systems[i].name, err)
 		}
-		for i, s := range order {
-			r, err := measure(s.target)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", s.name, err)
-			}
-			runs[i] = append(runs[i], r)
-		}
+		runs[i] = append(runs[i], r)
 	}
 	return runs, nil
+}
+
+// turns returns the order in which the systems run, by their indexes. Every other round is reversed, so that no
+// system always follows the same one.
+func turns(rounds, systems int) (order []int) {
+	round := make([]int, systems)
+	for i := range round {
+		round[i] = i
+	}
+
+	for range rounds {
+		order = append(order, round...)
+		slices.Reverse(round)
+	}
+	return order
 }
 
 // measure runs a job once.

@@ -98,6 +98,31 @@ func printCommand(c command, took []time.Duration) {
 	fmt.Printf("%-44s median %v, p99 %v; goal of %v %s\n", c.name, middle.Round(precision), percentile(took, 0.99).Round(precision), c.goal, verdict)
 }
 
+// ciLine is the layout of a line of the setup "ci".
+const ciLine = "%-32s %-14s %-22s %8s %9s %9s %8s\n"
+
+func printCIHeader(s setup) {
+	fmt.Printf("\n"+ciLine, s.name, "system", "job s", "script s", "MiB down", "MiB up", "/ first")
+}
+
+// printCIRow prints a line per system. runs holds the results by system and round.
+func printCIRow(row ciRow, systems []string, runs [][]ciResult) {
+	seconds := func(r ciResult) float64 { return r.job.Seconds() }
+	name := row.name
+	for i, system := range systems {
+		cell := func(of func(ciResult) float64) string { return fmt.Sprintf("%.1f", median(runs[i], of)) }
+		all := collect(runs[i], seconds)
+
+		fmt.Printf(ciLine, name, system,
+			fmt.Sprintf("%s (%.1f to %.1f)", cell(seconds), slices.Min(all), slices.Max(all)),
+			cell(func(r ciResult) float64 { return r.script.Seconds() }),
+			cell(func(r ciResult) float64 { return float64(r.down) / (1 << 20) }),
+			cell(func(r ciResult) float64 { return float64(r.up) / (1 << 20) }),
+			fmt.Sprintf("%.2f", median(runs[i], seconds)/median(runs[0], seconds)))
+		name = ""
+	}
+}
+
 // collect returns one value of each round.
 func collect[R, V any](rounds []R, of func(R) V) (values []V) {
 	for _, r := range rounds {
