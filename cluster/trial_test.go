@@ -183,9 +183,16 @@ func (tr *trial) request(fn func(context.Context, *Node)) {
 	}
 }
 
+// startClients starts writers and readers. In a third of the runs, the writers avoid a paused leader. Its reads
+// would otherwise wait for those writes, and so could never be stale.
 func (tr *trial) startClients(r *rand.Rand) {
+	avoids := func(n *Node) bool { return tr.seed%3 == 0 && tr.net.pausedFor(n.self.ID) > 0 }
 	tr.every(r, pick(r, 100*time.Millisecond, 300*time.Millisecond), func(*rand.Rand) {
-		tr.request(func(ctx context.Context, n *Node) { _ = tr.write(ctx, n) })
+		tr.request(func(ctx context.Context, n *Node) {
+			if !avoids(n) {
+				_ = tr.write(ctx, n)
+			}
+		})
 	})
 	tr.every(r, 200*time.Millisecond, func(*rand.Rand) {
 		tr.request(func(ctx context.Context, n *Node) { _ = tr.read(ctx, n) })
