@@ -7,8 +7,12 @@ import (
 	"sync"
 )
 
-// bufferSize is the size of each input and output buffer.
-const bufferSize = 256 << 10
+const (
+	// bufferSize is the size of each input and output buffer.
+	bufferSize = 256 << 10
+	// directSize is the size from which a part of a payload costs more to copy than to send by itself.
+	directSize = 64 << 10
+)
 
 // A stream is one direction of a connection. One goroutine reads its input, and passes messages to its output. Other
 // goroutines can insert whole messages between those.
@@ -19,13 +23,13 @@ type stream struct {
 	in input
 
 	mu      sync.Mutex // held while a message is written to out
-	out     *bufio.Writer
+	out     output
 	passing bool // the reading goroutine holds mu; only that goroutine uses this field
 	unsent  bool // the reading goroutine has written to out since its last flush; only that goroutine uses this field
 }
 
 func newStream(from, to net.Conn) *stream {
-	s := &stream{out: bufio.NewWriterSize(to, bufferSize)}
+	s := &stream{out: output{bufio.NewWriterSize(to, bufferSize), to}}
 	s.in.Reader = bufio.NewReaderSize(source{from, s}, bufferSize)
 	return s
 }
@@ -49,7 +53,9 @@ func (s *stream) insert(parts ...[]byte) error {
 	defer s.mu.Unlock()
 
 	for _, part := range parts {
-		_, _ = s.out.Write(part) // Flush returns the error
+		if _, err := s.out.Write(part); err != nil {
+			return err
+		}
 	}
 	return s.out.Flush()
 }
@@ -77,6 +83,20 @@ func (s source) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	return s.conn.Read(p)
+}
+
+// An output is the buffered output of a stream.
+type output struct {
+	*bufio.Writer
+	conn net.Conn
+}
+
+// Write sends a large part without a copy, unless it can join buffered output.
+func (o output) Write(p []byte) (int, error) {
+	if o.Buffered() == 0 && len(p) >= directSize {
+		return o.conn.Write(p)
+	}
+	return o.Writer.Write(p)
 }
 
 // An input is the buffered input of a stream.
