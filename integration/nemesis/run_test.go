@@ -286,4 +286,25 @@ func TestRunReadsAhead(t *testing.T) {
 		"kill_worker && reread /srv/db/data 0 && cmp data got && eventually cached /srv/db/data 0 && cmp data got",
 		"localsnap detach /srv/db && eventually clean",
 	)
+
+	if *guestDir != "" {
+		runInSmallCgroup(o)
+	}
+}
+
+// runInSmallCgroup needs cgroup v2 and CAP_SYS_RESOURCE, which only the virtual machine is sure to have.
+func runInSmallCgroup(o *outsider) {
+	o.t.Log("== a job fills its cache, and writes more than its cgroup can hold")
+	o.sh(
+		"mkdir cgroups && mount -t cgroup2 none cgroups && echo +memory >cgroups/cgroup.subtree_control",
+		"mkdir cgroups/job && echo 144M >cgroups/job/memory.max",
+		`limited() { sh -c 'echo $$ >cgroups/job/cgroup.procs; exec "$@"' sh "$@"; }`,
+		"limited localsnap run /image --mount /srv/db --background --expires-in 1h && remember && started=$(relays)",
+		"dd if=/dev/zero of=/srv/db/zeros bs=1M count=16 oflag=direct && dd if=/srv/db/zeros of=/dev/null bs=32k iflag=direct",
+		"eventually cached /srv/db/data 0",
+		"limited dd if=/dev/zero of=/srv/db/much bs=1M count=160 conv=fsync",
+		"grep '^max [1-9]' cgroups/job/memory.events && grep -x 'oom_kill 0' cgroups/job/memory.events",
+		`[ "$(relays)" = "$started" ] && reread /srv/db/data 0 && cmp data got`,
+		"localsnap detach /srv/db && eventually clean",
+	)
 }
