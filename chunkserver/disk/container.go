@@ -1,6 +1,8 @@
 package disk
 
 import (
+	"os"
+
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -61,3 +63,10 @@ func disconnectAtLastClose(name string) error {
 
 	return c.reconfigure(index, name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrClientFlags, flagDisconnectOnClose) })
 }
+
+// holdMounts opens this process's mount namespace. A process that serves a disk's I/O must inherit the result.
+//
+// In a killed container, that process may be the last one of the namespace. The kernel would then unmount the disk
+// before it closes the process's files, so the unmount would wait for replies from a dead process. The descriptor
+// delays the unmount until the other files are closed.
+func holdMounts() (*os.File, error) { return os.Open("/proc/self/ns/mnt") }

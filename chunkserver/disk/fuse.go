@@ -122,9 +122,7 @@ func (f fuse) connect(ctx context.Context, d Disk) (string, error) {
 	if d.ReadOnly {
 		args = append(args, "--read-only")
 	}
-	// In a killed container, nbdfuse may be the last process of its mount namespace. The kernel would then unmount the
-	// disk before it closes /dev/fuse, and wait forever for nbdfuse. This descriptor delays the unmount until after the close.
-	namespace, err := os.Open("/proc/self/ns/mnt")
+	namespace, err := holdMounts()
 	if err != nil {
 		return "", err
 	}

@@ -187,10 +187,16 @@ func (m *Machine) superviseRelay(ctx context.Context, d Disk) error {
 		m.log().Warn("the relay lacks CAP_SYS_RESOURCE, so it may stall or be killed when memory is scarce", "err", err)
 	}
 
+	namespace, err := holdMounts()
+	if err != nil {
+		return err
+	}
+	defer namespace.Close()
+
 	for ctx.Err() == nil {
 		worker := exec.CommandContext(ctx, "/proc/self/exe") // the program's file may have been deleted
 		worker.Args, worker.Env = os.Args, append(os.Environ(), workerVariable+"="+d.ID)
-		worker.Stderr, worker.ExtraFiles = os.Stderr, []*os.File{socket, locked.dir}
+		worker.Stderr, worker.ExtraFiles = os.Stderr, []*os.File{socket, locked.dir, namespace}
 		err := worker.Run()
 		if err == nil {
 			return locked.remove()

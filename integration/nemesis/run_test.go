@@ -144,7 +144,21 @@ func TestRunSaves(t *testing.T) {
 
 	if *guestDir != "" {
 		runEncrypted(o)
+		killRelayLast(o)
 	}
+}
+
+// killRelayLast makes a relay's worker the last process of a container. The nbd driver never times a request out, so the
+// last unmount would hang if it waited for that worker. The function kills all keepers, so it needs the virtual machine.
+func killRelayLast(o *outsider) {
+	o.t.Log("== a relay is the last process of its mount namespace")
+	o.sh(
+		`/usr/bin/unshare --mount sh -ec "localsnap run --mount /srv/db /image --save --background --expires-in 1h --patience 2s; echo unsaved >/srv/db/file"`,
+		"worker=$(grep -ls LOCALSNAP_RELAY_WORKER /proc/[0-9]*/environ | cut -d/ -f3)",
+		`others=$({ relays; grep -lsx localsnap-keep /proc/[0-9]*/comm | cut -d/ -f3; } | grep -vx $worker)`,
+		"kill -9 $others && for pid in $others; do eventually test ! -e /proc/$pid; done",
+		"kill -9 $worker && eventually test ! -e /proc/$worker",
+	)
 }
 
 // A job ignores a write that has failed in a full pool, and the pool has space again when the job ends.
@@ -262,7 +276,7 @@ func TestRunReadsAhead(t *testing.T) {
 		`received() { for pid in $(relays); do cat /proc/$pid/io; done | awk '$1 == "rchar:" { n += $2 } END { print n }'; }`,
 		`reread() { before=$(received); dd if=$1 of=got bs=4k count=256 skip=$2 iflag=direct && fetched=$(($(received) - before)); }`,
 		`cached() { reread "$@" && [ $fetched -lt 500000 ]; }`,
-		"golden /image && head -c 1048576 /dev/urandom >data && head -c 4096 /dev/urandom >page",
+		"golden /image && head -c 1048576 /dev/urandom >data && cp data changed && head -c 4096 /dev/urandom >page",
 	)
 
 	t.Log("== an ordinary disk")
@@ -281,9 +295,9 @@ func TestRunReadsAhead(t *testing.T) {
 	t.Log("== a job overwrites a cached page, and loses its relay")
 	o.sh(
 		"run /image --background --expires-in 1h && remember && eventually cached /srv/db/data 0 && cmp data got",
-		"dd if=page of=/srv/db/data bs=4k seek=100 oflag=direct conv=notrunc && dd if=page of=data bs=4k seek=100 conv=notrunc",
-		"reread /srv/db/data 0 && cmp data got",
-		"kill_worker && reread /srv/db/data 0 && cmp data got && eventually cached /srv/db/data 0 && cmp data got",
+		"dd if=page of=/srv/db/data bs=4k seek=100 oflag=direct conv=notrunc && dd if=page of=changed bs=4k seek=100 conv=notrunc",
+		"reread /srv/db/data 0 && cmp changed got",
+		"kill_worker && reread /srv/db/data 0 && cmp changed got && eventually cached /srv/db/data 0 && cmp changed got",
 		"localsnap detach /srv/db && eventually clean",
 	)
 
