@@ -61,6 +61,9 @@ parts() {
   grep -lsE "LOCALSNAP_(DISKS|KEEPER_RECORD)=$LOCALSNAP_DISKS/$1" /proc/[0-9]*/environ | cut -d/ -f3
 }
 
+# is_relay PID also looks for the relay's flag, because the arguments of nbdfuse and qemu-nbd name the relay's socket.
+is_relay() { grep -qs 'rela[y]' /proc/$1/cmdline && grep -qs -e '--stat[e]' /proc/$1/cmdline; }
+
 # strike RUNNER FAULT hits the current job of a runner.
 strike() {
   read -r id pid <current.$1 || return 0
@@ -68,11 +71,12 @@ strike() {
   case $2 in
     cancel | job) victims=$pid ;;
     runner) victims=$(parts $1) ;;
-    relay) for part in $(parts $1); do if grep -qs 'rela[y]' /proc/$part/cmdline; then victims="$victims $part"; fi; done ;;
+    relay) for part in $(parts $1); do if is_relay $part; then victims="$victims $part"; fi; done ;;
   esac
   if [ -e trace/$id.status ] || [ -z "$victims" ]; then return 0; fi
 
-  echo $2 >trace/$id.touched
+  # A cancellation is the mildest fault, so it must not replace the record of an earlier one.
+  if [ $2 != cancel ] || [ ! -e trace/$id.touched ]; then echo $2 >trace/$id.touched; fi
   if [ $2 = cancel ]; then kill $victims; else kill -9 $victims; fi 2>/dev/null
   return 0
 }
