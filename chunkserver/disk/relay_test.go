@@ -2,6 +2,7 @@ package disk
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -70,6 +71,7 @@ func serveRelay(t *testing.T, gateway string) string {
 		Dial:   func(context.Context) (net.Conn, error) { return net.Dial("unix", gateway) },
 		Number: func() (uint64, error) { return numbers.Add(1), nil },
 		Opened: func() func() { return func() {} },
+		Log:    slog.New(slog.DiscardHandler),
 	}
 
 	var serving sync.WaitGroup

@@ -47,7 +47,7 @@ func readRequest(in *input) (request, error) {
 		return request{}, err
 	}
 	if magic := bigEndian.Uint32(raw); magic != magicRequest {
-		return request{}, fmt.Errorf("a request begins with %#x", magic)
+		return request{}, fmt.Errorf("%w: a request begins with %#x", errProtocol, magic)
 	}
 
 	r := request{flags: bigEndian.Uint16(raw[4:]), command: bigEndian.Uint16(raw[6:]), cookie: bigEndian.Uint64(raw[8:])}
@@ -107,7 +107,7 @@ func readReply(in *input) (reply, error) {
 	case magicStructured:
 		r.structured, r.flags, r.kind = true, bigEndian.Uint16(raw[4:]), bigEndian.Uint16(raw[6:])
 	default:
-		return reply{}, fmt.Errorf("a reply begins with %#x", magic)
+		return reply{}, fmt.Errorf("%w: a reply begins with %#x", errProtocol, magic)
 	}
 
 	if raw, err = in.take(structuredSize - simpleSize); err != nil {
@@ -168,7 +168,7 @@ func readBlock(in *input, r reply, f *readahead.Fetch) (filled bool, err error) 
 			return false, err
 		}
 		if offset := int64(bigEndian.Uint64(raw)); offset != f.Offset {
-			return false, fmt.Errorf("a read at %d has returned the data at %d", f.Offset, offset)
+			return false, fmt.Errorf("%w: a read at %d has returned the data at %d", errProtocol, f.Offset, offset)
 		}
 	} else if r.structured || r.failed() {
 		return false, in.copyTo(io.Discard, payload)

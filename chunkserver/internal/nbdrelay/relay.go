@@ -44,7 +44,7 @@ type Relay struct {
 	// CacheSize is the memory, in bytes, into which the relay reads ahead. It must be zero unless the export can
 	// change only through this relay. Each connection begins with an empty cache.
 	CacheSize int64
-	// Log gets the faults of the cache. It may be nil if CacheSize is zero.
+	// Log gets malformed messages, and the faults of the cache.
 	Log *slog.Logger
 
 	fetchPause pause

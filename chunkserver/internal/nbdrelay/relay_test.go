@@ -211,6 +211,34 @@ func TestMalformedOptions(t *testing.T) {
 	}
 }
 
+func TestSessionLogsOnlyMalformedMessages(t *testing.T) {
+	strayReply := string(reply{cookie: 7}.appendTo(nil))
+	for sent, want := range map[string]string{
+		"":                                 "",
+		strayReply[:simpleSize/2]:          "",
+		strayReply:                         "unknown cookie 7",
+		"HTTP/1.1 502 Bad Gateway\r\n\r\n": "a reply begins with 0x48545450",
+	} {
+		var logged strings.Builder
+		relay := Relay{Log: slog.New(slog.NewTextHandler(&logged, nil))}
+		client, _ := net.Pipe()
+		server, gateway := net.Pipe()
+
+		var sending sync.WaitGroup
+		sending.Go(func() {
+			io.WriteString(gateway, sent)
+			gateway.Close()
+		})
+		relay.newSession(client, server, export{}).run(t.Context(), nil, func() { client.Close() })
+		sending.Wait()
+
+		got := logged.String()
+		if (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Errorf("after %q, the log has %q; want %q", sent, got, want)
+		}
+	}
+}
+
 // A newer gateway may accept extended headers.
 func TestExtendedHeadersAreRefused(t *testing.T) {
 	var client, server bytes.Buffer

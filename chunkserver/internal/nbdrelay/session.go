@@ -56,7 +56,8 @@ func (r *Relay) newSession(client, server net.Conn, e export) *session {
 }
 
 // run serves the session, with a cache unless that is nil. When a part of the session stops, run calls end, which must
-// close both connections and end ctx. The client learns of any error by that hangup.
+// close both connections and end ctx. The client learns of any error by that hangup. A broken connection is routine,
+// so run logs only malformed messages.
 func (s *session) run(ctx context.Context, cache *readahead.Cache, end func()) {
 	s.cache = cache
 	parts := []func(context.Context) error{s.passRequests, s.passReplies}
@@ -68,7 +69,9 @@ func (s *session) run(ctx context.Context, cache *readahead.Cache, end func()) {
 	for _, part := range parts {
 		running.Go(func() {
 			defer end()
-			_ = part(ctx)
+			if err := part(ctx); errors.Is(err, errProtocol) {
+				s.log.Warn("the relay closes the disk's connection, and the client must reconnect", "err", err)
+			}
 		})
 	}
 	running.Wait()
@@ -174,7 +177,7 @@ func (s *session) passReplies(context.Context) error {
 
 		switch {
 		case f == nil:
-			err = fmt.Errorf("a reply has the unknown cookie %d", r.cookie)
+			err = fmt.Errorf("%w: a reply has the unknown cookie %d", errProtocol, r.cookie)
 		case f.fetch != nil:
 			err = s.receiveBlock(r, f)
 		case f.answered:
