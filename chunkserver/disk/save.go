@@ -117,10 +117,12 @@ func (m *Machine) closeDraft(ctx context.Context, name string) error {
 	if err := d.whenIdle(ctx, d.checkUnclaimed); err != nil {
 		return err
 	}
-	if err := flushAtGateway(device); err != nil {
+	if err := device.Sync(); err != nil {
 		return fmt.Errorf("the flush has failed: %w", err)
 	}
 	device.Close()
+
+	// The relay may have answered that flush. removeDevice fails unless a gateway confirms another one.
 	return d.removeDevice(ctx)
 }
 
