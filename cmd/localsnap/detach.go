@@ -40,7 +40,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 	if os.Geteuid() != 0 && (isJob || c.Save) { // like the run that has mounted the disk
 		_ = c.connect(ctx, a, k, nil) // without a cluster, root uses the disk's record
 		flags := []string{fmt.Sprint("--json=", a.JSON), "--", c.Volume}
-		return a.jobError(c.helper(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(a.out, a.err))
+		return a.jobError(c.subcommand(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(a.out, a.err))
 	}
 	if os.Geteuid() != 0 {
 		return a.diskError(disk.ErrNoRights)

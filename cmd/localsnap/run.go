@@ -148,7 +148,7 @@ func (c *runCmd) Run(a *access, rest jobCommand) error {
 		return a.diskError(err)
 	}
 	usesNoDriver := c.Fuse || c.Mount == ""
-	j := job.Job{Spec: spec, Stderr: a.err, Holder: c.helper(a, "job-disk", fmt.Sprint("--fuse=", usesNoDriver))}
+	j := job.Job{Spec: spec, Stderr: a.err, Holder: c.subcommand(a, "job-disk", fmt.Sprint("--fuse=", usesNoDriver))}
 	if !c.Background {
 		return a.jobError(j.Run(command, callerEnvironment()))
 	}
@@ -201,8 +201,8 @@ func callerEnvironment() []string {
 	return os.Environ()
 }
 
-// helper returns a command that has the same disks, and the same access to the cluster, even under sudo.
-func (d disks) helper(a *access, command string, args ...string) job.Helper {
+// subcommand returns a command that has the same disks, and the same access to the cluster, even under sudo.
+func (d disks) subcommand(a *access, command string, args ...string) job.Subcommand {
 	env := slices.DeleteFunc(callerEnvironment(), func(variable string) bool {
 		name, _, _ := strings.Cut(strings.ToUpper(variable), "=")
 		return !strings.HasPrefix(name, "LOCALSNAP_") && !strings.HasPrefix(name, "SSL_CERT_") && !strings.HasSuffix(name, "_PROXY")
@@ -220,7 +220,7 @@ func (d disks) helper(a *access, command string, args ...string) job.Helper {
 		env = append(env, "LOCALSNAP_SERVERS="+strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET="+absolutePath(a.Socket),
 			"LOCALSNAP_TLS="+absolutePath(a.TLS), "LOCALSNAP_USER="+a.User, tokenVariable+"="+token, tokenFileVariable+"="+tokenFile)
 	}
-	return job.Helper{Args: append([]string{command, "--timeout=" + a.Timeout.String()}, args...), Env: env}
+	return job.Subcommand{Args: append([]string{command, "--timeout=" + a.Timeout.String()}, args...), Env: env}
 }
 
 // jobDiskCmd is the holder of package job.

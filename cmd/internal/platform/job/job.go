@@ -10,7 +10,8 @@
 // or discards it (holder.go). Only the holder needs root. The reaper adopts the command's orphans, so that it can end
 // all descendants of the command, and no other process (reaper.go).
 //
-// Both helpers see the end of a pipe if run is killed. The reaper then kills the command, and the holder discards the disk.
+// If run is killed, the reaper and the holder each see the end of a pipe. The reaper then kills the command, and the
+// holder discards the disk.
 package job
 
 import (
@@ -104,7 +105,7 @@ func killedBy(s syscall.Signal) Status { return 128 + Status(s) }
 // A Job is the side of a job that runs as the user.
 type Job struct {
 	Spec
-	Holder Helper // runs [Holder.Run]
+	Holder Subcommand // runs [Holder.Run]
 	Stderr io.Writer
 
 	holder  *holderProcess

@@ -14,41 +14,41 @@ import (
 	"github.com/localsnap/localsnap/internal/program"
 )
 
-// sudo drops the environment, and other users can read a command line. So a helper begins as this executable with
-// only helperFlag. It reads its arguments and variables from its standard input, and then executes itself with those.
-const helperFlag = "--job-helper"
+// sudo drops the environment, and other users can read a command line. So a subcommand begins as this executable with
+// only subcommandFlag. It reads its arguments and variables from its standard input, and then executes itself with those.
+const subcommandFlag = "--job-subcommand"
 
 var errNoSudo = errors.New("a disk needs root, and sudo -n has failed: run the job as root, allow sudo without a password, or use --socket")
 
-// Main runs this process as a helper or a reaper if it was started as one, and then does not return.
+// Main runs this process as a subcommand or a reaper if it was started as one, and then does not return.
 func Main() {
 	if len(os.Args) < 2 {
 		return
 	}
 
 	switch os.Args[1] {
-	case helperFlag:
-		fmt.Fprintln(os.Stderr, "localsnap: start the job's helper:", becomeHelper())
+	case subcommandFlag:
+		fmt.Fprintln(os.Stderr, "localsnap: start the job's subcommand:", becomeSubcommand())
 		os.Exit(int(Failed))
 	case reaperFlag:
 		os.Exit(int(reap(os.Args[2:])))
 	}
 }
 
-// A Helper is a command of localsnap that runs on behalf of this process.
-type Helper struct {
+// A Subcommand is a command of localsnap that runs on behalf of this process.
+type Subcommand struct {
 	Args []string
 	Env  []string // NAME=VALUE, in addition to the variables that sudo leaves
 }
 
-// RunAsRoot runs the helper through sudo. Its failure is a [Status].
-func (h Helper) RunAsRoot(stdout, stderr io.Writer) error {
-	cmd, input, err := h.command(true)
+// RunAsRoot runs the subcommand through sudo. Its failure is a [Status].
+func (s Subcommand) RunAsRoot(stdout, stderr io.Writer) error {
+	cmd, input, err := s.command(true)
 	if err != nil {
 		return err
 	}
 	cmd.Stdout, cmd.Stderr = stdout, stderr
-	if err := h.start(cmd, input); err != nil {
+	if err := s.start(cmd, input); err != nil {
 		return err
 	}
 
@@ -59,16 +59,16 @@ func (h Helper) RunAsRoot(stdout, stderr io.Writer) error {
 	return err
 }
 
-// command prepares the helper. It gets its own process group, so that it survives the end of the job's group.
-func (h Helper) command(asRoot bool) (cmd *exec.Cmd, input io.WriteCloser, err error) {
+// command prepares the subcommand. It gets its own process group, so that it survives the end of the job's group.
+func (s Subcommand) command(asRoot bool) (cmd *exec.Cmd, input io.WriteCloser, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
 
-	cmd = exec.Command(self, helperFlag)
+	cmd = exec.Command(self, subcommandFlag)
 	if asRoot && os.Geteuid() != 0 {
-		cmd = exec.Command("sudo", "-n", self, helperFlag)
+		cmd = exec.Command("sudo", "-n", self, subcommandFlag)
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.ExtraFiles = program.OnlyFiles()
@@ -78,7 +78,7 @@ func (h Helper) command(asRoot bool) (cmd *exec.Cmd, input io.WriteCloser, err e
 
 func usesSudo(cmd *exec.Cmd) bool { return filepath.Base(cmd.Path) == "sudo" }
 
-func (h Helper) start(cmd *exec.Cmd, input io.Writer) error {
+func (s Subcommand) start(cmd *exec.Cmd, input io.Writer) error {
 	err := cmd.Start()
 	if err != nil && usesSudo(cmd) {
 		return fmt.Errorf("%w (%w)", errNoSudo, err)
@@ -87,34 +87,34 @@ func (h Helper) start(cmd *exec.Cmd, input io.Writer) error {
 		return err
 	}
 
-	_ = json.NewEncoder(input).Encode(h) // the exit status shows whether the helper has died
+	_ = json.NewEncoder(input).Encode(s) // the exit status shows whether the subcommand has died
 	return nil
 }
 
-// becomeHelper returns only if it fails.
-func becomeHelper() error {
+// becomeSubcommand returns only if it fails.
+func becomeSubcommand() error {
 	line, err := readLine(os.Stdin)
 	if err != nil {
 		return err
 	}
-	var h Helper
-	if err := json.Unmarshal(line, &h); err != nil {
+	var s Subcommand
+	if err := json.Unmarshal(line, &s); err != nil {
 		return err
 	}
 
-	for _, variable := range h.Env {
+	for _, variable := range s.Env {
 		name, value, _ := strings.Cut(variable, "=")
 		if err := os.Setenv(name, value); err != nil {
 			return err
 		}
 	}
 
-	// In a scope of its own, the helper can still clean up after systemd has killed the job's unit.
+	// In a scope of its own, the subcommand can still clean up after systemd has killed the job's unit.
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	args := program.InScope("localsnap job", append([]string{self}, h.Args...)...)
+	args := program.InScope("localsnap job", append([]string{self}, s.Args...)...)
 	path, err := program.Find(args[0])
 	if err != nil {
 		return err
