@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/pem"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
@@ -82,8 +84,10 @@ func TestProxy(t *testing.T) {
 		defer proxy.Close()
 		d := s.dialer()
 		d.Proxy = func(string) Proxy { return Proxy{URL: withPassword(proxy.URL, "s3cret").String()} }
+		d.TLS = func(string) *tls.Config { return s.authorities.TLS("example.com") }
 
-		conn, err := d.dial(t.Context(), "tcp", "example.com:443")
+		// A loopback address would bypass the proxy. This one does not, but a direct attempt still stays on this machine.
+		conn, err := d.dial(t.Context(), "tcp", "0.0.0.0:1")
 		if err != nil || passed.Load() != 1 {
 			t.Fatalf("%s has passed %d connections: %v", proxy.URL, passed.Load(), err)
 		}
@@ -185,6 +189,29 @@ func TestSilentServerFailsTheDial(t *testing.T) {
 	_, err = newSite(t).dialer().dial(t.Context(), "tcp", silent.Addr().String())
 	if failure, ok := errors.AsType[net.Error](err); !ok || !failure.Timeout() {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestSilentServerIsSkipped(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	s := newSite(t)
+	next := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, `{"Code": "0", "Message": "Exec success."}`)
+	}))
+	defer next.Close()
+
+	api := client.New(URL(silent.Addr().String()), next.URL)
+	api.HTTP.Transport = New(Config{TLS: s.authorities.TLS}) // all servers of httptest have the same certificate
+	defer api.HTTP.CloseIdleConnections()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*handshakeTimeout)
+	defer cancel()
+
+	if _, err := api.GetCaller(ctx, client.CallerRequest{}); err != nil {
+		t.Error(err)
 	}
 }
 
