@@ -31,9 +31,11 @@ func (c controller) cloneImage(ctx context.Context, r *csi.CreateVolumeRequest, 
 	}
 
 	size, err := c.fitToClaim(ctx, clone, r.CapacityRange, want)
-	mayBeInUse := want.exists // an earlier call may have returned it
-	if err == nil || mayBeInUse || codeOf(err) == codes.Unavailable {
+	if err == nil || codeOf(err) == codes.Unavailable {
 		return size, err
+	}
+	if want.exists { // an earlier call may have returned the clone, so it must stay
+		return 0, refuse(codeOf(err), fmt.Sprintf("%v; an earlier call has created %s: delete it if no claim uses it", err, want.file))
 	}
 	if failed := d.API.DeleteFile(ctx, client.DeleteFileRequest{User: d.User, File: want.file, ID: clone.ID, Permanent: true}); failed != nil {
 		return 0, refuse(codes.Unavailable, fmt.Sprintf("%v; delete the incomplete clone %s: %v", err, want.file, failed))

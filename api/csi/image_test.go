@@ -1,6 +1,8 @@
 package csi
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -59,4 +61,12 @@ func TestClaimOfAnImage(t *testing.T) {
 	p.want(codes.InvalidArgument, err)
 	_, err = p.file(ctx, p.id("refused"))
 	p.want(codes.NotFound, err)
+
+	// The driver cannot know whether a claim uses an earlier call's clone. So it keeps the clone, and names it.
+	_, err = claim("next", nil, "true")
+	p.want(codes.InvalidArgument, err)
+	if !strings.Contains(fmt.Sprint(err), p.id("next")) {
+		t.Errorf("the refusal does not name the clone: %v", err)
+	}
+	wantSize("next", 1, 4)
 }
