@@ -711,6 +711,7 @@ var imports = map[string][]string{
 		"chunkserver/sleep",
 		"cluster/local",
 		"internal/backoff",
+		"internal/flock",
 		"internal/program",
 		"internal/tunnel",
 	},

@@ -269,6 +269,29 @@ func TestRunRevivesRelayDuringSetup(t *testing.T) {
 	)
 }
 
+// All processes of a job are killed after the cluster has granted its claim, and before its disk has a record.
+// The next job ends that claim. It would otherwise have to wait for an abandoned draft to expire.
+func TestRunIsKilledBeforeItsRecord(t *testing.T) {
+	needLong(t)
+	o := startRunner(t)
+	o.sh(
+		firstImage+" && mkfifo never",
+		// A record contains the boot ID, so a holder that cannot read that ID blocks before it writes one.
+		`stall() { unshare --mount sh -c 'mount --bind never /proc/sys/kernel/random/boot_id && exec "$@"' sh `+
+			`localsnap run $driver --mount /srv/stalled /image "$@" -- true & job=$!; }`,
+		`reserved() { localsnap reservation list | grep disk:; }`,
+	)
+
+	for _, flags := range []string{"--save", ""} {
+		o.sh(
+			"stall "+flags+"; eventually reserved && ! find $LOCALSNAP_DISKS -name disk.json | grep .",
+			"run /image -- true && reserved", // the stalled job is alive, so it keeps its claim
+			"kill -STOP $job && stalled=$(holder) && kill -9 $stalled $job; wait $job; eventually ended $stalled && reserved",
+			"run /image --save --wait 30s -- true && eventually clean",
+		)
+	}
+}
+
 // Only a disk that no other can be paired with has a cache. TestKernel runs this test with -guest.
 func TestRunReadsAhead(t *testing.T) {
 	o := startRunner(t)

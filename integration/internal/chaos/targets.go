@@ -86,7 +86,7 @@ func targets(releases []string) []target {
 		fixed("damage", 15, goTest("cmd/role", "TestDamageMatrix", "-damage-trials 2000")),
 		fixed("clone-cycles", 10, goTest("integration", "TestCloneCycles TestClientPrograms", "-clone-cycles 20000 -programs")),
 		fixed("remote-disks", 7, goTest(nemesis, "TestRemotePostgres TestRemoteStreamsCauseNoElection", "-long")),
-		fixed("generations", 20, goTest(nemesis, "TestJobGenerations TestRunInFullPool TestRunRevivesRelayDuringSetup", "-long -generations 300")),
+		fixed("generations", 20, goTest(nemesis, "TestJobGenerations TestRunInFullPool TestRunRevivesRelayDuringSetup TestRunIsKilledBeforeItsRecord", "-long -generations 300")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 25, step{args: []string{"make", "test", "TESTFLAGS=-v"}}).in(everyRun),

@@ -56,6 +56,9 @@ func (c claim) kind() Kind {
 
 func newName() string { return "run-" + strings.ToLower(rand.Text()[:16]) }
 
+// pathOfCopy returns the path of the private copy with a name. It is in the top directory, where each user can write.
+func pathOfCopy(name string) string { return "/" + name }
+
 // call sends one request. It does not abort that when ctx ends, because only the reply tells what there is to undo.
 func call[Request, Reply any](ctx context.Context, h *Holder, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.Disks.Timeout)
@@ -69,16 +72,16 @@ func tell[Request any](ctx context.Context, h *Holder, do func(context.Context, 
 	return err
 }
 
-// claimCopy creates a private copy of the job's image. The copy is in the top directory, where each user can write.
-func (h *Holder) claimCopy(ctx context.Context) (c claim, err error) {
+// claimCopy creates a private copy of the job's image.
+func (h *Holder) claimCopy(ctx context.Context, name string) (c claim, err error) {
 	api, user, spec := h.Disks.API, h.Disks.User, h.spec
 	host, err := os.Hostname()
 	if err != nil {
 		return c, err
 	}
 
-	c.name = newName()
-	path := "/" + c.name
+	c.name = name
+	path := pathOfCopy(name)
 	created, err := call(ctx, h, api.CloneVolume, client.CloneRequest{
 		User: user, File: spec.Volume, Name: spec.Image, Image: spec.Image == "", Destination: path,
 		ExpiresIn: spec.lifetime(), Disposable: true, Private: true,
@@ -97,13 +100,13 @@ func (h *Holder) claimCopy(ctx context.Context) (c claim, err error) {
 }
 
 // claimDraft begins a draft. It waits while another job has one, if the job must save.
-func (h *Holder) claimDraft(ctx context.Context) (c claim, err error) {
+func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err error) {
 	spec := h.spec
 	host, err := os.Hostname()
 	if err != nil {
 		return c, err
 	}
-	c.name = newName()
+	c.name = name
 	request := client.BeginDraftRequest{
 		User: h.Disks.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, Purpose: purpose, ExpiresIn: spec.lifetime(),
 		Fresh: spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,

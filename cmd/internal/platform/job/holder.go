@@ -93,13 +93,13 @@ type awaitVerdict func(Kind) verdict
 
 // mount serves a job that has a directory. For an empty Spec, it only removes the disks of dead jobs.
 func (h *Holder) mount(ctx context.Context, await awaitVerdict) error {
-	if err := h.Disks.RemoveOrphans(ctx); err != nil && h.spec.Mount == "" {
-		return err
-	} else if err != nil {
-		h.Note(fmt.Sprint("cannot remove the disk of an earlier job: ", err))
-	}
+	err := h.Disks.RemoveOrphans(ctx)
+	err = errors.Join(err, intents.endAbandoned(ctx, h))
 	if h.spec.Mount == "" {
-		return nil
+		return err
+	}
+	if err != nil {
+		h.Note(fmt.Sprint("cannot remove the disk of an earlier job: ", err))
 	}
 
 	if err := h.Disks.RemoveEnded(ctx, "", h.spec.Mount); err != nil {
@@ -164,8 +164,15 @@ type mountedDisk struct {
 }
 
 // mountClaim gets a claim and mounts it. After an error, nothing of either is left.
-func (h *Holder) mountClaim(ctx context.Context, get func(context.Context) (claim, error)) (*mountedDisk, error) {
-	c, err := get(ctx)
+func (h *Holder) mountClaim(ctx context.Context, get func(ctx context.Context, name string) (claim, error)) (*mountedDisk, error) {
+	name := newName()
+	endIntent, err := intents.begin(h.intentOf(name))
+	if err != nil {
+		return nil, err
+	}
+	defer endIntent()
+
+	c, err := get(ctx, name)
 	if err != nil {
 		return nil, err
 	}

@@ -23,7 +23,7 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 	}
 	defer listener.Close()
 
-	c, err := h.claimCopy(ctx)
+	c, err := h.claimCopy(ctx, newName())
 	if err != nil {
 		return err
 	}
