@@ -269,6 +269,32 @@ func TestRunRevivesRelayDuringSetup(t *testing.T) {
 	)
 }
 
+// A draft and its image's private copies have the same file system UUID, which XFS and btrfs do not expect.
+func TestRunWithOtherFileSystems(t *testing.T) {
+	needLong(t)
+	testneed.Programs(t, "mkfs.xfs", "mkfs.btrfs")
+	o := startRunner(t)
+	o.sh("localsnap volume mkdir /ci")
+
+	for _, kind := range []string{"xfs", "btrfs"} {
+		t.Log("==", kind)
+		o.sh(
+			"kind="+kind+" image=/ci/"+kind,
+			`at() { place=$1; shift; localsnap run $driver --mount /srv/$place $image "$@"; }`,
+			`run $image --size 1G --fs $kind --save -- sh -c 'echo first >/srv/db/file'`,
+			"exits 3 run $image --save -- sh -c 'echo unsaved >/srv/db/file; sync -f /srv/db; exit 3'",
+
+			// Two copies keep their image, while a draft beside them grows the volume and saves.
+			"at one --background --expires-in 1h && at two --background --expires-in 1h && remember",
+			`grep " /srv/one .* - $kind " /proc/self/mountinfo && echo changed >/srv/one/file && sync -f /srv/one`,
+			`run $image --size 2G --save -- sh -ec 'grep -x first /srv/db/file; echo second >/srv/db/file'`,
+			"grep -x changed /srv/one/file && grep -x first /srv/two/file",
+			`run $image -- sh -ec 'grep -x second /srv/db/file; [ $(stat -fc %b /srv/db) -gt 400000 ]'`,
+			"localsnap detach /srv/one && localsnap detach /srv/two && eventually clean",
+		)
+	}
+}
+
 // All processes of a job are killed after the cluster has granted its claim, and before its disk has a record.
 // The next job ends that claim. It would otherwise have to wait for an abandoned draft to expire.
 func TestRunIsKilledBeforeItsRecord(t *testing.T) {
