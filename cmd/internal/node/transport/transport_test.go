@@ -84,12 +84,19 @@ func TestProxy(t *testing.T) {
 		defer proxy.Close()
 		d := s.dialer()
 		d.Proxy = func(string) Proxy { return Proxy{URL: withPassword(proxy.URL, "s3cret").String()} }
-		d.TLS = func(string) *tls.Config { return s.authorities.TLS("example.com") }
+		var verifiedHost string
+		d.TLS = func(host string) *tls.Config {
+			verifiedHost = host
+			return s.authorities.TLS("example.com") // the name in the site's certificate
+		}
 
 		// A loopback address would bypass the proxy. This one does not, but a direct attempt still stays on this machine.
 		conn, err := d.dial(t.Context(), "tcp", "0.0.0.0:1")
 		if err != nil || passed.Load() != 1 {
 			t.Fatalf("%s has passed %d connections: %v", proxy.URL, passed.Load(), err)
+		}
+		if verifiedHost != "0.0.0.0" {
+			t.Errorf("the dialer verifies the host %q, not the host of the address", verifiedHost)
 		}
 		if below := conn.(*tls.Conn).NetConn(); reflect.TypeOf(below) != reflect.TypeOf(tunnel.BelowTLS(nil)) {
 			t.Errorf("TLS runs on a %T", below)
