@@ -123,3 +123,10 @@ func Refused(err error, code Code) bool {
 	var refused *Error
 	return errors.As(err, &refused) && refused.Code == code
 }
+
+// IsFinalRefusal reports whether err is or wraps the cluster's decision against a request, which therefore had no effect.
+// After any other error, including the codes [Stopped] and [Internal], the request may have taken effect.
+func IsFinalRefusal(err error) bool {
+	reply, replied := errors.AsType[*Error](err)
+	return replied && reply.Code != Stopped && reply.Code != Internal
+}

@@ -88,6 +88,21 @@ func TestRefused(t *testing.T) {
 	}
 }
 
+func TestIsFinalRefusal(t *testing.T) {
+	for err, want := range map[error]bool{
+		&Error{Code: NotExist}:                          true,
+		fmt.Errorf("clone: %w", &Error{Code: Occupied}): true,
+		&Error{Code: Stopped}:                           false,
+		&Error{Code: Internal}:                          false,
+		errors.New("connection reset"):                  false,
+		nil:                                             false,
+	} {
+		if got := IsFinalRefusal(err); got != want {
+			t.Errorf("IsFinalRefusal(%v) = %t", err, got)
+		}
+	}
+}
+
 func TestErrorText(t *testing.T) {
 	t.Parallel()
 	for want, e := range map[string]*Error{

@@ -3,7 +3,6 @@ package csi
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -165,7 +164,7 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, want 
 	switch {
 	case err == nil:
 		return created.Usable(), nil
-	case !rejected(err): // the clone may exist, and a retry completes it
+	case !client.IsFinalRefusal(err): // the clone may exist, and a retry completes it
 		return 0, refuse(codes.Unavailable, err.Error())
 	case created.Status != client.Unflattened: // Clone itself was rejected
 		return 0, c.quotaError(ctx, err, content.FileLength)
@@ -190,7 +189,7 @@ func (c controller) checkExtension(ctx context.Context, file string, length, siz
 		return c.sizeError(ctx, err, size)
 	}
 	reply, err := d.API.GetQuota(ctx, client.QuotaRequest{User: d.User})
-	if rejected(err) { // servers of version 0.1.0 have no quotas
+	if client.IsFinalRefusal(err) { // servers of version 0.1.0 have no quotas
 		return nil
 	}
 	if err != nil {
@@ -249,13 +248,6 @@ func (c controller) deletedSource(ctx context.Context, from *csi.VolumeContentSo
 	}
 	existing, err := c.volume(ctx, file)
 	return task.Src, existing, err
-}
-
-// rejected reports whether err is the cluster's final rejection of a request,
-// which then had no effect.
-func rejected(err error) bool {
-	var e *client.Error
-	return errors.As(err, &e) && e.Code != client.Stopped && e.Code != client.Internal
 }
 
 // sizeError gives the CSI code to the error of a request that provisions added

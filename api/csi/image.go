@@ -19,7 +19,7 @@ func (c controller) cloneImage(ctx context.Context, r *csi.CreateVolumeRequest, 
 	d := c.driver
 	_, err := d.API.Clone(ctx, client.CloneRequest{User: d.User, File: want.class.image, Image: true, Destination: want.file})
 	switch {
-	case err != nil && !rejected(err):
+	case err != nil && !client.IsFinalRefusal(err):
 		return 0, refuse(codes.Unavailable, err.Error())
 	case err != nil:
 		return 0, c.quotaError(ctx, err, want.size)
@@ -57,7 +57,7 @@ func (c controller) fitToClaim(ctx context.Context, clone client.FileInfo, capac
 
 	d, size := c.driver, client.WithHeader(want.size, clone.Encrypted)
 	err := d.API.Extend(ctx, client.ExtendRequest{User: d.User, File: want.file, Bytes: size})
-	if err != nil && !rejected(err) {
+	if err != nil && !client.IsFinalRefusal(err) {
 		return 0, refuse(codes.Unavailable, err.Error())
 	}
 	return want.size, c.sizeError(ctx, err, size-clone.FileLength)

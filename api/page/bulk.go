@@ -167,7 +167,7 @@ func (b *bulkView) describe(ctx context.Context, v *visitor, ids []string) error
 		switch {
 		case err == nil:
 			b.Selected = append(b.Selected, s)
-		case isRefusal(err):
+		case client.IsFinalRefusal(err):
 			b.Omitted++
 		default:
 			return err
@@ -186,11 +186,6 @@ func (a bulkAction) describeRow(ctx context.Context, v *visitor, id string) (s s
 		s.Obstacle, err = a.obstacle.at(ctx, v, s.File)
 	}
 	return s, err
-}
-
-// isRefusal reports whether err is the cluster's decision about a request, which therefore had no effect.
-func isRefusal(err error) bool {
-	return errors.As(err, new(*client.Error)) && !client.Refused(err, client.Stopped) && !client.Refused(err, client.Internal)
 }
 
 // actBulk executes a confirmed bulk action, and renders the result of each item.
@@ -240,7 +235,7 @@ func (a bulkAction) apply(ctx context.Context, v *visitor, c confirmed, form url
 		}
 	}
 	err = a.do(ctx, v, t, form)
-	if err != nil && !isRefusal(err) {
+	if err != nil && !client.IsFinalRefusal(err) {
 		return fmt.Errorf("the result is unknown, so check the list: %s", reason(err))
 	}
 	return err

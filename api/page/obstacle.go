@@ -79,7 +79,7 @@ func (v *visitor) restoreObstacle(ctx context.Context, deleted client.FileInfo) 
 	switch {
 	case err == nil:
 		return deleted.DeletedFrom + " exists again, and must be renamed or deleted first", nil
-	case isRefusal(err):
+	case client.IsFinalRefusal(err):
 		return "", nil
 	}
 	return "", err

@@ -140,7 +140,7 @@ func (h *Holder) releaseNamed(ctx context.Context, volume, name string) error {
 
 	for r, err := range reservations {
 		switch {
-		case isRefusal(err): // the volume is missing, invalid or another user's, so the job has no reservation of it
+		case client.IsFinalRefusal(err): // the volume is missing, invalid or another user's, so the job has no reservation of it
 			return nil
 		case err != nil:
 			return err
@@ -149,12 +149,6 @@ func (h *Holder) releaseNamed(ctx context.Context, volume, name string) error {
 		}
 	}
 	return nil
-}
-
-// isRefusal reports whether err is a reply of the cluster that a retry would not change.
-func isRefusal(err error) bool {
-	reply, replied := errors.AsType[*client.Error](err)
-	return replied && reply.Code != client.Stopped && reply.Code != client.Internal
 }
 
 // removeCopy deletes the private copy with a name, if it exists. It may have no reservation yet.
