@@ -32,8 +32,8 @@ const intents intentDir = "/run/localsnap/intents"
 type intent struct {
 	Servers []string
 	User    string
-	Volume  string // of the job, in case the claim is a draft
-	Name    string // of the claim
+	Volume  string // the job's volume, which the claim reserves if it is a draft
+	Name    string // the claim's name, which also determines the path of a private copy
 }
 
 func (h *Holder) intentOf(name string) intent {

@@ -11,7 +11,8 @@
 // all descendants of the command, and no other process (reaper.go).
 //
 // If run is killed, the reaper and the holder each see the end of a pipe. The reaper then kills the command, and the
-// holder discards the disk.
+// holder discards the disk. If the holder is killed too, the next job ends its claim. It finds the claim through the disk's
+// record, or through an intent if the disk has no record yet (intent.go).
 package job
 
 import (
