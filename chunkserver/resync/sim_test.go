@@ -546,7 +546,10 @@ func simulate(seed uint64) error {
 	differing, changed := 0, make(map[chunk.Ref]bool)
 	for _, store := range []*simStore{&s.theirs, &s.ours} {
 		for part := range store.parts {
-			if _, both := s.theirs.parts[part]; s.theirs.parts[part] != s.ours.parts[part].saved() && (store == &s.theirs || !both) {
+			theirs, both := s.theirs.parts[part]
+			ours := s.ours.parts[part]
+			differs := theirs != ours.saved() || ours.overwrittenBy == committedWrite
+			if differs && (store == &s.theirs || !both) {
 				differing++
 			}
 		}
