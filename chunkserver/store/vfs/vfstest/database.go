@@ -17,8 +17,8 @@ import (
 // therefore leaves either any subset of the pages, or all of them and the meta page.
 //
 // The Disk cannot see when a commit ends. It treats the last transaction as in progress until the
-// store's next disk operation, since nothing can depend on it before that. When the power fails,
-// the file is sealed, so that a store that has yet to notice cannot commit.
+// store's next disk operation, or until a test damages a file, since nothing can depend on it before that.
+// When the power fails, the file is sealed, so that a store that has yet to notice cannot commit.
 type database struct {
 	file      *os.File
 	settled   []byte // content as of the disk's last operation
