@@ -91,6 +91,21 @@ func (r *forgetRig) database() []byte {
 	return content
 }
 
+// hasState reports whether any page of index.db, used or free, has a version of the journal's state.
+func (r *forgetRig) hasState() bool { return bytes.Contains(r.database(), []byte("state")) }
+
+// expectRefusal checks that the store does not open, because of corruption.
+func (r *forgetRig) expectRefusal() {
+	r.t.Helper()
+	s, err := Open("", r.opts)
+	if err == nil {
+		s.Close()
+	}
+	if !errors.Is(err, ErrDamaged) {
+		r.t.Errorf("a store without a state opens with the error %v", err)
+	}
+}
+
 // Whichever page of a checkpoint the drive loses, the store opens with its whole history, and returns no old data.
 func TestLostDatabasePage(t *testing.T) {
 	t.Parallel()
@@ -133,7 +148,8 @@ func (r *forgetRig) restore(rng *rand.Rand, to *vfstest.Moment) {
 	r.disk.ForgetAll(rng, to)
 }
 
-// A store opens after its drive has lost any of its latest writes, and claims no more than it has.
+// A store opens after its drive has lost any of its latest writes, and claims no more than it has. It only refuses
+// to open if the lost pages include all versions of its state.
 func TestForgetfulDrive(t *testing.T) {
 	t.Parallel()
 	rng, outcomes := seeded(t), make(counts)
@@ -154,6 +170,12 @@ func TestForgetfulDrive(t *testing.T) {
 			} else {
 				r.disk.ForgetSome(rng, since, []float64{0.02, 0.1, 0.5}[n%4-1])
 			}
+			if n%4 != 0 && !r.hasState() {
+				r.expectRefusal()
+				outcomes["no page has the state"]++
+				return
+			}
+
 			got := r.recall(durable)
 			if n%4 == 0 && got != (recollection{last: durable}) {
 				t.Errorf("after a rollback to entry %d, the store has %+v", durable, got)
