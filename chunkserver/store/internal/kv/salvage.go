@@ -147,6 +147,26 @@ func (r *Remains) Paged(b Bucket) bool { return r.paged[b] }
 
 // Each calls fn for the intact values of a bucket, in no particular order, until it fails.
 func (r *Remains) Each(b Bucket, fn func(key, value []byte) error) error {
+	return r.eachPage(b, func(p page) error { return p.each(b, fn) })
+}
+
+// EachBeside is like Each for the pages in which a key has the given value. All values of such a page were current together.
+func (r *Remains) EachBeside(b Bucket, key, value []byte, fn func(key, value []byte) error) error {
+	isWanted := func(e element) bool {
+		found, intact := decode(b.sequence(), e.key, e.value)
+		return intact && bytes.Equal(e.key, key) && bytes.Equal(found, value)
+	}
+
+	return r.eachPage(b, func(p page) error {
+		if !slices.ContainsFunc(p.values(), isWanted) {
+			return nil
+		}
+		return p.each(b, fn)
+	})
+}
+
+// eachPage calls fn for the pages with current values of a bucket, until it fails.
+func (r *Remains) eachPage(b Bucket, fn func(page) error) error {
 	for _, id := range r.pagesOf(b) {
 		p, err := r.page(id)
 		if err != nil {
@@ -155,7 +175,7 @@ func (r *Remains) Each(b Bucket, fn func(key, value []byte) error) error {
 		if p == nil {
 			return fmt.Errorf("%w: page %d has become unreadable", chunk.ErrDamaged, id)
 		}
-		if err := p.each(b, fn); err != nil {
+		if err := fn(p); err != nil {
 			return err
 		}
 	}

@@ -50,6 +50,9 @@ func salvageState(old *kv.Remains) (stateRecords, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := alignWithState(old, original, mirror); err != nil {
+		return nil, err
+	}
 
 	newer, older := original, mirror
 	if isNewer(mirror[mirroredState], original[mirroredState]) {
@@ -88,6 +91,27 @@ func salvageCopies(each func(kv.Bucket, func(key, value []byte) error) error) (o
 		}))
 	}
 	return original, mirror, err
+}
+
+// alignWithState gives each copy the records of bucketJournal that share a page with its keyState.
+//
+// Lost writes can leave several versions of that page in use. Of the journal's records, only keyState shows its age. Older
+// witnesses beside a newer state would confirm an outdated index, and the store would return old data.
+func alignWithState(old *kv.Remains, original, mirror stateRecords) error {
+	err := old.EachBeside(kv.Bucket(bucketJournal), keyState, []byte(original[mirroredState]), func(key, value []byte) error {
+		original[string(bucketJournal.mirrorKey(key))] = string(value)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	return old.EachBeside(bucketMirror, []byte(mirroredState), []byte(mirror[mirroredState]), func(key, value []byte) error {
+		if key[0] == bucketJournal[0] {
+			mirror[string(key)] = string(value)
+		}
+		return nil
+	})
 }
 
 // approximateState completes an incomplete state with the values that earlier checkpoints have left in free pages.

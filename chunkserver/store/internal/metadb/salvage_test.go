@@ -2,6 +2,7 @@ package metadb
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"reflect"
 	"testing"
@@ -97,6 +98,51 @@ func TestNewerCopyWins(t *testing.T) {
 				expectCheckpoint(t, rebuilt, second)
 			}
 		})
+	}
+}
+
+// rootOf returns the first page of a bucket, or of the list of buckets if name is empty.
+func rootOf(t *testing.T, db *DB, name kv.Bucket) (id int64) {
+	must(t, db.KV().View(func(tx *bbolt.Tx) error {
+		bucket := tx.Cursor().Bucket()
+		if name != "" {
+			bucket = tx.Bucket([]byte(name))
+		}
+		id = int64(bucket.Root())
+		return nil
+	}))
+	return id
+}
+
+// Lost writes can leave two versions of the mirror's page in use. The older witnesses would confirm an outdated index.
+func TestWitnessesBelongToTheState(t *testing.T) {
+	const other kv.Bucket = "other"
+	for _, test := range []struct{ older, newer string }{{"aaaaaaaa", "bbbbbbbb"}, {"bbbbbbbb", "aaaaaaaa"}} {
+		db, dir := withExample(t)
+		file, size := openFile(t, dir), int64(db.KV().Info().PageSize)
+		save := func(witnesses string) {
+			c := example()
+			c.Witnesses = []byte(witnesses)
+			must(t, errors.Join(db.Save(c, other.Isolate), db.Confirm()))
+		}
+
+		save(test.older)
+		olderMirror := make([]byte, size)
+		must(t, file.ReadAt(olderMirror, rootOf(t, db, bucketMirror)*size))
+		save(test.newer)
+
+		// Another bucket's page still has the older mirror. Without the list of buckets, only the values identify a page.
+		reused, list := rootOf(t, db, other), rootOf(t, db, "")
+		binary.LittleEndian.PutUint64(olderMirror, uint64(reused))
+		must(t, errors.Join(file.WriteAt(olderMirror, reused*size), file.WriteAt(make([]byte, size), list*size)))
+
+		remains, err := kv.Salvage(file.ReadAt, Sources())
+		must(t, err)
+		saved, err := open(t, t.TempDir(), storeID).RestoreState(remains)
+		must(t, err)
+		if string(saved.Witnesses) != test.newer {
+			t.Errorf("the state has the witnesses %q, want %q", saved.Witnesses, test.newer)
+		}
 	}
 }
 
