@@ -70,7 +70,8 @@
 // replicas move away from chunkservers that are down for long, draining, full or of another class,
 // and toward those that are emptier for their size (load.go). Primaries are balanced within each
 // range (plan.go). A move adds a member, resyncs it, and only then removes one, so it never reduces
-// the number of in-sync replicas. Failures in one class do not delay moves in another.
+// the number of in-sync replicas. Failures in one class do not delay moves in another. A copyset whose
+// target has lagged pauses before its next optional move (pause.go).
 //
 // The members of a copyset are spread over as many zones, machines and journal devices as possible (spread.go). An
 // optional move must improve that spread, or preserve it and improve the balance. A move to the pool's
@@ -173,7 +174,8 @@ type Fleet struct {
 	incompleteOut map[chunk.CopysetID]time.Time // when an incomplete replica was last taken out
 	vetoes        map[chunk.CopysetID]Veto
 
-	refusals map[copyID]refusal // replicas that did not fit (reports.go)
+	refusals map[copyID]refusal            // replicas that did not fit (reports.go)
+	pauses   map[chunk.CopysetID]time.Time // when each copyset may start optional moves again (pause.go)
 
 	// The input for balancing (load.go).
 	space    map[chunk.ChunkserverID]diskSpace
@@ -299,6 +301,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	next = f.permitted(now, next)
 	f.carrySuspects(next)
 	f.recordReleases(now, next)
+	f.recordFailedMoves(now, next)
 	return next, f.waiting
 }
 

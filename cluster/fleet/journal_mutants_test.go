@@ -41,6 +41,8 @@ var journalMutants = []mutants.Mutant{
 		Old: "m.spread < -commonHost/2", New: "m.spread < 0"},
 	{Name: "place a replica behind a hung journal device", File: "spread.go", By: "TestHungJournalDeviceGetsNoReplica",
 		Old: "penalty(p.journalMayHang(d))", New: "0"},
+	{Name: "try one lagging drive after another", File: "spread.go", By: "TestMovesPauseBehindSlowJournalDevice",
+		Old: "case p.paused[config.ID]:", New: "case false:"},
 	{Name: "evict one drive of a slow journal device at a time", File: "disk.go", By: "TestJournalDeviceIsSlow",
 		Old: "sibling := other != id && ", New: "sibling := false && "},
 	{Name: "compare the drives of a journal device with each other", File: "disk.go", By: "TestJournalDeviceIsSlow",

@@ -458,6 +458,32 @@ func TestJournalDeviceIsSlow(t *testing.T) {
 	})
 }
 
+// A pool moves to a class whose drives all lag, except for one. Its copyset does not keep trying one lagging drive after
+// another, and still gets a replica on the healthy drive.
+func TestMovesPauseBehindSlowJournalDevice(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		w.journalDevices = 1
+		w.beginOn(3, 1, 3, 1)
+		for range 12 {
+			cs := w.newChunkserver(0)
+			cs.class, cs.slow = otherClass, sluggish
+			cs.start()
+		}
+		healthy := w.newChunkserver(0)
+		healthy.class, healthy.plain = otherClass, true
+		healthy.start()
+		w.load(10*time.Second, nil)
+
+		w.must(fsm.SetPool{Name: fsm.DefaultPool, Class: otherClass, Confirm: true})
+		w.load(steady, nil) // the leader's commits check the number of configurations
+
+		hasMoved := func() bool { _, inSync, _ := w.roles(healthy); return inSync > 0 }
+		if !w.load(2*time.Hour, hasMoved) {
+			w.fail(calm, "the healthy chunkserver %d has no replica: %v", healthy.id, w.configs())
+		}
+	})
+}
+
 // The last machine without a journal device is ten times slower than the others, and is healthy. It is slow once it
 // takes longer than any hard disk should.
 func TestJournalDeviceMakesNoOtherDriveSlow(t *testing.T) {

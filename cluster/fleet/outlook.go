@@ -34,6 +34,9 @@ type outlook struct {
 	// hung are replicas that have made no progress for hungAfter.
 	hung map[copyID]bool
 
+	// paused are copysets that start no optional move, because their last move has just failed (pause.go).
+	paused map[chunk.CopysetID]bool
+
 	// precedence ranks the chunkservers, best first, for surviving a partition (see rankSurvivors).
 	// It follows from the other fields and the configurations.
 	precedence map[chunk.ChunkserverID]int

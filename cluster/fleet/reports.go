@@ -215,6 +215,9 @@ func (f *Fleet) observe(now time.Time) (changed bool) {
 	if !maps.Equal(o.suspects, f.suspects) {
 		o.suspects, changed = maps.Clone(f.suspects), true
 	}
+	if paused := f.paused(now); !maps.Equal(o.paused, paused) {
+		o.paused, changed = paused, true
+	}
 	var buffer [8]span
 	if spans := f.weigh(buffer[:0], classes); !slices.Equal(o.spans, spans) {
 		o.spans, changed = append(o.spans[:0], spans...), true

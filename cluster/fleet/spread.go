@@ -266,6 +266,8 @@ func (p *placement) move(config chunk.Copyset) (best move, ok bool) {
 		return best, from.draining || !p.mustRation(config, from.id, to.id)
 	case to.space != ample || s.restored:
 		return best, false
+	case p.paused[config.ID]:
+		return best, false
 	case best.misplaced:
 		return best, true
 	case p.degraded[s.class]:
