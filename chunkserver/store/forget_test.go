@@ -11,7 +11,9 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
@@ -91,8 +93,22 @@ func (r *forgetRig) database() []byte {
 	return content
 }
 
-// hasState reports whether any page of index.db, used or free, has a version of the journal's state.
-func (r *forgetRig) hasState() bool { return bytes.Contains(r.database(), []byte("state")) }
+// hasState reports whether any page of index.db, used or free, has an intact version of the journal's state.
+func (r *forgetRig) hasState() (found bool) {
+	file, err := r.disk.Open(indexDBFile)
+	must(r.t, err)
+	remains, err := kv.Salvage(file.ReadAt, metadb.Sources())
+	must(r.t, err)
+
+	for bucket, stateKey := range map[kv.Bucket]string{"journal": "state", "mirror": "jstate"} {
+		search := func(key, _ []byte) error {
+			found = found || string(key) == stateKey
+			return nil
+		}
+		must(r.t, errors.Join(remains.Each(bucket, search), remains.EachUnused(bucket, search)))
+	}
+	return found
+}
 
 // expectRefusal checks that the store does not open, because of corruption.
 func (r *forgetRig) expectRefusal() {
