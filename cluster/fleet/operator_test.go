@@ -68,7 +68,7 @@ func (w *world) examine() []doctor.Finding {
 		if c.Connected {
 			delete(w.replaced, c.ID)
 		} else if !c.Unheard {
-			w.compare(c.ID, time.Duration(c.ReplacedIn)*time.Microsecond)
+			w.compare(c.ID, time.Duration(c.Away)*time.Microsecond, time.Duration(c.ReplacedIn)*time.Microsecond)
 		}
 	}
 	found := doctor.Judge(&e)
@@ -108,9 +108,10 @@ type replacement struct {
 }
 
 // compare makes sure that a chunkserver that stays away is replaced no later than was said. A
-// state without a clock does not keep for how long it has been away.
-func (w *world) compare(id uint64, in time.Duration) {
-	if w.state.State().Clock() == 0 {
+// state without a clock does not keep for how long it has been away. That time is also lost after the state gets its clock.
+func (w *world) compare(id uint64, away, in time.Duration) {
+	leftBeforeClock := w.now-away < w.clockBegan
+	if w.state.State().Clock() == 0 || leftBeforeClock {
 		return
 	}
 	now := replacement{w.now + in, 0, w.tally.Leaders, w.tally.Restored}

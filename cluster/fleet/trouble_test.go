@@ -266,6 +266,9 @@ func (w *world) old() bool {
 // upgradeServers has all metadata servers know the newest format.
 func (w *world) upgradeServers() {
 	w.logf("the metadata has format %d", fsm.Format)
+	if w.state.State().Clock() == 0 {
+		w.clockBegan = w.now
+	}
 	if _, err := w.apply(fsm.Upgrade{Format: fsm.Format}); err != nil {
 		w.fail(accepted, "the format is raised: %v", err)
 	}

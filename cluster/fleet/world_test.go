@@ -102,6 +102,8 @@ type world struct {
 	ranShort   bool         // a chunkserver has reported a lack of space
 	strange    bool         // there may be chunkservers that are refused
 
+	clockBegan time.Duration // when the metadata got its clock
+
 	lagged    map[chunk.ChunkserverID]bool // ever
 	suspected []chunk.ChunkserverID        // as told last
 	replaced  map[uint64]replacement       // by chunkservers that are away
