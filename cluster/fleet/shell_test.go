@@ -207,9 +207,12 @@ func (s *shell) execute(effects replica.Effects) {
 	}
 }
 
-// checkPurge makes sure that a primary whose members keep up does not refuse a purge.
+// checkPurge makes sure that a primary whose members keep up does not refuse a purge. Purges may wait once the primary
+// keeps as many uncommitted entries for a current member as it can.
 func (s *shell) checkPurge(err error) {
-	if r := s.core.Report(); err != nil && s.core.Serving() != 0 && len(r.Lagging)+len(r.Suspects) == 0 && !s.cs.w.aged {
+	r := s.core.Report()
+	mayRefuse := s.core.Serving() == 0 || len(r.Lagging)+len(r.Suspects) > 0 || r.Backlogged || s.cs.w.aged
+	if err != nil && !mayRefuse {
 		s.cs.w.fail(purged, "copyset %d answers a purge with %v: %s", s.id, err, shown(s.core.Config()))
 	}
 }
