@@ -312,6 +312,34 @@ func (l *leader) hasTwo(config chunk.Copyset) bool {
 	return there >= fsm.MinInSync
 }
 
+// A change is one new configuration of a copyset, and how much it counts toward mostSteady.
+type change struct {
+	at     time.Duration
+	weight float64
+}
+
+// checkSteady records a change of a configuration, and limits the rate of such changes. While writes are blocked, the
+// leader retries each member that is not in sync at a fixed interval. The limit then applies to each of those members.
+func (w *world) checkSteady(id chunk.CopysetID, before chunk.Copyset) {
+	weight, inSync := 1.0, len(fleet.InSync(before))
+	if isBlocked := inSync < before.WriteMinimum(); isBlocked {
+		weight /= float64(max(1, len(before.Members)-inSync))
+	}
+
+	recent := slices.DeleteFunc(w.changes[id], func(c change) bool { return w.now-c.at >= steady })
+	recent = append(recent, change{w.now, weight})
+	w.changes[id] = recent
+
+	lately := 0.0
+	for _, c := range recent {
+		lately += c.weight
+	}
+	w.tally.Busiest = max(w.tally.Busiest, int(lately))
+	if lately > mostSteady {
+		w.fail(calm, "copyset %d got %d configurations in %v", id, len(recent), steady)
+	}
+}
+
 // commit has the state take new configurations.
 func (l *leader) commit(next []chunk.Copyset) {
 	w := l.w
@@ -338,14 +366,7 @@ func (l *leader) commit(next []chunk.Copyset) {
 		if n := len(w.decided[config.ID]); n > most && w.now-w.decided[config.ID][n-most] < 10*time.Second {
 			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, most, w.now-w.decided[config.ID][n-most])
 		}
-		lately := 0
-		for i := len(w.decided[config.ID]) - 1; i >= 0 && w.now-w.decided[config.ID][i] < steady; i-- {
-			lately++
-		}
-		w.tally.Busiest = max(w.tally.Busiest, lately)
-		if lately > mostSteady {
-			w.fail(calm, "copyset %d got %d configurations in %v", config.ID, lately, steady)
-		}
+		w.checkSteady(config.ID, before)
 		for _, m := range config.Members {
 			old := before.Member(m.Chunkserver)
 			switch {

@@ -179,6 +179,7 @@ func (s schedule) inWorld(state *fsm.Trial, story *strings.Builder, happen func(
 	w := &world{
 		schedule: s, buffers: spareBuffers.Get().(*buffers), rng: rng, story: story, state: state,
 		cuts: make(map[way]int), homes: make(map[chunk.VolumeID]home), decided: make(map[chunk.CopysetID][]time.Duration), replaced: make(map[uint64]replacement), lagged: make(map[chunk.ChunkserverID]bool),
+		changes:  make(map[chunk.CopysetID][]change),
 		copysets: []int{1, 1, 1, 2, 2, 2, 4, 8}[rng.IntN(8)], replicas: 3, busy: 4, lazy: 2 * time.Minute,
 		replaceAfter: time.Duration(2+rng.IntN(9)) * time.Minute, bulk: []time.Duration{5, 50, 2000}[rng.IntN(3)] * time.Millisecond,
 	}

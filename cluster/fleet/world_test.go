@@ -102,7 +102,8 @@ type world struct {
 	ranShort   bool         // a chunkserver has reported a lack of space
 	strange    bool         // there may be chunkservers that are refused
 
-	clockBegan time.Duration // when the metadata got its clock
+	clockBegan time.Duration                // when the metadata got its clock
+	changes    map[chunk.CopysetID][]change // the new configurations within the last period of steady
 
 	lagged    map[chunk.ChunkserverID]bool // ever
 	suspected []chunk.ChunkserverID        // as told last
