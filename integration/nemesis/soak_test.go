@@ -234,9 +234,11 @@ func (s *soak) spaceReturns() {
 	for _, b := range backups {
 		must(s.t, s.cli(ctx, "backup", "delete", s.repository, b.Backup))
 	}
+	s.ageUnfinishedManifests()
 	must(s.t, s.cli(ctx, "backup", "prune", s.repository, "--keep=1"))
 	if left := allocated(filepath.Join(s.repository, "pieces")); left > 0 {
-		s.t.Errorf("the repository has no backups, but %d bytes of pieces", left)
+		pins, _ := filepath.Glob(filepath.Join(s.repository, "pins", "*"))
+		s.t.Errorf("the repository has no backups, but %d bytes of pieces, and the pins %v", left, pins)
 	}
 
 	var left []string
@@ -258,6 +260,20 @@ func (s *soak) spaceReturns() {
 	})
 	if err != nil {
 		s.t.Fatalf("%v: %s", err, strings.Join(left, ", "))
+	}
+}
+
+// ageUnfinishedManifests makes the manifests that killed backups have left older than a week. Prune keeps their
+// pieces until then.
+func (s *soak) ageUnfinishedManifests() {
+	s.t.Helper()
+	manifests, err := filepath.Glob(filepath.Join(s.repository, "unfinished", "*", "*"))
+	must(s.t, err)
+	s.t.Logf("killed backups have left %d unfinished manifests", len(manifests))
+
+	longAgo := time.Now().AddDate(0, 0, -8)
+	for _, manifest := range manifests {
+		must(s.t, os.Chtimes(manifest, longAgo, longAgo))
 	}
 }
 
