@@ -40,7 +40,7 @@ var decisionMutants = []mutants.Mutant{
 		Old: "&& r.has(lacksRoom) &&", New: "&& false &&"},
 	{Name: "wait for a hung primary between two partitioned members", File: "member.go", By: "TestBlockedByHungPrimary",
 		Old: "m.diverged = reported", New: "m.disk = min(m.disk, stalled)\nm.diverged = reported"},
-	{Name: "count absence from zero", File: "watch.go",
+	{Name: "count absence from zero", File: "watch.go", By: "TestAbsenceOutlastsLeader",
 		Old: "if since := f.metadata(id).Away; since != 0 {", New: "if since := f.metadata(id).Away; since != 0 && f == nil {"},
 	{Name: "try again and again who can't keep up", File: "reports.go",
 		Old: "r.length = min(2*r.length, maxBackoff)", New: "r.length = minBackoff"},

@@ -24,6 +24,21 @@ func TestAwaySinceRegistration(t *testing.T) {
 	}
 }
 
+// A new leader continues to count an absence from the time that its predecessor has recorded.
+func TestAbsenceOutlastsLeader(t *testing.T) {
+	t.Parallel()
+	const left = 1 // on the metadata clock
+	f, now := New(Config{}), time.Now()
+	f.Stir(now)
+	f.clock = clock{shown: left + uint64(time.Minute.Microseconds())}
+	f.known = []fsm.Chunkserver{{ID: 1, Away: left}}
+	f.index()
+
+	if away := f.absence(now, 1); away != time.Minute {
+		t.Errorf("it has been away for %v, want a minute", away)
+	}
+}
+
 // TestLateRegistration: a chunkserver that has given up on a session, and registers on
 // another one, stays connected when the first one is registered after all, and ends.
 func TestLateRegistration(t *testing.T) {
