@@ -108,7 +108,8 @@ type replacement struct {
 }
 
 // compare makes sure that a chunkserver that stays away is replaced no later than was said. A
-// state without a clock does not keep for how long it has been away. That time is also lost after the state gets its clock.
+// state without a clock does not keep for how long it has been away. Once the state has a clock, it records only the
+// part of an absence from then on. So compare skips a chunkserver that has left before that.
 func (w *world) compare(id uint64, away, in time.Duration) {
 	leftBeforeClock := w.now-away < w.clockBegan
 	if w.state.State().Clock() == 0 || leftBeforeClock {

@@ -16,7 +16,7 @@ import (
 // it. The copyset then moves to another drive.
 const movePause = 30 * time.Second
 
-// recordFailedMoves starts the pause of each copyset whose move next gives up because the target has lagged.
+// recordFailedMoves starts the pause of each copyset whose next configuration gives up a move because its target has lagged.
 func (f *Fleet) recordFailedMoves(now time.Time, next []chunk.Copyset) {
 	for _, config := range next {
 		before := f.copysets[config.ID]

@@ -27,7 +27,7 @@ func TestAwaySinceRegistration(t *testing.T) {
 // A new leader continues to count an absence from the time that its predecessor has recorded.
 func TestAbsenceOutlastsLeader(t *testing.T) {
 	t.Parallel()
-	const left = 1 // on the metadata clock
+	const left = 1 // the metadata clock at which the chunkserver went down
 	f, now := New(Config{}), time.Now()
 	f.Stir(now)
 	f.clock = clock{shown: left + uint64(time.Minute.Microseconds())}

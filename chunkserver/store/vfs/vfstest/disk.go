@@ -381,7 +381,7 @@ func sortedKeys[V any](m map[string]V) []string {
 func (d *Disk) Spoil(name string, block int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.settle() // a test may choose the block because a checkpoint has ended
+	d.settle() // a later crash must not undo the checkpoint that has released this block
 	d.bad = sectors{name, block}
 }
 
@@ -434,7 +434,7 @@ func (d *Disk) Poke(name string, off int64, data []byte) {
 	if err != nil {
 		panic(err)
 	}
-	d.settle() // a test may choose the block because a checkpoint has ended
+	d.settle() // a later crash must not undo the checkpoint that has released this block
 	c := change{off: off, n: int64(len(data)), data: slices.Clone(data)}
 	c.apply(node.pages, &node.size)
 	c.apply(node.durable, &node.synced)
