@@ -29,7 +29,7 @@ const (
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "c9345904"
+const lastRelease = "206d75c5"
 
 // targets returns all targets. The random ones share randomBudget. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
