@@ -72,7 +72,7 @@ func (s *Server) submit(r *wire.Request, kinds ...chunk.OpKind) {
 	if err == nil && !slices.Contains(kinds, req.Op.Kind) {
 		err = fmt.Errorf("%w: the caller may not submit a %v operation", chunk.ErrInvalid, req.Op.Kind)
 	}
-	c := s.targetCopyset(r, req.Copyset, cmp.Or(err, s.flattenings.refuse(&req.Op)))
+	c := s.targetCopyset(r, req.Copyset, cmp.Or(err, s.flattenings.refuse(&req.Op), checkFlattenViews(&req.Op)))
 	if c == nil {
 		return
 	}

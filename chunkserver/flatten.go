@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -48,6 +49,15 @@ func (f *flattenings) refuse(op *chunk.Op) error {
 	defer f.mu.Unlock()
 	if f.of[op.Ref.Volume] > 0 {
 		return fmt.Errorf("%w: volume %d is still being flattened", chunk.ErrNotReady, op.Ref.Volume)
+	}
+	return nil
+}
+
+// checkFlattenViews rejects a submitted flatten that could overwrite the clone's own blocks. The operations that the
+// primary derives itself get a more exact check, from store.Store.Lacking.
+func checkFlattenViews(op *chunk.Op) error {
+	if op.Kind == chunk.OpFlatten && slices.ContainsFunc(op.Views, (*chunk.View).MissesFlatten) {
+		return fmt.Errorf("%w: a flatten could change chunk %v, because a view does not see layer %d", chunk.ErrInvalid, op.Ref, chunk.FlattenSeq)
 	}
 	return nil
 }

@@ -352,6 +352,9 @@ func (c Detach) apply(s *State) (any, error) {
 	if !c.Closed && a.Reservation == uuid.Nil { // a disk's reservation keeps the volume by itself
 		s.awaitReconnect(a.Volume, c.Clock)
 	}
+	if !a.ReadOnly {
+		s.cleanHead(a.Volume)
+	}
 	s.purgeAbandoned(a.Volume)
 	return nil, nil
 }

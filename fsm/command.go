@@ -157,6 +157,7 @@ var commands = [...]struct {
 	129: {ConfirmImage{}, 13, 1, ownerMay},
 	130: {RenewReservation{}, 13, 1, neverApplies},
 	131: {RecordTokenUse{}, 13, 1, notByOwner},
+	132: {CancelFlatten{}, 14, 1, notByOwner},
 }
 
 // types is the inverse of commands.

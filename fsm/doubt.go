@@ -34,6 +34,7 @@ func (s *State) doubtImages(v *Volume) {
 	}
 
 	v.Image.Doubtful, v.Image.Revived = true, true
+	v.Image.Kept = false // a draft of the lost history may have written to the head
 	for _, n := range s.snapshotsOf(*v) {
 		n.Doubtful = !n.Hidden
 		put(s, n)
@@ -107,6 +108,7 @@ func (c ConfirmImage) apply(s *State) (any, error) {
 	if n.MadeBy == ByUser { // a system snapshot is no image, so no draft would begin with it
 		v.Image.Doubtful = false
 		put(s, v)
+		s.cleanHead(v.ID)
 	}
 	return []Snapshot{n}, nil
 }

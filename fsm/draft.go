@@ -12,7 +12,7 @@ import (
 )
 
 // A draft is the reservation with which one job writes to an image volume (image.go). SaveDraft turns its content into
-// an image. Every other end, such as an Unreserve or its expiry, only fences the writer.
+// an image. Every other end, such as an Unreserve or its expiry, fences the writer, and then resets the head.
 
 // DefaultKeep is the number of saved images that a save keeps, unless its draft has another.
 const DefaultKeep = 3
@@ -112,7 +112,12 @@ func (c BeginDraft) apply(s *State) (any, error) {
 	if showsSource := base.UUID == uuid.Nil && v.Origin != nil; showsSource {
 		v.Mark = Formatting // so that the job overwrites that content, and cannot save it before
 	}
-	return c.reserve(s, v, base.Name), nil
+
+	draft := c.reserve(s, v, base.Name)
+	if base.UUID != uuid.Nil {
+		s.recordImageUse(v.ID, c.Time)
+	}
+	return draft, nil
 }
 
 func (c BeginDraft) check(s *State) error {
@@ -191,9 +196,25 @@ func (c BeginDraft) canSave(s *State, v Volume, size uint64) error {
 		return err
 	}
 	if size <= v.Size {
-		return s.checkQuota(v.User, 0)
+		return s.checkDraftQuota(v, 0)
 	}
-	return cmp.Or(s.checkQuota(v.User, size-v.Size), s.checkGrowth(v, size))
+	return cmp.Or(s.checkDraftQuota(v, size-v.Size), s.checkGrowth(v, size))
+}
+
+// checkDraftQuota is checkQuota, with advice on how to free the space of the image volume v.
+func (s *State) checkDraftQuota(v Volume, more uint64) error {
+	err := s.checkQuota(v.User, more)
+	if !s.account(v.User).outOfSpace() || s.Format() < cleanHeadFormat {
+		return err
+	}
+
+	path := quote.Argument(v.Path)
+	discarded := "The space of a failed job becomes free by itself, so retry in a few minutes if one has just ended"
+	if v.Image.Revived {
+		discarded = "After a restore of the metadata, the volume keeps its unsaved content until you confirm an image and run localsnap image disable " + path
+	}
+	return refuse(OverQuota, "%v. %s. Otherwise delete old images with localsnap snapshot delete, or the whole volume with localsnap volume delete %s --images --now",
+		err, discarded, path)
 }
 
 // reserve stores v, and its new draft.
@@ -325,6 +346,8 @@ func (s *State) endDrafts() {
 	})
 
 	for _, id := range expired {
-		s.unreserve(s.reservation(id))
+		draft := s.reservation(id)
+		s.unreserve(draft)
+		s.cleanHead(draft.Volume)
 	}
 }

@@ -281,10 +281,12 @@ func (s *State) noteExpiry(e Event, paths []string, outcome expiryOutcome) {
 }
 
 // keepRestored removes the expiry of a volume that a user has restored, because the next Tick would delete it
-// again. It stores v, and returns the value of RestoreFile.
+// again. It gives the user the snapshots back that went to /RecycleBin with v. It stores v, and returns the value of RestoreFile.
 func (s *State) keepRestored(v Volume, now uint64) any {
 	if v.Expiry.At != 0 {
 		s.noteExpiry(Event{Severity: Note, Time: now, Why: "It was restored after its deletion."}, []string{v.Path}, clonesKept)
+	}
+	if v.Expiry.At != 0 || v.Image.On {
 		s.changeMaker(v, ByExpiry, ByUser)
 	}
 

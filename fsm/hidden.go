@@ -51,9 +51,11 @@ func (s *State) hasClones(snapshot uuid.UUID) bool {
 }
 
 // overtakesBackup reports whether c deletes n although backups hold it. The deferred deletion of a shared snapshot
-// does so, because the owner cannot know when an administrator's backup reads that image.
+// does so, because the owner cannot know when an administrator's backup reads that image. From format 14 on, the same
+// holds for each image of an image volume, because backups hold the newest one until their next run.
 func (c DeleteSnapshot) overtakesBackup(s *State, n Snapshot) bool {
-	retiresImage := c.Deferred && !n.Share.IsZero()
+	ofImageVolume := s.Format() >= 14 && n.MadeBy == ByUser && s.volume(n.Volume).Image.On
+	retiresImage := c.Deferred && (ofImageVolume || !n.Share.IsZero())
 	holds := s.held(n)
 	onlyBackups := len(holds) > 0 && !slices.ContainsFunc(holds, Hold.byUser)
 	return retiresImage && onlyBackups

@@ -11,8 +11,8 @@ import (
 )
 
 // An image is a user snapshot from which jobs start. Any volume can have images. An image volume keeps its content
-// only in them. Its head is the workspace of one job at a time, the draft (draft.go). Between drafts, the head may
-// hold the unsaved writes of a job that has failed. Three rules keep those writes from becoming an image:
+// only in them. Its head is the workspace of one job at a time, the draft (draft.go). After a job has failed, the head
+// holds its unsaved writes until it is reset (imagehead.go). Three rules keep those writes from becoming an image:
 //
 //  1. Only a draft can open the head, and only SaveDraft takes a snapshot of it.
 //  2. A draft, a move and the conversion to an ordinary volume first reset the head to an image.
@@ -27,6 +27,10 @@ type ImageState struct {
 
 	Doubtful bool `json:",omitempty"` // the metadata was restored, and the owner has confirmed nothing since
 	Revived  bool `json:",omitempty"` // the head still has the content that it had at that restore
+
+	// From format 14 on.
+	Kept bool   `json:",omitempty"` // the last image was deleted, and the head has its content until the next draft
+	Used uint64 `json:",omitempty"` // when a clone or a draft last began from an image, in microseconds since the epoch
 }
 
 // ConvertToImages makes an idle volume an image volume. It takes a snapshot, which is the first image, and which no
@@ -43,7 +47,8 @@ type ConvertToImages struct {
 	AtActivation bool `json:",omitempty"`
 }
 
-// ConvertFromImages makes an image volume an ordinary one, whose content is that of the newest image.
+// ConvertFromImages makes an image volume an ordinary one, whose content is that of the newest image. Its value is
+// for [WarningOf].
 type ConvertFromImages struct {
 	User string
 	Path string
@@ -109,6 +114,24 @@ func (s *State) NewestImage(v Volume) (Snapshot, bool) {
 		}
 	}
 	return Snapshot{}, false
+}
+
+// isNewestImage reports whether n is the newest image of an image volume.
+func (s *State) isNewestImage(n Snapshot) bool {
+	v := s.volume(n.Volume)
+	if !v.Image.On {
+		return false
+	}
+	newest, _ := s.NewestImage(v)
+	return newest.UUID == n.UUID
+}
+
+// recordImageUse records that a clone or a draft has begun from a snapshot of a volume, if that is an image volume.
+func (s *State) recordImageUse(id chunk.VolumeID, now uint64) {
+	if v := s.volume(id); v.Image.On && s.Format() >= 14 {
+		v.Image.Used = now
+		put(s, v)
+	}
 }
 
 // imageFor returns the image that a job of user gets from the volume at path: the newest one for the owner, and the
@@ -219,15 +242,20 @@ func (c ConvertFromImages) apply(s *State) (any, error) {
 		return nil, refuse(BadStatus, "%s has an unfinished move: finish or cancel that first", v.Path)
 	}
 
-	image, _ := s.NewestImage(v)
+	image, hasImage := s.NewestImage(v)
 	if err := cmp.Or(v.checkConfirmed(), s.canReset(v, image)); err != nil {
 		return nil, err
 	}
 
-	s.resetHead(&v, image)
+	hasContent := hasImage || v.Image.Kept
+	s.resetToNewest(&v)
 	v.Image = ImageState{}
 	put(s, v)
-	return nil, nil
+
+	if hasContent || s.Format() < cleanHeadFormat {
+		return nil, nil
+	}
+	return imageWarning(v.Path + " had no image, so it has no saved content"), nil
 }
 
 // checkPendingImages returns an error if the activation of v cannot make it an image volume, although it should.
@@ -262,49 +290,6 @@ func (s *State) beginImages(v Volume, now uint64) {
 	s.addImage(v, Snapshot{UUID: derive(v.Restored.Snapshot, "image", v), Time: now})
 }
 
-// canReset returns an error if the head of the image volume v cannot be reset to an image. The zero Snapshot stands
-// for an empty volume.
-func (s *State) canReset(v Volume, image Snapshot) error {
-	if draft, exists := s.WritingDisk(v.ID); exists {
-		return refuse(Reserved, "%s has a draft, which is %s: wait for that job, or end its draft with localsnap reservation delete disk:%s", v.Path, draft, draft.UUID)
-	}
-	if err := cmp.Or(v.checkReadable(), v.checkInPlace(), s.checkIdle(v)); err != nil {
-		return err
-	}
-	return s.checkRollbacks(v, image)
-}
-
-// resetHead gives the head of v the content of an image. For the zero Snapshot, it gives it the content with which the
-// volume was created: nothing, or the source of a clone. It keeps no undo snapshot, which would preserve unsaved
-// content. The caller stores v.
-func (s *State) resetHead(v *Volume, image Snapshot) {
-	v.Image.Revived = false
-	if image.UUID == uuid.Nil {
-		image.Size, image.Encrypted = v.Size, v.Encrypted
-		image.Lineage = chunk.NewLineage().Freeze(0) // writes begin at sequence number 1
-	} else if v.Saved == image.UUID {
-		return
-	}
-	s.rewind(v, image, s.mergeGaps(*v, image.Lineage))
-}
-
-// canResetForMove returns an error if v is an image volume whose head cannot be reset before a move copies it.
-func (s *State) canResetForMove(v Volume) error {
-	if !v.Image.On {
-		return nil
-	}
-	image, _ := s.NewestImage(v)
-	return cmp.Or(v.checkConfirmed(), s.canReset(v, image))
-}
-
-// resetForMove keeps the snapshots of a move from holding unsaved content. The caller stores v.
-func (s *State) resetForMove(v *Volume) {
-	if v.Image.On {
-		image, _ := s.NewestImage(*v)
-		s.resetHead(v, image)
-	}
-}
-
 // imageVolume checks the invariants of an image volume.
 func (c *checker) imageVolume(v Volume) {
 	if v.Protection != Unprotected || v.grouped() || v.Schedule != nil || v.Expiry.At != 0 {
@@ -315,5 +300,8 @@ func (c *checker) imageVolume(v Volume) {
 	}
 	if r, written := c.WritingDisk(v.ID); written && !r.IsDraft() {
 		c.fail("image volume %d is reserved by %s, which is not a draft", v.ID, r.UUID)
+	}
+	if v.Image.Kept && (v.Image.Revived || c.count(byReservation, heads(v.ID, writer)) > 0) {
+		c.fail("image volume %d keeps a deleted image in a head that a draft may have changed", v.ID)
 	}
 }

@@ -209,7 +209,7 @@ var automaticSteps = []act{
 // unrelatedCommands have no row, because the states of the table do not affect them.
 var unrelatedCommands = []Command{
 	// These only continue or wrap a command that has a row.
-	Once{}, Resume{}, Pair{}, FlattenProgress{}, PurgeProgress{}, CommitStaged{}, PlanCopy{},
+	Once{}, Resume{}, Pair{}, FlattenProgress{}, CancelFlatten{}, PurgeProgress{}, CommitStaged{}, PlanCopy{},
 	RenewMove{}, ClaimMove{}, StopMove{}, FinishMove{}, RecordTombstones{}, AdoptMove{},
 
 	// These concern the replicas.

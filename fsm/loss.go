@@ -237,6 +237,7 @@ func (s *State) endReservations(fence uint64) {
 	for _, r := range all[Reservation](s) {
 		if s.volume(r.Volume).Loss.Attachment == fence {
 			remove(s, r)
+			s.cleanHead(r.Volume)
 		}
 	}
 }

@@ -24,6 +24,9 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 	switch c := c.(type) {
 	case Delete:
 		v, ok := s.bind(c.User, c.Path, &c.Volume)
+		if ok && c.includesImages(v) {
+			return c, s.jobMayBeEnding(v)
+		}
 		return c, ok && s.deletionObstructed(v, c.Deferred)
 	case CreateSnapshot:
 		v, ok := s.bind(c.User, c.Path, &c.Volume)
@@ -52,6 +55,10 @@ func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
 		return c, s.closingAt(c.User, c.Path)
 	case DeleteSnapshot:
 		n, ok, _ := s.named(c)
+		if ok && s.lastImageAwaitsFence(n) {
+			c.UUID = n.UUID
+			return c, true
+		}
 		if !ok || !c.hides(s, n) {
 			return c, false
 		}
@@ -165,4 +172,29 @@ func (s *State) deletionObstructed(v Volume, deferred bool) bool {
 func (s *State) closingAt(user, path string) bool {
 	v, err := s.liveVolume(user, path)
 	return err == nil && s.mayBeClosing(v)
+}
+
+// lastImageAwaitsFence reports whether n is the last image of a volume whose draft has ended, but still has its writer.
+// The deletion of n would succeed, but the head can keep its content only once that writer is fenced.
+func (s *State) lastImageAwaitsFence(n Snapshot) bool {
+	v := s.volume(n.Volume)
+	return s.withdrawsImage(n) && s.mayBeClosing(v) && len(s.userSnapshots(v)) == 1
+}
+
+// jobMayBeEnding reports whether the remains of a finished job keep the image volume v from being deleted with its
+// images: a client without a reservation, or private copies that have expired.
+func (s *State) jobMayBeEnding(v Volume) bool {
+	refusal, refused := s.checkDiscardWithImages(v).(*Error)
+	if !refused {
+		return false
+	}
+	if refusal.Kind != UnderSnapshot {
+		return refusal.Kind == Occupied && !v.Flattening
+	}
+
+	lasts := func(id chunk.VolumeID) bool {
+		expiry := s.volume(id).Expiry
+		return !expiry.Private || expiry.At > s.Clock()
+	}
+	return !slices.ContainsFunc(s.dependents(v), lasts)
 }

@@ -26,6 +26,9 @@ func (a Account) key() []byte { return []byte(a.User) }
 
 func (a Account) entries() []indexEntry { return nil }
 
+// outOfSpace reports whether the user has reached the quota on used space.
+func (a Account) outOfSpace() bool { return a.SpaceQuota > 0 && a.Space >= a.SpaceQuota }
+
 // SetQuota sets a user's quota on provisioned size.
 type SetQuota struct {
 	User  string
@@ -96,7 +99,7 @@ func (s *State) sizes() map[string]uint64 {
 // checkQuota returns an OverQuota error if the user has reached the quota on used space, or if
 // provisioning more bytes would exceed the size quota. For a snapshot, more is 0.
 func (s *State) checkQuota(user string, more uint64) error {
-	if a := s.account(user); a.SpaceQuota > 0 && a.Space >= a.SpaceQuota {
+	if a := s.account(user); a.outOfSpace() {
 		return refuse(OverQuota, "%s uses %s of disk space and has a quota of %s: delete volumes or snapshots, or ask an administrator to raise the quota%s",
 			user, size.About(a.Space), size.Exact(a.SpaceQuota), s.nameLingering(user))
 	}

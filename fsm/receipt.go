@@ -37,6 +37,8 @@ func WarningOf(value any) string {
 		return string(value)
 	case nameWarning:
 		return string(value)
+	case imageWarning:
+		return string(value)
 	case Adoption:
 		return value.Warning
 	case Task:

@@ -487,6 +487,9 @@ func (c Unreserve) apply(s *State) (any, error) {
 	}
 	s.unreserve(r)
 	s.endPrivateCopy(r)
+	if r.IsDraft() {
+		s.cleanHead(r.Volume)
+	}
 	return nil, nil
 }
 

@@ -29,6 +29,14 @@ func (h Share) IsZero() bool { return !h.All && len(h.Users) == 0 }
 
 func (h Share) includes(user string) bool { return h.All || slices.Contains(h.Users, user) }
 
+// beyond describes the guests of h that other does not include. It returns "" if there are none.
+func (h Share) beyond(other Share) string {
+	if h.All && !other.All {
+		return "all users"
+	}
+	return quoteUsers(slices.DeleteFunc(slices.Clone(h.Users), other.includes))
+}
+
 // ShareSnapshot adds guests to the snapshot identified by UUID, or else by Path and Name. Its value is for
 // [WarningOf].
 type ShareSnapshot struct {
@@ -329,7 +337,7 @@ func (c UnshareSnapshot) apply(s *State) (any, error) {
 	if s.Format() < nameWarningFormat {
 		return nil, nil
 	}
-	return nameWarning(shareWarning(n, warnOfStrangers(c.With, n.Share, rest), warnOfLists(c.With))), nil
+	return nameWarning(shareWarning(n, warnOfStrangers(c.With, n.Share, rest), warnOfLists(c.With), s.warnOfUnshare(n, rest))), nil
 }
 
 // setShare replaces the share of n. If that is a change, it records note, which may be nil.

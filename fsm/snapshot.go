@@ -55,7 +55,7 @@ const (
 	ByRollback Maker = "rollback" // the content before a rollback
 	ByBackup   Maker = "backup"   // created by a backup client, which must also delete it
 	ByMove     Maker = "move"     // see SnapshotMove
-	ByExpiry   Maker = "expiry"   // a user's snapshot, while its disposable clone is in /RecycleBin
+	ByExpiry   Maker = "expiry"   // a user's snapshot, while its disposable clone or its image volume is in /RecycleBin
 )
 
 func (n Snapshot) table() string { return "snapshots" }
@@ -125,7 +125,7 @@ type CreateSnapshot struct {
 }
 
 // DeleteSnapshot deletes the snapshot identified by UUID, or else by Path and Name. Deleting a
-// missing snapshot succeeds.
+// missing snapshot succeeds. Its value is for [WarningOf].
 type DeleteSnapshot struct {
 	User string
 	UUID uuid.UUID
@@ -388,12 +388,17 @@ func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 }
 
 func (c DeleteSnapshot) apply(s *State) (any, error) {
-	n, _, _ := s.named(c) // delete reports the error
+	n, exists, _ := s.named(c) // delete reports the error
 	note := s.noteUnlessRoutine(c.Note, n.Path)
 	if n.Status == SnapshotDeleting && s.Format() >= 12 { // an earlier request has deleted it
 		note = nil
 	}
-	return nil, s.noteSuccess(note, c.delete(s))
+
+	withdraws := exists && s.withdrawsImage(n)
+	if err := s.noteSuccess(note, c.delete(s)); err != nil || !withdraws {
+		return nil, err
+	}
+	return s.succeedImage(n), nil
 }
 
 func (c DeleteSnapshot) delete(s *State) error {

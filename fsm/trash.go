@@ -52,6 +52,9 @@ type Delete struct {
 	// Permanent bypasses /RecycleBin. It requires Volume, so that a repeated command cannot destroy another one.
 	Permanent bool `json:",omitempty" since:"11,refuse"`
 
+	// Images also deletes the images of an image volume. It has no effect on any other volume.
+	Images bool `json:",omitempty" since:"14,refuse"`
+
 	// Note is recorded if the command succeeds, which saves a second log entry.
 	Note *RecordEvents `json:",omitempty" since:"11,drop"`
 }
@@ -109,6 +112,8 @@ func (c Delete) check() error {
 		return refuse(InvalidArgument, "a permanent deletion requires the ID of the volume")
 	case c.Permanent && c.Deferred:
 		return refuse(InvalidArgument, "a deletion cannot be both permanent and deferred")
+	case c.Images && c.Deferred:
+		return refuse(InvalidArgument, "a deletion that includes the images cannot be deferred")
 	}
 	return cmp.Or(checkUser(c.User), checkPath(c.Path))
 }
@@ -137,7 +142,14 @@ func (c Delete) delete(s *State) error {
 		return nil
 	}
 
-	err = s.discard(*f.Volume, s.Time(c.Time, max(s.Clock(), c.Clock)))
+	if c.includesImages(*f.Volume) {
+		if err := s.checkDiscardWithImages(*f.Volume); err != nil {
+			return err
+		}
+		s.discardImages(*f.Volume)
+	}
+
+	err = s.discard(s.volume(f.Volume.ID), s.Time(c.Time, max(s.Clock(), c.Clock)))
 	if e, ok := err.(*Error); ok && e.Kind == UnderSnapshot && c.Deferred {
 		return s.deferDelete(*f.Volume)
 	}
@@ -167,16 +179,20 @@ func (s *State) checkDiscard(v Volume) error {
 	if s.count(bySeq, visible(v.ID)) > 0 {
 		return refuse(UnderSnapshot, "%s has snapshots%s", v.Path, s.alsoInUse(v))
 	}
-	others := s.unlisted(v)
-	if guests := s.guestClones(v.User, others...); guests.exist() {
+	return s.checkUnused(v, s.unlisted(v))
+}
+
+// checkUnused returns an error if v has a client, or if one of the given snapshots of v has a client or a clone that must stay.
+func (s *State) checkUnused(v Volume, snapshots []uuid.UUID) error {
+	if guests := s.guestClones(v.User, snapshots...); guests.exist() {
 		return refuse(UnderSnapshot, "%s cannot be deleted yet: %s", v.Path, guests.explain(v.Path))
 	}
-	for _, id := range others {
+	for _, id := range snapshots {
 		if s.count(byParent, children(id, true)) > 0 {
 			return refuse(UnderSnapshot, "%s%s%s", v.Path, advice.HasClones, s.alsoInUse(v))
 		}
 	}
-	return cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, others))
+	return cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, snapshots))
 }
 
 // alsoInUse returns the end of a refusal whose code, for compatibility, names the snapshots before the clients.

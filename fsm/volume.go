@@ -33,7 +33,7 @@ type Volume struct {
 	Root    chunk.VolumeID // determines chunk placement: the volume's own ID, or the Root of its clone source
 	Seq     chunk.Seq      // sequence number of new writes
 	Lineage chunk.Lineage  // sequence numbers that the head sees
-	Merged  chunk.Seq      `json:",omitempty"` // Seq after the last rollback that has merged gaps; see lineage.go
+	Merged  chunk.Seq      `json:",omitempty"` // Seq after the last rollback that has merged gaps (lineage.go) or emptied the head
 	Skipped chunk.Seq      `json:",omitempty"` // sequence numbers that revivals have jumped over; see Snapshot.Number
 
 	Origin     *Origin   // how a clone was created; kept after flattening

@@ -80,7 +80,7 @@ const (
 	ByUser     Maker = ""
 	BySchedule Maker = "schedule"
 	ByRollback Maker = "rollback" // holds the content from before a rollback
-	ByExpiry   Maker = "expiry"   // a user's snapshot, while its disposable clone is in /RecycleBin
+	ByExpiry   Maker = "expiry"   // a user's snapshot, while its disposable clone or its image volume is in /RecycleBin
 	ByMove     Maker = "move"     // exists while the volume moves to another pool
 	ByBackup   Maker = "backup"   // created by a backup program, which also deletes it
 )

@@ -9,6 +9,9 @@ type Range struct {
 // nor touch; the first starts at 0. A Lineage is immutable: methods return a new one.
 type Lineage []Range
 
+// FlattenSeq is the newest layer in which a flatten stores blocks of the parent. It also holds the clone's first writes.
+const FlattenSeq Seq = 1
+
 // NewLineage returns the lineage of a new volume's head, which sees every layer.
 func NewLineage() Lineage { return Lineage{{0, MaxSeq}} }
 

@@ -43,6 +43,10 @@ func (v *View) Parent() *View { return v.parent }
 // Key returns the view's encoding, which identifies it. [ParseView] decodes it.
 func (v *View) Key() string { return v.key }
 
+// MissesFlatten reports whether v reads from a parent, but does not see [FlattenSeq]. A flatten for such a view would
+// overwrite the clone's own blocks in that layer, and the view would not see the result.
+func (v *View) MissesFlatten() bool { return v.parent != nil && !v.lineage.Sees(FlattenSeq) }
+
 // Depth returns the number of volumes in the view's chain, including its own.
 func (v *View) Depth() int {
 	depth := 0

@@ -116,6 +116,11 @@ func (m *maintenance) flatten(ctx context.Context, id chunk.VolumeID) error {
 	err = parallel(ctx, len(requests), jobWidth, func(ctx context.Context, i int) error {
 		return m.flattenSome(ctx, requests[i], views, work)
 	})
+	if errors.Is(err, chunk.ErrInvalid) && slices.ContainsFunc(views, (*chunk.View).MissesFlatten) {
+		// Each retry would be refused too, and a volume can be neither saved nor deleted during its flatten.
+		_, cancelErr := m.node.Apply(ctx, fsm.CancelFlatten{Volume: id, Time: uint64(time.Now().UnixMicro())})
+		return errors.Join(err, cancelErr)
+	}
 	if err != nil {
 		return err
 	}

@@ -98,7 +98,7 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 					lack.Unknown |= s.Blocks
 				} else if s.Blocks != 0 {
 					if s.From != main {
-						s.To = 1
+						s.To = chunk.FlattenSeq
 					}
 					lack.Sources = append(lack.Sources, s)
 				}

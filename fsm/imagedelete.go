@@ -1,0 +1,98 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/localsnap/localsnap/internal/quote"
+)
+
+// The newest image of an image volume is the volume's content, the base of the next draft, and the source of the next
+// image's guests. Its deletion changes all three, and ending its share changes only the last. Both commands warn
+// about the effects that an owner may not expect.
+
+// An imageWarning is the value of a command that withdraws the content of an image volume. It may be empty.
+type imageWarning string
+
+// withdrawsImage reports whether the deletion of n must be followed by succeedImage.
+func (s *State) withdrawsImage(n Snapshot) bool {
+	return s.Format() >= cleanHeadFormat && s.isNewestImage(n)
+}
+
+// succeedImage updates the head of an image volume whose newest image the present command has deleted. deleted is
+// that image as it was before.
+func (s *State) succeedImage(deleted Snapshot) imageWarning {
+	v := s.volume(deleted.Volume)
+	var warnings []string
+	if _, hasImage := s.NewestImage(v); hasImage {
+		s.cleanHead(v.ID)
+	} else {
+		warnings = append(warnings, "it was the last image, "+s.keepLastImage(v, deleted))
+	}
+
+	draft, _ := s.WritingDisk(v.ID)
+	if draft.Draft.Base == deleted.Name {
+		warnings = append(warnings, "a running job has begun from it and can still save, unless you run localsnap reservation delete disk:"+draft.UUID.String())
+	}
+	if gained := s.inheritedShare(v).beyond(deleted.Share); gained != "" {
+		warnings = append(warnings, "the next save takes its guests from an older image, so it is also shared with "+gained+
+			", unless you give it --with or run localsnap snapshot unshare on that image")
+	}
+	return imageWarning(shareWarning(deleted, warnings...))
+}
+
+// keepLastImage keeps the content of v's last image in the head, if that is possible. No purge can have freed that
+// content, because the present command has deleted the image. The result describes the outcome to the user.
+func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
+	switch {
+	case v.Image.Revived:
+		v.Image.Doubtful = true // or the next move or conversion would empty the head
+		outcome = "and the metadata was restored, so the volume awaits localsnap image confirm again"
+	case s.mayCleanHead(v):
+		s.resetHead(&v, deleted)
+		v.Image.Kept = true
+		outcome = "so jobs and backups find no content, and the next draft erases the volume: to keep the content, run localsnap image disable " + quote.Argument(v.Path)
+	default:
+		outcome = "and a job is using the volume, so the volume is empty unless that job saves"
+	}
+	put(s, v)
+	return outcome
+}
+
+// warnOfUnshare returns a warning if n is the newest image, and loses guests because only rest remains of its share.
+func (s *State) warnOfUnshare(n Snapshot, rest Share) string {
+	lost := n.Share.beyond(rest)
+	if lost == "" || !s.withdrawsImage(n) {
+		return ""
+	}
+	return "it is the newest image, so later saves are no longer shared with " + lost + ", and still build on its content: " +
+		"to withdraw a bad image, run localsnap snapshot delete --deferred " + quote.Argument(n.Path+"@"+n.Name)
+}
+
+func (c Delete) includesImages(v Volume) bool { return c.Images && v.Image.On && v.Trash == nil }
+
+// checkDiscardWithImages is checkDiscard for an image volume whose images go with it.
+func (s *State) checkDiscardWithImages(v Volume) error {
+	snapshots := slices.Concat(s.uuids(bySeq, visible(v.ID)), s.unlisted(v))
+	return cmp.Or(s.checkUnused(v, snapshots), s.checkNoUserHolds(v))
+}
+
+// discardImages deletes the images of v, so that v can move to /RecycleBin. The newest image moves there too, as a system
+// snapshot, so that jobs and backups can use a restored volume at once. If v is in doubt, all its images move, because
+// the owner has not yet said which one is intact.
+func (s *State) discardImages(v Volume) {
+	newest, _ := s.NewestImage(v)
+	for _, id := range s.uuids(bySeq, visible(v.ID)) {
+		n := s.snapshot(id)
+		switch {
+		case n.Status != SnapshotDone:
+			remove(s, n)
+		case n.UUID == newest.UUID || v.Image.Doubtful:
+			n.MadeBy, n.Share, n.Holds = ByExpiry, Share{}, nil
+			put(s, n)
+		default:
+			s.deleteSnapshot(n)
+			remove(s, n) // the purge finds its data through Volume.Dirty
+		}
+	}
+}
