@@ -30,7 +30,7 @@ func TestCompactBackupIgnoresRequests(t *testing.T) {
 
 		must(CheckBackup(bytes.NewReader(after), func(s *State) error {
 			got := contents(s)
-			maps.DeleteFunc(got, func(key, _ string) bool { return key == bucketMeta+" "+metaReceipts })
+			maps.DeleteFunc(got, func(key, _ string) bool { return key == bucketMeta+" "+clientReceipts.metaWeight })
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("format %d (-state +backup):\n%s", format, diff)
 			}

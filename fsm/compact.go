@@ -124,8 +124,10 @@ func startWithoutReceipts(tx *bbolt.Tx) error {
 		return nil
 	}
 
-	if s.meta(metaReceipts) != 0 {
-		s.setMeta(metaReceipts, 0)
+	for _, class := range receiptClasses {
+		if s.meta(class.metaWeight) != 0 {
+			s.setMeta(class.metaWeight, 0)
+		}
 	}
 	_, err := tx.CreateBucket([]byte(bucketReceipts))
 	return err

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 func once(user, key string, c Command) Once {
@@ -116,7 +118,7 @@ func TestEvictionSparesQuietUsers(t *testing.T) {
 	store := func(user string, from, until uint64) {
 		for clock := from; clock < until; clock++ {
 			s.storeReceipt(RequestKey{User: user, Key: fmt.Sprint(clock)}, clock, large)
-			if total := s.meta(metaReceipts); total > maxReceipts {
+			if total := s.meta(clientReceipts.metaWeight); total > maxReceipts {
 				t.Fatalf("the receipts weigh %d", total)
 			}
 		}
@@ -158,5 +160,67 @@ func TestFormat11HasNoReceiptBucket(t *testing.T) {
 	do(t, f, Upgrade{Format: 11}, Tick{Clock: 2 * receiptLife})
 	if ask(t, copyOfState(t, f), func(s *State) (bool, error) { return s.tx.Bucket([]byte(bucketReceipts)) != nil, nil }) {
 		t.Error("the bucket exists")
+	}
+}
+
+func TestAutomaticKeysHaveTheirOwnLimit(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		format        uint64
+		first, flood  string // prefixes of the keys
+		wantFirstKept bool
+	}{
+		"a client's key among automatic ones":   {14, "", idempotency.AutomaticKeyPrefix, true},
+		"an automatic key among a client's":     {14, idempotency.AutomaticKeyPrefix, "", true},
+		"an automatic key among automatic ones": {14, idempotency.AutomaticKeyPrefix, idempotency.AutomaticKeyPrefix, false},
+		"format 13 has one limit":               {13, "", idempotency.AutomaticKeyPrefix, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			trial := NewTrial()
+			_, err := trial.Apply(Upgrade{Format: c.format})
+			must(err)
+			s, large := trial.State(), []byte(strings.Repeat(" ", 99<<10)) // weighs 100
+
+			first := RequestKey{User: "ann", Key: c.first + "first"}
+			s.storeReceipt(first, 0, large)
+			for clock := range uint64(1100) {
+				s.storeReceipt(RequestKey{User: "ann", Key: fmt.Sprint(c.flood, clock)}, clock+1, large)
+			}
+
+			if kept := s.storedReceipt(first) != nil; kept != c.wantFirstKept {
+				t.Errorf("the first receipt is kept: %v", kept)
+			}
+			clientsLostNone := c.format == 14 && c.flood != ""
+			if retention := s.ReceiptRetention(); clientsLostNone != (retention == time.Hour) {
+				t.Errorf("the retention of the clients' keys is %v", retention)
+			}
+		})
+	}
+}
+
+func TestLifeOfAutomaticReceipts(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	older := once("ann", idempotency.AutomaticKeyPrefix+"1", CreateDir{User: "ann", Path: "/d"})
+	newer := once("ann", idempotency.AutomaticKeyPrefix+"2", CreateDir{User: "ann", Path: "/e"})
+	do(t, f, Upgrade{Format: 13}, older, Upgrade{Format: Format}, newer)
+
+	other := copyOfState(t, f)
+	for _, request := range []Once{older, newer} {
+		if _, err := apply(t, other, request); kind(t, err) != Exists {
+			t.Errorf("the late copy of %s: %v", request.Key, err)
+		}
+	}
+
+	must(CheckBackup(bytes.NewReader(compactBackup(f)), func(s *State) error {
+		if weight := s.meta(automaticReceipts.metaWeight); weight != 0 {
+			t.Errorf("the receipts of a backup weigh %d", weight)
+		}
+		return nil
+	}))
+
+	do(t, f, Tick{Clock: 2 * receiptLife})
+	if receiptOf(t, f, older) != nil || receiptOf(t, f, newer) != nil {
+		t.Error("a receipt has not expired")
 	}
 }

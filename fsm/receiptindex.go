@@ -20,9 +20,11 @@ func (s *State) indexReceipts() *receiptIndex {
 		return index
 	}
 
-	for key := range s.receiptEntries(prefixReceipt) {
-		clock, id := splitReceiptKey(key[ownerLen:])
-		index.add(id, clock)
+	for _, class := range receiptClasses {
+		for key := range s.receiptEntries(class.receiptPrefix) {
+			clock, id := splitReceiptKey(key[ownerLen:])
+			index.add(id, clock)
+		}
 	}
 	return index
 }

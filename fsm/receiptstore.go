@@ -9,6 +9,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 // Receipts have a bucket of their own, and use none of the shared indexes. Nearly every request adds one, so they
@@ -17,30 +19,63 @@ import (
 //	'r' | owner | u64 clock | receipt ID -> receiptRecord as JSON; from format 13 on also a newline and the message
 //	'w' | owner                          -> u64 weight of the owner's receipts, if not 0
 //
+// From format 14 on, the receipts of automatic keys have the prefixes 'a' and 'v' instead.
+//
 // The owner is a hash of the user's name. A receipt weighs 1, and 1 more for each full KiB of its record, so
 // that the limit on the weight also bounds the memory. The message has a limit of its own.
 const (
 	bucketReceipts = "receipts"
 
-	prefixReceipt = "r"
-	prefixWeight  = "w"
-	ownerLen      = 16
+	ownerLen = 16
 
-	metaReceipts   = "receipts"   // the weight of all receipts
-	metaEvictedAt  = "evicted"    // the cluster clock at the last eviction
+	metaEvictedAt  = "evicted"    // the cluster clock at the last eviction of clients' receipts
 	metaEvictedAge = "evictedAge" // the age of the youngest receipt that this eviction has dropped
 )
 
 const (
 	receiptLife = uint64(time.Hour / time.Microsecond)
-	maxReceipts = 100_000 // by weight
+	maxReceipts = 100_000 // by weight, for each receiptClass
 
 	// evictionBatch is the weight that an eviction frees below the limit. An eviction reads the weights of
 	// all users, which would be too slow for each request.
 	evictionBatch = 100
-	// maxExpiredReceipts bounds the work of one Tick. The next Tick continues.
+	// maxExpiredReceipts bounds the work of one Tick on one class. The next Tick continues.
 	maxExpiredReceipts = 5000
 )
+
+// A receiptClass is a set of receipts with a limit of its own. A new receipt evicts only receipts of its class.
+type receiptClass struct {
+	receiptPrefix string
+	weightPrefix  string
+	metaWeight    string // names the weight of the whole class
+}
+
+var (
+	// clientReceipts belong to the keys that clients have chosen.
+	clientReceipts = receiptClass{receiptPrefix: "r", weightPrefix: "w", metaWeight: "receipts"}
+	// automaticReceipts belong to the keys that a load balancer or a follower has added.
+	automaticReceipts = receiptClass{receiptPrefix: "a", weightPrefix: "v", metaWeight: "automaticReceipts"}
+
+	receiptClasses = []receiptClass{clientReceipts, automaticReceipts}
+)
+
+// automaticReceiptFormat is the first format with automaticReceipts.
+const automaticReceiptFormat = 14
+
+// receiptClassOf returns the class of a new receipt.
+func (s *State) receiptClassOf(key RequestKey) receiptClass {
+	if s.Format() >= automaticReceiptFormat && idempotency.IsAutomaticKey(key.Key) {
+		return automaticReceipts
+	}
+	return clientReceipts
+}
+
+// isReceiptKey tells the keys of receipts from those of weights.
+func isReceiptKey(key []byte) bool {
+	return slices.ContainsFunc(receiptClasses, func(class receiptClass) bool {
+		return bytes.HasPrefix(key, []byte(class.receiptPrefix))
+	})
+}
 
 // A receiptID is a hash of a user's name and an idempotency key.
 type receiptID [16]byte
@@ -51,8 +86,8 @@ func (k RequestKey) hashes() (owner string, id receiptID) {
 	return string(user[:ownerLen]), receiptID(both[:])
 }
 
-func receiptKey(owner string, clock uint64, id receiptID) []byte {
-	return []byte(prefixReceipt + owner + number(clock) + string(id[:]))
+func (class receiptClass) key(owner string, clock uint64, id receiptID) []byte {
+	return []byte(class.receiptPrefix + owner + number(clock) + string(id[:]))
 }
 
 // splitReceiptKey parses the part of a receipt's key that follows the owner.
@@ -72,26 +107,33 @@ func (s *State) storedReceipt(key RequestKey) []byte {
 	if !known {
 		return nil
 	}
-	return s.bucket(bucketReceipts).Get(receiptKey(owner, clock, id))
+
+	// The key does not determine the class, because its receipt may be older than the upgrade to format 14.
+	for _, class := range receiptClasses {
+		if data := s.bucket(bucketReceipts).Get(class.key(owner, clock, id)); data != nil {
+			return data
+		}
+	}
+	return nil
 }
 
 // storeReceipt adds an encoded receipt. It evicts others first, so that it never evicts the new one.
 func (s *State) storeReceipt(key RequestKey, clock uint64, data []byte) {
-	weight := receiptWeight(data)
-	if excess := int(s.meta(metaReceipts)) + weight - maxReceipts; excess > 0 {
-		s.evictReceipts(excess+evictionBatch, clock)
+	class, weight := s.receiptClassOf(key), receiptWeight(data)
+	if excess := int(s.meta(class.metaWeight)) + weight - maxReceipts; excess > 0 {
+		s.evictReceipts(class, excess+evictionBatch, clock)
 	}
 
 	owner, id := key.hashes()
-	must(s.bucket(bucketReceipts).Put(receiptKey(owner, clock, id), data))
+	must(s.bucket(bucketReceipts).Put(class.key(owner, clock, id), data))
 	s.receipts.add(id, clock)
-	s.addReceiptWeight(owner, weight)
+	s.addReceiptWeight(class, owner, weight)
 }
 
-func (s *State) addReceiptWeight(owner string, weight int) {
-	s.setMeta(metaReceipts, uint64(int(s.meta(metaReceipts))+weight))
+func (s *State) addReceiptWeight(class receiptClass, owner string, weight int) {
+	s.setMeta(class.metaWeight, uint64(int(s.meta(class.metaWeight))+weight))
 
-	receipts, key := s.bucket(bucketReceipts), []byte(prefixWeight+owner)
+	receipts, key := s.bucket(bucketReceipts), []byte(class.weightPrefix+owner)
 	if data := receipts.Get(key); data != nil {
 		weight += int(fromNumber(data))
 	}
@@ -119,8 +161,8 @@ type receiptHolder struct {
 	weight int
 }
 
-func (s *State) receiptHolders() (holders []receiptHolder) {
-	for owner, weight := range s.receiptEntries(prefixWeight) {
+func (s *State) receiptHolders(class receiptClass) (holders []receiptHolder) {
+	for owner, weight := range s.receiptEntries(class.weightPrefix) {
 		holders = append(holders, receiptHolder{string(owner), int(fromNumber(weight))})
 	}
 	return holders
@@ -128,14 +170,14 @@ func (s *State) receiptHolders() (holders []receiptHolder) {
 
 // dropReceipts deletes an owner's receipts from the oldest on. It stops when it has freed the wanted weight, or at a
 // receipt that is newer than the cutoff. It returns the freed weight, and the clock of the last deleted receipt.
-func (s *State) dropReceipts(owner string, wanted int, cutoff uint64) (freed int, newest uint64) {
+func (s *State) dropReceipts(class receiptClass, owner string, wanted int, cutoff uint64) (freed int, newest uint64) {
 	var dropped [][]byte
-	for rest, data := range s.receiptEntries(prefixReceipt + owner) {
+	for rest, data := range s.receiptEntries(class.receiptPrefix + owner) {
 		clock, id := splitReceiptKey(rest)
 		if freed >= wanted || clock > cutoff {
 			break
 		}
-		dropped = append(dropped, receiptKey(owner, clock, id))
+		dropped = append(dropped, class.key(owner, clock, id))
 		s.receipts.remove(id)
 		freed += receiptWeight(data)
 		newest = clock
@@ -147,27 +189,33 @@ func (s *State) dropReceipts(owner string, wanted int, cutoff uint64) (freed int
 	for _, key := range dropped { // a deletion would have invalidated the cursor above
 		must(s.bucket(bucketReceipts).Delete(key))
 	}
-	s.addReceiptWeight(owner, -freed)
+	s.addReceiptWeight(class, owner, -freed)
 	return freed, newest
 }
 
 // expireReceipts deletes the receipts that have reached the end of their life.
 func (s *State) expireReceipts() {
-	if s.meta(metaReceipts) == 0 || s.Clock() < receiptLife {
+	for _, class := range receiptClasses {
+		s.expireReceiptsOf(class)
+	}
+}
+
+func (s *State) expireReceiptsOf(class receiptClass) {
+	if s.meta(class.metaWeight) == 0 || s.Clock() < receiptLife {
 		return
 	}
 
 	budget, cutoff := maxExpiredReceipts, s.Clock()-receiptLife
-	for _, holder := range s.receiptHolders() {
-		freed, _ := s.dropReceipts(holder.owner, budget, cutoff)
+	for _, holder := range s.receiptHolders(class) {
+		freed, _ := s.dropReceipts(class, holder.owner, budget, cutoff)
 		budget -= freed
 	}
 }
 
 // evictReceipts frees a weight. It takes the oldest receipts of the users with the most, so that a busy user does not
 // shorten the protection of the others.
-func (s *State) evictReceipts(wanted int, clock uint64) {
-	holders := s.receiptHolders()
+func (s *State) evictReceipts(class receiptClass, wanted int, clock uint64) {
+	holders := s.receiptHolders(class)
 	slices.SortStableFunc(holders, func(a, b receiptHolder) int { return cmp.Compare(b.weight, a.weight) })
 
 	// Lower a ceiling until the weight above it is enough.
@@ -182,19 +230,23 @@ func (s *State) evictReceipts(wanted int, clock uint64) {
 
 	var youngest uint64
 	for _, holder := range holders[:affected] {
-		freed, newest := s.dropReceipts(holder.owner, min(wanted, holder.weight-ceiling), math.MaxUint64)
+		freed, newest := s.dropReceipts(class, holder.owner, min(wanted, holder.weight-ceiling), math.MaxUint64)
 		youngest = max(youngest, newest)
 		wanted -= freed
 		if wanted <= 0 {
 			break
 		}
 	}
-	s.setMeta(metaEvictedAt, clock)
-	s.setMeta(metaEvictedAge, clock-min(clock, youngest))
+
+	if class == clientReceipts {
+		s.setMeta(metaEvictedAt, clock)
+		s.setMeta(metaEvictedAge, clock-min(clock, youngest))
+	}
 }
 
 // ReceiptRetention returns how long the state keeps the receipts of the busiest user. If the limit on their number
 // has evicted some within the last hour, that is their age. Otherwise it is an hour, or 0 before format 12.
+// From format 14 on, it considers only the keys that clients have chosen.
 func (s *State) ReceiptRetention() time.Duration {
 	if s.Format() < receiptFormat {
 		return 0
@@ -213,17 +265,23 @@ func (c *checker) receiptWeights() {
 		return
 	}
 
+	for _, class := range receiptClasses {
+		c.receiptWeightsOf(class)
+	}
+}
+
+func (c *checker) receiptWeightsOf(class receiptClass) {
 	byOwner, total := map[string]int{}, 0
-	for key, data := range c.receiptEntries(prefixReceipt) {
+	for key, data := range c.receiptEntries(class.receiptPrefix) {
 		byOwner[string(key[:ownerLen])] += receiptWeight(data)
 		total += receiptWeight(data)
 	}
 
 	recorded := map[string]int{}
-	for _, holder := range c.receiptHolders() {
+	for _, holder := range c.receiptHolders(class) {
 		recorded[holder.owner] = holder.weight
 	}
-	if !maps.Equal(byOwner, recorded) || uint64(total) != c.meta(metaReceipts) {
+	if !maps.Equal(byOwner, recorded) || uint64(total) != c.meta(class.metaWeight) {
 		c.fail("the recorded weights differ from the receipts, which weigh %d", total)
 	}
 }

@@ -35,7 +35,7 @@ func (s *State) topic(kind string, objects ...string) string {
 func withoutWording(bucket string, key, value []byte) []byte {
 	switch bucket {
 	case bucketReceipts:
-		if bytes.HasPrefix(key, []byte(prefixReceipt)) {
+		if isReceiptKey(key) {
 			record, _ := splitReceipt(value)
 			return record
 		}

@@ -26,6 +26,7 @@ var imports = map[string][]string{
 		"fsm",
 		"internal/hangup",
 		"internal/hosts",
+		"internal/idempotency",
 		"internal/inprocess",
 		"internal/inventory",
 		"internal/poll",
@@ -51,6 +52,7 @@ var imports = map[string][]string{
 		"fsm",
 		"internal/backuplimit",
 		"internal/copyspace",
+		"internal/idempotency",
 		"internal/inventory",
 		"internal/poll",
 		"internal/purpose",
@@ -111,6 +113,7 @@ var imports = map[string][]string{
 	// For outside programs: pulls in only helpers that need nothing but the standard library.
 	"api/client": {
 		"internal/hosts",
+		"internal/idempotency",
 		"internal/transient",
 	},
 	// An ordinary client of the cluster.
@@ -261,6 +264,7 @@ var imports = map[string][]string{
 		"chunkserver/sleep",
 		"cluster/durable",
 		"internal/program",
+		"internal/quote",
 		"internal/tunnel",
 	},
 	"chunkserver/gateway": {
@@ -955,6 +959,7 @@ var imports = map[string][]string{
 		"cluster/durable",
 		"cluster/retention",
 		"internal/advice",
+		"internal/idempotency",
 		"internal/inventory",
 		"internal/memfile",
 		"internal/paths",
@@ -1048,6 +1053,7 @@ var imports = map[string][]string{
 	"internal/flock":         {},
 	"internal/hangup":        {},
 	"internal/hosts":         {},
+	"internal/idempotency":   {},
 	"internal/inprocess":     {},
 	"internal/memfile":       {},
 	"internal/transient":     {},

@@ -1,0 +1,26 @@
+// Package idempotency has the conventions by which clients, load balancers and servers repeat an API request safely.
+// An attempt is one transmission of a request. docs/api/retries.md describes the rules.
+package idempotency
+
+import "strings"
+
+// AutomaticKeyPrefix begins each idempotency key that a load balancer or a follower adds to a request without one.
+// deploy/haproxy.cfg has the same text. The state machine depends on it, so it must never change.
+const AutomaticKeyPrefix = "localsnap-auto-"
+
+// IsAutomaticKey reports whether an idempotency key has the reserved prefix.
+func IsAutomaticKey(key string) bool { return strings.HasPrefix(key, AutomaticKeyPrefix) }
+
+// HeaderNoEffect marks a reply with code -4 whose attempt has changed nothing, and never will. Without this header,
+// the outcome of such an attempt is unknown.
+const HeaderNoEffect = "Localsnap-No-Effect"
+
+// IsQuery reports whether an action is read-only for all parameters. The action's name declares that.
+func IsQuery(action string) bool {
+	for _, verb := range []string{"List", "Get", "Check"} {
+		if strings.HasPrefix(action, verb) {
+			return true
+		}
+	}
+	return action == "Children"
+}
