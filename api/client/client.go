@@ -31,6 +31,8 @@
 // effect once, even if an abandoned attempt arrives after the call has returned. That needs metadata format 12.
 // Other requests can be repeated with the same result, except that [Client.TransferLeadership] without an ID moves
 // the leadership again.
+//
+// If a change fails although one of its attempts may have taken effect, the error wraps [ErrUnknownOutcome].
 package client
 
 import (
@@ -53,6 +55,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/hosts"
+	"github.com/localsnap/localsnap/internal/idempotency"
 	"github.com/localsnap/localsnap/internal/transient"
 )
 
@@ -258,15 +261,25 @@ func get[R any, P interface {
 	return reply, err
 }
 
-// do sends a request, and repeats it if the token was replaced.
+// do makes one call.
 func (c *Client) do(ctx context.Context, action string, request any, reply headed) error {
 	if err := c.checkFormat(ctx, action, reflect.ValueOf(request)); err != nil {
 		return err
 	}
 
+	var made attempts
+	err := c.sendWithToken(ctx, &made, action, request, reply)
+	if idempotency.IsQuery(action) {
+		return err
+	}
+	return made.explain(err)
+}
+
+// sendWithToken sends a request, and repeats it if the token was replaced.
+func (c *Client) sendWithToken(ctx context.Context, made *attempts, action string, request any, reply headed) error {
 	key := uuid.NewString()
 	used := c.token()
-	err := c.send(ctx, action, key, request, reply)
+	err := c.send(ctx, made, action, key, request, reply)
 	if c.ReloadToken == nil || !Refused(err, InvalidUser) {
 		return err
 	}
@@ -275,7 +288,7 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 		return err
 	}
 	c.reloaded.Store(&token)
-	return c.send(ctx, action, key, request, reply)
+	return c.send(ctx, made, action, key, request, reply)
 }
 
 func (c *Client) token() string {
@@ -286,7 +299,7 @@ func (c *Client) token() string {
 }
 
 // send sends a request and retries it as the package comment describes.
-func (c *Client) send(ctx context.Context, action, key string, request any, reply headed) error {
+func (c *Client) send(ctx context.Context, made *attempts, action, key string, request any, reply headed) error {
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
@@ -300,7 +313,7 @@ func (c *Client) send(ctx context.Context, action, key string, request any, repl
 	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
-		err := c.try(ctx, c.servers[current%uint64(len(c.servers))], path+"?"+query, header, reply)
+		err := c.try(ctx, made, c.servers[current%uint64(len(c.servers))], path+"?"+query, header, reply)
 		var again *retryable
 		if !errors.As(err, &again) {
 			if err != nil {
@@ -352,10 +365,10 @@ func (e *retryable) Error() string { return e.err.Error() }
 func (e *retryable) Unwrap() error { return e.err }
 
 // try sends a request to one server. target is the path and the query of its URL.
-func (c *Client) try(ctx context.Context, server, target string, header http.Header, reply headed) error {
+func (c *Client) try(ctx context.Context, made *attempts, server, target string, header http.Header, reply headed) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, server+target, nil)
+	r, err := http.NewRequestWithContext(made.begin(ctx), http.MethodGet, server+target, nil)
 	if err != nil {
 		return err
 	}
@@ -368,9 +381,18 @@ func (c *Client) try(ctx context.Context, server, target string, header http.Hea
 		return fmt.Errorf("%s does not use TLS: use an http:// URL and no client certificate", server)
 	}
 	if err != nil {
+		made.unanswered(err)
 		return &retryable{err}
 	}
 	defer response.Body.Close()
+
+	err = c.read(server, response, reply)
+	made.answered(isConclusive(response, err))
+	return err
+}
+
+// read reads the body of a response, and calls parse.
+func (c *Client) read(server string, response *http.Response, reply headed) error {
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxReply+1))
 	if err != nil {
 		return &retryable{fmt.Errorf("read reply from %s: %w", server, err)}

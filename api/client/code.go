@@ -127,6 +127,9 @@ func Refused(err error, code Code) bool {
 // IsFinalRefusal reports whether err is or wraps the cluster's decision against a request, which therefore had no effect.
 // After any other error, including the codes [Stopped] and [Internal], the request may have taken effect.
 func IsFinalRefusal(err error) bool {
+	if errors.Is(err, ErrUnknownOutcome) {
+		return false
+	}
 	reply, replied := errors.AsType[*Error](err)
 	return replied && reply.Code != Stopped && reply.Code != Internal
 }

@@ -73,7 +73,7 @@ func (c *Client) GetQuorum(ctx context.Context) (QuorumReply, error) {
 	for i, server := range c.servers {
 		calls.Go(func() {
 			r := result{server: i}
-			r.err = c.try(ctx, server, "/quorum", http.Header{}, &r.reply)
+			r.err = c.try(ctx, new(attempts), server, "/quorum", http.Header{}, &r.reply)
 			results <- r
 		})
 	}
