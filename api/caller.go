@@ -228,7 +228,7 @@ func (s *service) verify(ctx context.Context, c access.Caller) (access.Caller, e
 		return c, apierror.Unauthenticated("the request was forwarded by a server that is not a member of the cluster")
 	case err != nil:
 		s.log.Warn("api: cannot verify a forwarding server", "err", err)
-		return c, apierror.New(client.Stopped, "the leader cannot reach the server that forwarded the request; nothing was done")
+		return c, apierror.NoEffect("the leader cannot reach the server that forwarded the request")
 	}
 	return access.Caller{User: fsm.Root, Admin: true}, nil
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
@@ -37,5 +36,5 @@ func (s *service) checkCluster(named string) error {
 	if own == uuid.Nil || own.String() == named {
 		return nil
 	}
-	return apierror.New(client.Stopped, "this server belongs to cluster %s, but the node to %.40q: run localsnap doctor; nothing was done", own, named)
+	return apierror.NoEffect("this server belongs to cluster %s, but the node to %.40q: run localsnap doctor", own, named)
 }

@@ -1,17 +1,15 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
@@ -65,67 +63,64 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 	return min(left, s.timeout), true
 }
 
-// A forwarding is a request that a follower passes to the leader.
-type forwarding struct {
-	call     call
-	original *http.Request
-	action   actions.Action
-	id       string
-	key      string // the idempotency key, or ""
-	who      access.Caller
-}
-
-// forward sends a request to the leader at address and relays the reply. On error nothing has been
-// written to w. The error is cluster.ErrNotLeader if the request certainly had no effect, and
-// cluster.ErrUnknown if it may have.
-func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, f forwarding) error {
+// forward sends a request to the leader at address and relays the reply. On error nothing has been written to w.
+// The error is cluster.ErrNotLeader if the request has not reached a leader, and cluster.ErrUnknown if it may have
+// taken effect. A reply with code -4 becomes an error too.
+func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, p *pendingRequest) error {
 	ctx, abandon := context.WithCancelCause(ctx)
 	defer abandon(nil)
 
-	request, err := f.call.copyFor(ctx, address)
+	request, err := p.copyFor(ctx, address)
 	if err != nil {
 		return fmt.Errorf("forward to %s: %w", address, err)
 	}
-	request.Header.Set(headerRequestID, f.id)
-	request.Header[headerQuery] = f.original.Header[headerQuery]
-	if f.key != "" {
-		request.Header.Set(headerForwardedKey, f.key)
-	}
-	vouch(request.Header, f.who)
-	nameSender(request.Header, f.original)
-	if deadline, ok := ctx.Deadline(); ok {
-		request.Header.Set(headerForwarded, time.Until(deadline).String())
-	}
-
-	response, err := s.awaitLeader(request, f.action, abandon)
+	response, err := s.awaitLeader(request, p.Action, abandon)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
-	if response.StatusCode == http.StatusMisdirectedRequest {
-		return fmt.Errorf("forward to %s: %w", address, cluster.ErrNotLeader)
-	}
-	if err := f.call.checkReply(response); err != nil {
+	if err := cmp.Or(response.failure(), p.call.checkReply(response.Response)); err != nil {
 		return err
 	}
+
 	for _, name := range []string{"Content-Type", "Content-Length", "Retry-After", "WWW-Authenticate", headerRequestID} {
 		if value := response.Header.Get(name); value != "" {
 			w.Header().Set(name, value)
 		}
 	}
 	w.WriteHeader(response.StatusCode)
-	if _, err := io.Copy(w, response.Body); err != nil {
-		s.log.Warn("api: forwarded reply was truncated", "request", f.id, "leader", address, "err", err)
+	if err := response.copyBody(w); err != nil {
+		s.log.Warn("api: forwarded reply was truncated", "request", p.id, "leader", address, "err", err)
 	}
 	return nil
+}
+
+// copyFor returns the HTTP request that forwards p to the leader at address.
+func (p *pendingRequest) copyFor(ctx context.Context, address string) (*http.Request, error) {
+	request, err := p.call.copyFor(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+
+	request.Header.Set(headerRequestID, p.id)
+	request.Header[headerQuery] = p.original.Header[headerQuery]
+	if p.key != "" {
+		request.Header.Set(headerForwardedKey, p.key)
+	}
+	vouch(request.Header, p.who)
+	nameSender(request.Header, p.original)
+	if deadline, ok := ctx.Deadline(); ok {
+		request.Header.Set(headerForwarded, time.Until(deadline).String())
+	}
+	return request, nil
 }
 
 // errDeposed ends the wait for a server that is no longer the leader.
 var errDeposed = errors.New("another server has become the leader")
 
-// awaitLeader sends a request, and waits for the start of the reply. If the leader changes meanwhile, it calls
-// abandon, which must cancel the request. Its errors are those of forward.
-func (s *service) awaitLeader(request *http.Request, action actions.Action, abandon context.CancelCauseFunc) (*http.Response, error) {
+// awaitLeader sends a request, and waits for the reply. If the leader changes meanwhile, it calls abandon, which must
+// cancel the request. Its errors are those of forward.
+func (s *service) awaitLeader(request *http.Request, action actions.Action, abandon context.CancelCauseFunc) (leaderReply, error) {
 	watching, stop := context.WithCancel(request.Context())
 	var watcher sync.WaitGroup
 	if !action.Deposes {
@@ -135,12 +130,12 @@ func (s *service) awaitLeader(request *http.Request, action actions.Action, aban
 			}
 		})
 	}
-	response, err := s.peers.Do(request)
+	response, err := fetchReply(s.peers, request)
 	stop()
 	watcher.Wait()
 
 	deposed := errors.Is(context.Cause(request.Context()), errDeposed)
-	if deposed && err == nil { // the reply has just begun, but its body can no longer be read
+	if deposed && response.continues() { // the rest of the body can no longer be read
 		err = errors.Join(errDeposed, response.Body.Close())
 	}
 	if err == nil {
@@ -148,12 +143,10 @@ func (s *service) awaitLeader(request *http.Request, action actions.Action, aban
 	}
 
 	failure, isNetwork := errors.AsType[*net.OpError](err)
-	neverSent := isNetwork && failure.Op == "dial"
-	repeatable := deposed && action.Query
-	if neverSent || repeatable {
-		return nil, fmt.Errorf("%w: %w", cluster.ErrNotLeader, err)
+	if neverSent := isNetwork && failure.Op == "dial"; neverSent {
+		return leaderReply{}, fmt.Errorf("%w: %w", cluster.ErrNotLeader, err)
 	}
-	return nil, fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
+	return leaderReply{}, fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
 }
 
 // awaitSuccessor waits until another server than the one at address leads, and then for handoverGrace. It returns
@@ -172,7 +165,5 @@ func (s *service) awaitSuccessor(ctx context.Context, address string) bool {
 // misdirected replies to a forwarded request that this server is not the leader, or is stopping,
 // and has not executed it.
 func (s *service) misdirected(w http.ResponseWriter, id string) {
-	s.write(w, http.StatusMisdirectedRequest, id, &client.Reply{
-		Code: client.Stopped, Detail: "this server is not the leader, or is stopping; nothing was done",
-	})
+	s.answer(w, http.StatusMisdirectedRequest, id, "", nil, errMisdirected)
 }

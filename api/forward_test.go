@@ -220,12 +220,12 @@ func TestLeaderDiesWithTheRequest(t *testing.T) {
 	}
 }
 
-// A truncated reply is not relayed as complete.
+// A truncated reply that is too long to hold back is not relayed as complete.
 func TestReplyIsCutOff(t *testing.T) {
 	t.Parallel()
 	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Length", "1000")
-		fmt.Fprint(w, `{"Code":"0"`)
+		w.Header().Set("Content-Length", fmt.Sprint(2*maxHeldReply))
+		fmt.Fprint(w, `{"Code":"0"`, strings.Repeat(" ", maxHeldReply))
 	}))
 	defer leader.Close()
 	follower := &member{}

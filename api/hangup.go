@@ -3,12 +3,11 @@ package api
 import (
 	"net/http"
 
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/internal/hangup"
 )
 
-var errHungUp = apierror.New(client.Stopped, "the client has closed the connection; nothing was done")
+var errHungUp = apierror.NoEffect("the client has closed the connection")
 
 // hungUp reports whether the sender of r has closed its connection. Such a sender has given up on the request, and
 // may have repeated it elsewhere.

@@ -16,6 +16,9 @@ const (
 	// headerForwardedKey replaces headerIdempotencyKey between servers. net/http would repeat a POST that has
 	// the standard header, although a leader before format 12 would execute both copies.
 	headerForwardedKey = "Localsnap-Idempotency-Key"
+
+	// receiptFormat is the first metadata format in which a key has an effect.
+	receiptFormat = 12
 )
 
 // idempotencyKey returns the key of r. It returns "" if r has none, or if the action takes none.
@@ -34,4 +37,16 @@ func idempotencyKey(r *http.Request, action actions.Action) (string, error) {
 		return "", apierror.New(client.BadRequest, "header %s must have 1 to %d printable ASCII characters: use a UUID, for example", headerIdempotencyKey, fsm.MaxRequestKey)
 	}
 	return key, nil
+}
+
+// storesReceipts reports whether the cluster is known to honor idempotency keys. A follower's state may lag, but the
+// format never decreases.
+func (s *service) storesReceipts() bool {
+	if !s.receipts.Load() {
+		_ = s.metadata.ReadLocal(func(state *fsm.State) error { // an unreadable state proves nothing
+			s.receipts.Store(state.Format() >= receiptFormat)
+			return nil
+		})
+	}
+	return s.receipts.Load()
 }

@@ -151,14 +151,14 @@ func TestRetryAfterLeaderDiedBeforeItsReply(t *testing.T) {
 		return nil, cluster.ErrUnknown
 	}}
 	const remove = "/api/DeleteFile?User=ann&File=/v"
-	expect(t, postWithKey(t, dying, "", "k", remove), client.Stopped, "may have taken effect")
+	expect(t, postWithKey(t, dying, "", "k", remove), client.OK, "") // the server's second attempt finds the receipt
 
 	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
 	expect(t, postWithKey(t, w, "", "k", remove), client.OK, "")
 	expect(t, postWithKey(t, w, "", "k", listing), client.OK, `"/v"`)
 }
 
-// beforeUpgrade is a leader whose metadata has format 11.
+// beforeUpgrade is a server whose metadata has the format of its trial.
 type beforeUpgrade struct {
 	*member
 	trial *fsm.Trial

@@ -118,7 +118,7 @@ func readBody(r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxBody+1))
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("the body is incomplete, so nothing was done: %w", err)
+		return nil, fmt.Errorf("the body is incomplete, so this attempt had no effect: %w", err)
 	case len(body) > maxBody:
 		return nil, errLongBody
 	}
@@ -150,7 +150,7 @@ func (c *restCall) awaitSupport(ctx context.Context, s *service) error {
 			return err
 		}
 		if sleep.For(ctx, pollInterval) != nil {
-			return apierror.New(client.Stopped, "%v; nothing was done", starting)
+			return apierror.NoEffect("%v", starting)
 		}
 	}
 }

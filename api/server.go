@@ -5,7 +5,8 @@
 //
 // Any server accepts a request, at /api/ACTION (rest.go) or in the Curve form (curve.go). serve (service.go) assigns
 // it an ID and a deadline. Package arguments decodes its parameters, and package actions checks them.
-// A follower forwards the request (forward.go), or holds it while no leader is known. The leader resolves the caller
+// A follower forwards the request (forward.go), or holds it while no leader is known (dispatch.go).
+// The leader resolves the caller
 // (caller.go), and executes the request through [Metadata]. Package apierror gives each failure its code.
 //
 // The routes below /data/ are not actions. They stream the content of volumes (data.go). For them, the servers call
@@ -15,7 +16,7 @@
 //
 //   - The receiving server rejects a malformed request, with or without a leader.
 //   - A request is forwarded at most one hop, and only to an address that Metadata names. It is
-//     retried only if it is certain to have had no effect.
+//     repeated only if it had no effect, is read-only, or has an idempotency key that the cluster honors.
 //   - Every reply to an action is sent within the request's deadline.
 //   - If a failed request may have taken effect, its reply says so.
 //   - The receiving server authenticates certificates, and the leader authenticates tokens and
@@ -165,7 +166,7 @@ func (s *Server) Administration(ctx context.Context) http.Handler {
 }
 
 // Run serves l until ctx ends, and closes it. During shutdown, requests that are executing finish.
-// New requests, and those waiting for a leader, fail with code -4.
+// New requests, and those waiting for a leader, fail with code -4, unless their load balancer repeats them.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	service := s.service(ctx.Done())
 	server := &http.Server{

@@ -21,10 +21,9 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/trace"
-	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 const (
@@ -32,6 +31,9 @@ const (
 	headerRequestID = "X-Request-Id"
 	// headerQuery continues the query of the URL, for parameters that must stay out of logs.
 	headerQuery = "Localsnap-Query"
+	// headerBalancerRepeats means that the load balancer sends the request again if it gets no reply. It may have
+	// done so already.
+	headerBalancerRepeats = "Localsnap-Balancer-Repeats"
 
 	// pollInterval is how often a waiting request checks for a leader.
 	pollInterval = 20 * time.Millisecond
@@ -55,9 +57,10 @@ type service struct {
 	local    bool               // every caller is an administrator
 	slots    chan struct{}      // semaphore of requests in flight
 
-	data *dataService
-	uses *access.UseRecorder
-	led  atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
+	data     *dataService
+	uses     *access.UseRecorder
+	receipts atomic.Bool               // caches a positive result of storesReceipts
+	led      atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
 }
 
 func (s *Server) service(stopping <-chan struct{}) *service {
@@ -116,78 +119,46 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	left, forwarded := s.left(r)
 	ctx, cancel := context.WithTimeout(trace.With(r.Context(), id), left)
 	defer cancel()
-	arrived := s.now()
-	request, err := c.decode(arrived)
-	who, unidentified := s.callerOf(r)
+
+	balancerRepeats := r.Header.Get(headerBalancerRepeats) != ""
+	p := &pendingRequest{call: c, original: r, id: id, arrived: s.now(), forwarded: forwarded, uncertain: balancerRepeats}
+	var malformed, unidentified, badKey error
+	p.Request, malformed = c.decode(p.arrived)
+	p.who, unidentified = s.callerOf(r)
+	p.key, badKey = idempotencyKey(r, p.Action)
+
 	answer := func(reply reply, err error) {
-		code := s.answer(w, c.status(w.Header(), err), id, request.Warnings, reply, err)
-		s.recordRequest(ctx, request.Action, c.logged(), code, time.Since(began), sender{r, who})
+		if p.uncertain && !p.Action.ReadOnly {
+			err = apierror.AfterUnknownOutcome(err)
+		}
+		code := s.answer(w, c.status(w.Header(), err), id, p.Warnings, reply, err)
+		s.recordRequest(ctx, p.Action, c.logged(), code, time.Since(began), sender{r, p.who})
 	}
+
 	select {
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	default:
-		answer(nil, apierror.New(client.Stopped, "the server is at its limit of %d requests in flight; nothing was done", cap(s.slots)))
+		answer(nil, apierror.NoEffect("the server is at its limit of %d requests in flight", cap(s.slots)))
 		return
 	}
-	if err := cmp.Or(admit(r), err, unidentified); err != nil {
-		answer(nil, err)
-		return
-	}
-	key, err := idempotencyKey(r, request.Action)
-	if err != nil {
+	if err := cmp.Or(admit(r), malformed, unidentified, badKey); err != nil {
 		answer(nil, err)
 		return
 	}
 
-	for !s.isStopping() {
-		if !request.Action.Query && hungUp(r) {
-			answer(nil, errHungUp)
-			return
-		}
-
-		address, self, known := s.metadata.Leader()
-		switch {
-		case self:
-			if err := c.awaitSupport(ctx, s); err != nil {
-				answer(nil, err)
-				return
-			}
-			resolved, err := s.identify(ctx, who, arrived)
-			if err != nil {
-				answer(nil, err)
-				return
-			}
-
-			reply, warning, err := s.executor.Execute(ctx, request, resolved, key)
-			if !errors.Is(err, cluster.ErrNotLeader) {
-				request.Warnings = joinWarnings(request.Warnings, warning)
-				answer(reply, err)
-				return
-			}
-		case forwarded:
-			s.misdirected(w, id)
-			return
-		case known:
-			err := s.forward(ctx, w, address, forwarding{call: c, original: r, action: request.Action, id: id, key: key, who: who})
-			if err == nil {
-				return
-			}
-			if !errors.Is(err, cluster.ErrNotLeader) {
-				answer(nil, err)
-				return
-			}
-		}
-		if sleep.For(ctx, pollInterval) != nil {
-			answer(nil, apierror.New(client.Stopped, "no leader was found before the request's deadline; nothing was done"))
-			return
-		}
-	}
-	if forwarded { // the forwarding server will look for the next leader
+	reply, err := s.dispatch(ctx, w, p)
+	relayed := reply == nil && err == nil
+	switch {
+	case relayed:
+	case errors.Is(err, errMisdirected):
 		s.misdirected(w, id)
-		return
+	case errors.Is(err, errStopping) && balancerRepeats:
+		// The balancer would pass a reply on to the client. A closed connection makes it try another server.
+		panic(http.ErrAbortHandler)
+	default:
+		answer(reply, err)
 	}
-	answer(nil, apierror.New(client.Stopped, "this server is stopping; nothing was done"))
 }
 
 // recordRequest records a completed request in the metrics and the log. Queries and the heartbeats of
@@ -223,6 +194,9 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 		failure := apierror.From(err)
 		if failure.Code == client.Internal {
 			s.log.Error("api: request failed", "request", id, "err", err)
+		}
+		if apierror.HadNoEffect(err) {
+			w.Header().Set(idempotency.HeaderNoEffect, "true")
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}

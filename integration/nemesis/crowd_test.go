@@ -21,6 +21,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/idempotency"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
@@ -228,8 +229,7 @@ type asked struct {
 	fresh string // placeholder for the UUID of the created object, until a reply reveals it
 }
 
-// errNothingDone means that the request had no effect and never will. Its text must match the
-// phrase that the server puts in Detail.
+// errNothingDone means that the request had no effect and never will.
 var errNothingDone = errors.New("nothing was done")
 
 // ask sends a request and records its outcome in the arena's history.
@@ -314,7 +314,7 @@ func (c *crowd) send(entrance, query, key string) (answer, error) {
 		return answer{}, err
 	}
 	if reply.Code == client.Stopped {
-		if strings.Contains(reply.Detail, errNothingDone.Error()) {
+		if response.Header.Get(idempotency.HeaderNoEffect) != "" {
 			return answer{}, errNothingDone
 		}
 		return answer{}, errors.New(reply.Detail)

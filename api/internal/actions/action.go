@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/arguments"
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 // An Action describes a row of the table to the code that serves it over HTTP. Callers must not modify it.
@@ -17,7 +18,8 @@ type Action struct {
 	Name   string
 	Rights access.Rights
 
-	Query    bool // it is read-only for all parameters
+	Query    bool // its name declares it read-only, so GET may call it at /api/
+	ReadOnly bool // it changes nothing, like every query
 	Keyed    bool // it accepts an idempotency key
 	Deposes  bool // it can end the leader's term
 	Frequent bool // it is a heartbeat
@@ -78,9 +80,11 @@ var catalog = sync.OnceValue(func() map[string]Action {
 
 func (r row) describe(name string) Action {
 	method, _ := reflect.TypeFor[*client.Client]().MethodByName(name) // each action has one
+	query := idempotency.IsQuery(name)
 	a := Action{
 		Name: name, Rights: r.rights,
-		Query: isQuery(name), Keyed: r.keyed, Deposes: r.deposes, Frequent: r.frequent, Secret: r.secret,
+		Query: query, ReadOnly: query || r.readOnly,
+		Keyed: r.keyed, Deposes: r.deposes, Frequent: r.frequent, Secret: r.secret,
 		Shapes: map[string]arguments.Shape{"User": arguments.Scalar},
 		Reply:  replyType(name, method.Type.Out(0)),
 	}
@@ -120,14 +124,4 @@ func replyType(action string, result reflect.Type) reflect.Type {
 		return reflect.TypeFor[client.ReservationReply]()
 	}
 	return result
-}
-
-// isQuery reports whether an action is read-only for all parameters.
-func isQuery(action string) bool {
-	for _, verb := range []string{"List", "Get", "Check"} {
-		if strings.HasPrefix(action, verb) {
-			return true
-		}
-	}
-	return action == "Children"
 }

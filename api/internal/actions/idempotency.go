@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 // A client gives all attempts of a request the same idempotency key. The state records the key and the result
@@ -66,6 +67,9 @@ func (r Request) executeOnce(ctx context.Context, m Metadata, key string) (answe
 	first, err := firstReply(m, requestKey)
 	if errors.Is(err, errNoReceipts) {
 		answer, err = r.do(ctx, m)
+		if idempotency.IsAutomaticKey(key) { // the client has sent no key, so it expects nothing of one
+			return answer, "", err
+		}
 		return answer, warningKeyIgnored, err
 	}
 	if !errors.Is(err, errUnusedKey) {

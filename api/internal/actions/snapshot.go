@@ -49,7 +49,14 @@ func takeSnapshots(c fsm.Command) operation {
 			return nil, err
 		}
 		snapshots := value.([]fsm.Snapshot)
-		return query(func(s *fsm.State) (reply, error) { return renderSnapshots(s, snapshots, len(snapshots)), nil })(ctx, m)
+
+		// The change has succeeded, so its reply must not depend on whether this server still leads.
+		var answer reply
+		err = m.ReadLocal(func(s *fsm.State) error {
+			answer = renderSnapshots(s, snapshots, len(snapshots))
+			return nil
+		})
+		return answer, err
 	}
 }
 

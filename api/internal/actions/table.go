@@ -9,6 +9,7 @@ type row struct {
 	audit  auditor // nil if the action leaves no note among the events
 	probe  probe   // suppresses the note of a request without an effect; nil if audit or the command does that
 
+	readOnly    bool // it changes nothing, although its name is not that of a query
 	keyed       bool // it accepts an idempotency key, so it must call apply exactly once; see idempotency.go
 	carriesNote bool // its command can record the note of audit; see withNote
 	deposes     bool // it can end the leader's term, so a follower keeps waiting for the former leader's reply
@@ -35,7 +36,7 @@ var table = map[string]row{
 	"CreateSnapshot":      {handle: createSnapshot, rights: access.Owners, keyed: true},
 	"CreateSnapshots":     {handle: createSnapshots, rights: access.Owners, keyed: true},
 	"DeleteSnapshot":      {handle: deleteSnapshot, rights: access.Owners, keyed: true, audit: notesDeletedSnapshot, carriesNote: true},
-	"CancelSnapshot":      {handle: cancelSnapshot, rights: access.Owners},
+	"CancelSnapshot":      {handle: cancelSnapshot, rights: access.Owners, readOnly: true},
 	"HoldSnapshot":        {handle: holdSnapshot, rights: access.Owners, keyed: true},
 	"ReleaseSnapshot":     {handle: releaseSnapshot, rights: access.Owners, keyed: true},
 	"SetSchedule":         {handle: setSchedule, rights: access.Owners, keyed: true},

@@ -8,11 +8,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/internal/access"
+	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 func TestReadersMayOnlyQuery(t *testing.T) {
 	for name, action := range table {
-		changes := !isQuery(name) && name != "Logout"
+		changes := !idempotency.IsQuery(name) && name != "Logout"
 		returnsSecret := name == "GetBackup" || name == "GetWebhook"
 		if action.rights.Include(access.Readers) && (changes || returnsSecret) {
 			t.Errorf("a read-only token may call %s", name)

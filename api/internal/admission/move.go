@@ -64,7 +64,7 @@ func sizeOfCopy(m Leader, s *fsm.State, v fsm.Volume) (total, inherited uint64, 
 		space := measure.SpaceOf(m, relative.Volume.ID)
 		switch {
 		case space == nil:
-			return 0, 0, apierror.New(client.Stopped, "the leader has not measured %s yet; nothing was done", relative.Volume.Path)
+			return 0, 0, apierror.NoEffect("the leader has not measured %s yet", relative.Volume.Path)
 		case relative.Volume.ID == v.ID:
 			total = space.Used + inherited
 		default:

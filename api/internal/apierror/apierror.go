@@ -3,7 +3,6 @@
 package apierror
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
@@ -67,8 +66,8 @@ func From(err error) *client.Error {
 			return &client.Error{Code: code, Detail: refused.Detail}
 		}
 	case errors.Is(err, cluster.ErrBusy):
-		return New(client.Stopped, "%v; nothing was done, and it is safe to retry", cluster.ErrBusy)
-	case errors.Is(err, cluster.ErrUnknown), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+		return New(client.Stopped, "%v; %s", cluster.ErrBusy, noEffectText)
+	case IsInterruption(err):
 		return New(client.Stopped, "the request timed out or the leader changed; it may have taken effect, and it is safe to retry")
 	}
 	return &client.Error{Code: client.Internal}

@@ -39,7 +39,7 @@ func TestFrom(t *testing.T) {
 		"a refusal":         {fmt.Errorf("apply: %w", &fsm.Error{Kind: fsm.Exists, Detail: "/v exists"}), client.Exists, "/v exists"},
 		"our own":           {fmt.Errorf("wrapped: %w", New(client.BadRequest, "%d", 1)), client.BadRequest, "1"},
 		"an unknown end":    {fmt.Errorf("%w: lost", cluster.ErrUnknown), client.Stopped, perhaps},
-		"a slow gateway":    {fmt.Errorf("%w: %w", cluster.ErrBusy, context.DeadlineExceeded), client.Stopped, "nothing was done"},
+		"a slow gateway":    {fmt.Errorf("%w: %w", cluster.ErrBusy, context.DeadlineExceeded), client.Stopped, "this attempt had no effect"},
 		"too late":          {fmt.Errorf("read: %w", context.DeadlineExceeded), client.Stopped, perhaps},
 		"canceled":          {context.Canceled, client.Stopped, perhaps},
 		"a kind of its own": {&fsm.Error{Kind: 255, Detail: "?"}, client.Internal, ""},
