@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 )
 
-// A server dies after it has received a request. The balancer must not send that request again, although it is a GET.
+// A server dies after it has received a request that is not known to be safe. The balancer must not send it again, although it is a GET.
 func TestBalancerRepeatsNoRequest(t *testing.T) {
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		var copies atomic.Int32
@@ -81,6 +81,12 @@ func TestBalancerSkipsADeadServer(t *testing.T) {
 
 // A server starts no change for a client that has disconnected, so the balancer must pass that on.
 func TestBalancerPassesADisconnect(t *testing.T) {
+	t.Parallel()
+	t.Run("sent once", func(t *testing.T) { testBalancerPassesADisconnect(t, "/") })
+	t.Run("repeatable", func(t *testing.T) { testBalancerPassesADisconnect(t, "/SnapshotCloneService/DeleteFile") })
+}
+
+func testBalancerPassesADisconnect(t *testing.T, path string) {
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		connected, disconnect := context.WithCancel(t.Context())
 		defer disconnect()
@@ -91,7 +97,7 @@ func TestBalancerPassesADisconnect(t *testing.T) {
 			close(noticed)
 		}}.startBehind(t, kind)
 
-		if _, body, err := front.get(connected, "/"); err == nil {
+		if _, body, err := front.get(connected, path); err == nil {
 			t.Fatalf("the balancer has replied: %s", body)
 		}
 		select {
