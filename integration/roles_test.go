@@ -82,10 +82,13 @@ func (r *roles) startServer(i int) {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
 
-	// Beside other tests, a thread can wait longer for a core than the election timeout. The leader would then change
-	// without a fault. If nice may not raise the priority, it still runs the server.
-	prioritized := exec.Command("nice", append([]string{"-n", "-10", binary}, args...)...)
-	r.servers[i] = launch.Command(r.t, prioritized, r.serverLog(i))
+	r.servers[i] = launch.Command(r.t, prioritized(args), r.serverLog(i))
+}
+
+// prioritized returns the command that runs a server. Beside other tests, a thread can wait longer for a core than the
+// election timeout. The leader would then change without a fault. If nice may not raise the priority, it still runs the server.
+func prioritized(args []string) *exec.Cmd {
+	return exec.Command("nice", append([]string{"-n", "-10", binary}, args...)...)
 }
 
 func (r *roles) serverLog(i int) string { return filepath.Join(r.dir, fmt.Sprintf("server%d.log", i)) }

@@ -45,10 +45,12 @@ type Setup struct {
 	Deploy  string   // the directory of the shipped files
 	Listen  string   // HOST:PORT
 	Socket  string   // a Unix socket on which HAProxy and nginx listen too; optional
-	Servers []string // HOST:PORT of the servers m1, m2 and m3
+	Servers []string // HOST:PORT of the servers m1, m2 and m3; HAProxy accepts further ones
 
 	CA          string // the file that verifies the servers; empty if they use no TLS
 	Certificate string // the file with the balancer's certificate and key; empty if its clients use no TLS
+
+	RevealKeys bool // HAProxy copies each request's Idempotency-Key into the reply
 }
 
 // Command writes the configuration, and returns the command that runs the balancer as a single process.
@@ -91,6 +93,11 @@ func (w writer) haproxy(cmd *exec.Cmd) {
 	}
 	if w.Socket != "" {
 		text = w.replace(text, `bind ".*`, "$0\nbind unix@"+w.Socket)
+	}
+	if w.RevealKeys {
+		text = w.replace(text, `http-request set-header Idempotency-Key.*`, `$0
+			http-request set-var(txn.key) req.fhdr(Idempotency-Key)
+			http-response set-header Idempotency-Key %[var(txn.key)]`)
 	}
 
 	w.write("haproxy-400.http", w.read("haproxy-400.http"))

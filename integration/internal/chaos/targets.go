@@ -75,6 +75,7 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("measurements", 6, goTest("chunkserver", "TestResyncCost TestLostJournalCost", "-resync-chunks 2000 -recovery-mib 256"),
 			simulation("TestGrowth", "-growth"), goTest(nemesis, "TestStorageNetworkRate", "-scale")),
+		fixed("failover", 7, goTest("integration", "TestFailoversGoUnnoticed", "-failover-faults 50")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("diagnoses", 5, goTest(nemesis, "TestDiagnoses", "-long -parallel 5")),
 		fixed("journal-devices", 18, goTest(nemesis, journalTests, "-long"), goTest("integration", "TestJournalDevice", "-machines")),
