@@ -21,7 +21,7 @@ func newStandbyGroup(t *testing.T, format uint64) protectedGroup {
 func (g protectedGroup) beginUpdate(path string) (reservation uuid.UUID) {
 	update := updateSubject
 	update.Reservation = uuid.New()
-	g.do(Reserve{User: "ann", Path: path, Machine: "m", Device: "d", UUID: update.Reservation}, update)
+	g.do(Reserve{User: "ann", Path: path, Mark: Restoring, Machine: "m", Device: "d", UUID: update.Reservation}, update)
 	return update.Reservation
 }
 

@@ -145,6 +145,10 @@ func (s *State) imageFor(user, path string) (Snapshot, error) {
 		return s.newestShared(user, path)
 	case v.Image.Doubtful:
 		return Snapshot{}, v.errDoubtful()
+	case v.Image.Pending:
+		if restored, found := s.restoredImage(v); found {
+			return restored, nil
+		}
 	}
 
 	n, found := s.NewestImage(v)
@@ -273,7 +277,7 @@ func (s *State) checkPendingImages(v Volume) error {
 // can leave newer snapshots, which have the content that it has replaced.
 func (s *State) hasRestoredImage(v Volume) bool {
 	newest, found := s.NewestImage(v)
-	return found && newest.Time <= v.Restored.Time
+	return found && newest.Time <= cmp.Or(v.Restored.ImageTime, v.Restored.Time)
 }
 
 // beginImages ends the pending conversion of a volume that has just been activated.
@@ -287,7 +291,8 @@ func (s *State) beginImages(v Volume, now uint64) {
 		put(s, v)
 		return
 	}
-	s.addImage(v, Snapshot{UUID: derive(v.Restored.Snapshot, "image", v), Time: now})
+	restored, _ := s.restoredImage(v)
+	s.addImage(v, Snapshot{UUID: derive(v.Restored.Snapshot, "image", v), Time: now, Share: restored.Share})
 }
 
 // imageVolume checks the invariants of an image volume.

@@ -191,7 +191,11 @@ func (c RecordBackup) apply(s *State) (any, error) {
 	if current > v.BackedUp || v.BackedUp > c.Time {
 		v.BackedUp = current
 	}
-	v.Healed = max(v.Healed, min(c.Healed, n.Time))
+	healed := min(c.Healed, n.Time)
+	if s.Format() >= 14 {
+		healed = min(c.Healed, current)
+	}
+	v.Healed = max(v.Healed, healed)
 	put(s, v)
 	return nil, nil
 }

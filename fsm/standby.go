@@ -36,6 +36,9 @@ type Restored struct {
 	Snapshot uuid.UUID `json:",omitzero"`
 	Time     uint64    `json:",omitempty"`
 
+	// ImageTime is the time of the image that the last update has restored, or 0 if that update has named none.
+	ImageTime uint64 `json:",omitempty"`
+
 	Staged uuid.UUID `json:",omitzero"` // snapshot of an update that awaits CommitStaged
 
 	ReadOnly bool `json:",omitempty"` // the volume becomes read-only when it is activated
@@ -101,6 +104,7 @@ type CommitUpdate struct {
 	ReadOnly    bool   // see Restored
 	Encrypted   bool   `json:",omitempty" since:"7,drop"`  // of the backup
 	Deleting    bool   `json:",omitempty" since:"12,drop"` // see Restored
+	ImageTime   uint64 `json:",omitempty" since:"14,drop"` // see Restored
 
 	// Base means that the backup is of an earlier snapshot, from which clones will be created. The
 	// volume then stays marked. With a Name, the snapshot is a user snapshot. An earlier user snapshot
@@ -213,6 +217,7 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 	if n, ok := s.lastUpdate(had); ok && (had.State == Standby || !c.Overwrite) {
 		s.holdUpdate(n)
 		v.Restored.Snapshot, v.Restored.ReadOnly, v.Restored.Deleting = n.UUID, had.ReadOnly, had.Deleting
+		v.Restored.ImageTime = had.ImageTime
 		if had.Source == c.Source {
 			v.Restored.Time = had.Time
 		}
@@ -244,6 +249,21 @@ func (s *State) dropUpdate(id uuid.UUID) {
 func (s *State) lastUpdate(r Restored) (Snapshot, bool) {
 	n, ok := load[Snapshot](s, r.Snapshot[:])
 	return n, ok && !n.Hidden && n.Status == SnapshotDone
+}
+
+// restoredImage returns the image that the last update of v has named, if that exists. A newer user snapshot can be an
+// image that the source has deleted, a part of an unfinished update, or the content that an update has replaced.
+func (s *State) restoredImage(v Volume) (Snapshot, bool) {
+	if v.Restored.ImageTime == 0 {
+		return Snapshot{}, false
+	}
+
+	for _, n := range slices.Backward(s.userSnapshots(v)) {
+		if n.Time == v.Restored.ImageTime && !n.Doubtful {
+			return n, true
+		}
+	}
+	return Snapshot{}, false
 }
 
 // holdUpdate protects the snapshot of an update from deletion.
@@ -292,6 +312,7 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 	v.Size, v.Encrypted = c.Size, c.Encrypted
 	if !c.Base {
 		v.Restored.Staged, v.Restored.ReadOnly, v.Restored.Deleting = n.UUID, c.ReadOnly, c.Deleting
+		v.Restored.ImageTime = c.ImageTime
 	}
 	n = s.freeze(v, n)
 	switch {

@@ -197,3 +197,30 @@ func TestBaseTakesItsNameFromAnEarlierSnapshot(t *testing.T) {
 		}
 	}
 }
+
+// A snapshot is newer than the restored image, but older than the backup of that image.
+func TestActivationKeepsTheImageOfTheUpdate(t *testing.T) {
+	s := newJobScene(t)
+	s.do(CreateVolume{User: "ann", Path: cachePath, Size: gib}, CreateSnapshot{User: "ann", Path: cachePath, Name: "stale", UUID: uuid.New(), Time: 20})
+	image := s.do(CommitUpdate{User: "ann", Reservation: s.beginUpdate(cachePath), Size: gib, Time: 10, Base: true, Name: "image"}).(Snapshot)
+	s.do(CommitUpdate{User: "ann", Reservation: s.beginUpdate(cachePath), Size: gib, Time: 30, ImageTime: image.Time},
+		ShareSnapshot{User: "ann", UUID: image.UUID, With: []string{"web"}},
+		ConvertToImages{User: "ann", Path: cachePath, UUID: uuid.New(), AtActivation: true})
+	s.wantCopyOf("ann", image)
+
+	s.do(ActivateStandby{User: "ann", Path: cachePath, Time: 40})
+	newest, _ := s.State().NewestImage(s.volume(cachePath))
+	if newest.Time != 40 {
+		t.Errorf("the newest image is %+v, want one of the restored content", newest)
+	}
+	s.wantCopyOf("web", newest)
+}
+
+func TestHealedBackupOfAnOldImageIsReported(t *testing.T) {
+	s := newJobScene(t)
+	const now = 2 * doubtTime
+	s.do(RecordBackup{User: "ann", Time: now, Snapshot: s.save(newDraft()).UUID, Healed: now})
+	if gaps := s.State().BackupGaps(now); len(gaps.Doubtful) != 1 {
+		t.Errorf("the gaps are %+v, want one doubtful volume", gaps)
+	}
+}

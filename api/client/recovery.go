@@ -214,6 +214,10 @@ type CommitUpdateRequest struct {
 	Base bool
 	Name string
 
+	// ImageTime is set if the source is an image volume. It is the time of the image that the backup has stored.
+	// No newer snapshot then counts as the volume's content. A cluster before metadata format 14 ignores it.
+	ImageTime uint64 `query:"omitzero"`
+
 	// Stage leaves the volume marked, and its last update in place, until [Client.CommitStaged].
 	Stage bool `query:"omitzero"`
 }

@@ -123,6 +123,7 @@ func commitUpdate(p *params) operation {
 	}
 	p.required("Time")
 	c.Time = p.number("Time", math.MaxInt64, 0)
+	c.ImageTime = p.number("ImageTime", math.MaxInt64, 0)
 	if fsm.CheckNewSnapshot(c.Name) != nil {
 		c.Name = "" // the snapshot is named after its time
 	}
