@@ -23,9 +23,13 @@ type Backup struct {
 	ID       string    // ID of the volume, which a rename does not change
 	User     string    // owner of the volume
 	Size     uint64    // of the volume, in bytes
-	Time     time.Time // when the snapshot was taken, by the metadata leader's clock
+	Time     time.Time // when the volume had this content, by the metadata leader's clock
 	Snapshot string    // UUID of the snapshot
 	Sent     uint64    // bytes uploaded for this backup
+
+	// ImageTime is set if the backup took no snapshot, and read the newest image of an image volume instead. It is the
+	// time of that image (imagebase.go). Versions before 0.11.0 stored that time in Time.
+	ImageTime time.Time `json:",omitzero"`
 
 	Encrypted bool `json:",omitempty"` // the volume's clients encrypt it; unrelated to the repository's key
 

@@ -27,8 +27,8 @@ const (
 	baseKind     kind = "base"
 )
 
-// IsBase reports whether the backup exists only because a catalog needs its snapshot. It is false for all backups
-// of versions before 0.10.0, which did not record that.
+// IsBase reports whether the backup exists only because a restore must recreate its snapshot. It is false for all
+// backups of versions before 0.10.0, which did not record that.
 func (b Backup) IsBase() bool { return b.kind == baseKind }
 
 // A Claim identifies the catalog that needs a base.

@@ -142,6 +142,12 @@ func (r *Repository) createLocked(ctx context.Context, l *lock, c *creation) (Ba
 	}
 	c.made.avoids = c.records.digest(c.repaired)
 	c.noteHealing()
+	if c.made.needsImageBase() { // first, so that no interruption leaves the backup without it
+		repaired := len(c.damaged) > 0 || c.wrongBlocks > 0
+		if err := r.storeImageBase(ctx, l, c.made, repaired); err != nil {
+			return b, err
+		}
+	}
 	if err := r.publish(ctx, l, c.made); err != nil {
 		return b, err
 	}

@@ -234,7 +234,7 @@ func (p *pruner) deleteManifests(ctx context.Context, now time.Time) (err error)
 	}
 	pinned := make(map[string]bool) // by object name
 	err = p.r.eachPin(ctx, now, func(pin storedPin) error {
-		if !pin.expired(now) {
+		if !pin.expired(now) && !p.r.pinsImageBase(pin) {
 			pinned[pin.manifest] = true
 		}
 		return nil
@@ -341,7 +341,7 @@ func (p *pruner) recheckPins(ctx context.Context, now time.Time) (obsolete []str
 		switch {
 		case err != nil && !gone:
 			return err
-		case gone && !pin.active(now):
+		case gone && !pin.active(now), gone && p.r.pinsImageBase(pin):
 			obsolete = append(obsolete, pin.object.Name)
 		case pin.err == nil:
 			p.protected.add(pin.backup)

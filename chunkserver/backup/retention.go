@@ -16,7 +16,7 @@ import (
 // because either can be wrong: a catalog forgets a base, and a copy of a repository can have new upload times.
 
 // selectRetained returns the backups that the policy selects or a catalog needs, the misdated ones, and those that
-// the options do not cover. It completes their sets, and omits expired backups.
+// the options do not cover. It completes their sets, adds their image bases, and omits expired backups.
 func (p *policy) selectRetained(intact func(Backup) bool) map[*entry]bool {
 	selected := make(map[*entry]bool)
 	filters := []func(Backup) bool{func(Backup) bool { return true }, intact, p.restorable(intact)}
@@ -38,7 +38,12 @@ func (p *policy) selectRetained(intact func(Backup) bool) map[*entry]bool {
 			selected[e] = selected[e] || p.claims.keeps(e)
 		}
 	}
-	return p.withSets(selected)
+
+	retained := p.withSets(selected)
+	for _, volume := range p.manifests.volumes {
+		retainImageBases(volume, retained)
+	}
+	return retained
 }
 
 // histories returns the subsets of a volume's backups to which the policy is applied, each oldest first.

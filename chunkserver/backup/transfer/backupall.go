@@ -298,7 +298,7 @@ func (job *clusterBackup) complete(ctx context.Context, v volumeEntry, a attempt
 	}
 	made := a.made
 	for _, base := range slices.Backward(job.bases[v.ID]) {
-		if err := job.backUpBase(ctx, a.volume, base); err != nil {
+		if err := job.backUpBase(ctx, a, base); err != nil {
 			return Result{}, fmt.Errorf("the volume was backed up, but not its snapshot %s, which a restore needs: %w", cmp.Or(base.Name, base.UUID), err)
 		}
 	}

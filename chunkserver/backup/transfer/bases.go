@@ -30,10 +30,12 @@ type link struct {
 	clone    string // ID
 	parent   string // ID of the snapshot's volume
 	snapshot client.Snapshot
+	private  bool // the clone is the private copy of a job
 }
 
 // describeClones links the catalog's clones to their parents, and selects the bases that they need. The skipped
-// disposable clones count for named snapshots, because jobs will clone those again after a restore.
+// disposable clones count for named snapshots, because jobs will clone those again after a restore. The private copies
+// of an image volume do not count, because the next jobs start from its newest image.
 func (job *clusterBackup) describeClones(ctx context.Context, disposable []client.FileInfo, admin bool) error {
 	files := slices.Clone(disposable)
 	for _, v := range job.catalog.Volumes {
@@ -61,6 +63,7 @@ func (job *clusterBackup) describeClones(ctx context.Context, disposable []clien
 		switch {
 		case named && clone != nil:
 			clone.Parent, clone.ParentTime = l.parent, job.addBase(l.parent, l.snapshot)
+		case named && l.private && job.files[l.parent].Image != nil:
 		case named:
 			job.addBase(l.parent, l.snapshot)
 		case clone != nil:
@@ -119,7 +122,7 @@ func (job *clusterBackup) findLinks(ctx context.Context, files []client.FileInfo
 
 		i := slices.IndexFunc(found.Family, func(r client.Relative) bool { return r.ID == f.ID })
 		if i > 0 && found.Family[i].Parent != nil {
-			links = append(links, link{clone: f.ID, parent: found.Family[i-1].ID, snapshot: *found.Family[i].Parent})
+			links = append(links, link{clone: f.ID, parent: found.Family[i-1].ID, snapshot: *found.Family[i].Parent, private: f.Private})
 		}
 	}
 	slices.SortStableFunc(links, func(a, b link) int { return cmp.Compare(a.snapshot.Time, b.snapshot.Time) })
@@ -209,7 +212,7 @@ func (job *clusterBackup) describeBases(ctx context.Context, previous *catalog) 
 			v.Bases = append(v.Bases, baseEntry{Name: s.Name, Time: micros(s.Time), System: s.MadeBy != client.ByUser || s.Name == ""})
 		}
 		v.Published = publish(v.Published, v.Bases)
-		v.Unshared = v.unsharedSince(*had)
+		v.Unshared = v.unsharedSince(*had, job.imagesSince(ctx, *v, previous))
 	}
 	return nil
 }
@@ -233,7 +236,7 @@ func (job *clusterBackup) addPublishedBases(ctx context.Context, v *volumeEntry)
 			v.Image, image = imageEntry(s), s
 		}
 		if s.Shared() {
-			v.Shares = append(v.Shares, shareEntry{Time: micros(s.Time), With: s.SharedWith, All: s.SharedWithAll})
+			v.Shares = append(v.Shares, shareOf(s))
 		}
 		if s.Shared() || slices.ContainsFunc(v.Published, func(b baseEntry) bool { return b.conflicts(s) }) {
 			job.addBase(v.ID, s)
@@ -285,8 +288,13 @@ func publish(published, bases []baseEntry) []baseEntry {
 	return published[max(0, len(published)-maxPublished):]
 }
 
-// backUpBase backs up and pins a base of v. It is no error if the snapshot was deleted meanwhile.
-func (job *clusterBackup) backUpBase(ctx context.Context, v client.FileInfo, s client.Snapshot) (err error) {
+// backUpBase backs up and pins a base of an attempt's volume. It is no error if the snapshot was deleted meanwhile.
+func (job *clusterBackup) backUpBase(ctx context.Context, a attempt, s client.Snapshot) (err error) {
+	v := a.volume
+	if s.UUID == a.made.Snapshot { // the attempt has stored this image, whose hold must stay
+		return job.pinBase(ctx, v, s)
+	}
+
 	var b backup.Backup
 	if s.Name != "" {
 		b, err = job.backUpSnapshot(ctx, v, s.Name, job.catalog.asBase(), job.to, job.work)
@@ -315,7 +323,11 @@ func (job *clusterBackup) backUpHidden(ctx context.Context, v client.FileInfo, s
 	if !snapshotGone(unreadable) {
 		return err
 	}
+	return job.pinBase(ctx, v, s)
+}
 
+// pinBase pins the backup of a snapshot for the catalog, if there is one.
+func (job *clusterBackup) pinBase(ctx context.Context, v client.FileInfo, s client.Snapshot) error {
 	earlier, err := job.to.At(ctx, v.ID, micros(s.Time))
 	if errors.Is(err, backup.ErrNoBackup) {
 		return nil

@@ -135,11 +135,15 @@ type volumeEntry struct {
 	// such a volume as an ordinary one.
 	Image *baseEntry `json:",omitempty"`
 
+	// Guests is the share of Image at the time of a backup, even if that is empty. Only a backup's settings have it.
+	// It is separate from Shares, which version 0.10.0 would apply however old the backup is.
+	Guests *shareEntry `json:",omitempty"`
+
 	// Shares has the guests of the shared bases (shares.go).
 	Shares entries[shareEntry] `json:",omitempty"`
 
-	// Unshared has the times of the snapshots whose shares have ended, and of former newest images, with the most
-	// recent end last.
+	// Unshared has the times of the snapshots whose shares have ended, and of the backed-up images other than Image,
+	// with the most recent end last.
 	Unshared entries[time.Time] `json:",omitempty"`
 
 	// Hidden has the times of the volume's hidden snapshots, whether they are bases or not.
@@ -149,6 +153,9 @@ type volumeEntry struct {
 	Published entries[baseEntry] `json:",omitempty"`
 
 	implied bool // by a backup; the settings are unknown
+
+	listed      time.Time // the Time of the catalog that has this entry; set by mergeCatalogs
+	imageChosen bool      // see chooseImage
 
 	// Set by chainSiblings.
 	sibling string // ID of the previous clone in its chain
@@ -291,6 +298,7 @@ func mergeCatalogs(all []*catalog) *catalog {
 		}
 		for _, v := range c.Volumes {
 			if !outdated(v.Path, v.Owner) && first("id", v.ID) && first("path", v.Path) {
+				v.listed = c.Time
 				merged.Volumes = append(merged.Volumes, v)
 			}
 		}

@@ -141,6 +141,7 @@ func each(ctx context.Context, stages [][]volumeEntry, do func(context.Context, 
 // identity is what a cluster reports about itself and the caller.
 type identity struct {
 	cluster string // UUID; empty for older servers
+	format  uint64 // of the metadata
 	admin   bool   // the caller acts as root, and may administer the cluster
 }
 
@@ -149,7 +150,7 @@ func (c *Cluster) identify(ctx context.Context) (identity, error) {
 	if unsupported(err) {
 		return identity{}, nil
 	}
-	return identity{who.Cluster, c.User == root && (who.Admin || who.User == "")}, err
+	return identity{who.Cluster, who.Format, c.User == root && (who.Admin || who.User == "")}, err
 }
 
 // checkReplicas fails if the cluster was restored from metadata and has found no replica at all. Its
@@ -281,23 +282,48 @@ func (c *Cluster) checkGateway(ctx context.Context, d *device, r client.Reservat
 // checkGatewayOf is checkGateway with a brief reservation of a snapshot. If the process is killed
 // meanwhile, the next call with the same key ends that reservation.
 func (c *Cluster) checkGatewayOf(ctx context.Context, s client.Snapshot, key string) error {
-	machine, err := os.Hostname()
-	if err != nil {
-		return err
-	}
-	r, err := get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
-		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: purpose.BackupDevice + key, Purpose: "a check of the gateway",
-	})
+	_, err := c.probeGateway(ctx, s, key, gatewayCheck)
 	if unsupported(err) {
 		return nil
 	}
-	if err != nil {
-		return err
+	return err
+}
+
+// gatewayCheck is the purpose of the reservation of checkGatewayOf.
+const gatewayCheck = "a check of the gateway"
+
+// checkGatewayAndClock is like checkGatewayOf, and also returns the present time by the leader's clock, which dates
+// the reservation.
+func (c *Cluster) checkGatewayAndClock(ctx context.Context, s client.Snapshot, key string) (time.Time, error) {
+	const attempts = 3
+	unique := gatewayCheck + " at " + time.Now().UTC().Format(time.RFC3339Nano)
+	for range attempts {
+		r, err := c.probeGateway(ctx, s, key, unique)
+		leftover := r.Purpose != unique // of a killed process, so its time is old
+		if err != nil || !leftover {
+			return micros(r.Time), err
+		}
 	}
+	return time.Time{}, fmt.Errorf("other backups on this machine keep reserving %s@%s: repeat the backup", s.File, s.Name)
+}
+
+// probeGateway reserves a snapshot, checks that the gateway knows the reservation, and ends it.
+func (c *Cluster) probeGateway(ctx context.Context, s client.Snapshot, key, why string) (r client.Reservation, err error) {
+	machine, err := os.Hostname()
+	if err != nil {
+		return r, err
+	}
+	r, err = get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
+		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: purpose.BackupDevice + key, Purpose: why,
+	})
+	if err != nil {
+		return r, err
+	}
+
 	d := c.open(r.Export())
 	err = c.checkGateway(ctx, d, r)
 	d.close(true)
-	return errors.Join(err, c.unreserve(ctx, r))
+	return r, errors.Join(err, c.unreserve(ctx, r))
 }
 
 // unreserve ends a reservation, even if ctx is canceled.

@@ -11,6 +11,19 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 )
 
+// backUpWithoutChanges is backUp while the cluster wrongly reports that no block has changed.
+func (s *site) backUpWithoutChanges(dir string) {
+	lie := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		if r.URL.Query().Get("Action") == "GetChangedRanges" {
+			next = fakeServer(func(string) string { return `{"Code": "0", "Message": "Exec success."}` })
+		}
+		return next.RoundTrip(r)
+	}
+	s.intercept.Store(&lie)
+	s.backUp(dir)
+	s.intercept.Store(nil)
+}
+
 // The cluster reports no changes once. A later backup heals that, also on the standby site, and the
 // cluster names the doubtful backups.
 func testHealing(t *testing.T, a, b *site) {
@@ -20,15 +33,7 @@ func testHealing(t *testing.T, a, b *site) {
 	a.backUp("/healing")
 	a.write("/healing/db", 5, 1, 2)
 	a.write("/healing/db", 3000, 1, 3)
-	lie := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
-		if r.URL.Query().Get("Action") == "GetChangedRanges" {
-			next = fakeServer(func(string) string { return `{"Code": "0", "Message": "Exec success."}` })
-		}
-		return next.RoundTrip(r)
-	}
-	a.intercept.Store(&lie)
-	a.backUp("/healing")
-	a.intercept.Store(nil)
+	a.backUpWithoutChanges("/healing")
 	a.backUp("/healing")
 	b.restore(follow, map[string]Outcome{"/healing/db": Restored})
 	if maps.Equal(a.read("/healing/db"), b.read("/healing/db")) {

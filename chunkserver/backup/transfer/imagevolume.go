@@ -3,7 +3,6 @@ package transfer
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,14 +10,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // The current content of an image volume may be a job's unsaved work, so a backup takes no snapshot of it. It stores
-// the newest image instead, and holds that image, so that the next backup can be incremental.
-//
-// A restore recreates that image as a base. The volume stays ordinary while it is on standby, because updates write
-// to it. The cluster converts it at its activation.
+// the newest image instead, and holds that image, so that the next backup can be incremental. The backup has the time
+// of its run, even if the image has not changed. restoreimage.go restores it.
 
 // errNoImage means that an image volume has no content yet.
 var errNoImage = errors.New("it has no image yet")
@@ -43,7 +39,7 @@ func (c *Cluster) backUpImage(ctx context.Context, v client.FileInfo, to *backup
 			return backup.Backup{}, err
 		}
 
-		made, err := c.backUpSnapshot(ctx, v, name, reason{}, to, w)
+		made, err := c.backUpSnapshot(ctx, v, name, reason{image: true}, to, w)
 		if !snapshotGone(err) || attempt == attempts {
 			return made, err
 		}
@@ -82,91 +78,27 @@ func imageEntry(s client.Snapshot) *baseEntry {
 	return &baseEntry{Name: cmp.Or(s.Name, timeText(at)), Time: at}
 }
 
-// imageOf returns the image that a backup has stored, or nil if it is that of an ordinary volume.
-func imageOf(b backup.Backup) *baseEntry {
-	var v volumeEntry
-	if json.Unmarshal(b.Settings, &v) != nil {
+// guestsEntry returns volumeEntry.Guests for the image s. It returns nil if the names are so long that the manifest
+// would have no space for the settings. The catalog then decides.
+func guestsEntry(s client.Snapshot) *shareEntry {
+	const maxText = 24 << 10 // bytes
+	guests := shareOf(s)
+	if text, err := encode(guests); err != nil || len(text) > maxText {
 		return nil
 	}
-	return v.Image
+	return &guests
 }
 
-// chooseImage decides whether the volume becomes an image volume, and makes its image a base. The catalog knows if
-// the owner has deleted the image of the latest backup. That backup decides only if it is newer than the catalog, or
-// if the catalog's image has no backup.
-func (r *volumeRestore) chooseImage(ctx context.Context) error {
-	image := r.entry.Image
-	if image != nil {
-		stored, err := r.optional(r.from.At(ctx, r.entry.ID, image.Time))
-		if err != nil {
-			return err
-		}
-		if stored == nil {
-			image = imageOf(r.latest)
-		}
-	}
-	if r.entry.implied || r.latest.Time.After(r.catalog.Time) {
-		image = imageOf(r.latest)
-	}
-
-	r.entry.Image = image
-	if image != nil && !r.entry.hasBase(image.Time) {
-		r.entry.Bases = append(slices.Clone(r.entry.Bases), *image)
-	}
-	return nil
-}
-
-func (v volumeEntry) hasBase(t time.Time) bool {
-	return slices.ContainsFunc(v.Bases, func(b baseEntry) bool { return b.Time.Equal(t) })
-}
-
-// isImage reports whether the base of a time must be a user snapshot, so that jobs can start from it.
-func (v volumeEntry) isImage(t time.Time) bool { return v.Image != nil && v.Image.Time.Equal(t) }
-
-// restoreKind tells the cluster whether the standby volume f becomes an image volume at its activation.
-func (job *clusterRestore) restoreKind(ctx context.Context, v volumeEntry, f client.FileInfo) error {
-	switch wanted := v.Image != nil; {
-	case stateOf(f) != client.Standby || wanted == f.ImagesPending:
-		return nil
-	case !wanted:
-		return send(ctx, job.Cluster, job.API.DisableImages, client.DisableImagesRequest{User: job.User, File: f.File})
-	}
-
-	_, err := get(ctx, job.Cluster, job.API.EnableImages, client.EnableImagesRequest{User: job.User, File: f.File, AtActivation: true})
-	if unsupported(err) {
-		job.Log.Warn("the cluster is too old for image volumes, so the volume is restored as an ordinary one", "volume", f.File)
-		return nil
-	}
-	return err
-}
-
-// cancelConversion runs before the content of an ordinary volume is written to a standby volume. If the conversion were
-// still pending after that update, a failover would make an older image the volume's content.
-func (r *volumeRestore) cancelConversion(ctx context.Context) error {
-	getsUpdate := r.file.ImagesPending && (r.Overwrite || r.related())
-	if !getsUpdate || r.entry.Image != nil {
-		return nil
-	}
-	return r.restoreKind(ctx, r.entry, r.file)
-}
-
-// convertRestored makes a volume an image volume, if it was restored from the backup of one.
-func (c *Cluster) convertRestored(ctx context.Context, volume string, b backup.Backup) error {
-	image := imageOf(b)
-	if image == nil {
+// imagesSince returns the times of the images of v that were backed up since the previous catalog, which may be nil.
+// No catalog may have named them, but a standby site may have restored them.
+func (job *clusterBackup) imagesSince(ctx context.Context, v volumeEntry, previous *catalog) []time.Time {
+	if v.Image == nil || previous == nil {
 		return nil
 	}
 
-	err := c.whileOccupied(ctx, func() error {
-		_, err := get(ctx, c, c.API.EnableImages, client.EnableImagesRequest{User: c.User, File: volume, Name: image.Name})
-		return err
-	})
-	if unsupported(err) {
-		c.Log.Warn("the cluster is too old for image volumes, so the volume is restored as an ordinary one", "volume", volume)
-		return nil
-	}
+	images, err := job.to.ImagesSince(ctx, v.ID, previous.Time)
 	if err != nil {
-		return fmt.Errorf("%w; the data is restored, but %s is an ordinary volume: convert it with localsnap image enable %s", err, volume, quote.Argument(volume))
+		job.Log.Warn("cannot read the recent backups, so a standby site may keep their images", "volume", v.Path, "err", err)
 	}
-	return nil
+	return images
 }

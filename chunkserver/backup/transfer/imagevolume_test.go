@@ -3,7 +3,6 @@ package transfer
 import (
 	"context"
 	"maps"
-	"strings"
 	"testing"
 	"time"
 
@@ -96,12 +95,8 @@ func testImageVolume(t *testing.T, a, b *site) {
 	b.wantImage(cache, "ann", want)
 	b.wantImage(cache, "web", want)
 	b.save(job, 1, 5)
-	if text, _ := b.restore(RestoreAllOptions{Directory: dir, Overwrite: true}, map[string]Outcome{cache: Failed}); !strings.Contains(text, "image disable") {
-		t.Errorf("the refusal to overwrite an image volume is %s", text)
-	}
 
-	// After that step, the restored content is newer than the images that it replaces.
-	b.must(b.whileOccupied(ctx, func() error { return b.API.DisableImages(ctx, client.DisableImagesRequest{User: "ann", File: cache}) }))
+	// The restored content is newer than the images that it replaces.
 	b.restore(RestoreAllOptions{Directory: dir, Overwrite: true}, map[string]Outcome{cache: Updated})
 	b.wantImage(cache, "ann", want)
 
@@ -121,11 +116,7 @@ func testDeletedImageIsNotRestored(t *testing.T, a, b *site) {
 	a.backUp(dir)
 	a.prune()
 
-	restore := func(ctx context.Context) error {
-		return failed(b.RestoreAll(ctx, b.repo, RestoreAllOptions{Directory: dir}, new(backup.Work)))
-	}
-	for n := int64(5); b.killedAt(n, restore); n++ {
-	}
+	b.restoreDespiteKills(RestoreAllOptions{Directory: dir}, func() {})
 	b.wantImage(db, "ann", blocks{0: 1, 1: 1})
 	if newest := b.info(db).Image.Newest; newest != good.Name {
 		t.Errorf("the newest image is %s, want %s", newest, good.Name)
@@ -166,5 +157,38 @@ func testStandbyFollowsTheEndOfImages(t *testing.T, a, b *site) {
 	b.must(failed(b.Failover(ctx, dir)))
 	if got := b.read(db); !maps.Equal(got, blocks{0: 2}) {
 		t.Errorf("the volume has %v", got)
+	}
+}
+
+// A backup is killed at each of its requests, and can leave its reservation. The next one still has its own time.
+func testEachBackupOfAnImageCounts(t *testing.T, a, _ *site) {
+	const db = "/sameimage/db"
+	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
+	a.backUpByHand(db)
+
+	backUp := func(ctx context.Context) error { return failed(a.Backup(ctx, db, "", a.repo, new(backup.Work))) }
+	for n := int64(1); a.killedAt(n, backUp); n++ {
+		began, w := time.Now(), new(backup.Work)
+		made, err := a.Backup(t.Context(), db, "", a.repo, w)
+		a.must(err)
+		if _, read, _ := w.Progress(); made.Time.Before(began) || read > 0 {
+			t.Errorf("after a kill at request %d, the backup of %v has the time %v, and has read %d bytes", n, began, made.Time, read)
+		}
+	}
+}
+
+// Each run saves a deleted image volume that has a clone. A restore must not bring the volume back to life.
+func testDeletedImageVolume(t *testing.T, a, b *site) {
+	const dir, db, clone = "/deadimages", "/deadimages/db", "/deadimages/clone"
+	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 1, 1)
+	a.must(failed(a.API.Clone(t.Context(), client.CloneRequest{User: "ann", File: db, Image: true, Destination: clone})))
+	a.must(a.whileOccupied(t.Context(), func() error {
+		return a.API.DeleteFile(t.Context(), client.DeleteFileRequest{User: "ann", File: db, Deferred: true})
+	}))
+	a.backUp(dir)
+
+	b.restore(RestoreAllOptions{Directory: dir}, map[string]Outcome{db: Restored, clone: Restored})
+	if f, got := b.info(db), b.read(clone); !f.Deleting || !maps.Equal(got, blocks{0: 1}) {
+		t.Errorf("restored %+v, with a clone that has %v", f, got)
 	}
 }

@@ -30,10 +30,11 @@ func (r *volumeRestore) missingBases(ctx context.Context) (steps []step, err err
 		if r.entry.shareAt(base.Time).exists() || r.entry.isImage(base.Time) { // the snapshot of an update can have the same time
 			candidates = shareable(have)
 		}
-		if unneeded || takenAt(candidates, base.Time) != "" {
+		present := takenAt(candidates, base.Time) != "" && !r.isFaultyImage(base.Time)
+		if unneeded || present {
 			continue
 		}
-		b, err := r.optional(r.from.At(ctx, r.entry.ID, base.Time))
+		b, err := r.baseBackup(ctx, base.Time)
 		switch {
 		case err != nil:
 			return nil, err
@@ -54,7 +55,7 @@ func (r *volumeRestore) awaitsClone(base baseEntry) bool {
 }
 
 // noteConflicts reports the names that stand for another snapshot here than at the source. A cluster before
-// metadata format 12 leaves a name with its first snapshot.
+// metadata format 12 leaves a name with its first snapshot. It also reports a snapshot that would displace the image.
 func (r *volumeRestore) noteConflicts(ctx context.Context) error {
 	if len(r.entry.Bases) == 0 {
 		return nil
@@ -65,6 +66,9 @@ func (r *volumeRestore) noteConflicts(ctx context.Context) error {
 		if slices.ContainsFunc(have, base.conflicts) {
 			r.notes = append(r.notes, fmt.Sprintf("its snapshot %s is not the source's: use the snapshot of %s instead", base.Name, timeText(base.Time)))
 		}
+	}
+	if i := slices.IndexFunc(have, r.outranksImage); i >= 0 {
+		r.notes = append(r.notes, fmt.Sprintf("jobs get its snapshot %s instead of the source's image: delete that snapshot", have[i].Name))
 	}
 	return err
 }
@@ -106,8 +110,14 @@ func (job *clusterRestore) settleParents(ctx context.Context) (errs error) {
 	return errs
 }
 
-// deleteObsolete deletes the snapshots that the source has hidden or retired. Their clones keep the data. In a volume
-// that is in service, it leaves the users' snapshots alone.
+// obsolete reports whether the source has hidden or retired a snapshot.
+func (r *volumeRestore) obsolete(s client.Snapshot) bool {
+	hidden := slices.ContainsFunc(r.entry.Hidden, micros(s.Time).Equal)
+	return hidden || r.entry.retired(micros(s.Time)) && !r.isOriginalImage(s)
+}
+
+// deleteObsolete deletes the obsolete snapshots. Their clones keep the data. In a volume that is in service,
+// it leaves the users' snapshots alone.
 func (r *volumeRestore) deleteObsolete(ctx context.Context) error {
 	if len(r.entry.Hidden)+len(r.entry.Unshared) == 0 || r.file.Restored == nil {
 		return nil
@@ -120,9 +130,7 @@ func (r *volumeRestore) deleteObsolete(ctx context.Context) error {
 	follows := r.Follow && stateOf(r.file) == client.Standby
 	for _, s := range have {
 		mayDelete := s.UUID != r.file.Restored.Snapshot && (follows || s.MadeBy == client.ByBackup)
-		hidden := slices.ContainsFunc(r.entry.Hidden, micros(s.Time).Equal)
-		obsolete := hidden || r.entry.retired(micros(s.Time))
-		if !mayDelete || !obsolete {
+		if !mayDelete || !r.obsolete(s) {
 			continue
 		}
 		err := send(ctx, r.Cluster, r.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: r.User, UUID: s.UUID, Deferred: true})

@@ -11,13 +11,17 @@ import (
 
 // A restore gives each snapshot the share that the source's snapshot of the same time has. A name could stand for
 // other content here. An update ends shares before it writes, so that a failing update keeps no former guest.
-// It adds shares last, when their snapshots exist.
+// It adds shares once their snapshots exist.
 
 // A shareEntry names the guests of a base.
 type shareEntry struct {
 	Time time.Time
 	With entries[string] `json:",omitempty"`
 	All  bool            `json:",omitempty"`
+}
+
+func shareOf(s client.Snapshot) shareEntry {
+	return shareEntry{Time: micros(s.Time), With: s.SharedWith, All: s.SharedWithAll}
 }
 
 // shareAt returns the share of the base with a time. It is zero if there is none.
@@ -35,21 +39,39 @@ func (e shareEntry) exists() bool { return e.All || len(e.With) > 0 }
 // maxUnshared bounds volumeEntry.Unshared. A standby site that misses more ends of shares keeps the older snapshots.
 const maxUnshared = 256
 
-// unsharedSince returns v.Unshared, given the volume's entry in the previous catalog.
-func (v volumeEntry) unsharedSince(previous volumeEntry) []time.Time {
+// unsharedSince returns v.Unshared, given the volume's entry in the previous catalog, and the times of the images
+// that were backed up since.
+func (v volumeEntry) unsharedSince(previous volumeEntry, images []time.Time) []time.Time {
 	times := slices.Clone(previous.Unshared)
 	for _, share := range previous.Shares {
 		times = append(times, share.Time)
 	}
-
-	if image := previous.Image; image != nil && v.Image != nil && !previous.shareAt(image.Time).exists() {
-		times = append(times, image.Time)
+	if v.Image != nil { // Published also has the former bases that version 0.10.0 did not retire
+		times = slices.Concat(userTimes(previous.Published), times, userTimes(previous.Bases), images)
 	}
-	times = slices.DeleteFunc(times, func(t time.Time) bool { return v.shareAt(t).exists() || v.isImage(t) })
-	return times[max(0, len(times)-maxUnshared):]
+
+	var unshared []time.Time
+	for _, t := range slices.Backward(times) {
+		inUse := v.shareAt(t).exists() || v.isImage(t)
+		if !inUse && len(unshared) < maxUnshared && !slices.ContainsFunc(unshared, t.Equal) {
+			unshared = append(unshared, t)
+		}
+	}
+	slices.Reverse(unshared)
+	return unshared
 }
 
-// retired reports whether the snapshot of a time was once shared or the newest image, and is no longer a base.
+// userTimes returns the times of the user snapshots among some bases.
+func userTimes(bases []baseEntry) (times []time.Time) {
+	for _, base := range bases {
+		if !base.System {
+			times = append(times, base.Time)
+		}
+	}
+	return times
+}
+
+// retired reports whether the snapshot of a time was once shared or a backed-up image, and is no longer a base.
 // A standby site deletes its copy, or it would gain an image with each refresh.
 func (v volumeEntry) retired(t time.Time) bool {
 	return !v.hasBase(t) && slices.ContainsFunc(v.Unshared, t.Equal)
@@ -76,6 +98,9 @@ func (job *clusterRestore) endShares(ctx context.Context, v volumeEntry, f clien
 	}
 
 	for _, s := range have {
+		if v.awaitsGuests(s) {
+			continue
+		}
 		want := v.shareAt(micros(s.Time))
 		former := without(s.SharedWith, want.With) // empty for a share with all, which the request then ends
 		tooWide := s.SharedWithAll || len(former) > 0
@@ -104,10 +129,11 @@ func (r *volumeRestore) restoreShares(ctx context.Context) error {
 	}
 
 	have = shareable(have)
+	slices.Reverse(have) // jobs get the later of two snapshots with the same time
 	for _, want := range r.entry.Shares {
 		i := slices.IndexFunc(have, func(s client.Snapshot) bool { return micros(s.Time).Equal(want.Time) })
 		if i < 0 {
-			r.notes = append(r.notes, "its shared snapshot of "+timeText(want.Time)+" is missing")
+			r.noteOnce("its shared snapshot of " + timeText(want.Time) + " is missing")
 			continue
 		}
 		if err := r.addShare(ctx, have[i], want); err != nil {
@@ -127,7 +153,7 @@ func (r *volumeRestore) addShare(ctx context.Context, s client.Snapshot, want sh
 
 	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{User: r.User, UUID: s.UUID, With: lacking, All: want.All})
 	if unsupported(err) || client.Refused(err, client.InvalidUser) {
-		r.notes = append(r.notes, fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
+		r.noteOnce(fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
 		return nil
 	}
 	return err

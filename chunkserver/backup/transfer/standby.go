@@ -14,7 +14,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/purpose"
-	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // RestoreAll restores each volume as a standby volume (see [client.Restored]), in steps that each apply
@@ -34,6 +33,14 @@ const (
 type step struct {
 	backup backup.Backup
 	base   *baseEntry // nil unless the backup is of a snapshot with clones
+}
+
+// time returns the time of the snapshot that the step creates.
+func (s step) time() time.Time {
+	if s.base != nil {
+		return s.base.Time
+	}
+	return s.backup.Time
 }
 
 func (s step) device(format string) string {
@@ -88,6 +95,13 @@ func (r *volumeRestore) result() Result {
 	return Result{Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; "), Lags: r.lags}
 }
 
+// noteOnce adds a note to the result, unless that has it.
+func (r *volumeRestore) noteOnce(note string) {
+	if !slices.Contains(r.notes, note) {
+		r.notes = append(r.notes, note)
+	}
+}
+
 // localPath returns the path of the volume that belongs to a catalog entry, or "".
 func (job *clusterRestore) localPath(id string) string {
 	job.mu.Lock()
@@ -108,16 +122,12 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 		return "", err
 	}
 	r.before = r.file
-	if stateOf(r.file) == client.Standby && r.related() {
-		if err := r.endShares(ctx, r.entry, r.file); err != nil {
-			return "", err
-		}
+	err = r.chooseContent(ctx)
+	if stateOf(r.file) == client.Standby && r.related() { // even without a backup to apply
+		err = errors.Join(err, r.endShares(ctx, r.entry, r.file))
 	}
-	if err := r.choose(ctx); err != nil {
-		return "", fmt.Errorf("find its latest backup: %w", err)
-	}
-	if err := r.chooseImage(ctx); err != nil {
-		return "", fmt.Errorf("find the backup of its newest image: %w", err)
+	if err != nil {
+		return "", err
 	}
 	if r.rewinds() {
 		if skip, err := r.checkRewind(); skip || err != nil {
@@ -142,12 +152,23 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 		return "", err
 	}
 	if outcome, err = r.restoreData(ctx); err != nil {
-		return outcome, err
+		return outcome, r.explainConversion(err)
 	}
 	if err := r.noteConflicts(ctx); err != nil || r.staged() {
 		return outcome, err
 	}
 	return outcome, r.finish(ctx)
+}
+
+// chooseContent selects the backup and the image that the volume is to have.
+func (r *volumeRestore) chooseContent(ctx context.Context) error {
+	if err := r.choose(ctx); err != nil {
+		return fmt.Errorf("find its latest backup: %w", err)
+	}
+	if err := r.chooseImage(ctx); err != nil {
+		return fmt.Errorf("find the backup of its newest image: %w", err)
+	}
+	return nil
 }
 
 // checkStepBack fails if the volume would return to an older backup only because a listing omits the backup
@@ -255,6 +276,9 @@ func (r *volumeRestore) restoreData(ctx context.Context) (Outcome, error) {
 	}
 	if r.file.ID != "" {
 		if _, err := r.needsSaving(ctx); err != nil { // reject early, without disturbing the volume's user
+			return "", err
+		}
+		if err := r.checkImagesIdle(); err != nil {
 			return "", err
 		}
 	}
@@ -367,7 +391,15 @@ func (c *Cluster) written(ctx context.Context, f client.FileInfo) (bool, error) 
 	if err != nil || len(found.Snapshots) != 1 || found.Snapshots[0].Status != client.SnapshotDone || found.Snapshots[0].FileLength != f.FileLength {
 		return true, err
 	}
-	for request := (client.ChangedRangesRequest{User: c.User, File: f.File, Base: f.Restored.Snapshot}); ; {
+
+	request := client.ChangedRangesRequest{User: c.User, File: f.File, Base: f.Restored.Snapshot}
+	if f.Image != nil {
+		request.Name = f.Image.Newest
+		if request.Name == "" {
+			return true, nil
+		}
+	}
+	for {
 		page, err := get(ctx, c, c.API.GetChangedRanges, request)
 		request.Offset = page.Next
 		if err != nil || len(page.Ranges) > 0 || page.Next == 0 {
@@ -390,8 +422,6 @@ func (r *volumeRestore) needsSaving(ctx context.Context) (bool, error) {
 	switch {
 	case !related && f.User != r.entry.Owner:
 		return false, fmt.Errorf("another volume, which belongs to %s, has this path: rename or delete it", f.User)
-	case f.Image != nil:
-		return false, fmt.Errorf("it is an image volume, which no restore overwrites: rename it, or convert it with localsnap image disable %s", quote.Argument(f.File))
 	case state == client.Standby && f.Mark == client.Restoring && (related || r.Overwrite):
 		return false, nil
 	case state == "" || !related:
@@ -421,6 +451,9 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 			return err
 		}
 	}
+	if err := r.makeOrdinary(ctx); err != nil {
+		return err
+	}
 	var held client.Reservation
 	if r.file.ID == "" {
 		held, err = r.create(ctx, s)
@@ -441,8 +474,13 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
+	return r.commit(ctx, s, held)
+}
+
+// commit completes a step whose data is written.
+func (r *volumeRestore) commit(ctx context.Context, s step, held client.Reservation) error {
 	commit := client.CommitUpdateRequest{
-		User: r.User, UUID: held.UUID, Time: uint64(s.backup.Time.UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
+		User: r.User, UUID: held.UUID, Time: uint64(s.time().UnixMicro()), Bytes: s.backup.Size, Readonly: r.entry.ReadOnly, Base: s.base != nil,
 		Encrypted: s.backup.Encrypted,
 		Deleting:  r.entry.Deleting,
 		Stage:     r.group.includes(r.entry) && len(r.group.entries) > 1,
@@ -450,7 +488,14 @@ func (r *volumeRestore) apply(ctx context.Context, s step) error {
 	if s.base != nil && !s.base.System {
 		commit.Name = s.base.Name
 	}
-	err = r.whileOccupied(ctx, func() error { _, err := get(ctx, r.Cluster, r.API.CommitUpdate, commit); return err })
+	if r.entry.Image != nil && s.base == nil && s.backup.Time.Equal(r.latest.Time) {
+		commit.ImageTime = uint64(r.entry.Image.Time.UnixMicro())
+		if err := r.restoreShares(ctx); err != nil { // or a failover right after the commit would find no guests
+			return err
+		}
+	}
+
+	err := r.whileOccupied(ctx, func() error { _, err := get(ctx, r.Cluster, r.API.CommitUpdate, commit); return err })
 	if err != nil {
 		return err
 	}
@@ -647,8 +692,8 @@ func (r *volumeRestore) nearest(ctx context.Context) (landmark, error) {
 			b, err = r.optional(r.from.At(ctx, had.Source, micros(had.Time)))
 		case had != nil && had.Staged == s.UUID:
 			b, err = r.optional(r.from.At(ctx, had.Source, micros(s.Time)))
-		case slices.ContainsFunc(r.entry.Bases, func(base baseEntry) bool { return base.Time.Equal(micros(s.Time)) }):
-			b, err = r.optional(r.from.At(ctx, r.entry.ID, micros(s.Time)))
+		case r.entry.hasBase(micros(s.Time)) && !r.isFaultyImage(micros(s.Time)):
+			b, err = r.baseBackup(ctx, micros(s.Time))
 		}
 		if b != nil || err != nil {
 			return landmark{s.UUID, b}, err

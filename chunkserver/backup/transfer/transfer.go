@@ -109,6 +109,10 @@ type reason struct {
 	own  bool          // the snapshot was taken for this backup
 	set  []string      // the IDs of the volumes of a group that were snapshotted together
 	base *backup.Claim // the catalog that needs the snapshot as a base
+
+	// image means that the snapshot is the newest image, and stands for the volume's content at the time now.
+	image bool
+	now   time.Time // set by backUpSnapshot
 }
 
 // backUpSnapshot backs up a snapshot of v.
@@ -126,10 +130,14 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		return made, err
 	}
 	s := reply.Snapshots[0]
-	if !own { // another cluster may have a snapshot of the same name
-		if err := c.checkGatewayOf(ctx, s, to.ID()); err != nil {
-			return made, err
-		}
+	switch {
+	case why.image:
+		why.now, err = c.checkGatewayAndClock(ctx, s, to.ID())
+	case !own: // another cluster may have a snapshot of the same name
+		err = c.checkGatewayOf(ctx, s, to.ID())
+	}
+	if err != nil {
+		return made, err
 	}
 	h := hold{c, s.UUID, fitName(purpose.BackupHold + to.String())}
 	if err := h.begin(ctx, holdTime); err != nil {
@@ -142,14 +150,14 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		stop()
 		<-done
 		// A failed cleanup does not fail the backup: holds expire, and the next backup deletes old snapshots.
-		if err := c.finishSnapshot(ctx, h, v, s, to, own, err == nil); err != nil {
+		if err := c.finishSnapshot(ctx, h, v, s, to, why, err == nil); err != nil {
 			c.Log.Warn("cannot clean up the backup's snapshot", "snapshot", volume+"@"+name, "err", err)
 		}
 	}()
 	if err := c.checkPath(ctx, v); err != nil { // or s may be of another volume
 		return made, err
 	}
-	v.Deleting = v.Deleting && own // an earlier snapshot may be from before the deletion
+	v.Deleting = v.Deleting && (own || why.image) // an earlier snapshot may be from before the deletion
 	made, err = c.upload(ctx, who.cluster, v, s, why, to, w)
 	if errors.Is(err, nbd.ErrUnknownExport) {
 		err = cmp.Or(c.checkGatewayOf(ctx, s, to.ID()), err)
@@ -162,7 +170,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 		record.Healed = uint64(made.Healed.UnixMicro())
 	}
 	err = send(ctx, c, c.API.RecordBackup, record)
-	retired := s.Shared() && snapshotGone(err) // its owner has deleted it meanwhile
+	retired := (s.Shared() || v.Image != nil) && snapshotGone(err) // its owner has deleted it meanwhile
 	if expected := retired || unsupported(err); err != nil && !expected {
 		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "err", err)
 	}
@@ -173,7 +181,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 func (c *Cluster) upload(ctx context.Context, cluster string, v client.FileInfo, s client.Snapshot, why reason, to *backup.Repository, w *backup.Work) (backup.Backup, error) {
 	entry := describeVolume(v)
 	if v.Image != nil {
-		entry.Image = imageEntry(s)
+		entry.Image, entry.Guests = imageEntry(s), guestsEntry(s)
 	}
 	settings, err := encode(entry)
 	if err != nil {
@@ -183,6 +191,9 @@ func (c *Cluster) upload(ctx context.Context, cluster string, v client.FileInfo,
 		Volume: v.File, ID: v.ID, User: s.User, Size: s.FileLength, Encrypted: s.Encrypted,
 		Time: micros(s.Time).Local(), Snapshot: s.UUID, Cluster: cluster, Job: c.Job,
 		Group: entry.Group, Members: why.set, Pool: poolOf(v), Settings: settings,
+	}
+	if why.image {
+		b.Time, b.ImageTime = why.now.Local(), micros(s.Time)
 	}
 	if had := v.Restored; had != nil && had.State != client.Standby {
 		b.Source, b.SourceTime = had.Source, micros(had.Time)
@@ -293,16 +304,17 @@ func (c *Cluster) snapshotWith(ctx context.Context, volumes []string, to *backup
 var errFrozenTimeout = errors.New("no metadata server responded while the volume was frozen")
 
 // finishSnapshot cleans up after a backup. A user's snapshot is released. A snapshot taken for the backup
-// (own) is deleted if the backup failed; otherwise it replaces the earlier ones as the next base.
-func (c *Cluster) finishSnapshot(ctx context.Context, h hold, v client.FileInfo, s client.Snapshot, to *backup.Repository, own, complete bool) error {
+// is deleted if the backup failed; otherwise it replaces the earlier ones as the next base.
+func (c *Cluster) finishSnapshot(ctx context.Context, h hold, v client.FileInfo, s client.Snapshot, to *backup.Repository, why reason, complete bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
+	newestImage := isNewestImage(v, s) && why.base == nil // for a base, v may predate a save
 	switch {
-	case isNewestImage(v, s) && complete:
+	case newestImage && complete:
 		return c.keepImage(ctx, h, v)
-	case isNewestImage(v, s): // an earlier backup may need the hold, which now expires sooner
+	case newestImage: // an earlier backup may need the hold, which now expires sooner
 		return nil
-	case !own:
+	case !why.own:
 		return h.release(ctx)
 	case !complete:
 		return send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true})
