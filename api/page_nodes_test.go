@@ -264,3 +264,9 @@ func (b *browser) followLinks(paths ...string) []string {
 	}
 	return paths
 }
+
+func TestOverviewShowsLeaderAndVoters(t *testing.T) {
+	t.Parallel()
+	_, overview, _ := browse(t, oneNode{world: newWorld(t, func(*fsm.Settings) {})}).get("/")
+	checkPage(t, "the overview", overview, []string{`<bdi>s1</bdi> <span class="tag well">leader`, `<bdi>s2</bdi> <span class="tag">voter`, "may fail"}, nil)
+}

@@ -54,6 +54,7 @@ type overviewView struct {
 	RebuildLimit uint64          // bytes per second, if one applies to the running rebuild
 	Restart      *client.Restart // nil unless a rolling restart is running
 
+	MayFail  int // metadata servers that can still fail without loss of the quorum
 	Nodes    nodeList
 	Replicas map[uint64]replicaCounts // by chunkserver ID
 
@@ -77,6 +78,7 @@ const (
 func newOverview(now *overview.Cluster, e *doctor.Evidence) overviewView {
 	view := overviewView{
 		Cluster: now, Progress: doctor.ProgressOf(now.Rebuild), RebuildLimit: e.Fleet.RebuildLimits.Rebalance,
+		MayFail:  e.Servers.MayFail,
 		Nodes:    slices.SortedFunc(slices.Values(e.Nodes.Nodes), byName(func(n client.Node) string { return n.Name })),
 		Replicas: countReplicas(e.Pool.Copysets), Promised: e.Fleet.Promised, Taken: e.Fleet.Taken,
 	}
