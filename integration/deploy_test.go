@@ -161,7 +161,7 @@ func headings(t *testing.T, page string) map[string]bool {
 var withContainers = flag.Bool("containers", false, "start a cluster of containers; needs Docker")
 
 // The containers come up as a cluster, which keeps what is written through it
-// when they are all restarted.
+// when they are all restarted. Its API survives the death of any server.
 func TestContainers(t *testing.T) {
 	if !*withContainers {
 		t.Skip("runs with make test-containers")
@@ -169,7 +169,7 @@ func TestContainers(t *testing.T) {
 	if err := exec.Command("docker", "info").Run(); err != nil {
 		t.Fatalf("there is no Docker here: %v", err)
 	}
-	need(t, "docker-compose")
+	need(t, "docker-compose", "haproxy", "curl")
 	needTools(t)
 	t.Parallel()
 	ctx := testContext(t, 3*time.Minute)
@@ -191,9 +191,12 @@ func TestContainers(t *testing.T) {
 	must(absolute(t, "../deploy/release/image"), "image.tar", project+":latest", runtime.GOARCH, "localsnap")
 	must("docker", "load", "-i", "image.tar")
 	t.Cleanup(func() { exec.Command("docker", "rmi", "-f", project).Run() })
+	must("bash", "-euo", "pipefail", "-c", importHAProxy, "-", project+"-balancer")
+	t.Cleanup(func() { exec.Command("docker", "rmi", "-f", project+"-balancer").Run() })
 	compose := func(args ...string) *exec.Cmd {
 		cmd := exec.Command("docker-compose", append([]string{"-p", project, "-f", absolute(t, "../deploy/docker/docker-compose.yml")}, args...)...)
 		cmd.Env = append(os.Environ(), "LOCALSNAP_IMAGE="+project, fmt.Sprint("LOCALSNAP_API_PORT=", port), fmt.Sprint("LOCALSNAP_NBD_PORT=", port+nbdOffset))
+		cmd.Env = append(cmd.Env, "LOCALSNAP_BALANCER_IMAGE="+project+"-balancer")
 		return cmd
 	}
 	up := func() {
@@ -232,7 +235,26 @@ func TestContainers(t *testing.T) {
 	ready()
 	must("nbdcopy", uri, copied)
 	must("cmp", image, copied)
+
+	for _, server := range []string{"server1", "server2", "server3"} {
+		err := wait(ctx, "the cluster to tolerate a failure", func() (bool, error) {
+			reply, err := api.ListServers(ctx, client.ListServersRequest{})
+			return reply.MayFail > 0, err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if out, err := compose("kill", server).CombinedOutput(); err != nil {
+			t.Fatalf("kill %s: %v\n%s", server, err, out)
+		}
+		must("curl", "--fail-with-body", "-sS", fmt.Sprintf("http://127.0.0.1:%d/api/CreateDir", port), "-d", "User=ann&File=/"+server)
+		up()
+	}
 }
+
+// importHAProxy builds the image $1 from this machine's HAProxy and its libraries, so that the test needs no registry.
+const importHAProxy = `program=$(PATH=$PATH:/usr/sbin command -v haproxy)
+tar -ch "$program" $(ldd "$program" | grep -o '/[^ ]*') | docker import --change 'USER 99' - "$1"`
 
 func absolute(t *testing.T, path string) string {
 	t.Helper()

@@ -1,5 +1,5 @@
-# A complete cluster on one machine: three metadata servers, three chunkservers and a gateway,
-# in separate containers on a private network.
+# A complete cluster on one machine: three metadata servers behind HAProxy, three chunkservers
+# and a gateway, in separate containers on a private network.
 #
 #   make image && docker-compose -f deploy/docker/docker-compose.yml up -d
 #
@@ -18,12 +18,24 @@ x-localsnap: &localsnap
   stop_grace_period: 60s
 
 services:
+  balancer:
+    <<: *localsnap
+    image: ${LOCALSNAP_BALANCER_IMAGE:-haproxy:lts}
+    command: haproxy -db -f /config/haproxy.cfg
+    stop_signal: SIGUSR1 # lets the requests in flight finish
+    environment:
+      LOCALSNAP_BIND: 10.77.0.10:5555
+      LOCALSNAP_SERVER_1: 10.77.0.11:5555
+      LOCALSNAP_SERVER_2: 10.77.0.12:5555
+      LOCALSNAP_SERVER_3: 10.77.0.13:5555
+    volumes: ["../haproxy.cfg:/config/haproxy.cfg:ro", "../haproxy-400.http:/config/haproxy-400.http:ro"]
+    networks: {localsnap: {ipv4_address: 10.77.0.10}}
+    ports: ["127.0.0.1:${LOCALSNAP_API_PORT:-5555}:5555"]
   server1:
     <<: *localsnap
     command: server --insecure --id=s1 --data=/data --server=s1=10.77.0.11:5555 --server=s2=10.77.0.12:5555 --server=s3=10.77.0.13:5555
     volumes: ["server1:/data"]
     networks: {localsnap: {ipv4_address: 10.77.0.11}}
-    ports: ["127.0.0.1:${LOCALSNAP_API_PORT:-5555}:5555"]
   server2:
     <<: *localsnap
     command: server --insecure --id=s2 --data=/data --server=s1=10.77.0.11:5555 --server=s2=10.77.0.12:5555 --server=s3=10.77.0.13:5555
