@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run cluster demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -43,6 +43,9 @@ image: ## load the container image localsnap into Docker, for ARCH=amd64 or arm6
 
 run: build ## start a whole cluster in one process, with its data under ./data
 	$(BIN) dev --data $(DATA)
+
+cluster: build ## start three nodes behind HAProxy, with their data under ./cluster-data
+	@deploy/cluster run
 
 demo: build deps ## run a demo with timings: write, snapshot, clone, flatten, kill -9, compare
 	$(GO) run ./integration/demo --binary $(BIN)
@@ -398,5 +401,5 @@ bin/etcd:
 bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links, and on model drives; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
-clean: ## remove build outputs and the data of make run
-	rm -rf bin dist $(DATA)
+clean: ## remove build outputs and the data of make run and make cluster
+	rm -rf bin dist $(DATA) cluster-data

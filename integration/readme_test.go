@@ -21,7 +21,8 @@ func TestReadme(t *testing.T) {
 		t.Fatal(err)
 	}
 	readme := pages.Join(slices.DeleteFunc(all, func(e pages.Example) bool {
-		return strings.HasPrefix(e.Script, "make ") // the cluster is running
+		// The cluster is running, and TestMakeCluster has the commands for the other one.
+		return strings.HasPrefix(e.Script, "make ") || strings.HasPrefix(e.Script, "deploy/cluster ")
 	}))
 	dir := t.TempDir()
 	c := start(t, dir)
