@@ -33,7 +33,7 @@ func TestDisaster(t *testing.T) {
 		localsnap login bob.invitation | grep 'as bob$'
 		localsnap volume create /bobs 1G --json | grep '"User": "bob"'
 		`+commander+`localsnap token list | grep bob # variables come first`)
-	m.do(ctx, "install/client.md", "Add a load balancer")
+	m.do(ctx, "install/balancer.md", "Add a load balancer")
 	m.await(ctx, yours, "curl -fsS --cacert admin/ca-cert.pem https://10.0.0.10:5555/readyz")
 	m.on(ctx, yours, commander+"localsnap volume create /kept 1G")
 	const volume = "'nbd+unix:////kept?socket=/run/localsnap-gateway/nbd.sock'"

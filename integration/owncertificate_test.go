@@ -37,7 +37,7 @@ func TestLoginWithOwnCertificate(t *testing.T) {
 	ctx, site := testContext(t, 3*time.Minute), newPretended(t)
 	m := &manual{t, site}
 	m.install(ctx)
-	m.do(ctx, "install/client.md", "Add a load balancer")
+	m.do(ctx, "install/balancer.md", "Add a load balancer")
 	pin := writeOwnCertificate(t, site.machine(yours), name)
 	for range 2 { // the second time is a renewal
 		m.do(ctx, "use/web-ui.md", "Use your own certificate")
