@@ -53,7 +53,7 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		if release == lastRelease {
-			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade"
+			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion"
 		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
