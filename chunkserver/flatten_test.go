@@ -37,3 +37,18 @@ func TestPurgeWaitsForFlattening(t *testing.T) {
 		cell.client(1).retry(func() error { return cell.submit(1, 1, purge) })
 	})
 }
+
+// A leader submits the operations itself after a primary has refused its request for a flatten.
+func TestPrimaryRefusesAFlattenThatAViewWouldMiss(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 3)
+		cell.configure(cell.config(0, 1, 1))
+		cell.client(1).mustWrite(0, 1, 0, 1)
+
+		fresh := chunk.NewView(8, chunk.NewLineage().Freeze(0).Rollback(3), head())
+		op := chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 8}, Len: chunk.MaxOp, Views: []*chunk.View{fresh}}
+		if err := cell.submit(1, 1, op); !errors.Is(err, chunk.ErrInvalid) {
+			t.Errorf("the flatten returned %v", err)
+		}
+	})
+}

@@ -114,7 +114,10 @@ func (c ConfirmImage) apply(s *State) (any, error) {
 }
 
 func (c ConfirmImage) confirmHead(s *State, v Volume) (any, error) {
-	if confirmed, found := s.NewestImage(v); found && v.Image.On && v.Saved == confirmed.UUID {
+	confirmed, found := s.NewestImage(v)
+	repeated := found && v.Image.On && v.Saved == confirmed.UUID
+	wasReset := s.Format() >= cleanHeadFormat && v.Seq != confirmed.Seq+1 // the caller may mean the discarded content
+	if repeated && !wasReset {
 		return []Snapshot{confirmed}, nil
 	}
 	if !v.Image.Revived {

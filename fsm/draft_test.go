@@ -16,10 +16,12 @@ type jobScene struct{ protectedGroup }
 
 const cachePath = "/ci/cache"
 
-func newJobScene(t *testing.T) jobScene {
+func newJobScene(t *testing.T) jobScene { return newJobSceneIn(t, Format) }
+
+func newJobSceneIn(t *testing.T, format uint64) jobScene {
 	t.Parallel()
 	s := jobScene{protectedGroup{NewTrial(), t}}
-	s.do(InitCluster{Settings: DefaultSettings(id(1))}, Upgrade{Format: Format}, register(1, ""),
+	s.do(InitCluster{Settings: DefaultSettings(id(1))}, Upgrade{Format: format}, register(1, ""),
 		CreatePool{Name: DefaultPool, Copysets: rangeOn(1, 0, 1, 1)}, CreateDir{User: "ann", Path: "/ci"})
 	return s
 }
@@ -329,12 +331,9 @@ func TestPrivateCopyEndsWithItsDisk(t *testing.T) {
 // The oldest layer of a clone shows its source, and no rollback can hide that layer.
 func TestFreshDraftOfACloneMustBeFormatted(t *testing.T) {
 	s := newJobScene(t)
-	s.do(CreateVolume{User: "ann", Path: "/source", Size: gib},
-		Clone{User: "ann", Path: "/source", Destination: cachePath, Lazy: true, UUID: uuid.New(), Hidden: uuid.New()},
-		ConvertToImages{User: "ann", Path: cachePath, UUID: uuid.New()})
+	s.convertClone()
 
-	fresh := newDraft()
-	fresh.Fresh = true
+	fresh := freshDraft()
 	s.do(Detach{Attachment: s.do(fresh, Claim{Reservation: fresh.UUID}).(Grant).Attachment.ID})
 	s.refuses(SaveDraft{User: "ann", Draft: fresh.UUID}, BadStatus)
 	s.do(MarkVolume{User: "ann", Reservation: fresh.UUID}, SaveDraft{User: "ann", Draft: fresh.UUID})

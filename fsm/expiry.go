@@ -286,7 +286,8 @@ func (s *State) keepRestored(v Volume, now uint64) any {
 	if v.Expiry.At != 0 {
 		s.noteExpiry(Event{Severity: Note, Time: now, Why: "It was restored after its deletion."}, []string{v.Path}, clonesKept)
 	}
-	if v.Expiry.At != 0 || v.Image.On {
+	mayHaveImages := v.Image.On && s.Format() >= 14
+	if v.Expiry.At != 0 || mayHaveImages {
 		s.changeMaker(v, ByExpiry, ByUser)
 	}
 

@@ -37,15 +37,7 @@ func TestReleasedBackupsOpen(t *testing.T) {
 	t.Parallel()
 	for _, path := range fixtures(t, "*.backup.gz") {
 		t.Run(path, func(t *testing.T) {
-			state := filepath.Join(t.TempDir(), "state")
-			if err := os.WriteFile(state, gunzip(t, path), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			f, err := Open(state)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer f.Close()
+			f := openReleased(t, path)
 			_, want := releasedLog(t, strings.TrimSuffix(path, ".backup.gz")+".json.gz")
 			if diff := cmp.Diff(want, dump(f)); diff != "" {
 				t.Errorf("(-released +now):\n%s", diff)
@@ -56,6 +48,21 @@ func TestReleasedBackupsOpen(t *testing.T) {
 			}
 		})
 	}
+}
+
+// openReleased opens a backup that a release has written.
+func openReleased(t *testing.T, path string) *FSM {
+	t.Helper()
+	state := filepath.Join(t.TempDir(), "state")
+	if err := os.WriteFile(state, gunzip(t, path), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f, err := Open(state)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+	return f
 }
 
 // fixtures returns the files of all releases whose names match a pattern.

@@ -19,7 +19,8 @@ type imageWalk struct {
 	counts  map[string]int
 }
 
-// No reader ever sees a write of a draft that was not saved, whichever commands come between the jobs.
+// No reader ever sees a write of a draft that was not saved, whichever commands come between the jobs. Nor does an idle
+// head keep such a write.
 func TestUnsavedContentNeverBecomesAnImage(t *testing.T) {
 	t.Parallel()
 	w := imageWalk{scene: &scene{t: t, Trial: NewTrial()}, rng: rand.New(rand.NewPCG(testSeed(t), 0)), counts: map[string]int{}}
@@ -56,7 +57,7 @@ func (w imageWalk) step() bool {
 	}
 	draft, _ := w.State().WritingDisk(v.ID)
 
-	switch w.rng.IntN(14) {
+	switch w.rng.IntN(15) {
 	case 0, 1:
 		w.do(BeginDraft{User: v.User, Path: v.Path, Fresh: w.rng.IntN(4) == 0, Machine: "m", Device: uuid.NewString(), UUID: uuid.New(), ExpiresIn: sceneHour})
 	case 2, 3:
@@ -81,6 +82,9 @@ func (w imageWalk) step() bool {
 		w.do(readers[w.rng.IntN(len(readers))])
 	case 10:
 		w.do(CancelMove{Path: v.Path})
+	case 11:
+		newest, _ := w.State().NewestImage(v)
+		w.do(DeleteSnapshot{User: v.User, UUID: newest.UUID, Deferred: true})
 	default:
 		all := operations(v)
 		all[w.rng.IntN(len(all))].play(w.scene)
@@ -117,7 +121,9 @@ func (w imageWalk) checkReaders() {
 		w.counts["ordinary"]++
 	}
 
-	draft, _ := state.WritingDisk(v.ID)
+	draft, drafting := state.WritingDisk(v.ID)
+	_, unfenced := state.Writer(v.ID)
+	mustBeClean := !drafting && !unfenced && !v.Image.Revived
 	for seq, writer := range w.unsaved {
 		for _, n := range state.snapshotsOf(v) {
 			if n.Lineage.Sees(seq) {
@@ -127,7 +133,7 @@ func (w imageWalk) checkReaders() {
 
 		otherDraft := draft.IsDraft() && draft.UUID != writer
 		headIsRead := !v.Image.On || v.Move != nil || otherDraft
-		if headIsRead && v.Lineage.Sees(seq) {
+		if (headIsRead || mustBeClean) && v.Lineage.Sees(seq) {
 			w.t.Errorf("after %s, the head has an unsaved write", w.cell)
 		}
 	}

@@ -118,6 +118,7 @@ func operations(v Volume) []act {
 		one(Delete{User: ann, Path: path}),
 		fixed("Delete, deferred", Delete{User: ann, Path: path, Deferred: true}),
 		fixed("Delete, permanent", Delete{User: ann, Path: path, Permanent: true, Volume: v.ID}),
+		fixed("Delete, with images", Delete{User: ann, Path: path, Images: true}),
 		one(RestoreFile{User: ann, Path: path}),
 		one(Rename{User: ann, Path: path, Destination: "/w"}),
 		one(ChangeOwner{Path: path, Owner: "bob"}),

@@ -74,3 +74,54 @@ func (s *State) checkAdminReserve(v Volume) error {
 func (v Volume) errSnapshotLimit(count int, advice string) error {
 	return refuse(SnapshotLimit, "%s has %s, which is the limit: %s", v.Path, english.Plural(count, "snapshot", ""), advice)
 }
+
+// A CrowdedImageVolume is an image volume whose saves will stop at the limit of snapshots, because clones keep its
+// deleted images.
+type CrowdedImageVolume struct {
+	Volume    Volume
+	Snapshots int      // those that count toward the limit
+	Deleted   int      // those of them that remain only for clones
+	Clones    int      // the clones of the deleted images, including those in /RecycleBin
+	Oldest    []string // the paths of a few clones of the oldest deleted images
+}
+
+// CrowdedImageVolumes returns one page of the image volumes in which deleted images take at least half of the snapshots
+// that the other images leave free, sorted by path, and their total number.
+func (s *State) CrowdedImageVolumes(p Page) (crowded []CrowdedImageVolume, total int) {
+	limit := s.Settings().SnapshotLimit
+	s.scan(byImage, imageGroup(allUsers, false), "", func(_, value []byte) bool {
+		id := chunk.VolumeID(fromNumber(value))
+		deleted := s.count(bySeq, hidden(id))
+		if deleted == 0 || 2*deleted < limit-s.count(bySeq, visible(id)) {
+			return true
+		}
+
+		if total >= p.Offset && len(crowded) < p.Limit {
+			crowded = append(crowded, s.describeCrowded(s.volume(id)))
+		}
+		total++
+		return true
+	})
+	return crowded, total
+}
+
+func (s *State) describeCrowded(v Volume) CrowdedImageVolume {
+	deleted := s.uuids(bySeq, hidden(v.ID))
+	c := CrowdedImageVolume{Volume: v, Deleted: len(deleted)}
+	c.Snapshots, _ = s.countSnapshots(v)
+
+	var oldest []chunk.VolumeID
+	for _, image := range deleted {
+		for _, group := range []string{children(image, true), children(image, false)} {
+			c.Clones += s.count(byParent, group)
+			if wanted := maxAbridged - len(oldest); wanted > 0 {
+				oldest = append(oldest, s.idsFrom(byParent, group, 0, wanted)...)
+			}
+		}
+	}
+
+	for _, id := range oldest {
+		c.Oldest = append(c.Oldest, s.volume(id).Path)
+	}
+	return c
+}

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -96,4 +97,31 @@ func TestFlattenOfParentWithLostRecords(t *testing.T) {
 			t.Errorf("%s: the clone has layers %v, the peer's %v, and a resync would skip it", name, ours, theirs)
 		}
 	}
+}
+
+// A flatten fills layer 1 if the parent has several layers. It must not do so for a view that misses that layer.
+func TestFlattenNeverOverwritesOwnBlocks(t *testing.T) {
+	t.Parallel()
+	r, clone, parent := newRig(t), chunk.Ref{Volume: 2}, frozen(1, 2, nil)
+	image := frozen(2, 1, parent)
+	fresh := chunk.NewView(2, chunk.Lineage{{From: 0, To: 0}, {From: 3, To: 3}}, parent)
+	views := []*chunk.View{fresh, image}
+	r.apply(writeOp(ref10, 1, 0, distinct(1, 3)))
+	r.apply(writeOp(clone, 1, 1, filled(7, 1)))
+	if ops, err := r.Lacking(clone, views); len(ops) != 1 || err != nil {
+		t.Errorf("with one layer in the parent: %d operations, %v", len(ops), err)
+	}
+
+	r.apply(writeOp(ref10, 2, 1, filled(2, 1)))
+	if _, err := r.Lacking(clone, views); !errors.Is(err, chunk.ErrInvalid) {
+		t.Errorf("with two layers in the parent: %v", err)
+	}
+
+	// The view hides the parent, but a purge frees its blocks before the flatten is applied.
+	r.apply(writeOp(clone, 3, 0, distinct(3, 3)))
+	ops, err := r.Lacking(clone, views)
+	must(t, err)
+	r.apply(chunk.Op{Kind: chunk.OpPurge, Ref: clone, UpTo: 3, Views: []*chunk.View{frozen(2, 1, nil)}})
+	r.apply(ops[0])
+	r.expect(image, 0, 1, filled(7, 1))
 }

@@ -3,6 +3,7 @@ package role
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -33,16 +34,22 @@ func (m *moving) save() string {
 	return name
 }
 
+// enableImages converts /v, whose first image gets the name "first".
+func (m *moving) enableImages() {
+	v := m.volumes["/v"]
+	m.unreserve()
+	m.must(m.whenFree(func() error {
+		_, err := m.users.EnableImages(m.ctx, client.EnableImagesRequest{User: "ann", File: "/v", Name: "first"})
+		return err
+	}), "convert /v")
+	v.snapshots["first"] = maps.Clone(v.head)
+}
+
 // The chunkservers' data of each image stays right through failed jobs, a fresh start, purges and a move.
 func TestImagesKeepTheirContent(t *testing.T) {
 	movingTest(t, func(t *testing.T, m *moving) {
 		v := m.volumes["/v"]
-		m.unreserve()
-		m.must(m.whenFree(func() error {
-			_, err := m.users.EnableImages(m.ctx, client.EnableImagesRequest{User: "ann", File: "/v", Name: "first"})
-			return err
-		}), "convert /v")
-		v.snapshots["first"] = maps.Clone(v.head)
+		m.enableImages()
 
 		var newest string
 		for i := range 6 {
@@ -61,6 +68,29 @@ func TestImagesKeepTheirContent(t *testing.T) {
 		m.must(m.users.DisableImages(m.ctx, client.DisableImagesRequest{User: "ann", File: "/v"}), "convert /v back")
 
 		v.head = maps.Clone(v.snapshots[newest])
+		m.await("the purges", m.idle)
+		m.verify()
+	})
+}
+
+func TestDeletedLastImageSurvivesAMove(t *testing.T) {
+	movingTest(t, func(t *testing.T, m *moving) {
+		v := m.volumes["/v"]
+		m.enableImages()
+		m.draft(client.BeginDraftRequest{}, m.places[:8]...)
+		m.unreserve()
+
+		v.head = v.snapshots["first"]
+		delete(v.snapshots, "first")
+		for _, name := range append(slices.Sorted(maps.Keys(v.snapshots)), "first") {
+			m.must(m.users.DeleteSnapshot(m.ctx, client.DeleteSnapshotRequest{User: "ann", File: "/v", Name: name}), "delete an image")
+		}
+		clear(v.snapshots)
+		m.await("the purges", m.idle)
+
+		m.runUntil("write", 1)
+		m.move("fast")
+		m.must(m.users.DisableImages(m.ctx, client.DisableImagesRequest{User: "ann", File: "/v"}), "convert /v back")
 		m.await("the purges", m.idle)
 		m.verify()
 	})
