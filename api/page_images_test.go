@@ -42,3 +42,23 @@ func TestPagePromisesNoRecycleBinForAPrivateCopy(t *testing.T) {
 	_, text, _ := browse(t, w).get("/do/delete?File=/job")
 	checkPage(t, "the deletion", text, []string{"private copy is destroyed immediately"}, nil)
 }
+
+func TestPageShowsStaleImages(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	b := browse(t, w)
+	const in2020, in2021 = 1600e12, 1630e12
+	w.must(t, fsm.CreateVolume{User: fsm.Root, Path: "/cache", Size: 1 << 30})
+	w.must(t, fsm.ConvertToImages{User: fsm.Root, Time: in2020, Path: "/cache", Name: "first", UUID: uuid.New()})
+	w.must(t, fsm.ShareSnapshot{User: fsm.Root, Path: "/cache", Name: "first", All: true})
+	for _, form := range []string{"unshare", "delete-snapshot"} {
+		_, text, _ := b.get("/do/" + form + "?File=/cache&Name=first")
+		checkPage(t, form, text, []string{"This is the newest image."}, nil)
+	}
+
+	w.must(t, fsm.BeginDraft{User: fsm.Root, Time: in2021, Path: "/cache", Machine: "m", Device: "d", UUID: uuid.New(), ExpiresIn: 600e6})
+	_, text, _ := b.get("/volume?file=/cache")
+	checkPage(t, "the volume", text, []string{`Last save<dd><time datetime="2020-`, `an image"><time datetime="2021-`}, nil)
+	_, text, _ = b.get("/volumes")
+	checkPage(t, "the list", text, []string{`saved <time datetime="2020-`, `used <time datetime="2021-`}, nil)
+}

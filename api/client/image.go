@@ -8,6 +8,12 @@ type ImageVolume struct {
 	Newest   string       `json:",omitempty"` // the name of the image that a job gets; empty if there is none
 	Draft    *Reservation `json:",omitempty"`
 	Doubtful bool         `json:",omitempty"` // the metadata was restored; see Client.ConfirmImage
+
+	// These are in microseconds since the epoch, or 0.
+	LastSave uint64 `json:",omitempty"` // when the newest image was made
+	LastUse  uint64 `json:",omitempty"` // when a clone or a draft last began from an image
+
+	Kept bool `json:",omitempty"` // the last image was deleted, and the volume has its content until the next draft
 }
 
 // EnableImages makes an idle volume an image volume. The reply has its first image, unless it already was one.
@@ -121,4 +127,31 @@ type ImageVolumesReply struct {
 	Reply
 	TotalCount int
 	FileInfos  []FileInfo
+}
+
+// ListCrowdedImageVolumes returns a page of the image volumes whose saves will stop at the limit of snapshots, because
+// clones keep their deleted images. Only administrators may call it.
+func (c *Client) ListCrowdedImageVolumes(ctx context.Context, r CrowdedImageVolumesRequest) (CrowdedImageVolumesReply, error) {
+	return get[CrowdedImageVolumesReply](ctx, c, "ListCrowdedImageVolumes", r)
+}
+
+// CrowdedImageVolumesRequest is the request of [Client.ListCrowdedImageVolumes].
+type CrowdedImageVolumesRequest struct{ Page }
+
+// CrowdedImageVolumesReply is the reply of [Client.ListCrowdedImageVolumes].
+type CrowdedImageVolumesReply struct {
+	Reply
+	TotalCount int
+	Volumes    []CrowdedImageVolume
+}
+
+// CrowdedImageVolume is an element of [CrowdedImageVolumesReply].
+type CrowdedImageVolume struct {
+	File      string
+	User      string
+	Limit     int      // the number of snapshots at which saves stop
+	Snapshots int      // those that count toward the limit
+	Deleted   int      // those of them that remain only for clones
+	Clones    int      // the clones of the deleted images, including those in /RecycleBin
+	Oldest    []string `json:",omitempty"` // the paths of a few clones of the oldest deleted images
 }

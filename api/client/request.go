@@ -39,6 +39,9 @@ type DeleteFileRequest struct {
 
 	// Permanent bypasses /RecycleBin. It requires ID.
 	Permanent bool `query:"omitzero" since:"11"`
+
+	// Images also deletes the images of an image volume. [Client.RestoreFile] brings the newest one back.
+	Images bool `query:"omitzero" since:"14"`
 }
 
 // ListFileRequest selects the volume or directory File, or else the entries of the directory Dir,

@@ -83,6 +83,8 @@ var checks = []check{
 	{"schedules", checkSchedules},
 	{"overdue-clones", checkOverdueClones},
 	{"doubtful-images", checkImages},
+	{"crowded-images", checkCrowdedImages},
+	{"quotas", checkQuotas},
 	{"backup-jobs", checkBackupJobs},
 	{"metadata-size", checkMetadataSize},
 	{"backup-runs", checkBackupRuns},

@@ -27,6 +27,9 @@ type Evidence struct {
 	Images  client.ImageVolumesReply   // first page of the image volumes that await a confirmation
 	Backups client.OverdueBackupsReply // first page
 
+	Crowded client.CrowdedImageVolumesReply // first page
+	Quotas  client.QuotasReply
+
 	BackupJobs client.BackupJobsReply // empty if the leader predates them
 	Machines   client.MachinesReply
 

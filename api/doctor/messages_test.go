@@ -61,7 +61,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a doubtful image volume": func(e *Evidence) {
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}
 	},
-	"an overdue clone": func(e *Evidence) { e.postponeExpiry(twoYears) },
+	"clones of many deleted images": (*Evidence).crowdImages,
+	"a user at the quota":           func(e *Evidence) { e.Quotas.Quotas = []client.Quota{{User: "ann", Size: 2, MaxSize: 1}} },
+	"an overdue clone":              func(e *Evidence) { e.postponeExpiry(twoYears) },
 
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
 	"a slower kind of drive": func(e *Evidence) { e.Fleet.Chunkservers[0].Latency = 9000 },

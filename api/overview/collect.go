@@ -63,6 +63,8 @@ func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Ev
 	e.Late = optional(q, c.GetSchedules, client.SchedulesRequest{User: "root", Late: true, Page: few})
 	e.Expired = optional(q, c.ListOverdueClones, client.OverdueClonesRequest{Page: few})
 	e.Images = optional(q, c.ListImageVolumes, client.ImageVolumesRequest{User: "root", Doubtful: true, Page: few})
+	e.Crowded = optional(q, c.ListCrowdedImageVolumes, client.CrowdedImageVolumesRequest{Page: few})
+	e.Quotas = optional(q, c.ListQuotas, client.ListQuotasRequest{})
 	e.Backups = optional(q, c.ListOverdueBackups, client.OverdueBackupsRequest{Page: few})
 	e.BackupJobs = optional(q, c.ListBackupJobs, client.ListBackupJobsRequest{})
 	e.Machines = optional(q, c.ListMachines, client.ListMachinesRequest{})

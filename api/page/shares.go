@@ -38,6 +38,11 @@ var unshareAction = action{
 			}
 		}
 		form.field("With").Options = choices
+		if err != nil {
+			return err
+		}
+
+		form.Caution, err = v.ifNewestImage(ctx, form.File, form.Name, newestImageUnshared)
 		return err
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {

@@ -85,6 +85,7 @@ func (v *visitor) findSnapshot(ctx context.Context, r client.SnapshotInfoRequest
 // A deletion describes what would happen if a target were deleted now.
 type deletion struct {
 	Obstacle string // why the cluster would reject it, as far as that is known
+	Caution  string // an effect that the visitor may not expect
 
 	Purged     []client.FileInfo // clones in /RecycleBin that it destroys
 	MorePurged int               // further ones that are not listed
@@ -130,7 +131,26 @@ func (v *visitor) describeDeletion(ctx context.Context, t target) (deletion, err
 	if err == nil && d.Obstacle == "" {
 		d.Obstacle, err = v.deletionObstacle(ctx, t)
 	}
+	if err == nil && t.Name != "" {
+		d.Caution, err = v.ifNewestImage(ctx, t.File, t.Name, newestImageDeleted)
+	}
 	return d, err
+}
+
+const (
+	newestImageDeleted = "This is the newest image. Jobs then get the previous one, and the next save is shared with that image's users. " +
+		"If no image remains, the next draft erases the volume."
+	newestImageUnshared = "This is the newest image. Later saves are not shared with these users either, and still build on its content. " +
+		"To withdraw a bad image, delete it instead."
+)
+
+// ifNewestImage returns caution if a snapshot is the newest image of an image volume, and otherwise "".
+func (v *visitor) ifNewestImage(ctx context.Context, file, name, caution string) (string, error) {
+	volume, err := v.volume(ctx, file)
+	if volume.Image == nil || volume.Image.Newest != name {
+		return "", err
+	}
+	return caution, nil
 }
 
 // checkPurged returns an error if deleting t would destroy clones other than those that the visitor has

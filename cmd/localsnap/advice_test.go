@@ -69,6 +69,9 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.follow(command)
 	}
 	o.run(append(o.cover("localsnap clone expire VOLUME --never")[:2], "/v", "--never")...)
+	o.run(append(o.cover("localsnap clone list VOLUME --user root")[:2], "/v")...)
+	o.run(append(o.cover("localsnap clone flatten CLONE --user root")[:2], "/v")...)
+	o.follow("localsnap quota set --help")
 	o.run("volume", "create", "/images", "1G")
 	o.run("image", "enable", "/images@first")
 	o.run(append(o.cover("localsnap image confirm VOLUME")[:2], "/images@first")...)

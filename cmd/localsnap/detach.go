@@ -115,14 +115,18 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 
 // endJob saves or discards the disk of a job.
 func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d disk.Disk) error {
-	result := struct{ Volume, Image string }{Volume: d.Volume}
+	result := struct {
+		Volume, Image string
+		SharedWith    []string `json:",omitempty"`
+		SharedWithAll bool     `json:",omitempty"`
+	}{Volume: d.Volume}
 	force := c.Force
 	if c.Save {
 		image, err := m.Save(ctx, d.Name)
 		if err == nil {
 			job.Unmark(c.Volume)
-			result.Image = image.Name
-			return a.say(result, "saved %s@%s", d.Volume, image.Name)
+			result.Image, result.SharedWith, result.SharedWithAll = image.Name, image.SharedWith, image.SharedWithAll
+			return a.say(result, "%s", saveText(image))
 		}
 		if !c.mustNotFail {
 			return err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -19,13 +20,21 @@ type imageCmd struct {
 	Confirm imageConfirm `cmd:"" help:"Declare an image intact after a restore of the metadata."`
 }
 
-type imageList struct{ window }
+type imageList struct {
+	Shared bool `help:"List the images that other users share with you."`
+	window
+}
 
 func (*imageList) Help() string {
-	return "localsnap snapshot list VOLUME shows all images of one volume. For example:\n\n  localsnap image list"
+	return "The last save is the time of the newest image. The last use is when a job or a clone last began from an image. " +
+		"localsnap snapshot list VOLUME shows all images of one volume. For example:\n\n  localsnap image list\n  localsnap image list --shared"
 }
 
 func (c *imageList) Run(ctx context.Context, a *access) error {
+	if c.Shared {
+		return c.listShared(ctx, a)
+	}
+
 	list, err := collect(c.window, func(p client.Page) ([]client.FileInfo, error) {
 		reply, err := get(ctx, a, a.api.ListImageVolumes, client.ImageVolumesRequest{User: a.User, Page: p})
 		return reply.FileInfos, err
@@ -35,11 +44,50 @@ func (c *imageList) Run(ctx context.Context, a *access) error {
 	}
 
 	return a.show(list, func(w io.Writer) error {
-		return table(w, "VOLUME\tOWNER\tNEWEST IMAGE\tSTATE", len(list), func(i int) row {
+		return table(w, "VOLUME\tOWNER\tNEWEST IMAGE\tSTATE\tLAST SAVE\tLAST USE", len(list), func(i int) row {
 			f := list[i]
-			return row{f.File, f.User, cmp.Or(f.Image.Newest, "-"), imageState(*f.Image)}
+			return row{f.File, f.User, cmp.Or(f.Image.Newest, "-"), imageState(*f.Image), timeOrDash(f.Image.LastSave), timeOrDash(f.Image.LastUse)}
 		})
 	})
+}
+
+// listShared lists the images of which the caller is a guest, by volume and newest first.
+func (c *imageList) listShared(ctx context.Context, a *access) error {
+	images, err := collect(window{}, func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, a, a.api.ListShares, client.ListSharesRequest{User: a.User, Page: p})
+		return reply.Snapshots, err
+	})
+	if err != nil {
+		return err
+	}
+
+	images = slices.DeleteFunc(images, func(s client.Snapshot) bool { return s.User == a.User })
+	slices.SortStableFunc(images, func(x, y client.Snapshot) int {
+		return cmp.Or(cmp.Compare(x.File, y.File), cmp.Compare(y.Time, x.Time))
+	})
+	images = images[min(c.Offset, uint64(len(images))):]
+	if c.Limit > 0 {
+		images = images[:min(c.Limit, uint64(len(images)))]
+	}
+
+	return a.show(images, func(w io.Writer) error {
+		return table(w, "VOLUME\tOWNER\tIMAGE\tSTATE\tSAVED", len(images), func(i int) row {
+			s := images[i]
+			return row{s.File, s.User, s.Name, imageState(client.ImageVolume{Doubtful: s.Doubtful}), timeText(s.Time)}
+		})
+	})
+}
+
+func timeOrDash(micros uint64) string {
+	if micros == 0 {
+		return "-"
+	}
+	return timeText(micros)
+}
+
+// saveText reports a save. It names the guests, so that a job's log shows when a share has ended.
+func saveText(image client.Snapshot) string {
+	return fmt.Sprintf("saved %s@%s (%s)", image.File, image.Name, shareText(image, len(image.SharedWith)))
 }
 
 func imageState(v client.ImageVolume) string {
@@ -48,6 +96,8 @@ func imageState(v client.ImageVolume) string {
 		return "draft on " + v.Draft.Machine + " since " + timeText(v.Draft.Time)
 	case v.Doubtful:
 		return "awaits a confirmation"
+	case v.Kept:
+		return "keeps a deleted image"
 	}
 	return "ready"
 }
@@ -89,12 +139,12 @@ func (c *imageDisable) Run(ctx context.Context, a *access) error {
 
 type imageConfirm struct {
 	Image   source `arg:"" help:"VOLUME@NAME, or VOLUME with --current."`
-	Current bool   `help:"Make the volume's current content a new image. It may hold the writes of a job that has not saved."`
+	Current bool   `help:"Make the volume's current content a new image. It is a corrupt mixture if any draft since the metadata's backup was discarded, was fresh or began from an older image."`
 }
 
 func (*imageConfirm) Help() string {
 	return "Saves delete old images, so restored metadata may list images that have lost their data. Jobs use only the images that you confirm. " +
-		"For example:\n\n  localsnap image confirm /db/golden@first"
+		"If the volume has a backup, restoring that is safer. For example:\n\n  localsnap image confirm /db/golden@first"
 }
 
 func (c *imageConfirm) Validate() error {

@@ -13,6 +13,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/internal/platform/job"
 )
@@ -245,6 +246,7 @@ func (c *jobDiskCmd) Run(ctx context.Context, a *access) error {
 		Disks: m, Fuse: fuse,
 		Attached: func() error { return ensureWatcher(m, a, fuse) },
 		Note:     func(text string) { fmt.Fprintln(a.err, "localsnap:", plain(text)) },
+		Saved:    func(image client.Snapshot) { fmt.Fprintln(a.err, "localsnap:", plain(saveText(image))) },
 	}
 	if err := holder.Run(os.Stdin, a.out); err != nil {
 		return a.diskError(err)

@@ -218,10 +218,9 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 		return err
 	}
 
-	// A backup's hold does not block the deferred deletion of a shared snapshot, so the leader checks those holds.
+	// A backup's hold does not block the deferred deletion of an image, so the leader checks the holds of such a deletion.
 	held := len(s.Holds) > 0 && !c.Held
-	retiresImage := c.Deferred && s.Shared()
-	if held && !retiresImage {
+	if held && !c.Deferred {
 		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}
 	if !c.Deferred {
@@ -230,6 +229,9 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 		}
 	}
 	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, UUID: s.UUID, Held: c.Held, Deferred: c.Deferred})
+	if held && client.Refused(err, client.SnapshotInUse) {
+		return fmt.Errorf("%w; --held overrides the holds", err)
+	}
 	if err != nil {
 		return advise(err, c.Snapshot.String())
 	}

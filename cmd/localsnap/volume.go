@@ -247,14 +247,17 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 }
 
 type volumeDelete struct {
-	Path  string  `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
-	Now   bool    `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
-	Force bool    `help:"Do not ask before destroying its clones in /RecycleBin."`
-	ID    *string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
+	Path   string  `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
+	Now    bool    `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
+	Force  bool    `help:"Do not ask before destroying its clones in /RecycleBin."`
+	Images bool    `help:"Also delete the images of an image volume. A restore from /RecycleBin brings the newest one back."`
+	ID     *string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
 }
 
 func (*volumeDelete) Help() string {
-	return "A deleted volume can be restored until its retention period ends. A volume that has snapshots or is in use cannot be deleted. For example:\n\n  localsnap volume delete /vol"
+	return "A deleted volume can be restored until its retention period ends. A volume that has snapshots or is in use cannot be deleted. " +
+		"With --images, an image volume's images are no obstacle, unless one has a clone or a user's hold. " +
+		"For example:\n\n  localsnap volume delete /vol\n  localsnap volume delete /ci/cache --images"
 }
 
 func (c *volumeDelete) Run(ctx context.Context, a *access) error {
@@ -272,6 +275,10 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 		}
 	}
 	kept, err := c.remove(ctx, a, info)
+	keepsImages := info.Image != nil && !c.Images
+	if keepsImages && client.Refused(err, client.UnderSnapshot) {
+		return fmt.Errorf("%w; to delete the volume with its images: localsnap volume delete %s --images", err, argument(c.Path))
+	}
 	if err != nil {
 		return advise(err, c.Path)
 	}
@@ -291,7 +298,7 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 
 // remove deletes a volume or directory, and returns its path in the recycle bin if it is there now.
 func (c *volumeDelete) remove(ctx context.Context, a *access, info client.FileInfo) (kept string, err error) {
-	request := client.DeleteFileRequest{User: a.User, File: c.Path, ID: info.ID, Permanent: c.Now && info.ID != ""}
+	request := client.DeleteFileRequest{User: a.User, File: c.Path, ID: info.ID, Permanent: c.Now && info.ID != "", Images: c.Images}
 	err = tell(ctx, a, a.api.DeleteFile, request)
 	if olderCluster := request.Permanent && client.Refused(err, client.NotSupported); olderCluster { // it needs two deletions
 		request.Permanent = false

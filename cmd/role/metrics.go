@@ -115,6 +115,7 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 			clusterFigures(f, s)
 			poolFigures(f, c)
 			backupJobFigures(f, c)
+			imageFigures(f, c)
 		}
 	}
 }

@@ -69,6 +69,9 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	}
 	must(users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 1}))
 	must(users.SetBackupJob(ctx, client.SetBackupJobRequest{Name: "nightly", BackupPlan: client.BackupPlan{Repository: "/mnt/backup"}}))
+	must(users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/golden", Size: 1}))
+	first, err := users.EnableImages(ctx, client.EnableImagesRequest{User: "ann", File: "/golden"})
+	must(err)
 	v, err := d.gateway.session.Attach(ctx, wire.Open{Path: "/v"})
 	must(err)
 	data := make([]byte, 1<<20)
@@ -117,7 +120,8 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		name   string
 		labels []string
 	}{
-		{leader, 1, "localsnap_api_requests_total", []string{"action", "CreateFile", "code", "0"}},
+		{leader, float64(first.Snapshots[0].Time) / 1e6, "localsnap_image_save_timestamp_seconds", []string{"volume", "/golden"}},
+		{leader, 2, "localsnap_api_requests_total", []string{"action", "CreateFile", "code", "0"}},
 		{leader, 1, "localsnap_api_requests_total", []string{"action", "Flatten", "code", "0"}},
 		{leader, 1, "localsnap_api_requests_total", []string{"action", "Flatten", "code", "-8"}},
 		{leader, 2, "localsnap_api_request_duration_seconds", []string{"action", "Flatten"}},
@@ -127,8 +131,8 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		{leader, 192, "localsnap_copies", []string{"state", "in_sync"}},
 		{leader, 1, "localsnap_attachments", []string{"mode", "write"}},
 		{leader, 1, "localsnap_gateways", nil},
-		{leader, 2 << 30, "localsnap_promised_bytes", nil},
-		{leader, 2 << 30, "localsnap_pool_provisioned_bytes", []string{"pool", "default"}},
+		{leader, 3 << 30, "localsnap_promised_bytes", nil},
+		{leader, 3 << 30, "localsnap_pool_provisioned_bytes", []string{"pool", "default"}},
 		{leader, 64, "localsnap_pool_copysets", []string{"pool", "default"}},
 		{leader, 1, "localsnap_pool_health", []string{"pool", "default"}},
 		{leader, 0, "localsnap_pool_health", []string{"pool", "default", "state", "unavailable"}},

@@ -60,7 +60,7 @@ func listLabeled(p *params) operation {
 
 func deleteFile(p *params) operation {
 	c := fsm.Delete{User: p.required("User"), Time: p.now, Path: p.required("File"), Deferred: p.flag("Deferred")}
-	c.Permanent = p.flag("Permanent")
+	c.Permanent, c.Images = p.flag("Permanent"), p.flag("Images")
 	if c.Permanent {
 		p.required("ID")
 	}

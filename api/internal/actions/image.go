@@ -89,6 +89,21 @@ func listImageVolumes(p *params) operation {
 	}
 }
 
+func listCrowdedImageVolumes(p *params) operation {
+	page := p.page()
+	return query(func(s *fsm.State) (reply, error) {
+		crowded, total := s.CrowdedImageVolumes(page)
+		answer := &client.CrowdedImageVolumesReply{TotalCount: total, Volumes: []client.CrowdedImageVolume{}}
+		for _, c := range crowded {
+			answer.Volumes = append(answer.Volumes, client.CrowdedImageVolume{
+				File: c.Volume.Path, User: c.Volume.User, Limit: s.Settings().SnapshotLimit,
+				Snapshots: c.Snapshots, Deleted: c.Deleted, Clones: c.Clones, Oldest: c.Oldest,
+			})
+		}
+		return answer, nil
+	})
+}
+
 // renderImageVolume returns nil for an ordinary volume.
 func renderImageVolume(s *fsm.State, v fsm.Volume) *client.ImageVolume {
 	if !v.Image.On {
@@ -96,7 +111,7 @@ func renderImageVolume(s *fsm.State, v fsm.Volume) *client.ImageVolume {
 	}
 
 	newest, _ := s.NewestImage(v)
-	image := &client.ImageVolume{Newest: newest.Name, Doubtful: v.Image.Doubtful}
+	image := &client.ImageVolume{Newest: newest.Name, Doubtful: v.Image.Doubtful, LastSave: newest.Time, LastUse: v.Image.Used, Kept: v.Image.Kept}
 	if draft, exists := s.WritingDisk(v.ID); exists {
 		image.Draft = new(renderReservation(draft))
 	}

@@ -53,6 +53,7 @@ func probeRollback(_ Metadata, s *fsm.State, p *params) string {
 func probeImages(_ Metadata, s *fsm.State, p *params) string {
 	v, _ := s.Volume(fsm.Root, usedParameter(p, "File"))
 	newest, _ := s.NewestImage(v)
+	v.Image.Used = 0 // each job changes it
 	return fmt.Sprint(v.Image, newest.UUID)
 }
 

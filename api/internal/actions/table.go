@@ -178,6 +178,8 @@ var table = map[string]row{
 	"SetQuota":   {handle: setQuota, rights: access.Admins},
 	"ListQuotas": {handle: listQuotas, rights: access.Admins | access.Readers},
 
+	"ListCrowdedImageVolumes": {handle: listCrowdedImageVolumes, rights: access.Admins | access.Readers},
+
 	"ChangeOwner":        {handle: changeOwner, rights: access.Admins, keyed: true, audit: notes("%.400s was given to %s", "File", "Owner"), probe: probeOwner},
 	"ListOverdueClones":  {handle: listOverdueClones, rights: access.Admins | access.Readers},
 	"ListOverdueBackups": {handle: listOverdueBackups, rights: access.Admins | access.Readers},

@@ -46,6 +46,8 @@ type Holder struct {
 	Attached func() error
 	// Note shows a message to the user.
 	Note func(string)
+	// Saved shows a new image to the user.
+	Saved func(client.Snapshot)
 
 	spec   Spec
 	ending atomic.Bool // the holder itself is ending the claim
@@ -260,7 +262,7 @@ func (h *Holder) finish(ctx context.Context, d *mountedDisk, v verdict) error {
 
 	image, err := h.Disks.Save(ctx, d.name)
 	if err == nil {
-		h.Note(fmt.Sprintf("saved %s@%s", h.spec.Volume, image.Name))
+		h.Saved(image)
 		return nil
 	}
 	if errors.Is(err, disk.ErrInUse) || errors.Is(err, disk.ErrNotAttached) {
