@@ -127,7 +127,7 @@ func (c ConfirmImage) confirmHead(s *State, v Volume) (any, error) {
 		return nil, err
 	}
 
-	share := s.inheritedShare(v)
+	share := s.previousImage(v).Share
 	v.Image.Doubtful, v.Image.Revived = false, false
 	return []Snapshot{s.addImage(v, Snapshot{UUID: c.UUID, Time: c.Time, Share: share})}, nil
 }

@@ -262,7 +262,7 @@ func (c SaveDraft) apply(s *State) (any, error) {
 		return nil, err
 	}
 
-	share := s.inheritedShare(v)
+	share := s.previousImage(v).Share
 	if r.Draft.With != "" {
 		share = ShareSnapshot{With: strings.Split(r.Draft.With, "\n")}.addTo(Snapshot{User: v.User})
 	}
@@ -274,16 +274,16 @@ func (c SaveDraft) apply(s *State) (any, error) {
 	return []Snapshot{image}, nil
 }
 
-// inheritedShare returns the guests of the previous image of v. If all its images are in doubt, those count too,
-// so that a restore of the metadata does not end the share.
-func (s *State) inheritedShare(v Volume) Share {
+// previousImage returns the image of v whose guests the next one inherits, or the zero Snapshot. If all images are in
+// doubt, those count too, so that a restore of the metadata does not end the share.
+func (s *State) previousImage(v Volume) Snapshot {
 	if previous, found := s.NewestImage(v); found {
-		return previous.Share
+		return previous
 	}
 	if doubtful := s.userSnapshots(v); len(doubtful) > 0 {
-		return doubtful[len(doubtful)-1].Share
+		return doubtful[len(doubtful)-1]
 	}
-	return Share{}
+	return Snapshot{}
 }
 
 // pruneImages deletes the saved images of v, except the newest keep. Doubtful images do not count toward that number.

@@ -116,14 +116,10 @@ func (s *State) NewestImage(v Volume) (Snapshot, bool) {
 	return Snapshot{}, false
 }
 
-// isNewestImage reports whether n is the newest image of an image volume.
+// isNewestImage reports whether n is the newest image of an image volume. If all images are in doubt, those count too.
 func (s *State) isNewestImage(n Snapshot) bool {
 	v := s.volume(n.Volume)
-	if !v.Image.On {
-		return false
-	}
-	newest, _ := s.NewestImage(v)
-	return newest.UUID == n.UUID
+	return v.Image.On && s.previousImage(v).UUID == n.UUID
 }
 
 // recordImageUse records that a clone or a draft has begun from a snapshot of a volume, if that is an image volume.

@@ -24,17 +24,20 @@ func (s *State) withdrawsImage(n Snapshot) bool {
 func (s *State) succeedImage(deleted Snapshot) imageWarning {
 	v := s.volume(deleted.Volume)
 	var warnings []string
-	if _, hasImage := s.NewestImage(v); hasImage {
+	switch _, hasImage := s.NewestImage(v); {
+	case hasImage:
 		s.cleanHead(v.ID)
-	} else {
+	case !deleted.Doubtful:
 		warnings = append(warnings, "it was the last image, "+s.keepLastImage(v, deleted))
+	case len(s.userSnapshots(v)) == 0:
+		warnings = append(warnings, "it was the last image, and was not confirmed, so the volume does not keep its content")
 	}
 
 	draft, _ := s.WritingDisk(v.ID)
 	if draft.Draft.Base == deleted.Name {
 		warnings = append(warnings, "a running job has begun from it and can still save, unless you run localsnap reservation delete disk:"+draft.UUID.String())
 	}
-	if gained := s.inheritedShare(v).beyond(deleted.Share); gained != "" {
+	if gained := s.previousImage(v).Share.beyond(deleted.Share); gained != "" {
 		warnings = append(warnings, "the next save takes its guests from an older image, so it is also shared with "+gained+
 			", unless you give it --with or run localsnap snapshot unshare on that image")
 	}

@@ -138,3 +138,13 @@ func TestUndoOfADoubtfulVolumeHasAllImages(t *testing.T) {
 	s.wantImages(older, newer)
 	s.wantDoubtful(1)
 }
+
+func TestDoubtfulLastImageIsNotKept(t *testing.T) {
+	s := newJobScene(t)
+	older, newer := s.save(newDraft()), s.save(newDraft())
+	s.revive()
+	s.fail(freshDraft())
+	s.wantWarning(withdraw(newer), "")
+	s.wantWarning(withdraw(older), "last image, and was not confirmed")
+	s.wantFreed(older.Seq, true)
+}
