@@ -170,7 +170,9 @@ func (c *copyset) install(copies []chunk.Copy) error {
 	if memory != nil {
 		memory.Pin()
 	}
+	endCopy := s.disk.StartCopy()
 	done := func(err error) {
+		endCopy()
 		if memory != nil && err == nil { // a failed store may still be reading it
 			memory.Unpin()
 		}
@@ -183,5 +185,9 @@ func (c *copyset) install(copies []chunk.Copy) error {
 	s.copied.Add(uint64(bytes))
 	s.room.Came(c.id, bytes)
 	s.progress.add(bytes, 0)
-	return s.store.Install(s.ctx, c.id, parts, done)
+	err := s.store.Install(s.ctx, c.id, parts, done)
+	if err != nil {
+		endCopy()
+	}
+	return err
 }

@@ -26,6 +26,9 @@ type Tracker struct {
 
 	pause time.Duration // moving average of the time between two rounds
 
+	copies       int       // writes of resyncs in flight
+	copyProgress time.Time // when one of them last ended, or the first began
+
 	counted time.Time // when the last read of countReadLocked ended
 
 	onDevice  bool           // the journal is not on the drive
@@ -127,6 +130,6 @@ func (t *Tracker) Load() wire.DiskLoad {
 	if t.stalled != nil {
 		return *t.stalled
 	}
-	t.load.Pending = t.writes > 0
+	t.load.Pending = t.writes > 0 || t.copiesStalledLocked()
 	return t.load
 }
