@@ -9,19 +9,20 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/internal/purgeviews"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
 const (
-	// purgesPerBatch is the number of purges ordered before client operations can interleave.
+	// purgesPerBatch is the number of chunks that are purged before client operations can interleave.
 	purgesPerBatch = 16
 	// purgeTime is how long a purge request runs before it returns its progress.
 	purgeTime = time.Second
 )
 
-// purge purges the chunks of a volume in one copyset that may hold garbage. It orders one operation
-// per chunk, because a syncing member tracks purges by chunk.
+// purge purges the chunks of a volume in one copyset that may hold garbage. It orders separate operations
+// for each chunk, because a syncing member tracks purges by chunk.
 func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, err error) {
 	op := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: req.Volume}, UpTo: req.UpTo}
 	if op.Views, err = s.views.parseAll(req.Views); err != nil {
@@ -45,13 +46,14 @@ func (s *Server) purge(ctx context.Context, req wire.Purge) (done wire.Purged, e
 		return done, err
 	}
 	first, _ := slices.BinarySearch(indices, req.From)
+	purges := purgeviews.Shorten(op)
 	began := time.Now()
 	for batch := range slices.Chunk(indices[first:], purgesPerBatch) {
 		if time.Since(began) > purgeTime && done.Chunks > 0 {
 			done.Next = batch[0]
 			break
 		}
-		if err := c.orderPurges(ctx, req.Epoch, op, batch); err != nil {
+		if err := c.orderPurges(ctx, req.Epoch, purges, batch); err != nil {
 			return done, err
 		}
 		done.Chunks += len(batch)
@@ -107,12 +109,14 @@ func (c *copyset) purgeable(ctx context.Context, req wire.Purge) ([]uint32, erro
 	return c.server.store.Written(req.Copyset, req.Volume, req.Ranges)
 }
 
-// orderPurges orders op for each of the chunks, and waits until all are committed.
-func (c *copyset) orderPurges(ctx context.Context, epoch chunk.Epoch, op chunk.Op, indices []uint32) error {
-	ops := make([]chunk.Op, len(indices))
-	for i, index := range indices {
-		ops[i] = op
-		ops[i].Ref.Index = index
+// orderPurges orders the purges for each of the chunks, and waits until all are committed.
+func (c *copyset) orderPurges(ctx context.Context, epoch chunk.Epoch, purges []chunk.Op, indices []uint32) error {
+	ops := make([]chunk.Op, 0, len(indices)*len(purges))
+	for _, index := range indices {
+		for _, op := range purges {
+			op.Ref.Index = index
+			ops = append(ops, op)
+		}
 	}
 	return c.order(ctx, epoch, ops)
 }

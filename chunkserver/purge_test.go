@@ -87,3 +87,40 @@ func TestFindClean(t *testing.T) {
 		}
 	})
 }
+
+// The snapshots of a volume have 128 rollbacks in common. A purge does not journal those for each snapshot.
+func TestPurgeJournalsSharedHistoryOnce(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		cell := newCell(t, 2)
+		cell.configure(cell.config(0, 1, 1))
+		client := cell.client(1)
+		for _, seq := range []chunk.Seq{1, 2, 301, 302} { // rollbacks abandon the even layers
+			op := write(0, 1)
+			op.Token.Seq = seq
+			client.retry(func() error { return client.submit(0, 1, op) })
+		}
+
+		req := wire.Purge{Epoch: 1, Volume: volume, UpTo: 1, Ranges: chunk.NewLineage()}
+		for lineage := chunk.NewLineage().Freeze(1); len(req.Views) < 100; {
+			req.UpTo += 2
+			lineage = lineage.Rollback(req.UpTo).Freeze(req.UpTo)
+			if len(lineage) > 128 {
+				req.Views = append(req.Views, []byte(chunk.NewView(volume, lineage, nil).Key()))
+			}
+		}
+		if err := cell.ask(1, wire.KindPurge, req, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, h := range cell.hosts {
+			if stats, err := h.server.store.Stats(); err != nil || stats.Journaled > 100<<10 {
+				t.Errorf("%d bytes were journaled (%v)", stats.Journaled, err)
+			}
+			layers, err := h.server.store.Digest(chunk.Ref{Volume: volume})
+			keptVisible := len(layers) == 2 && layers[0].Seq == 1 && layers[1].Seq == 301
+			if err != nil || !keptVisible {
+				t.Errorf("the layers are %v (%v), want 1 and 301", layers, err)
+			}
+		}
+	})
+}

@@ -196,6 +196,7 @@ var imports = map[string][]string{
 		"chunkserver/internal/margin",
 		"chunkserver/internal/mesh",
 		"chunkserver/internal/netprobe",
+		"chunkserver/internal/purgeviews",
 		"chunkserver/internal/relay",
 		"chunkserver/meter",
 		"chunkserver/replica",
@@ -279,6 +280,9 @@ var imports = map[string][]string{
 		"cluster/local",
 		"fsm",
 		"internal/hangup",
+	},
+	"chunkserver/internal/purgeviews": {
+		"chunkserver/chunk",
 	},
 	"chunkserver/internal/race": {},
 	// Knows no store and no copyset: it only orders messages.
