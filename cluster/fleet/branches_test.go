@@ -102,7 +102,7 @@ const (
 
 // simulated matches the tests that run in the simulator: TestCluster, and the scenarios for events
 // that no random schedule has, such as an accepted loss.
-const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds|Margin|Isolated|LastCopy|LowerCount|Waiver|Outvoted|ForgetfulDrives|Journal(Device|Is|Lost|Scrub))"
+const simulated = "^Test(Cluster$|Jobs|Blocked|Machines|AcceptLoss|HalfResynced|Recreate|Restore|Rollback|SpreadSurvives|CutBetween|CutKeeps|LastingCut|FailoverIsBatched|SlowDisk|TwoSlowDisks|DoctorFinds|Laggard|Margin|Isolated|LastCopy|LowerCount|Waiver|Outvoted|ForgetfulDrives|Journal(Device|Is|Lost|Scrub))"
 
 // TestBranches: the simulator and its scenarios take every branch of the decisions, and pass it by.
 func TestBranches(t *testing.T) {

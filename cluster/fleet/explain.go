@@ -159,6 +159,8 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return "is full but for its margin"
 	case m.room >= cramped:
 		return "has no space for a resync"
+	case o.laggards[copyID{before.ID, id}]:
+		return "has lagged for too long"
 	case m.disk == hung:
 		return "hangs"
 	case o.chunkservers[id].disk >= stalled:

@@ -50,6 +50,7 @@
 // A member that lagged is retried with exponential backoff (reports.go), and so is a disk that is
 // much slower than the others (disk.go). One whose resync does not fit is retried when it reports
 // enough space. If only one replica is left, even a full disk may receive the second.
+// A member that keeps lagging is eventually replaced, like one that stays down (laggard.go).
 //
 // A member may be missing writes that it acknowledged, because its disk lost them or its directory
 // is an old copy. The copyset serves nothing while such a suspect is in sync. It is taken out as
@@ -123,6 +124,7 @@ type Config struct {
 	Patience time.Duration
 
 	// ReplaceAfter is how long a chunkserver may be down before its replicas are rebuilt elsewhere.
+	// It also limits how long lag may keep a member out.
 	ReplaceAfter time.Duration
 
 	// Gather is how long to wait after the latest registration before placing a new pool on fewer
@@ -194,6 +196,8 @@ type Fleet struct {
 	slowDisks   map[chunk.ChunkserverID]slowDisk // see disk.go
 	stalls      map[copyID]time.Time             // since when each lagging replica has been reported
 	stallsSeen  time.Time                        // when stalls was last updated
+	lags        map[copyID]lag                   // see laggard.go
+	lagsSeen    time.Time                        // when lags was last updated
 }
 
 // New returns an empty Fleet for a new leader.
@@ -302,6 +306,7 @@ func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	f.carrySuspects(next)
 	f.recordReleases(now, next)
 	f.recordFailedMoves(now, next)
+	f.recordNewcomers(next)
 	return next, f.waiting
 }
 

@@ -242,6 +242,7 @@ func (l *leader) decide() {
 	for _, config := range next {
 		l.checkSpread(l.fleet.Copysets()[config.ID], config)
 		l.checkPatient(l.fleet.Copysets()[config.ID], config)
+		l.checkKeepsResyncs(l.fleet.Copysets()[config.ID], config)
 		l.checkStaysCurrent(l.fleet.Copysets()[config.ID], config)
 		l.checkLastCopies(l.fleet.Copysets()[config.ID], config)
 		l.checkLostJournals(l.fleet.Copysets()[config.ID], config)

@@ -13,7 +13,7 @@ import (
 
 const (
 	spreadOut promise = "no decision lowers the number of machines among a copyset's members, unless an operator orders it or a lack of space costs the third"
-	direct    promise = "while two replicas are in sync, the third is not rebuilt beside one of them if another machine has room"
+	direct    promise = "while two replicas are in sync, the third is not rebuilt beside one of them if another machine has room on a drive that keeps up"
 	rationed  promise = "no more copysets lose a machine for lack of space than necessary, and they return when there is room"
 )
 
@@ -94,7 +94,7 @@ func (l *leader) checkDirect(before, next chunk.Copyset) {
 	for id, p := range l.fleet.Presences(l.time()) {
 		cs := w.byID(id)
 		fit := p.Present && !p.Draining && len(p.Unreachable) == 0 && cs != nil && cs.class == pool.Class && p.Sign.Free > p.Sign.Used
-		if fit && before.Member(id) == nil && w.machinesOf(append(inSync, chunk.Member{Chunkserver: id})) > w.machinesOf(inSync) {
+		if fit && !p.Slow && before.Member(id) == nil && w.machinesOf(append(inSync, chunk.Member{Chunkserver: id})) > w.machinesOf(inSync) {
 			w.fail(direct, "chunkserver %d is on another machine, but copyset %d is to be %s after %s", id, next.ID, shown(next), shown(before))
 		}
 	}

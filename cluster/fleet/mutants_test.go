@@ -209,6 +209,19 @@ var decisionMutants = []mutants.Mutant{
 		Old: ">= min(redundant, r.machines(working))", New: ">= min(0, r.machines(working))"},
 	{Name: "machines: move all replicas off a full drive", File: "replace.go", By: "TestMachinesLostOnlyAsNecessary", Old: "return after < p.machines(config.Members) &&", New: "return false && after < p.machines(config.Members) &&"},
 
+	// Members that keep lagging.
+	{Name: "laggards: replace none", File: "laggard.go", Old: "set(&laggards, c, true)", New: ""},
+	{Name: "laggards: count each retry from zero", File: "laggard.go", By: "TestLaggardIsReplaced", Old: "m.State == chunk.InSync", New: "m.State != chunk.Out"},
+	{Name: "laggards: count earlier faults too", File: "laggard.go", By: "TestLaggardRecovers", Old: " || m.State == chunk.InSync", New: ""},
+	{Name: "laggards: count the time of a resync", File: "laggard.go", By: "TestLaggardKeepsLongResync",
+		Old: "m.State == chunk.Out && waits(", New: "m.State == chunk.Syncing || m.State == chunk.Out && waits("},
+	{Name: "laggards: omit the last try", File: "laggard.go", By: "TestLaggardRecovers", Old: "case !l.hadLastTry &&", New: "case false &&"},
+	{Name: "laggards: wait as long for a newcomer", File: "laggard.go", By: "TestLaggardAsTargetOfRebuild", Old: "if l.newcomer {", New: "if false {"},
+	{Name: "laggards: ignore a maintenance", File: "laggard.go", By: "TestLaggardInMaintenance", Old: ", f.maintenanceLeft(now, c.id) > 0:", New: ":"},
+	{Name: "laggards: replace one with another", File: "laggard.go", By: "TestLaggardAwaitsReliableDrive", Old: "d.trust != keepsUp || ", New: ""},
+	{Name: "laggards: try each drive of their machine", File: "spread.go", By: "TestLaggardAsTargetOfRebuild", Old: "degraded && p.besideLaggard(config, d)", New: "false"},
+	{Name: "laggards: wait for a hung drive on the third machine", File: "replace.go", By: "TestLaggardsFillAMachine", Old: "d.lagsForLong &&", New: "false &&"},
+
 	// Jobs on nodes and drives.
 	{Name: "rebuild the replicas of a node in maintenance", File: "jobs.go", By: "TestJobsMaintenance", Old: "return seen.maintenance &&", New: "return false && seen.maintenance &&"},
 	{Name: "narrow a copyset for a removal", File: "spread.go", By: "TestJobsRemovalWaits", Old: "case best.narrows() &&", New: "case false &&"},

@@ -34,6 +34,9 @@ type outlook struct {
 	// hung are replicas that have made no progress for hungAfter.
 	hung map[copyID]bool
 
+	// laggards are out members that lag has kept out for so long that they are due to be replaced (laggard.go).
+	laggards map[copyID]bool
+
 	// paused are copysets that start no optional move, because their last move has just failed (pause.go).
 	paused map[chunk.CopysetID]bool
 
@@ -73,6 +76,8 @@ type serverStatus struct {
 	maintenance bool        // its machine may stop at any moment, and is expected back
 	isolated    bool        // machines that have only the main network cannot reach it
 
+	lagsForLong bool // it has lagged repeatedly, and first did so more than Config.ReplaceAfter ago
+
 	crossing   bool    // it has just entered or left its margin; see enteringTime
 	releasing  bool    // it has just been told to drop a replica that does not fit
 	withheld   int     // of its maxJoining resyncs, those that must not be used for balance
@@ -90,7 +95,7 @@ func (s *serverStatus) equal(o *serverStatus) bool {
 		s.incarnation == o.incarnation && s.catchesUp == o.catchesUp && s.hasGaps == o.hasGaps && s.journal == o.journal &&
 		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
 		slices.Equal(s.needMargin, o.needMargin) && slices.Equal(s.incomplete, o.incomplete) &&
-		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance && s.isolated == o.isolated &&
+		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance && s.isolated == o.isolated && s.lagsForLong == o.lagsForLong &&
 		s.crossing == o.crossing && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
 }
 

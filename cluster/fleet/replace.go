@@ -14,18 +14,26 @@ import (
 // releaseTime is how long a chunkserver takes to report the space of a replica that it has dropped.
 const releaseTime = 5 * time.Second
 
-// replaceOut adds a member to an idle copyset in place of the out members that cannot return.
+// replaceOut adds a member to an idle copyset in place of the out members that cannot return, or keep lagging.
 func (p *placement) replaceOut(config chunk.Copyset) (next chunk.Copyset, ok bool) {
-	var gone []chunk.ChunkserverID
+	var gone, laggards []chunk.ChunkserverID
 	for _, m := range config.Members {
 		if m.State == chunk.Out && p.needsReplacement(config, m.Chunkserver) {
 			gone = append(gone, m.Chunkserver)
+		} else if p.laggards[copyID{config.ID, m.Chunkserver}] {
+			laggards = append(laggards, m.Chunkserver)
 		}
+	}
+
+	candidates := p.candidates
+	if hasVacancy := len(config.Members)-len(gone) < p.wanted(config); !hasVacancy {
+		gone, candidates = append(gone, laggards...), p.reliableCandidates
 	}
 	if len(config.Members)-len(gone) >= p.wanted(config) {
 		return next, false // the others are expected to return
 	}
-	newcomer, ok := p.bestCandidate(config, gone...)
+
+	newcomer, ok := p.bestAmong(candidates(config), config, gone)
 	if !ok || p.disk(newcomer).busy() || p.awaitsMachine(config, newcomer) {
 		return next, false
 	}
@@ -81,7 +89,9 @@ func (p *placement) awaitsMachine(config chunk.Copyset, newcomer chunk.Chunkserv
 		return false
 	}
 	return slices.ContainsFunc(p.all, func(d disk) bool {
-		returns := !d.mayReceive() && d.standing < away && !d.draining && d.space < marginal && !p.refuses(d.id, config.ID)
+		givenUp := d.standing == away || d.draining || d.lagsForLong && d.trust >= inBackoff
+		fits := d.space < marginal && !p.refuses(d.id, config.ID)
+		returns := !d.mayReceive() && !givenUp && fits
 		return returns && d.class == p.span(config.ID).class && config.Member(d.id) == nil && !p.sharesHost(d.id, live)
 	})
 }

@@ -24,6 +24,7 @@ const (
 type backoff struct {
 	length time.Duration
 	ends   time.Time
+	began  time.Time // the first failure since the backoff was reset
 	failed time.Time // the latest failure
 }
 
@@ -37,7 +38,7 @@ func (r backoff) extend(now time.Time, first time.Duration) backoff {
 	case now.Before(r.ends):
 		return r
 	case now.Sub(r.ends) >= backoffExpiry:
-		r.length = first
+		r.length, r.began = first, now
 	default:
 		r.length = min(2*r.length, maxBackoff)
 	}
@@ -217,6 +218,9 @@ func (f *Fleet) observe(now time.Time) (changed bool) {
 	}
 	if paused := f.paused(now); !maps.Equal(o.paused, paused) {
 		o.paused, changed = paused, true
+	}
+	if laggards := f.laggards(now); !maps.Equal(o.laggards, laggards) {
+		o.laggards, changed = laggards, true
 	}
 	var buffer [8]span
 	if spans := f.weigh(buffer[:0], classes); !slices.Equal(o.spans, spans) {

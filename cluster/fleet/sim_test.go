@@ -255,6 +255,7 @@ func (w *world) watch() {
 		w.checkShed(config)
 		w.checkLeavesMargin(config)
 		w.checkYields(config)
+		w.checkLeavesHungDrive(config)
 		if !slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID }) {
 			continue // nothing is written that could be blocked
 		}

@@ -151,16 +151,22 @@ func penalty(so bool) float64 { return float64(count(so)) }
 
 // bestCandidate returns the best chunkserver of a copyset's class to join it in place of the leaving
 // members. It prefers free space, then low overlap with the remaining members, few resyncs in
-// progress, and a low fill. The caller must wait if the result is busy.
+// progress, and a low fill. The caller must wait if the result is busy. A missing replica also avoids drives that may lag.
 //
 // A replica that is missing or being drained goes to a machine without another replica, even if that
 // machine has little space left. An in-sync replica that leaves for lack of space never goes to the machine
 // that has all the other replicas.
 func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
+	return p.bestAmong(p.candidates(config), config, leaving)
+}
+
+// bestAmong is bestCandidate for the given candidates.
+func (p *placement) bestAmong(candidates []*disk, config chunk.Copyset, leaving []chunk.ChunkserverID) (best chunk.ChunkserverID, ok bool) {
 	s := p.span(config.ID)
 	// While a member lacks space, writes may fail. The copyset then waits for no candidate's maintenance.
 	urgent := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return p.lacksSpace(config, m.Chunkserver) })
-	forSpace, needed := false, countInSync(config) < p.wanted(config)
+	degraded := countInSync(config) < p.wanted(config)
+	forSpace, needed := false, degraded
 	for _, id := range leaving {
 		forSpace = forSpace || p.lacksSpace(config, id) && !p.disk(id).draining
 		needed = needed || p.disk(id).draining
@@ -176,8 +182,8 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		}
 	}
 	needsSecond := forSpace && p.wanted(config) > 1 && p.losesSecondMachine(config.Members, live)
-	var least [10]float64
-	for _, d := range p.candidates(config) {
+	var least [12]float64
+	for _, d := range candidates {
 		shares := (needsSecond || needed && !forSpace) && p.sharesHost(d.id, live)
 		if config.Member(d.id) != nil || shares && needsSecond && countInSync(config) >= p.wanted(config) {
 			continue
@@ -185,7 +191,8 @@ func (p *placement) bestCandidate(config chunk.Copyset, leaving ...chunk.Chunkse
 		// Ranks compare lexicographically.
 		rank := [...]float64{
 			penalty(p.refuses(d.id, config.ID)), penalty(shares), penalty(p.journalMayHang(d)), penalty(d.space != ample), penalty(urgent && d.maintenance),
-			float64(d.overlap(staying)), penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
+			float64(d.overlap(staying)), penalty(degraded && d.trust >= laggedOften), penalty(degraded && p.besideLaggard(config, d)),
+			penalty(d.busy()) + penalty(!d.hasRoom()), d.fillWith(s.weight), scramble(d.id, uint32(config.ID)), float64(d.id),
 		}
 		if (!ok || slices.Compare(rank[:], least[:]) < 0) && p.canJoin(config, d.id) {
 			best, least, ok = d.id, rank, true

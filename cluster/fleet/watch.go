@@ -241,6 +241,7 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	seen.removal, seen.maintenance = cs.Removal, f.maintenanceLeft(now, id) > 0
 	if b, lagged := f.backoffs[id]; lagged {
 		seen.trust = b.trust(now)
+		seen.lagsForLong = b.slow(now) && now.Sub(b.began) > f.cfg.ReplaceAfter
 	}
 	if seen.standing != present {
 		return seen

@@ -30,7 +30,7 @@ type serverSettings struct {
 	Linger time.Duration `default:"1.5s" help:"How long to keep serving after a stop signal, so that load balancers can drain this server. Default: ${default}."`
 
 	UndoTime     time.Duration `default:"24h" help:"Retention of the undo snapshot taken before a rollback; 0 disables it. Use the same value on all servers. Default: ${default}."`
-	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
+	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down, or out of sync because it lags, before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
 
 	KeepSlowDisks bool `help:"Leave a disk in service although it is about ten times slower than the others of its class. Use the same value on all servers."`
 }

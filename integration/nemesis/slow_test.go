@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/cluster/address"
@@ -32,7 +33,7 @@ func TestSlowDisk(t *testing.T) {
 	needScale(t)
 	for _, usual := range []time.Duration{0, slowSync / 10} {
 		t.Run(fmt.Sprint("among ", usual), func(t *testing.T) {
-			f, d := startDelayed(t, usual)
+			f, d := startDelayed(t, layout{gateways: 1}, usual)
 			slow := f.chunkservers[0]
 			id := f.idOf(slow)
 			before := f.writeFor(d, 5*time.Second)
@@ -67,7 +68,7 @@ func TestSlowDisk(t *testing.T) {
 		})
 	}
 	t.Run("all disks", func(t *testing.T) {
-		f, d := startDelayed(t, slowSync/20)
+		f, d := startDelayed(t, layout{gateways: 1}, slowSync/20)
 		f.writeFor(d, 5*time.Second)
 		before := f.copysets()
 		for _, c := range f.chunkservers {
@@ -81,8 +82,8 @@ func TestSlowDisk(t *testing.T) {
 }
 
 // startDelayed starts a fleet with six delayedChunkservers, and opens a volume.
-func startDelayed(t *testing.T, usual time.Duration) (*fleet, *disk) {
-	f := startFleet(t, layout{gateways: 1})
+func startDelayed(t *testing.T, l layout, usual time.Duration) (*fleet, *disk) {
+	f := startFleet(t, l)
 	self, err := os.Executable()
 	must(t, err)
 	for i := range 6 {
@@ -130,6 +131,12 @@ type delayedChunkserver struct {
 	Usual       time.Duration
 }
 
+// These signals make the disk of a delayedChunkserver hang.
+const (
+	hangNow          = syscall.SIGUSR2
+	hangAtLargeWrite = syscall.SIGHUP
+)
+
 // runDelayed serves until the process is killed.
 func runDelayed(encoded string) error {
 	var c delayedChunkserver
@@ -138,9 +145,16 @@ func runDelayed(encoded string) error {
 	}
 	disk := &delayedDisk{FS: vfs.Dir(c.Dir)}
 	disk.delay.Store(int64(c.Usual))
-	slowed, stop := signal.NotifyContext(context.Background(), syscall.SIGUSR1)
-	defer stop()
-	context.AfterFunc(slowed, func() { disk.delay.Store(int64(slowSync)) })
+	for sig, effect := range map[os.Signal]func(){
+		syscall.SIGUSR1:  func() { disk.delay.Store(int64(slowSync)) },
+		hangNow:          disk.hang,
+		hangAtLargeWrite: func() { disk.fragile.Store(true) },
+	} {
+		signaled, stop := signal.NotifyContext(context.Background(), sig)
+		defer stop()
+		context.AfterFunc(signaled, effect)
+	}
+
 	r := role.Chunkserver{
 		Dir: c.Dir, Servers: make([]address.Server, len(c.Servers)), Log: slog.Default(),
 		Store: store.Options{FS: disk, SegmentBytes: 4 << 20, ReserveBytes: 1},
@@ -159,8 +173,11 @@ func runDelayed(encoded string) error {
 // A delayedDisk sets a minimum duration for every request that makes data durable.
 type delayedDisk struct {
 	vfs.FS
-	delay atomic.Int64 // a time.Duration
+	delay   atomic.Int64 // a time.Duration
+	fragile atomic.Bool  // its next large write makes it hang
 }
+
+func (d *delayedDisk) hang() { d.delay.Store(int64(time.Hour)) }
 
 // pad returns when a request has lasted long enough.
 func (d *delayedDisk) pad(began time.Time) {
@@ -196,6 +213,10 @@ func (f delayedFile) Sync() error {
 }
 
 func (f delayedFile) WriteThrough(p []byte, off int64) error {
+	if len(p) >= chunk.PartSize && f.disk.fragile.Load() {
+		f.disk.hang()
+	}
+
 	defer f.disk.pad(time.Now())
 	return f.File.WriteThrough(p, off)
 }
