@@ -27,7 +27,7 @@ func (p *policy) selectRetained(intact func(Backup) bool) map[*entry]bool {
 				p.selectByKeep(p.candidates(history, eligible), selected)
 			}
 		}
-		selectWitnesses(volume, selected)
+		selectOvertakers(volume, selected)
 
 		for _, eligible := range filters {
 			if all := p.candidates(volume, eligible); len(all) > 0 {
@@ -89,10 +89,10 @@ func (p *policy) selectByKeep(candidates []*entry, selected map[*entry]bool) {
 }
 
 // lateUploads finds the backups without a kind that were not uploaded before all backups with later times. It maps
-// each to its witness, which is the first upload among those later backups. Equal upload times count, because S3
+// each to its overtaker, which is the first upload among those later backups. Equal upload times count, because S3
 // reports whole seconds.
 func lateUploads(volume []*entry) map[*entry]*entry {
-	witnesses := make(map[*entry]*entry)
+	overtakers := make(map[*entry]*entry)
 	var first *entry
 	for _, e := range slices.Backward(volume) {
 		switch {
@@ -100,19 +100,19 @@ func lateUploads(volume []*entry) map[*entry]*entry {
 		case first == nil || e.object.Time.Before(first.object.Time):
 			first = e
 		case e.kind != ordinaryKind:
-			witnesses[e] = first
+			overtakers[e] = first
 		}
 	}
-	return witnesses
+	return overtakers
 }
 
-// selectWitnesses keeps the evidence that a selected backup may be a base. Without its witness, the next prune would
+// selectOvertakers keeps the evidence that a selected backup may be a base. Without its overtaker, the next prune would
 // take that backup for an ordinary one, and delete the backup that it displaces.
-func selectWitnesses(volume []*entry, selected map[*entry]bool) {
+func selectOvertakers(volume []*entry, selected map[*entry]bool) {
 	evident := lateUploads(without(volume, func(e *entry) bool { return !selected[e] }))
-	for e, witness := range lateUploads(volume) {
+	for e, overtaker := range lateUploads(volume) {
 		if selected[e] && evident[e] == nil {
-			selected[witness] = true
+			selected[overtaker] = true
 		}
 	}
 }

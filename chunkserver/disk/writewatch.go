@@ -18,14 +18,14 @@ import (
 )
 
 // A draft may be saved only if none of its writes has failed. The kernel does not count failed writes, so the keeper
-// of a draft acts as a witness in two ways:
+// of a draft watches for them in two ways:
 //
 //   - It opens the mount before the job starts. syncfs then reports each failed writeback since, even one that it has
 //     already reported to the job.
 //   - syncfs knows nothing of writes with O_DIRECT. So the requests of a draft do not time out one by one. Instead, the
-//     witness disconnects the whole disk when they have waited for Disk.Patience.
+//     keeper disconnects the whole disk when they have waited for Disk.Patience.
 
-// draftMargin is how much longer than the witness the driver of a draft waits for a connection.
+// draftMargin is how much longer than the keeper the driver of a draft waits for a connection.
 const draftMargin = time.Minute
 
 var errMountGone = errors.New("its original mount is gone")
@@ -38,15 +38,15 @@ func (d Disk) outageLimit() time.Duration {
 	return d.Patience
 }
 
-// A witness is the part of a keeper that watches a draft.
-type witness struct {
+// A writeWatch is the part of a keeper that watches a draft.
+type writeWatch struct {
 	mu      sync.Mutex
 	root    *os.File // of the mount; nil before open and after close
-	stalled error    // set when the witness has disconnected the disk
+	stalled error    // set when the keeper has disconnected the disk
 }
 
 // open opens the mount of the disk that is recorded in a directory.
-func (w *witness) open(record string) error {
+func (w *writeWatch) open(record string) error {
 	d, err := readRecord(record)
 	if err != nil {
 		return err
@@ -67,14 +67,14 @@ func (w *witness) open(record string) error {
 }
 
 // take returns the open mount, if any, which the caller must close.
-func (w *witness) take() (root *os.File, stalled error) {
+func (w *writeWatch) take() (root *os.File, stalled error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	root, w.root = w.root, nil
 	return root, w.stalled
 }
 
-func (w *witness) close() {
+func (w *writeWatch) close() {
 	if root, _ := w.take(); root != nil {
 		root.Close()
 	}
@@ -82,7 +82,7 @@ func (w *witness) close() {
 
 // sync flushes the file system, and closes the mount. It fails if a write has failed, or if the mount is gone.
 // So only the first call can succeed, which matters because syncfs reports an error only once.
-func (w *witness) sync() error {
+func (w *writeWatch) sync() error {
 	root, stalled := w.take()
 	if root == nil {
 		return errors.Join(stalled, errMountGone)
@@ -115,7 +115,7 @@ func (w *witness) sync() error {
 }
 
 // watch disconnects a disk whose requests have waited for Disk.Patience. device is open with O_DIRECT.
-func (w *witness) watch(ctx context.Context, d Disk, device *os.File) {
+func (w *writeWatch) watch(ctx context.Context, d Disk, device *os.File) {
 	stalls := make(chan error, 2)
 	go func() { stalls <- watchWrites(ctx, d) }()
 	go func() { stalls <- watchReads(ctx, d, device) }()
