@@ -1,1080 +1,236 @@
 package main
 
-// imports lists the project packages that each package may import. Any other import fails the test.
-var imports = map[string][]string{
-	"api": {
-		"api/client",
-		"api/internal/access",
-		"api/internal/actions",
-		"api/internal/admission",
-		"api/internal/apierror",
-		"api/internal/arguments",
-		"api/internal/detour",
-		"api/internal/history",
-		"api/internal/measure",
-		"api/internal/openapi",
-		"api/internal/recorder",
-		"api/internal/streams",
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"chunkserver/space",
-		"chunkserver/trace",
-		"cluster",
-		"cluster/identity",
-		"fsm",
-		"internal/hangup",
-		"internal/hosts",
-		"internal/idempotency",
-		"internal/inprocess",
-		"internal/inventory",
-		"internal/poll",
-		"internal/tunnel",
-	},
-	"api/internal/access": {
-		"api/client",
-		"api/internal/apierror",
-		"fsm",
-	},
-	"api/internal/actions": {
-		"api/bytesize",
-		"api/client",
-		"api/internal/access",
-		"api/internal/admission",
-		"api/internal/apierror",
-		"api/internal/arguments",
-		"api/internal/history",
-		"api/internal/measure",
-		"chunkserver/chunk",
-		"cluster",
-		"cluster/identity",
-		"fsm",
-		"internal/backuplimit",
-		"internal/copyspace",
-		"internal/idempotency",
-		"internal/inventory",
-		"internal/poll",
-		"internal/purpose",
-		"internal/size",
-		"internal/webhook",
-	},
-	"api/internal/admission": {
-		"api/client",
-		"api/internal/apierror",
-		"api/internal/measure",
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"fsm",
-		"internal/advice",
-		"internal/copyspace",
-		"internal/size",
-	},
-	"api/internal/apierror": {
-		"api/client",
-		"cluster",
-		"fsm",
-	},
-	"api/internal/leadertest": {
-		"chunkserver/chunk",
-		"fsm",
-	},
-	// Only computes: no I/O and no clock.
-	"api/internal/measure": {
-		"api/client",
-		"api/doctor",
-		"chunkserver/chunk",
-		"chunkserver/space",
-		"cluster",
-		"fsm",
-		"internal/copyspace",
-		"internal/size",
-	},
-	"api/internal/recorder": {
-		"api/client",
-		"api/internal/history",
-		"api/internal/measure",
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"cluster",
-		"fsm",
-		"internal/inventory",
-	},
+import (
+	"bytes"
+	"encoding/json"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/localsnap/localsnap/"
+
+// order lists the top-level folders from the bottom up. A package may not import from a later one.
+var order = []string{"deploy", "internal", "chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
+
+// apiOrder lists the parts of the API's server from the bottom up. A part may not import a later one, and only the
+// last may import net/http.
+var apiOrder = []string{
+	"api/internal/arguments",
+	"api/internal/apierror",
+	"api/internal/access",
+	"api/internal/measure",
+	"api/internal/admission",
+	"api/internal/recorder",
+	"api/internal/actions",
+	"api",
+}
+
+// upward lists the imports that violate order. Released packages cannot move, so these remain.
+// Do not add to the list.
+var upward = map[string][]string{
 	"api/apitest": {
-		"api/client",
-		"chunkserver/disk",
 		"cmd/role",
 		"integration",
-		"internal/launch",
-	},
-	"api/bytesize": {
-		"internal/size",
-	},
-	// For outside programs: pulls in only helpers that need nothing but the standard library.
-	"api/client": {
-		"internal/hosts",
-		"internal/idempotency",
-		"internal/transient",
-	},
-	// An ordinary client of the cluster.
-	"api/csi": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/disk",
-		"chunkserver/sleep",
-		"cluster/keyed",
-		"cluster/local",
-		"internal/poll",
-	},
-	// An ordinary client of the cluster.
-	"api/docker": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/disk",
-		"chunkserver/sleep",
-		"cluster/durable",
-		"cluster/keyed",
-	},
-	// Evaluates data that its caller collected.
-	"api/doctor": {
-		"api/bytesize",
-		"api/client",
-		"internal/advice",
-		"internal/backuplimit",
-		"internal/inventory",
-		"internal/paths",
-		"internal/percent",
-	},
-	"api/internal/openapi": {},
-	"api/internal/detour": {
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-	},
-	"api/internal/streams": {},
-	"api/overview": {
-		"api/client",
-		"api/doctor",
-		"chunkserver/sleep",
-		"internal/latency",
-		"internal/percent",
-	},
-	"api/internal/arguments": {},
-	// Sees readings of counters, and has no clock or connection.
-	"api/internal/history": {
-		"api/client",
-		"internal/latency",
-	},
-	"api/internal/showcase": {},
-	// A client of the API; uses fsm only to validate names.
-	"api/page": {
-		"api/bytesize",
-		"api/client",
-		"api/doctor",
-		"api/overview",
-		"cluster/retention",
-		"fsm",
-		"internal/advice",
-		"internal/hosts",
-		"internal/inprocess",
-		"internal/latency",
-		"internal/percent",
-	},
-	"api/volumeio": {
-		"api/client",
-		"chunkserver/buffer",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"internal/backoff",
-		"internal/tunnel",
 	},
 	"chunkserver": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/internal/ancestry",
-		"chunkserver/internal/diskload",
-		"chunkserver/internal/fairshare",
-		"chunkserver/internal/margin",
-		"chunkserver/internal/mesh",
-		"chunkserver/internal/netprobe",
-		"chunkserver/internal/purgeviews",
-		"chunkserver/internal/relay",
-		"chunkserver/meter",
-		"chunkserver/replica",
-		"chunkserver/resync",
-		"chunkserver/sleep",
-		"chunkserver/store",
-		"chunkserver/turn",
-		"chunkserver/wire",
 		"cluster/durable",
-		"internal/backoff",
-		"internal/hosts",
-		"internal/poll",
 	},
-	// Sees volumes as byte ranges, so tests keep them in memory.
-	"chunkserver/backup": {
-		"chunkserver/backup/place",
-		"chunkserver/buffer",
-		"chunkserver/sleep",
-		"internal/advice",
-		"internal/backuplimit",
-	},
-	"chunkserver/backup/place": {
-		"chunkserver/sleep",
-		"internal/backoff",
-		"internal/hosts",
-	},
-	"chunkserver/backup/place/placetest": {
-		"chunkserver/backup/place",
-	},
-	// An ordinary client of the cluster.
 	"chunkserver/backup/transfer": {
 		"api/client",
-		"chunkserver/backup",
-		"chunkserver/backup/place",
-		"chunkserver/buffer",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"internal/advice",
-		"internal/backoff",
-		"internal/copyspace",
-		"internal/paths",
-		"internal/purpose",
-		"internal/tunnel",
 	},
-	"chunkserver/bolt": {
-		"chunkserver/chunk",
-		"internal/flock",
-	},
-	"chunkserver/buffer": {},
-	// The vocabulary: every package may import it.
-	"chunkserver/chunk": {
-		"chunkserver/internal/tokenid",
-	},
-	"chunkserver/internal/tokenid": {},
-	"chunkserver/internal/tokenmap": {
-		"chunkserver/chunk",
-		"chunkserver/internal/ancestry",
-		"chunkserver/internal/rangefence",
-	},
-	// Privileged, so it uses the cluster only through the API.
 	"chunkserver/disk": {
 		"api/client",
-		"chunkserver/internal/nbdrelay",
-		"chunkserver/internal/readahead",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
 		"cluster/durable",
-		"internal/program",
-		"internal/quote",
-		"internal/tunnel",
 	},
 	"chunkserver/gateway": {
-		"chunkserver/chunk",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"chunkserver/trace",
-		"chunkserver/turn",
-		"chunkserver/volume",
-		"chunkserver/wire",
 		"cluster/identity",
 		"cluster/local",
 		"fsm",
-		"internal/hangup",
-	},
-	"chunkserver/internal/purgeviews": {
-		"chunkserver/chunk",
-	},
-	"chunkserver/internal/race": {},
-	// Knows no store and no copyset: it only orders messages.
-	"chunkserver/internal/rangefence": {
-		"chunkserver/chunk",
-		"chunkserver/internal/tokenid",
-	},
-	"chunkserver/internal/relay": {
-		"chunkserver/chunk",
-		"chunkserver/replica",
-		"chunkserver/wire",
-		"internal/backoff",
-	},
-	"chunkserver/internal/mesh": {
-		"chunkserver/chunk",
-		"internal/hosts",
-	},
-	// Network probes know nothing of copysets, so they cannot affect a failover.
-	"chunkserver/internal/netprobe": {
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/wire",
-		"internal/hosts",
-	},
-	"chunkserver/internal/nbdrelay": {
-		"chunkserver/buffer",
-		"chunkserver/internal/readahead",
-		"chunkserver/sleep",
-		"internal/backoff",
-	},
-	"chunkserver/internal/readahead": {},
-	// Pure, like replica.
-	"chunkserver/internal/ancestry": {
-		"chunkserver/chunk",
-		"chunkserver/internal/tokenid",
-	},
-	// Sees only when requests begin and end, and the reports of other volumes.
-	"chunkserver/internal/fairshare": {
-		"chunkserver/wire",
-	},
-	// Pure: it sees measurements, and no store or connection.
-	"chunkserver/internal/margin": {
-		"chunkserver/chunk",
-		"chunkserver/wire",
-	},
-	// Sees only when requests begin and end.
-	"chunkserver/internal/diskload": {
-		"chunkserver/chunk",
-		"chunkserver/wire",
-	},
-	// Plain values: Prometheus stays out of the data path.
-	"chunkserver/meter": {},
-	// Exports any device, and is fuzzed alone.
-	"chunkserver/nbd": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"chunkserver/turn",
-		"internal/backoff",
-		"internal/hosts",
-		"internal/latency",
-	},
-	// Pure, so that the simulator runs the production code.
-	"chunkserver/replica": {
-		"chunkserver/chunk",
-		"chunkserver/internal/ancestry",
-		"chunkserver/internal/rangefence",
-		"chunkserver/internal/tokenmap",
-	},
-	// Pure, like replica.
-	"chunkserver/resync": {
-		"chunkserver/chunk",
-	},
-	"chunkserver/sleep": {},
-	"chunkserver/space": {
-		"chunkserver/chunk",
-	},
-	"chunkserver/store": {
-		"chunkserver/bolt",
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/internal/rangefence",
-		"chunkserver/meter",
-		"chunkserver/sleep",
-		"chunkserver/space",
-		"chunkserver/store/files",
-		"chunkserver/store/internal/blockspace",
-		"chunkserver/store/internal/history",
-		"chunkserver/store/internal/index",
-		"chunkserver/store/internal/kv",
-		"chunkserver/store/internal/layout",
-		"chunkserver/store/internal/metadb",
-		"chunkserver/store/internal/scrub",
-		"chunkserver/store/internal/slotwrite",
-		"chunkserver/store/internal/speed",
-		"chunkserver/store/internal/writeback",
-		"chunkserver/store/journal",
-		"chunkserver/store/layer",
-		"chunkserver/store/slots",
-		"chunkserver/store/vfs",
-		"chunkserver/turn",
-	},
-	// Knows where blocks are, not what they mean.
-	"chunkserver/store/files": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/store/slots",
-		"chunkserver/store/vfs",
-	},
-	// Stores records; callbacks apply them.
-	"chunkserver/store/journal": {
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/sleep",
-		"chunkserver/store/internal/bitflip",
-		"chunkserver/store/internal/blockspace",
-		"chunkserver/store/slots",
-		"chunkserver/store/vfs",
-		"chunkserver/turn",
-	},
-	// Metadata only: never opens a data file.
-	"chunkserver/store/layer": {
-		"chunkserver/bolt",
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/space",
-		"chunkserver/store/internal/digest",
-		"chunkserver/store/slots",
-	},
-	"chunkserver/store/internal/bitflip": {},
-	"chunkserver/store/internal/blockspace": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/store/internal/kv",
-		"chunkserver/store/slots",
-		"chunkserver/store/vfs",
-	},
-	"chunkserver/store/internal/digest": {
-		"chunkserver/chunk",
-	},
-	"chunkserver/store/internal/hangtest": {"internal/testneed"},
-	"chunkserver/store/internal/history": {
-		"chunkserver/chunk",
-		"chunkserver/internal/ancestry",
-		"chunkserver/internal/tokenmap",
-		"chunkserver/store/journal",
-		"chunkserver/store/slots",
-	},
-	"chunkserver/store/internal/index": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/space",
-		"chunkserver/store/internal/blockspace",
-		"chunkserver/store/internal/digest",
-		"chunkserver/store/internal/kv",
-		"chunkserver/store/slots",
-	},
-	"chunkserver/store/internal/kv": {
-		"chunkserver/bolt",
-		"chunkserver/chunk",
-		"chunkserver/store/internal/bitflip",
-	},
-	"chunkserver/store/internal/layout": {
-		"chunkserver/chunk",
-		"chunkserver/store/files",
-		"chunkserver/store/internal/bitflip",
-		"chunkserver/store/journal",
-		"chunkserver/store/vfs",
-	},
-	"chunkserver/store/internal/metadb": {
-		"chunkserver/bolt",
-		"chunkserver/chunk",
-		"chunkserver/store/internal/history",
-		"chunkserver/store/internal/kv",
-		"chunkserver/store/internal/layout",
-		"chunkserver/store/internal/scrub",
-		"chunkserver/store/journal",
-		"chunkserver/store/vfs",
-	},
-	"chunkserver/store/internal/scrub": {
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"internal/backoff",
-	},
-	"chunkserver/store/internal/slotwrite": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/store/internal/blockspace",
-		"chunkserver/store/internal/speed",
-		"chunkserver/store/journal",
-		"chunkserver/store/slots",
-		"chunkserver/store/vfs",
-	},
-	"chunkserver/store/internal/speed": {
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"chunkserver/store/internal/blockspace",
-		"chunkserver/store/internal/writeback",
-		"chunkserver/store/vfs",
-		"internal/inventory",
-	},
-	"chunkserver/store/internal/writeback": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/store/internal/blockspace",
-	},
-	"chunkserver/store/slots": {
-		"chunkserver/chunk",
-	},
-	"chunkserver/store/vfs": {
-		"chunkserver/chunk",
-		"chunkserver/turn",
-		"internal/backoff",
-	},
-	"chunkserver/store/vfs/vfstest": {
-		"chunkserver/chunk",
-		"chunkserver/store/vfs",
-	},
-	"chunkserver/trace": {},
-	"chunkserver/turn": {
-		"chunkserver/internal/race",
-	},
-	// Never the store: data is reached through a primary.
-	"chunkserver/volume": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/internal/fairshare",
-		"chunkserver/meter",
-		"chunkserver/sleep",
-		"chunkserver/turn",
-		"chunkserver/wire",
-		"internal/backoff",
-		"internal/hosts",
-		"internal/latency",
 	},
 	"chunkserver/wire": {
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/replica",
-		"chunkserver/space",
-		"chunkserver/trace",
-		"chunkserver/turn",
 		"cluster/identity",
-		"internal/hosts",
-		"internal/latency",
 	},
-	"cluster": {
-		"chunkserver/bolt",
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/sleep",
-		"cluster/durable",
-		"cluster/internal/raftguard",
-		"cluster/internal/raftlog",
-		"cluster/internal/snapstore",
-		"fsm",
-		"internal/flock",
-		"internal/inventory",
-		"internal/latency",
-		"internal/poll",
-	},
-	"cluster/address": {
-		"cluster",
-	},
-	"cluster/awake": {},
-	"cluster/coordinator": {
-		"chunkserver/chunk",
-		"chunkserver/meter",
-		"chunkserver/sleep",
-		"chunkserver/space",
-		"chunkserver/wire",
-		"cluster",
-		"cluster/awake",
-		"cluster/fleet",
-		"cluster/internal/nodes",
-		"cluster/keyed",
-		"cluster/lease",
-		"fsm",
-		"internal/backoff",
-		"internal/copyspace",
-		"internal/hosts",
-		"internal/inventory",
-		"internal/latency",
-		"internal/poll",
-	},
-	"cluster/durable": {},
-	// Pure, like lease.
-	"cluster/fleet": {
-		"chunkserver/chunk",
-		"chunkserver/wire",
-		"cluster/awake",
-		"fsm",
-		"internal/inventory",
-	},
-	"cluster/identity": {
-		"chunkserver/turn",
-		"cluster/durable",
-		"cluster/local",
-	},
-	// Pure, like fleet.
-	"cluster/internal/nodes": {
-		"chunkserver/chunk",
-		"cluster/fleet",
-		"fsm",
-		"internal/hosts",
-		"internal/inventory",
-	},
-	"cluster/internal/raftguard": {
-		"cluster/internal/snapstore",
-	},
-	"cluster/internal/raftlog": {
-		"chunkserver/bolt",
-		"chunkserver/chunk",
-		"cluster/durable",
-		"internal/flock",
-		"internal/memfile",
-		"internal/poll",
-	},
-	"cluster/internal/snapstore": {
-		"chunkserver/chunk",
-		"cluster/durable",
-	},
-	"cluster/keyed": {},
-	// Decides on plain values: no sessions and no clock.
-	"cluster/lease": {
-		"chunkserver/chunk",
-		"chunkserver/wire",
-		"cluster/awake",
-		"fsm",
-	},
-	"cluster/local": {
-		"internal/hosts",
-	},
-	"cluster/retention": {},
-	"cmd/internal/backup/allowlist": {
-		"api/client",
-		"chunkserver/backup",
-		"chunkserver/backup/place",
-		"cluster/durable",
-		"cluster/identity",
-		"cluster/retention",
-		"cmd/internal/health/redact",
-		"fsm",
-		"internal/envfile",
-	},
-	"cmd/internal/node/blockdev": {
-		"internal/inventory",
-		"internal/poll",
-		"internal/program",
-	},
-	"cmd/internal/health/peerclock": {},
-	"cmd/internal/health/redact":    {},
-	"cmd/internal/health/smart": {
-		"internal/inventory",
-		"internal/program",
-	},
-	"cmd/internal/health/bundle": {
-		"api/client",
-		"api/doctor",
-		"cmd/internal/health/redact",
-		"internal/envfile",
-		"internal/program",
-	},
-	"cmd/internal/node/journaldev": {
-		"chunkserver/store/vfs",
-		"cluster/durable",
-	},
-	"cmd/internal/node/drives": {
-		"cluster/durable",
-		"internal/inventory",
-	},
-	// Privileged, so it knows nothing of the cluster.
-	"cmd/internal/node/drivesetup": {
-		"api/bytesize",
-		"chunkserver/store",
-		"chunkserver/store/vfs",
-		"cluster/durable",
-		"cmd/internal/node/blockdev",
-		"cmd/internal/node/drives",
-		"cmd/internal/node/journaldev",
-		"internal/flock",
-		"internal/paths",
-		"internal/poll",
-		"internal/quote",
-	},
-	"cmd/internal/node/enroll": {
-		"api/client",
-		"chunkserver/sleep",
-		"cluster",
-		"cluster/address",
-		"cluster/identity",
-		"fsm",
-		"internal/inventory",
-	},
-	"cmd/internal/health/events": {
-		"api/bytesize",
-		"api/client",
-		"api/doctor",
-		"api/overview",
-		"chunkserver/sleep",
-		"cluster",
-		"cmd/internal/health/peerclock",
-		"fsm",
-		"internal/backoff",
-		"internal/webhook",
-	},
-	"cmd/internal/platform/claims": {
-		"api/bytesize",
-		"api/client",
-		"api/csi",
-		"chunkserver/sleep",
-		"cmd/internal/platform/kube",
-		"internal/paths",
-	},
-	"cmd/internal/platform/udev": {
-		"chunkserver/disk",
-		"cluster/durable",
-	},
-	"cmd/internal/platform/evict": {
-		"api/client",
-		"api/csi",
-		"chunkserver/sleep",
-		"cmd/internal/platform/kube",
-	},
-	"cmd/internal/platform/handover": {
-		"chunkserver/sleep",
-	},
-	"cmd/internal/platform/job": {
-		"api/client",
-		"chunkserver/disk",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"cluster/local",
-		"internal/backoff",
-		"internal/flock",
-		"internal/program",
-		"internal/tunnel",
-	},
-	"cmd/internal/platform/kube": {},
-	"cmd/internal/platform/libvirt": {
-		"api/client",
-		"chunkserver/nbd",
-		"cluster/durable",
-		"internal/program",
-	},
-	"cmd/internal/platform/lvm": {},
-	"cmd/internal/platform/operator": {
-		"api/client",
-		"api/csi",
-		"chunkserver/sleep",
-		"cluster/identity",
-		"cmd/internal/platform/kube",
-		"internal/hosts",
-	},
-	"cmd/internal/platform/proxmox": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/backup/transfer",
-		"chunkserver/disk",
-		"chunkserver/sleep",
-		"cmd/internal/backup/image",
-		"cmd/internal/platform/lvm",
-		"internal/advice",
-		"internal/poll",
-	},
-	"cmd/internal/node/mover": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"internal/backoff",
-		"internal/copyspace",
-	},
-	"cmd/internal/backup/runner": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/backup",
-		"chunkserver/backup/place",
-		"chunkserver/backup/transfer",
-		"chunkserver/sleep",
-		"cmd/internal/backup/allowlist",
-		"cmd/internal/backup/metafile",
-		"fsm",
-		"internal/advice",
-	},
-	"cmd/internal/node/memory": {
-		"chunkserver/buffer",
-		"internal/poll",
-	},
-	// Knows addresses and sockets, and none of the protocols on them.
-	"cmd/internal/node/netpath": {
-		"chunkserver/sleep",
-		"cluster/address",
-		"cluster/durable",
-		"cluster/identity",
-		"internal/hosts",
-		"internal/inventory",
-	},
-	"cmd/internal/node/disklogin": {
-		"api/client",
-		"chunkserver/disk",
-		"cluster/durable",
-		"cluster/identity",
-		"cmd/internal/node/login",
-		"cmd/internal/node/transport",
-	},
-	"cmd/internal/node/login": {
-		"cluster/address",
-		"cluster/durable",
-	},
-	"cmd/internal/node/transport": {
-		"internal/hosts",
-		"internal/tunnel",
-	},
-	"cmd/internal/node/setup": {
-		"api/bytesize",
-		"api/client",
-		"chunkserver/store",
-		"cluster/address",
-		"cluster/durable",
-		"cluster/identity",
-		"cmd/internal/node/blockdev",
-		"cmd/internal/node/drives",
-		"cmd/internal/node/drivesetup",
-		"cmd/internal/node/enroll",
-		"cmd/internal/node/journaldev",
-		"cmd/internal/node/netpath",
-		"cmd/role",
-		"fsm",
-		"internal/envfile",
-		"internal/inventory",
-		"internal/paths",
-		"internal/poll",
-		"internal/program",
-	},
-	// These three see a disk only as bytes, so they serve backups and volumes alike.
-	"cmd/internal/backup/diskmount": {
-		"chunkserver/backup",
-		"cmd/internal/backup/nbdserve",
-		"internal/program",
-	},
-	"cmd/internal/backup/image": {
-		"chunkserver/backup",
-		"chunkserver/buffer",
-		"cmd/internal/backup/nbdserve",
-		"internal/flock",
-	},
-	"cmd/internal/backup/metafile": {
-		"chunkserver/backup",
-		"chunkserver/backup/place",
-		"chunkserver/chunk",
-		"cluster/durable",
-		"fsm",
-	},
-	"cmd/internal/backup/nbdserve": {
-		"chunkserver/backup",
-		"chunkserver/buffer",
-		"chunkserver/nbd",
-		"cluster/local",
-	},
-	// An ordinary client that also inspects the directories of stopped roles.
-	"cmd/localsnap": {
-		"api",
-		"api/bytesize",
-		"api/client",
-		"api/csi",
-		"api/docker",
-		"api/doctor",
-		"api/overview",
-		"chunkserver/backup",
-		"chunkserver/backup/place",
-		"chunkserver/backup/transfer",
-		"chunkserver/chunk",
-		"chunkserver/disk",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"chunkserver/store",
-		"chunkserver/trace",
-		"cluster",
-		"cluster/address",
-		"cluster/durable",
-		"cluster/identity",
-		"cluster/local",
-		"cluster/retention",
-		"cmd/internal/backup/allowlist",
-		"cmd/internal/backup/diskmount",
-		"cmd/internal/backup/image",
-		"cmd/internal/backup/metafile",
-		"cmd/internal/backup/nbdserve",
-		"cmd/internal/backup/runner",
-		"cmd/internal/health/bundle",
-		"cmd/internal/health/peerclock",
-		"cmd/internal/health/redact",
-		"cmd/internal/health/smart",
-		"cmd/internal/node/disklogin",
-		"cmd/internal/node/drivesetup",
-		"cmd/internal/node/enroll",
-		"cmd/internal/node/login",
-		"cmd/internal/node/memory",
-		"cmd/internal/node/mover",
-		"cmd/internal/node/netpath",
-		"cmd/internal/node/setup",
-		"cmd/internal/node/transport",
-		"cmd/internal/platform/claims",
-		"cmd/internal/platform/evict",
-		"cmd/internal/platform/handover",
-		"cmd/internal/platform/job",
-		"cmd/internal/platform/kube",
-		"cmd/internal/platform/libvirt",
-		"cmd/internal/platform/lvm",
-		"cmd/internal/platform/operator",
-		"cmd/internal/platform/proxmox",
-		"cmd/internal/platform/udev",
-		"cmd/role",
-		"cmd/role/scrape",
-		"deploy/prometheus",
-		"fsm",
-		"internal/advice",
-		"internal/hosts",
-		"internal/inventory",
-		"internal/latency",
-		"internal/paths",
-		"internal/percent",
-		"internal/poll",
-		"internal/program",
-	},
-	// Wires the packages together.
-	"cmd/role": {
-		"api",
-		"api/client",
-		"api/doctor",
-		"api/page",
-		"chunkserver",
-		"chunkserver/chunk",
-		"chunkserver/gateway",
-		"chunkserver/meter",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"chunkserver/store",
-		"chunkserver/store/vfs",
-		"chunkserver/volume",
-		"chunkserver/wire",
-		"cluster",
-		"cluster/address",
-		"cluster/coordinator",
-		"cluster/durable",
-		"cluster/identity",
-		"cluster/local",
-		"cmd/internal/health/events",
-		"cmd/internal/health/peerclock",
-		"cmd/internal/health/smart",
-		"cmd/internal/node/blockdev",
-		"cmd/internal/node/drives",
-		"cmd/internal/node/enroll",
-		"cmd/internal/node/journaldev",
-		"cmd/internal/node/mover",
-		"cmd/internal/node/netpath",
-		"cmd/role/scrape",
-		"fsm",
-		"internal/backoff",
-		"internal/flock",
-		"internal/hosts",
-		"internal/inprocess",
-		"internal/inventory",
-		"internal/poll",
-	},
-	// Uses HTTP, so it works with any version.
-	"cmd/role/scrape":   {},
-	"deploy/prometheus": {},
-	// No Raft and no clock, so a log is a slice.
 	"fsm": {
-		"chunkserver/bolt",
-		"chunkserver/chunk",
 		"cluster/durable",
 		"cluster/retention",
-		"internal/advice",
-		"internal/idempotency",
-		"internal/inventory",
-		"internal/memfile",
-		"internal/paths",
-		"internal/purpose",
-		"internal/size",
 	},
-	// Drives the binary; uses store only to create small journals.
-	"integration": {
-		"api/client",
-		"chunkserver/store",
-		"integration/internal/source",
-		"internal/launch",
-		"internal/program",
-	},
-	"integration/bench": {
-		"api/client",
-		"chunkserver/disk",
-		"integration/internal/modeldrive",
-		"integration/internal/source",
-		"internal/launch",
-		"internal/poll",
-	},
-	"integration/demo": {
-		"integration",
-	},
-	"integration/figures": {
-		"integration/internal/columns",
-	},
-	"integration/internal/balancer": {
-		"internal/program",
-		"internal/testneed",
-	},
-	"integration/internal/apicheck": {},
-	"integration/internal/chaos": {
-		"integration/internal/columns",
-	},
-	"integration/internal/columns": {},
-	"integration/internal/mounts":  {},
-	"integration/internal/pages":   {},
-	"integration/internal/source":  {},
-	"integration/internal/metabench": {
-		"api/client",
-		"chunkserver/nbd",
-		"chunkserver/sleep",
-		"integration",
-		"integration/internal/columns",
-		"integration/internal/modeldrive",
-		"internal/launch",
-		"internal/poll",
-	},
-	"integration/internal/qemu": {
-		"internal/launch",
-		"internal/poll/polltest",
-	},
-	// Plays the leader and the gateway for real chunkservers.
-	"integration/internal/modeldrive": {
-		"internal/poll",
-	},
+}
 
-	"integration/internal/scale": {
-		"api/bytesize",
-		"chunkserver",
-		"chunkserver/buffer",
-		"chunkserver/chunk",
-		"chunkserver/sleep",
-		"chunkserver/store",
-		"chunkserver/store/vfs",
-		"chunkserver/wire",
-		"integration/internal/columns",
-		"internal/poll",
+// A ban keeps some packages from importing others. Its lists are separated by spaces, and "/..." includes the
+// packages below a folder.
+type ban struct{ reason, packages, banned, except string }
+
+// These groups of packages occur in several bans.
+const (
+	// dataServers open the drives, or talk to them.
+	dataServers = "chunkserver chunkserver/store/... chunkserver/volume chunkserver/gateway "
+	// metadataServers run Raft or the API.
+	metadataServers = "cluster cluster/coordinator cluster/internal/... api api/internal/... "
+	// clocks make a caller wait in real time.
+	clocks = "chunkserver/sleep internal/poll "
+)
+
+var bans = []ban{
+	{
+		reason:   "outside programs link it, so it may need only the standard library",
+		packages: "api/client internal/hosts internal/idempotency internal/transient",
+		banned:   "...", except: "internal/hosts internal/idempotency internal/transient",
 	},
-	"integration/mutants": {
-		"integration/mutants/internal/overlay",
+	{
+		reason:   "it is an ordinary client, which uses the cluster only through the API and NBD",
+		packages: "api/csi api/docker api/volumeio chunkserver/backup/... chunkserver/disk/... cmd/role/scrape",
+		banned:   dataServers + metadataServers + "chunkserver/wire fsm",
 	},
-	"integration/mutants/internal/overlay": {},
-	"integration/mutants/mutate": {
-		"integration/mutants/internal/overlay",
+	{
+		reason:   "it is a client of the API, and uses fsm only to validate names",
+		packages: "api/page", banned: dataServers + metadataServers + "chunkserver/wire",
 	},
-	"integration/nemesis":  {},
-	"internal/advice":      {},
-	"internal/backuplimit": {},
-	"internal/backoff":     {},
-	"internal/browsertest": {
-		"internal/testneed",
+	{
+		reason:   "it runs as root, so it knows nothing of the cluster",
+		packages: "cmd/internal/node/drivesetup", banned: metadataServers + "api/client chunkserver/wire fsm",
 	},
-	"internal/copyspace": {},
-	"internal/damagetest": {
-		"internal/memfile",
+	{
+		reason:   "it sees volumes only as bytes, so tests can keep them in memory",
+		packages: "chunkserver/backup chunkserver/nbd cmd/internal/backup/diskmount cmd/internal/backup/image cmd/internal/backup/nbdserve",
+		banned:   dataServers + "api/client chunkserver/wire",
 	},
-	"internal/envfile":       {},
-	"internal/flock":         {},
-	"internal/hangup":        {},
-	"internal/hosts":         {},
-	"internal/idempotency":   {},
-	"internal/inprocess":     {},
-	"internal/memfile":       {},
-	"internal/transient":     {},
-	"internal/tunnel":        {"internal/transient"},
-	"internal/webhook":       {},
-	"internal/inventory":     {},
-	"internal/latency":       {},
-	"internal/launch":        {},
-	"internal/memnet":        {},
-	"internal/paths":         {},
-	"internal/poll":          {},
-	"internal/poll/polltest": {},
-	"internal/percent":       {},
-	"internal/program":       {},
-	"internal/testneed":      {"internal/program"},
-	"internal/testseed":      {},
-	"internal/size":          {},
-	"internal/purpose":       {},
-	"internal/quote":         {},
+	{
+		reason: "it has no clock, store or connection, so that simulators can run the production code",
+		packages: "chunkserver/replica chunkserver/resync chunkserver/internal/ancestry chunkserver/internal/margin " +
+			"chunkserver/internal/rangefence cluster/fleet cluster/lease cluster/internal/nodes fsm",
+		banned: dataServers + metadataServers + clocks,
+	},
+	{
+		reason:   "it only evaluates what its caller has collected",
+		packages: "api/doctor api/internal/history api/internal/measure",
+		banned:   dataServers + clocks + "cluster/coordinator net/http",
+	},
+	{
+		reason:   "it knows nothing of copysets, so it cannot affect a failover",
+		packages: "chunkserver/internal/netprobe chunkserver/internal/fairshare chunkserver/internal/diskload",
+		banned:   dataServers + "chunkserver/replica",
+	},
+	{
+		reason:   "it knows addresses and sockets, and none of the protocols on them",
+		packages: "cmd/internal/node/netpath", banned: dataServers + metadataServers + "api/client chunkserver/wire",
+	},
+	{
+		reason:   "a gateway reaches the data only through a primary",
+		packages: "chunkserver/volume chunkserver/gateway", banned: "chunkserver/store/...",
+	},
+	{
+		reason:   "it stores blocks and records without knowing what they mean",
+		packages: "chunkserver/store/files chunkserver/store/journal", banned: "chunkserver/store/layer chunkserver/store/internal/index",
+	},
+	{
+		reason:   "it has only metadata, and never opens a data file",
+		packages: "chunkserver/store/layer", banned: "chunkserver/store/files chunkserver/store/vfs",
+	},
+	{
+		reason:   "it has plain values that every package may import",
+		packages: "chunkserver/chunk chunkserver/meter", banned: "... github.com/prometheus/...", except: "chunkserver/internal/tokenid",
+	},
+	{
+		reason:   "it drives the binary, and uses the store only to create small journals",
+		packages: "integration", banned: dataServers + metadataServers + "cmd/...", except: "chunkserver/store",
+	},
+}
+
+// matches reports whether a list of a ban has an import path. "..." stands for all packages of this module.
+func matches(list, path string) bool {
+	name, ours := strings.CutPrefix(path, module)
+	return slices.ContainsFunc(strings.Fields(list), func(pattern string) bool {
+		if pattern == "..." {
+			return ours
+		}
+		folder, recursive := strings.CutSuffix(pattern, "/...")
+		return name == folder || recursive && strings.HasPrefix(name, folder+"/")
+	})
+}
+
+// A goPackage is an entry of go list.
+type goPackage struct {
+	ImportPath, Doc  string
+	Imports, GoFiles []string
+}
+
+func listPackages(t *testing.T) (all []goPackage) {
+	out, err := exec.Command("go", "list", "-json=ImportPath,Imports,Doc,GoFiles", "../../...").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
+		var pkg goPackage
+		if err := decoder.Decode(&pkg); err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, pkg)
+	}
+	return all
+}
+
+func TestImports(t *testing.T) {
+	t.Parallel()
+	all := listPackages(t)
+	for _, pkg := range all {
+		if pkg.Doc == "" && len(pkg.GoFiles) > 0 { // ARCHITECTURE.md relies on these comments
+			t.Errorf("package %s has no package comment", pkg.ImportPath)
+		}
+		checkOrder(t, pkg)
+	}
+
+	for _, b := range slices.Concat(bans, bansOfAPIOrder()) {
+		for pattern := range strings.FieldsSeq(b.packages) {
+			checkBan(t, all, pattern, b)
+		}
+	}
+}
+
+func checkOrder(t *testing.T, pkg goPackage) {
+	level := func(name string) int {
+		folder, _, _ := strings.Cut(name, "/")
+		return slices.Index(order, folder)
+	}
+	name := strings.TrimPrefix(pkg.ImportPath, module)
+	if level(name) < 0 {
+		t.Errorf("package %s is outside the top-level folders %v", name, order)
+	}
+
+	var up []string
+	for _, path := range pkg.Imports {
+		if imported, ours := strings.CutPrefix(path, module); ours && level(imported) > level(name) {
+			up = append(up, imported)
+		}
+	}
+	if !slices.Equal(up, upward[name]) {
+		t.Errorf("%s imports %v from higher folders; its exceptions are %v", name, up, upward[name])
+	}
+}
+
+func bansOfAPIOrder() (all []ban) {
+	for i, part := range apiOrder[:len(apiOrder)-1] {
+		all = append(all,
+			ban{reason: "that part of the API is above it", packages: part, banned: strings.Join(apiOrder[i+1:], " ")},
+			ban{reason: "HTTP belongs in package api", packages: part, banned: "net/http"})
+	}
+	return all
+}
+
+// checkBan checks the packages that one pattern of a ban selects.
+func checkBan(t *testing.T, all []goPackage, pattern string, b ban) {
+	selected := slices.DeleteFunc(slices.Clone(all), func(pkg goPackage) bool { return !matches(pattern, pkg.ImportPath) })
+	if len(selected) == 0 {
+		t.Errorf("a ban names %s, which does not exist", pattern)
+	}
+
+	for _, pkg := range selected {
+		for _, imported := range pkg.Imports {
+			if matches(b.banned, imported) && !matches(b.except, imported) {
+				t.Errorf("%s must not import %s: %s", pkg.ImportPath, imported, b.reason)
+			}
+		}
+	}
 }
