@@ -42,6 +42,7 @@ const (
 )
 
 var (
+	// errThawedEarly means that the guard has thawed the file system by itself.
 	errThawedEarly = errors.New("the freeze exceeded its time limit")
 	errGuardExited = errors.New("the guard process exited")
 )

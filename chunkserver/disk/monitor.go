@@ -11,10 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A monitor finds the kernel's dead connections. It implements connections.
+// A monitor finds the kernel's dead connections.
 type monitor struct {
-	kernel
-
 	// ended holds the devices that the last poll found disconnected but open. They are not probed
 	// again, because the kernel would log each attempt.
 	ended map[deviceUse]bool
@@ -27,7 +25,8 @@ type deviceUse struct {
 	pid   string // of the thread that connected the device
 }
 
-func (*monitor) listen(ctx context.Context, died func(name string)) error {
+// Listen calls died for each disk that loses its connection, until ctx is done or it fails.
+func (*monitor) Listen(ctx context.Context, died func(name string)) error {
 	c, err := openControl()
 	if err != nil {
 		return err
@@ -57,7 +56,8 @@ func (*monitor) listen(ctx context.Context, died func(name string)) error {
 	}
 }
 
-func (m *monitor) poll(want func(name string) bool) (dead []string, err error) {
+// Poll returns the disks that have no working connection, among those that want selects.
+func (m *monitor) Poll(want func(name string) bool) (dead []string, err error) {
 	indexes, err := identifiedDevices()
 	if err != nil || len(indexes) == 0 {
 		return nil, err

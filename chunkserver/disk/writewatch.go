@@ -23,20 +23,12 @@ import (
 //   - It opens the mount before the job starts. syncfs then reports each failed writeback since, even one that it has
 //     already reported to the job.
 //   - syncfs knows nothing of writes with O_DIRECT. So the requests of a draft do not time out one by one. Instead, the
-//     keeper disconnects the whole disk when they have waited for Disk.Patience.
+//     keeper disconnects the whole disk when they have waited for keeperTask.Patience.
 
 // draftMargin is how much longer than the keeper the driver of a draft waits for a connection.
 const draftMargin = time.Minute
 
 var errMountGone = errors.New("its original mount is gone")
-
-// outageLimit returns how long the disk's driver waits for a connection before it fails a request.
-func (d Disk) outageLimit() time.Duration {
-	if d.Draft {
-		return d.Patience + draftMargin
-	}
-	return d.Patience
-}
 
 // A writeWatch is the part of a keeper that watches a draft.
 type writeWatch struct {
@@ -45,13 +37,13 @@ type writeWatch struct {
 	stalled error    // set when the keeper has disconnected the disk
 }
 
-// open opens the mount of the disk that is recorded in a directory.
-func (w *writeWatch) open(record string) error {
-	d, err := readRecord(record)
+// open opens the mount of the disk.
+func (w *writeWatch) open(task keeperTask) error {
+	dir, err := task.MountPoint()
 	if err != nil {
 		return err
 	}
-	root, err := os.Open(d.Mount)
+	root, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
@@ -97,15 +89,9 @@ func (w *writeWatch) sync() error {
 		return errors.Join(stalled, fmt.Errorf("a write has failed: %w", err))
 	}
 
-	id, err := mountID(root) // no other mount gets this ID while root is open
-	if err != nil {
+	switch mount, err := mountOf(root); {
+	case err != nil:
 		return err
-	}
-	table, err := ownMountTable()
-	if err != nil {
-		return err
-	}
-	switch mount := table.byID(id); {
 	case mount == nil || mount.Mountpoint != root.Name():
 		return errMountGone
 	case !writable(mount) || hasOption(mount.VFSOptions, "emergency_ro"):
@@ -114,11 +100,11 @@ func (w *writeWatch) sync() error {
 	return nil
 }
 
-// watch disconnects a disk whose requests have waited for Disk.Patience. device is open with O_DIRECT.
-func (w *writeWatch) watch(ctx context.Context, d Disk, device *os.File) {
+// watch disconnects a disk whose requests have waited for keeperTask.Patience. device is open with O_DIRECT.
+func (w *writeWatch) watch(ctx context.Context, task keeperTask, device *os.File) {
 	stalls := make(chan error, 2)
-	go func() { stalls <- watchWrites(ctx, d) }()
-	go func() { stalls <- watchReads(ctx, d, device) }()
+	go func() { stalls <- watchWrites(ctx, task) }()
+	go func() { stalls <- watchReads(ctx, task, device) }()
 	err := <-stalls
 	if ctx.Err() != nil {
 		return
@@ -127,23 +113,23 @@ func (w *writeWatch) watch(ctx context.Context, d Disk, device *os.File) {
 	w.mu.Lock()
 	w.stalled = err
 	w.mu.Unlock()
-	_ = d.transport().disconnect(d) // sync reports the cause
+	_ = task.Disconnect() // sync reports the cause
 }
 
-func (d Disk) errStalled() error {
-	return fmt.Errorf("its I/O has waited for more than %v, because the pool is full or the cluster is unreachable", d.Patience)
+func (task keeperTask) errStalled() error {
+	return fmt.Errorf("its I/O has waited for more than %v, because the pool is full or the cluster is unreachable", task.Patience)
 }
 
 // watchReads returns when a read of its own fails or waits for too long. That reveals an outage, in which the nbd
 // driver does not count the waiting requests as in flight.
-func watchReads(ctx context.Context, d Disk, device *os.File) error {
+func watchReads(ctx context.Context, task keeperTask, device *os.File) error {
 	// O_DIRECT needs an aligned buffer, which a mapping provides.
 	block, err := unix.Mmap(-1, 0, largeSector, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return os.NewSyscallError("mmap", err)
 	}
 
-	for sleep.For(ctx, min(d.Patience, draftMargin)/4) == nil {
+	for sleep.For(ctx, min(task.Patience, draftMargin)/4) == nil {
 		read := make(chan error, 1)
 		go func() { // ends with the disconnect at the latest
 			_, err := device.ReadAt(block, 0)
@@ -151,8 +137,8 @@ func watchReads(ctx context.Context, d Disk, device *os.File) error {
 		}()
 
 		select {
-		case <-time.After(d.Patience):
-			return d.errStalled()
+		case <-time.After(task.Patience):
+			return task.errStalled()
 		case err := <-read:
 			if err != nil {
 				return fmt.Errorf("its disk has failed: %w", err)
@@ -163,8 +149,8 @@ func watchReads(ctx context.Context, d Disk, device *os.File) error {
 }
 
 // watchWrites returns when a disk has writes in flight, and completes none for too long, as in a full pool.
-func watchWrites(ctx context.Context, d Disk) error {
-	device, err := d.transport().find(d)
+func watchWrites(ctx context.Context, task keeperTask) error {
+	device, err := task.Transport()
 	if err != nil {
 		return err
 	}
@@ -177,8 +163,8 @@ func watchWrites(ctx context.Context, d Disk) error {
 			return err
 		case now.inFlight == 0 || now.completed != before.completed:
 			before, moved = now, time.Now()
-		case time.Since(moved) > d.Patience:
-			return d.errStalled()
+		case time.Since(moved) > task.Patience:
+			return task.errStalled()
 		}
 	}
 	return ctx.Err()

@@ -1,4 +1,4 @@
-// Package flock locks files and directories without waiting.
+// Package flock locks files and directories. No function waits in the kernel, where it could not be canceled.
 package flock
 
 import (

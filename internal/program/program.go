@@ -95,3 +95,9 @@ func ExitedWith(err error, code int) bool {
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	return ok && exit.ExitCode() == code
 }
+
+// NameOf returns the command name of the process that has a directory in /proc, or "" if it has exited.
+func NameOf(process string) string {
+	name, _ := os.ReadFile(process + "/comm")
+	return strings.TrimSpace(string(name))
+}

@@ -1,0 +1,75 @@
+package disk
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/program"
+	"github.com/localsnap/localsnap/internal/testneed"
+)
+
+func TestGuardThaws(t *testing.T) {
+	dir := openScratchFileSystem(t)
+	fd := int(dir.Fd())
+	defer thawDirectory(fd)
+	frozen := func() bool {
+		err := unix.IoctlSetInt(fd, fiFreeze, 0)
+		if err == nil {
+			must(t, thawDirectory(fd))
+		}
+		return errors.Is(err, unix.EBUSY)
+	}
+	check := func(t *testing.T, want bool) {
+		t.Helper()
+		if got := frozen(); got != want {
+			t.Errorf("frozen = %v, want %v", got, want)
+		}
+	}
+	start := func(t *testing.T, limit time.Duration) *guard {
+		g, err := freeze(t.Context(), dir, nil, limit)
+		must(t, err)
+		return g
+	}
+	t.Run("service stopped and parent killed", func(t *testing.T) {
+		g := start(t, time.Hour)
+		must(t, g.process.Signal(unix.SIGTERM))
+		g.stdin.Close() // all that the guard sees of its parent's death
+		must(t, g.await(t.Context()))
+		check(t, false)
+	})
+	t.Run("guard killed", func(t *testing.T) {
+		g := start(t, time.Hour)
+		must(t, g.process.Kill())
+		must(t, g.thaw())
+		check(t, false)
+	})
+	t.Run("parent hangs", func(t *testing.T) {
+		g := start(t, time.Millisecond)
+		polltest.Await(t, "the guard thaws", func() bool { return len(g.reports) > 0 })
+		check(t, false)
+		if err := g.thaw(); !errors.Is(err, errThawedEarly) {
+			t.Errorf("thaw: %v, want %v", err, errThawedEarly)
+		}
+	})
+}
+
+// openScratchFileSystem returns the root of a new file system. It is unmounted lazily, so it ends with the descriptor.
+func openScratchFileSystem(t *testing.T) *os.File {
+	testneed.Root(t)
+	testneed.Programs(t, "mkfs.btrfs")
+	image, dir := filepath.Join(t.TempDir(), "image"), t.TempDir()
+	_, err := program.Run(t.Context(), "sh", "-ec", `truncate -s 512M "$0"; mkfs.btrfs -q "$0"; mount -o loop "$0" "$1"`, image, dir)
+	must(t, err)
+	defer unix.Unmount(dir, unix.MNT_DETACH)
+
+	root, err := os.Open(dir)
+	must(t, err)
+	t.Cleanup(func() { root.Close() })
+	return root
+}
