@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
@@ -142,7 +143,7 @@ func freeze(ctx context.Context, dir, lock *os.File, limit time.Duration) (*guar
 
 // startGuard runs a command line that becomes a guard, and waits until it ignores signals.
 func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*guard, error) {
-	cmd, err := command(context.WithoutCancel(ctx), args[0], args[1:]...)
+	cmd, err := disktool.Command(context.WithoutCancel(ctx), args[0], args[1:]...)
 	if err != nil {
 		return nil, err
 	}
