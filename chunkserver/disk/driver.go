@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -14,8 +15,8 @@ import (
 type driver interface {
 	// check returns an error if this machine does not meet the driver's requirements.
 	check() error
-	// find returns the device of a disk. The error is errNoDevice if there is none, and
-	// errEnded, along with the device, if it is disconnected but still open.
+	// find returns the device of a disk. The error is blockdevice.ErrMissing if there is none, and
+	// blockdevice.ErrEnded, along with the device, if it is disconnected but still open.
 	find(d Disk) (device string, err error)
 	// connect creates the device.
 	connect(ctx context.Context, d Disk) (device string, err error)
@@ -73,7 +74,7 @@ func (kernel) reconnect(ctx context.Context, d Disk) (taken bool, err error) {
 
 func (kernel) disconnect(d Disk) error {
 	err := d.nbdDevice().disconnect()
-	if errors.Is(err, errNoDevice) {
+	if errors.Is(err, blockdevice.ErrMissing) {
 		return checkUnidentified(d)
 	}
 	return err
@@ -83,7 +84,7 @@ func (kernel) disconnect(d Disk) error {
 // without backend identifiers. Its reservation must not be released while that device exists.
 func checkUnidentified(d Disk) error {
 	name := d.linkedDevice()
-	if _, err := os.Stat(filepath.Join(sysfs, name, "pid")); err != nil { // present while connected
+	if _, err := os.Stat(filepath.Join(blockdevice.Sysfs, name, "pid")); err != nil { // present while connected
 		return nil
 	}
 	if err := (kernel{}).check(); errors.Is(err, ErrOldKernel) {
@@ -114,9 +115,9 @@ func (fuse) find(d Disk) (string, error) {
 		return devices[0], nil
 	}
 	if name := d.linkedDevice(); isRemnant(name) { // only the link identifies such a device
-		return "/dev/" + name, errEnded
+		return "/dev/" + name, blockdevice.ErrEnded
 	}
-	return "", fmt.Errorf("loop device of %s: %w", d.Name, errNoDevice)
+	return "", fmt.Errorf("loop device of %s: %w", d.Name, blockdevice.ErrMissing)
 }
 
 func (fuse) connect(ctx context.Context, d Disk) (string, error) {

@@ -9,12 +9,14 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 )
 
 // loopDevices maps the name of each configured loop device, such as loop0, to its backing file.
 func loopDevices() map[string]string {
 	devices := make(map[string]string)
-	files, _ := filepath.Glob(sysfs + "/loop*/loop/backing_file") // fails only for a malformed pattern
+	files, _ := filepath.Glob(blockdevice.Sysfs + "/loop*/loop/backing_file") // fails only for a malformed pattern
 	for _, file := range files {
 		if backing, err := os.ReadFile(file); err == nil { // else it was just detached
 			devices[filepath.Base(filepath.Dir(filepath.Dir(file)))] = strings.TrimSpace(string(backing))
@@ -37,7 +39,7 @@ const defaultReadAheadKiB = 128
 
 // setReadAhead sets the read-ahead of a loop device. It uses an ioctl, because a container's /sys may be read-only.
 func setReadAhead(device string, kib int) error {
-	sectors := kib << 10 / smallSector
+	sectors := kib << 10 / blockdevice.SmallSector
 	return controlLoop("set the read-ahead of", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.BLKRASET, sectors) })
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
@@ -124,7 +125,7 @@ func (task keeperTask) errStalled() error {
 // driver does not count the waiting requests as in flight.
 func watchReads(ctx context.Context, task keeperTask, device *os.File) error {
 	// O_DIRECT needs an aligned buffer, which a mapping provides.
-	block, err := unix.Mmap(-1, 0, largeSector, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	block, err := unix.Mmap(-1, 0, blockdevice.LargeSector, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return os.NewSyscallError("mmap", err)
 	}
@@ -179,7 +180,7 @@ func progressOf(device string) (progress, error) {
 
 	var errs []error
 	column := func(file string, index int) uint64 {
-		text, err := os.ReadFile(filepath.Join(sysfs, filepath.Base(device), file))
+		text, err := os.ReadFile(filepath.Join(blockdevice.Sysfs, filepath.Base(device), file))
 		columns := strings.Fields(string(text))
 		if err != nil || len(columns) <= index {
 			errs = append(errs, cmp.Or(err, fmt.Errorf("the file %s of %s has too few columns", file, device)))
