@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/loopdevice"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -138,5 +139,5 @@ func (f fuse) removeAtLastClose(d Disk) error {
 	if err != nil {
 		return err
 	}
-	return detachAtLastClose(device)
+	return loopdevice.DetachAtLastClose(device)
 }

@@ -1,4 +1,5 @@
-package disk
+// Package loopdevice lists, creates and removes loop devices.
+package loopdevice
 
 import (
 	"errors"
@@ -13,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 )
 
-// loopDevices maps the name of each configured loop device, such as loop0, to its backing file.
-func loopDevices() map[string]string {
+// All maps the name of each configured loop device, such as loop0, to its backing file.
+func All() map[string]string {
 	devices := make(map[string]string)
 	files, _ := filepath.Glob(blockdevice.Sysfs + "/loop*/loop/backing_file") // fails only for a malformed pattern
 	for _, file := range files {
@@ -25,8 +26,8 @@ func loopDevices() map[string]string {
 	return devices
 }
 
-// detachLoop detaches a loop device, at its last close if it is open.
-func detachLoop(device string) error {
+// Detach detaches a loop device, at its last close if it is open.
+func Detach(device string) error {
 	err := controlLoop("detach", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0) })
 	if errors.Is(err, unix.ENXIO) { // detached already
 		return nil
@@ -34,11 +35,11 @@ func detachLoop(device string) error {
 	return err
 }
 
-// defaultReadAheadKiB is the read-ahead that Linux gives a new loop device.
-const defaultReadAheadKiB = 128
+// DefaultReadAheadKiB is the read-ahead that Linux gives a new loop device.
+const DefaultReadAheadKiB = 128
 
-// setReadAhead sets the read-ahead of a loop device. It uses an ioctl, because a container's /sys may be read-only.
-func setReadAhead(device string, kib int) error {
+// SetReadAhead sets the read-ahead of a loop device. It uses an ioctl, because a container's /sys may be read-only.
+func SetReadAhead(device string, kib int) error {
 	sectors := kib << 10 / blockdevice.SmallSector
 	return controlLoop("set the read-ahead of", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.BLKRASET, sectors) })
 }
@@ -46,8 +47,8 @@ func setReadAhead(device string, kib int) error {
 // loopTries limits the attempts to get a free loop device before another process does.
 const loopTries = 64
 
-// readOnlyLoop creates a read-only loop device that reads another device with direct I/O.
-func readOnlyLoop(device string, sectorSize int) (string, error) {
+// NewReadOnly creates a read-only loop device that reads another device with direct I/O.
+func NewReadOnly(device string, sectorSize int) (string, error) {
 	backing, err := os.OpenFile(device, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return "", err
@@ -73,8 +74,8 @@ func readOnlyLoop(device string, sectorSize int) (string, error) {
 	}
 }
 
-// resizeLoop sets a loop device to the size of its backing file.
-func resizeLoop(device string) error {
+// Resize sets a loop device to the size of its backing file.
+func Resize(device string) error {
 	return controlLoop("resize", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_SET_CAPACITY, 0) })
 }
 
@@ -88,4 +89,41 @@ func controlLoop(op, device string, ioctl func(fd int) error) error {
 		return &fs.PathError{Op: op, Path: device, Err: err}
 	}
 	return nil
+}
+
+// ReadOnlyOf returns the names of the read-only loop devices that map a whole device.
+func ReadOnlyOf(device string) (names []string) {
+	var stat unix.Stat_t
+	if unix.Stat(device, &stat) != nil {
+		return nil
+	}
+	for name, backing := range All() {
+		// The directory of the backing file depends on the mount namespace that created the loop
+		// device. Filtering by name avoids querying loop devices on unresponsive file systems.
+		if filepath.Base(backing) != filepath.Base(device) {
+			continue
+		}
+		f, err := os.Open("/dev/" + name)
+		if err != nil {
+			continue
+		}
+		info, err := unix.IoctlLoopGetStatus64(int(f.Fd()))
+		f.Close()
+		if err == nil && info.Rdevice == uint64(stat.Rdev) && info.Flags&unix.LO_FLAGS_READ_ONLY != 0 && info.Offset == 0 && info.Sizelimit == 0 {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// DetachAtLastClose makes the kernel detach a loop device when it is neither open nor mounted.
+func DetachAtLastClose(device string) error {
+	return controlLoop("set autoclear", device, func(fd int) error {
+		info, err := unix.IoctlLoopGetStatus64(fd)
+		if err != nil {
+			return err
+		}
+		info.Flags |= unix.LO_FLAGS_AUTOCLEAR
+		return unix.IoctlLoopSetStatus64(fd, info)
+	})
 }
