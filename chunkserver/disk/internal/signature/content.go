@@ -1,4 +1,5 @@
-package disk
+// Package signature tells what a volume holds: nothing, a LUKS header, a partition table or a file system.
+package signature
 
 import (
 	"bytes"
@@ -11,42 +12,35 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
-func checkSectorSize(size int) error {
-	if size != 0 && size != blockdevice.SmallSector && size != blockdevice.LargeSector {
-		return fmt.Errorf("invalid sector size %d: use 512 or 4096", size)
-	}
-	return nil
+// Content is what a caller needs to know about a volume before it creates a device.
+type Content struct {
+	Size       int64
+	Empty      bool // no block is allocated
+	HeaderOnly bool // it starts with a LUKS header, and no block after that header is allocated
+	LUKS       bool // it starts with a LUKS header
+	SectorSize int
 }
 
-// content is what a caller needs to know about a volume before it creates a device.
-type content struct {
-	size       int64
-	empty      bool // no block is allocated
-	headerOnly bool // it starts with a LUKS header, and no block after that header is allocated
-	luks       bool // it starts with a LUKS header
-	sectorSize int
-}
-
-// inspect reads an export's sector size and, if checkEmpty is set, its allocation. A LUKS header counts as
+// Inspect reads an export's sector size and, if checkEmpty is set, its allocation. A LUKS header counts as
 // luksHeader bytes.
-func inspect(ctx context.Context, gateway, export string, checkEmpty bool, luksHeader int64) (c content, err error) {
+func Inspect(ctx context.Context, gateway, export string, checkEmpty bool, luksHeader int64) (c Content, err error) {
 	remote, err := nbd.Client{Address: gateway}.Open(ctx, export)
 	if err != nil {
 		return c, err
 	}
 	defer remote.Close(false) // true would tell the gateway that the disk is finished
-	c.size = remote.Info().Size
-	c.sectorSize, err = detectSectorSize(c.size, func(off, n int64) ([]byte, error) {
+	c.Size = remote.Info().Size
+	c.SectorSize, err = detectSectorSize(c.Size, func(off, n int64) ([]byte, error) {
 		data, err := remote.Read(ctx, off, n)
-		c.luks = c.luks || off == 0 && hasMagic(data, 0, luksMagic)
+		c.LUKS = c.LUKS || off == 0 && hasMagic(data, 0, luksMagic)
 		return data, err
 	})
 	switch {
 	case err != nil || !checkEmpty:
-	case c.luks:
-		c.headerOnly, err = isEmpty(ctx, remote, luksHeader)
+	case c.LUKS:
+		c.HeaderOnly, err = isEmpty(ctx, remote, luksHeader)
 	default:
-		c.empty, err = isEmpty(ctx, remote, 0)
+		c.Empty, err = isEmpty(ctx, remote, 0)
 	}
 	if err != nil {
 		return c, fmt.Errorf("inspect %s: %w", export, err)
@@ -167,3 +161,6 @@ var patterns = []pattern{
 func hasMagic(data []byte, offset int, magic string) bool {
 	return offset < len(data) && bytes.HasPrefix(data[offset:], []byte(magic))
 }
+
+// luksMagic starts a LUKS header.
+const luksMagic = "LUKS\xba\xbe"

@@ -1,4 +1,4 @@
-package disk
+package signature
 
 import (
 	"encoding/binary"

@@ -1,0 +1,62 @@
+package signature
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
+	"github.com/localsnap/localsnap/internal/program"
+)
+
+// Exit codes of blkid.
+const (
+	blkidNotFound   = 2
+	blkidAmbivalent = 8
+)
+
+// ErrAmbivalent means that the type of the content is unclear.
+var ErrAmbivalent = errors.New("it has several signatures")
+
+// Probe returns a blkid tag of a device's file system, or "" if there is no signature. Without blkid,
+// it knows only the TYPE of the common ones.
+func Probe(ctx context.Context, device, tag string) (string, error) {
+	value, err := disktool.Run(ctx, nil, "blkid", "--probe", "--output=value", "--match-tag="+tag, device)
+	switch {
+	case errors.Is(err, exec.ErrNotFound) && tag == "TYPE":
+		value, err = readType(device)
+	case program.ExitedWith(err, blkidNotFound):
+		// The blkid of Debian 13 exits so for several signatures too. A single one that it has rejected does not count.
+		_, err = readType(device)
+	case program.ExitedWith(err, blkidAmbivalent):
+		err = ErrAmbivalent
+	}
+	return value, err
+}
+
+// readType returns the type of the content of a device, as blkid names it, or "". It knows only the
+// signatures that have a kind.
+func readType(device string) (string, error) {
+	f, err := os.Open(device)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	head := make([]byte, signatureRange)
+	n, err := f.Read(head) // short only at the end of a small device
+	if err != nil {
+		return "", err
+	}
+	var kind string
+	for _, s := range patterns {
+		if s.kind == "" || !hasMagic(head[:n], s.offset, s.magic) {
+			continue
+		}
+		if kind != "" {
+			return "", ErrAmbivalent
+		}
+		kind = s.kind
+	}
+	return kind, nil
+}
