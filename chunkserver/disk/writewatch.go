@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
@@ -90,12 +91,12 @@ func (w *writeWatch) sync() error {
 		return errors.Join(stalled, fmt.Errorf("a write has failed: %w", err))
 	}
 
-	switch mount, err := mountOf(root); {
+	switch mount, err := fsmount.Of(root); {
 	case err != nil:
 		return err
 	case mount == nil || mount.Mountpoint != root.Name():
 		return errMountGone
-	case !writable(mount) || hasOption(mount.VFSOptions, "emergency_ro"):
+	case !fsmount.Writable(mount) || fsmount.HasOption(mount.VFSOptions, "emergency_ro"):
 		return errors.New("its file system has become read-only, as it does after an error")
 	}
 	return nil

@@ -1,8 +1,9 @@
-package disk
+package fsmount
 
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"os"
 	"os/exec"
 	"slices"
@@ -13,9 +14,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
 )
 
-// mountDevice mounts a file system with the options of mount -o. It prefers mount(8), which records
+// Mount mounts a file system with the options of mount -o. It prefers mount(8), which records
 // _netdev for systemd and knows the helpers of other file systems. Systems such as Talos lack that program.
-func mountDevice(ctx context.Context, lock *os.File, kind, options, device, dir string) error {
+func Mount(ctx context.Context, lock *os.File, kind, options, device, dir string) error {
 	_, err := disktool.Run(ctx, lock, "mount", "-t", kind, "-o", options, device, dir)
 	if errors.Is(err, exec.ErrNotFound) {
 		flags, data := parseMountOptions(options)
@@ -54,4 +55,13 @@ func parseMountOptions(options string) (flags uintptr, data string) {
 		}
 	}
 	return flags, strings.Join(others, ",")
+}
+
+// Unmount unmounts dir if it is a mount point.
+func Unmount(dir string, flags int) error {
+	err := unix.Unmount(dir, flags|unix.UMOUNT_NOFOLLOW)
+	if err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return &fs.PathError{Op: "unmount", Path: dir, Err: err}
 }
