@@ -1,4 +1,17 @@
-package disk
+// Package freezeguard freezes a file system, and thaws it even if the caller is killed.
+//
+// The kernel does not thaw a file system when the process that froze it dies. So a second
+// process, the guard, does both: it freezes the file system and thaws it when its standard input
+// is closed, which also happens when the parent is killed. Because only the guard knows whether
+// its own freeze succeeded, it never undoes another program's.
+//
+// The guard is this executable, started with guardFlag, and needs no other program. It ignores
+// termination signals and has its own session. Under systemd it also has its own scope, so
+// killing the parent's unit does not kill it.
+//
+// After each of its four steps (start, sync, freeze, thaw) it writes one byte to standard
+// output: the errno, or zero. It exits after the first failure.
+package freezeguard
 
 import (
 	"context"
@@ -16,18 +29,6 @@ import (
 	"github.com/localsnap/localsnap/internal/program"
 )
 
-// The kernel does not thaw a file system when the process that froze it dies. So a second
-// process, the guard, does both: it freezes the file system and thaws it when its standard input
-// is closed, which also happens when the parent is killed. Because only the guard knows whether
-// its own freeze succeeded, it never undoes another program's.
-//
-// The guard is this executable, started with guardFlag, and needs no other program. It ignores
-// termination signals and has its own session. Under systemd it also has its own scope, so
-// killing the parent's unit does not kill it.
-//
-// After each of its four steps (start, sync, freeze, thaw) it writes one byte to standard
-// output: the errno, or zero. It exits after the first failure.
-
 const (
 	guardFlag = "--fsfreeze-guard"
 	guardDir  = 3 // descriptor of a directory on the file system
@@ -43,8 +44,8 @@ const (
 )
 
 var (
-	// errThawedEarly means that the guard has thawed the file system by itself.
-	errThawedEarly = errors.New("the freeze exceeded its time limit")
+	// ErrThawedEarly means that the guard has thawed the file system by itself.
+	ErrThawedEarly = errors.New("the freeze exceeded its time limit")
 	errGuardExited = errors.New("the guard process exited")
 )
 
@@ -96,8 +97,8 @@ func thawDirectory(fd int) error {
 	return nil
 }
 
-// A guard is the parent's handle on a guard process.
-type guard struct {
+// A Guard is the parent's handle on a guard process.
+type Guard struct {
 	dir     *os.File
 	process *os.Process
 	stdin   io.Closer
@@ -105,11 +106,11 @@ type guard struct {
 	frozen  bool      // by this guard
 }
 
-// freeze flushes and freezes the file system of dir for at most limit. The guard inherits lock, if
+// Freeze flushes and freezes the file system of dir for at most limit. The guard inherits lock, if
 // it is not nil, and holds it until it has thawed the file system.
-func freeze(ctx context.Context, dir, lock *os.File, limit time.Duration) (*guard, error) {
+func Freeze(ctx context.Context, dir, lock *os.File, limit time.Duration) (*Guard, error) {
 	args := []string{fmt.Sprintf("/proc/%d/exe", os.Getpid()), guardFlag, limit.String()}
-	var g *guard
+	var g *Guard
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		ctx, cancel := context.WithTimeout(ctx, scopeTimeout)
 		scope := []string{"systemd-run", "--scope", "--quiet", "--collect", "--description=localsnap freeze guard"}
@@ -142,7 +143,7 @@ func freeze(ctx context.Context, dir, lock *os.File, limit time.Duration) (*guar
 }
 
 // startGuard runs a command line that becomes a guard, and waits until it ignores signals.
-func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*guard, error) {
+func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*Guard, error) {
 	cmd, err := disktool.Command(context.WithoutCancel(ctx), args[0], args[1:]...)
 	if err != nil {
 		return nil, err
@@ -161,7 +162,7 @@ func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*guard,
 		return nil, err
 	}
 	const steps = 4
-	g := &guard{dir: dir, process: cmd.Process, stdin: stdin, reports: make(chan byte, steps)}
+	g := &Guard{dir: dir, process: cmd.Process, stdin: stdin, reports: make(chan byte, steps)}
 	go func() { // ends with the guard
 		defer close(g.reports)
 		var report [1]byte
@@ -182,7 +183,7 @@ func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*guard,
 }
 
 // await returns the result of the guard's next step.
-func (g *guard) await(ctx context.Context) error {
+func (g *Guard) await(ctx context.Context) error {
 	select {
 	case errno, ok := <-g.reports:
 		if !ok {
@@ -197,9 +198,9 @@ func (g *guard) await(ctx context.Context) error {
 	}
 }
 
-// thaw ends the freeze and waits for the guard to exit. The error is errThawedEarly if the time
+// Thaw ends the freeze and waits for the guard to exit. The error is ErrThawedEarly if the time
 // limit had already ended the freeze.
-func (g *guard) thaw() (err error) {
+func (g *Guard) Thaw() (err error) {
 	g.stdin.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), thawTimeout)
 	defer cancel()
@@ -208,7 +209,7 @@ func (g *guard) thaw() (err error) {
 		case errors.Is(err, errGuardExited):
 			err = thawDirectory(int(g.dir.Fd()))
 		case errors.Is(err, unix.ETIMEDOUT):
-			err = errThawedEarly
+			err = ErrThawedEarly
 		}
 	}
 	_ = g.await(ctx) // until it exits, its descriptor keeps the mount busy

@@ -1,4 +1,4 @@
-package disk
+package freezeguard
 
 import (
 	"errors"
@@ -31,8 +31,8 @@ func TestGuardThaws(t *testing.T) {
 			t.Errorf("frozen = %v, want %v", got, want)
 		}
 	}
-	start := func(t *testing.T, limit time.Duration) *guard {
-		g, err := freeze(t.Context(), dir, nil, limit)
+	start := func(t *testing.T, limit time.Duration) *Guard {
+		g, err := Freeze(t.Context(), dir, nil, limit)
 		must(t, err)
 		return g
 	}
@@ -46,15 +46,15 @@ func TestGuardThaws(t *testing.T) {
 	t.Run("guard killed", func(t *testing.T) {
 		g := start(t, time.Hour)
 		must(t, g.process.Kill())
-		must(t, g.thaw())
+		must(t, g.Thaw())
 		check(t, false)
 	})
 	t.Run("parent hangs", func(t *testing.T) {
 		g := start(t, time.Millisecond)
 		polltest.Await(t, "the guard thaws", func() bool { return len(g.reports) > 0 })
 		check(t, false)
-		if err := g.thaw(); !errors.Is(err, errThawedEarly) {
-			t.Errorf("thaw: %v, want %v", err, errThawedEarly)
+		if err := g.Thaw(); !errors.Is(err, ErrThawedEarly) {
+			t.Errorf("thaw: %v, want %v", err, ErrThawedEarly)
 		}
 	})
 }
@@ -72,4 +72,11 @@ func openScratchFileSystem(t *testing.T) *os.File {
 	must(t, err)
 	t.Cleanup(func() { root.Close() })
 	return root
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
