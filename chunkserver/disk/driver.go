@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/loopdevice"
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/nbddriver"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -47,34 +48,34 @@ func (d Disk) transport() driver {
 // kernel is the driver that uses the kernel's nbd module.
 type kernel struct{}
 
-func (d Disk) nbdDevice() nbdDevice {
+func (d Disk) nbdDevice() nbddriver.Device {
 	dial := func(ctx context.Context) (nbd.Bare, error) {
 		conn, _, err := d.dial(ctx)
 		return conn, err
 	}
-	return nbdDevice{Name: d.Name, Encrypted: d.Encrypted, Dial: dial, SectorSize: d.SectorSize, OutageLimit: d.outageLimit()}
+	return nbddriver.Device{Name: d.Name, Encrypted: d.Encrypted, Dial: dial, SectorSize: d.SectorSize, OutageLimit: d.outageLimit()}
 }
 
-func (kernel) check() error { return checkDriver() }
+func (kernel) check() error { return nbddriver.Check() }
 
-func (kernel) find(d Disk) (string, error) { return d.nbdDevice().find() }
+func (kernel) find(d Disk) (string, error) { return d.nbdDevice().Find() }
 
-func (kernel) connect(ctx context.Context, d Disk) (string, error) { return d.nbdDevice().connect(ctx) }
+func (kernel) connect(ctx context.Context, d Disk) (string, error) { return d.nbdDevice().Connect(ctx) }
 
 func (kernel) served(Disk) bool { return true }
 
-func (kernel) removeAtLastClose(d Disk) error { return d.nbdDevice().disconnectAtLastClose() }
+func (kernel) removeAtLastClose(d Disk) error { return d.nbdDevice().DisconnectAtLastClose() }
 
 // reconnect replaces a dead connection, and reports whether the kernel has accepted the new one.
 //
 // The caller need not lock the record: the lock's holder may be waiting for this connection. If
 // the disk is detached concurrently, the gateway rejects its export.
 func (kernel) reconnect(ctx context.Context, d Disk) (taken bool, err error) {
-	return d.nbdDevice().reconnect(ctx)
+	return d.nbdDevice().Reconnect(ctx)
 }
 
 func (kernel) disconnect(d Disk) error {
-	err := d.nbdDevice().disconnect()
+	err := d.nbdDevice().Disconnect()
 	if errors.Is(err, blockdevice.ErrMissing) {
 		return checkUnidentified(d)
 	}

@@ -1,4 +1,4 @@
-package disk
+package nbddriver
 
 import (
 	"errors"
@@ -69,8 +69,8 @@ func enlargeSendBuffer(fd int) error {
 	return os.NewSyscallError("setsockopt TCP_NOTSENT_LOWAT", err)
 }
 
-// checkSendBuffer returns an error if the kernel has the bug, and this process cannot work around it.
-func checkSendBuffer() error {
+// CheckSendBuffer returns an error if the kernel has the bug, and this process cannot work around it.
+func CheckSendBuffer() error {
 	if !needsSendBuffer() {
 		return nil
 	}

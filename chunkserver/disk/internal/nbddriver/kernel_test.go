@@ -1,4 +1,4 @@
-package disk
+package nbddriver
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 
 func TestOldKernelIsRejected(t *testing.T) {
 	t.Parallel()
-	for highest, want := range map[uint32]error{attrBackend - 1: errOldKernel, attrBackend: nil} {
+	for highest, want := range map[uint32]error{attrBackend - 1: ErrOldKernel, attrBackend: nil} {
 		conn := genltest.Dial(func(genetlink.Message, netlink.Message) ([]genetlink.Message, error) {
 			ae := netlink.NewAttributeEncoder()
 			ae.Uint16(unix.CTRL_ATTR_FAMILY_ID, 30)

@@ -1,4 +1,4 @@
-package disk
+package nbddriver
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A monitor finds the kernel's dead connections.
-type monitor struct {
+// A Monitor finds the kernel's dead connections.
+type Monitor struct {
 	// ended holds the devices that the last poll found disconnected but open. They are not probed
 	// again, because the kernel would log each attempt.
 	ended map[deviceUse]bool
@@ -26,7 +26,7 @@ type deviceUse struct {
 }
 
 // Listen calls died for each disk that loses its connection, until ctx is done or it fails.
-func (*monitor) Listen(ctx context.Context, died func(name string)) error {
+func (*Monitor) Listen(ctx context.Context, died func(name string)) error {
 	c, err := openControl()
 	if err != nil {
 		return err
@@ -57,7 +57,7 @@ func (*monitor) Listen(ctx context.Context, died func(name string)) error {
 }
 
 // Poll returns the disks that have no working connection, among those that want selects.
-func (m *monitor) Poll(want func(name string) bool) (dead []string, err error) {
+func (m *Monitor) Poll(want func(name string) bool) (dead []string, err error) {
 	indexes, err := identifiedDevices()
 	if err != nil || len(indexes) == 0 {
 		return nil, err

@@ -1,4 +1,5 @@
-package disk
+// Package nbddriver turns an NBD export into a block device with the kernel's nbd module, and replaces its dead connections.
+package nbddriver
 
 import (
 	"cmp"
@@ -50,14 +51,14 @@ const (
 	resendPeriod = 3 * time.Second
 )
 
-// An nbdDevice is a device of the Linux nbd driver, controlled over generic netlink. A device outlives the process
+// An Device is a device of the Linux nbd driver, controlled over generic netlink. A device outlives the process
 // that connected it and is found by its backend identifier, which contains the disk's name.
 //
 // A device has one connection and no request timeout. With several connections or a timeout, the
 // kernel would declare a connection dead because of one slow request, and latency is unbounded
 // during an outage or under a rate limit. As configured, it resends a request only after the
 // connection has been replaced.
-type nbdDevice struct {
+type Device struct {
 	Name      string // of the disk
 	Encrypted bool   // a mapping on top of the device gets the disk's link
 
@@ -68,12 +69,12 @@ type nbdDevice struct {
 }
 
 var (
-	// errNoDriver means that the kernel has no nbd driver.
-	errNoDriver = errors.New("the kernel module nbd is not loaded: run modprobe nbd")
-	// errOldKernel means that the driver has no backend identifiers.
-	errOldKernel = errors.New("the kernel's nbd driver is too old: Linux 5.14 or later is required")
-	// errNoRights means that the caller is not root.
-	errNoRights = errors.New("only root can attach and detach disks")
+	// ErrNoDriver means that the kernel has no nbd driver.
+	ErrNoDriver = errors.New("the kernel module nbd is not loaded: run modprobe nbd")
+	// ErrOldKernel means that the driver has no backend identifiers.
+	ErrOldKernel = errors.New("the kernel's nbd driver is too old: Linux 5.14 or later is required")
+	// ErrNoRights means that the caller is not root.
+	ErrNoRights = errors.New("only root can attach and detach disks")
 )
 
 // backendPrefix turns a disk's name into the path of its link below /dev/disk, for the udev rule.
@@ -82,15 +83,15 @@ const backendPrefix = "by-localsnap/"
 // cipherPrefix precedes the backend identifier of an encrypted disk, whose link belongs to its mapping.
 const cipherPrefix = "luks "
 
-func (d nbdDevice) backend() string {
+func (d Device) backend() string {
 	if d.Encrypted {
 		return cipherPrefix + backendPrefix + d.Name
 	}
 	return backendPrefix + d.Name
 }
 
-// checkDriver returns an error unless this machine's driver can be used.
-func checkDriver() error {
+// Check returns an error unless this machine's driver can be used.
+func Check() error {
 	c, err := openControl()
 	if err == nil {
 		c.close()
@@ -98,9 +99,9 @@ func checkDriver() error {
 	return err
 }
 
-// find returns the path of the device. The error is blockdevice.ErrMissing if there is none, and blockdevice.ErrEnded,
+// Find returns the path of the device. The error is blockdevice.ErrMissing if there is none, and blockdevice.ErrEnded,
 // along with the path, if it is disconnected but still open.
-func (d nbdDevice) find() (string, error) {
+func (d Device) Find() (string, error) {
 	index, err := findDevice(d.Name)
 	if err != nil && !errors.Is(err, blockdevice.ErrEnded) {
 		return "", err
@@ -110,8 +111,8 @@ func (d nbdDevice) find() (string, error) {
 
 func deviceOf(index int) string { return fmt.Sprintf("/dev/nbd%d", index) }
 
-// connect creates the device, and returns its path.
-func (d nbdDevice) connect(ctx context.Context) (string, error) {
+// Connect creates the device, and returns its path.
+func (d Device) Connect(ctx context.Context) (string, error) {
 	c, err := openControl()
 	if err != nil {
 		return "", err
@@ -135,9 +136,9 @@ const (
 	alivePause = 40 * time.Millisecond
 )
 
-// reconnect replaces a device's dead connection and sets the device to the volume's current
+// Reconnect replaces a device's dead connection and sets the device to the volume's current
 // size. It reports whether the kernel accepted the new connection.
-func (d nbdDevice) reconnect(ctx context.Context) (taken bool, err error) {
+func (d Device) Reconnect(ctx context.Context) (taken bool, err error) {
 	c, err := openControl()
 	if err != nil {
 		return false, err
@@ -152,8 +153,8 @@ func (d nbdDevice) reconnect(ctx context.Context) (taken bool, err error) {
 	return taken, err
 }
 
-// disconnect removes the device. The error is blockdevice.ErrMissing if there is none, also where there is no driver.
-func (d nbdDevice) disconnect() error {
+// Disconnect removes the device. The error is blockdevice.ErrMissing if there is none, also where there is no driver.
+func (d Device) Disconnect() error {
 	index, err := findDevice(d.Name)
 	if errors.Is(err, blockdevice.ErrEnded) {
 		return nil
@@ -175,7 +176,7 @@ type control struct {
 	family genetlink.Family
 }
 
-// openControl connects to the driver, or returns errNoDriver or errOldKernel.
+// openControl connects to the driver, or returns ErrNoDriver or ErrOldKernel.
 func openControl() (*control, error) {
 	conn, err := genetlink.Dial(nil)
 	if err != nil {
@@ -189,7 +190,7 @@ func openControl() (*control, error) {
 	return &control{conn, family}, nil
 }
 
-// findDriver returns the nbd netlink family, or errNoDriver or errOldKernel.
+// findDriver returns the nbd netlink family, or ErrNoDriver or ErrOldKernel.
 //
 // A driver without backend identifiers would ignore the attribute and create a device that can
 // never be found. The family's highest attribute number reveals support, also in distribution
@@ -197,7 +198,7 @@ func openControl() (*control, error) {
 func findDriver(conn *genetlink.Conn) (genetlink.Family, error) {
 	family, err := conn.GetFamily("nbd")
 	if errors.Is(err, fs.ErrNotExist) {
-		err = errNoDriver
+		err = ErrNoDriver
 	}
 	if err != nil {
 		return family, err
@@ -215,7 +216,7 @@ func findDriver(conn *genetlink.Conn) (genetlink.Family, error) {
 	}
 	for _, reply := range replies {
 		if highest, ok := attribute(reply, unix.CTRL_ATTR_MAXATTR); ok && highest < attrBackend {
-			return family, errOldKernel
+			return family, ErrOldKernel
 		}
 	}
 	return family, nil
@@ -225,7 +226,7 @@ func (c *control) close() { c.conn.Close() }
 
 // connect creates a device and returns its index. The kernel keeps its own reference to the
 // socket, so the caller may close l.
-func (c *control) connect(l *link, d nbdDevice) (int, error) {
+func (c *control) connect(l *link, d Device) (int, error) {
 	// CONNECT has a reply of its own. An additional acknowledgement would be mistaken for the
 	// reply to the next command.
 	replies, err := c.command(nbdConnect, netlink.Request, func(ae *netlink.AttributeEncoder) {
@@ -249,7 +250,7 @@ func (c *control) connect(l *link, d nbdDevice) (int, error) {
 }
 
 // replace offers a new connection to a disk's device, which accepts it only if its own is dead.
-func (c *control) replace(ctx context.Context, d nbdDevice) (taken bool, err error) {
+func (c *control) replace(ctx context.Context, d Device) (taken bool, err error) {
 	l, err := d.dial(ctx)
 	if err != nil {
 		return false, err
@@ -311,7 +312,7 @@ func (c *control) reconfigure(index int, name string, set func(*netlink.Attribut
 	backend, _ := readSysfs(index, "backend") // empty if it is not connected
 	_, err := c.command(nbdReconfigure, netlink.Request|netlink.Acknowledge, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
-		ae.String(attrBackend, nbdDevice{Name: name, Encrypted: strings.HasPrefix(backend, cipherPrefix)}.backend())
+		ae.String(attrBackend, Device{Name: name, Encrypted: strings.HasPrefix(backend, cipherPrefix)}.backend())
 		set(ae)
 	})
 	return err
@@ -319,7 +320,7 @@ func (c *control) reconfigure(index int, name string, set func(*netlink.Attribut
 
 // disconnect disconnects a device and fails its in-flight requests. If the device is still open
 // and the driver would accept a new connection for it, its size is set to 0 (see ended).
-func (c *control) disconnect(index int, d nbdDevice) error {
+func (c *control) disconnect(index int, d Device) error {
 	_, err := c.command(nbdDisconnect, netlink.Request|netlink.Acknowledge, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
 	})
@@ -362,7 +363,7 @@ func (c *control) command(command uint8, flags netlink.HeaderFlags, set func(*ne
 	}
 	replies, err := c.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: 1}, Data: data}, c.family.ID, flags)
 	if errors.Is(err, syscall.EPERM) {
-		err = errNoRights
+		err = ErrNoRights
 	}
 	return replies, err
 }
@@ -488,4 +489,19 @@ func readSysfsNumber(index int, file string) (uint64, error) {
 
 func writeSysfs(index int, file, value string) error {
 	return os.WriteFile(fmt.Sprintf("%s/nbd%d/%s", blockdevice.Sysfs, index, file), []byte(value), 0)
+}
+
+// DisconnectAtLastClose makes the kernel disconnect the device when it is neither open nor mounted.
+func (d Device) DisconnectAtLastClose() error {
+	index, err := findDevice(d.Name)
+	if err != nil {
+		return err
+	}
+	c, err := openControl()
+	if err != nil {
+		return err
+	}
+	defer c.close()
+
+	return c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrClientFlags, flagDisconnectOnClose) })
 }

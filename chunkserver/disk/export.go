@@ -1,0 +1,37 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+// dial connects a disk to its gateway, and returns the first of its export names that the gateway has opened.
+func (d Disk) dial(ctx context.Context) (conn nbd.Bare, export string, err error) {
+	for _, export = range d.exportNames() {
+		conn, err = nbd.Client{Address: d.Gateway}.Connect(ctx, export)
+		if err == nil || errors.Is(err, nbd.ErrShutdown) {
+			break
+		}
+	}
+	return conn, export, err
+}
+
+// exportNames returns the names of a disk's export, from the most options to none. Gateways know io-timeout, which is
+// how long writes wait for space, since version 0.6.0. They know no-status since 0.10.0.
+func (d Disk) exportNames() []string {
+	seconds := min(d.Patience/time.Second, math.MaxUint32)
+	if d.Draft { // see writewatch.go
+		seconds = math.MaxUint32
+	}
+
+	timed := fmt.Sprintf("%s//io-timeout=%d", d.export(), seconds)
+	if d.noStatus {
+		return []string{timed + "//no-status", timed, d.export()}
+	}
+	return []string{timed, d.export()}
+}
