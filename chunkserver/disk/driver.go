@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/fusedriver"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/loopdevice"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/nbddriver"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
@@ -98,32 +99,32 @@ func checkUnidentified(d Disk) error {
 // fuse is the driver that uses nbdfuse, qemu-nbd and a loop device.
 type fuse struct{}
 
-func (d Disk) fuseDevice() fuseDevice {
-	device := fuseDevice{ID: d.ID, Gateway: d.Gateway, ReadOnly: d.ReadOnly, SectorSize: d.SectorSize, OutageLimit: d.outageLimit()}
+func (d Disk) fuseDevice() fusedriver.Device {
+	device := fusedriver.Device{ID: d.ID, Gateway: d.Gateway, ReadOnly: d.ReadOnly, SectorSize: d.SectorSize, OutageLimit: d.outageLimit()}
 	if d.Reservation != "" {
 		device.Export = d.export()
 	}
 	return device
 }
 
-func (fuse) check() error { return checkFuse() }
+func (fuse) check() error { return fusedriver.Check() }
 
-func (fuse) disconnect(d Disk) error { return d.fuseDevice().disconnect() }
+func (fuse) disconnect(d Disk) error { return d.fuseDevice().Disconnect() }
 
-func (fuse) served(d Disk) bool { return d.fuseDevice().running() }
+func (fuse) served(d Disk) bool { return d.fuseDevice().Running() }
 
 func (fuse) find(d Disk) (string, error) {
-	if devices := d.fuseDevice().devices(); len(devices) > 0 {
+	if devices := d.fuseDevice().Devices(); len(devices) > 0 {
 		return devices[0], nil
 	}
-	if name := d.linkedDevice(); isRemnant(name) { // only the link identifies such a device
+	if name := d.linkedDevice(); fusedriver.IsRemnant(name) { // only the link identifies such a device
 		return "/dev/" + name, blockdevice.ErrEnded
 	}
 	return "", fmt.Errorf("loop device of %s: %w", d.Name, blockdevice.ErrMissing)
 }
 
 func (fuse) connect(ctx context.Context, d Disk) (string, error) {
-	if devices := d.fuseDevice().devices(); len(devices) > 0 {
+	if devices := d.fuseDevice().Devices(); len(devices) > 0 {
 		return devices[0], nil // qemu-nbd reconnects by itself
 	}
 
@@ -132,7 +133,7 @@ func (fuse) connect(ctx context.Context, d Disk) (string, error) {
 		return "", err
 	}
 	conn.Close()
-	return d.fuseDevice().connect(ctx, export)
+	return d.fuseDevice().Connect(ctx, export)
 }
 
 func (f fuse) removeAtLastClose(d Disk) error {

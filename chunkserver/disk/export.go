@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -34,4 +35,27 @@ func (d Disk) exportNames() []string {
 		return []string{timed + "//no-status", timed, d.export()}
 	}
 	return []string{timed, d.export()}
+}
+
+// noStatusFormat is the metadata format from which all metadata servers know the export option no-status.
+const noStatusFormat = 13
+
+// planStatus decides whether a disk opens an export without block status. If an export offers block status,
+// qemu-nbd queries it before each read, which doubles the round trips.
+//
+// qemu-nbd keeps one export name for all its connections, and any server may get the next one. So the disk uses the
+// option only when the upgrade is complete. A gateway cannot hide the status unasked: qemu-nbd repeats a pending query
+// after a reconnect, and fails the read if the new connection rejects that query.
+func (m *Machine) planStatus(ctx context.Context, d *Disk) error {
+	if !d.Fuse {
+		return nil
+	}
+	if d.Job { // jobs need the same format
+		d.noStatus = true
+		return nil
+	}
+
+	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
+	d.noStatus = who.Format >= noStatusFormat
+	return err
 }

@@ -1,4 +1,5 @@
-package disk
+// Package fusedriver turns an NBD export into a block device with nbdfuse, qemu-nbd and a loop device.
+package fusedriver
 
 import (
 	"cmp"
@@ -15,7 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/fsmount"
@@ -23,7 +23,7 @@ import (
 	"github.com/localsnap/localsnap/internal/program"
 )
 
-// A fuseDevice is a block device that works without the kernel's nbd driver: nbdfuse presents the export as a file,
+// A Device is a block device that works without the kernel's nbd driver: nbdfuse presents the export as a file,
 // which backs a loop device. qemu-nbd sits between nbdfuse and the gateway and queues requests
 // while the gateway is down.
 //
@@ -32,7 +32,7 @@ import (
 //   - If nbdfuse or qemu-nbd is killed, all I/O fails.
 //   - The disk keeps its size until it is attached again.
 //   - Latency and memory use are higher.
-type fuseDevice struct {
+type Device struct {
 	ID     string // unique; it names the directory of nbdfuse
 	Export string // the export's name without options, by which the helpers are found; empty if there can be none
 
@@ -47,33 +47,10 @@ type fuseDevice struct {
 const fuseStart = 40 * time.Second
 
 // dir returns the mount point of a disk's nbdfuse, which contains one file, "volume".
-func (d fuseDevice) dir() string { return "/run/localsnap/disks/" + d.ID }
+func (d Device) dir() string { return "/run/localsnap/disks/" + d.ID }
 
-// noStatusFormat is the metadata format from which all metadata servers know the export option no-status.
-const noStatusFormat = 13
-
-// planStatus decides whether a disk opens an export without block status. If an export offers block status,
-// qemu-nbd queries it before each read, which doubles the round trips.
-//
-// qemu-nbd keeps one export name for all its connections, and any server may get the next one. So the disk uses the
-// option only when the upgrade is complete. A gateway cannot hide the status unasked: qemu-nbd repeats a pending query
-// after a reconnect, and fails the read if the new connection rejects that query.
-func (m *Machine) planStatus(ctx context.Context, d *Disk) error {
-	if !d.Fuse {
-		return nil
-	}
-	if d.Job { // jobs need the same format
-		d.noStatus = true
-		return nil
-	}
-
-	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
-	d.noStatus = who.Format >= noStatusFormat
-	return err
-}
-
-// checkFuse returns an error unless this machine has the programs and the kernel modules.
-func checkFuse() error {
+// Check returns an error unless this machine has the programs and the kernel modules.
+func Check() error {
 	for _, name := range []string{"nbdfuse", "qemu-nbd", "losetup", "setsid"} {
 		if _, err := program.Find(name); err != nil {
 			return fmt.Errorf("%w: --fuse needs the Debian packages libnbd-bin, qemu-utils, mount and util-linux", err)
@@ -87,12 +64,12 @@ func checkFuse() error {
 	return nil
 }
 
-// isRemnant reports whether the named loop device was left by a disconnect, because it was still open.
+// IsRemnant reports whether the named loop device was left by a disconnect, because it was still open.
 // The directory of its backing file is unmounted then, so nothing shows whose device it was.
-func isRemnant(name string) bool { return loopdevice.All()[name] == "/volume" }
+func IsRemnant(name string) bool { return loopdevice.All()[name] == "/volume" }
 
-// devices returns the loop devices of a disk. An interrupted connect can leave more than one.
-func (d fuseDevice) devices() (devices []string) {
+// Devices returns the loop devices of a disk. An interrupted connect can leave more than one.
+func (d Device) Devices() (devices []string) {
 	for name, backing := range loopdevice.All() {
 		if strings.HasSuffix(backing, "/"+d.ID+"/volume") { // the prefix depends on the reader's root directory
 			devices = append(devices, "/dev/"+name)
@@ -102,8 +79,8 @@ func (d fuseDevice) devices() (devices []string) {
 	return devices
 }
 
-// connect creates the device for an export name, which may have options, and returns its path.
-func (d fuseDevice) connect(ctx context.Context, export string) (string, error) {
+// Connect creates the device for an export name, which may have options, and returns its path.
+func (d Device) Connect(ctx context.Context, export string) (string, error) {
 	dir := d.dir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -143,7 +120,7 @@ func (d fuseDevice) connect(ctx context.Context, export string) (string, error) 
 	}
 	if err != nil {
 		output, _ := os.ReadFile(log.Name())
-		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(output))), d.disconnect())
+		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(output))), d.Disconnect())
 	}
 	loop := []string{"--find", "--show", "--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, blockdevice.SmallSector)), dir + "/volume"}
 	if d.ReadOnly {
@@ -154,13 +131,13 @@ func (d fuseDevice) connect(ctx context.Context, export string) (string, error) 
 		err = loopdevice.SetReadAhead(device, blockdevice.ReadAheadKiB)
 	}
 	if err != nil {
-		return "", errors.Join(err, d.disconnect())
+		return "", errors.Join(err, d.Disconnect())
 	}
 	return device, nil
 }
 
 // image returns the --image-opts of qemu-nbd for an export of the disk. Commas in values are doubled.
-func (d fuseDevice) image(export string) string {
+func (d Device) image(export string) string {
 	quote := func(s string) string { return strings.ReplaceAll(s, ",", ",,") }
 	server := "file.server.type=unix,file.server.path=" + quote(d.Gateway)
 	if !strings.Contains(d.Gateway, "/") {
@@ -188,13 +165,13 @@ func awaitVolume(ctx context.Context, dir string, alive *os.File) error {
 	return ctx.Err()
 }
 
-// disconnect removes the device. It also kills the helpers, because qemu-nbd would hold in-flight requests for up to
+// Disconnect removes the device. It also kills the helpers, because qemu-nbd would hold in-flight requests for up to
 // OutageLimit. It handles any partial state that a killed connect or disconnect leaves.
-func (d fuseDevice) disconnect() error {
+func (d Device) Disconnect() error {
 	if err := d.kill("systemd-run", "setsid", "losetup"); err != nil { // orphans of a killed connect
 		return err
 	}
-	for _, device := range d.devices() {
+	for _, device := range d.Devices() {
 		// A loop device keeps its read-ahead for its next user.
 		if err := errors.Join(loopdevice.SetReadAhead(device, loopdevice.DefaultReadAheadKiB), loopdevice.Detach(device)); err != nil {
 			return err
@@ -215,7 +192,7 @@ func (d fuseDevice) disconnect() error {
 	return nil
 }
 
-func (d fuseDevice) kill(names ...string) error {
+func (d Device) kill(names ...string) error {
 	programs, err := d.programs(names...)
 	if err != nil {
 		return err
@@ -232,9 +209,9 @@ func (d fuseDevice) kill(names ...string) error {
 // helpers are the programs that serve a device.
 var helpers = []string{"nbdfuse", "qemu-nbd"}
 
-// leaveCgroup moves the helpers of a disk to the root of the cgroup hierarchies that are mounted at or
+// LeaveCgroup moves the helpers of a disk to the root of the cgroup hierarchies that are mounted at or
 // below dir.
-func (d fuseDevice) leaveCgroup(dir string) error {
+func (d Device) LeaveCgroup(dir string) error {
 	roots := []string{dir + "/cgroup.procs"}
 	if _, err := os.Stat(roots[0]); err != nil { // cgroup v1
 		roots, _ = filepath.Glob(dir + "/*/cgroup.procs")
@@ -252,8 +229,8 @@ func (d fuseDevice) leaveCgroup(dir string) error {
 	return err
 }
 
-// running reports whether both helpers of a disk are running.
-func (d fuseDevice) running() bool {
+// Running reports whether both helpers of a disk are running.
+func (d Device) Running() bool {
 	programs, err := d.programs(helpers...)
 	for _, p := range programs {
 		p.Release()
@@ -263,7 +240,7 @@ func (d fuseDevice) running() bool {
 
 // programs returns the disk's processes that have one of the given names. It recognizes them by
 // the disk's export or directory in their arguments; both are unique.
-func (d fuseDevice) programs(names ...string) ([]*os.Process, error) {
+func (d Device) programs(names ...string) ([]*os.Process, error) {
 	all, err := os.ReadDir("/proc")
 	if err != nil || d.Export == "" {
 		return nil, err
