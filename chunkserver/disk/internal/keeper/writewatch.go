@@ -1,4 +1,4 @@
-package disk
+package keeper
 
 import (
 	"cmp"
@@ -25,10 +25,10 @@ import (
 //   - It opens the mount before the job starts. syncfs then reports each failed writeback since, even one that it has
 //     already reported to the job.
 //   - syncfs knows nothing of writes with O_DIRECT. So the requests of a draft do not time out one by one. Instead, the
-//     keeper disconnects the whole disk when they have waited for keeperTask.Patience.
+//     keeper disconnects the whole disk when they have waited for Task.Patience.
 
-// draftMargin is how much longer than the keeper the driver of a draft waits for a connection.
-const draftMargin = time.Minute
+// DraftMargin is how much longer than the keeper the driver of a draft waits for a connection.
+const DraftMargin = time.Minute
 
 var errMountGone = errors.New("its original mount is gone")
 
@@ -40,7 +40,7 @@ type writeWatch struct {
 }
 
 // open opens the mount of the disk.
-func (w *writeWatch) open(task keeperTask) error {
+func (w *writeWatch) open(task Task) error {
 	dir, err := task.MountPoint()
 	if err != nil {
 		return err
@@ -102,8 +102,8 @@ func (w *writeWatch) sync() error {
 	return nil
 }
 
-// watch disconnects a disk whose requests have waited for keeperTask.Patience. device is open with O_DIRECT.
-func (w *writeWatch) watch(ctx context.Context, task keeperTask, device *os.File) {
+// watch disconnects a disk whose requests have waited for Task.Patience. device is open with O_DIRECT.
+func (w *writeWatch) watch(ctx context.Context, task Task, device *os.File) {
 	stalls := make(chan error, 2)
 	go func() { stalls <- watchWrites(ctx, task) }()
 	go func() { stalls <- watchReads(ctx, task, device) }()
@@ -118,20 +118,20 @@ func (w *writeWatch) watch(ctx context.Context, task keeperTask, device *os.File
 	_ = task.Disconnect() // sync reports the cause
 }
 
-func (task keeperTask) errStalled() error {
+func (task Task) errStalled() error {
 	return fmt.Errorf("its I/O has waited for more than %v, because the pool is full or the cluster is unreachable", task.Patience)
 }
 
 // watchReads returns when a read of its own fails or waits for too long. That reveals an outage, in which the nbd
 // driver does not count the waiting requests as in flight.
-func watchReads(ctx context.Context, task keeperTask, device *os.File) error {
+func watchReads(ctx context.Context, task Task, device *os.File) error {
 	// O_DIRECT needs an aligned buffer, which a mapping provides.
 	block, err := unix.Mmap(-1, 0, blockdevice.LargeSector, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return os.NewSyscallError("mmap", err)
 	}
 
-	for sleep.For(ctx, min(task.Patience, draftMargin)/4) == nil {
+	for sleep.For(ctx, min(task.Patience, DraftMargin)/4) == nil {
 		read := make(chan error, 1)
 		go func() { // ends with the disconnect at the latest
 			_, err := device.ReadAt(block, 0)
@@ -151,7 +151,7 @@ func watchReads(ctx context.Context, task keeperTask, device *os.File) error {
 }
 
 // watchWrites returns when a disk has writes in flight, and completes none for too long, as in a full pool.
-func watchWrites(ctx context.Context, task keeperTask) error {
+func watchWrites(ctx context.Context, task Task) error {
 	device, err := task.Transport()
 	if err != nil {
 		return err
