@@ -100,6 +100,7 @@ STORES = \
 	./api/csi \
 	./api/docker \
 	./chunkserver/disk \
+	./chunkserver/disk/% \
 	./chunkserver/store \
 	./chunkserver/store/%
 OTHERS = $(filter-out $(CLUSTERS) $(STORES),$(ALL))

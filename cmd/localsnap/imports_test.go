@@ -88,6 +88,10 @@ var bans = []ban{
 		packages: "api/page", banned: dataServers + metadataServers + "chunkserver/wire",
 	},
 	{
+		reason:   "it is a mechanism of Linux, which knows neither the cluster nor the records of the disks",
+		packages: "chunkserver/disk/internal/...", banned: "api/... chunkserver/disk encoding/json",
+	},
+	{
 		reason:   "it runs as root, so it knows nothing of the cluster",
 		packages: "cmd/internal/node/drivesetup", banned: metadataServers + "api/client chunkserver/wire fsm",
 	},
