@@ -19,7 +19,7 @@ import (
 
 // reserve reserves the volume for a disk that has no device.
 func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved client.Reservation, err error) {
-	if r.disk.Job {
+	if r.disk.kind().isJob() {
 		return m.adopt(ctx, r, w)
 	}
 	if err := r.write(); err != nil { // before the cluster learns the disk's ID
@@ -28,7 +28,7 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	volume, snapshot := SplitSnapshot(w.Volume)
 	if r.disk.Copy != "" {
 		clone := client.CloneRequest{User: m.User, File: volume, Name: snapshot, Destination: r.disk.Copy}
-		if r.disk.Private {
+		if r.disk.kind().isPrivate() {
 			clone.ExpiresIn, clone.Disposable, clone.Private = uint64(r.disk.copyLifetime()/time.Second), true, true
 		}
 		if _, err := call(ctx, m, m.API.Clone, clone); err != nil {
@@ -42,7 +42,7 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	}
 	request := client.CreateReservationRequest{
 		User: m.User, File: volume, Name: snapshot, Readonly: w.ReadOnly,
-		Machine: cmp.Or(m.Name, host), Device: r.disk.ID, Purpose: w.Purpose, Exclusive: r.disk.Private,
+		Machine: cmp.Or(m.Name, host), Device: r.disk.ID, Purpose: w.Purpose, Exclusive: r.disk.kind().isPrivate(),
 	}
 	if !w.ReadOnly {
 		request.Mark = client.Formatting // keeps the mark of an interrupted mkfs, which is then repeated
@@ -166,7 +166,7 @@ func (m *Machine) reservationFor(ctx context.Context, d Disk, volume string) (cl
 }
 
 func (d Disk) replaced() error {
-	if d.Disposable {
+	if d.kind().isDisposable() {
 		return expiredError{d}
 	}
 	return fmt.Errorf("%s: %w and unwritten data is lost: run localsnap detach %s", d.Volume, ErrReplaced, quote.Argument(d.Volume))
@@ -202,7 +202,7 @@ func (m *Machine) release(ctx context.Context, d Disk) error {
 			return err
 		}
 	}
-	if d.Private && d.VolumeID != "" {
+	if d.kind().isPrivate() && d.VolumeID != "" {
 		return m.deletePrivate(ctx, d.VolumeID)
 	}
 	if d.Copy == "" {
