@@ -39,12 +39,7 @@ func (d Disk) driver() driver {
 }
 
 // transport returns the driver of the device that holds the volume's own bytes.
-func (d Disk) transport() driver {
-	if d.Fuse {
-		return fuse{}
-	}
-	return kernel{}
-}
+func (d Disk) transport() driver { return d.host().transport(d) }
 
 // kernel is the driver that uses the kernel's nbd module.
 type kernel struct{}
