@@ -24,8 +24,8 @@ type detachCmd struct {
 	Force  bool   `xor:"end" help:"Detach even if the disk is in use or cannot be flushed, or if the cluster is unreachable. Unwritten data is lost."`
 	Save   bool   `xor:"end" help:"Save the draft of localsnap run --background as the next image. Without this flag, the disk of a job is discarded."`
 
-	connecting  bool
-	mustNotFail bool // because of the save; the job has --try-save
+	connecting bool
+	saving     job.Saving // of the background job that the command ends, if any
 }
 
 func (*detachCmd) Help() string {
@@ -46,10 +46,10 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 		return a.diskError(disk.ErrNoRights)
 	}
 
-	c.mustNotFail = saving == job.TrySave
+	c.saving = saving
 	err := c.detach(ctx, a, k)
 	switch {
-	case errors.Is(err, disk.ErrNotAttached) && c.mustNotFail:
+	case errors.Is(err, disk.ErrNotAttached) && c.saving == job.TrySave:
 		job.Unmark(c.Volume)
 		return a.say(struct{ Volume string }{}, "the job at %s has no disk", c.Volume)
 	case errors.Is(err, disk.ErrNotAttached): // name the volume, not the disk
@@ -88,7 +88,7 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	}
 
 	unreachable := c.connect(ctx, a, k, d.Remote)
-	mustSave := c.Save && !c.mustNotFail
+	mustSave := c.Save && c.saving != job.TrySave
 	mayDiscard := c.Force || d.Job && !mustSave
 	if unreachable != nil && !mayDiscard {
 		return unreachable
@@ -128,10 +128,11 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 			result.Image, result.SharedWith, result.SharedWithAll = image.Name, image.SharedWith, image.SharedWithAll
 			return a.say(result, "%s", saveText(image))
 		}
-		if !c.mustNotFail {
+
+		warn := func(text string) { fmt.Fprintln(a.err, "warning:", plain(text)) }
+		if err := c.saving.AfterFailedSave(err, warn); err != nil {
 			return err
 		}
-		fmt.Fprintln(a.err, "warning:", plain(err.Error()))
 		force = true
 	}
 
@@ -151,7 +152,7 @@ func (c *detachCmd) find(ctx context.Context, a *access, k *kong.Context) (disk.
 
 	// A forced detach must not wait for the cluster, and a job's volume has no other path.
 	isCertain := func(d disk.Disk) bool { return c.Force || d.Job || d.Name == disk.NameOf(c.Volume) }
-	if len(matches) == 0 && c.mustNotFail {
+	if len(matches) == 0 && c.saving == job.TrySave {
 		return disk.Disk{}, disk.ErrNotAttached
 	}
 	if !slices.ContainsFunc(matches, isCertain) {

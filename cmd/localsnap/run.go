@@ -243,7 +243,7 @@ func (c *jobDiskCmd) Run(ctx context.Context, a *access) error {
 	}
 
 	holder := job.Holder{
-		Disks: m, Fuse: fuse,
+		Machine: m, Disks: m, Fuse: fuse,
 		Attached: func() error { return ensureWatcher(m, a, fuse) },
 		Note:     func(text string) { fmt.Fprintln(a.err, "localsnap:", plain(text)) },
 		Saved:    func(image client.Snapshot) { fmt.Fprintln(a.err, "localsnap:", plain(saveText(image))) },

@@ -61,7 +61,7 @@ func pathOfCopy(name string) string { return "/" + name }
 
 // call sends one request. It does not abort that when ctx ends, because only the reply tells what there is to undo.
 func call[Request, Reply any](ctx context.Context, h *Holder, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.Disks.Timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.Machine.Timeout)
 	defer cancel()
 	return do(ctx, request)
 }
@@ -74,7 +74,7 @@ func tell[Request any](ctx context.Context, h *Holder, do func(context.Context, 
 
 // claimCopy creates a private copy of the job's image.
 func (h *Holder) claimCopy(ctx context.Context, name string) (c claim, err error) {
-	api, user, spec := h.Disks.API, h.Disks.User, h.spec
+	api, user, spec := h.Machine.API, h.Machine.User, h.spec
 	host, err := os.Hostname()
 	if err != nil {
 		return c, err
@@ -108,7 +108,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 	}
 	c.name = name
 	request := client.BeginDraftRequest{
-		User: h.Disks.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, Purpose: purpose, ExpiresIn: spec.lifetime(),
+		User: h.Machine.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, Purpose: purpose, ExpiresIn: spec.lifetime(),
 		Fresh: spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,
 	}
 
@@ -121,7 +121,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 
 	delays := backoff.Delays{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 	for announced := false; ; {
-		c.Reservation, err = call(ctx, h, h.Disks.API.BeginDraft, request)
+		c.Reservation, err = call(ctx, h, h.Machine.API.BeginDraft, request)
 		if !client.Refused(err, client.Occupied) {
 			return c, err
 		}
@@ -140,7 +140,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 
 // otherDraft returns the current draft of the job's volume, or nil if there is none or the query fails.
 func (h *Holder) otherDraft(ctx context.Context) *client.Reservation {
-	reply, _ := call(ctx, h, h.Disks.API.ListFile, client.ListFileRequest{User: h.Disks.User, File: h.spec.Volume})
+	reply, _ := call(ctx, h, h.Machine.API.ListFile, client.ListFileRequest{User: h.Machine.User, File: h.spec.Volume})
 	if len(reply.FileInfos) != 1 || reply.FileInfos[0].Image == nil {
 		return nil
 	}
@@ -149,12 +149,12 @@ func (h *Holder) otherDraft(ctx context.Context) *client.Reservation {
 
 // renew keeps a claim alive until ctx ends. It names the reservation, so it cannot revive a claim that has ended.
 func (h *Holder) renew(ctx context.Context, c claim) {
-	request := client.RenewReservationRequest{User: h.Disks.User, UUID: c.UUID, ExpiresIn: h.spec.lifetime()}
+	request := client.RenewReservationRequest{User: h.Machine.User, UUID: c.UUID, ExpiresIn: h.spec.lifetime()}
 	period := h.spec.renewalPeriod()
 
 	for pause := period; sleep.For(ctx, pause) == nil; {
 		attempt, cancel := context.WithTimeout(ctx, period)
-		err := h.Disks.API.RenewReservation(attempt, request)
+		err := h.Machine.API.RenewReservation(attempt, request)
 		cancel()
 
 		switch {
@@ -173,7 +173,7 @@ func (h *Holder) renew(ctx context.Context, c claim) {
 
 // release ends a claim. The cluster then discards a draft, or deletes a private copy.
 func (h *Holder) release(ctx context.Context, c claim) {
-	if err := tell(ctx, h, h.Disks.API.DeleteReservation, client.DeleteReservationRequest{User: h.Disks.User, UUID: c.UUID}); err != nil {
+	if err := tell(ctx, h, h.Machine.API.DeleteReservation, client.DeleteReservationRequest{User: h.Machine.User, UUID: c.UUID}); err != nil {
 		h.Note(fmt.Sprintf("the %s of %s stays until it expires: %v", c.kind(), h.spec.Volume, err))
 	}
 }

@@ -37,11 +37,28 @@ const setupTime = 10 * time.Minute
 
 var errAborted = errors.New("the job was aborted")
 
+// Disks is the part of disk.Machine that gives a job its device and its mount. Tests use a fake.
+type Disks interface {
+	RemoveOrphans(ctx context.Context) error
+	RemoveEnded(ctx context.Context, name, dir string) error
+	DiskAt(dir string) (disk.Disk, error)
+
+	Attach(ctx context.Context, w disk.Wish) (disk.Disk, error)
+	Grow(ctx context.Context, name string) error
+	Mount(ctx context.Context, name, dir string, options ...string) error
+	Supervise(ctx context.Context, name string)
+
+	Save(ctx context.Context, name string) (client.Snapshot, error)
+	Disconnect(ctx context.Context, name string) error
+	Detach(ctx context.Context, name string, force bool) error
+}
+
 // A Holder is the side of a job that has its disk.
 type Holder struct {
-	// Disks has the cluster's client, the user and a timeout. With Spec.Socket, only its route to the data matters.
-	Disks *disk.Machine
-	Fuse  bool // see disk.Wish
+	// Machine has the cluster's client, the user, a timeout and the route to the data.
+	Machine *disk.Machine
+	Disks   Disks // not used with Spec.Socket
+	Fuse    bool  // see disk.Wish
 	// Attached is called when a disk has got its device.
 	Attached func() error
 	// Note shows a message to the user.
@@ -123,18 +140,15 @@ func (h *Holder) mount(ctx context.Context, await awaitVerdict) error {
 }
 
 // checkVacant fails if another disk has the directory. The job must then neither wait for a draft, nor run without a disk.
-func checkVacant(m *disk.Machine, dir string) error {
-	disks, err := m.Matching(dir + "/")
+func checkVacant(disks Disks, dir string) error {
+	d, err := disks.DiskAt(dir)
+	if errors.Is(err, disk.ErrNotAttached) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-
-	for _, recorded := range disks {
-		if d, err := m.Disk(recorded.Name); err == nil && d.Mount != "" {
-			return fmt.Errorf("the disk of %s is mounted at %s: use another directory, or run localsnap detach %s", d.Volume, dir, quote.Argument(d.Path()))
-		}
-	}
-	return nil
+	return fmt.Errorf("the disk of %s is mounted at %s: use another directory, or run localsnap detach %s", d.Volume, dir, quote.Argument(d.Path()))
 }
 
 // chooseDisk mounts the best disk that the job can get. It returns nil if a job with TrySave has to do without one.
@@ -270,11 +284,7 @@ func (h *Holder) finish(ctx context.Context, d *mountedDisk, v verdict) error {
 	}
 
 	err = errors.Join(err, h.discard(ctx, d.claim))
-	if h.spec.Saving == TrySave {
-		h.Note(err.Error())
-		return nil
-	}
-	return err
+	return h.spec.Saving.AfterFailedSave(err, h.Note)
 }
 
 // discard removes what is left of a claim and its disk.

@@ -26,7 +26,7 @@ type intentDir string
 
 // intents is in memory. So an intent needs no fsync, and a copy of this machine cannot end the claims of the original.
 // After a reboot, a claim without a record expires.
-const intents intentDir = "/run/localsnap/intents"
+var intents intentDir = "/run/localsnap/intents"
 
 // An intent identifies a claim that may or may not exist.
 type intent struct {
@@ -37,7 +37,7 @@ type intent struct {
 }
 
 func (h *Holder) intentOf(name string) intent {
-	return intent{Servers: h.Disks.API.URLs(), User: h.Disks.User, Volume: h.spec.Volume, Name: name}
+	return intent{Servers: h.Machine.API.URLs(), User: h.Machine.User, Volume: h.spec.Volume, Name: name}
 }
 
 // begin stores an intent, and locks it until end is called.
@@ -104,7 +104,7 @@ func (h *Holder) endIfAbandoned(ctx context.Context, path string) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 
-	isOurs := in.User == h.Disks.User && slices.Equal(in.Servers, h.Disks.API.URLs())
+	isOurs := in.User == h.Machine.User && slices.Equal(in.Servers, h.Machine.API.URLs())
 	if !isOurs || !lockAbandoned(f) {
 		return nil
 	}
@@ -132,7 +132,7 @@ func lockAbandoned(f *os.File) bool {
 
 // releaseNamed ends the claim with a name, if it is a reservation of volume.
 func (h *Holder) releaseNamed(ctx context.Context, volume, name string) error {
-	api, user := h.Disks.API, h.Disks.User
+	api, user := h.Machine.API, h.Machine.User
 	reservations := client.All(func(page client.Page) ([]client.Reservation, error) {
 		reply, err := call(ctx, h, api.GetReservations, client.ReservationsRequest{User: user, File: volume, Page: page})
 		return reply.Reservations, err
@@ -153,7 +153,7 @@ func (h *Holder) releaseNamed(ctx context.Context, volume, name string) error {
 
 // removeCopy deletes the private copy with a name, if it exists. It may have no reservation yet.
 func (h *Holder) removeCopy(ctx context.Context, name string) error {
-	api, user, path := h.Disks.API, h.Disks.User, pathOfCopy(name)
+	api, user, path := h.Machine.API, h.Machine.User, pathOfCopy(name)
 	if err := h.releaseNamed(ctx, path, name); err != nil {
 		return err
 	}

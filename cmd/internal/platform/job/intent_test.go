@@ -34,7 +34,7 @@ func TestOnlyAbandonedCopiesAreRemoved(t *testing.T) {
 	must(t, err)
 	must(t, api.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: "ann", File: "/golden", Name: "v1", With: []string{"ci"}}))
 
-	h := &Holder{Disks: &disk.Machine{API: api, User: "ci", Timeout: time.Minute}, spec: Spec{Volume: "/golden", Patience: time.Hour}}
+	h := &Holder{Machine: &disk.Machine{API: api, User: "ci", Timeout: time.Minute}, spec: Spec{Volume: "/golden", Patience: time.Hour}}
 	for _, name := range []string{"reserved", "adopted", "live", "foreign"} {
 		_, err := h.claimCopy(ctx, name)
 		must(t, err)

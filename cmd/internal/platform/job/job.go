@@ -39,6 +39,15 @@ const (
 	TrySave Saving = "try-save" // the job runs without a draft if necessary
 )
 
+// AfterFailedSave returns the error of a job whose save has failed with err. A job with TrySave only warns.
+func (s Saving) AfterFailedSave(err error, warn func(string)) error {
+	if s != TrySave {
+		return err
+	}
+	warn(err.Error())
+	return nil
+}
+
 // Spec describes the disk of a job. Its paths are absolute.
 type Spec struct {
 	Volume string

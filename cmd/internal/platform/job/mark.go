@@ -10,7 +10,7 @@ import (
 
 // A background job leaves a mark for its directory, which holds its Saving. A later detach reads the mark, because the
 // records of the disks do not suffice: only root can read them, and a job with TrySave may have no disk at all.
-const marks = "/run/localsnap-jobs"
+var marks = "/run/localsnap-jobs"
 
 func markOf(dir string) string {
 	dir, _ = filepath.Abs(dir) // without a working directory, no mark matches

@@ -50,14 +50,14 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 
 // gateway returns the route to the data.
 func (h *Holder) gateway() nbd.Client {
-	if h.Disks.Remote == nil {
-		return nbd.Client{Address: h.Disks.Gateway}
+	if h.Machine.Remote == nil {
+		return nbd.Client{Address: h.Machine.Gateway}
 	}
 
-	api := h.Disks.API
+	api := h.Machine.API
 	dialer := tunnel.NewDialer(api.HTTP, api.URLs())
 	dialer.Token, dialer.ReloadToken = api.Token, api.ReloadToken
-	return nbd.Client{Address: h.Disks.Remote.Servers, Dialer: dialer}
+	return nbd.Client{Address: h.Machine.Remote.Servers, Dialer: dialer}
 }
 
 // A servedDisk offers a reservation under any export name. It implements nbd.Exports, and nbd.Device for all clients.
