@@ -2,7 +2,6 @@ package volumeio
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"strings"
@@ -13,31 +12,44 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/reconnect"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
-// A session is a series of connections to one export. Each has a higher number than the one before, so the cluster
-// rejects the writes that an earlier connection still holds.
+// A session is a series of connections to one export, which lasts until its context ends or it is closed.
 type session struct {
-	client nbd.Client
-	export func(connection uint64) string
+	connections reconnect.Session[*nbd.Remote]
 
 	life  context.Context
 	end   context.CancelCauseFunc
 	calls sync.RWMutex // read-locked during each call of do
-
-	mu     sync.Mutex  // held while connecting, so that all calls wait for the same connection
-	remote *nbd.Remote // nil before the first connection
-	number uint64      // of the latest attempt to connect
 }
 
 func newSession(ctx context.Context, api *client.Client, export func(connection uint64) string) *session {
 	dialer := tunnel.NewDialer(api.HTTP, api.URLs())
 	dialer.Token, dialer.ReloadToken = api.Token, api.ReloadToken
+	servers := nbd.Client{Address: strings.Join(dialer.Servers, ","), Dialer: dialer}
 
-	s := &session{client: nbd.Client{Address: strings.Join(dialer.Servers, ","), Dialer: dialer}, export: export}
+	open := func(life context.Context, number uint64) (*nbd.Remote, error) {
+		if life.Err() != nil {
+			return nil, context.Cause(life)
+		}
+		return servers.Open(life, export(number))
+	}
+	s := &session{connections: reconnect.Session[*nbd.Remote]{
+		Open: open, Unavailable: nbd.ErrShutdown, Wait: awaitCluster, OneDialer: true,
+		Delays: backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second},
+	}}
 	s.life, s.end = context.WithCancelCause(ctx)
 	return s
+}
+
+// awaitCluster lets an outage last until the session ends.
+func awaitCluster(life context.Context, o reconnect.Outage) error {
+	if sleep.For(life, o.Pause) != nil {
+		return fmt.Errorf("%w; last try: %v", context.Cause(life), o.Cause)
+	}
+	return nil
 }
 
 // do repeats a request until a server has replied to it.
@@ -45,56 +57,15 @@ func (s *session) do(request func(context.Context, *nbd.Remote) error) error {
 	s.calls.RLock()
 	defer s.calls.RUnlock()
 
-	return s.retry(func() error {
-		remote, err := s.connection()
-		if err != nil {
-			return err
-		}
-		return request(s.life, remote)
-	})
-}
-
-// connection returns the current connection, or a new one if that is lost.
-func (s *session) connection() (*nbd.Remote, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if s.remote != nil && s.remote.Life().Err() == nil { // a lost connection has closed itself
-		return s.remote, nil
-	}
-
-	err := s.retry(func() (err error) {
-		s.number++
-		s.remote, err = s.client.Open(s.life, s.export(s.number))
-		return err
-	})
-	return s.remote, err
-}
-
-// retry repeats attempt while the cluster is unavailable, until the session ends.
-func (s *session) retry(attempt func() error) error {
 	if s.life.Err() != nil {
 		return context.Cause(s.life)
 	}
-
-	delays := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
-	for {
-		err := attempt()
-		if !errors.Is(err, nbd.ErrShutdown) {
-			return err
-		}
-		if sleep.For(s.life, delays.Next()) != nil {
-			return fmt.Errorf("%w; last try: %v", context.Cause(s.life), err)
-		}
-	}
+	return s.connections.Do(s.life, func(remote *nbd.Remote) error { return request(s.life, remote) })
 }
 
 func (s *session) close() {
 	s.end(fs.ErrClosed)
 	s.calls.Lock()
 	defer s.calls.Unlock()
-
-	if s.remote != nil {
-		s.remote.Close(true) // never fails
-	}
+	s.connections.Close(true)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/reconnect"
 )
 
 const (
@@ -93,7 +94,7 @@ func reserve(ctx context.Context, api *client.Client, o Options) (target, error)
 		return target{}, err
 	}
 
-	export := func(connection uint64) string { return fmt.Sprintf("%s//connection=%d", r.Export(), connection) }
+	export := func(connection uint64) string { return reconnect.Numbered(r.Export(), connection) }
 	release := func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()

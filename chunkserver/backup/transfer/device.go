@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/reconnect"
 )
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
@@ -29,14 +29,18 @@ type device struct {
 	fallback string           // if set, the name of the same data on a gateway that does not know export
 	space    *copyspace.Meter // admits the writes; see openCopy
 
-	mu     sync.Mutex
-	open   *nbd.Remote // nil until connected; guarded by mu
-	warned bool        // the current outage has been logged; guarded by mu
-
-	attempts uint64 // see nextExport; guarded by mu
+	connections reconnect.Session[*nbd.Remote]
+	warned      atomic.Bool // the current outage has been logged
 }
 
-func (c *Cluster) open(export string) *device { return &device{cluster: c, export: export} }
+func (c *Cluster) open(export string) *device {
+	d := &device{cluster: c, export: export}
+	d.connections = reconnect.Session[*nbd.Remote]{
+		Open: d.connect, Unavailable: nbd.ErrShutdown, Wait: d.awaitGateway,
+		Delays: backoff.Delays{Min: minPause, Max: maxPause},
+	}
+	return d
+}
 
 const (
 	minPause = 100 * time.Millisecond
@@ -45,27 +49,22 @@ const (
 
 // do runs call on a connection, and retries with backoff for up to the cluster's Patience while the gateway is unreachable.
 func (d *device) do(ctx context.Context, call func(*nbd.Remote) error) error {
-	began := time.Now()
-	delays := backoff.Delays{Min: minPause, Max: maxPause}
-	for {
-		r, err := d.connected(ctx)
-		if err == nil {
-			err = call(r)
-		}
-		if !errors.Is(err, nbd.ErrShutdown) || ctx.Err() != nil {
-			return err
-		}
-		if err := d.cluster.checkOutage(time.Since(began), err); err != nil {
-			return err
-		}
-		pause := delays.Next()
-		if pause > time.Second {
-			d.warnOnce(err)
-		}
-		if err := sleep.For(ctx, pause); err != nil {
-			return err
-		}
+	return d.connections.Do(ctx, call)
+}
+
+// awaitGateway pauses during an outage, and logs one warning for it.
+func (d *device) awaitGateway(ctx context.Context, o reconnect.Outage) error {
+	if ctx.Err() != nil {
+		return o.Cause
 	}
+	if err := d.cluster.checkOutage(o.Lasted, o.Cause); err != nil {
+		return err
+	}
+
+	if o.Pause > time.Second && !d.warned.Swap(true) {
+		d.cluster.Log.Warn("gateway is unreachable; retrying", "export", d.export, "err", o.Cause)
+	}
+	return sleep.For(ctx, o.Pause)
 }
 
 // errNoGateway means that the gateway has not responded since the operation began.
@@ -100,49 +99,24 @@ func (c *Cluster) reachGateway(ctx context.Context) error {
 	return err
 }
 
-// warnOnce logs one warning per outage.
-func (d *device) warnOnce(err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.warned {
-		d.cluster.Log.Warn("gateway is unreachable; retrying", "export", d.export, "err", err)
+// connect makes one attempt to connect.
+func (d *device) connect(ctx context.Context, number uint64) (*nbd.Remote, error) {
+	r, err := d.cluster.Gateway.Open(ctx, d.exportOf(number))
+	if errors.Is(err, nbd.ErrUnknownExport) && d.fallback != "" {
+		r, err = d.cluster.Gateway.Open(ctx, d.fallback)
 	}
-	d.warned = true
-}
 
-// connected returns the current connection, or opens a new one if that is known to have failed.
-func (d *device) connected(ctx context.Context) (*nbd.Remote, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.open != nil && d.open.Life().Err() != nil {
-		d.open.Close(false)
-		d.open = nil
+	if silent := errors.As(err, new(net.Error)) || errors.Is(err, io.EOF); !silent {
+		atomic.StoreUint32(&d.cluster.reached, 1)
 	}
-	if d.open == nil {
-		r, err := d.cluster.Gateway.Open(ctx, d.nextExport())
-		if errors.Is(err, nbd.ErrUnknownExport) && d.fallback != "" {
-			r, err = d.cluster.Gateway.Open(ctx, d.fallback)
-		}
-		if silent := errors.As(err, new(net.Error)) || errors.Is(err, io.EOF); !silent {
-			atomic.StoreUint32(&d.cluster.reached, 1)
-		}
-		if err != nil {
-			return nil, err
-		}
-		d.open, d.warned = r, false
+	if err == nil {
+		d.warned.Store(false)
 	}
-	return d.open, nil
+	return r, err
 }
 
 // close closes the connection; see [nbd.Remote.Close]. All other calls must have returned.
-func (d *device) close(done bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.open != nil {
-		d.open.Close(done)
-		d.open = nil
-	}
-}
+func (d *device) close(done bool) { d.connections.Close(done) }
 
 // write stores p at off, once the leader has granted the space.
 func (d *device) write(ctx context.Context, p []byte, off int64) error {

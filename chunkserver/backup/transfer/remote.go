@@ -2,12 +2,12 @@ package transfer
 
 import (
 	"context"
-	"fmt"
 	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/reconnect"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
@@ -54,15 +54,12 @@ func (c *Cluster) throughServers() *Cluster {
 
 func (c *Cluster) tunneled() bool { return c.Remote && c.Gateway.Dialer != nil }
 
-// nextExport returns the export name for the next attempt to connect. A load balancer can deliver the writes of a lost
-// connection late, so a reservation's connections get rising numbers there. They can start at 1, because each run of an
-// import has its own reservation. The caller must hold d.mu.
-func (d *device) nextExport() string {
+// exportOf returns the export name for an attempt to connect. Only a reservation behind a load balancer needs the
+// attempt's number. The numbers can start at 1, because each run of an import has its own reservation.
+func (d *device) exportOf(number uint64) string {
 	reserved := strings.HasPrefix(d.export, client.Reservation{}.Export())
 	if !reserved || !d.cluster.tunneled() {
 		return d.export
 	}
-
-	d.attempts++
-	return fmt.Sprint(d.export, "//connection=", d.attempts)
+	return reconnect.Numbered(d.export, number)
 }

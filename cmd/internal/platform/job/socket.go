@@ -2,16 +2,15 @@ package job
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
-	"sync"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/reconnect"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
@@ -30,9 +29,9 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 	defer h.release(ctx, c)
 	defer h.tend(ctx, c)()
 
-	disk := &servedDisk{gateway: h.gateway(), export: c.Export(), patience: h.spec.Patience}
-	defer disk.disconnect()
-	err = disk.do(ctx, func(remote *nbd.Remote) error {
+	disk := newServedDisk(h.gateway(), c.Export(), h.spec.Patience)
+	defer disk.connections.Close(true)
+	err = disk.connections.Do(ctx, func(remote *nbd.Remote) error {
 		disk.info = nbd.Info{Size: remote.Info().Size}
 		return nil
 	})
@@ -63,51 +62,27 @@ func (h *Holder) gateway() nbd.Client {
 // A servedDisk offers a reservation under any export name. It implements nbd.Exports, and nbd.Device for all clients.
 // They share one connection to the cluster, and do not notice when it is replaced.
 type servedDisk struct {
-	gateway  nbd.Client
-	export   string
-	patience time.Duration
-	info     nbd.Info
-
-	mu     sync.Mutex  // held while connecting, so that all requests wait for the same connection
-	remote *nbd.Remote // nil before the first connection
-	number uint64      // of the latest connection; the cluster rejects the late writes of earlier ones
+	connections reconnect.Session[*nbd.Remote]
+	info        nbd.Info
 }
 
-// do repeats a request until the cluster has replied to it, for up to the disk's patience.
-func (d *servedDisk) do(ctx context.Context, request func(*nbd.Remote) error) error {
-	began := time.Now()
-	delays := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
-	for {
-		remote, err := d.connection(ctx)
-		if err == nil {
-			err = request(remote)
-		}
-		if !errors.Is(err, nbd.ErrShutdown) {
-			return err
-		}
-		if time.Since(began) > d.patience || sleep.For(ctx, delays.Next()) != nil {
-			return fmt.Errorf("the cluster is unreachable: %v", err) // without ErrShutdown, so that the client gets EIO
-		}
+// newServedDisk returns a disk that repeats each request until the cluster has replied to it, for up to patience.
+func newServedDisk(gateway nbd.Client, export string, patience time.Duration) *servedDisk {
+	export = fmt.Sprintf("%s//io-timeout=%d", export, min(patience/time.Second, math.MaxUint32))
+	open := func(ctx context.Context, number uint64) (*nbd.Remote, error) {
+		return gateway.Open(ctx, reconnect.Numbered(export, number))
 	}
-}
-
-func (d *servedDisk) connection(ctx context.Context) (_ *nbd.Remote, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.remote != nil && d.remote.Life().Err() == nil {
-		return d.remote, nil
+	wait := func(ctx context.Context, o reconnect.Outage) error {
+		if o.Lasted > patience || sleep.For(ctx, o.Pause) != nil {
+			return fmt.Errorf("the cluster is unreachable: %v", o.Cause) // without ErrShutdown, so that the client gets EIO
+		}
+		return nil
 	}
 
-	d.number++
-	seconds := min(d.patience/time.Second, math.MaxUint32)
-	d.remote, err = d.gateway.Open(ctx, fmt.Sprintf("%s//io-timeout=%d//connection=%d", d.export, seconds, d.number))
-	return d.remote, err
-}
-
-func (d *servedDisk) disconnect() {
-	if d.remote != nil {
-		d.remote.Close(true)
-	}
+	return &servedDisk{connections: reconnect.Session[*nbd.Remote]{
+		Open: open, Unavailable: nbd.ErrShutdown, Wait: wait,
+		Delays: backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second},
+	}}
 }
 
 func (d *servedDisk) List(context.Context) ([]string, error)           { return []string{""}, nil }
@@ -118,7 +93,7 @@ func (d *servedDisk) Life() context.Context                            { return 
 func (d *servedDisk) Close(bool) error                                 { return nil }
 
 func (d *servedDisk) Read(ctx context.Context, off, n int64) (data []byte, err error) {
-	err = d.do(ctx, func(remote *nbd.Remote) (err error) {
+	err = d.connections.Do(ctx, func(remote *nbd.Remote) (err error) {
 		data, err = remote.Read(ctx, off, n)
 		return err
 	})
@@ -126,7 +101,7 @@ func (d *servedDisk) Read(ctx context.Context, off, n int64) (data []byte, err e
 }
 
 func (d *servedDisk) Extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
-	err = d.do(ctx, func(remote *nbd.Remote) (err error) {
+	err = d.connections.Do(ctx, func(remote *nbd.Remote) (err error) {
 		extents, err = remote.Extents(ctx, off, n)
 		return err
 	})
@@ -134,17 +109,17 @@ func (d *servedDisk) Extents(ctx context.Context, off, n int64) (extents []nbd.E
 }
 
 func (d *servedDisk) WriteAt(ctx context.Context, p []byte, off int64) error {
-	return d.do(ctx, func(remote *nbd.Remote) error { return remote.WriteAt(ctx, p, off) })
+	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.WriteAt(ctx, p, off) })
 }
 
 func (d *servedDisk) Flush(ctx context.Context) error {
-	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Flush(ctx) })
+	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Flush(ctx) })
 }
 
 func (d *servedDisk) Discard(ctx context.Context, off, n int64) error {
-	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Discard(ctx, off, n) })
+	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Discard(ctx, off, n) })
 }
 
 func (d *servedDisk) Zero(ctx context.Context, off, n int64, punch bool) error {
-	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Zero(ctx, off, n, punch) })
+	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Zero(ctx, off, n, punch) })
 }
