@@ -377,3 +377,13 @@ func TestActivationChecksTheConversionOfAReadOnlyVolume(t *testing.T) {
 		GroupVolume{User: "ann", Path: cachePath, Group: "g"})
 	s.refuses(ActivateStandby{User: "ann", Path: cachePath}, BadStatus)
 }
+
+func TestLatestSaveIsNewestAfterTheClockStepsBack(t *testing.T) {
+	s := newJobScene(t)
+	for _, now := range []uint64{2 * sceneHour, sceneHour} {
+		begin := newDraft()
+		s.do(begin)
+		saved := s.do(SaveDraft{User: "ann", Draft: begin.UUID, Time: now}).([]Snapshot)[0]
+		s.wantCopyOf("ann", saved)
+	}
+}

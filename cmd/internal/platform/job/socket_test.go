@@ -1,0 +1,57 @@
+package job
+
+import (
+	"bytes"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/api/apitest"
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
+)
+
+func TestSocketServesAPrivateCopy(t *testing.T) {
+	api, gateway := apitest.Cluster(t)
+	ctx := t.Context()
+	h := &Holder{
+		Machine: &disk.Machine{API: api, User: "ann", Gateway: gateway, Timeout: time.Minute}, Note: func(text string) { t.Log(text) },
+		spec: Spec{Volume: "/golden", Socket: filepath.Join(t.TempDir(), "s"), Patience: time.Minute},
+	}
+	if err := h.serve(ctx, nil); !client.Refused(err, client.NotExist) {
+		t.Fatalf("without an image: %v", err)
+	}
+
+	must(t, api.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/golden", Size: 1}))
+	_, err := api.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: "ann", File: "/golden", Name: "v1"})
+	must(t, err)
+
+	const block = 4096
+	ones := bytes.Repeat([]byte{1}, 3*block)
+	var got []byte
+	var extents []nbd.Extent
+	must(t, h.serve(ctx, func(Kind) verdict {
+		remote, err := nbd.Client{Address: h.spec.Socket}.Open(ctx, "any")
+		must(t, err)
+		defer remote.Close(true)
+
+		must(t, remote.WriteAt(ctx, ones, 0))
+		must(t, remote.Discard(ctx, block, block))
+		must(t, remote.Zero(ctx, 2*block, block, true))
+		must(t, remote.Flush(ctx))
+		got, err = remote.Read(ctx, 0, 3*block)
+		must(t, err)
+		extents, err = remote.Extents(ctx, 1<<29, block)
+		must(t, err)
+		return discardDisk
+	}))
+
+	clear(ones[block:])
+	if !bytes.Equal(got, ones) || len(extents) != 1 || !extents[0].Hole {
+		t.Errorf("the disk has wrong content, or the wrong extents %+v", extents)
+	}
+	if left, err := api.GetReservations(ctx, client.ReservationsRequest{User: "ann"}); err != nil || len(left.Reservations) > 0 {
+		t.Errorf("the reservations %+v are left, %v", left.Reservations, err)
+	}
+}
