@@ -149,6 +149,9 @@ func (c *Cluster) prepareFailover(ctx context.Context, r *Result) error {
 		r.Note = "an interrupted update was discarded"
 	} else if written, err := c.written(ctx, f); written && err == nil {
 		r.Note = "it keeps what was written here since that backup"
+		if err := c.keepWritesAsImage(ctx, f); err != nil {
+			return err
+		}
 	}
 	if f.Restored != nil && f.Restored.Time != 0 {
 		r.Time = micros(f.Restored.Time)

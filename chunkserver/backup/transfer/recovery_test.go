@@ -230,7 +230,7 @@ func TestRecovery(t *testing.T) {
 		{"images", testImageVolume}, {"badimage", testDeletedImageIsNotRestored}, {"noimages", testStandbyFollowsTheEndOfImages},
 		{"sameimage", testEachBackupOfAnImageCounts}, {"deadimages", testDeletedImageVolume}, {"midsave", testSaveDuringRun}, {"guests", testGuestsOfBackups},
 		{"copies", testStandbyDropsImagesOfJobs}, {"wayback", testWayBackWithImages}, {"repeated", testRepeatedRestoreOfImages},
-		{"withdrawn", testStandbyWithdrawsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},
+		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

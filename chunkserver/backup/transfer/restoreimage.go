@@ -209,6 +209,21 @@ func (r *volumeRestore) cancelConversion(ctx context.Context) error {
 	return r.restoreKind(ctx, r.entry, r.file)
 }
 
+// keepWritesAsImage takes a snapshot of a standby volume that was written to, if its activation will make it an image
+// volume. That keeps its content only in snapshots, so it would otherwise lose the writes.
+func (c *Cluster) keepWritesAsImage(ctx context.Context, f client.FileInfo) error {
+	if !f.ImagesPending {
+		return nil
+	}
+
+	name := "written-after-" + micros(f.Restored.Time).Format("20060102-150405.000")
+	_, err := get(ctx, c, c.API.CreateSnapshot, client.CreateSnapshotRequest{User: c.User, File: f.File, Name: name})
+	if err != nil && !client.Refused(err, client.Exists) {
+		return fmt.Errorf("save the writes since its last update: %w; to activate it as an ordinary volume, run localsnap image disable %s", err, quote.Argument(f.File))
+	}
+	return nil
+}
+
 // convertRestored makes a volume an image volume, if it was restored from the backup of one.
 func (c *Cluster) convertRestored(ctx context.Context, volume string, b backup.Backup) error {
 	image := settingsOf(b).Image

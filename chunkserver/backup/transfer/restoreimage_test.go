@@ -189,6 +189,19 @@ func testStandbyWithdrawsImage(t *testing.T, a, b *site) {
 	b.wantImage(db, "web", blocks{0: 1})
 }
 
+func testFailoverKeepsWritesAsImage(t *testing.T, a, b *site) {
+	const dir, db = "/writtenimage", "/writtenimage/db"
+	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
+	a.backUp(dir)
+	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
+	b.write(db, 0, 1, 2)
+
+	failOver := func(ctx context.Context) error { return failed(b.Failover(ctx, dir)) }
+	for n := int64(1); b.killedAt(n, failOver); n++ {
+	}
+	b.wantImage(db, "ann", blocks{0: 2, 1: 1})
+}
+
 // The first site has an image that no backup has. It is newer than the image that the second site serves.
 func testWayBackWithImages(t *testing.T, a, b *site) {
 	const dir, db = "/wayback", "/wayback/db"
