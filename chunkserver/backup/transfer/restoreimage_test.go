@@ -160,6 +160,13 @@ func testStandbyDropsImagesOfJobs(t *testing.T, a, b *site) {
 	wantImages(2)
 	a.remove(lasting)
 	wantImages(1)
+
+	// No catalog has this image as a base.
+	saveAndClone(dir + "/job3")
+	a.backUpByHand(db)
+	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Updated})
+	saveAndClone(dir + "/job4")
+	wantImages(1)
 }
 
 // The owner deletes a bad image, and only a backup by hand records that. The standby site cannot delete its copy, and
