@@ -19,7 +19,7 @@ func TestConditionsHideNoEffects(t *testing.T) {
 	t.Parallel()
 	// These packages only read the directories of earlier releases, and no longer change.
 	frozen := []string{"chunkserver/store/files", "chunkserver/store/layer", "chunkserver/store/slots"}
-	for pkg := range imports {
+	for _, pkg := range packageDirs(t) {
 		names, err := filepath.Glob(filepath.Join("../..", pkg, "*.go"))
 		if err != nil {
 			t.Fatal(err)
@@ -81,7 +81,7 @@ func mentions(node ast.Node, target ast.Expr) bool {
 func TestLogsUseOneKeyForErrors(t *testing.T) {
 	t.Parallel()
 	otherKey := regexp.MustCompile(`\.(Debug|Info|Warn|Error)\(.*"(error|because|reason|cause)", (err|cause)\b`)
-	for pkg := range imports {
+	for _, pkg := range packageDirs(t) {
 		names, _ := filepath.Glob(filepath.Join("../..", pkg, "*.go")) // the pattern is valid
 		for _, name := range names {
 			text, err := os.ReadFile(name)
@@ -90,4 +90,12 @@ func TestLogsUseOneKeyForErrors(t *testing.T) {
 			}
 		}
 	}
+}
+
+// packageDirs returns the directories of the product's packages, relative to the module.
+func packageDirs(t *testing.T) (dirs []string) {
+	for _, pkg := range listPackages(t) {
+		dirs = append(dirs, strings.TrimPrefix(pkg.ImportPath, "github.com/localsnap/localsnap/"))
+	}
+	return dirs
 }

@@ -31,7 +31,7 @@ var (
 // Messages format a count and its noun with english.Plural, so that none reads "1 volumes", and a size with bytesize.
 func TestCountsAndSizesInMessages(t *testing.T) {
 	t.Parallel()
-	for pkg := range imports {
+	for _, pkg := range packageDirs(t) {
 		names, err := filepath.Glob(filepath.Join("../..", pkg, "*.go"))
 		if err != nil {
 			t.Fatal(err)
