@@ -38,23 +38,39 @@ func ProxyFromEnvironment() Proxy {
 	return Proxy{URL: config.HTTPSProxy, Except: config.NoProxy}
 }
 
-// serving returns the proxy for a HOST:PORT, or nil if the connection is direct. Loopback addresses are always direct.
-func (p Proxy) serving(address string) (*url.URL, error) {
-	config := httpproxy.Config{HTTPSProxy: p.URL, NoProxy: p.Except}
-	proxy, err := config.ProxyFunc()(&url.URL{Scheme: "https", Host: address})
-	if err != nil {
-		return nil, errInvalidProxy
+// Check returns an error if the URL is invalid.
+func (p Proxy) Check() error {
+	if p.URL == "" {
+		return nil
 	}
-	if proxy == nil {
-		return nil, nil
+
+	// Package httpproxy takes a URL that it cannot parse for no proxy.
+	proxy, err := Proxy{URL: p.URL}.lookUp("example.com:443")
+	if err != nil || proxy == nil {
+		return errInvalidProxy
 	}
 
 	// A slash or a similar character in the password ends the host early, so the host is a part of the secret.
 	passwordIsSplit := strings.Contains(proxy.Path+proxy.RawQuery+proxy.Fragment, "@")
-	if passwordIsSplit || proxyPorts[proxy.Scheme] == "" {
-		return nil, errInvalidProxy
+	// That package also puts another scheme before a malformed URL, whose own scheme then counts as the host.
+	lacksHost := proxy.Hostname() == "" || strings.HasPrefix(proxy.Path, "//")
+	if passwordIsSplit || lacksHost || proxyPorts[proxy.Scheme] == "" {
+		return errInvalidProxy
 	}
-	return proxy, nil
+	return nil
+}
+
+func (p Proxy) lookUp(address string) (*url.URL, error) {
+	config := httpproxy.Config{HTTPSProxy: p.URL, NoProxy: p.Except}
+	return config.ProxyFunc()(&url.URL{Scheme: "https", Host: address})
+}
+
+// serving returns the proxy for a HOST:PORT, or nil if the connection is direct. Loopback addresses are always direct.
+func (p Proxy) serving(address string) (*url.URL, error) {
+	if err := p.Check(); err != nil {
+		return nil, err
+	}
+	return p.lookUp(address)
 }
 
 // passProxy returns a connection that a proxy has extended to address.

@@ -152,6 +152,9 @@ func TestProxySettings(t *testing.T) {
 		{URL: "proxy:3128", Except: ".example.com"}: "direct",
 		{URL: "http://ann:123/4@proxy:3128"}:        "invalid",
 		{URL: "http://ann:a#b@proxy:3128"}:          "invalid",
+		{URL: "http://proxy:port"}:                  "invalid",
+		{URL: "http://ann:100%@proxy"}:              "invalid",
+		{URL: "my proxy:3128"}:                      "invalid",
 		{URL: "ftp://proxy"}:                        "invalid",
 	} {
 		got := "direct"
