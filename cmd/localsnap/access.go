@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/internal/node/transport"
+	"github.com/localsnap/localsnap/cmd/internal/platform/job"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -40,11 +41,13 @@ type access struct {
 	out      io.Writer
 	err      io.Writer
 	command  string // command name without arguments, such as "volume list"
-	noServer error  // set if no server was specified and none runs locally
+	noServer error  // set if no request can be sent, as when no server was specified and none runs locally
 
-	userGiven  bool           // User comes from a flag or the environment
-	hasGateway bool           // the servers are those of this machine's node, which has a gateway
-	joined     *joinedCluster // set if this machine is a node whose server, if any, is not running
+	warnedOfProxy bool           // the user knows that the proxy's URL is invalid
+	delegates     bool           // a subcommand makes the requests, so this process needs no User
+	userGiven     bool           // User comes from a flag or the environment
+	hasGateway    bool           // the servers are those of this machine's node, which has a gateway
+	joined        *joinedCluster // set if this machine is a node whose server, if any, is not running
 
 	diskProxy func() transport.Proxy // the recorded proxy of the command's disk; may be nil
 	isRelay   bool                   // the environment is that of whichever command has started the relay, so its proxy does not count
@@ -60,6 +63,9 @@ type diagnostic interface{ worksWithoutLeader() }
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	a.out, a.err = k.Stdout, k.Stderr
 	a.command = strings.TrimPrefix(commandPath(k.Selected()), k.Model.Name+" ")
+	if a.command == job.HolderCommand { // it works for the command that the user knows
+		a.command = "run"
+	}
 	if err := a.useTokenVariable(k); err != nil {
 		return err
 	}
@@ -72,6 +78,9 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	}
 	_, a.anyDates = k.Selected().Target.Addr().Interface().(*doctorCmd) // it finds out whether the clock or the certificate is wrong
 	name, err := a.connect()
+	if a.command == "run" && errors.Is(err, errNeedsToken) { // a fork gets no secret, and --try-save can do without
+		a.noServer, err = err, nil
+	}
 	if err != nil {
 		return err
 	}
@@ -92,9 +101,14 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	return nil
 }
 
+// userIsOfToken reports whether only the cluster knows the user.
+func (a *access) userIsOfToken() bool { return !a.userGiven && a.hasToken() && a.Socket == "" }
+
+func (a *access) warn(text string) { fmt.Fprintln(a.err, "warning:", plain(text)) }
+
 // findTokenUser sets User to the owner of the token, unless the command line sets it. A token takes precedence over a certificate.
 func (a *access) findTokenUser(ctx context.Context) error {
-	if a.userGiven || !a.hasToken() || a.Socket != "" {
+	if !a.userIsOfToken() || a.delegates {
 		return nil
 	}
 	who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
@@ -129,7 +143,8 @@ func (a *access) connect() (name string, err error) {
 	if err != nil {
 		return name, err
 	}
-	a.api.Warn = func(warning string) { fmt.Fprintln(a.err, "warning:", plain(warning)) }
+	a.api.Warn = a.warn
+	a.noServer = cmp.Or(a.noServer, a.checkTokenVariable())
 	return name, nil
 }
 

@@ -117,10 +117,12 @@ func (c credentials) httpsClient(servers []address.Server, verify func(host stri
 	return api
 }
 
+var errNeedsToken = errors.New("needs a token: use --token-file, LOCALSNAP_TOKEN or localsnap login")
+
 // plainClient returns a client without TLS, unless that would expose the token or cannot be what the user means.
 func (c credentials) plainClient(servers []address.Server, token string) (*client.Client, error) {
 	if c.https && servers[0].Port == login.HTTPSPort { // on other ports, such a URL can name a server without TLS
-		return nil, fmt.Errorf("https://%s needs a token: use --token-file, LOCALSNAP_TOKEN or localsnap login", servers[0])
+		return nil, fmt.Errorf("https://%s %w", servers[0], errNeedsToken)
 	}
 	for _, s := range servers {
 		if token != "" && !s.IsLoopback() {

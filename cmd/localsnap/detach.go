@@ -36,8 +36,10 @@ func (*detachCmd) Help() string {
 func (c *detachCmd) needsNoCluster() bool { return !c.connecting }
 
 func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
+	c.Volume = job.ResolveDots(c.Volume)
 	saving, isJob := job.Marked(c.Volume)
 	if os.Geteuid() != 0 && (isJob || c.Save) { // like the run that has mounted the disk
+		a.delegates = true
 		_ = c.connect(ctx, a, k, nil) // without a cluster, root uses the disk's record
 		flags := []string{fmt.Sprint("--json=", a.JSON), "--", c.Volume}
 		return a.jobError(c.subcommand(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(a.out, a.err))
@@ -53,6 +55,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 		job.Unmark(c.Volume)
 		return a.say(struct{ Volume string }{}, "the job at %s has no disk", c.Volume)
 	case errors.Is(err, disk.ErrNotAttached): // name the volume, not the disk
+		job.Unmark(c.Volume)
 		err = fmt.Errorf("%s %w: localsnap attached lists the disks", c.Volume, disk.ErrNotAttached)
 	case c.Force:
 	case errors.Is(err, disk.ErrInUse):
@@ -95,7 +98,11 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	}
 	m := c.machine(a)
 	if unreachable != nil {
-		m.API, c.Save = nil, false
+		m.API = nil
+	}
+	if unreachable != nil && c.Save {
+		a.warn(fmt.Sprintf("cannot save %s: %s", d.Volume, errorText(unreachable)))
+		c.Save, c.Force = false, true
 	}
 
 	if d.Job {
@@ -120,26 +127,30 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 		SharedWith    []string `json:",omitempty"`
 		SharedWithAll bool     `json:",omitempty"`
 	}{Volume: d.Volume}
-	force := c.Force
-	if c.Save {
-		image, err := m.Save(ctx, d.Name)
-		if err == nil {
+
+	plan := job.PlanOf(d, c.saving)
+	defer func() {
+		if _, err := m.Disk(d.Name); errors.Is(err, disk.ErrNotAttached) {
 			job.Unmark(c.Volume)
+			job.Unmark(cmp.Or(plan.Mount, c.Volume))
+		}
+	}()
+
+	hasNothingToSave := c.saving == job.TrySave && !d.Draft // run has said so
+	if c.Save && !hasNothingToSave {
+		image, err := plan.Save(ctx, m, m, d.Name, a.warn)
+		if err == nil {
 			result.Image, result.SharedWith, result.SharedWithAll = image.Name, image.SharedWith, image.SharedWithAll
 			return a.say(result, "%s", saveText(image))
 		}
-
-		warn := func(text string) { fmt.Fprintln(a.err, "warning:", plain(text)) }
-		if err := c.saving.AfterFailedSave(err, warn); err != nil {
+		if err := c.saving.AfterFailedSave(err, a.warn); err != nil {
 			return err
 		}
-		force = true
 	}
 
-	if err := m.Detach(ctx, d.Name, force); err != nil && !errors.Is(err, disk.ErrNotAttached) { // a failed save removes the disk
+	if err := m.Detach(ctx, d.Name, c.Force || c.Save); err != nil && !errors.Is(err, disk.ErrNotAttached) { // a failed save removes the disk
 		return err
 	}
-	job.Unmark(c.Volume)
 	return a.say(result, "discarded the disk of %s", d.Volume)
 }
 
@@ -189,6 +200,9 @@ func (c *detachCmd) findRenamed(ctx context.Context, a *access, k *kong.Context)
 // connect builds the client. If the command's own servers and credentials do not lead to the cluster of a remote disk,
 // it uses those in the disk's record.
 func (c *detachCmd) connect(ctx context.Context, a *access, k *kong.Context, remote *disk.Remote) error {
+	if remote != nil && c.saving == job.TrySave { // a test of the command's own servers could take a second timeout
+		return a.useRemote(*remote)
+	}
 	if remote != nil {
 		a.diskProxy = recordedProxy(*remote)
 	}

@@ -42,7 +42,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	code, silent := jobExitCode(args, err)
 	if !silent && err != errNoCommand {
 		secrets := slices.Concat(invitationParts(args), misplacedTokens(args))
-		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(err), secrets...))) // that of a service goes to the journal
+		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(withTokenHint(err)), secrets...))) // that of a service goes to the journal
 	}
 	return code
 }

@@ -38,6 +38,10 @@ func (a *access) proxyRule() func(address string) transport.Proxy {
 	settings := a.diskProxy
 	if given := transport.ProxyFromEnvironment(); given.URL != "" && !a.isRelay {
 		settings = func() transport.Proxy { return given }
+		if err := given.Check(); err != nil && a.https && !a.warnedOfProxy {
+			a.warn(err.Error())
+			a.warnedOfProxy = true
+		}
 	}
 	if !a.https || settings == nil {
 		return nil

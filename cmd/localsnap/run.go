@@ -5,15 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/internal/platform/job"
 )
@@ -29,14 +26,15 @@ type runCmd struct {
 	NBDSocket string `name:"nbd-socket" placeholder:"PATH" xor:"place" help:"Serve a private copy by NBD at this Unix socket, instead of mounting it. This needs no root."`
 
 	Save    bool          `xor:"saving" help:"If the command succeeds, make the disk's content the next image. Fail if that is impossible."`
-	TrySave bool          `xor:"saving" help:"Like --save, but never fail because of the save. Without a draft, use a private copy, or no disk if there is no image."`
+	TrySave bool          `xor:"saving" help:"Like --save, for a cache that the job can do without. Without a draft, use a private copy. If no disk is ready within --timeout, use the plain directory."`
 	Size    bytesize.GiB  `placeholder:"SIZE" help:"When saving, create the image volume with this size if it is missing, or grow it."`
 	Pool    string        `placeholder:"NAME" help:"Pool of such a new volume. Default: the pool named default."`
 	FS      string        `name:"fs" default:"ext4" placeholder:"KIND" help:"File system of an empty draft: ext4, xfs or btrfs. Default: ${default}."`
 	Fresh   bool          `help:"When saving, begin with an empty file system instead of an image."`
+	FreshAt percentage    `placeholder:"PERCENT" help:"With --try-save, do without the image if it uses more of its blocks or inodes than this, such as 80%. A draft then begins empty."`
 	Keep    *int          `placeholder:"N" help:"Number of saved images to keep, including the new one. Default: 3."`
 	With    []string      `nonempty:"" placeholder:"USER" help:"Users with whom to share the new image. Default: those of the previous image."`
-	Wait    time.Duration `default:"15m" help:"How long --save waits for the draft of another job. Default: ${default}."`
+	Wait    time.Duration `default:"15m" help:"How long --save waits for the draft of another job, and for other sandboxes to release its mount. Default: ${default}."`
 
 	Background bool          `help:"Mount the disk and return, without a command. localsnap detach DIR ends the job."`
 	ExpiresIn  time.Duration `placeholder:"DURATION" help:"With --background, when the disk expires unless it was detached, such as 2h."`
@@ -51,7 +49,7 @@ func (*runCmd) Help() string {
 volume's draft instead, and its result becomes the next image. For example:
 
   localsnap run /db/golden --mount /srv/db -- make test
-  localsnap run /ci/cache --mount ~/.cache --size 20G --try-save -- make build
+  localsnap run /ci/cache --mount ~/.cache --size 20G --try-save --fresh-at 80% -- make build
   localsnap run /db/golden --mount /srv/db --save --with ci,web -- ./refresh.sh
 
 The command runs as you, and gets your signals. Unless you are root, the disk needs sudo -n. The exit status is that of the command, or 125
@@ -88,7 +86,7 @@ func jobExitCode(args []string, err error) (code int, silent bool) {
 		return int(status), err.Error() == status.Error()
 	}
 
-	isJob := len(args) > 0 && (args[0] == "run" || args[0] == "job-disk")
+	isJob := len(args) > 0 && (args[0] == "run" || args[0] == job.HolderCommand)
 	if err != nil && isJob {
 		return int(job.Failed), false
 	}
@@ -119,6 +117,10 @@ func (c *runCmd) Validate() error {
 		return errors.New("--size, --pool, --fresh, --keep and --with need --save or --try-save")
 	case c.Fresh && c.Volume.name != "":
 		return errors.New("--fresh begins without an image: omit @" + c.Volume.name)
+	case c.FreshAt != 0 && !c.TrySave:
+		return errors.New("--fresh-at needs --try-save")
+	case c.FreshAt != 0 && c.Volume.name != "":
+		return errors.New("--fresh-at applies to the newest image: omit @" + c.Volume.name)
 	case c.Keep != nil && *c.Keep < 1:
 		return errors.New("--keep must be at least 1")
 	case c.Background != (c.ExpiresIn != 0):
@@ -133,28 +135,42 @@ func (c *runCmd) Validate() error {
 	return disk.CheckFileSystem(cmp.Or(c.FS, "none"))
 }
 
-func (c *runCmd) Run(a *access, rest jobCommand) error {
+// worksWithoutLeader leaves all requests to the holder, which can do without the cluster.
+func (*runCmd) worksWithoutLeader() {}
+
+func (c *runCmd) Run(ctx context.Context, a *access, k *kong.Context, rest jobCommand) error {
 	command := append(c.Command, rest...)
 	switch {
 	case c.Background && len(command) > 0:
 		return usage("localsnap run", "--background takes no command")
 	case !c.Background && len(command) == 0:
 		return usage("localsnap run", "name a command after --, or use --background")
-	case a.noServer != nil:
+	case a.noServer != nil && !c.TrySave:
 		return a.noServer
+	}
+
+	for _, mistake := range c.likelyMistakes(k, rest) {
+		a.warn(mistake)
 	}
 
 	spec, err := c.spec()
 	if err != nil {
 		return a.diskError(err)
 	}
-	usesNoDriver := c.Fuse || c.Mount == ""
-	j := job.Job{Spec: spec, Stderr: a.err, Holder: c.subcommand(a, "job-disk", fmt.Sprint("--fuse=", usesNoDriver))}
-	if !c.Background {
-		return a.jobError(j.Run(command, callerEnvironment()))
+	if a.noServer != nil {
+		spec.NoCluster = withTokenHint(a.noServer).Error()
 	}
 
-	kind, err := j.Leave()
+	usesNoDriver := c.Fuse || c.Mount == ""
+	j := job.Job{Spec: spec, Stderr: a.err, Warn: a.warn, Holder: c.subcommand(a, job.HolderCommand, fmt.Sprint("--fuse=", usesNoDriver))}
+	if !c.Background {
+		err := j.Run(ctx, command, callerEnvironment())
+		j.DieIfInterrupted(err)
+		return a.jobError(err)
+	}
+
+	kind, err := j.Leave(ctx)
+	j.DieIfInterrupted(err)
 	if err != nil {
 		return a.jobError(err)
 	}
@@ -170,9 +186,9 @@ func (c *runCmd) Run(a *access, rest jobCommand) error {
 
 func (c *runCmd) spec() (job.Spec, error) {
 	spec := job.Spec{
-		Volume: c.Volume.file, Image: c.Volume.name, Mount: absolutePath(c.Mount), Socket: absolutePath(c.NBDSocket),
+		Volume: c.Volume.file, Image: c.Volume.name, Mount: absolutePath(job.ResolveDots(c.Mount)), Socket: absolutePath(job.ResolveDots(c.NBDSocket)),
 		Patience: c.Patience, ExpiresIn: c.ExpiresIn, Saving: c.saving(),
-		Draft: job.DraftSpec{Fresh: c.Fresh, Bytes: uint64(c.Size) << 30, Pool: c.Pool, With: c.With, FileSystem: c.FS, Wait: c.Wait},
+		Draft: job.DraftSpec{Fresh: c.Fresh, FreshAt: int(c.FreshAt), Bytes: uint64(c.Size) << 30, Pool: c.Pool, With: c.With, FileSystem: c.FS, Wait: c.Wait},
 	}
 	if c.Keep != nil {
 		spec.Draft.Keep = *c.Keep
@@ -192,64 +208,4 @@ func (a *access) jobError(err error) error {
 		return err
 	}
 	return a.diskError(err)
-}
-
-// callerEnvironment returns the environment with which this process was started.
-func callerEnvironment() []string {
-	if token := takeTokenVariable(); token != "" {
-		return append(os.Environ(), tokenVariable+"="+token)
-	}
-	return os.Environ()
-}
-
-// subcommand returns a command that has the same disks, and the same access to the cluster, even under sudo.
-func (d disks) subcommand(a *access, command string, args ...string) job.Subcommand {
-	env := slices.DeleteFunc(callerEnvironment(), func(variable string) bool {
-		name, _, _ := strings.Cut(strings.ToUpper(variable), "=")
-		return !strings.HasPrefix(name, "LOCALSNAP_") && !strings.HasPrefix(name, "SSL_CERT_") && !strings.HasSuffix(name, "_PROXY")
-	})
-	env = append(env, "LOCALSNAP_DISKS="+absolutePath(d.State), "LOCALSNAP_KEYS="+absolutePath(d.Keys))
-	if d.Gateway != "" {
-		env = append(env, "LOCALSNAP_GATEWAY="+string(d.Gateway))
-	}
-
-	if a.api != nil && a.noServer == nil { // root would find other defaults than the user
-		token, tokenFile := a.api.Token, ""
-		if isRegularFile(a.TokenFile) {
-			token, tokenFile = "", absolutePath(a.TokenFile)
-		}
-		env = append(env, "LOCALSNAP_SERVERS="+strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET="+absolutePath(a.Socket),
-			"LOCALSNAP_TLS="+absolutePath(a.TLS), "LOCALSNAP_USER="+a.User, tokenVariable+"="+token, tokenFileVariable+"="+tokenFile)
-	}
-	return job.Subcommand{Args: append([]string{command, "--timeout=" + a.Timeout.String()}, args...), Env: env}
-}
-
-// jobDiskCmd is the holder of package job.
-type jobDiskCmd struct {
-	access `embed:""`
-	disks  `embed:""`
-
-	Fuse bool `help:"Use nbdfuse and a loop device."`
-}
-
-func (c *jobDiskCmd) Run(ctx context.Context, a *access) error {
-	a.command = "run"
-	m, fuse, err := c.routedMachine(ctx, a, c.Fuse)
-	if err != nil {
-		return err
-	}
-	if !fuse && m.Remote == nil && onlyFuseWorks(ctx) {
-		fuse = true
-	}
-
-	holder := job.Holder{
-		Machine: m, Disks: m, Fuse: fuse,
-		Attached: func() error { return ensureWatcher(m, a, fuse) },
-		Note:     func(text string) { fmt.Fprintln(a.err, "localsnap:", plain(text)) },
-		Saved:    func(image client.Snapshot) { fmt.Fprintln(a.err, "localsnap:", plain(saveText(image))) },
-	}
-	if err := holder.Run(os.Stdin, a.out); err != nil {
-		return a.diskError(err)
-	}
-	return nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/identity"
 )
 
@@ -28,6 +29,34 @@ var takeTokenVariable = sync.OnceValue(func() string {
 	defer os.Unsetenv(tokenVariable)
 	return os.Getenv(tokenVariable)
 })
+
+// tokenVariableIsSet tells an empty LOCALSNAP_TOKEN from a missing one.
+var _, tokenVariableIsSet = os.LookupEnv(tokenVariable)
+
+// checkTokenVariable refuses a token that HTTP cannot carry. Each attempt would fail until the timeout.
+func (c credentials) checkTokenVariable() error {
+	if strings.ContainsAny(strings.TrimSpace(c.variableToken), "\r\n") {
+		return fmt.Errorf("%s has several lines: store the token without a line break", tokenVariable)
+	}
+	return nil
+}
+
+// withTokenHint adds the likely cause to an error that an odd value of LOCALSNAP_TOKEN explains.
+func withTokenHint(err error) error {
+	if !tokenVariableIsSet || os.Getenv(tokenFileVariable) != "" {
+		return err
+	}
+
+	refused := client.Refused(err, client.InvalidUser) && !namesWrongOwner(err) || errors.Is(err, errNeedsToken)
+	token := strings.TrimSpace(takeTokenVariable())
+	switch {
+	case token == "" && (refused || errors.Is(err, errUnreachable)):
+		return fmt.Errorf("%w; %s is set but empty, as it is when a CI system withholds a secret", err, tokenVariable)
+	case refused && strings.ContainsAny(token, `"'<> `):
+		return fmt.Errorf("%w; %s has quotes, brackets or spaces: store only the token itself", err, tokenVariable)
+	}
+	return err
+}
 
 // useTokenVariable selects the token in LOCALSNAP_TOKEN, unless the command line has --token-file.
 func (c *credentials) useTokenVariable(k *kong.Context) error {

@@ -45,6 +45,9 @@ func (s Spec) lifetime() uint64 {
 type claim struct {
 	client.Reservation
 	name string // unique; of the disk, and of a private copy
+
+	image    client.Snapshot // with which the disk begins, as far as that is known
+	prunable int             // see SavePlan
 }
 
 func (c claim) kind() Kind {
@@ -61,7 +64,7 @@ func pathOfCopy(name string) string { return "/" + name }
 
 // call sends one request. It does not abort that when ctx ends, because only the reply tells what there is to undo.
 func call[Request, Reply any](ctx context.Context, h *Holder, do func(context.Context, Request) (Reply, error), request Request) (Reply, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.Machine.Timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.limit.shorten(h.Machine.Timeout))
 	defer cancel()
 	return do(ctx, request)
 }
@@ -95,8 +98,11 @@ func (h *Holder) claimCopy(ctx context.Context, name string) (c claim, err error
 	})
 	if err != nil {
 		_ = tell(ctx, h, api.DeleteFile, client.DeleteFileRequest{User: user, File: path, ID: created.ID, Permanent: true}) // it expires too
+		return c, err
 	}
-	return c, err
+
+	h.identifyCopy(ctx, &c, created.UUID)
+	return c, nil
 }
 
 // claimDraft begins a draft. It waits while another job has one, if the job must save.
@@ -108,20 +114,24 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 	}
 	c.name = name
 	request := client.BeginDraftRequest{
-		User: h.Machine.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, Purpose: purpose, ExpiresIn: spec.lifetime(),
-		Fresh: spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,
+		User: h.Machine.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, ExpiresIn: spec.lifetime(),
+		Purpose: strings.TrimSpace(purpose + " " + spec.Draft.URL),
+		Fresh:   spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,
 	}
 
 	limit := spec.Draft.Wait
 	if spec.Saving == TrySave {
-		limit = fenceWait
+		limit = h.limit.shorten(2*fenceWait) / 2 // the other half is for a private copy
 	}
 	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 
 	delays := backoff.Delays{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 	for announced := false; ; {
-		c.Reservation, err = call(ctx, h, h.Machine.API.BeginDraft, request)
+		c.Reservation, err = h.beginDraft(ctx, request)
+		if err == nil {
+			h.identifyDraft(ctx, &c)
+		}
 		if !client.Refused(err, client.Occupied) {
 			return c, err
 		}
@@ -133,7 +143,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 			announced = true
 		}
 		if sleep.For(waiting, delays.Next()) != nil {
-			return c, errors.Join(context.Cause(ctx), fmt.Errorf("got no draft within %v: %w", limit, err))
+			return c, errors.Join(context.Cause(ctx), fmt.Errorf("got no draft within %v: %w", limit.Round(time.Millisecond), err))
 		}
 	}
 }
@@ -173,7 +183,10 @@ func (h *Holder) renew(ctx context.Context, c claim) {
 
 // release ends a claim. The cluster then discards a draft, or deletes a private copy.
 func (h *Holder) release(ctx context.Context, c claim) {
-	if err := tell(ctx, h, h.Machine.API.DeleteReservation, client.DeleteReservationRequest{User: h.Machine.User, UUID: c.UUID}); err != nil {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.Machine.Timeout)
+	defer cancel()
+
+	if err := h.Machine.API.DeleteReservation(ctx, client.DeleteReservationRequest{User: h.Machine.User, UUID: c.UUID}); err != nil {
 		h.Note(fmt.Sprintf("the %s of %s stays until it expires: %v", c.kind(), h.spec.Volume, err))
 	}
 }

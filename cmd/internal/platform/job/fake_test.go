@@ -1,11 +1,14 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 	"sync"
 	"time"
@@ -27,13 +30,19 @@ type fakeWorld struct {
 	empty      bool // Attach formats the disk
 	occupied   bool // another disk has the directory
 	otherDraft bool // another job has the draft
+	encrypted  bool
+	images     int                        // the number of saved images
+	owner      string                     // of the images, unless that is the job's user
+	tree       map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
 
-	mu       sync.Mutex
-	faults   faults
-	steps    []string
-	requests map[string]url.Values // the latest of each action
-	notes    []string
-	wish     disk.Wish
+	mu           sync.Mutex
+	faults       faults
+	steps        []string
+	requests     map[string]url.Values // the latest of each action
+	notes        []string              // without the announcement
+	announcement string
+	wish         disk.Wish
+	saveOptions  disk.SaveOptions
 
 	claimed, attached bool
 }
@@ -44,7 +53,10 @@ func (w *fakeWorld) holder(spec Spec) *Holder {
 	return &Holder{
 		Machine: &disk.Machine{API: api, User: "ci", Timeout: 30 * time.Second}, Disks: w, spec: spec,
 		Attached: func() error { return w.step("Attached") },
+		Connect:  func(ctx context.Context) (bool, error) { return false, w.slowStep(ctx, "Connect") },
 		Note:     w.note,
+		Warn:     func(text string) { w.note("warning: " + text) },
+		Explain:  error.Error,
 		Saved:    func(image client.Snapshot) { w.note("saved " + image.Name) },
 	}
 }
@@ -52,6 +64,10 @@ func (w *fakeWorld) holder(spec Spec) *Holder {
 func (w *fakeWorld) note(text string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if strings.HasPrefix(text, "this job gets a") {
+		w.announcement += text
+		return
+	}
 	w.notes = append(w.notes, text)
 }
 
@@ -76,42 +92,89 @@ func (w *fakeWorld) story() string {
 	return strings.Join(w.steps, " ")
 }
 
+// errHangs makes a step wait until its context ends.
+var errHangs = errors.New("hangs")
+
+func (w *fakeWorld) slowStep(ctx context.Context, name string) error {
+	err := w.step(name)
+	if err == errHangs {
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// fakeReply has the fields of all actions.
+type fakeReply struct {
+	client.ReservationReply
+	Format    uint64
+	FileInfos []client.FileInfo
+	Snapshots []client.Snapshot
+	TaskInfos []client.TaskInfo
+}
+
 func (w *fakeWorld) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	action := r.FormValue("Action")
-	var reply struct {
-		client.ReservationReply
-		Format    uint64
-		FileInfos []client.FileInfo
-	}
-	reply.Message, reply.Format = "fake", 14
-	defer func() { json.NewEncoder(out).Encode(reply) }()
-	if action == "GetCaller" {
-		return
-	}
+	reply := &fakeReply{Format: 14}
+	reply.Message = "fake"
+	defer json.NewEncoder(out).Encode(reply)
 
-	if err := w.step(action); err != nil {
-		reply.Code, reply.Detail = client.InvalidStatus, err.Error()
-		if refused, ok := errors.AsType[*client.Error](err); ok {
-			reply.Code = refused.Code
+	if isStep := !strings.HasPrefix(action, "Get"); isStep {
+		if err := w.slowStep(r.Context(), action); err != nil {
+			reply.Code, reply.Detail = client.InvalidStatus, err.Error()
+			if refused, ok := errors.AsType[*client.Error](err); ok {
+				reply.Code = refused.Code
+			}
+			return
 		}
-		return
 	}
+	w.perform(action, r.Form, reply)
+}
 
+func (w *fakeWorld) perform(action string, form url.Values, reply *fakeReply) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.requests == nil {
 		w.requests = map[string]url.Values{}
 	}
-	w.requests[action] = r.Form
-	reply.Reservation = client.Reservation{UUID: "claim", Draft: action == "BeginDraft"}
+	w.requests[action] = form
+
+	file := form.Get("File")
+	_, hasParent := w.tree[path.Dir(file)]
+	if creates := action == "BeginDraft" || action == "CreateDir"; creates && w.tree != nil && !hasParent {
+		reply.Code = client.NotExist
+		return
+	}
+
+	reply.Reservation = client.Reservation{UUID: "claim", Draft: action == "BeginDraft", Encrypted: w.encrypted}
 	switch action {
 	case "BeginDraft", "Clone":
 		w.claimed = true
+		if w.images > 0 && form.Get("Fresh") != "true" {
+			reply.Base = "v0"
+		}
 	case "DeleteReservation", "DeleteFile":
 		w.claimed = false
+	case "CreateDir":
+		w.tree[file] = client.FileInfo{File: file, User: form.Get("User"), Type: client.Directory}
+	case "GetCloneTasks":
+		reply.TaskInfos = []client.TaskInfo{{Src: "image"}}
+	case "GetFileSnapshotInfo":
+		for i := range w.images {
+			reply.Snapshots = append(reply.Snapshots, client.Snapshot{
+				Name: fmt.Sprint("v", i), User: cmp.Or(w.owner, "ci"), Time: uint64(time.Now().Add(-3 * time.Hour).UnixMicro()),
+				Status: client.SnapshotDone, Saved: true, Encrypted: w.encrypted,
+			})
+		}
 	case "ListFile":
-		if w.otherDraft {
+		entry, exists := w.tree[file]
+		switch {
+		case w.otherDraft:
 			reply.FileInfos = []client.FileInfo{{Image: &client.ImageVolume{Draft: &client.Reservation{Machine: "runner7"}}}}
+		case exists:
+			reply.FileInfos = []client.FileInfo{entry}
+		default:
+			reply.Code = client.NotExist
 		}
 	}
 }
@@ -130,20 +193,16 @@ func (w *fakeWorld) DiskAt(string) (disk.Disk, error) {
 	return disk.Disk{}, disk.ErrNotAttached
 }
 
-// errHangs makes Attach wait until its context ends.
-var errHangs = errors.New("hangs")
-
 func (w *fakeWorld) Attach(ctx context.Context, wish disk.Wish) (disk.Disk, error) {
-	err := w.step("Attach")
-	if err == errHangs {
-		<-ctx.Done()
-		err = context.Cause(ctx)
-	}
+	err := w.slowStep(ctx, "Attach")
 	w.wish, w.attached = wish, err == nil
 	return disk.Disk{Formatted: w.empty}, err
 }
 
-func (w *fakeWorld) Save(context.Context, string) (client.Snapshot, error) {
+func (w *fakeWorld) SaveWith(_ context.Context, _ string, options disk.SaveOptions) (client.Snapshot, error) {
+	w.mu.Lock()
+	w.saveOptions, w.images = options, min(w.images+1, defaultKeep)
+	w.mu.Unlock()
 	return client.Snapshot{Name: "new"}, w.remove("Save")
 }
 

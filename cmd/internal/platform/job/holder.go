@@ -2,19 +2,16 @@ package job
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -32,9 +29,6 @@ const (
 	keepDisk    verdict = "keep" // for a background job
 )
 
-// setupTime is how long the holder may take to format and mount a disk, beyond an outage.
-const setupTime = 10 * time.Minute
-
 var errAborted = errors.New("the job was aborted")
 
 // Disks is the part of disk.Machine that gives a job its device and its mount. Tests use a fake.
@@ -48,26 +42,32 @@ type Disks interface {
 	Mount(ctx context.Context, name, dir string, options ...string) error
 	Supervise(ctx context.Context, name string)
 
-	Save(ctx context.Context, name string) (client.Snapshot, error)
+	SaveWith(ctx context.Context, name string, o disk.SaveOptions) (client.Snapshot, error)
 	Disconnect(ctx context.Context, name string) error
 	Detach(ctx context.Context, name string, force bool) error
 }
 
 // A Holder is the side of a job that has its disk.
 type Holder struct {
-	// Machine has the cluster's client, the user, a timeout and the route to the data.
+	// Machine has a timeout. Connect gives it the cluster's client, the user and the route to the data.
 	Machine *disk.Machine
 	Disks   Disks // not used with Spec.Socket
-	Fuse    bool  // see disk.Wish
+	// Connect also reports whether the disk uses FUSE.
+	Connect func(context.Context) (fuse bool, err error)
 	// Attached is called when a disk has got its device.
 	Attached func() error
-	// Note shows a message to the user.
-	Note func(string)
+	// Note and Warn show a message to the user.
+	Note, Warn func(string)
+	// Explain returns the text of an error for such a message.
+	Explain func(error) string
 	// Saved shows a new image to the user.
 	Saved func(client.Snapshot)
 
-	spec   Spec
-	ending atomic.Bool // the holder itself is ending the claim
+	spec      Spec
+	fuse      bool
+	limit     setupLimit
+	encrypted bool        // the cluster has granted an encrypted disk
+	ending    atomic.Bool // the holder itself is ending the claim
 }
 
 // Run serves one job. It ignores signals, because it has to outlive the job.
@@ -101,42 +101,113 @@ func (h *Holder) Run(input io.Reader, output io.Writer) error {
 		}
 	}
 
-	if h.spec.Socket != "" {
-		return h.serve(ctx, await)
+	if h.spec.Mount != "" {
+		return h.mount(ctx, await)
 	}
-	return h.mount(ctx, await)
+
+	err = h.connect(ctx)
+	switch {
+	case h.spec.Socket == "": // an empty Spec only removes what dead jobs have left
+		return h.removeRemains(ctx)
+	case err != nil:
+		return err
+	}
+	return h.serve(ctx, await)
+}
+
+// connect prepares the access to the cluster. After an error, each request fails at once.
+func (h *Holder) connect(ctx context.Context) (err error) {
+	if h.spec.NoCluster == "" {
+		h.fuse, err = h.Connect(ctx)
+	} else {
+		err = errors.New(h.spec.NoCluster)
+	}
+
+	if err != nil {
+		h.Machine.API = client.New()
+	}
+	return err
 }
 
 // An awaitVerdict tells run that the disk is ready, and returns when the job has ended.
 type awaitVerdict func(Kind) verdict
 
-// mount serves a job that has a directory. For an empty Spec, it only removes the disks of dead jobs.
+// mount serves a job that has a directory.
 func (h *Holder) mount(ctx context.Context, await awaitVerdict) error {
-	err := h.Disks.RemoveOrphans(ctx)
-	err = errors.Join(err, intents.endAbandoned(ctx, h))
-	if h.spec.Mount == "" {
-		return err
-	}
+	setup := h.limitSetup(ctx)
+	held, err := holdDirectory(ctx, h.spec.Mount)
 	if err != nil {
-		h.Note(fmt.Sprint("cannot remove the disk of an earlier job: ", err))
+		return cmp.Or(checkVacant(h.Disks, h.spec.Mount), err) // the first can name the other job's volume
 	}
+	defer held.release()
 
-	if err := h.Disks.RemoveEnded(ctx, "", h.spec.Mount); err != nil {
-		return err
-	}
-	if err := checkVacant(h.Disks, h.spec.Mount); err != nil {
-		return err
-	}
-
-	d, err := h.chooseDisk(ctx)
+	d, err := h.prepare(setup)
 	if err != nil {
 		return err
 	}
 	if d == nil {
-		return h.mark(await(NoDisk))
+		return h.leave(await(NoDisk), held, backgroundTerms{HeldUntil: sinceBoot() + h.spec.ExpiresIn})
 	}
 	defer d.stopTending()
-	return h.finish(ctx, d, await(d.kind()))
+
+	h.announce(d.claim, d.noDraft)
+	measure(h.spec.Mount).warnIfFull(h.spec.Volume, h.Warn)
+	return h.finish(ctx, d, held, await(d.kind()))
+}
+
+// prepare mounts the best disk that the job can get. It returns nil if a job with TrySave has to do without one.
+func (h *Holder) prepare(ctx context.Context) (*mountedDisk, error) {
+	noCluster := h.connect(ctx)
+	if noCluster != nil && h.spec.Saving != TrySave {
+		return nil, noCluster
+	}
+	if err := h.clearDirectory(ctx); err != nil {
+		return nil, err
+	}
+
+	switch h.spec.Saving {
+	case Discard:
+		return h.mountClaim(ctx, h.claimCopy)
+	case Save:
+		return h.mountClaim(ctx, h.claimDraft)
+	}
+
+	if err := h.spec.makePlainDirectory(); err != nil {
+		return nil, err
+	}
+	if noCluster != nil {
+		return nil, h.fallBack(ctx, noCluster)
+	}
+
+	d, err := h.tryDisks(ctx)
+	if tooLate := d != nil && !h.limit.lift(); tooLate {
+		<-ctx.Done()
+		return nil, h.fallBack(ctx, errors.Join(context.Cause(ctx), h.abandon(ctx, d)))
+	}
+	return d, err
+}
+
+// clearDirectory removes the disks of jobs that have ended, and fails if another disk has the job's directory.
+func (h *Holder) clearDirectory(ctx context.Context) error {
+	if h.limit.reached() { // a dead disk must go even then, or it would fail the job
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), h.limit.cleanup)
+		defer cancel()
+	}
+
+	if err := h.removeRemains(ctx); err != nil {
+		h.Note(fmt.Sprint("cannot remove the disk of an earlier job: ", err))
+	}
+	if err := h.Disks.RemoveEnded(ctx, "", h.spec.Mount); err != nil {
+		return err
+	}
+	return checkVacant(h.Disks, h.spec.Mount)
+}
+
+// removeRemains removes the holds, disks and claims of jobs that were killed.
+func (h *Holder) removeRemains(ctx context.Context) error {
+	removeEndedHolds()
+	return errors.Join(h.Disks.RemoveOrphans(ctx), intents.endAbandoned(ctx, h))
 }
 
 // checkVacant fails if another disk has the directory. The job must then neither wait for a draft, nor run without a disk.
@@ -151,122 +222,11 @@ func checkVacant(disks Disks, dir string) error {
 	return fmt.Errorf("the disk of %s is mounted at %s: use another directory, or run localsnap detach %s", d.Volume, dir, quote.Argument(d.Path()))
 }
 
-// chooseDisk mounts the best disk that the job can get. It returns nil if a job with TrySave has to do without one.
-func (h *Holder) chooseDisk(ctx context.Context) (*mountedDisk, error) {
-	if h.spec.Saving == Discard {
-		return h.mountClaim(ctx, h.claimCopy)
-	}
-
-	d, noDraft := h.mountClaim(ctx, h.claimDraft)
-	if noDraft == nil || h.spec.Saving == Save || ctx.Err() != nil {
-		return d, noDraft
-	}
-
-	d, err := h.mountClaim(ctx, h.claimCopy)
-	switch {
-	case err == nil:
-		h.Note(fmt.Sprint("this job gets a private copy, and saves nothing: ", noDraft))
-	case client.Refused(err, client.NotExist):
-		h.Note(fmt.Sprintf("this job gets no disk, because %s has no image for it, and saves nothing: %v", h.spec.Volume, noDraft))
-		err = nil
-	}
-	return d, err
-}
-
-// A mountedDisk is a claim with its disk.
-type mountedDisk struct {
-	claim
-	stopTending func()
-}
-
-// mountClaim gets a claim and mounts it. After an error, nothing of either is left.
-func (h *Holder) mountClaim(ctx context.Context, get func(ctx context.Context, name string) (claim, error)) (*mountedDisk, error) {
-	name := newName()
-	endIntent, err := intents.begin(h.intentOf(name))
-	if err != nil {
-		return nil, err
-	}
-	defer endIntent()
-
-	c, err := get(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-
-	ctx, giveUp := context.WithCancelCause(ctx)
-	d := &mountedDisk{claim: c, stopTending: h.tend(ctx, c)}
-	overdue := time.AfterFunc(h.spec.Patience+setupTime, func() { giveUp(errors.New("the disk was not ready in time")) })
-	defer overdue.Stop()
-
-	if err := h.attach(ctx, c); err != nil {
-		d.stopTending()
-		return nil, errors.Join(err, h.discard(ctx, c))
-	}
-	return d, nil
-}
-
-// tend renews a claim and supervises its relay until stop is called. If ctx ends before that, tend fails the disk's I/O,
-// on which the holder may be blocked.
-func (h *Holder) tend(ctx context.Context, c claim) (stop func()) {
-	tending, cancel := context.WithCancel(ctx)
-	var done sync.WaitGroup
-	if !h.spec.background() {
-		done.Go(func() { h.renew(tending, c) })
-	}
-	if h.spec.Mount != "" {
-		done.Go(func() {
-			h.Disks.Supervise(tending, c.name)
-			if ctx.Err() != nil {
-				_ = h.Disks.Disconnect(context.WithoutCancel(ctx), c.name) // discard repeats this
-			}
-		})
-	}
-	return func() { cancel(); done.Wait() }
-}
-
-func (h *Holder) attach(ctx context.Context, c claim) error {
-	spec := h.spec
-	wish := disk.Wish{
-		Volume: spec.Volume, Name: c.name, Reservation: c.UUID, Transient: !spec.background(),
-		Patience: spec.Patience, Key: string(spec.Key), Fuse: h.Fuse,
-	}
-	if c.Draft {
-		wish.FileSystem = spec.Draft.FileSystem
-	}
-
-	d, err := h.Disks.Attach(ctx, wish)
-	if err != nil {
-		return err
-	}
-	if err := h.Attached(); err != nil {
-		return err
-	}
-
-	// ext4 grows before the mount, and the other file systems only after it.
-	mayGrow := c.Draft && spec.Draft.Bytes != 0 && !d.Formatted
-	if mayGrow {
-		if err := h.Disks.Grow(ctx, c.name); err != nil {
-			return err
-		}
-	}
-	if err := h.Disks.Mount(ctx, c.name, spec.Mount, "nosuid", "nodev"); err != nil {
-		return err
-	}
-
-	switch {
-	case d.Formatted:
-		os.Remove(filepath.Join(spec.Mount, "lost+found")) // the user could not read it, and initdb wants an empty directory
-		return os.Chown(spec.Mount, spec.UID, spec.GID)
-	case mayGrow:
-		return h.Disks.Grow(ctx, c.name)
-	}
-	return nil
-}
-
 // finish carries out the verdict on a mounted disk.
-func (h *Holder) finish(ctx context.Context, d *mountedDisk, v verdict) error {
+func (h *Holder) finish(ctx context.Context, d *mountedDisk, held hold, v verdict) error {
+	plan := SavePlan{Volume: h.spec.Volume, Mount: h.spec.Mount, Saving: h.spec.Saving, Wait: h.spec.Draft.Wait, Prunable: d.prunable}
 	if v == keepDisk {
-		return h.mark(v)
+		return h.leave(v, held, backgroundTerms{Save: plan})
 	}
 
 	h.ending.Store(true)
@@ -274,33 +234,32 @@ func (h *Holder) finish(ctx context.Context, d *mountedDisk, v verdict) error {
 		return h.discard(ctx, d.claim)
 	}
 
-	image, err := h.Disks.Save(ctx, d.name)
+	image, err := plan.Save(ctx, h.Machine, h.Disks, d.name, h.Warn)
 	if err == nil {
 		h.Saved(image)
 		return nil
 	}
+
+	// A save that has failed half way has removed the disk, and has tried to end the claim.
+	leftover := h.Disks.Detach(context.WithoutCancel(ctx), d.name, true)
+	if errors.Is(leftover, disk.ErrNotAttached) {
+		leftover = nil
+	}
 	if errors.Is(err, disk.ErrInUse) || errors.Is(err, disk.ErrNotAttached) {
 		err = fmt.Errorf("cannot save %s: %w", h.spec.Volume, err)
 	}
-
-	err = errors.Join(err, h.discard(ctx, d.claim))
-	return h.spec.Saving.AfterFailedSave(err, h.Note)
+	return h.spec.Saving.AfterFailedSave(errors.Join(err, leftover), h.Warn)
 }
 
-// discard removes what is left of a claim and its disk.
-func (h *Holder) discard(ctx context.Context, c claim) error {
-	err := h.Disks.Detach(context.WithoutCancel(ctx), c.name, true)
-	if errors.Is(err, disk.ErrNotAttached) { // the disk may never have had a record
-		h.release(ctx, c)
-		return nil
-	}
-	return err
-}
-
-// mark records the kind of a background job for its detach.
-func (h *Holder) mark(v verdict) error {
+// leave records a background job for its detach, if the verdict is to keep it.
+func (h *Holder) leave(v verdict, held hold, terms backgroundTerms) error {
 	if v != keepDisk {
 		return nil
+	}
+
+	terms.Mark = markOf(h.spec.Mount)
+	if err := held.leave(terms); err != nil {
+		return err
 	}
 	return writeMark(h.spec.Mount, h.spec.Saving)
 }

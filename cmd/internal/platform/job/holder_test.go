@@ -2,8 +2,10 @@ package job
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,6 +16,7 @@ import (
 )
 
 func newSpec(t *testing.T, saving Saving) Spec {
+	t.Cleanup(func() { os.RemoveAll(string(intents)) })
 	return Spec{
 		Volume: "/cache", Mount: t.TempDir(), Patience: disk.DefaultPatience, Saving: saving, UID: os.Getuid(), GID: os.Getgid(),
 		Draft: DraftSpec{Bytes: 1 << 30, FileSystem: "ext4", Wait: 15 * time.Minute},
@@ -113,11 +116,11 @@ func TestOutcomesOfTheHolder(t *testing.T) {
 		},
 		"try beside a draft": {
 			saving: TrySave, world: &fakeWorld{otherDraft: true, faults: faults{"BeginDraft": occupied}},
-			verdict: saveDisk, kind: PrivateCopy, note: "a job on runner7 has the draft",
+			verdict: saveDisk, kind: PrivateCopy,
 		},
 		"try during a fence": {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": occupied}},
-			verdict: saveDisk, kind: PrivateCopy, note: "saves nothing", takes: fenceWait,
+			verdict: saveDisk, kind: PrivateCopy, takes: 14 * time.Second,
 		},
 		"try without an image": {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": missing, "Clone": missing}},
@@ -221,5 +224,86 @@ func TestRenewals(t *testing.T) {
 				t.Errorf("%d renewals, want %d", got, c.renewals)
 			}
 		})
+	}
+}
+
+func TestJobSaysWhichImageItGot(t *testing.T) {
+	const image = "/cache@v0, from 3 hours ago"
+	for want, c := range map[string]struct {
+		saving Saving
+		world  *fakeWorld
+	}{
+		"an empty draft of /cache, and can save it":          {Save, &fakeWorld{}},
+		"a draft of " + image + ", and can save it":          {Save, &fakeWorld{images: 2}},
+		"a private copy of /cache, and saves nothing":        {Discard, &fakeWorld{}},
+		"a private copy of " + image + ", and saves nothing": {TrySave, &fakeWorld{images: 1, owner: "db", faults: faults{"BeginDraft": refusal(client.InvalidUser)}}},
+		"a private copy of " + image + ", and saves nothing: a job on runner7 has the draft of /cache": {
+			TrySave, &fakeWorld{images: 1, otherDraft: true, faults: faults{"BeginDraft": refusal(client.Occupied)}},
+		},
+	} {
+		_, err := c.world.play(t, newSpec(t, c.saving), 0, discardDisk)
+		must(t, err)
+		if got := c.world.announcement; got != "this job gets "+want || len(c.world.notes) > 0 {
+			t.Errorf("the job says %q and %q, want %q", got, c.world.notes, want)
+		}
+	}
+}
+
+func TestSaveHasTheLimitsOfItsJob(t *testing.T) {
+	for saving, want := range map[Saving]disk.SaveOptions{
+		Save:    {CopyWait: 15 * time.Minute},
+		TrySave: {CopyWait: 30 * time.Second, StallLimit: 30 * time.Second},
+	} {
+		for _, v := range []verdict{saveDisk, keepDisk} {
+			w, spec := new(fakeWorld), newSpec(t, saving)
+			_, err := w.play(t, spec, 0, v)
+			must(t, err)
+			if v == keepDisk {
+				plan := PlanOf(disk.Disk{Volume: spec.Volume, Mount: spec.Mount}, saving)
+				_, err = plan.Save(t.Context(), w.holder(spec).Machine, w, "", w.note)
+				must(t, err)
+				Unmark(spec.Mount)
+			}
+
+			if w.saveOptions != want {
+				t.Errorf("%s, %s: the limits are %+v, want %+v", saving, v, w.saveOptions, want)
+			}
+		}
+	}
+}
+
+func TestSaveWarnsWhenItDeletesAHistory(t *testing.T) {
+	for _, c := range []struct {
+		images, keep int
+		warning      string
+	}{{3, 0, ""}, {4, 0, "has deleted 2 images"}, {30, 0, "has deleted 28 images"}, {30, 3, ""}} {
+		w, spec := &fakeWorld{images: c.images}, newSpec(t, Save)
+		spec.Draft.Keep = c.keep
+		_, err := w.play(t, spec, 0, saveDisk)
+		must(t, err)
+		checkText(t, fmt.Sprint(c), strings.TrimSuffix(strings.Join(w.notes, ""), "saved new"), c.warning)
+	}
+}
+
+func TestDirectoriesOfABranchAreCreated(t *testing.T) {
+	for name, c := range map[string]struct {
+		top     client.FileInfo // the entry /ci
+		bytes   uint64
+		created int
+		err     string
+	}{
+		"own directory":     {client.FileInfo{User: "ci", Type: client.Directory}, 1 << 30, 2, ""},
+		"foreign directory": {client.FileInfo{User: "db", Type: client.Directory}, 1 << 30, 0, "BeginDraft"},
+		"volume":            {client.FileInfo{User: "ci", File: "/ci"}, 1 << 30, 0, "/ci is a volume"},
+		"without --size":    {client.FileInfo{User: "ci", Type: client.Directory}, 0, 0, "BeginDraft"},
+	} {
+		w, spec := &fakeWorld{tree: map[string]client.FileInfo{"/ci": c.top}}, newSpec(t, Save)
+		spec.Volume, spec.Draft.Bytes = "/ci/cache/feature/login", c.bytes
+		_, err := w.play(t, spec, 0, saveDisk)
+
+		checkText(t, name, textOf(err), c.err)
+		if len(w.tree) != 1+c.created {
+			t.Errorf("%s: the entries are %v", name, slices.Sorted(maps.Keys(w.tree)))
+		}
 	}
 }

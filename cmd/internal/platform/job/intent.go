@@ -40,8 +40,9 @@ func (h *Holder) intentOf(name string) intent {
 	return intent{Servers: h.Machine.API.URLs(), User: h.Machine.User, Volume: h.spec.Volume, Name: name}
 }
 
-// begin stores an intent, and locks it until end is called.
-func (dir intentDir) begin(in intent) (end func(), err error) {
+// begin stores an intent, and locks it until end is called. Unless its claim is settled then, the intent stays for
+// the next job.
+func (dir intentDir) begin(in intent) (end func(settled bool), err error) {
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, err
 	}
@@ -52,8 +53,10 @@ func (dir intentDir) begin(in intent) (end func(), err error) {
 
 	// Other jobs take an unlocked file with content for abandoned. So it is locked before it is written, and is
 	// removed before it is unlocked.
-	end = func() {
-		os.Remove(f.Name())
+	end = func(settled bool) {
+		if settled {
+			os.Remove(f.Name())
+		}
 		f.Close()
 	}
 	err = flock.Try(f)
@@ -61,7 +64,7 @@ func (dir intentDir) begin(in intent) (end func(), err error) {
 		err = json.NewEncoder(f).Encode(in)
 	}
 	if err != nil {
-		end()
+		end(true)
 		return nil, err
 	}
 	return end, nil

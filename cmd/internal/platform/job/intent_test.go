@@ -53,7 +53,7 @@ func TestOnlyAbandonedCopiesAreRemoved(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(string(dir), "unwritten"), nil, 0o600))
 	end, err := dir.begin(h.intentOf("live"))
 	must(t, err)
-	defer end()
+	defer end(true)
 
 	must(t, dir.endAbandoned(ctx, h))
 
@@ -77,7 +77,7 @@ func TestEndedIntentIsNotAbandoned(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 
-	end()
+	end(true)
 	if lockAbandoned(f) {
 		t.Error("the intent of a running job counts as abandoned")
 	}

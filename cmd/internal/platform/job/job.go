@@ -16,17 +16,18 @@
 package job
 
 import (
-	"bufio"
-	"encoding/json"
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"os/signal"
-	"path/filepath"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // Saving says whether a job's result becomes the next image.
@@ -36,7 +37,7 @@ type Saving string
 const (
 	Discard Saving = ""
 	Save    Saving = "save"     // the job fails if it cannot save
-	TrySave Saving = "try-save" // the job runs without a draft if necessary
+	TrySave Saving = "try-save" // the job runs without a draft, or without any disk, if necessary
 )
 
 // AfterFailedSave returns the error of a job whose save has failed with err. A job with TrySave only warns.
@@ -64,6 +65,9 @@ type Spec struct {
 	Saving Saving
 	Draft  DraftSpec
 
+	// NoCluster, if set, is why run has found no way to the cluster.
+	NoCluster string
+
 	UID, GID int // own the top directory of a new file system
 }
 
@@ -75,7 +79,9 @@ type DraftSpec struct {
 	Keep       int
 	With       []string
 	FileSystem string        // for an empty draft
-	Wait       time.Duration // how long Save waits for another job's draft
+	Wait       time.Duration // how long Save waits for another job's draft, and for copies of its own mount
+	FreshAt    int           // the percentage of use above which TrySave does without the image; 0 for none
+	URL        string        // of the job in its CI system
 }
 
 func (s Spec) background() bool { return s.ExpiresIn != 0 }
@@ -117,71 +123,85 @@ type Job struct {
 	Spec
 	Holder Subcommand // runs [Holder.Run]
 	Stderr io.Writer
+	Warn   func(string)
 
-	holder  *holderProcess
-	signals chan os.Signal
+	holder     *holderProcess
+	signals    chan os.Signal
+	canceledBy syscall.Signal // 0 unless a signal has canceled the job
 }
 
-// Leave mounts the disk of a background job, and leaves it mounted.
-func (j *Job) Leave() (Kind, error) {
+// Leave mounts the disk of a background job, and leaves it mounted. ctx ends if a signal has preceded the call.
+func (j *Job) Leave(ctx context.Context) (Kind, error) {
 	defer j.catchSignals()()
-	kind, err := j.start()
+	kind, err := j.start(ctx)
 	if err != nil {
 		return kind, err
+	}
+
+	if here := j.coveredDirectory(); here != "" && kind != NoDisk {
+		j.Warn("the disk covers the working directory, so the calling shell does not see it until it runs cd " + quote.Argument(here))
 	}
 	return kind, j.end(keepDisk)
 }
 
 // Run runs a command with the disk, and then saves or discards that. The error is a [Status] if the command has failed.
-func (j *Job) Run(command, env []string) error {
+// ctx ends if a signal has preceded the call.
+func (j *Job) Run(ctx context.Context, command, env []string) error {
 	defer j.catchSignals()()
-	if _, err := j.start(); err != nil {
+	kind, err := j.start(ctx)
+	if err != nil {
 		return err
 	}
 
-	failure := j.supervise(command, env)
-	if errors.Is(failure, errHolderDied) {
-		return j.cleanUpAfter(failure)
+	ended := j.supervise(command, env, kind)
+	if errors.Is(ended.failure, errHolderDied) {
+		return j.cleanUpAfter(ended.failure)
 	}
 
-	verdict := discardDisk
-	if failure == nil && j.Saving != Discard {
-		verdict = saveDisk
+	verdict, unfinished := j.judge(ended, kind)
+	err = j.cleanUpAfter(j.end(verdict))
+	if errors.Is(err, killedBy(syscall.SIGINT)) {
+		return err
 	}
-	err := j.cleanUpAfter(j.end(verdict))
 
-	commandDecides := failure != nil || j.Saving == TrySave
+	commandDecides := ended.failure != nil || j.Saving == TrySave
 	if !commandDecides {
-		return err
+		return cmp.Or(unfinished, err)
 	}
-	if err != nil && !errors.As(err, new(Status)) {
-		fmt.Fprintln(j.Stderr, "warning:", err)
-	}
-	return failure
-}
-
-// passedSignals are the signals that the command gets.
-var passedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
-
-// notify is signal.Notify for passedSignals. It omits those that are ignored, as under nohup, so that the command ignores them too.
-func notify() chan os.Signal {
-	signals := make(chan os.Signal, len(passedSignals))
-	for _, s := range passedSignals {
-		if !signal.Ignored(s) {
-			signal.Notify(signals, s)
+	for _, problem := range []error{unfinished, err} {
+		if problem != nil && !errors.As(problem, new(Status)) {
+			j.Warn(problem.Error())
 		}
 	}
-	return signals
+	return ended.failure
 }
 
-func (j *Job) catchSignals() (stop func()) {
-	j.signals = notify()
-	return func() { signal.Stop(j.signals) }
+// judge decides what becomes of the disk. The error says why a draft holds unfinished work, whatever the command's status.
+func (j *Job) judge(ended ending, kind Kind) (verdict, error) {
+	for len(j.signals) > 0 { // a signal to the process group can end the command before this process has seen it
+		j.receive(<-j.signals)
+	}
+
+	switch {
+	case kind != Draft:
+		return discardDisk, nil
+	case j.canceledBy != 0:
+		return discardDisk, fmt.Errorf("%s was not saved, because %s has canceled the job", j.Volume, unix.SignalName(j.canceledBy))
+	case ended.failure != nil:
+		return discardDisk, nil
+	case !ended.orderly:
+		return discardDisk, fmt.Errorf("%s was not saved, because a process of the job had to be killed: stop it before the command ends", j.Volume)
+	}
+	return saveDisk, nil
 }
 
 // start starts the holder, and waits until the disk is ready. A signal aborts that.
-func (j *Job) start() (Kind, error) {
+func (j *Job) start(ctx context.Context) (Kind, error) {
+	if ctx.Err() != nil {
+		return "", errAborted
+	}
 	j.UID, j.GID = os.Getuid(), os.Getgid()
+	j.Draft.URL = urlOfJob(os.Getenv)
 	if j.Mount != "" {
 		_ = os.MkdirAll(j.Mount, 0o777) // so that it belongs to the user; otherwise the holder creates it
 	}
@@ -192,59 +212,61 @@ func (j *Job) start() (Kind, error) {
 	}
 	select {
 	case kind := <-j.holder.ready:
+		if kind != NoDisk && j.Mount != "" {
+			j.warnOfOwner()
+		}
 		return kind, nil
 	case <-j.holder.exited:
 		return "", j.cleanUpAfter(j.holder.result())
 	case s := <-j.signals:
 		j.holder.input.Close()
 		<-j.holder.exited
-		return "", killedBy(s.(syscall.Signal))
+		return "", killedBy(j.receive(s))
 	}
 }
 
 // supervise runs the command, and returns when it has no descendants left.
-func (j *Job) supervise(command, env []string) error {
-	reaper, err := startReaper(command, env, j.workingDirectory())
+func (j *Job) supervise(command, env []string, kind Kind) ending {
+	grace := gracePeriod
+	if kind == Draft {
+		grace = saveGracePeriod
+	}
+	reaper, err := startReaper(command, env, j.coveredDirectory(), grace)
 	if err != nil {
-		return err
+		return ending{failure: err}
 	}
 	defer reaper.abort()
 
 	for {
 		select {
 		case s := <-j.signals:
-			reaper.pass(s.(syscall.Signal))
+			reaper.pass(j.receive(s))
 		case <-j.holder.exited: // nothing renews the disk any more
 			reaper.abort()
 			<-reaper.result
-			return errHolderDied
-		case err := <-reaper.result:
-			return err
+			return ending{failure: errHolderDied}
+		case ended := <-reaper.result:
+			return ended
 		}
 	}
 }
 
-// workingDirectory returns the command's directory if the mount has covered that of this process, or else "".
-func (j *Job) workingDirectory() string {
-	here, err := os.Getwd()
-	if err != nil || j.Mount == "" {
-		return ""
-	}
-	if below, err := filepath.Rel(j.Mount, here); err != nil || !filepath.IsLocal(below) {
-		return ""
-	}
-	return here
-}
-
-// end tells the holder what becomes of the disk, and waits for it. A signal aborts a save.
+// end tells the holder what becomes of the disk, and waits for it. A cancellation aborts a save.
 func (j *Job) end(v verdict) error {
 	fmt.Fprintln(j.holder.input, v) // the result shows whether the holder has died
-	for {
+	for interrupted := false; ; {
 		select {
 		case <-j.holder.exited:
-			return j.holder.result()
-		case <-j.signals:
-			j.holder.input.Close()
+			err := j.holder.result()
+			if interrupted && !errors.Is(err, errHolderDied) {
+				return killedBy(syscall.SIGINT)
+			}
+			return err
+		case s := <-j.signals:
+			if cancels(j.receive(s)) {
+				j.holder.input.Close()
+			}
+			interrupted = interrupted || s == syscall.SIGINT
 		}
 	}
 }
@@ -272,58 +294,4 @@ func (j *Job) removeOrphan() error {
 		return errors.New("its disk stays until the next job removes it")
 	}
 	return nil
-}
-
-var errHolderDied = errors.New("the process that holds the job's disk was killed")
-
-// holderProcess is the handle on a holder.
-type holderProcess struct {
-	cmd    *exec.Cmd
-	input  io.WriteCloser
-	ready  chan Kind
-	exited chan struct{}
-}
-
-func (j *Job) startHolder(spec Spec) (*holderProcess, error) {
-	cmd, input, err := j.Holder.command(spec.Socket == "")
-	if err != nil {
-		return nil, err
-	}
-	cmd.Stderr = j.Stderr
-	output, err := cmd.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	if err := j.Holder.start(cmd, input); err != nil {
-		return nil, err
-	}
-
-	h := &holderProcess{cmd: cmd, input: input, ready: make(chan Kind, 1), exited: make(chan struct{})}
-	_ = json.NewEncoder(input).Encode(spec) // the result shows whether the holder has died
-	go h.follow(output)
-	return h, nil
-}
-
-// follow ends with the holder.
-func (h *holderProcess) follow(output io.Reader) {
-	defer close(h.exited)
-	if lines := bufio.NewScanner(output); lines.Scan() {
-		h.ready <- Kind(lines.Text())
-	}
-	_ = h.cmd.Wait() // result reads the state
-}
-
-// result returns the outcome of a holder that has exited. It has printed its own error.
-func (h *holderProcess) result() error {
-	switch status := statusOf(h.cmd.ProcessState.Sys().(syscall.WaitStatus)); {
-	case status == 0:
-		return nil
-	case status == Failed:
-		return Failed
-	case status < Failed && usesSudo(h.cmd):
-		return errNoSudo
-	case status < Failed:
-		return Failed
-	}
-	return errHolderDied
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -20,10 +21,11 @@ import (
 // TestMain also plays the processes of a job. Only the holder's disks and its cluster are fakes.
 func TestMain(m *testing.M) {
 	Main()
+	fill(0, 0)
 	if len(os.Args) > 1 && os.Args[1] == "run" {
 		exitWith(playRun(Saving(os.Args[2]), os.Args[3:]))
 	}
-	if len(os.Args) > 1 && os.Args[1] == "holder" {
+	if len(os.Args) > 1 && os.Args[1] == HolderCommand {
 		exitWith(playHolder())
 	}
 
@@ -52,14 +54,22 @@ func playRun(saving Saving, command []string) error {
 	dir := os.Getenv("DIR")
 	j := Job{
 		Spec:   Spec{Volume: "/cache", Mount: dir + "/mount", Patience: time.Minute, Saving: saving},
-		Holder: Subcommand{Args: []string{"holder"}, Env: []string{"STATE=" + dir, "FAILING=" + os.Getenv("FAULT")}},
+		Holder: Subcommand{Args: []string{HolderCommand}, Env: []string{"STATE=" + dir, "FAILING=" + os.Getenv("FAULT")}},
 		Stderr: os.Stderr,
+		Warn:   func(text string) { fmt.Fprintln(os.Stderr, "warning:", text) },
 	}
+	inheritedVariables = append(inheritedVariables, "GOCOVERDIR", "GORACE", "MUTATE_ACTIVE", "MUTATE_TRACE")
+	if grace, err := time.ParseDuration(os.Getenv("GRACE")); err == nil {
+		saveGracePeriod = grace
+	}
+
 	if len(command) == 0 {
-		_, err := j.Leave()
+		_, err := j.Leave(context.Background())
 		return err
 	}
-	return j.Run(command, append(os.Environ(), fmt.Sprint("RUN=", os.Getpid())))
+	err := j.Run(context.Background(), command, append(os.Environ(), fmt.Sprint("RUN=", os.Getpid())))
+	j.DieIfInterrupted(err)
+	return err
 }
 
 // playHolder is the holder. It prints its last step.
@@ -88,11 +98,12 @@ func runJob(t *testing.T, dir string, saving Saving, fault string, command ...st
 
 	var output bytes.Buffer
 	cmd := exec.CommandContext(ctx, self, append([]string{"run", string(saving)}, command...)...)
-	cmd.Env = append(os.Environ(), "DIR="+dir, "FAULT="+fault, "PATH="+dir+":"+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "DIR="+dir, "GORACE=atexit_sleep_ms=0", "FAULT="+fault, "PATH="+dir+":"+os.Getenv("PATH"))
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, &output, &output, 30*time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	must(t, cmd.Start())
 	_ = cmd.Wait() // the status has the result
+	fmt.Fprintln(&output, cmd.ProcessState)
 	return statusOf(cmd.ProcessState.Sys().(syscall.WaitStatus)), output.String()
 }
 
@@ -137,5 +148,93 @@ func TestProcessesOfAJob(t *testing.T) {
 				polltest.Await(t, "the daemon to end", func() bool { return syscall.Kill(pid, 0) != nil })
 			}
 		})
+	}
+}
+
+// checkJob runs a script as a job, whose output must have some parts.
+func checkJob(t *testing.T, saving Saving, script string, want Status, parts ...string) {
+	t.Helper()
+	status, output := runJob(t, t.TempDir(), saving, "", shell(script)...)
+	if status != want {
+		t.Errorf("%s: status %d, want %d:\n%s", script, status, want, output)
+	}
+	for _, part := range parts {
+		checkText(t, script, output, part)
+	}
+}
+
+// deliverSignals keeps jobs from inheriting the signals that a shell ignores for its background commands.
+func deliverSignals(t *testing.T) {
+	caught := make(chan os.Signal, 1)
+	signal.Notify(caught, syscall.SIGHUP, syscall.SIGINT)
+	t.Cleanup(func() { signal.Stop(caught) })
+}
+
+func TestCanceledJobIsNotSaved(t *testing.T) {
+	deliverSignals(t)
+	for _, name := range []string{"HUP", "INT", "QUIT", "TERM"} {
+		for _, target := range []string{"$RUN", "0"} { // 0 is the process group
+			script := fmt.Sprintf("sleep 600 & trap 'exit 0' %s; kill -%[1]s %s; wait", name, target)
+			checkJob(t, Save, script, Failed, "SIG"+name+" has canceled", "last step: Detach")
+			checkJob(t, TrySave, script, 0, "warning: /cache was not saved", "last step: Detach")
+		}
+	}
+	checkJob(t, Save, "sleep 600 & trap 'exit 0' USR2; kill -USR2 $RUN; wait", 0, "last step: Save")
+}
+
+// daemonWith returns a script that leaves a process behind, which runs onTerm at SIGTERM.
+func daemonWith(onTerm string) string {
+	return `mkfifo ready; (trap '` + onTerm + `' TERM; echo >ready; while :; do sleep 0.1; done) & read line <ready`
+}
+
+func TestSaveWaitsForADaemon(t *testing.T) {
+	t.Parallel()
+	checkJob(t, Save, daemonWith("sleep 6; echo flushed; exit"), 0, "waiting up to 2m0s for process", `("sh")`, "flushed\nlast step: Save")
+}
+
+func TestFailedJobDoesNotWaitForADaemon(t *testing.T) {
+	t.Parallel()
+	checkJob(t, Save, daemonWith("")+"; exit 3", 3, "killing process", "last step: Detach")
+}
+
+func TestKilledDaemonPreventsTheSave(t *testing.T) {
+	t.Setenv("GRACE", "300ms")
+	checkJob(t, Save, daemonWith(""), Failed, "killing process", "had to be killed", "last step: Detach")
+	checkJob(t, TrySave, daemonWith(""), 0, "had to be killed", "last step: Detach")
+}
+
+func TestSignalToTheGroupArrivesOnce(t *testing.T) {
+	// run passes signals on in order, so USR2 follows a second USR1.
+	const script = `trap 'n=$((n+1))' USR1; trap 'exit $n' USR2; kill -USR1 0; kill -USR2 $RUN; while :; do sleep 0.05; done`
+	checkJob(t, Discard, script, 1)
+}
+
+func TestInterruptedJobDiesFromTheSignal(t *testing.T) {
+	deliverSignals(t)
+	checkJob(t, Save, "kill -INT 0; sleep 600", 130, "last step: Detach", "signal: interrupt")
+	checkJob(t, Save, "exit 130", 130, "exit status 130")
+}
+
+func TestScriptNeedsNoInterpreterLine(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.WriteFile(dir+"/script", []byte("exit $1\n"), 0o700))
+	if status, output := runJob(t, dir, Discard, "", "./script", "9"); status != 9 {
+		t.Errorf("status %d:\n%s", status, output)
+	}
+}
+
+func TestHolderLacksTheVariablesOfTheJob(t *testing.T) {
+	t.Setenv("RUNNER_TRACKING_ID", "7")
+	checkJob(t, Discard, `test "$RUNNER_TRACKING_ID" && grep -c RUNNER_TRACKING_ID /proc/$(cat holder)/environ`, 1, "0\n")
+}
+
+func TestKilledJobSparesTheHolderOfANestedJob(t *testing.T) {
+	self, err := os.Executable()
+	must(t, err)
+	nested := fmt.Sprintf(`mkdir inner; DIR=$DIR/inner %q run save sh -c "kill -KILL $RUN; sleep 600"`, self)
+
+	_, output := runJob(t, t.TempDir(), Save, "", shell(nested)...)
+	if strings.Count(output, "last step: Detach") != 2 {
+		t.Errorf("a holder has not removed its disk:\n%s", output)
 	}
 }

@@ -2,7 +2,6 @@ package job
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -20,14 +19,19 @@ func markOf(dir string) string {
 	return filepath.Join(marks, fmt.Sprintf("%x", sha256.Sum256([]byte(dir))))
 }
 
-func writeMark(dir string, saving Saving) error {
+// makeMarks creates the directory of the marks, which all users can read, whatever the umask is.
+func makeMarks() error {
 	if err := os.MkdirAll(marks, 0o755); err != nil {
 		return err
 	}
+	return os.Chmod(marks, 0o755)
+}
+
+func writeMark(dir string, saving Saving) error {
 	if err := os.WriteFile(markOf(dir), []byte(saving), 0o644); err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(marks, 0o755), os.Chmod(markOf(dir), 0o644)) // whatever the umask is
+	return os.Chmod(markOf(dir), 0o644)
 }
 
 // Marked reports whether dir belongs to a background job, and how that job saves.
@@ -37,4 +41,7 @@ func Marked(dir string) (saving Saving, marked bool) {
 }
 
 // Unmark ends the background job of dir, if there is one. Its disk must be gone.
-func Unmark(dir string) { os.Remove(markOf(dir)) }
+func Unmark(dir string) {
+	os.Remove(markOf(dir))
+	removeEndedHolds()
+}

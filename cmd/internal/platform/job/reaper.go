@@ -1,13 +1,12 @@
 package job
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"syscall"
 	"time"
@@ -15,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The reaper is this executable, started with reaperFlag, the descriptor of its control pipe, and the command. Each
-// byte on that pipe is a signal for the command. The reaper exits with the command's status.
+// The reaper is this executable, started with reaperFlag, the descriptor of its control socket, the time that the
+// descendants of a successful command get to end, and the command. Each byte that it receives is a signal for the
+// command. It sends one byte if it had to kill no process, and exits with the command's status.
 //
 // run cannot be the subreaper itself. It would also adopt the holder's background processes, some of which other
 // disks need, and it may have inherited children from the shell that has executed it.
@@ -28,26 +28,42 @@ const (
 	// killTimeout limits the wait for killed processes, which may be blocked in I/O.
 	killTimeout = 5 * time.Second
 	killPause   = 50 * time.Millisecond
-	// terminalWindow is the time within which a terminal's signal reaches all processes of a group.
-	terminalWindow = 100 * time.Millisecond
+	// quietWait is how long the reaper waits for a process before it names that.
+	quietWait = 2 * time.Second
+
+	// groupWindow is the time within which a signal reaches all processes of a group.
+	groupWindow = 100 * time.Millisecond
+	// passWindow is the time within which run passes a signal on.
+	passWindow = 2 * time.Second
 )
+
+// saveGracePeriod replaces gracePeriod for a job that will save, because a database can take long to shut down.
+// Tests shorten it.
+var saveGracePeriod = 2 * time.Minute
+
+// An ending says how a command and its descendants have ended.
+type ending struct {
+	failure error // nil or a Status
+	orderly bool  // no descendant had to be killed
+}
 
 // reaperProcess is the handle on a reaper.
 type reaperProcess struct {
 	control *os.File
-	result  chan error // gets nil or a Status
+	result  chan ending
 }
 
-func startReaper(command, env []string, dir string) (*reaperProcess, error) {
-	theirs, control, err := os.Pipe()
+func startReaper(command, env []string, dir string, grace time.Duration) (*reaperProcess, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("socketpair", err)
 	}
+	control, theirs := os.NewFile(uintptr(pair[0]), "control"), os.NewFile(uintptr(pair[1]), "control")
 	defer theirs.Close()
 
 	// The command inherits the caller's descriptors, such as those of make's job server. ExtraFiles would replace one.
 	_, err = unix.FcntlInt(theirs.Fd(), unix.F_SETFD, 0)
-	cmd := exec.Command("/proc/self/exe", append([]string{reaperFlag, fmt.Sprint(theirs.Fd())}, command...)...)
+	cmd := exec.Command("/proc/self/exe", append([]string{reaperFlag, fmt.Sprint(theirs.Fd()), grace.String()}, command...)...)
 	cmd.Args[0], cmd.Env, cmd.Dir = "localsnap", env, dir
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err == nil {
@@ -58,13 +74,15 @@ func startReaper(command, env []string, dir string) (*reaperProcess, error) {
 		return nil, fmt.Errorf("start %s: %w", command[0], err)
 	}
 
-	r := &reaperProcess{control: control, result: make(chan error, 1)}
+	r := &reaperProcess{control: control, result: make(chan ending, 1)}
 	go func() { // ends with the reaper
-		if cmd.Wait() == nil {
-			r.result <- nil
-		} else {
-			r.result <- statusOf(cmd.ProcessState.Sys().(syscall.WaitStatus))
+		var e ending
+		if cmd.Wait() != nil {
+			e.failure = statusOf(cmd.ProcessState.Sys().(syscall.WaitStatus))
 		}
+		n, _ := control.Read(make([]byte, 1)) // fails unless the reaper has sent its byte
+		e.orderly = n == 1
+		r.result <- e
 	}()
 	return r, nil
 }
@@ -78,7 +96,9 @@ func (r *reaperProcess) abort() { r.control.Close() }
 
 // A reaper is the state of that process.
 type reaper struct {
-	command *os.Process
+	command  *os.Process
+	grace    time.Duration           // for the descendants of a command that has succeeded
+	directAt map[os.Signal]time.Time // when this process got each signal that run has not passed on yet
 
 	direct    chan os.Signal      // the signals that this process gets itself
 	passed    chan syscall.Signal // those from run; closed when run has ended
@@ -88,22 +108,25 @@ type reaper struct {
 
 // reap is the main function of the reaper.
 func reap(args []string) Status {
-	if len(args) < 2 {
+	if len(args) < 3 {
 		return Failed
 	}
-	control, err := strconv.Atoi(args[0])
-	if err == nil {
-		err = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-	}
+	descriptor, badDescriptor := strconv.Atoi(args[0])
+	grace, badGrace := time.ParseDuration(args[1])
+	err := cmp.Or(badDescriptor, badGrace, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "localsnap: run: become the reaper:", err)
 		return Failed
 	}
-	unix.CloseOnExec(control)
+	unix.CloseOnExec(descriptor)
+	control := os.NewFile(uintptr(descriptor), "control")
 	_ = os.WriteFile("/proc/self/comm", []byte("job-reaper"), 0) // ps would show "exe"
 
-	r := reaper{direct: notify(), passed: make(chan syscall.Signal), status: make(chan Status, 1), childless: make(chan struct{})}
-	if r.command, err = startCommand(args[1:]); err != nil {
+	r := reaper{
+		grace: grace, directAt: make(map[os.Signal]time.Time),
+		direct: notify(), passed: make(chan syscall.Signal), status: make(chan Status, 1), childless: make(chan struct{}),
+	}
+	if r.command, err = startCommand(args[2:]); err != nil {
 		fmt.Fprintln(os.Stderr, "localsnap: run:", err)
 		if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 			return notFound
@@ -112,9 +135,13 @@ func reap(args []string) Status {
 	}
 
 	// These goroutines end with the process.
-	go r.readControl(os.NewFile(uintptr(control), "control"))
+	go r.readControl(control)
 	go r.collect()
-	return r.supervise()
+	status := r.supervise()
+	if r.endDescendants() {
+		_, _ = control.Write([]byte{1}) // fails if run has ended
+	}
+	return status
 }
 
 func startCommand(args []string) (*os.Process, error) {
@@ -122,7 +149,13 @@ func startCommand(args []string) (*os.Process, error) {
 	if err != nil && !errors.Is(err, exec.ErrDot) { // a shell accepts a relative directory in PATH
 		return nil, err
 	}
-	return os.StartProcess(path, args, &os.ProcAttr{Files: []*os.File{os.Stdin, os.Stdout, os.Stderr}})
+
+	streams := &os.ProcAttr{Files: []*os.File{os.Stdin, os.Stdout, os.Stderr}}
+	process, err := os.StartProcess(path, args, streams)
+	if errors.Is(err, syscall.ENOEXEC) { // as for execvp(3), this is a script without "#!"
+		return os.StartProcess("/bin/sh", append([]string{"sh", "--", path}, args[1:]...), streams)
+	}
+	return process, err
 }
 
 func (r *reaper) readControl(control *os.File) {
@@ -150,100 +183,118 @@ func (r *reaper) collect() {
 	}
 }
 
+// supervise passes signals on until the command or run has ended.
 func (r *reaper) supervise() Status {
 	for {
 		select {
 		case status := <-r.status:
-			r.endDescendants(gracePeriod)
+			if status != 0 {
+				r.grace = min(r.grace, gracePeriod)
+			}
 			return status
+		case s := <-r.direct:
+			r.directAt[s] = time.Now()
 		case s, runLives := <-r.passed:
+			r.shortenGrace(s, runLives)
 			if !runLives {
-				r.endDescendants(0)
 				return Failed
 			}
-			if !r.cameFromTerminal(s) {
+			if !r.wentToGroup(s) {
 				_ = r.command.Signal(s) // fails if the command has just ended
 			}
 		}
 	}
 }
 
-// cameFromTerminal reports whether the command has already got a signal that run passes on. A terminal signals the
-// whole process group, and many programs take a second SIGINT as an order to skip their cleanup.
-func (r *reaper) cameFromTerminal(s syscall.Signal) bool {
-	group, _ := syscall.Getpgid(r.command.Pid)
-	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
-	if !isKey || group != syscall.Getpgrp() {
+// shortenGrace takes a message from run. After a cancellation nothing is saved, so a long wait would gain nothing.
+func (r *reaper) shortenGrace(s syscall.Signal, runLives bool) {
+	switch {
+	case !runLives:
+		r.grace, r.passed = 0, nil
+	case cancels(s):
+		r.grace = min(r.grace, gracePeriod)
+	}
+}
+
+// wentToGroup reports whether the command has already got a signal that run passes on. A terminal or a CI agent signals
+// the whole process group, and many programs take a second signal as an order to skip their cleanup.
+func (r *reaper) wentToGroup(s syscall.Signal) bool {
+	if group, _ := syscall.Getpgid(r.command.Pid); group != syscall.Getpgrp() {
 		return false
 	}
 
-	for timeout := time.After(terminalWindow); ; {
+	for timeout := time.After(groupWindow); time.Since(r.directAt[s]) > passWindow; {
 		select {
 		case direct := <-r.direct:
-			if direct == s {
-				return true
-			}
+			r.directAt[direct] = time.Now()
 		case <-timeout:
 			return false
 		}
 	}
+	delete(r.directAt, s)
+	return true
 }
 
-// endDescendants sends SIGTERM to all descendants, and SIGKILL after the grace period.
-func (r *reaper) endDescendants(grace time.Duration) {
-	if grace > 0 {
-		signalDescendants(syscall.SIGTERM)
-	}
-
-	next, deadline := time.After(grace), time.After(grace+killTimeout)
-	for {
-		select {
-		case <-r.childless:
-			return
-		case <-deadline:
-			fmt.Fprintln(os.Stderr, "warning: these processes of the command have not ended:", descendants())
-			return
-		case <-next: // repeated, because a process may fork while it is being killed
-			signalDescendants(syscall.SIGKILL)
-			next = time.After(killPause)
+// endDescendants sends SIGTERM to the command's descendants, and SIGKILL after the grace period. It reports whether
+// they have all ended before that.
+func (r *reaper) endDescendants() (orderly bool) {
+	if r.grace > 0 {
+		signalAll(findFamily().ofCommand, syscall.SIGTERM)
+		if r.awaitGrace() {
+			return true
 		}
-	}
-}
-
-func signalDescendants(s syscall.Signal) {
-	var foreign []string // the command has started them through sudo
-	for _, pid := range descendants() {
-		if errors.Is(syscall.Kill(pid, s), syscall.EPERM) {
-			foreign = append(foreign, strconv.Itoa(pid))
+		if left := findFamily().ofCommand; len(left) > 0 {
+			fmt.Fprintf(os.Stderr, "warning: killing %s, which SIGTERM has not ended\n", describeProcesses(left))
 		}
 	}
 
-	if len(foreign) > 0 {
-		kill := exec.Command("sudo", append([]string{"-n", "sh", "-c", `kill -"$0" "$@"`, strconv.Itoa(int(s))}, foreign...)...)
-		_ = kill.Run() // endDescendants reports survivors
-	}
-}
-
-// descendants returns the IDs of all descendants of this process.
-func descendants() []int {
-	children := make(map[int][]int)
-	files, _ := filepath.Glob("/proc/[0-9]*/stat") // fails only for a malformed pattern
-	for _, file := range files {
-		text, _ := os.ReadFile(file) // empty if the process has ended
-		afterName := text[bytes.LastIndexByte(text, ')')+1:]
-
-		var state string
-		var parent int
-		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
-		if _, err := fmt.Sscan(string(afterName), &state, &parent); err == nil {
-			children[parent] = append(children[parent], pid)
+	// SIGKILL is repeated, because a process may fork while it is being killed.
+	for began := time.Now(); time.Since(began) < killTimeout; {
+		signalAll(findFamily().ofCommand, syscall.SIGKILL)
+		if r.awaitEnd(killPause) {
+			return false
 		}
 	}
-
-	family := []int{os.Getpid()}
-	for i := 0; i < len(family); i++ {
-		family = append(family, children[family[i]]...)
-		delete(children, family[i]) // reused IDs could form a cycle
+	if left := findFamily().ofCommand; len(left) > 0 {
+		fmt.Fprintln(os.Stderr, "warning: SIGKILL has not ended", describeProcesses(left))
 	}
-	return family[1:]
+	return false
+}
+
+// awaitGrace reports whether the descendants end within the grace period.
+func (r *reaper) awaitGrace() bool {
+	announced := false
+	for began := time.Now(); time.Since(began) < r.grace; {
+		if r.awaitEnd(4 * killPause) {
+			return true
+		}
+
+		if waitsLong := time.Since(began) > quietWait && r.grace > gracePeriod; waitsLong && !announced {
+			left := findFamily()
+			fmt.Fprintf(os.Stderr, "localsnap: waiting up to %v for %s to end before the save\n", r.grace, describeProcesses(append(left.ofCommand, left.holders...)))
+			announced = true
+		}
+	}
+	return false
+}
+
+// awaitEnd waits for up to pause, and reports whether no descendant is left but those that serve disks.
+func (r *reaper) awaitEnd(pause time.Duration) bool {
+	select {
+	case <-r.childless:
+		return true
+	case s, runLives := <-r.passed:
+		r.shortenGrace(s, runLives)
+		return false
+	case <-time.After(pause):
+	}
+
+	// One search can miss a process that forks and exits meanwhile.
+	for range 2 {
+		left := findFamily()
+		if len(left.ofCommand)+len(left.holders) > 0 || len(left.servers) == 0 {
+			return false
+		}
+	}
+	return true
 }

@@ -4,7 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"os"
+	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
@@ -16,7 +20,18 @@ import (
 
 // serve serves a job that has a socket instead of a directory.
 func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
-	listener, err := local.ListenAt(h.spec.Socket)
+	// A path that is too long for the address of a socket is reached through a descriptor of the directory.
+	dir, err := os.OpenFile(filepath.Dir(h.spec.Socket), unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	address := h.spec.Socket
+	if len(address) > local.MaxPath {
+		address = fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(address))
+	}
+
+	listener, err := local.ListenAt(address)
 	if err != nil {
 		return err
 	}
@@ -42,6 +57,7 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 	serving, stop := context.WithCancel(ctx)
 	served := make(chan error, 1)
 	go func() { served <- (&nbd.Server{Exports: disk}).Serve(serving, listener) }()
+	h.announce(c, nil)
 	await(PrivateCopy)
 	stop()
 	return <-served

@@ -2,7 +2,9 @@ package job
 
 import (
 	"bytes"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -15,9 +17,12 @@ import (
 func TestSocketServesAPrivateCopy(t *testing.T) {
 	api, gateway := apitest.Cluster(t)
 	ctx := t.Context()
+	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 200)) // too long for the address of a socket
+	must(t, os.Mkdir(deep, 0o700))
+	t.Chdir(deep)
 	h := &Holder{
 		Machine: &disk.Machine{API: api, User: "ann", Gateway: gateway, Timeout: time.Minute}, Note: func(text string) { t.Log(text) },
-		spec: Spec{Volume: "/golden", Socket: filepath.Join(t.TempDir(), "s"), Patience: time.Minute},
+		spec: Spec{Volume: "/golden", Socket: deep + "/s", Patience: time.Minute},
 	}
 	if err := h.serve(ctx, nil); !client.Refused(err, client.NotExist) {
 		t.Fatalf("without an image: %v", err)
@@ -32,7 +37,7 @@ func TestSocketServesAPrivateCopy(t *testing.T) {
 	var got []byte
 	var extents []nbd.Extent
 	must(t, h.serve(ctx, func(Kind) verdict {
-		remote, err := nbd.Client{Address: h.spec.Socket}.Open(ctx, "any")
+		remote, err := nbd.Client{Address: "/proc/self/cwd/s"}.Open(ctx, "any")
 		must(t, err)
 		defer remote.Close(true)
 
@@ -47,6 +52,7 @@ func TestSocketServesAPrivateCopy(t *testing.T) {
 		return discardDisk
 	}))
 
+	must(t, os.Remove(deep)) // fails if the job has left a file
 	clear(ones[block:])
 	if !bytes.Equal(got, ones) || len(extents) != 1 || !extents[0].Hole {
 		t.Errorf("the disk has wrong content, or the wrong extents %+v", extents)

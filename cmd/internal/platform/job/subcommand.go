@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -17,6 +18,13 @@ import (
 // sudo drops the environment, and other users can read a command line. So a subcommand begins as this executable with
 // only subcommandFlag. It reads its arguments and variables from its standard input, and then executes itself with those.
 const subcommandFlag = "--job-subcommand"
+
+// HolderCommand is the command of localsnap that runs a [Holder].
+const HolderCommand = "job-disk"
+
+// inheritedVariables are all that a subcommand gets from the job's environment, as under sudo. After a job, CI agents
+// kill each process that has the job's variables, and a killed holder could not remove its disk.
+var inheritedVariables = []string{"PATH", "HOME", "TMPDIR", "XDG_CONFIG_HOME"}
 
 var errNoSudo = errors.New("a disk needs root, and sudo -n has failed: run the job as root, allow sudo without a password, or use --socket")
 
@@ -38,7 +46,7 @@ func Main() {
 // A Subcommand is a command of localsnap that runs on behalf of this process.
 type Subcommand struct {
 	Args []string
-	Env  []string // NAME=VALUE, in addition to the variables that sudo leaves
+	Env  []string // NAME=VALUE, in addition to inheritedVariables
 }
 
 // RunAsRoot runs the subcommand through sudo. Its failure is a [Status].
@@ -70,6 +78,11 @@ func (s Subcommand) command(asRoot bool) (cmd *exec.Cmd, input io.WriteCloser, e
 	if asRoot && os.Geteuid() != 0 {
 		cmd = exec.Command("sudo", "-n", self, subcommandFlag)
 	}
+
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return !slices.Contains(inheritedVariables, name)
+	})
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.ExtraFiles = program.OnlyFiles()
 	input, err = cmd.StdinPipe()

@@ -1,0 +1,64 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/disk"
+)
+
+// A SavePlan is what the save of a job needs to know from the job's start.
+type SavePlan struct {
+	Volume, Mount string
+	Saving        Saving
+	Wait          time.Duration // see DraftSpec
+	// Prunable is the number of saved images before the job, or 0 if the job says how many to keep.
+	Prunable int
+}
+
+// PlanOf returns the plan of the background job that has a disk. An older version has recorded none.
+func PlanOf(d disk.Disk, saving Saving) SavePlan {
+	if terms, apply := readTerms(holdOf(d.Mount)); apply && terms.Save.Volume == d.Volume {
+		return terms.Save
+	}
+	return SavePlan{Volume: d.Volume, Mount: d.Mount, Saving: saving}
+}
+
+// Save saves the draft that has the named disk. m has the cluster's client, the user and the timeout.
+func (p SavePlan) Save(ctx context.Context, m *disk.Machine, disks Disks, name string, warn func(string)) (client.Snapshot, error) {
+	options := disk.SaveOptions{CopyWait: p.Wait}
+	if p.Saving == TrySave {
+		options = disk.SaveOptions{CopyWait: m.Timeout, StallLimit: m.Timeout}
+	}
+
+	used := measure(p.Mount)
+	image, err := disks.SaveWith(ctx, name, options)
+	if err != nil {
+		return image, err
+	}
+
+	used.warnIfFull(p.Volume, warn)
+	p.warnOfPruning(ctx, m, warn)
+	return image, nil
+}
+
+// defaultKeep is the number of saved images that the cluster keeps, unless a job says otherwise.
+const defaultKeep = 3
+
+// warnOfPruning reports a save that has deleted the history which other jobs keep with --keep.
+func (p SavePlan) warnOfPruning(ctx context.Context, m *disk.Machine, warn func(string)) {
+	if p.Prunable <= defaultKeep {
+		return
+	}
+	images, err := listImages(ctx, m, p.Volume)
+	if err != nil {
+		return
+	}
+
+	if deleted := p.Prunable + 1 - countSaved(images); deleted > 1 {
+		warn(fmt.Sprintf("this save has deleted %d images of %s, because a save without --keep keeps %d: give all jobs of this volume the same --keep",
+			deleted, p.Volume, defaultKeep))
+	}
+}

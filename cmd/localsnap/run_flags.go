@@ -1,0 +1,48 @@
+package main
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/alecthomas/kong"
+)
+
+// A percentage is the value of a flag such as --fresh-at 80%.
+type percentage int
+
+func (p *percentage) UnmarshalText(text []byte) error {
+	number, err := strconv.Atoi(strings.TrimSuffix(string(text), "%"))
+	if err != nil || number < 1 || number > 99 {
+		return fmt.Errorf("expected a whole percentage from 1%% to 99%%, got %.32q", text)
+	}
+	*p = percentage(number)
+	return nil
+}
+
+// likelyMistakes describes the arguments that are valid, but that the user has probably meant otherwise.
+func (c *runCmd) likelyMistakes(k *kong.Context, rest jobCommand) (mistakes []string) {
+	for _, guest := range c.With {
+		if strings.ContainsFunc(guest, unicode.IsSpace) {
+			mistakes = append(mistakes, fmt.Sprintf("--with names one user %q: separate users by commas, without spaces", guest))
+		}
+	}
+	if first, _, _ := strings.Cut(c.Mount, "/"); strings.HasPrefix(first, "~") {
+		mistakes = append(mistakes, fmt.Sprintf("--mount creates a directory named %s, because the shell has not expanded it: write $HOME instead", first))
+	}
+
+	inCommand := false
+	for _, parsed := range k.Path {
+		switch {
+		case parsed.Positional != nil && parsed.Positional.Name == "command":
+			inCommand = true
+		case inCommand && parsed.Flag != nil && !parsed.Resolved:
+			mistakes = append(mistakes, fmt.Sprintf("--%s applies to localsnap, although it follows %s: put -- before the command", parsed.Flag.Name, c.Command[0]))
+		}
+	}
+	if inCommand && rest != nil {
+		mistakes = append(mistakes, fmt.Sprintf("%s does not get the -- that follows it: put another -- before the command", c.Command[0]))
+	}
+	return mistakes
+}
