@@ -214,7 +214,7 @@ func TestRunPage(t *testing.T) {
 	o.putFile("page", strings.ReplaceAll(pages.Join(steps).Script, "disks.example.com", o.balancer.address))
 
 	var workflows []string
-	for _, step := range regexp.MustCompile(`(?m)^ +- (?:run: )?((?:localsnap|make) .*)\n( +if: )?`).FindAllStringSubmatch(o.readFile(page), -1) {
+	for _, step := range regexp.MustCompile(`(?m)^ +- (?:run: exec )?((?:localsnap|make) .*)\n( +if: )?`).FindAllStringSubmatch(o.readFile(page), -1) {
 		if onlyAfterFailure := step[2] != ""; onlyAfterFailure {
 			workflows = append(workflows, workflows[0]) // mounts the disk again
 		}
@@ -222,16 +222,19 @@ func TestRunPage(t *testing.T) {
 	}
 	o.putFile("workflows", strings.Join(workflows, "\n"))
 	o.putFile("refresh.sh", "#!/bin/sh\necho \"$(id -u) $LOCALSNAP_TOKEN\" >>/srv/db/refreshes\n")
-	o.putFile("Makefile", "test:\n\ttest -s /srv/db/refreshes\nbuild:\n\techo built >>~/.cache/builds\n")
+	o.putFile("Makefile", "DB = /srv/db\nXDG_CACHE_HOME = ~/.cache\ntest:\n\ttest -s $(DB)/refreshes\nbuild:\n\techo built >>$(XDG_CACHE_HOME)/builds\n")
+	rule := regexp.MustCompile(`(?m)^runner ALL=.*\n`).FindString(o.readFile(page))
+	o.putFile("rule", "Defaults log_input, iolog_dir=/srv/sudo-io\n"+strings.NewReplacer("runner", "#65534", "/usr/local/bin", "/srv/home").Replace(rule))
 
 	o.sh(
 		"unprivileged true && chmod +x refresh.sh && install -o 65534 page workflows refresh.sh Makefile /srv/home",
 		"echo 'root ALL=(ALL) ALL' >sudoers && chmod 440 sudoers && mount --bind sudoers /etc/sudoers && mount -t tmpfs tmpfs /etc/sudoers.d",
 		"exits 125 unprivileged localsnap run /any --mount /srv/db -- true && grep 'sudo -n has failed' said",
-		"echo '#65534 ALL=(root) NOPASSWD: /srv/home/localsnap' >>sudoers",
+		"cat rule >>sudoers",
 		`[ -z "$driver" ] || sed -i 's/localsnap run/& --fuse/' /srv/home/page /srv/home/workflows`,
 		"unprivileged sh -ex page",
-		"LOCALSNAP_TOKEN=$(cat ci.token) LOCALSNAP_TOKEN_FILE= unprivileged sh -ex workflows",
+		"LOCALSNAP_TOKEN=$(cat ci.token) LOCALSNAP_TOKEN_FILE= unprivileged env RUNNER_TEMP=/srv/home/temp sh -ex workflows",
+		"test ! -e /srv/sudo-io",
 		`run /ci/golden -- sh -ec 'grep -x "65534 " /srv/db/refreshes; grep -Ff ci.token /srv/db/refreshes >/dev/null'`,
 		`run /ci/cache -- sh -ec '[ $(wc -l </srv/db/builds) = 3 ]; [ $(stat -c %u /srv/db) = 65534 ]'`,
 		"eventually clean",
