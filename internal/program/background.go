@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -40,6 +41,23 @@ func InScope(description string, args ...string) []string {
 	return slices.Concat(scopeCommand, []string{"--description=" + description}, args)
 }
 
+// backgroundVariables are the settings with which a background program finds other programs, its files and its cluster.
+var backgroundVariables = []string{
+	"PATH", "LD_LIBRARY_PATH", "HOME", "XDG_CONFIG_HOME", "TZ",
+	"LOCALSNAP_CONFIG_DIR", "LOCALSNAP_DATA_DIR", "LOCALSNAP_DISKS", "LOCALSNAP_GATEWAY", "LOCALSNAP_KEYS",
+	"SSL_CERT_FILE", "SSL_CERT_DIR", "HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy",
+	"GODEBUG", "GOMAXPROCS", "GOMEMLIMIT", "GORACE", "GOCOVERDIR",
+}
+
+// TrimEnvironment leaves a result of [Command] only the variables that a background program needs. The environment of a CI
+// job has secrets, and a marker by which the runner finds and kills the job's processes.
+func TrimEnvironment(cmd *exec.Cmd) {
+	cmd.Env = slices.DeleteFunc(cmd.Env, func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return !slices.Contains(backgroundVariables, name)
+	})
+}
+
 // Background prepares a program that outlives this process, its terminal and its systemd unit. The program keeps no
 // directory busy, and inherits no descriptor but its standard streams and the extra files.
 func Background(description string, extra []*os.File, args ...string) (*exec.Cmd, error) {
@@ -49,6 +67,7 @@ func Background(description string, extra []*os.File, args ...string) (*exec.Cmd
 		return nil, err
 	}
 
+	TrimEnvironment(cmd)
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.ExtraFiles = OnlyFiles(extra...)

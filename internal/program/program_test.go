@@ -25,3 +25,21 @@ func TestEndlessOutput(t *testing.T) {
 		t.Errorf("got %q, %v; want five bytes and an error", out, err)
 	}
 }
+
+func TestBackgroundDropsTheEnvironment(t *testing.T) {
+	t.Setenv("RUNNER_TRACKING_ID", "of-the-job")
+	t.Setenv("LOCALSNAP_TOKEN", "of-the-job")
+	t.Setenv("LOCALSNAP_CONFIG_DIR", "/config")
+	cmd, err := Background("test", nil, "env")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	out, err := Output(cmd)
+	if strings.Contains(out, "of-the-job") {
+		t.Error("the program has a variable of the job")
+	}
+	if !strings.Contains(out, "LOCALSNAP_CONFIG_DIR=/config") {
+		t.Errorf("the program lacks its settings; error: %v", err)
+	}
+}

@@ -148,6 +148,7 @@ func startGuard(ctx context.Context, dir, lock *os.File, args []string) (*Guard,
 	if err != nil {
 		return nil, err
 	}
+	program.TrimEnvironment(cmd)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.ExtraFiles = program.OnlyFiles(dir, lock)
 	stdin, err := cmd.StdinPipe()
