@@ -56,3 +56,20 @@ func StackOn(name string) (Devices, error) {
 func (bs Devices) Contain(number uint64) bool {
 	return slices.ContainsFunc(bs, func(b Device) bool { return b.number == number })
 }
+
+// EnsureNode creates the node of a device if it is missing. The /dev of a privileged container is a copy from the
+// container's start, so it lacks the devices that the kernel has added since.
+func EnsureNode(path string) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	stack, err := StackOn(filepath.Base(path))
+	if len(stack) == 0 {
+		return err
+	}
+
+	if err := unix.Mknod(path, unix.S_IFBLK|0o600, int(stack[0].number)); err != nil && err != unix.EEXIST {
+		return &fs.PathError{Op: "mknod", Path: path, Err: err}
+	}
+	return nil
+}

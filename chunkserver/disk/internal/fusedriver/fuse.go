@@ -17,7 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
-	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/loopdevice"
 	"github.com/localsnap/localsnap/internal/program"
@@ -122,11 +121,13 @@ func (d Device) Connect(ctx context.Context, export string) (string, error) {
 		output, _ := os.ReadFile(log.Name())
 		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(output))), d.Disconnect())
 	}
-	loop := []string{"--find", "--show", "--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, blockdevice.SmallSector)), dir + "/volume"}
+	d.removeSocket()
+
+	loop := []string{"--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, blockdevice.SmallSector)), dir + "/volume"}
 	if d.ReadOnly {
 		loop = append([]string{"--read-only"}, loop...)
 	}
-	device, err := disktool.Run(ctx, nil, "losetup", loop...)
+	device, err := loopdevice.New(ctx, loop...)
 	if err == nil {
 		err = loopdevice.SetReadAhead(device, blockdevice.ReadAheadKiB)
 	}
@@ -172,11 +173,12 @@ func (d Device) Disconnect() error {
 		return err
 	}
 	for _, device := range d.Devices() {
-		// A loop device keeps its read-ahead for its next user.
-		if err := errors.Join(loopdevice.SetReadAhead(device, loopdevice.DefaultReadAheadKiB), loopdevice.Detach(device)); err != nil {
+		isOurs := func() bool { return slices.Contains(d.Devices(), device) }
+		if err := loopdevice.Detach(device, isOurs); err != nil {
 			return err
 		}
 	}
+	d.removeSocket() // of an interrupted connect
 	dir := d.dir()
 	// MNT_FORCE fails in-flight requests, which unblocks processes that still have the device open.
 	if err := fsmount.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH); err != nil {

@@ -2,6 +2,7 @@
 package loopdevice
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/chunkserver/disk/internal/disktool"
 )
 
 // All maps the name of each configured loop device, such as loop0, to its backing file.
@@ -27,16 +29,25 @@ func All() map[string]string {
 }
 
 // Detach detaches a loop device, at its last close if it is open.
-func Detach(device string) error {
-	err := controlLoop("detach", device, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0) })
+//
+// The kernel may have given the device to another user since the caller found it. So Detach opens the device, which
+// prevents a further change, and continues only if isOurs then returns true.
+func Detach(device string, isOurs func() bool) error {
+	err := controlLoop("detach", device, func(fd int) error {
+		if !isOurs() {
+			return nil
+		}
+		// A loop device keeps its read-ahead for its next user.
+		return errors.Join(SetReadAhead(device, defaultReadAheadKiB), unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0))
+	})
 	if errors.Is(err, unix.ENXIO) { // detached already
 		return nil
 	}
 	return err
 }
 
-// DefaultReadAheadKiB is the read-ahead that Linux gives a new loop device.
-const DefaultReadAheadKiB = 128
+// defaultReadAheadKiB is the read-ahead that Linux gives a new loop device.
+const defaultReadAheadKiB = 128
 
 // SetReadAhead sets the read-ahead of a loop device. It uses an ioctl, because a container's /sys may be read-only.
 func SetReadAhead(device string, kib int) error {
@@ -54,24 +65,55 @@ func NewReadOnly(device string, sectorSize int) (string, error) {
 		return "", err
 	}
 	defer backing.Close()
-	control, err := os.Open("/dev/loop-control")
-	if err != nil {
-		return "", fmt.Errorf("%w: run modprobe loop", err)
-	}
-	defer control.Close()
 	config := unix.LoopConfig{Fd: uint32(backing.Fd()), Size: uint32(sectorSize)}
 	config.Info.Flags = unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_DIRECT_IO
 	for try := 1; ; try++ {
-		index, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		loop, err := nextFree()
 		if err != nil {
-			return "", fmt.Errorf("find a free loop device: %w", err)
+			return "", err
 		}
-		loop := fmt.Sprintf("/dev/loop%d", index)
 		err = controlLoop("configure", loop, func(fd int) error { return unix.IoctlLoopConfigure(fd, &config) })
 		if !errors.Is(err, unix.EBUSY) || try == loopTries {
 			return loop, err
 		}
 	}
+}
+
+// New creates a loop device with losetup, which gets the given arguments.
+func New(ctx context.Context, args ...string) (string, error) {
+	free, err := nextFree()
+	if err != nil {
+		return "", err
+	}
+
+	for try := 1; ; try++ {
+		device, failure := disktool.Run(ctx, nil, "losetup", append([]string{"--find", "--show"}, args...)...)
+		if failure == nil || try == loopTries {
+			return device, failure
+		}
+
+		// If another process has taken the free device, losetup may have chosen one that had no node.
+		tried := free
+		if free, err = nextFree(); err != nil || free == tried {
+			return "", failure
+		}
+	}
+}
+
+// nextFree returns the loop device that the kernel will offer next, and makes sure that it has a node.
+func nextFree() (string, error) {
+	control, err := os.Open("/dev/loop-control")
+	if err != nil {
+		return "", fmt.Errorf("%w: run modprobe loop", err)
+	}
+	defer control.Close()
+
+	index, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+	if err != nil {
+		return "", fmt.Errorf("find a free loop device: %w", err)
+	}
+	device := fmt.Sprintf("/dev/loop%d", index)
+	return device, blockdevice.EnsureNode(device)
 }
 
 // Resize sets a loop device to the size of its backing file.
