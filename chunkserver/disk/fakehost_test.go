@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,8 @@ type fakeHost struct {
 	busyWith                      []string // the users of the disk
 	// fault returns the error of a step, or nil. A step that has occurred before has its count after its name.
 	fault func(step string) error
+
+	writes atomic.Uint64 // that the device has completed
 
 	mu    sync.Mutex
 	steps []string
@@ -193,6 +196,12 @@ func (h *fakeHost) mounts(Disk) (all fsmount.Table, own *mountinfo.Info, err err
 
 func (h *fakeHost) users(fsmount.UserSearch) (users, foreign []string, err error) {
 	return h.busyWith, nil, h.do("find users")
+}
+
+func (h *fakeHost) watchFileSystem(Disk) (deviceFile, error) { return h, h.do("watch") }
+
+func (h *fakeHost) progress(string) (blockdevice.Progress, error) {
+	return blockdevice.Progress{Completed: h.writes.Load()}, nil
 }
 
 func (h *fakeHost) startKeeper(string, string) error {

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"os"
 
@@ -24,6 +25,7 @@ type host interface {
 	unlink(d Disk) error
 	openDevice(path string, flags int) (deviceFile, error)
 	discard(ctx context.Context, device string) error
+	progress(device string) (blockdevice.Progress, error)
 
 	run(ctx context.Context, lock *os.File, program string, args ...string) (string, error)
 	probe(ctx context.Context, device, tag string) (string, error)
@@ -32,13 +34,14 @@ type host interface {
 	unmount(dir string, flags int) error
 	mounts(d Disk) (all fsmount.Table, own *mountinfo.Info, err error)
 	users(search fsmount.UserSearch) (users, foreign []string, err error)
+	watchFileSystem(d Disk) (deviceFile, error)
 
 	startKeeper(device, record string) error
 	askKeeper(ctx context.Context, d Disk, request keeper.Request) error
 	stopKeeper(ctx context.Context, d Disk)
 }
 
-// A deviceFile is an open block device.
+// A deviceFile is an open block device, or the file system on it.
 type deviceFile interface {
 	Sync() error
 	Close() error
@@ -79,6 +82,10 @@ func (linux) discard(ctx context.Context, device string) error {
 	return blockdevice.Discard(ctx, device)
 }
 
+func (linux) progress(device string) (blockdevice.Progress, error) {
+	return blockdevice.ProgressOf(device)
+}
+
 func (linux) run(ctx context.Context, lock *os.File, program string, args ...string) (string, error) {
 	return disktool.Run(ctx, lock, program, args...)
 }
@@ -91,7 +98,7 @@ func (linux) mount(ctx context.Context, lock *os.File, fileSystem, options, devi
 	return fsmount.Mount(ctx, lock, fileSystem, options, device, dir)
 }
 
-func (linux) unmount(dir string, flags int) error { return fsmount.Unmount(dir, flags) }
+func (linux) unmount(dir string, flags int) error { return fsmount.Undo(dir, flags) }
 
 func (linux) mounts(d Disk) (all fsmount.Table, own *mountinfo.Info, err error) {
 	stack, err := d.stack()
@@ -105,6 +112,14 @@ func (linux) mounts(d Disk) (all fsmount.Table, own *mountinfo.Info, err error) 
 
 func (linux) users(search fsmount.UserSearch) (users, foreign []string, err error) {
 	return search.Run()
+}
+
+func (linux) watchFileSystem(d Disk) (deviceFile, error) {
+	_, own, err := d.mounts()
+	if own == nil {
+		return nil, cmp.Or(err, os.ErrNotExist)
+	}
+	return fsmount.NewWatch(own)
 }
 
 func (linux) startKeeper(device, record string) error { return keeper.Start(device, record) }

@@ -53,7 +53,7 @@ func TestEachStepOfAJobFails(t *testing.T) {
 		format = "MarkFile, connect, start keeper, link, mkfs.xfs, MarkFile 2, "
 		attach = "connect, start keeper, link, "
 		mount  = "probe, mount, keeper open, "
-		save   = "find users, GetReservations 2, keeper sync, open, find users 2, unmount, claim, flush, " +
+		save   = "find users, GetReservations 2, find users 2, open, (watch), keeper sync, unmount, claim, flush, " +
 			"find users 3, claim 2, find users 4, flush 2, flush 3, disconnect, SaveDraft, (unlink)"
 		discard = "(unmount), disconnect, unlink, (DeleteReservation)"
 	)

@@ -44,3 +44,6 @@ func (k kind) isDisposable() bool { return k != ordinary && k != unconfirmedCopy
 func (k kind) isPrivate() bool { return k == jobCopy || k.isRenewedByRelay() }
 
 func (k kind) isRenewedByRelay() bool { return k == expiringCopy || k == unconfirmedCopy }
+
+// isTemporaryCopy reports whether Detach deletes the disk's volume.
+func (d Disk) isTemporaryCopy() bool { return d.Copy != "" || d.kind().isPrivate() }

@@ -64,6 +64,24 @@ func (t Table) At(dir string) *mountinfo.Info {
 	return nil
 }
 
+// Covering returns a mount that hides own, at its mount point or at a directory above it, or nil.
+func (t Table) Covering(own *mountinfo.Info) *mountinfo.Info {
+	// The path to own leaves each of its ancestors at the mount point of the next one.
+	exits := make(map[int]string)
+	exit := own.Mountpoint
+	for m := t.byID(own.ID); m != nil && exits[m.ID] == ""; m = t.byID(m.Parent) {
+		exits[m.ID], exit = exit, m.Mountpoint
+	}
+
+	for _, m := range t {
+		isAncestor := exits[m.ID] != ""
+		if !isAncestor && strings.HasPrefix(exits[m.Parent]+"/", m.Mountpoint+"/") {
+			return m
+		}
+	}
+	return nil
+}
+
 // byID returns the mount with the given ID, or nil.
 func (t Table) byID(id int) *mountinfo.Info {
 	if i := slices.IndexFunc(t, func(m *mountinfo.Info) bool { return m.ID == id }); i >= 0 {

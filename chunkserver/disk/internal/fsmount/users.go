@@ -20,6 +20,8 @@ type UserSearch struct {
 	Dir string
 	// IgnoreCopies also omits the other copies of that mount in other namespaces.
 	IgnoreCopies bool
+	// IgnoreLeftovers omits all mounts in other namespaces once Dir is unmounted. Nothing then shows which are copies.
+	IgnoreLeftovers bool
 	// IgnoreProgram selects the programs that have a device open without using it.
 	IgnoreProgram func(name string) bool
 	// Limit is the number of users from which on no further process is examined.
@@ -44,6 +46,7 @@ func (s UserSearch) Run() (users, foreign []string, err error) {
 			case own != nil && s.IgnoreCopies && space.process != "" && here.sameSite(own, space.mounts, m):
 			case space.process == "":
 				users = append(users, "a mount at "+m.Mountpoint)
+			case own == nil && s.IgnoreLeftovers:
 			default:
 				foreign = append(foreign, fmt.Sprintf("a mount at %s in the mount namespace of %s", m.Mountpoint, describe(space.process)))
 			}

@@ -1,14 +1,10 @@
 package keeper
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -75,7 +71,7 @@ func (w *writeWatch) close() {
 }
 
 // sync flushes the file system, and closes the mount. It fails if a write has failed, or if the mount is gone.
-// So only the first call can succeed, which matters because syncfs reports an error only once.
+// So only the first call after open can succeed, which matters because syncfs reports an error only once.
 func (w *writeWatch) sync() error {
 	root, stalled := w.take()
 	if root == nil {
@@ -157,41 +153,17 @@ func watchWrites(ctx context.Context, task Task) error {
 		return err
 	}
 
-	var before progress
+	var before blockdevice.Progress
 	for moved := time.Now(); sleep.For(ctx, keeperPeriod) == nil; {
-		now, err := progressOf(device)
+		now, err := blockdevice.ProgressOf(device)
 		switch {
 		case err != nil:
 			return err
-		case now.inFlight == 0 || now.completed != before.completed:
+		case now.InFlight == 0 || now.Completed != before.Completed:
 			before, moved = now, time.Now()
 		case time.Since(moved) > task.Patience:
 			return task.errStalled()
 		}
 	}
 	return ctx.Err()
-}
-
-// progress counts the writes and discards of a block device.
-type progress struct{ completed, inFlight uint64 }
-
-func progressOf(device string) (progress, error) {
-	// The columns are those of the kernel's Documentation/block/stat.rst, and of the file inflight.
-	const writes, discards, writesInFlight = 4, 11, 1
-
-	var errs []error
-	column := func(file string, index int) uint64 {
-		text, err := os.ReadFile(filepath.Join(blockdevice.Sysfs, filepath.Base(device), file))
-		columns := strings.Fields(string(text))
-		if err != nil || len(columns) <= index {
-			errs = append(errs, cmp.Or(err, fmt.Errorf("the file %s of %s has too few columns", file, device)))
-			return 0
-		}
-
-		n, err := strconv.ParseUint(columns[index], 10, 64)
-		errs = append(errs, err)
-		return n
-	}
-	p := progress{completed: column("stat", writes) + column("stat", discards), inFlight: column("inflight", writesInFlight)}
-	return p, errors.Join(errs...)
 }
