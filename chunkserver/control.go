@@ -238,7 +238,7 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		wire.Answer(r, h.s.digest)
 	case wire.KindCompare:
 		wire.Answer(r, h.s.requestComparison)
-	case wire.KindFlatten:
+	case wire.KindFlatten, wire.KindCheckedFlatten:
 		h.s.answerFlatten(r)
 	case wire.KindPurge:
 		wire.Answer(r, h.s.purge)

@@ -38,7 +38,7 @@ func TestPurgeWaitsForFlattening(t *testing.T) {
 	})
 }
 
-// A leader submits the operations itself after a primary has refused its request for a flatten.
+// A leader of version 0.10.0 submits the operations itself after a primary has refused its request for a flatten.
 func TestPrimaryRefusesAFlattenThatAViewWouldMiss(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		cell := newCell(t, 3)
@@ -49,6 +49,12 @@ func TestPrimaryRefusesAFlattenThatAViewWouldMiss(t *testing.T) {
 		op := chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: 8}, Len: chunk.MaxOp, Views: []*chunk.View{fresh}}
 		if err := cell.submit(1, 1, op); !errors.Is(err, chunk.ErrInvalid) {
 			t.Errorf("the flatten returned %v", err)
+		}
+
+		// The parent has only one layer, which a flatten stores in layer 0.
+		harmless := wire.Flatten{Epoch: 1, Volume: 8, Chunks: []uint32{0}, Views: [][]byte{[]byte(fresh.Key())}}
+		if err := cell.ask(1, wire.KindCheckedFlatten, harmless, new(wire.Flattened)); err != nil {
+			t.Errorf("the checked flatten returned %v", err)
 		}
 	})
 }

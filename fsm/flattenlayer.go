@@ -8,9 +8,9 @@ import (
 )
 
 // A flatten stores the parent's blocks in the layers up to chunk.FlattenSeq, so each view of a clone must see those. In
-// format 13, a draft that began empty did not, and neither do the images and heads that descend from it. The upgrade
-// resets the heads of image volumes, but the lineage of a snapshot cannot change. If such a view still reads from the
-// parent, a primary refuses the flatten, and the leader cancels it.
+// format 13, a draft that began empty did not see chunk.FlattenSeq, and its images inherit that lineage. The upgrade
+// resets the heads of image volumes, but the lineage of a snapshot cannot change. A primary refuses the flatten of such
+// a view if that would change data, or if it is too old to check. The leader then cancels the flatten.
 
 // CancelFlatten makes a clone lazy again, because a primary has refused to flatten one of its views. It is Stale if
 // each view sees the layers that a flatten fills.
@@ -35,8 +35,8 @@ func (c CancelFlatten) apply(s *State) (any, error) {
 	s.recordEvents("", Event{
 		Key: "flatten", Severity: Warning, Time: c.Time, Topic: s.topic("unflattened", v.Path),
 		What: fmt.Sprintf("the flatten of %.400s was canceled", v.Path),
-		Why:  fmt.Sprintf("It would have changed data, because of content that began as an empty draft in version 0.10.0: %.400s.", abridge(obstacles)),
-		Do:   "keep the volume as a clone, or copy it with localsnap volume export and localsnap volume import",
+		Why:  fmt.Sprintf("It could have changed data, because this content began as an empty draft in version 0.10.0: %.400s.", abridge(obstacles)),
+		Do:   "if a node still runs an older version, upgrade it and flatten again; otherwise keep the clone, or copy it with localsnap volume export and localsnap volume import",
 	})
 	return nil, nil
 }

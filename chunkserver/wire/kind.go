@@ -74,6 +74,10 @@ const (
 	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued; older chunkservers don't know it
 	KindFenceRanges Kind = 96 // FenceRanges -> empty; only to chunkservers that report Register.RangeFences
 
+	// KindCheckedFlatten is KindFlatten for views that a flatten could change; see chunk.View.MissesFlatten.
+	// Older chunkservers, which would not check those views, don't know it.
+	KindCheckedFlatten Kind = 98
+
 	// From gateways to the metadata leader.
 	KindOpen    Kind = 32 // Open -> Opened
 	KindRelease Kind = 33 // Release -> empty

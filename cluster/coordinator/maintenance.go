@@ -116,7 +116,7 @@ func (m *maintenance) flatten(ctx context.Context, id chunk.VolumeID) error {
 	err = parallel(ctx, len(requests), jobWidth, func(ctx context.Context, i int) error {
 		return m.flattenSome(ctx, requests[i], views, work)
 	})
-	if errors.Is(err, chunk.ErrInvalid) && slices.ContainsFunc(views, (*chunk.View).MissesFlatten) {
+	if errors.Is(err, chunk.ErrInvalid) && needsCheck(views) {
 		// Each retry would be refused too, and a volume can be neither saved nor deleted during its flatten.
 		_, cancelErr := m.node.Apply(ctx, fsm.CancelFlatten{Volume: id, Time: uint64(time.Now().UnixMicro())})
 		return errors.Join(err, cancelErr)
@@ -159,15 +159,26 @@ func viewKeys(views []*chunk.View) [][]byte {
 	return keys
 }
 
+// needsCheck reports whether a flatten could change the content of one of the views. Only a primary can tell, because
+// that depends on the layers of each chunk.
+func needsCheck(views []*chunk.View) bool {
+	return slices.ContainsFunc(views, (*chunk.View).MissesFlatten)
+}
+
 // flattenSome flattens chunks of one copyset.
 func (m *maintenance) flattenSome(ctx context.Context, req wire.Flatten, views []*chunk.View, work *progress) error {
+	kind := wire.KindFlatten
+	if needsCheck(views) {
+		kind = wire.KindCheckedFlatten
+	}
+
 	for len(req.Chunks) > 0 {
 		var done wire.Flattened
 		err := m.chunkservers.retryOnPrimary(ctx, req.Copyset, chunk.OpFlatten, func(ctx context.Context, primary *wire.Conn, epoch chunk.Epoch) error {
 			req.Epoch = epoch
-			return wire.Ask(ctx, primary, wire.KindFlatten, req, &done)
+			return wire.Ask(ctx, primary, kind, req, &done)
 		})
-		if errors.Is(err, chunk.ErrInvalid) { // the primary is too old for KindFlatten
+		if errors.Is(err, chunk.ErrInvalid) && kind == wire.KindFlatten { // the primary is too old for it
 			done.Chunks, err = 1, m.flattenChunk(ctx, req.Copyset, chunk.Ref{Volume: req.Volume, Index: req.Chunks[0]}, views)
 		}
 		if err != nil {

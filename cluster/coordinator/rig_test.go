@@ -41,13 +41,16 @@ type rig struct {
 	node    *cluster.Node
 	pool    *fakePool
 	control string // address of the latest coordinator
+	format  uint64 // of the metadata
 }
 
-func newRig(t *testing.T) *rig {
+func newRig(t *testing.T) *rig { return newRigWithLog(t, slog.DiscardHandler) }
+
+func newRigWithLog(t *testing.T, log slog.Handler) *rig {
 	t.Helper()
 	listener := memnet.Listen()
 	node, err := cluster.Open(cluster.Config{
-		ID: "s1", Dir: t.TempDir(), Listener: listener, Log: slog.New(slog.DiscardHandler), Timeout: 100 * time.Millisecond,
+		ID: "s1", Dir: t.TempDir(), Listener: listener, Log: slog.New(log), Timeout: 100 * time.Millisecond,
 		Servers: []cluster.Server{{ID: "s1", Raft: listener.Addr().String()}},
 	})
 	if err != nil {
@@ -58,7 +61,7 @@ func newRig(t *testing.T) *rig {
 			t.Error(err)
 		}
 	})
-	return &rig{t: t, node: node, pool: newFakePool()}
+	return &rig{t: t, node: node, pool: newFakePool(), format: fsm.Format}
 }
 
 func newFakePool() *fakePool {
@@ -86,10 +89,10 @@ func (r *rig) lead() (c *Coordinator, depose func()) {
 	}
 	depose = func() { cancel(); running.Wait() }
 	r.t.Cleanup(depose)
-	r.await("a leader, a pool, and the newest format", func() (ready bool) {
+	r.await("a leader, a pool, and the format", func() (ready bool) {
 		_, err := c.current()
 		r.node.ReadLocal(func(s *fsm.State) error {
-			ready = err == nil && len(s.Pools()) > 0 && s.Format() == fsm.Format
+			ready = err == nil && len(s.Pools()) > 0 && s.Format() == r.format
 			return nil
 		})
 		return ready
@@ -150,6 +153,9 @@ type fakePool struct {
 	enforcing     int                // the number of chunkservers that register with support for range fences
 	rangeFences   []wire.FenceRanges // received, in order
 	rangeFenceErr error              // the reply to them
+
+	// flattenReplies has the reply to each kind of request for a flatten that the chunkservers know.
+	flattenReplies map[wire.Kind]error
 
 	// takes, if it is set, answers what volumes take. Without it the chunkservers are of an older
 	// version.
@@ -296,6 +302,15 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 				return
 			}
 			r.Reply(nil, nil)
+		})
+	case wire.KindFlatten, wire.KindCheckedFlatten:
+		reply, known := f.flattenReplies[r.Kind]
+		if !known {
+			wire.RejectAll{}.Handle(r)
+			return
+		}
+		wire.Answer(r, func(_ context.Context, q wire.Flatten) (wire.Flattened, error) {
+			return wire.Flattened{Chunks: len(q.Chunks)}, reply
 		})
 	case wire.KindFenceRanges:
 		wire.Answer(r, f.fenceRanges)

@@ -119,7 +119,7 @@ func (a *access) flatten(ctx context.Context, path string, wait bool) error {
 	return a.follow(ctx, "flattening of "+path, "volume show "+argument(path), func(ctx context.Context) (int, bool, error) {
 		info, err := a.volume(ctx, path)
 		if err == nil && info.Status == client.Unflattened {
-			return 0, false, fmt.Errorf("the flatten of %s was canceled, because it would have changed data; an administrator finds the reason with: localsnap events", path)
+			return 0, false, fmt.Errorf("the flatten of %s was canceled, because it could have changed data; an administrator finds the reason with: localsnap events", path)
 		}
 		return info.Progress, err == nil && info.Status == client.FileDone, err
 	})
