@@ -224,3 +224,20 @@ func TestLifeOfAutomaticReceipts(t *testing.T) {
 		t.Error("a receipt has not expired")
 	}
 }
+
+func TestReceiptOfASaveDoesNotGrowWithFailedDrafts(t *testing.T) {
+	s := newJobScene(t)
+	for range 60 {
+		s.save(newDraft())
+		s.fail(newDraft())
+	}
+
+	begin := newDraft()
+	save := once("ann", "k", SaveDraft{User: "ann", Draft: begin.UUID})
+	if image := s.do(begin, save).([]Snapshot)[0]; len(image.Lineage) < 60 {
+		t.Fatalf("the image sees %v", image.Lineage)
+	}
+	if size := len(s.State().storedReceipt(save.RequestKey)); size > 400 {
+		t.Errorf("the receipt has %d bytes", size)
+	}
+}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -11,6 +12,9 @@ import (
 
 // receiptFormat is the first format with receipts.
 const receiptFormat = 12
+
+// shortReceiptFormat is the first format whose receipts omit the lineages of snapshots.
+const shortReceiptFormat = 14
 
 // maxReceiptMessage is the number of bytes that a receipt keeps of a refusal or a warning, from format 13 on.
 const maxReceiptMessage = 1024
@@ -53,7 +57,7 @@ func (s *State) receiptOf(c Command, value any) Receipt {
 	case CreateSnapshot, CommitUpdate:
 		return Receipt{UUID: value.(Snapshot).UUID}
 	case CreateSnapshots, SaveDraft, ConvertToImages, ConfirmImage:
-		return Receipt{Snapshots: value.([]Snapshot)}
+		return Receipt{Snapshots: s.withoutLineages(value.([]Snapshot))}
 	case Clone:
 		task := value.(Task)
 		v, err := s.VolumeByID(task.Volume)
@@ -67,6 +71,20 @@ func (s *State) receiptOf(c Command, value any) Receipt {
 		return Receipt{Reservation: new(value.(Reservation))}
 	}
 	return Receipt{}
+}
+
+// withoutLineages returns snapshots as a receipt stores them. No reply needs a lineage, which grows with each rollback
+// and failed draft.
+func (s *State) withoutLineages(snapshots []Snapshot) []Snapshot {
+	if s.Format() < shortReceiptFormat {
+		return snapshots
+	}
+
+	short := slices.Clone(snapshots)
+	for i := range short {
+		short[i].Lineage = nil
+	}
+	return short
 }
 
 // Receipt returns the result of the [Once] that had a user's key, or nil if the state has none. It fails with
