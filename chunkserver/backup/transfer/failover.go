@@ -147,16 +147,26 @@ func (c *Cluster) prepareFailover(ctx context.Context, r *Result) error {
 
 	if interrupted {
 		r.Note = "an interrupted update was discarded"
-	} else if written, err := c.written(ctx, f); written && err == nil {
-		r.Note = "it keeps what was written here since that backup"
-		if err := c.keepWritesAsImage(ctx, f); err != nil {
-			return err
-		}
+	} else if err := c.keepWrites(ctx, f, r); err != nil {
+		return err
 	}
 	if f.Restored != nil && f.Restored.Time != 0 {
 		r.Time = micros(f.Restored.Time)
 	}
 	return nil
+}
+
+// keepWrites ensures that the writes to a standby volume since its last update survive its activation, and notes them in r.
+func (c *Cluster) keepWrites(ctx context.Context, f client.FileInfo, r *Result) error {
+	switch written, err := c.written(ctx, f); {
+	case err != nil && f.ImagesPending:
+		r.Note = "its content could not be compared with that backup, so it becomes a new image"
+	case err == nil && written:
+		r.Note = "it keeps what was written here since that backup"
+	default:
+		return nil
+	}
+	return c.keepWritesAsImage(ctx, f)
 }
 
 // discardUpdate fences the update of a standby volume, and rolls the volume back if that had begun.

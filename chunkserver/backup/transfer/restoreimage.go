@@ -15,7 +15,7 @@ import (
 
 // A restore recreates the newest image of an image volume as a base. The volume stays ordinary while it is on standby,
 // because updates write to it. The cluster converts it at its activation. Each update names its image, so that the
-// cluster takes no other snapshot for the volume's content.
+// cluster does not mistake a newer snapshot for the volume's content.
 
 // imageTimeFormat is the first metadata format in which an update can name its image.
 const imageTimeFormat = 14
@@ -72,8 +72,8 @@ func (v *volumeEntry) addImageBase() {
 	}
 }
 
-// hideWithdrawnImages hides the bases that are newer than v.Image, although that was the newest image at a later time.
-// The owner has deleted them since the catalog was written, so only their clones still need them.
+// hideWithdrawnImages hides the bases that the owner has deleted since the catalog was written. v.Image was the newest
+// image at newestAt, so each image between those two times was gone by then. Only their clones still need them.
 func (v *volumeEntry) hideWithdrawnImages(newestAt time.Time) {
 	for i, base := range v.Bases {
 		if !base.System && base.Time.After(v.Image.Time) && base.Time.Before(newestAt) {
@@ -93,8 +93,8 @@ func (v *volumeEntry) setShare(t time.Time, guests shareEntry) {
 	}
 }
 
-// awaitsGuests reports whether s is an image that is newer than the catalog, while the backup that names its guests
-// is unread.
+// awaitsGuests reports whether the guests of s are not known yet. The catalog cannot name those of an image that is
+// newer than itself. Only the latest backup can, once chooseImage has read it.
 func (v volumeEntry) awaitsGuests(s client.Snapshot) bool {
 	return v.Image != nil && !v.imageChosen && micros(s.Time).After(v.listed)
 }
@@ -209,8 +209,8 @@ func (r *volumeRestore) cancelConversion(ctx context.Context) error {
 	return r.restoreKind(ctx, r.entry, r.file)
 }
 
-// keepWritesAsImage takes a snapshot of a standby volume that was written to, if its activation will make it an image
-// volume. That keeps its content only in snapshots, so it would otherwise lose the writes.
+// keepWritesAsImage takes a snapshot of a standby volume if its activation will make it an image volume. An image
+// volume keeps its content only in snapshots, so it would otherwise lose the writes since its last update.
 func (c *Cluster) keepWritesAsImage(ctx context.Context, f client.FileInfo) error {
 	if !f.ImagesPending {
 		return nil

@@ -209,6 +209,30 @@ func testFailoverKeepsWritesAsImage(t *testing.T, a, b *site) {
 	b.wantImage(db, "ann", blocks{0: 2, 1: 1})
 }
 
+// A failover must not take a failed comparison as proof that the volume was not written to.
+func testFailoverKeepsUnknownWritesAsImage(t *testing.T, a, b *site) {
+	const dir, db = "/unsureimage", "/unsureimage/db"
+	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
+	a.backUp(dir)
+	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
+	b.write(db, 0, 1, 2)
+
+	failComparison := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		if query := r.URL.Query(); query.Get("Action") == "GetChangedRanges" {
+			query.Del("File")
+			r.URL.RawQuery = query.Encode()
+		}
+		return next.RoundTrip(r)
+	}
+	b.intercept.Store(&failComparison)
+	_, err := b.Failover(t.Context(), dir)
+	b.intercept.Store(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.wantImage(db, "ann", blocks{0: 2, 1: 1})
+}
+
 // The first site has an image that no backup has. It is newer than the image that the second site serves.
 func testWayBackWithImages(t *testing.T, a, b *site) {
 	const dir, db = "/wayback", "/wayback/db"

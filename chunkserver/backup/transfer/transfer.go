@@ -308,7 +308,7 @@ var errFrozenTimeout = errors.New("no metadata server responded while the volume
 func (c *Cluster) finishSnapshot(ctx context.Context, h hold, v client.FileInfo, s client.Snapshot, to *backup.Repository, why reason, complete bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
 	defer cancel()
-	newestImage := isNewestImage(v, s) && why.base == nil // for a base, v may predate a save
+	newestImage := isNewestImage(v, s) && why.base == nil // a save may have replaced a base since v was read
 	switch {
 	case newestImage && complete:
 		return c.keepImage(ctx, h, v)
