@@ -3,6 +3,8 @@ package backup
 import (
 	"context"
 	"errors"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -149,6 +151,36 @@ func TestPromotionCountsAsNewUpload(t *testing.T) {
 		if left := l.prune(o); !hasSnapshot(left, second) {
 			t.Errorf("only %v remain", left)
 		}
+	})
+}
+
+// The manual's script for the recovery of a versioned bucket copies only the objects whose names match a pattern.
+// Without its promotion, an explicit backup would be a base again, and the next prune would delete it.
+func TestRecoveredBucketKeepsPromotions(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/protect/undo.md")
+	check(t, err)
+	pattern := regexp.MustCompile(`needed = re.compile\(r"(.*)"\)`).FindSubmatch(page)
+	if pattern == nil {
+		t.Fatal("the script has no pattern")
+	}
+	copied := regexp.MustCompile("^(" + string(pattern[1]) + ")$")
+
+	synctest.Test(t, func(t *testing.T) {
+		l, _, base := withBase(t)
+		explicit := l.save(base, "")
+		l.cloned = nil
+		l.run()
+
+		for name := range l.at.Objects() {
+			if !copied.MatchString(name) {
+				check(t, l.r.backend.Delete(t.Context(), name))
+			}
+		}
+		if left := l.prune(PruneOptions{Keep: keepLast(10)}); !hasSnapshot(left, explicit) {
+			t.Errorf("only %v remain", left)
+		}
+		wantIntact(t, l.r, l.v)
 	})
 }
 
