@@ -41,9 +41,9 @@ func TestUsersAtTheirQuotaAreNamed(t *testing.T) {
 		"no quota":          {client.Quota{Size: 9, Used: new(uint64(9))}, ""},
 		"below both":        {client.Quota{Size: 8, MaxSize: 9, Used: new(uint64(8)), MaxUsed: 9}, ""},
 		"not measured":      {client.Quota{MaxUsed: 9}, ""},
-		"at the used space": {client.Quota{Used: new(uint64(9)), MaxUsed: 9}, Warning},
+		"at the used space": {client.Quota{Used: new(uint64(9)), MaxUsed: 9}, Note},
 		"at the size":       {client.Quota{Size: 9, MaxSize: 9}, Note},
-		"beyond the size":   {client.Quota{Size: 10, MaxSize: 9}, Warning},
+		"beyond the size":   {client.Quota{Size: 10, MaxSize: 9}, Note},
 	} {
 		e := healthy()
 		c.quota.User = "ida"

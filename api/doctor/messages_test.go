@@ -11,6 +11,7 @@ import (
 
 // silentChecks are the checks that never cause a message, and why.
 var silentChecks = map[string]string{
+	"quotas":         "it has only notes",
 	"leader":         "without a leader no event is recorded, so each server sends this message itself",
 	"local-roles":    localCheck,
 	"local-ca":       localCheck,
@@ -62,7 +63,6 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}
 	},
 	"clones of many deleted images": (*Evidence).crowdImages,
-	"a user at the quota":           func(e *Evidence) { e.Quotas.Quotas = []client.Quota{{User: "ann", Size: 2, MaxSize: 1}} },
 	"an overdue clone":              func(e *Evidence) { e.postponeExpiry(twoYears) },
 
 	"a hard disk among SSDs": func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].Medium, e.Nodes.Nodes[1].Drives[0].Medium = "hdd", "ssd" },
