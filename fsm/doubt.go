@@ -114,9 +114,11 @@ func (c ConfirmImage) apply(s *State) (any, error) {
 }
 
 func (c ConfirmImage) confirmHead(s *State, v Volume) (any, error) {
+	// A repeated request finds that the head equals the newest image. But the head also does after a failed draft, whose
+	// content the caller may want to confirm. That request must fail, because the content is gone.
 	confirmed, found := s.NewestImage(v)
 	repeated := found && v.Image.On && v.Saved == confirmed.UUID
-	wasReset := s.Format() >= cleanHeadFormat && v.Seq != confirmed.Seq+1 // the caller may mean the discarded content
+	wasReset := s.Format() >= cleanHeadFormat && v.Seq != confirmed.Seq+1
 	if repeated && !wasReset {
 		return []Snapshot{confirmed}, nil
 	}

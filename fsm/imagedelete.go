@@ -14,7 +14,8 @@ import (
 // An imageWarning is the value of a command that withdraws the content of an image volume. It may be empty.
 type imageWarning string
 
-// withdrawsImage reports whether the deletion of n must be followed by succeedImage.
+// withdrawsImage reports whether the deletion of n changes the content of an image volume. The caller must then call
+// succeedImage after that deletion.
 func (s *State) withdrawsImage(n Snapshot) bool {
 	return s.Format() >= cleanHeadFormat && s.isNewestImage(n)
 }
@@ -62,7 +63,7 @@ func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
 	return outcome
 }
 
-// warnOfUnshare returns a warning if n is the newest image, and loses guests because only rest remains of its share.
+// warnOfUnshare returns a warning if n is the newest image and loses guests. rest is its share after the command.
 func (s *State) warnOfUnshare(n Snapshot, rest Share) string {
 	lost := n.Share.beyond(rest)
 	if lost == "" || !s.withdrawsImage(n) {

@@ -17,7 +17,8 @@ const cleanHeadFormat = 14
 
 // mayCleanHead reports whether v is an image volume whose head the system may reset on its own.
 //
-// A flatten is no obstacle, because it covers the view of each image. Nor is a move, which copies another round.
+// It may do so during a flatten, which copies the parent's blocks for each image, and so for the new head too. It may
+// also do so during a move, which notices the change and copies the head again.
 func (s *State) mayCleanHead(v Volume) bool {
 	switch {
 	case s.Format() < cleanHeadFormat, !v.Image.On, v.Purging:
@@ -97,7 +98,7 @@ func (s *State) emptyHead(v *Volume) {
 	empty := Snapshot{Size: v.Size, Encrypted: v.Encrypted, Lineage: chunk.NewLineage().Freeze(last)}
 	s.rewind(v, empty, empty.Lineage)
 	if s.Format() >= cleanHeadFormat {
-		v.Merged = v.Seq // the new view continues no existing one, so earlier purge orders are stale
+		v.Merged = v.Seq // invalidates earlier purge orders, which may free blocks that the new head reads
 	}
 }
 
