@@ -11,7 +11,6 @@ import (
 
 // silentChecks are the checks that never cause a message, and why.
 var silentChecks = map[string]string{
-	"quotas":         "it has only notes",
 	"leader":         "without a leader no event is recorded, so each server sends this message itself",
 	"local-roles":    localCheck,
 	"local-ca":       localCheck,
@@ -20,6 +19,7 @@ var silentChecks = map[string]string{
 	"block-sizes":    onlyNotes,
 	"copies":         onlyNotes,
 	"trash":          onlyNotes,
+	"quotas":         onlyNotes,
 
 	"journal-recovery": onlyNotes,
 	"shared-journal":   onlyNotes,
