@@ -24,6 +24,8 @@ const (
 
 	// copyPause is the interval between two searches for copies of a mount.
 	copyPause = 250 * time.Millisecond
+	// minCopyWait outlasts the copy that each container has while it starts. Only a longer wait is logged.
+	minCopyWait = 2 * time.Second
 )
 
 // A retryableError has ended a save, but has left the draft mounted and watched.
@@ -116,10 +118,10 @@ func (c *draftCloser) awaitUnused(ctx context.Context) error {
 // awaitCopies repeats check while that returns ErrInUse, unless the disk has other users than copies of its mount.
 func (c *draftCloser) awaitCopies(ctx context.Context, check func() error) error {
 	d := c.disk
-	deadline := time.Now().Add(max(c.copyWait, busyTries*busyPause))
+	deadline := time.Now().Add(max(c.copyWait, minCopyWait))
 	defer func() { c.copyWait = time.Until(deadline) }()
 
-	for try := 1; ; try++ {
+	for waited := time.Duration(0); ; waited += copyPause {
 		c.stall.excuse()
 		busy := check()
 		if !errors.Is(busy, ErrInUse) || time.Now().After(deadline) {
@@ -132,7 +134,7 @@ func (c *draftCloser) awaitCopies(ctx context.Context, check func() error) error
 			return err
 		}
 
-		if try == int(time.Second/copyPause) { // the copy of a starting container is gone by then
+		if waited == minCopyWait {
 			c.machine.log().Info("waiting to save", "reason", busy, "limit", time.Until(deadline).Round(time.Second))
 		}
 		if sleep.For(ctx, copyPause) != nil {
