@@ -1,0 +1,41 @@
+package nemesis
+
+import "testing"
+
+// A job's result survives the other users of its machine, and an outage does not hold up a job with --try-save.
+func TestRunKeepsItsResult(t *testing.T) {
+	o := startRunner(t)
+	o.sh(
+		firstImage,
+		`begin() { run /image --background --expires-in 1h "$@" && remember; }`,
+		`sandbox() { rm -f copied; /usr/bin/unshare --mount sh -c 'touch copied; exec sleep 600' & box=$!; eventually test -e copied; }`,
+	)
+
+	t.Log("== the disk's processes lack the job's environment, and a nested disk only delays the save")
+	o.sh(
+		"(export RUNNER_TRACKING_ID=job; begin --save) && touch /srv/db/nested",
+		"! for pid in $(helpers); do cat /proc/$pid/environ; done | grep -a RUNNER_TRACKING_ID",
+		"localsnap run $driver --mount /srv/db/inner /image --background --expires-in 1h && remember",
+		"fails 'in use by a mount of .* at /srv/db/inner' localsnap detach /srv/db --save",
+		"localsnap detach /srv/db/inner && localsnap detach /srv/db --save && run /image -- test -e /srv/db/nested",
+	)
+
+	t.Log("== a save waits for the sandbox of another job, and is killed meanwhile")
+	o.sh(
+		"begin --save && touch /srv/db/waited && sandbox",
+		`localsnap detach /srv/db --save 2>notes & saver=$!; eventually grep "waiting to save.*process $box" notes`,
+		"kill -9 $saver $box; wait $saver $box; localsnap detach /srv/db --save && run /image -- test -e /srv/db/waited",
+	)
+
+	t.Log("== a save refuses a disk that lies under another one")
+	o.sh(
+		"pause --save && localsnap run $driver --mount /srv/other /image --background --expires-in 1h && remember",
+		"resume 'mount --bind /srv/other /srv/db'; [ $? = 125 ] && grep 'two jobs' said",
+		"umount /srv/db && umount -l /srv/db && localsnap detach /srv/other && unsaved",
+	)
+
+	t.Log("== an outage ends a save with --try-save")
+	o.sh("pause --try-save --timeout 10s")
+	o.balancer.kill()
+	o.sh("resume 'echo lost >/srv/db/file' && grep 'cannot save' said && unmounted /srv/db && eventually no_devices")
+}
