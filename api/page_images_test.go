@@ -1,6 +1,8 @@
 package api
 
 import (
+	"html"
+	"regexp"
 	"testing"
 
 	"github.com/google/uuid"
@@ -61,4 +63,26 @@ func TestPageShowsStaleImages(t *testing.T) {
 	checkPage(t, "the volume", text, []string{`Last save<dd><time datetime="2020-`, `an image"><time datetime="2021-`}, nil)
 	_, text, _ = b.get("/volumes")
 	checkPage(t, "the list", text, []string{`saved <time datetime="2020-`, `used <time datetime="2021-`}, nil)
+}
+
+func TestPageEndsOnlyTheDraftThatItShows(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	b := browse(t, w)
+	begin := func() (id uuid.UUID, form string) {
+		id = uuid.New()
+		w.must(t, fsm.BeginDraft{User: fsm.Root, Path: "/cache", Size: 1 << 30, Machine: "m", Device: "d", Purpose: "https://ci.example/<i>", UUID: id, ExpiresIn: 600e6})
+		_, text, _ := b.get("/volume?file=/cache")
+		checkPage(t, "the volume", text, []string{"https://ci.example/&lt;i&gt;", `Draft expires<dd><time datetime="20`}, nil)
+		return id, html.UnescapeString(regexp.MustCompile(`/do/end-draft[^"]*`).FindString(text))
+	}
+
+	first, staleForm := begin()
+	w.must(t, fsm.SaveDraft{User: fsm.Root, Draft: first})
+	_, form := begin()
+
+	_, text, _ := b.submit(staleForm)
+	checkPage(t, "the stale form", text, []string{"has already ended"}, nil)
+	_, text, _ = b.submit(form)
+	checkPage(t, "the result", text, []string{"Draft ended.", "Draft<dd>none"}, nil)
 }

@@ -65,6 +65,12 @@ func (s *State) expiryTime(clock, duration uint64) uint64 {
 	return max(s.Clock(), clock) + duration
 }
 
+// WallTime converts a time on the cluster's clock to microseconds since the epoch. now is the wall clock.
+func (s *State) WallTime(clock, now uint64) uint64 {
+	lastTick := cmp.Or(s.meta(metaTicked), now) // the wall clock at s.Clock
+	return lastTick + clock - s.Clock()
+}
+
 // ExpiryOf returns when a volume expires, in microseconds since the epoch, or 0 if it does not. If that
 // time has passed, obstacle says why the volume still exists. now is the wall clock.
 func (s *State) ExpiryOf(v Volume, now uint64) (at uint64, obstacle string) {
@@ -72,8 +78,7 @@ func (s *State) ExpiryOf(v Volume, now uint64) (at uint64, obstacle string) {
 		return 0, ""
 	}
 
-	lastTick := cmp.Or(s.meta(metaTicked), now) // the wall clock at s.Clock
-	at = lastTick + v.Expiry.At - s.Clock()
+	at = s.WallTime(v.Expiry.At, now)
 	if expired := at <= now || v.Expiry.At <= s.Clock(); !expired {
 		return at, ""
 	}

@@ -10,8 +10,9 @@ type ImageVolume struct {
 	Doubtful bool         `json:",omitempty"` // the metadata was restored; see Client.ConfirmImage
 
 	// These are in microseconds since the epoch, or 0.
-	LastSave uint64 `json:",omitempty"` // when the newest image was made
-	LastUse  uint64 `json:",omitempty"` // when a clone or a draft last began from an image
+	LastSave     uint64 `json:",omitempty"` // when the newest image was made
+	LastUse      uint64 `json:",omitempty"` // when a clone or a draft last began from an image
+	DraftExpires uint64 `json:",omitempty"` // when Draft ends, unless its job renews it
 
 	Kept bool `json:",omitempty"` // the last image was deleted, and the volume has its content until the next draft
 }

@@ -156,6 +156,7 @@ var volumeActions = map[string]action{
 	"remove-schedule": removeScheduleAction,
 	"expire":          expireAction,
 	"remove-expiry":   removeExpiryAction,
+	"end-draft":       endDraftAction,
 	"expect-backup":   expectBackupAction,
 }
 

@@ -105,7 +105,7 @@ func listCrowdedImageVolumes(p *params) operation {
 }
 
 // renderImageVolume returns nil for an ordinary volume.
-func renderImageVolume(s *fsm.State, v fsm.Volume) *client.ImageVolume {
+func renderImageVolume(s *fsm.State, v fsm.Volume, now uint64) *client.ImageVolume {
 	if !v.Image.On {
 		return nil
 	}
@@ -114,6 +114,7 @@ func renderImageVolume(s *fsm.State, v fsm.Volume) *client.ImageVolume {
 	image := &client.ImageVolume{Newest: newest.Name, Doubtful: v.Image.Doubtful, LastSave: newest.Time, LastUse: v.Image.Used, Kept: v.Image.Kept}
 	if draft, exists := s.WritingDisk(v.ID); exists {
 		image.Draft = new(renderReservation(draft))
+		image.DraftExpires = s.WallTime(draft.Draft.Until, now)
 	}
 	return image
 }

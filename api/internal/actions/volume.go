@@ -83,7 +83,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 	if v.Trash == nil {
 		info.Disposable, info.SkipsBackup = v.Expiry.Disposable, s.SkipsBackup(v)
 	}
-	info.Image, info.ImagesPending, info.Private = renderImageVolume(s, v), v.Image.Pending, v.Expiry.Private
+	info.Image, info.ImagesPending, info.Private = renderImageVolume(s, v, now), v.Image.Pending, v.Expiry.Private
 	info.HasShares, info.FromShare = s.HasShares(v), v.FromShare
 	info.PersistentVolume = (*client.PersistentVolume)(v.PersistentVolume)
 	if info.Limit != nil {
