@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -82,5 +83,21 @@ func TestTokenAsFileNameIsNotPrinted(t *testing.T) {
 
 	if got := outputOf(t, "volume", "list", "--servers", "127.0.0.1:1", "--token-file", "missing.token"); !strings.Contains(got, "missing.token") {
 		t.Errorf("an ordinary name is hidden: %s", got)
+	}
+}
+
+func TestOddTokenVariableIsNamed(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `{"Code": "%d", "Message": "-", "Detail": "unknown token"}`, client.InvalidUser)
+	}))
+	defer server.Close()
+	defer func(take func() string, isSet bool) { takeTokenVariable, tokenVariableIsSet = take, isSet }(takeTokenVariable, tokenVariableIsSet)
+
+	for token, want := range map[string]string{"": "is set but empty", `"secret"`: "has quotes", "secret\nsecret": "has several lines"} {
+		takeTokenVariable, tokenVariableIsSet = func() string { return token }, true
+		got := outputOf(t, "volume", "list", "--servers", server.URL)
+		if showsToken := token != "" && strings.Contains(got, "secret"); showsToken || !strings.Contains(got, "LOCALSNAP_TOKEN "+want) {
+			t.Errorf("%q: want %q: %s", token, want, got)
+		}
 	}
 }

@@ -10,6 +10,8 @@
 // or discards it (holder.go). Only the holder needs root. The reaper adopts the command's orphans, so that it can end
 // all descendants of the command, and no other process (reaper.go).
 //
+// A job that uses a cache can do without a disk (trysave.go). Even then it holds its directory (hold.go).
+//
 // If run is killed, the reaper and the holder each see the end of a pipe. The reaper then kills the command, and the
 // holder discards the disk. If the holder is killed too, the next job ends its claim. It finds the claim through the disk's
 // record, or through an intent if the disk has no record yet (intent.go).

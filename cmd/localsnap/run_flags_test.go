@@ -1,0 +1,27 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestRunNamesMistakes(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"/v --mount m --save --with db,web -- npm install --save -- x": "",
+		"/v --mount m --save make":                                     "",
+		"/v --mount m --save --with db\tweb -- make":                   "warning: --with names one user",
+		"/v --mount=~/.cache -- make":                                  "warning: --mount creates a directory named ~",
+		"/v --mount m npm install --save":                              "warning: --save applies to localsnap, although it follows npm",
+		"/v --mount m npm test -- x":                                   "warning: npm does not get the --",
+		"/v --mount m --save --fresh-at 80% -- make":                   "--fresh-at needs --try-save",
+		"/v@old --mount m --try-save --fresh-at 80% -- make":           "omit @old",
+		"/v --mount m --try-save --fresh-at 0.8 -- make":               "whole percentage",
+	} {
+		// The missing key ends the command before it starts a job.
+		got := outputOf(t, strings.Split("run --servers 127.0.0.1:1 --key-file missing "+line, " ")...)
+		if !strings.Contains(got, want) || strings.Count(got, "warning") != strings.Count(want, "warning") {
+			t.Errorf("%s: want %q: %s", line, want, got)
+		}
+	}
+}
