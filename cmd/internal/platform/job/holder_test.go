@@ -120,7 +120,7 @@ func TestOutcomesOfTheHolder(t *testing.T) {
 		},
 		"try during a fence": {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": occupied}},
-			verdict: saveDisk, kind: PrivateCopy, takes: 14 * time.Second,
+			verdict: saveDisk, kind: PrivateCopy, takes: 12 * time.Second,
 		},
 		"try without an image": {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": missing, "Clone": missing}},

@@ -16,6 +16,9 @@ import (
 // setupTime is how long the holder may take to format and mount a disk, beyond an outage.
 const setupTime = 10 * time.Minute
 
+// shortestRequest is the time that a request gets when the job has none left. The next job repeats it.
+const shortestRequest = 200 * time.Millisecond
+
 // A mountedDisk is a claim with its disk.
 type mountedDisk struct {
 	claim
@@ -60,8 +63,8 @@ func (h *Holder) mountClaim(ctx context.Context, get func(ctx context.Context, n
 // abandon removes a disk that the job will not get.
 func (h *Holder) abandon(ctx context.Context, d *mountedDisk) error {
 	d.stopTending()
-	if h.limit.reached() {
-		h.Machine.Timeout = h.limit.cleanup
+	if h.limit.reached() { // the disk and then the holder may each send a request
+		h.Machine.Timeout = max(h.limit.cleanupTime()/2, shortestRequest)
 	}
 	return h.discard(ctx, d.claim)
 }

@@ -20,7 +20,7 @@ import (
 // the plain directory.
 
 // maxCleanup is the most that a job with TrySave keeps of its timeout, to remove a disk that is not ready in time.
-const maxCleanup = 2 * time.Second
+const maxCleanup = 6 * time.Second
 
 // A setupLimit ends the search for a disk, so that the command begins within the timeout. The zero value has no limit.
 type setupLimit struct {
@@ -36,7 +36,7 @@ func (h *Holder) limitSetup(ctx context.Context) context.Context {
 	}
 
 	timeout := h.Machine.Timeout
-	cleanup := min(maxCleanup, timeout/4)
+	cleanup := min(maxCleanup, timeout/3)
 	ctx, giveUp := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(timeout-cleanup, func() { giveUp(fmt.Errorf("the disk was not ready within the --timeout of %v", timeout)) })
 	h.limit = setupLimit{timer, time.Now().Add(timeout - cleanup), cleanup}
@@ -59,6 +59,9 @@ func (l *setupLimit) shorten(wait time.Duration) time.Duration {
 	}
 	return min(wait, time.Until(l.deadline))
 }
+
+// cleanupTime returns what is left of the time for the cleanup.
+func (l *setupLimit) cleanupTime() time.Duration { return time.Until(l.deadline.Add(l.cleanup)) }
 
 func (l *setupLimit) reached() bool { return l.timer != nil && !time.Now().Before(l.deadline) }
 
