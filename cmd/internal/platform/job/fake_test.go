@@ -125,6 +125,9 @@ func (w *fakeWorld) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 			if refused, ok := errors.AsType[*client.Error](err); ok {
 				reply.Code = refused.Code
 			}
+			if r.Context().Err() != nil {
+				reply.Code = client.Stopped
+			}
 			return
 		}
 	}

@@ -35,6 +35,9 @@ func (p SavePlan) Save(ctx context.Context, m *disk.Machine, disks Disks, name s
 
 	used := measure(p.Mount)
 	image, err := disks.SaveWith(ctx, name, options)
+	if err != nil && p.Saving == TrySave {
+		p.leaveToNextJob(ctx, m, name)
+	}
 	if err != nil {
 		return image, err
 	}
@@ -42,6 +45,22 @@ func (p SavePlan) Save(ctx context.Context, m *disk.Machine, disks Disks, name s
 	used.warnIfFull(p.Volume, warn)
 	p.warnOfPruning(ctx, m, warn)
 	return image, nil
+}
+
+// leaveToNextJob lets the next job on this machine end an abandoned draft, if the cluster is out of reach now. The draft
+// of a background job would otherwise block all saves for hours.
+func (p SavePlan) leaveToNextJob(ctx context.Context, m *disk.Machine, name string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	_, err := m.API.ListFile(ctx, client.ListFileRequest{User: m.User, File: p.Volume})
+	if answered := err == nil || client.IsFinalRefusal(err); answered {
+		return
+	}
+
+	end, err := intents.begin(intent{Servers: m.API.URLs(), User: m.User, Volume: p.Volume, Name: name})
+	if err == nil { // otherwise the draft expires
+		end(false)
+	}
 }
 
 // defaultKeep is the number of saved images that the cluster keeps, unless a job says otherwise.

@@ -129,3 +129,15 @@ func TestFreshAt(t *testing.T) {
 		c.world.checkNothingStays(t)
 	}
 }
+
+func TestSaveInAnOutageLeavesAnIntent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fakeWorld{faults: faults{"Save": errInjected, "ListFile": errHangs}}
+		_, err := w.play(t, newSpec(t, TrySave), 0, saveDisk)
+		must(t, err)
+
+		if left, _ := os.ReadDir(string(intents)); len(left) != 1 || left[0].Name() != w.wish.Name {
+			t.Errorf("the intents are %v", left)
+		}
+	})
+}
