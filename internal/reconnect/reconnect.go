@@ -24,7 +24,9 @@ type Connection interface {
 }
 
 // Numbered returns the name under which a connection with a number opens the export of a reservation.
-func Numbered(export string, number uint64) string { return fmt.Sprint(export, "//connection=", number) }
+func Numbered(export string, number uint64) string {
+	return fmt.Sprint(export, "//connection=", number)
+}
 
 // An Outage is the state of a request whose attempts have failed so far.
 type Outage struct {
