@@ -149,9 +149,21 @@ func (s *State) imageFor(user, path string) (Snapshot, error) {
 
 	n, found := s.NewestImage(v)
 	if !found {
-		return n, refuse(NotExist, "%s has no image: save one with localsnap run --save, or take one with localsnap snapshot create", path)
+		return n, s.errNoImage(v)
 	}
 	return n, nil
+}
+
+// errNoImage tells the owner of v how to give it an image.
+func (s *State) errNoImage(v Volume) error {
+	switch {
+	case v.Image.Kept:
+		return refuse(NotExist, "%s has no image, but keeps the content of its last one until a job with --save or --try-save erases it: "+
+			"to use that content, run localsnap image disable %s, and then localsnap image enable %[2]s", v.Path, quote.Argument(v.Path))
+	case v.Image.On && s.Format() >= cleanHeadFormat:
+		return refuse(NotExist, "%s has no image: save one with localsnap run --save", v.Path)
+	}
+	return refuse(NotExist, "%s has no image: save one with localsnap run --save, or take one with localsnap snapshot create", v.Path)
 }
 
 // checkOrdinary enforces the rules of image volumes. action completes "it cannot".

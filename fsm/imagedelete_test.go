@@ -54,6 +54,14 @@ func TestHeadKeepsTheLastImageUntilADraft(t *testing.T) {
 	}
 }
 
+func TestRefusalOfACopyNamesTheKeptContent(t *testing.T) {
+	s := newJobScene(t)
+	s.do(withdraw(s.save(newDraft())))
+	if _, err := s.State().imageFor("ann", cachePath); kind(t, err) != NotExist || !strings.Contains(err.Error(), "image disable /ci/cache") {
+		t.Errorf("the copy returned %v", err)
+	}
+}
+
 func TestLastImageDeletedDuringADraftKeepsNoWrites(t *testing.T) {
 	s := newJobScene(t)
 	image, begin := s.save(newDraft()), newDraft()

@@ -165,6 +165,24 @@ func TestQuotaRefusalOfADraftNamesTheWayOut(t *testing.T) {
 	s.do(deleteWithImages)
 }
 
+func TestQuotaRefusalWithoutAnImageAdvisesNoSnapshotDelete(t *testing.T) {
+	for advice, prepare := range map[string]func(jobScene){
+		"volume delete /ci/cache --images --now": func(s jobScene) { s.do(withdraw(s.save(newDraft()))) },
+		"retry in a few minutes":                 func(s jobScene) { s.fail(newDraft()) },
+	} {
+		t.Run(advice, func(t *testing.T) {
+			s := newJobScene(t)
+			prepare(s)
+			s.do(LimitSpace{User: "ann", Quota: gib}, NoteSpace{Users: []Taken{{"ann", gib}}})
+
+			_, err := s.Apply(freshDraft())
+			if kind(t, err) != OverQuota || !strings.Contains(err.Error(), advice) || strings.Contains(err.Error(), "delete old images") {
+				t.Errorf("the draft returned %v, want the advice %q", err, advice)
+			}
+		})
+	}
+}
+
 func TestClonesOfDeletedImagesAreReportedEarly(t *testing.T) {
 	s := newJobScene(t)
 	first := s.wantCopyOf("ann", s.save(newDraft()))
