@@ -290,8 +290,10 @@ func (job *clusterBackup) complete(ctx context.Context, v volumeEntry, a attempt
 	if job.deleted(ctx, a) {
 		return job.skip(job.files[v.ID], errDeleted.Error()), nil
 	}
-	if errors.Is(a.err, errNoImage) {
-		return job.skip(job.files[v.ID], errNoImage.Error()), nil
+	for _, why := range []error{errNoImage, errLastImageDeleted} {
+		if errors.Is(a.err, why) {
+			return job.skip(job.files[v.ID], why.Error()), nil
+		}
 	}
 	if a.err != nil {
 		return Result{}, a.err

@@ -19,11 +19,16 @@ import (
 // errNoImage means that an image volume has no content yet.
 var errNoImage = errors.New("it has no image yet")
 
+// errLastImageDeleted means that an image volume has content, but no image that a backup could store.
+var errLastImageDeleted = errors.New("its last image was deleted: to use the content that it keeps, run localsnap image disable")
+
 // newestImage returns the name of the image that stands for the content of the image volume v.
 func newestImage(v client.FileInfo) (string, error) {
 	switch {
 	case v.Image.Doubtful:
 		return "", fmt.Errorf("the metadata was restored, so the images of %s may have lost their data: its owner must confirm one with localsnap image confirm", v.File)
+	case v.Image.Kept:
+		return "", fmt.Errorf("%s: %w", v.File, errLastImageDeleted)
 	case v.Image.Newest == "":
 		return "", fmt.Errorf("%s: %w", v.File, errNoImage)
 	}

@@ -3,6 +3,7 @@ package transfer
 import (
 	"context"
 	"maps"
+	"strings"
 	"testing"
 	"time"
 
@@ -97,11 +98,25 @@ func testImageVolume(t *testing.T, a, b *site) {
 	b.save(job, 1, 5)
 
 	// The restored content is newer than the images that it replaces.
-	b.restore(RestoreAllOptions{Directory: dir, Overwrite: true}, map[string]Outcome{cache: Updated})
+	notes, _ := b.restore(RestoreAllOptions{Directory: dir, Overwrite: true}, map[string]Outcome{cache: Updated})
+	if !strings.Contains(notes, "image disable") {
+		t.Errorf("the restore names no undo: %s", notes)
+	}
 	b.wantImage(cache, "ann", want)
 
 	b.must(b.Restore(ctx, a.latest(cache), b.repo, "/images/single", new(backup.Work)))
 	b.wantImage("/images/single", "ann", want)
+}
+
+func testBackupNamesKeptContent(t *testing.T, a, _ *site) {
+	const dir, db = "/kept", "/kept/db"
+	ctx, last := t.Context(), a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 1, 1)
+	a.must(a.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: "ann", UUID: last.UUID}))
+
+	results, err := a.BackupAll(ctx, dir, a.repo, new(backup.Work))
+	if err != nil || outcomes(results)[db] != Skipped || !strings.Contains(results[0].Note, "image disable") {
+		t.Errorf("the backup returned %v, %v", results, err)
+	}
 }
 
 // The owner deletes the newest image, which has a backup. The restore is killed again and again.

@@ -228,6 +228,7 @@ func TestRecovery(t *testing.T) {
 		{"shares", testStandbyFollowsShares}, {"unshared", testRewindAddsNoShare}, {"refresh", testRefreshDuringBackup}, {"retired", testStandbyDropsOldImages},
 		{"protection", testStandbyFollowsProtection}, {"protectedlater", testRewindKeepsProtection},
 		{"images", testImageVolume}, {"badimage", testDeletedImageIsNotRestored}, {"noimages", testStandbyFollowsTheEndOfImages},
+		{"kept", testBackupNamesKeptContent},
 		{"sameimage", testEachBackupOfAnImageCounts}, {"deadimages", testDeletedImageVolume}, {"midsave", testSaveDuringRun}, {"guests", testGuestsOfBackups},
 		{"copies", testStandbyDropsImagesOfJobs}, {"wayback", testWayBackWithImages}, {"repeated", testRepeatedRestoreOfImages},
 		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},

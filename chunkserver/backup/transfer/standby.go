@@ -647,6 +647,9 @@ func (r *volumeRestore) begin(ctx context.Context, s step, held client.Reservati
 			return fmt.Errorf("save its content before overwriting it: %w", err)
 		}
 		r.notes = append(r.notes, "its previous content is in snapshot "+name)
+		if r.entry.Image != nil {
+			r.notes = append(r.notes, "to roll back to that, first run localsnap image disable")
+		}
 	}
 	return send(ctx, r.Cluster, r.API.BeginUpdate, client.BeginUpdateRequest{
 		User: r.User, UUID: held.UUID, Cluster: r.catalog.Cluster, Source: r.entry.ID, Bytes: s.backup.Size, Overwrite: save,
