@@ -292,8 +292,17 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	case kept == "":
 		return a.say(deleted{File: c.Path}, "deleted %s\nits space is being freed in the background", c.Path)
 	}
-	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s\nits space returns %s; to free it now: localsnap volume delete %[2]s",
-		c.Path, argument(kept), a.purgeTime(ctx, kept))
+
+	var undoLimits string
+	switch {
+	case info.Image == nil:
+	case info.Image.Doubtful:
+		undoLimits = "\nthe undo brings back no shares"
+	case info.Image.Newest != "":
+		undoLimits = "\nthe undo brings back only the newest image, and no shares"
+	}
+	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s%s\nits space returns %s; to free it now: localsnap volume delete %[2]s",
+		c.Path, argument(kept), undoLimits, a.purgeTime(ctx, kept))
 }
 
 // remove deletes a volume or directory, and returns its path in the recycle bin if it is there now.
