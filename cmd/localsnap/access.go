@@ -63,7 +63,8 @@ type diagnostic interface{ worksWithoutLeader() }
 func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	a.out, a.err = k.Stdout, k.Stderr
 	a.command = strings.TrimPrefix(commandPath(k.Selected()), k.Model.Name+" ")
-	if a.command == job.HolderCommand { // it works for the command that the user knows
+	isHolder := a.command == job.HolderCommand
+	if isHolder { // it works for the command that the user knows
 		a.command = "run"
 	}
 	if err := a.useTokenVariable(k); err != nil {
@@ -83,6 +84,9 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 	}
 	if err != nil {
 		return err
+	}
+	if !isHolder { // run has already warned
+		a.warnOfEmptyTokenFile()
 	}
 	a.userGiven = a.User != ""
 	if _, diagnoses := k.Selected().Target.Addr().Interface().(diagnostic); !diagnoses {

@@ -58,6 +58,14 @@ func withTokenHint(err error) error {
 	return err
 }
 
+// warnOfEmptyTokenFile explains why the cluster will ask for authentication. An empty file is no error, because
+// run --try-save must work without a token.
+func (a *access) warnOfEmptyTokenFile() {
+	if a.TokenFile != "" && a.api != nil && a.api.Token == "" {
+		a.warn("the token file " + a.TokenFile + " is empty")
+	}
+}
+
 // useTokenVariable selects the token in LOCALSNAP_TOKEN, unless the command line has --token-file.
 func (c *credentials) useTokenVariable(k *kong.Context) error {
 	value := takeTokenVariable()
