@@ -42,7 +42,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 		a.delegates = true
 		_ = c.connect(ctx, a, k, nil) // without a cluster, root uses the disk's record
 		flags := []string{fmt.Sprint("--json=", a.JSON), "--", c.Volume}
-		return a.jobError(c.subcommand(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(a.out, a.err))
+		return a.jobError(c.subcommand(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(ctx, a.out, a.err))
 	}
 	if os.Geteuid() != 0 {
 		return a.diskError(disk.ErrNoRights)
@@ -138,7 +138,7 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 
 	hasNothingToSave := c.saving == job.TrySave && !d.Draft // run has said so
 	if c.Save && !hasNothingToSave {
-		image, err := plan.Save(ctx, m, m, d.Name, a.warn)
+		image, err := plan.Save(job.FollowCaller(ctx), m, m, d.Name, a.warn)
 		if err == nil {
 			result.Image, result.SharedWith, result.SharedWithAll = image.Name, image.SharedWith, image.SharedWithAll
 			return a.say(result, "%s", saveText(image))

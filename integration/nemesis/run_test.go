@@ -243,6 +243,14 @@ func TestRunPage(t *testing.T) {
 		"kill -9 $(cut -d' ' -f4 /proc/$reaper/stat) && eventually clean",
 	)
 
+	t.Log("== the step that saves is canceled, while it waits for a sandbox")
+	o.sh(
+		"unprivileged localsnap run $driver /ci/golden --mount /srv/db --save --background --expires-in 1h && remember && touch /srv/db/canceled",
+		"unshare --mount --propagation private sh -c 'touch copied; exec sleep 600' & sandbox=$!; eventually test -e copied",
+		"exits 124 unprivileged timeout -k 30 1 localsnap detach /srv/db --save",
+		"kill $sandbox; wait $sandbox; unprivileged localsnap detach /srv/db --force; eventually clean && run /ci/golden -- test ! -e /srv/db/canceled",
+	)
+
 	t.Log("== a socket needs no sudo, and outlasts the balancer")
 	o.sh(
 		"echo 'root ALL=(ALL) ALL' >sudoers && mkfifo -m 666 /srv/home/requests",

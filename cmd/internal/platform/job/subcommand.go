@@ -1,6 +1,7 @@
 package job
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -49,8 +50,27 @@ type Subcommand struct {
 	Env  []string // NAME=VALUE, in addition to inheritedVariables
 }
 
-// RunAsRoot runs the subcommand through sudo. Its failure is a [Status].
-func (s Subcommand) RunAsRoot(stdout, stderr io.Writer) error {
+// callerVariable tells a subcommand that its input ends when its caller is canceled or killed.
+const callerVariable = "LOCALSNAP_HAS_CALLER"
+
+// FollowCaller returns a context that also ends with the caller, if [Subcommand.RunAsRoot] has started this process.
+// Signals cannot do that, because the subcommand has another user and another process group.
+func FollowCaller(ctx context.Context) context.Context {
+	if os.Getenv(callerVariable) == "" {
+		return ctx
+	}
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() { // ends with the process
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		cancel(errAborted)
+	}()
+	return ctx
+}
+
+// RunAsRoot runs the subcommand through sudo, and waits for it even if ctx ends. Its failure is a [Status].
+func (s Subcommand) RunAsRoot(ctx context.Context, stdout, stderr io.Writer) error {
+	s.Env = append(s.Env, callerVariable+"=true")
 	cmd, input, err := s.command(true)
 	if err != nil {
 		return err
@@ -60,6 +80,7 @@ func (s Subcommand) RunAsRoot(stdout, stderr io.Writer) error {
 		return err
 	}
 
+	defer context.AfterFunc(ctx, func() { input.Close() })()
 	err = cmd.Wait()
 	if exit, failed := errors.AsType[*exec.ExitError](err); failed {
 		return statusOf(exit.Sys().(syscall.WaitStatus))
