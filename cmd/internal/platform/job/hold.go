@@ -9,8 +9,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/internal/flock"
@@ -26,6 +28,7 @@ import (
 const (
 	holdPrefix = "hold-"
 	termsFile  = "terms"
+	placeFile  = "place" // has the result of placeOf
 	// holdWait gives the holder of a canceled job a moment to exit.
 	holdWait = 2 * time.Second
 )
@@ -41,10 +44,20 @@ type backgroundTerms struct {
 // A hold is the locked hold of one directory.
 type hold struct{ lock *os.File }
 
-// holdOf returns the path of the hold for dir. Jobs in different mount namespaces can use the same path.
-func holdOf(dir string) string {
+// placeOf identifies a directory. Jobs in different mount namespaces can use the same path.
+func placeOf(dir string) string {
 	namespace, _ := os.Readlink("/proc/self/ns/mnt") // without it, all namespaces share the hold
-	return filepath.Join(marks, fmt.Sprintf("%s%x", holdPrefix, sha256.Sum256([]byte(namespace+physicalPath(dir)))))
+	return namespace + physicalPath(dir)
+}
+
+// holdOf returns the path of the hold for dir.
+func holdOf(dir string) string {
+	return filepath.Join(marks, fmt.Sprintf("%s%x", holdPrefix, sha256.Sum256([]byte(placeOf(dir)))))
+}
+
+func allHolds() []string {
+	paths, _ := filepath.Glob(filepath.Join(marks, holdPrefix+"*")) // fails only for a malformed pattern
+	return paths
 }
 
 // physicalPath resolves the symbolic links in an absolute path, as far as it exists and works.
@@ -78,7 +91,36 @@ func holdDirectory(ctx context.Context, dir string) (hold, error) {
 		h.release()
 		return h, fmt.Errorf("a background job without a disk is using %s: use another directory, or run localsnap detach %s", dir, quote.Argument(dir))
 	}
+
+	if err := os.WriteFile(filepath.Join(h.lock.Name(), placeFile), []byte(placeOf(dir)), 0o600); err != nil {
+		h.release()
+		return h, err
+	}
 	return h, nil
+}
+
+// checkNoJobBelow fails if a mount at dir would cover the directory of another job, and so receive that job's files.
+func checkNoJobBelow(ctx context.Context, dir string) error {
+	top := placeOf(dir) + "/"
+	for _, path := range allHolds() {
+		place, _ := os.ReadFile(filepath.Join(path, placeFile)) // missing if the job has just begun or ended
+		rest, isBelow := strings.CutPrefix(string(place), top)
+		if below := filepath.Join(dir, rest); isBelow && isHeld(ctx, below) {
+			return fmt.Errorf("a disk at %s would cover %s, which another job is using: use another directory, or end that job", dir, below)
+		}
+	}
+	return nil
+}
+
+func isHeld(ctx context.Context, dir string) bool {
+	h, err := holdDirectory(context.WithoutCancel(ctx), dir)
+	if err != nil {
+		return true
+	}
+	defer h.release()
+
+	hasDisk, _ := mountinfo.Mounted(dir) // fails if the directory is gone
+	return hasDisk
 }
 
 func lockHold(ctx context.Context, path string) (hold, error) {
@@ -131,8 +173,7 @@ func removeEndedHolds() {
 	noWait, cancel := context.WithCancel(context.Background())
 	cancel()
 
-	paths, _ := filepath.Glob(filepath.Join(marks, holdPrefix+"*")) // fails only for a malformed pattern
-	for _, path := range paths {
+	for _, path := range allHolds() {
 		if lock, err := flock.OpenDir(noWait, path); err == nil {
 			hold{lock}.release()
 		}

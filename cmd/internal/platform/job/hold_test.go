@@ -2,6 +2,7 @@ package job
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,6 +27,7 @@ func TestJobWithoutADiskHoldsItsDirectory(t *testing.T) {
 		must(t, withoutCluster().holder(spec).mount(t.Context(), func(Kind) verdict {
 			checkHeld(t, t.TempDir(), "")
 			checkHeld(t, spec.Mount, "another job is using")
+			checkHeld(t, filepath.Dir(spec.Mount), "would cover")
 			return discardDisk
 		}))
 
@@ -51,5 +53,21 @@ func TestBackgroundJobHoldsItsDirectoryUntilItEnds(t *testing.T) {
 			t.Error("the hold has stayed")
 		}
 		checkHeld(t, spec.Mount, "")
+	}
+}
+
+func TestJobEndsByEitherNameOfItsDirectory(t *testing.T) {
+	spec, parent := newSpec(t, TrySave), t.TempDir()
+	spec.Mount, spec.ExpiresIn = spec.Mount+"/link", time.Hour
+	must(t, os.Mkdir(parent+"/real", 0o700))
+	must(t, os.Symlink(parent+"/real", spec.Mount))
+
+	for _, name := range []string{spec.Mount, parent + "/real"} {
+		_, err := withoutCluster().play(t, spec, 0, keepDisk)
+		must(t, err)
+		checkHeld(t, parent, "would cover")
+
+		Unmark(name)
+		checkHeld(t, parent, "")
 	}
 }

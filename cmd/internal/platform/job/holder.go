@@ -201,7 +201,10 @@ func (h *Holder) clearDirectory(ctx context.Context) error {
 	if err := h.Disks.RemoveEnded(ctx, "", h.spec.Mount); err != nil {
 		return err
 	}
-	return checkVacant(h.Disks, h.spec.Mount)
+	if err := checkVacant(h.Disks, h.spec.Mount); err != nil {
+		return err
+	}
+	return checkNoJobBelow(ctx, h.spec.Mount)
 }
 
 // removeRemains removes the holds, disks and claims of jobs that were killed.

@@ -113,6 +113,9 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 			return err
 		}
 	}
+	if err := checkNoJobBelow(ctx, spec.Mount); err != nil { // one may have begun during the wait for the draft
+		return err
+	}
 	if err := h.Disks.Mount(ctx, c.name, spec.Mount, "nosuid", "nodev"); err != nil {
 		return err
 	}
