@@ -1,9 +1,9 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -143,7 +143,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 			announced = true
 		}
 		if sleep.For(waiting, delays.Next()) != nil {
-			return c, errors.Join(context.Cause(ctx), fmt.Errorf("got no draft within %v: %w", limit.Round(time.Millisecond), err))
+			return c, cmp.Or(context.Cause(ctx), fmt.Errorf("got no draft within %v: %w", limit.Round(time.Millisecond), err))
 		}
 	}
 }

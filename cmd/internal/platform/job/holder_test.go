@@ -122,6 +122,10 @@ func TestOutcomesOfTheHolder(t *testing.T) {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": occupied}},
 			verdict: saveDisk, kind: PrivateCopy, takes: 12 * time.Second,
 		},
+		"try with a refused flag": {
+			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": refusal(client.InvalidArgument)}},
+			verdict: saveDisk, kind: PrivateCopy, note: "warning: the cluster refuses",
+		},
 		"try without an image": {
 			saving: TrySave, world: &fakeWorld{faults: faults{"BeginDraft": missing, "Clone": missing}},
 			verdict: saveDisk, kind: NoDisk, note: "gets no disk",

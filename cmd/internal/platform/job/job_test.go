@@ -212,6 +212,7 @@ func TestSignalToTheGroupArrivesOnce(t *testing.T) {
 func TestInterruptedJobDiesFromTheSignal(t *testing.T) {
 	deliverSignals(t)
 	checkJob(t, Save, "kill -INT 0; sleep 600", 130, "last step: Detach", "signal: interrupt")
+	checkJob(t, TrySave, daemonWith("sleep 1; kill -INT $RUN; sleep 2; exit"), 130, "last step: Detach", "signal: interrupt")
 	checkJob(t, Save, "exit 130", 130, "exit status 130")
 }
 

@@ -35,6 +35,8 @@ const (
 	groupWindow = 100 * time.Millisecond
 	// passWindow is the time within which run passes a signal on.
 	passWindow = 2 * time.Second
+	// lateSignal is the time after the command's end from which a signal does not count as the cause of that end.
+	lateSignal = 500 * time.Millisecond
 )
 
 // saveGracePeriod replaces gracePeriod for a job that will save, because a database can take long to shut down.
@@ -100,6 +102,9 @@ type reaper struct {
 	grace    time.Duration           // for the descendants of a command that has succeeded
 	directAt map[os.Signal]time.Time // when this process got each signal that run has not passed on yet
 
+	endedAt     time.Time // of the command
+	interrupted bool      // Ctrl-C has come too late for the command to decide its effect
+
 	direct    chan os.Signal      // the signals that this process gets itself
 	passed    chan syscall.Signal // those from run; closed when run has ended
 	status    chan Status         // of the command
@@ -138,8 +143,12 @@ func reap(args []string) Status {
 	go r.readControl(control)
 	go r.collect()
 	status := r.supervise()
+	r.endedAt = time.Now()
 	if r.endDescendants() {
 		_, _ = control.Write([]byte{1}) // fails if run has ended
+	}
+	if r.interrupted {
+		return killedBy(syscall.SIGINT)
 	}
 	return status
 }
@@ -285,6 +294,9 @@ func (r *reaper) awaitEnd(pause time.Duration) bool {
 		return true
 	case s, runLives := <-r.passed:
 		r.shortenGrace(s, runLives)
+		if s == syscall.SIGINT && time.Since(r.endedAt) > lateSignal {
+			r.interrupted = true
+		}
 		return false
 	case <-time.After(pause):
 	}

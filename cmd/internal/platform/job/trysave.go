@@ -38,7 +38,7 @@ func (h *Holder) limitSetup(ctx context.Context) context.Context {
 	timeout := h.Machine.Timeout
 	cleanup := min(maxCleanup, timeout/3)
 	ctx, giveUp := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(timeout-cleanup, func() { giveUp(fmt.Errorf("the disk was not ready within the --timeout of %v", timeout)) })
+	timer := time.AfterFunc(timeout-cleanup, func() { giveUp(fmt.Errorf("the disk was not ready in time for the --timeout of %v", timeout)) })
 	h.limit = setupLimit{timer, time.Now().Add(timeout - cleanup), cleanup}
 	return ctx
 }
@@ -77,6 +77,10 @@ func (h *Holder) tryDisks(ctx context.Context) (*mountedDisk, error) {
 
 	d, err := h.mountClaim(ctx, h.claimCopy)
 	wrongFlags := client.Refused(noDraft, client.InvalidArgument) || client.Refused(noDraft, client.BadRequest)
+	if runsAnyway := err == nil || client.Refused(err, client.NotExist); runsAnyway && wrongFlags {
+		h.Warn("the cluster refuses a draft with these flags, so no such job will save")
+	}
+
 	switch {
 	case err == nil:
 		d.noDraft = noDraft
