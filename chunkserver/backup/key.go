@@ -22,6 +22,7 @@ type Key struct {
 
 // NewKey generates a key and returns the content of its key file.
 func NewKey() (string, error) {
+	//lint:ignore SA1019 The repository's format has X25519 keys. Released versions and Debian's age cannot read hybrid ones.
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {
 		return "", err
