@@ -208,21 +208,20 @@ func (s *State) checkDraftQuota(v Volume, more uint64) error {
 		return err
 	}
 
-	path := quote.Argument(v.Path)
 	if v.Image.Kept {
 		return refuse(OverQuota, "%v. %s has no image, but keeps the content of its last one. To free that space, run localsnap volume delete %s --images --now. "+
-			"A job with --save and --size then creates the volume again", err, v.Path, path)
+			"A job with --save and --size then creates the volume again", err, v.Path, quote.Argument(v.Path))
 	}
 
 	discarded := "The space of a failed job becomes free by itself, so retry in a few minutes if one has just ended"
 	if v.Image.Revived {
-		discarded = "After a restore of the metadata, the volume keeps its unsaved content until you confirm an image and run localsnap image disable " + path
+		discarded = "After a restore of the metadata, the volume keeps its unsaved content until you confirm an image and run localsnap image disable " + quote.Argument(v.Path)
 	}
 	if len(s.userSnapshots(v)) == 0 && !v.Image.Revived { // deleting the volume would free nothing more
 		return refuse(OverQuota, "%v. %s", err, discarded)
 	}
 	return refuse(OverQuota, "%v. %s. Otherwise delete old images with localsnap snapshot delete, or the whole volume with localsnap volume delete %s --images --now",
-		err, discarded, path)
+		err, discarded, quote.Argument(v.Path))
 }
 
 // reserve stores v, and its new draft.

@@ -159,7 +159,7 @@ func (s *State) errNoImage(v Volume) error {
 	switch {
 	case v.Image.Kept:
 		return refuse(NotExist, "%s has no image, but keeps the content of its last one until a job with --save or --try-save erases it: "+
-			"to use that content, run localsnap image disable %s, and then localsnap image enable %[2]s", v.Path, quote.Argument(v.Path))
+			"to use that content, run localsnap image disable %[2]s, and then localsnap image enable %[2]s", v.Path, quote.Argument(v.Path))
 	case v.Image.On && s.Format() >= cleanHeadFormat:
 		return refuse(NotExist, "%s has no image: save one with localsnap run --save", v.Path)
 	}

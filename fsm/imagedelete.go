@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/localsnap/localsnap/internal/quote"
@@ -36,7 +37,7 @@ func (s *State) succeedImage(deleted Snapshot) imageWarning {
 
 	draft, _ := s.WritingDisk(v.ID)
 	if draft.Draft.Base == deleted.Name {
-		warnings = append(warnings, "a running job has begun from it and can still save, unless you run localsnap reservation delete disk:"+draft.UUID.String())
+		warnings = append(warnings, fmt.Sprintf("a running job has begun from it and can still save, unless you run localsnap reservation delete disk:%s", draft.UUID))
 	}
 	if gained := s.previousImage(v).Share.beyond(deleted.Share); gained != "" {
 		warnings = append(warnings, "the next save takes its guests from an older image, so it is also shared with "+gained+

@@ -41,7 +41,7 @@ func checkCrowdedImages(e *examination) {
 
 	var volumes []string
 	for _, v := range e.Crowded.Volumes {
-		volumes = append(volumes, fmt.Sprintf("%s of %s has %d of %d snapshots, and keeps %s for %s", v.File, v.User, v.Snapshots, v.Limit,
+		volumes = append(volumes, fmt.Sprintf("%s of %s has %d of %s, and keeps %s for %s", v.File, v.User, v.Snapshots, english.Plural(v.Limit, "snapshot", ""),
 			english.Plural(v.Deleted, "deleted image", ""), joinFirst(v.Oldest, v.Clones, ", ")))
 	}
 
