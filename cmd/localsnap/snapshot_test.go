@@ -43,13 +43,14 @@ func TestNameOfDeletedSnapshotIsReused(t *testing.T) {
 	}
 }
 
-// The command refuses to delete a held snapshot. Only for the deferred deletion of a shared one does the leader decide.
+// The command refuses to delete a held snapshot. For a deferred deletion the leader decides, because the snapshot may be an image.
 func TestLeaderChecksHoldsOfSharedSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ shared, deferred, sent bool }{
 		{shared: true, deferred: true, sent: true},
 		{shared: true},
-		{deferred: true},
+		{deferred: true, sent: true},
+		{},
 	} {
 		fields := fmt.Sprintf(`"Holds": [{"Owner": "x"}], "SharedWithAll": %t`, tt.shared)
 		a, requested := serveSnapshot(t, fields, "DeleteSnapshot")
