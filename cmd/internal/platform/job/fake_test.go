@@ -31,6 +31,7 @@ type fakeWorld struct {
 	occupied   bool // another disk has the directory
 	otherDraft bool // another job has the draft
 	encrypted  bool
+	beforeSave func(context.Context)
 	images     int                        // the number of saved images
 	owner      string                     // of the images, unless that is the job's user
 	tree       map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
@@ -107,10 +108,11 @@ func (w *fakeWorld) slowStep(ctx context.Context, name string) error {
 // fakeReply has the fields of all actions.
 type fakeReply struct {
 	client.ReservationReply
-	Format    uint64
-	FileInfos []client.FileInfo
-	Snapshots []client.Snapshot
-	TaskInfos []client.TaskInfo
+	Format       uint64
+	FileInfos    []client.FileInfo
+	Snapshots    []client.Snapshot
+	TaskInfos    []client.TaskInfo
+	Reservations []client.Reservation
 }
 
 func (w *fakeWorld) ServeHTTP(out http.ResponseWriter, r *http.Request) {
@@ -160,9 +162,16 @@ func (w *fakeWorld) perform(action string, form url.Values, reply *fakeReply) {
 		w.claimed = false
 	case "CreateDir":
 		w.tree[file] = client.FileInfo{File: file, User: form.Get("User"), Type: client.Directory}
+	case "GetReservations":
+		if draft := w.requests["BeginDraft"]; w.claimed && file == draft.Get("File") {
+			reply.Reservations = []client.Reservation{{Device: draft.Get("Device")}}
+		}
 	case "GetCloneTasks":
 		reply.TaskInfos = []client.TaskInfo{{Src: "image"}}
 	case "GetFileSnapshotInfo":
+		if file != "" {
+			reply.Snapshots = []client.Snapshot{{Name: "v0", Status: client.SnapshotDeleting, Saved: true}}
+		}
 		for i := range w.images {
 			reply.Snapshots = append(reply.Snapshots, client.Snapshot{
 				Name: fmt.Sprint("v", i), User: cmp.Or(w.owner, "ci"), Time: uint64(time.Now().Add(-3 * time.Hour).UnixMicro()),
@@ -202,10 +211,17 @@ func (w *fakeWorld) Attach(ctx context.Context, wish disk.Wish) (disk.Disk, erro
 	return disk.Disk{Formatted: w.empty}, err
 }
 
-func (w *fakeWorld) SaveWith(_ context.Context, _ string, options disk.SaveOptions) (client.Snapshot, error) {
+func (w *fakeWorld) SaveWith(ctx context.Context, _ string, options disk.SaveOptions) (client.Snapshot, error) {
 	w.mu.Lock()
 	w.saveOptions, w.images = options, min(w.images+1, defaultKeep)
 	w.mu.Unlock()
+
+	if w.beforeSave != nil {
+		w.beforeSave(ctx)
+	}
+	if ctx.Err() != nil {
+		return client.Snapshot{}, context.Cause(ctx)
+	}
 	return client.Snapshot{Name: "new"}, w.remove("Save")
 }
 

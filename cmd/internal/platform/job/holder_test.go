@@ -1,6 +1,7 @@
 package job
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"os"
@@ -310,4 +311,15 @@ func TestDirectoriesOfABranchAreCreated(t *testing.T) {
 			t.Errorf("%s: the entries are %v", name, slices.Sorted(maps.Keys(w.tree)))
 		}
 	}
+}
+
+// The holder may be blocked on the I/O of a job that was aborted, so that I/O must fail.
+func TestAbortDisconnectsTheDisk(t *testing.T) {
+	w := new(fakeWorld)
+	ctx, abort := context.WithCancel(t.Context())
+	must(t, w.holder(newSpec(t, Save)).mount(ctx, func(Kind) verdict {
+		abort()
+		return discardDisk
+	}))
+	checkText(t, "the steps", w.story(), "Disconnect")
 }

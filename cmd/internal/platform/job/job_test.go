@@ -81,6 +81,12 @@ func playHolder() error {
 	}
 
 	w := &fakeWorld{faults: faults{os.Getenv("FAILING"): errInjected}}
+	w.beforeSave = func(ctx context.Context) {
+		if run, err := os.ReadFile(dir + "/interrupt"); err == nil {
+			_ = exec.Command("sh", "-c", "kill -INT "+string(run)).Run() // otherwise the test times out
+			<-ctx.Done()
+		}
+	}
 	err := w.holder(Spec{}).Run(os.Stdin, os.Stdout)
 	steps := strings.Fields(strings.NewReplacer("Disconnect", "", "RenewReservation", "").Replace(w.story()))
 	fmt.Fprintln(os.Stderr, "last step:", steps[len(steps)-1])
@@ -213,6 +219,7 @@ func TestInterruptedJobDiesFromTheSignal(t *testing.T) {
 	deliverSignals(t)
 	checkJob(t, Save, "kill -INT 0; sleep 600", 130, "last step: Detach", "signal: interrupt")
 	checkJob(t, TrySave, daemonWith("sleep 1; kill -INT $RUN; sleep 2; exit"), 130, "last step: Detach", "signal: interrupt")
+	checkJob(t, TrySave, "echo $RUN >interrupt", 130, "last step: Detach", "signal: interrupt") // during the save
 	checkJob(t, Save, "exit 130", 130, "exit status 130")
 }
 
@@ -238,4 +245,11 @@ func TestKilledJobSparesTheHolderOfANestedJob(t *testing.T) {
 	if strings.Count(output, "last step: Detach") != 2 {
 		t.Errorf("a holder has not removed its disk:\n%s", output)
 	}
+}
+
+func TestJobBeginsInItsMountPoint(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.Symlink(".", dir+"/mount"))
+	_, output := runJob(t, dir, Save, "")
+	checkText(t, "the output", output, "the disk covers the working directory")
 }

@@ -35,10 +35,11 @@ func TestCacheFailsNoJob(t *testing.T) {
 			if kind != NoDisk || time.Since(began) > timeout || w.attached {
 				t.Errorf("the job has got the disk %q after %v and %s", kind, time.Since(began), w.story())
 			}
-			if left, _ := os.ReadDir(string(intents)); w.claimed && len(left) == 0 {
-				t.Error("no intent leads the next job to the claim")
-			}
 			must(t, os.Remove(spec.Mount))
+
+			w.setFaults(nil)
+			must(t, w.holder(spec).removeRemains(t.Context())) // as the next job does
+			w.checkNothingStays(t)
 		})
 	}
 }
