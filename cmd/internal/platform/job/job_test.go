@@ -253,3 +253,16 @@ func TestJobBeginsInItsMountPoint(t *testing.T) {
 	_, output := runJob(t, dir, Save, "")
 	checkText(t, "the output", output, "the disk covers the working directory")
 }
+
+func TestAbortedJobDoesNotWaitForADaemon(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"TERM", "KILL"} {
+		script := daemonWith("echo asked") + "; trap 'exit 0' TERM; kill -" + name + " $RUN; wait"
+		_, output := runJob(t, t.TempDir(), Save, "", shell(script)...)
+
+		gotGrace := strings.Contains(output, "asked")
+		if strings.Contains(output, "waiting up to") || gotGrace != (name == "TERM") {
+			t.Errorf("after SIG%s:\n%s", name, output)
+		}
+	}
+}
