@@ -16,7 +16,7 @@ func TestCrowdedImagesNameTheirClones(t *testing.T) {
 	t.Parallel()
 	e := healthy()
 	e.crowdImages()
-	const want = "/cache of ann has 603 of 1024 snapshots, and keeps 600 deleted images for /a, /b, and 698 more"
+	const want = "/cache of ann has 603 of 1,024 snapshots, and keeps 600 deleted images for /a, /b, and 698 more"
 	if got := Judge(e)[0].What; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
