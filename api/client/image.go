@@ -67,6 +67,10 @@ type BeginDraftRequest struct {
 
 	ExpiresIn uint64 // seconds; see Client.RenewReservation
 
+	// LocalWrites declares that the job keeps its writes on its runner until it saves. The save then needs
+	// SaveDraftRequest.Uploaded.
+	LocalWrites bool `query:"omitzero" since:"14"`
+
 	// These apply to the save.
 	Keep int      `query:"omitzero"` // the number of saved images to keep; by default 3
 	With []string // the guests of the new image; by default those of the previous one
@@ -82,6 +86,9 @@ func (c *Client) SaveDraft(ctx context.Context, r SaveDraftRequest) (SnapshotsRe
 type SaveDraftRequest struct {
 	User string
 	UUID string // of the draft's reservation
+
+	// Uploaded declares that the job has written and flushed all of its local writes. A draft with LocalWrites needs it.
+	Uploaded bool `query:"omitzero"`
 }
 
 // RenewReservation postpones the expiry of a draft, or of the disposable clone that a reservation is for. It fails

@@ -73,6 +73,7 @@ type FileInfo struct {
 	SkipsBackup bool `json:",omitempty"`
 
 	Private       bool         `json:",omitempty"` // see CloneRequest
+	LocalWrites   bool         `json:",omitempty"` // see CloneRequest; for a draft, see Image.Draft
 	Image         *ImageVolume `json:",omitempty"` // nil for an ordinary volume
 	ImagesPending bool         `json:",omitempty"` // see EnableImagesRequest.AtActivation
 

@@ -188,6 +188,10 @@ type CloneRequest struct {
 	// Private makes a disposable clone the private copy of one job. It bypasses /RecycleBin, and expires as soon as its
 	// exclusive reservation ends.
 	Private bool `query:"omitzero" since:"13"`
+
+	// LocalWrites declares that the job keeps its writes on its runner, so the private copy lacks them. Only the job's
+	// exclusive reservation can open such a copy, and no request can keep its content. It requires Private.
+	LocalWrites bool `query:"omitzero" since:"14"`
 }
 
 // RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is

@@ -186,6 +186,9 @@ type Reservation struct {
 	Draft     bool   `json:",omitempty"` // see Client.BeginDraft
 	Base      string `json:",omitempty"` // the image with which the draft has begun; empty if it has begun without one
 
+	// LocalWrites means that the disk's job keeps its writes on its runner; see BeginDraftRequest and CloneRequest.
+	LocalWrites bool `json:",omitempty"`
+
 	// Connection is the highest number that the disk's client has given a connection, by appending
 	// "//connection=NUMBER" to the export name. The cluster fences and refuses lower numbers.
 	Connection uint64 `json:",omitempty"`
