@@ -23,9 +23,14 @@ type Client struct {
 
 	// Dialer, if set, opens the connections. Address then only names the server in errors. A failure to dial
 	// becomes ErrShutdown, unless the error has a method Permanent().
+	// The server must accept pipelined options, as localsnap's do.
 	Dialer interface {
 		Dial(context.Context) (net.Conn, error)
 	}
+
+	// ConditionalReads makes Open negotiate the request behind [Remote.ReadIfChanged]. It is no error if the server
+	// lacks that request.
+	ConditionalReads bool
 }
 
 // permanent is an error of a Dialer that another attempt would get too.
@@ -43,7 +48,7 @@ const (
 // Open connects to an export. The error wraps ErrUnknownExport if the export does not exist, and
 // ErrShutdown if the server is currently unavailable.
 func (c Client) Open(ctx context.Context, export string) (*Remote, error) {
-	a, err := c.apply(ctx, export, optGo, (*application).structure)
+	a, err := c.apply(ctx, export, optGo, c.extensions)
 	if err != nil {
 		return nil, err
 	}
@@ -77,8 +82,8 @@ func (c Client) Stat(ctx context.Context, export string) (Info, error) {
 	return a.info(), nil
 }
 
-// apply connects, and ends the negotiation with last, which is GO or INFO. If prepare is set, it negotiates further options first.
-func (c Client) apply(ctx context.Context, export string, last uint32, prepare func(*application) error) (*application, error) {
+// apply connects, and ends the negotiation with last, which is GO or INFO. If prepare is set, it returns the options that come first.
+func (c Client) apply(ctx context.Context, export string, last uint32, prepare func(*application) []proposal) (*application, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	conn, err := c.connect(ctx)
@@ -89,7 +94,7 @@ func (c Client) apply(ctx context.Context, export string, last uint32, prepare f
 		return nil, silence{err}
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(longAgo) })
-	a := &application{conn: conn, in: newReader(conn), export: export, last: last}
+	a := &application{conn: conn, in: newReader(conn), export: export, last: last, pipelined: c.Dialer != nil}
 	err = a.run(ctx, c.TLS, prepare)
 	if !stop() { // the deadline has been or will be set, so the connection is unusable
 		err = errors.Join(err, context.Cause(ctx))
@@ -108,9 +113,22 @@ type application struct {
 	export string
 	last   uint32 // see apply
 
-	size       uint64
-	flags      uint16
-	allocation *uint32 // ID of base:allocation; nil if the server lacks it
+	// pipelined sends all options in one round trip. The specification requires a client to await each reply, so only
+	// the connections of a Dialer do that: they lead to localsnap's own servers, often over a long link.
+	pipelined bool
+
+	size        uint64
+	flags       uint16
+	allocation  *uint32 // ID of base:allocation; nil if the server lacks it
+	conditional bool    // the server accepts conditional reads
+}
+
+// A proposal is an option that the client sends.
+type proposal struct {
+	option   uint32
+	data     []byte
+	take     func(kind uint32, data []byte) // if set, gets each reply that is no error
+	optional bool                           // the negotiation continues if the server refuses it
 }
 
 // lost classifies the error of a broken connection. A rejected certificate is permanent, so it
@@ -130,7 +148,7 @@ func (s silence) Error() string { return "server unreachable: " + s.why.Error() 
 
 func (s silence) Unwrap() []error { return []error{ErrShutdown, s.why} }
 
-func (a *application) run(ctx context.Context, config *tls.Config, prepare func(*application) error) error {
+func (a *application) run(ctx context.Context, config *tls.Config, prepare func(*application) []proposal) error {
 	hello := make([]byte, 18)
 	if _, err := io.ReadFull(a.in, hello); err != nil {
 		return lost(err)
@@ -146,17 +164,29 @@ func (a *application) run(ctx context.Context, config *tls.Config, prepare func(
 			return err
 		}
 	}
+
+	var proposals []proposal
 	if prepare != nil {
-		if err := prepare(a); err != nil {
+		proposals = prepare(a)
+	}
+	data := binary.BigEndian.AppendUint16(appendString(nil, a.export), 0) // no information requests
+	proposals = append(proposals, proposal{option: a.last, data: data, take: a.takeInfo})
+
+	if a.pipelined {
+		return a.propose(proposals...)
+	}
+	for _, p := range proposals {
+		if err := a.propose(p); err != nil {
 			return err
 		}
 	}
-	data := binary.BigEndian.AppendUint16(appendString(nil, a.export), 0) // no information requests
-	return a.option(a.last, data, func(kind uint32, data []byte) {
-		if kind == repInfo && len(data) == 12 && binary.BigEndian.Uint16(data) == infoExport {
-			a.size, a.flags = binary.BigEndian.Uint64(data[2:]), binary.BigEndian.Uint16(data[10:])
-		}
-	})
+	return nil
+}
+
+func (a *application) takeInfo(kind uint32, data []byte) {
+	if kind == repInfo && len(data) == 12 && binary.BigEndian.Uint16(data) == infoExport {
+		a.size, a.flags = binary.BigEndian.Uint64(data[2:]), binary.BigEndian.Uint16(data[10:])
+	}
 }
 
 // info describes the export when it is open.
@@ -166,7 +196,7 @@ func (a *application) info() Info {
 
 // secure negotiates STARTTLS.
 func (a *application) secure(ctx context.Context, config *tls.Config) error {
-	if err := a.option(optStartTLS, nil, nil); err != nil {
+	if err := a.propose(proposal{option: optStartTLS}); err != nil {
 		return err
 	}
 	if a.in.Buffered() > 0 {
@@ -184,28 +214,51 @@ func (a *application) secure(ctx context.Context, config *tls.Config) error {
 	return nil
 }
 
-// structure negotiates structured replies and, if available, base:allocation.
-func (a *application) structure() error {
-	if err := a.option(optStructuredReply, nil, nil); err != nil {
-		return err
+// extensions returns the options for a Remote: structured replies, base:allocation and, on request, conditional reads.
+func (c Client) extensions(a *application) []proposal {
+	oneContext := binary.BigEndian.AppendUint32(appendString(nil, a.export), 1)
+	proposals := []proposal{
+		{option: optStructuredReply},
+		{option: optSetMetaContext, data: appendString(oneContext, baseAllocation), take: a.takeContext},
 	}
-	data := binary.BigEndian.AppendUint32(appendString(nil, a.export), 1)
-	return a.option(optSetMetaContext, appendString(data, baseAllocation), func(kind uint32, data []byte) {
-		if kind == repMetaContext && len(data) > 4 && string(data[4:]) == baseAllocation {
-			id := binary.BigEndian.Uint32(data)
-			a.allocation = &id
-		}
-	})
+	if !c.ConditionalReads {
+		return proposals
+	}
+
+	take := func(kind uint32, _ []byte) { a.conditional = kind == repAck }
+	return append(proposals, proposal{option: optConditionalReads, take: take, optional: true})
 }
 
-// option sends an option, and passes each reply except the last to take.
-func (a *application) option(option uint32, data []byte, take func(kind uint32, data []byte)) error {
-	message := binary.BigEndian.AppendUint64(nil, magicOption)
-	message = binary.BigEndian.AppendUint32(message, option)
-	message = binary.BigEndian.AppendUint32(message, uint32(len(data)))
-	if _, err := a.conn.Write(append(message, data...)); err != nil {
+func (a *application) takeContext(kind uint32, data []byte) {
+	if kind == repMetaContext && len(data) > 4 && string(data[4:]) == baseAllocation {
+		id := binary.BigEndian.Uint32(data)
+		a.allocation = &id
+	}
+}
+
+// propose sends options together, and reads their replies until one fails.
+func (a *application) propose(proposals ...proposal) error {
+	var message []byte
+	for _, p := range proposals {
+		message = binary.BigEndian.AppendUint64(message, magicOption)
+		message = binary.BigEndian.AppendUint32(message, p.option)
+		message = binary.BigEndian.AppendUint32(message, uint32(len(p.data)))
+		message = append(message, p.data...)
+	}
+	if _, err := a.conn.Write(message); err != nil {
 		return lost(err)
 	}
+
+	for _, p := range proposals {
+		if err := a.readReplies(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readReplies reads the replies to one option.
+func (a *application) readReplies(p proposal) error {
 	for {
 		head := make([]byte, 20)
 		if _, err := io.ReadFull(a.in, head); err != nil {
@@ -219,13 +272,16 @@ func (a *application) option(option uint32, data []byte, take func(kind uint32, 
 		if _, err := io.ReadFull(a.in, data); err != nil {
 			return lost(err)
 		}
-		switch {
-		case kind&repError != 0:
-			return refusal(kind, string(data))
-		case kind == repAck:
+		switch refused := kind&repError != 0; {
+		case refused && p.optional:
 			return nil
-		case take != nil:
-			take(kind, data)
+		case refused:
+			return refusal(kind, string(data))
+		case p.take != nil:
+			p.take(kind, data)
+		}
+		if kind == repAck {
+			return nil
 		}
 	}
 }

@@ -18,12 +18,13 @@ type session struct {
 	in      *bufio.Reader // reads conn
 	backlog *backlog      // below in, and below TLS
 
-	export     string
-	device     Device  // nil until opened
-	budget     *budget // nil until opened
-	info       Info
-	structured bool      // replies to requests are structured
-	contexts   []Context // reported by BLOCK_STATUS
+	export      string
+	device      Device  // nil until opened
+	budget      *budget // nil until opened
+	info        Info
+	structured  bool      // replies to requests are structured
+	conditional bool      // the client may send conditional reads
+	contexts    []Context // reported by BLOCK_STATUS
 }
 
 // negotiation is a connection's first phase, which builds the session.
@@ -136,6 +137,8 @@ func (n *negotiation) answer(ctx context.Context, option uint32, data []byte) er
 		if err = d.end(); err == nil {
 			n.structured = true
 		}
+	case optConditionalReads:
+		err = n.allowConditionalReads(&d)
 	case optListMetaContext, optSetMetaContext:
 		err = n.metaContexts(ctx, option, &d)
 	default:

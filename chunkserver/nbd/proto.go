@@ -99,6 +99,14 @@ const (
 	chunkDone        uint16 = 1 << 0
 )
 
+// The numbers of conditional reads (conditional.go). They are private, and far from those that the specification assigns.
+const (
+	optConditionalReads uint32 = 0x4c530001
+	cmdConditionalRead  uint16 = 0x4c01
+	chunkSame           uint16 = 0x4c01
+	chunkCompressed     uint16 = 0x4c02
+)
+
 // Error numbers of replies to requests.
 const (
 	errnoPermission uint32 = 1
@@ -120,7 +128,7 @@ const (
 // Sizes, in bytes.
 const (
 	requestSize = 28
-	replySize   = 20 + 8 // the longest: a structured header and the offset of data
+	replySize   = 20 + 12 // the longest: a structured header and the range of a hole
 
 	maxString  = 4096            // of the protocol's strings
 	maxName    = maxString + 256 // of an export: the longest path, followed by @ and the longest snapshot name

@@ -22,8 +22,9 @@ import (
 // over one connection. Once the connection is lost, every call fails with ErrShutdown, and the
 // caller must open the export again.
 type Remote struct {
-	info       Info
-	allocation *uint32 // ID of the base:allocation context; nil if the server does not support it
+	info        Info
+	allocation  *uint32 // ID of the base:allocation context; nil if the server does not support it
+	conditional bool    // conditional reads are negotiated
 
 	conn net.Conn
 	in   *bufio.Reader // only receive reads from it
@@ -48,6 +49,11 @@ type call struct {
 	extents []Extent
 	err     error
 
+	conditional bool   // the request is a conditional read
+	hasCopy     bool   // it carries a hash
+	form        uint16 // chunkSame or chunkCompressed, if the reply has such a chunk
+	compressed  int    // length of the S2 block with which data begins
+
 	done      chan struct{}
 	abandoned bool // the caller has stopped waiting; guarded by Remote.mu
 }
@@ -59,7 +65,7 @@ const disconnectTimeout = 5 * time.Second
 
 func newRemote(a *application) *Remote {
 	r := &Remote{
-		info: a.info(), allocation: a.allocation, conn: a.conn, in: a.in,
+		info: a.info(), allocation: a.allocation, conditional: a.conditional, conn: a.conn, in: a.in,
 		gone: make(chan struct{}), slots: make(chan struct{}, defaultMaxInFlight), sending: make(chan struct{}, 1),
 		waiting: make(map[uint64]*call),
 	}
@@ -308,6 +314,9 @@ func (r *Remote) readReply() error {
 
 // chunk reads the payload of a structured reply chunk into c.
 func (r *Remote) chunk(c *call, kind uint16, length uint32) error {
+	if kind == chunkSame || kind == chunkCompressed {
+		return r.conditionalChunk(c, kind, length)
+	}
 	if kind == chunkOffsetData && length > 8 {
 		at, err := r.in.Peek(8)
 		if err != nil {

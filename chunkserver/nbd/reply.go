@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"net"
@@ -24,6 +25,9 @@ type request struct {
 	room    int64    // bytes acquired from the budget; less than length if sent in parts
 	data    []byte   // of READ and WRITE, from package buffer
 	status  [][]byte // BLOCK_STATUS payloads, one per context
+
+	have [sha256.Size]byte // the hash in a conditional read
+	form uint16            // the chunk type of the reply to a conditional read
 
 	delay    time.Duration // by the rate limit (backlog.go)
 	neighbor *request      // the next write of its run (join.go)
@@ -108,6 +112,9 @@ func (r *request) encodeReply(structured bool, err error) {
 	case r.command == cmdRead:
 		h = r.appendChunk(h, chunkDone, chunkOffsetData, 8+int(r.length))
 		h = binary.BigEndian.AppendUint64(h, r.offset)
+	case r.command == cmdConditionalRead:
+		r.encodeConditional()
+		return
 	case r.command == cmdBlockStatus:
 		for i, status := range r.status {
 			flags := uint16(0)
@@ -134,11 +141,12 @@ func (r *request) appendChunk(b []byte, flags, kind uint16, length int) []byte {
 // replies is the queue of a connection's replies. It is bounded by the budget,
 // which a request leaves only when its reply has been sent.
 type replies struct {
-	conn   net.Conn
-	socket *turn.Socket   // nil if conn does not support nonblocking writes
-	sent   func(*request) // called for every reply that was sent or dropped
-	spawn  func(func())   // runs a function that may block on the client
-	later  turn.Task      // sendAtOnce
+	conn    net.Conn
+	socket  *turn.Socket   // nil if conn does not support nonblocking writes
+	sent    func(*request) // called for every reply that was sent or dropped
+	spawn   func(func())   // runs a function that may block on the client
+	aborted func() bool    // reports that failed requests get no reply
+	later   turn.Task      // sendAtOnce
 
 	mu      sync.Mutex
 	queue   []*request
@@ -222,7 +230,11 @@ func (q *replies) writeBatch() error {
 			if err := q.flush(); err != nil {
 				return err
 			}
-			if err := q.writeRest(r); err != nil {
+			writeRest := q.writeRest
+			if r.command == cmdConditionalRead {
+				writeRest = q.writeChunks
+			}
+			if err := writeRest(r); err != nil {
 				return err
 			}
 		}

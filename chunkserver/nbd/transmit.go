@@ -50,6 +50,7 @@ func newTransmission(chosen session, limits *Server, log *slog.Logger) *transmis
 	t.prompt, _ = chosen.device.(Prompt)
 	t.budget.device, _ = chosen.device.(thinDevice)
 	t.replies.init(chosen.conn, t.release, t.workers.Go)
+	t.replies.aborted = t.aborted
 	return t
 }
 
@@ -191,13 +192,16 @@ func (t *transmission) receive(ctx context.Context) (*request, error) {
 	if err := t.pace(ctx, r); err != nil {
 		return nil, err
 	}
-	if r.command <= cmdWrite && r.refusal == nil {
+	if t.commandOf(r).data && r.refusal == nil {
 		r.room = int64(buffer.Size(int(r.length)))
 	}
 	r.room = t.budget.acquire(r.room)
 	t.workers.Add(1)
-	if r.command == cmdWrite {
+	switch {
+	case r.command == cmdWrite:
 		err = t.receiveData(r)
+	case t.isConditional(r):
+		err = t.receiveHash(r)
 	}
 	if err != nil {
 		t.release(r)
@@ -214,7 +218,7 @@ func (t *transmission) pace(ctx context.Context, r *request) error {
 	}
 
 	var bytes int64
-	switch c := commands[r.command]; {
+	switch c := t.commandOf(r); {
 	case c.data:
 		bytes = int64(r.length)
 	case !c.writes:
@@ -288,12 +292,20 @@ var commands = [...]command{
 	cmdBlockStatus: {name: "block status", flags: flagReqOne, pastEnd: ErrInvalid},
 }
 
+// commandOf describes a request's type. It returns the zero value for an unknown one.
+func (t *transmission) commandOf(r *request) command {
+	switch {
+	case int(r.command) < len(commands):
+		return commands[r.command]
+	case t.isConditional(r):
+		return command{name: "conditional read", data: true, pastEnd: ErrInvalid}
+	}
+	return command{}
+}
+
 // check returns the reason to reject a request, or nil if it is valid.
 func (t *transmission) check(r *request) error {
-	var c command
-	if int(r.command) < len(commands) {
-		c = commands[r.command]
-	}
+	c := t.commandOf(r)
 	if r.command == cmdDisc {
 		return nil // regardless of its other fields
 	}
@@ -315,7 +327,7 @@ func (t *transmission) check(r *request) error {
 		return nil
 	case r.length == 0:
 		return fmt.Errorf("%w: %s of no bytes", ErrInvalid, c.name)
-	case c.data && r.length > maxPayload:
+	case c.data && r.length > maxPayload, t.isConditional(r) && r.length > maxConditionalRead:
 		return fmt.Errorf("%w: %s of %d bytes", ErrInvalid, c.name, r.length)
 	case r.offset > size || uint64(r.length) > size-r.offset:
 		return fmt.Errorf("%w: %s of %d bytes at %d of %d", c.pastEnd, c.name, r.length, r.offset, size)
@@ -342,13 +354,13 @@ func (t *transmission) serve(r *request) {
 // conclude queues the reply to a completed request. An aborted request gets none: the client
 // retries it after reconnecting, but would treat an error as final.
 func (t *transmission) conclude(r *request, err error) (replied bool) {
-	if err != nil && (t.requests.Err() != nil || t.device.Life().Err() != nil) {
+	if err != nil && t.aborted() {
 		t.release(r)
 		return false
 	}
 	if err != nil && classify(err).errno == errnoIO && t.failures.Add(1) == 1 {
 		// Log only the first failure, or a broken device would flood the log.
-		t.log.Warn("nbd: request failed", "command", commands[r.command].name,
+		t.log.Warn("nbd: request failed", "command", t.commandOf(r).name,
 			"offset", r.offset, "length", r.length, "err", err)
 	}
 	r.encodeReply(t.structured, err)
@@ -356,18 +368,17 @@ func (t *transmission) conclude(r *request, err error) (replied bool) {
 	return true
 }
 
+// aborted reports whether the end of the connection or of the device has cut the requests off.
+func (t *transmission) aborted() bool { return t.requests.Err() != nil || t.device.Life().Err() != nil }
+
 // execute runs a request on the device.
 func (t *transmission) execute(r *request) (err error) {
 	ctx, offset, length := t.contextOf(r), int64(r.offset), int64(r.length)
 	switch r.command {
 	case cmdRead:
-		r.data, err = t.device.Read(ctx, offset, min(length, r.room))
-		if err == nil && !r.whole() {
-			r.next = func(done int64) ([]byte, error) {
-				return t.device.Read(ctx, offset+done, min(length-done, r.room))
-			}
-		}
-		return err
+		return t.readData(ctx, r)
+	case cmdConditionalRead:
+		return t.readConditionally(ctx, r)
 	case cmdFlush:
 		return t.device.Flush(ctx)
 	case cmdBlockStatus:
@@ -383,6 +394,18 @@ func (t *transmission) execute(r *request) (err error) {
 	}
 	if err == nil && r.flags&flagFUA != 0 {
 		err = t.device.Flush(ctx)
+	}
+	return err
+}
+
+// readData reads a request's range, or its first part if there is no memory for more.
+func (t *transmission) readData(ctx context.Context, r *request) (err error) {
+	offset, length := int64(r.offset), int64(r.length)
+	r.data, err = t.device.Read(ctx, offset, min(length, r.room))
+	if err == nil && !r.whole() {
+		r.next = func(done int64) ([]byte, error) {
+			return t.device.Read(ctx, offset+done, min(length-done, r.room))
+		}
 	}
 	return err
 }
