@@ -232,6 +232,9 @@ func (c *checker) volumes() {
 		if v.Image.On {
 			c.imageVolume(v)
 		}
+		if v.Expiry.LocalWrites {
+			c.localCopy(v)
+		}
 		if v.grouped() {
 			c.membership(v)
 		}

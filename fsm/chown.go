@@ -29,7 +29,7 @@ func (c ChangeOwner) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	v, err := s.liveVolume(Root, c.Path)
-	if err != nil {
+	if err := cmp.Or(err, v.checkNotLocal("change its owner")); err != nil {
 		return nil, err
 	}
 	// The former owner's clients would keep their access, and could not release their reservations.

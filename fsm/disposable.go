@@ -22,7 +22,7 @@ import (
 // A private copy is a disposable clone that belongs to one job. It bypasses /RecycleBin, and it expires as soon as its
 // exclusive reservation ends.
 //
-// A command that treats the clone as a lasting volume must call [Volume.adopt].
+// A command that treats the clone as a lasting volume must call [Volume.adopt], and must refuse a local copy (localwrites.go).
 
 // An Adoption replaces the usual value of a command that has made a disposable clone an ordinary one.
 type Adoption struct {

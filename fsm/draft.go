@@ -50,6 +50,8 @@ type BeginDraft struct {
 	ExpiresIn uint64 // microseconds; see RenewReservation
 	Clock     uint64 // the leader's reading of the cluster clock
 
+	LocalWrites bool `json:",omitempty" since:"14,refuse"` // see localwrites.go
+
 	// These apply to the save.
 	Keep int      // the number of saved images to keep, including the new one; 0 for DefaultKeep
 	With []string // the guests of the new image; empty for those of the previous one
@@ -63,6 +65,9 @@ type SaveDraft struct {
 	Time   uint64
 	Draft  uuid.UUID // the reservation
 	Writer chunk.Token
+
+	// Uploaded declares that the cluster has all of the job's writes. A draft with LocalWrites requires it.
+	Uploaded bool `json:",omitempty" since:"14,drop"`
 }
 
 // RenewReservation sets the time at which a draft expires, or the disposable clone to which a reservation belongs.
@@ -83,6 +88,9 @@ func (c BeginDraft) apply(s *State) (any, error) {
 	had, _ := s.WritingDisk(v.ID)
 	sameDevice := had.Machine == c.Machine && had.Device == c.Device
 	if err == nil && had.IsDraft() && sameDevice {
+		if had.LocalWrites != c.LocalWrites {
+			return nil, refuse(Exists, "device %s of %s already has a draft of %s with a different LocalWrites: end that draft first", c.Device, c.Machine, c.Path)
+		}
 		return had, nil
 	}
 	if _, taken := load[Reservation](s, c.UUID[:]); taken {
@@ -231,7 +239,7 @@ func (c BeginDraft) reserve(s *State, v Volume, base string) Reservation {
 
 	r := Reservation{
 		UUID: c.UUID, Volume: v.ID, User: c.User, Owner: v.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time,
-		Exclusive: true, Formats: v.Mark == Formatting,
+		Exclusive: true, Formats: v.Mark == Formatting, LocalWrites: c.LocalWrites,
 		Draft: Draft{Until: s.expiryTime(c.Clock, c.ExpiresIn), Base: base, Keep: cmp.Or(c.Keep, DefaultKeep), With: strings.Join(c.With, "\n")},
 	}
 	put(s, r)
@@ -262,6 +270,9 @@ func (c SaveDraft) apply(s *State) (any, error) {
 		return nil, err
 	case !r.IsDraft():
 		return nil, refuse(Unsupported, "disk %s is not a draft, so it cannot be saved", r.UUID)
+	case r.LocalWrites && !c.Uploaded:
+		return nil, refuse(BadStatus, "the draft of %s cannot be saved, because its job keeps its writes on %s and has not declared them uploaded: "+
+			"save it there, with the version of localsnap that has started the job", r.Path, r.Machine)
 	}
 
 	v := s.volume(r.Volume)

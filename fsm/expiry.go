@@ -28,6 +28,10 @@ type Expiry struct {
 	Fencing    bool   `json:",omitempty"` // its clients were evicted, and it accepts no new ones
 
 	Private bool `json:",omitempty"` // see disposable.go; from format 13 on
+
+	// From format 14 on. See localwrites.go.
+	LocalWrites bool `json:",omitempty"` // the private copy lacks its job's writes
+	Taken       bool `json:",omitempty"` // that job has reserved the copy, so no other disk can
 }
 
 // postponed reports whether an obstacle has prevented the deletion at the last attempt.
@@ -94,6 +98,8 @@ func (c SetExpiry) apply(s *State) (any, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case c.ExpiresIn == 0 && v.Expiry.LocalWrites:
+		return nil, v.checkNotLocal("lose its expiry")
 	case c.ExpiresIn == 0:
 		value := v.removeExpiry(nil)
 		put(s, v)
@@ -119,6 +125,8 @@ func (s *State) checkExpiry(v Volume) error {
 	switch {
 	case s.Format() < 12:
 		return s.checkDiscard(v)
+	case v.Expiry.LocalWrites:
+		return nil
 	case s.Disabled(v.User):
 		return refuse(BadStatus, "the owner of %s is disabled", v.Path)
 	case v.Expiry.Disposable:
@@ -304,12 +312,14 @@ func (s *State) keepRestored(v Volume, now uint64) any {
 	return v
 }
 
-// dropExpiries removes all expiries from revived metadata, because the lost history may have renewed or
-// removed them.
+// dropExpiries removes the expiries from revived metadata, because the lost history may have renewed or
+// removed them. A local copy keeps its expiry, because no history can have made it a lasting volume.
 func (s *State) dropExpiries(now uint64) {
 	var kept []Volume
 	s.scan(byExpiry, "", "", func(key, _ []byte) bool {
-		kept = append(kept, s.volume(chunk.VolumeID(fromNumber(key[8:]))))
+		if v := s.volume(chunk.VolumeID(fromNumber(key[8:]))); !v.Expiry.LocalWrites {
+			kept = append(kept, v)
+		}
 		return true
 	})
 

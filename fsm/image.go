@@ -166,10 +166,10 @@ func (s *State) errNoImage(v Volume) error {
 	return refuse(NotExist, "%s has no image: save one with localsnap run --save, or take one with localsnap snapshot create", v.Path)
 }
 
-// checkOrdinary enforces the rules of image volumes. action completes "it cannot".
+// checkOrdinary enforces the rules of image volumes and of local copies. action completes "it cannot".
 func (v Volume) checkOrdinary(action string) error {
 	if !v.Image.On {
-		return nil
+		return v.checkNotLocal(action)
 	}
 	return refuse(BadStatus, "%s is an image volume, so it cannot %s: use its images, change it with localsnap run --save, or convert it with localsnap image disable %s",
 		v.Path, action, quote.Argument(v.Path))
@@ -196,7 +196,7 @@ func (c ConvertToImages) apply(s *State) (any, error) {
 	if v.Restored.State == Standby {
 		return nil, refuse(BadStatus, "%s cannot become an image volume, because it is a standby volume: fail over first", v.Path)
 	}
-	if err := cmp.Or(s.checkConvertible(v), s.canAddImage(v, c.UUID, c.Name)); err != nil {
+	if err := cmp.Or(v.checkNotLocal("become an image volume"), s.checkConvertible(v), s.canAddImage(v, c.UUID, c.Name)); err != nil {
 		return nil, err
 	}
 

@@ -130,8 +130,8 @@ func (s *scene) cross(title string, play func()) string {
 	return section.String()
 }
 
-// setUp starts a cell on a new cluster, and reports whether its states can be combined.
-func (s *scene) setUp(lifetime, condition act) bool {
+// newCluster replaces the state with a cluster that has two pools and the snapshot /gold@v1.
+func (s *scene) newCluster() {
 	s.Undo()
 	s.refusal = nil
 	settings := DefaultSettings(id(1))
@@ -139,6 +139,11 @@ func (s *scene) setUp(lifetime, condition act) bool {
 	s.do(InitCluster{Settings: settings}, Upgrade{Format: Format}, register(1, ""), register(2, "ssd"),
 		CreatePool{Name: DefaultPool, Copysets: rangeOn(1, 0, 1, 1)}, AddPool{Name: "fast", Class: "ssd", Replicas: 1, Copysets: rangeOn(2, 1, 1, 1)},
 		CreateVolume{User: "ann", Path: "/gold", Size: gib}, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(10)})
+}
+
+// setUp starts a cell on a new cluster, and reports whether its states can be combined.
+func (s *scene) setUp(lifetime, condition act) bool {
+	s.newCluster()
 	lifetime.play(s)
 	n := s.do(CreateSnapshot{User: "ann", Path: "/v", Name: "s", UUID: sceneSnapshot, MadeBy: ByBackup})
 	if s.refusal != nil {

@@ -208,7 +208,7 @@ func (c ExpectBackup) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := v.checkMayChange(c.ByAdmin, "change its backup expectation"); err != nil {
+	if err := cmp.Or(v.checkNotLocal("have a backup"), v.checkMayChange(c.ByAdmin, "change its backup expectation")); err != nil {
 		return nil, err
 	}
 	v.BackupAge = c.MaxAge

@@ -49,7 +49,7 @@ func (c MarkVolume) apply(s *State) (any, error) {
 		return nil, refuse(Unsupported, "disk %s does not have write access", r.UUID)
 	case c.Mark == "" && v.Mark == "":
 		return nil, nil
-	case c.Mark == Restoring && v.Image.On:
+	case c.Mark == Restoring && (v.Image.On || v.Expiry.LocalWrites):
 		return nil, v.checkOrdinary("be overwritten by a restore")
 	case r.Peer != uuid.Nil:
 		return nil, s.checkUnpaired(r)

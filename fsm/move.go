@@ -154,7 +154,7 @@ func (c BeginMove) Check(s *State) (v Volume, creates bool, err error) {
 
 // canStartCopy returns an error if a move cannot start to copy v to a new target.
 func (s *State) canStartCopy(v Volume) error {
-	return cmp.Or(s.checkMovable(v), s.canResetForMove(v), s.checkSnapshotsConfirmed(v))
+	return cmp.Or(v.checkNotLocal("move"), s.checkMovable(v), s.canResetForMove(v), s.checkSnapshotsConfirmed(v))
 }
 
 func (c BeginMove) apply(s *State) (any, error) {

@@ -78,7 +78,7 @@ func (c ProtectVolume) apply(s *State) (any, error) {
 	case !c.Protect:
 		v.Protection = Unprotected
 	case v.protected():
-	case v.Image.On:
+	case v.Image.On, v.Expiry.LocalWrites:
 		return nil, v.checkOrdinary("be protected")
 	case v.Deleting:
 		return nil, refuse(BadStatus, "the deletion of %s is pending: cancel it first with localsnap volume restore", v.Path)

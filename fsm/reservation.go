@@ -50,6 +50,8 @@ type Reservation struct {
 	Exclusive bool  `json:",omitempty"` // see Reserve
 	Draft     Draft `json:",omitzero"`
 
+	LocalWrites bool `json:",omitempty"` // see localwrites.go; from format 14 on
+
 	// Doubtful is set when the state is revived, because another reservation may have replaced this
 	// one in the lost history. The reservation still excludes others, but cannot be used until a
 	// TakeOver confirms it.
@@ -366,6 +368,7 @@ func (c Reserve) apply(s *State) (any, error) {
 		put(s, before)
 	}
 	put(s, r)
+	s.takeLocalCopy(r)
 	return s.complete(r), nil
 }
 
@@ -388,7 +391,7 @@ func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 		UUID: c.UUID, Volume: v.ID, ReadOnly: c.ReadOnly || c.Snapshot != "",
 		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: cmp.Or(c.After, c.With),
 		Formats: c.Mark == Formatting, Key: c.Key, Parked: c.Key != uuid.Nil && s.count(byKey, string(c.Key[:])) == 0,
-		Exclusive: c.Exclusive,
+		Exclusive: c.Exclusive, LocalWrites: v.Expiry.LocalWrites,
 	}
 	if s.Format() >= 5 {
 		r.Owner = v.User
@@ -406,7 +409,7 @@ func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 		}
 		return r, false, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
 	}
-	return r, false, cmp.Or(v.checkNotFencing(), s.canReserve(c, v, r), s.canUseKey(c, r))
+	return r, false, cmp.Or(v.checkNotFencing(), v.checkJobsDisk(r), s.canReserve(c, v, r), s.canUseKey(c, r))
 }
 
 func (c Reserve) check() error {

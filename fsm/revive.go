@@ -28,7 +28,7 @@ import (
 //   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
 //     [Reservation]).
 //   - A volume in the recycle bin may have been restored, so its retention period restarts.
-//   - The expiry of a clone may have been renewed or removed, so no clone expires any more.
+//   - The expiry of a clone may have been renewed or removed, so only local copies still expire (see localwrites.go).
 //   - Saves may have deleted the images of an image volume, so its owner must confirm one (see doubt.go).
 //   - A join token may have been used or revoked, so all are deleted.
 //   - A job on a node or drive may have been canceled, so all end.

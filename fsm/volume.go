@@ -333,7 +333,7 @@ func (c Rename) apply(s *State) (any, error) {
 	if c.Path == c.Destination {
 		return v, nil
 	}
-	if err := v.checkMayChange(c.ByAdmin, "rename it"); err != nil {
+	if err := cmp.Or(v.checkNotLocal("be renamed"), v.checkMayChange(c.ByAdmin, "rename it")); err != nil {
 		return nil, err
 	}
 	if v.Flattening {

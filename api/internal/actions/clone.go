@@ -18,7 +18,7 @@ func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
 		UUID: uuid.New(), Hidden: uuid.New(), Label: p.optional("Label"), ExpiresIn: expiresIn(p), Disposable: p.flag("Disposable"),
-		Private: p.flag("Private"), Newest: p.flag("Newest"), Image: p.flag("Image"),
+		Private: p.flag("Private"), LocalWrites: p.flag("LocalWrites"), Newest: p.flag("Newest"), Image: p.flag("Image"),
 	}
 	if c.Disposable && c.ExpiresIn == 0 {
 		p.fail("parameter Disposable requires ExpiresIn")
@@ -26,6 +26,9 @@ func clone(p *params) operation {
 
 	if c.Private && !c.Disposable {
 		p.fail("parameter Private requires Disposable")
+	}
+	if c.LocalWrites && !c.Private {
+		p.fail("parameter LocalWrites requires Private")
 	}
 
 	switch {

@@ -31,6 +31,7 @@ func beginDraft(p *params) operation {
 		Size: p.number("Bytes", math.MaxUint64, 0), Pool: p.optional("Poolset"),
 		Machine: p.required("Machine"), Device: p.required("Device"), Purpose: p.optional("Purpose"), UUID: uuid.New(),
 		ExpiresIn: requiredExpiry(p), Keep: int(p.number("Keep", math.MaxInt32, 0)), With: p.optionalList("With"),
+		LocalWrites: p.flag("LocalWrites"),
 	}
 	if p.has("Keep") && c.Keep == 0 {
 		p.fail("parameter Keep must be at least 1")
@@ -49,7 +50,7 @@ func beginDraft(p *params) operation {
 }
 
 func saveDraft(p *params) operation {
-	c := fsm.SaveDraft{User: p.required("User"), Time: p.now, Draft: p.requiredUUID("UUID")}
+	c := fsm.SaveDraft{User: p.required("User"), Time: p.now, Draft: p.requiredUUID("UUID"), Uploaded: p.flag("Uploaded")}
 	return sharing("save drafts", takeSnapshots(c))
 }
 

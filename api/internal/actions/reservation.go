@@ -95,7 +95,7 @@ func renderReservation(r fsm.Reservation) client.Reservation {
 		User: r.User, Machine: r.Machine, Device: r.Device, Purpose: r.Purpose, Time: r.Time,
 		Mark: client.Mark(r.Mark), After: given(r.After), Next: given(r.Next), Doubtful: r.Doubtful,
 		Peer: given(r.Peer), Handovers: r.Handovers, Key: given(r.Key), Parked: r.Parked, Encrypted: r.Encrypted,
-		Connection: r.Connection, Exclusive: r.Exclusive, Draft: r.IsDraft(), Base: r.Draft.Base,
+		Connection: r.Connection, Exclusive: r.Exclusive, Draft: r.IsDraft(), Base: r.Draft.Base, LocalWrites: r.LocalWrites,
 	}
 }
 

@@ -74,6 +74,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Group:       v.Group,
 		Protection:  client.Protection(v.Protection),
 		Deleting:    v.Deleting,
+		LocalWrites: v.Expiry.LocalWrites,
 		Limit:       renderLimit(v.Limit),
 		Space:       measure.SpaceOf(m, v.ID),
 		ID:          measure.FileID(v),
