@@ -111,6 +111,15 @@ var interplayStates = []struct {
 			f.API.SetExpiry(f.ctx, client.SetExpiryRequest{User: "ann", File: job, ExpiresIn: 1}))
 		polltest.Await(f.t, "the clone to be overdue", func() bool { return !f.info(job).SkipsBackup })
 	}},
+	{"local-copy", func(f *family) {
+		job := f.dir + "/job"
+		f.must(failed(f.API.Clone(f.ctx, client.CloneRequest{
+			User: "ann", File: f.g, Name: "image", Destination: job, ExpiresIn: 3600, Disposable: true, Private: true, LocalWrites: true,
+		})))
+		if _, err := f.Backup(f.ctx, job, "", f.repo, new(backup.Work)); !strings.Contains(fmt.Sprint(err), "keeps its writes on its runner") {
+			f.t.Errorf("the backup of a local copy returned %v", err)
+		}
+	}},
 	{"only-disposable-clones", func(f *family) {
 		f.disposable()
 		f.remove(f.a)
@@ -201,7 +210,7 @@ func (f *family) survey(s *site) (cell string, content map[string]blocks) {
 		switch {
 		case v.Deleting:
 			word += "!"
-		case v.Mark == "":
+		case v.Mark == "" && !v.LocalWrites:
 			content[v.File] = s.read(v.File)
 		}
 
