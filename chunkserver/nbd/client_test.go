@@ -241,6 +241,7 @@ func requestHeader(flags, command uint16, cookie, offset uint64, length uint32) 
 type answer struct {
 	cookie uint64
 	errno  uint32
+	kind   uint16 // of a structured reply
 	data   []byte // of a READ
 	status []byte // of a BLOCK_STATUS: descriptors
 }
@@ -266,13 +267,14 @@ func (c *client) answer(dataLength func(cookie uint64) int) (a answer) {
 		c.tb.Fatalf("chunk with flags %#x", flags)
 	}
 	kind := c.uint16()
-	a.cookie = c.uint64()
+	a.kind, a.cookie = kind, c.uint64()
 	body := c.read(int(c.uint32()))
 	switch kind {
 	case chunkNone:
 		if len(body) > 0 {
 			c.tb.Fatalf("NONE has %d bytes", len(body))
 		}
+	case chunkSame, chunkCompressed, chunkOffsetHole: // of a conditional read
 	case chunkOffsetData:
 		a.data = body[8:]
 	case chunkBlockStatus:

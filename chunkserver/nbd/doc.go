@@ -9,7 +9,8 @@
 // itself; every other request gets a worker. The goroutine that completes a request sends the
 // reply, unless another is already sending, along with any replies queued meanwhile. One system
 // call thus carries many replies, and a single reply is never delayed. Adjacent writes that arrive
-// together reach the device as one (join.go).
+// together reach the device as one (join.go). A client with a cache can negotiate conditional reads,
+// which are a private extension (conditional.go).
 //
 // # Invariants
 //

@@ -3,6 +3,7 @@ package nbd
 import (
 	"bufio"
 	"bytes"
+	"crypto/sha256"
 	"io"
 	"net"
 	"runtime"
@@ -67,6 +68,7 @@ func FuzzNegotiate(f *testing.F) {
 		{optionBytes(optExportName, []byte("disk"))},
 		{optionBytes(optStructuredReply, nil), optionBytes(optSetMetaContext, metaQuery("disk", baseAllocation, "x:")), optionBytes(optGo, goData("disk"))},
 		{optionBytes(optStructuredReply, nil), optionBytes(optListMetaContext, metaQuery("disk"))},
+		{optionBytes(optStructuredReply, nil), optionBytes(optConditionalReads, nil), optionBytes(optGo, goData("disk"))},
 		{optionBytes(5, nil), optionBytes(77777, []byte("data"))},
 		{optionBytes(optGo, append(counted("disk"), 0xff, 0xff))},
 		{optionBytes(optSetMetaContext, append(counted("disk"), 0xff, 0xff, 0xff, 0xff))},
@@ -97,6 +99,8 @@ func FuzzTransmission(f *testing.F) {
 		{requestHeader(0, cmdRead, 1, 1<<64-1, 1<<32-1), requestHeader(0, cmdRead, 1, 0, maxPayload)},
 		{requestHeader(0, cmdWrite, 1, 0, 1<<32-1), write},
 		{requestHeader(0, cmdWrite, 1, 0, maxPayload), write},
+		{write, conditionalRequest(0, fuzzSize, noHash), conditionalRequest(100, 5, sha256.Sum256([]byte("hello")))},
+		{conditionalRequest(0, 1<<32-1, noHash), conditionalRequest(0, 1, noHash)[:requestSize+1]},
 		{requestHeader(0xffff, 0xffff, 1, 0, 0), []byte("garbage")},
 	} {
 		f.Add(bytes.Join(requests, nil), true)
@@ -104,6 +108,7 @@ func FuzzTransmission(f *testing.F) {
 	}
 	flags := []byte{0, 0, 0, modern}
 	chunks := bytes.Join([][]byte{flags, optionBytes(optStructuredReply, nil), optionBytes(optSetMetaContext, metaQuery("disk", baseAllocation))}, nil)
+	chunks = append(chunks, optionBytes(optConditionalReads, nil)...)
 	enter := optionBytes(optGo, goData("disk"))
 	f.Fuzz(func(t *testing.T, said []byte, structured bool) {
 		if len(said) > fuzzInput {

@@ -138,7 +138,7 @@ func TestConnectionHandover(t *testing.T) {
 	}
 }
 
-// qemu-nbd replies in several chunks, with holes.
+// qemu-nbd replies in several chunks, with holes. It refuses conditional reads.
 func TestRemoteWithQemu(t *testing.T) {
 	t.Parallel()
 	path, content := image(t, 6<<20)
@@ -149,7 +149,7 @@ func TestRemoteWithQemu(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { qemu.Process.Kill(); qemu.Wait() })
-	r := reach(t, Client{Address: socket}, "disk")
+	r := reach(t, Client{Address: socket, ConditionalReads: true}, "disk")
 	extents, err := r.Extents(t.Context(), 0, int64(len(content)))
 	if err != nil || len(extents) < 3 || !extents[0].Hole || extents[0].Length != 1<<20 || extents[1].Hole || extents[1].Length != 3<<20 {
 		t.Errorf("extents %+v, %v", extents, err)
@@ -157,6 +157,9 @@ func TestRemoteWithQemu(t *testing.T) {
 	want := exercise(t, r, content)
 	if got, err := r.Read(t.Context(), 0, int64(len(want))); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("read back wrong data: %v", err)
+	}
+	if got, _, err := r.ReadIfChanged(t.Context(), 1<<20, unit, nil); err != nil || !bytes.Equal(got, want[1<<20:][:unit]) {
+		t.Errorf("ReadIfChanged returned wrong data: %v", err)
 	}
 }
 

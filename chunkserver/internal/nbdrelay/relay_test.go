@@ -3,6 +3,7 @@ package nbdrelay
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"io"
 	"log/slog"
@@ -236,6 +237,19 @@ func TestSessionLogsOnlyMalformedMessages(t *testing.T) {
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("after %q, the log has %q; want %q", sent, got, want)
 		}
+	}
+}
+
+// The server accepts conditional reads, but a session cannot parse them.
+func TestConditionalReadsBecomePlain(t *testing.T) {
+	r := startRig(t, func(int64) error { return nil })
+	r.client.ConditionalReads = true
+	remote := r.connect()
+	defer remote.Close(true)
+
+	have := sha256.Sum256([]byte("disk"))
+	if data, same, err := remote.ReadIfChanged(t.Context(), 0, 4, &have); string(data) != "disk" {
+		t.Errorf("got %q, same=%t, %v", data, same, err)
 	}
 }
 
