@@ -3,6 +3,7 @@ package role
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"io"
 	"net"
@@ -121,6 +122,26 @@ func (f *streamFleet) download(t *testing.T, id, ranges string) io.ReadCloser {
 	return reply.Body
 }
 
+// checkConditionalReads fetches and compares the blocks of the snapshot to which spread has written b.
+func (f *streamFleet) checkConditionalReads(t *testing.T, b byte) {
+	dialer := &tunnel.Dialer{HTTP: f.ann.HTTP, Servers: f.ann.URLs(), Token: f.ann.Token}
+	remote, err := nbd.Client{Dialer: dialer, ConditionalReads: true}.Open(t.Context(), "/v@s")
+	succeed(t, err)
+	defer remote.Close(true)
+
+	const size = 256 << 10
+	want := [size]byte{b}
+	hash := sha256.Sum256(want[:])
+	for i := range int64(spreadChunks) {
+		if got, _, err := remote.ReadIfChanged(t.Context(), i*chunk.Size, size, nil); !bytes.Equal(got, want[:]) {
+			t.Errorf("chunk %d is wrong: %v", i, err)
+		}
+		if _, same, err := remote.ReadIfChanged(t.Context(), i*chunk.Size, size, &hash); !same {
+			t.Errorf("chunk %d differs from its copy: %v", i, err)
+		}
+	}
+}
+
 // findings returns the texts of one of doctor's checks.
 func (f *streamFleet) findings(t *testing.T, check string) (texts []string) {
 	for _, found := range doctor.Judge(overview.Ask(t.Context(), f.users)) {
@@ -150,6 +171,9 @@ func TestStreamsBypassACutLink(t *testing.T) {
 				return strings.Contains(what, f.members[f.follower].ID) && strings.Contains(what, drive)
 			})
 		})
+
+		f.snapshot(t)
+		f.checkConditionalReads(t, 2)
 
 		// The detour dies while it serves the disk.
 		watch, err := f.users.GetWatch(t.Context(), client.WatchRequest{})
