@@ -19,7 +19,9 @@ type archiveStore string
 
 // serveArchives serves the archives of a cluster's directory until stop is called.
 func serveArchives(dir string) (stop func() error, err error) {
-	listener, err := net.Listen("unix", filepath.Join(dir, archiveSocket))
+	socket := filepath.Join(dir, archiveSocket)
+	os.Remove(socket) // a killed run may have left it
+	listener, err := net.Listen("unix", socket)
 	if err != nil {
 		return nil, err
 	}

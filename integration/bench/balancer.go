@@ -136,9 +136,9 @@ func (c *cluster) outside(ctx context.Context, args ...string) *exec.Cmd {
 func (c *cluster) startHAProxy(ctx context.Context, host, config string) error {
 	const script = `umask 077
 [ -d ca ] || "$1" cert ca --out ca
-"$1" cert node api --ca ca --role balancer --host "$3" --out api
+[ -d api ] || "$1" cert node api --ca ca --role balancer --host "$3" --out api
 cat api/server-cert.pem api/server-key.pem >api.pem
-LOCALSNAP_TOKEN_FILE= "$1" token create ` + user + ` --data --socket "$2" >token
+[ -s token ] || LOCALSNAP_TOKEN_FILE= "$1" token create ` + user + ` --data --socket "$2" >token
 echo "$4" >haproxy.cfg`
 	prepare := c.outside(ctx, "sh", "-ec", script, "sh", c.binary, c.adminSocket(), host, config)
 	prepare.Stderr = nil

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"github.com/localsnap/localsnap/api/client"
 )
 
 // The setup "ci" times whole jobs of a runner that has only an address and a token. A longLink joins the runner to
@@ -59,7 +57,7 @@ func (b *bench) runCI(ctx context.Context, s setup) (err error) {
 
 	fmt.Println()
 	for _, row := range b.ciRows {
-		if err := r.store(ctx, row.content); err != nil {
+		if err := r.store(ctx, row); err != nil {
 			return fmt.Errorf("store the %s: %w", row.content.name, err)
 		}
 	}
@@ -73,30 +71,22 @@ func (b *bench) runCI(ctx context.Context, s setup) (err error) {
 	return nil
 }
 
-// runCIRow prints the lines of a row. A baseline takes the place of the runner's binary, and uses the same cluster.
+// runCIRow prints the lines of a row.
 func (b *bench) runCIRow(ctx context.Context, r *runner, row ciRow) error {
-	var names []string
-	var commands [][]string
-	for _, binary := range append([]string{b.binary}, b.baselines...) {
-		path, err := filepath.Abs(binary)
-		if err != nil {
-			return err
+	runs := make([][]ciResult, len(row.columns))
+	for _, i := range turns(b.rounds, len(row.columns)) {
+		column := row.columns[i]
+		if err := r.reset(ctx, row, column); err != nil {
+			return fmt.Errorf("%s: %w", column.name, err)
 		}
-		names, commands = append(names, filepath.Base(binary)), append(commands, r.onDisk(path, row))
-	}
-	names, commands = append(names, "tar and zstd"), append(commands, r.onArchive(row))
-
-	r.link.setRoundTrip(row.roundTrip)
-	runs := make([][]ciResult, len(commands))
-	for _, i := range turns(b.rounds, len(commands)) {
-		result, err := r.measure(ctx, commands[i])
+		result, err := r.measure(ctx, row, column)
 		if err != nil {
-			return fmt.Errorf("%s: %w", names[i], err)
+			return fmt.Errorf("%s: %w", column.name, err)
 		}
 		runs[i] = append(runs[i], result)
 	}
 
-	printCIRow(row, names, runs)
+	printCIRow(row, runs)
 	return nil
 }
 
@@ -108,7 +98,8 @@ type runner struct {
 	link         *longLink
 	stopArchives func() error
 
-	images map[*content]string // VOLUME@NAME
+	images map[*content]images
+	warmed map[earlierJob]string // the local directory of each such job
 }
 
 func (r *runner) namespace() string { return r.cluster.network.name + "-runner" }
@@ -118,7 +109,7 @@ func (r *runner) workDir() string { return filepath.Join(r.home, "work") }
 
 // start connects the runner to its cluster. The caller must call close, even after an error.
 func (r *runner) start(ctx context.Context) (err error) {
-	r.images = make(map[*content]string)
+	r.images, r.warmed = make(map[*content]images), make(map[earlierJob]string)
 	if r.home, err = os.MkdirTemp("", "localsnap-bench-"); err != nil {
 		return err
 	}
@@ -139,7 +130,14 @@ func (r *runner) start(ctx context.Context) (err error) {
 	if err := r.cluster.startHAProxy(ctx, nearAddress, fmt.Sprintf(ciBalancerConfig, address(0), address(1), address(2))); err != nil {
 		return err
 	}
-	return finish(r.command(ctx, []string{r.cluster.binary, "volume", "mkdir", imageDir})) // it retries until HAProxy listens
+
+	_, err = r.once("directory", func() (string, error) {
+		return "", execute(ctx, r.cluster.binary, "volume", "mkdir", imageDir, "--user="+user, "--socket="+r.cluster.adminSocket())
+	})
+	if err != nil {
+		return err
+	}
+	return r.runJob(ctx, []string{r.cluster.binary, "volume", "list", imageDir}) // it retries until HAProxy listens
 }
 
 func (r *runner) close() (err error) {
@@ -173,39 +171,16 @@ func shell(scripts ...string) []string {
 	return []string{"bash", "-e", "-o", "pipefail", "-c", strings.Join(scripts, "\n")}
 }
 
-// store saves each generation of a content as an image, and the last one also as an archive. It does so only once.
-func (r *runner) store(ctx context.Context, c *content) error {
-	if r.images[c] != "" {
-		return nil
+// runJob runs a command line that must succeed. It also fails a job that has not used its local directory.
+func (r *runner) runJob(ctx context.Context, args []string) error {
+	out, err := r.command(ctx, args).CombinedOutput()
+	if err == nil && strings.Contains(string(out), "does not write locally") {
+		err = errors.New("the job has ignored --local-dir")
 	}
-
-	volume := imageDir + "/" + c.name
-	save := []string{r.cluster.binary, "run", volume, "--mount", r.workDir(), "--size=20G", "--save", "--"}
-	for _, script := range c.generations {
-		cmd := r.command(ctx, slices.Concat(save, shell("cd work", script)))
-		if c.input != nil {
-			input, err := c.input()
-			if err != nil {
-				return err
-			}
-			cmd.Stdin = input
-		}
-		if err := finish(cmd); err != nil {
-			return err
-		}
-	}
-
-	files, err := r.cluster.api.ListFile(ctx, client.ListFileRequest{User: user, File: volume})
 	if err != nil {
-		return err
+		return fmt.Errorf("%w\n%s", err, out)
 	}
-	r.images[c] = volume + "@" + files.FileInfos[0].Image.Newest
-
-	describe := `echo "` + c.name + `: $(find . -type f | wc -l) files, $(du -sm | cut -f1) MiB"`
-	read := []string{r.cluster.binary, "run", volume, "--mount", r.workDir(), "--"}
-	cmd := r.command(ctx, slices.Concat(read, shell("cd work", saveArchive(c.name), describe)))
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	return cmd.Run()
+	return nil
 }
 
 // timed returns a script that runs a row's script, and records that script's duration for measure.
@@ -213,45 +188,57 @@ func timed(script string) string {
 	return "began=$(date +%s%N)\n(" + script + "\n)\necho $(($(date +%s%N) - began))ns >\"$HOME/took\""
 }
 
-// onDisk returns the command line that runs a row's job with localsnap. All rounds begin with the same image.
-func (r *runner) onDisk(binary string, row ciRow) []string {
-	run := []string{binary, "run", r.images[row.content], "--mount", r.workDir()}
-	if row.saves {
-		run = append(run, "--save", "--keep=1000")
-	}
-	return slices.Concat(run, []string{"--"}, shell("cd work", timed(row.script)))
-}
-
-// onArchive returns the command line that runs a row's job in a local directory.
-func (r *runner) onArchive(row ciRow) []string {
-	scripts := []string{"mkdir work", "cd work", restoreArchive(row.content.name), timed(row.script)}
-	if row.saves {
-		scripts = append(scripts, saveArchive("saved"))
-	}
-	return shell(scripts...)
-}
-
 // A ciResult holds the measurements of one job.
 type ciResult struct {
 	job, script time.Duration
-	down, up    int64 // bytes on the link
+	cpu         time.Duration // of the whole machine
+	down, up    int64         // bytes on the link
+	footprint
 }
 
-// measure runs a job, while the cluster's data and the archives are not in the page cache. It does not count the
-// removal of the job's local files.
-func (r *runner) measure(ctx context.Context, job []string) (result ciResult, err error) {
+// reset prepares the runner for a job. It then evicts the cluster's data, the archives and the local directory from the page cache.
+func (r *runner) reset(ctx context.Context, row ciRow, column ciColumn) error {
+	r.link.setRoundTrip(0)
+	defer r.link.setRoundTrip(row.roundTrip)
+
 	if err := os.RemoveAll(r.workDir()); err != nil {
+		return err
+	}
+	if err := r.resetLocalDir(ctx, row, column.warm); err != nil {
+		return err
+	}
+
+	if err := execute(ctx, "sync", "--file-system", r.home); err != nil {
+		return err
+	}
+	return errors.Join(dropCache(r.localDir()), dropCache(r.cluster.dir))
+}
+
+// measure runs a job. It does not count the removal of the files from an archive.
+func (r *runner) measure(ctx context.Context, row ciRow, column ciColumn) (result ciResult, err error) {
+	job, err := r.commandLine(row, column)
+	if err != nil {
 		return result, err
 	}
-	if err := dropCache(r.cluster.dir); err != nil {
+	cpuBefore, err := busy()
+	if err != nil {
 		return result, err
 	}
 
+	stopWatching := watchFootprint(r.namespace(), filepath.Base(column.binary), "nbdfuse", "qemu-nbd")
 	began, down, up := time.Now(), r.link.down.carried.Load(), r.link.up.carried.Load()
-	if err := finish(r.command(ctx, job)); err != nil {
+	err = r.runJob(ctx, job)
+	result = ciResult{job: time.Since(began), down: r.link.down.carried.Load() - down, up: r.link.up.carried.Load() - up}
+	result.footprint = stopWatching()
+	if err != nil {
 		return result, err
 	}
-	result = ciResult{job: time.Since(began), down: r.link.down.carried.Load() - down, up: r.link.up.carried.Load() - up}
+
+	cpuAfter, err := busy()
+	if err != nil {
+		return result, err
+	}
+	result.cpu = cpuAfter - cpuBefore
 
 	took, err := os.ReadFile(filepath.Join(r.home, "took"))
 	if err != nil {

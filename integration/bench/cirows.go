@@ -3,6 +3,7 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -17,21 +18,40 @@ type ciRow struct {
 	content   *content
 	script    string
 	saves     bool
+
+	// earlierScript is what a warm runner has run on the previous image, if that is not script.
+	earlierScript string
+	// columns are those that -only selects.
+	columns []ciColumn
+}
+
+func (row ciRow) earlierJob() earlierJob {
+	return earlierJob{row.content, cmp.Or(row.earlierScript, row.script)}
 }
 
 // content is what a job finds in its directory.
 type content struct {
 	name string
-	// generations are scripts. Each one changes the result of the previous one, and is saved as an image.
+	size string // of the volume
+	// generations are at least two scripts. Each one changes the result of the previous one, and is saved as an image.
 	generations []string
-	// input, if set, returns the standard input of those scripts.
+	// input, if set, returns the standard input of the first script.
 	input func() (io.Reader, error)
 }
 
+const (
+	doNothing = "true"
+	// changeSmallFiles changes one file in a hundred.
+	changeSmallFiles = `for file in p00/*/*; do echo >>"$file"; done`
+)
+
 var (
-	buildCache = &content{name: "cache", generations: cacheGenerations()}
-	smallFiles = &content{name: "files", generations: []string{"tar -x"}, input: smallFilesArchive}
-	database   = &content{name: "database", generations: []string{createDatabase}}
+	buildCache    = &content{name: "cache", size: "20G", generations: cacheGenerations()}
+	smallFiles    = &content{name: "files", size: "20G", generations: []string{"tar -x", changeSmallFiles}, input: smallFilesArchive}
+	database      = &content{name: "database", size: "20G", generations: []string{createDatabase(10, ""), changeDatabase}}
+	largeDatabase = &content{name: "large-database", size: "20G", generations: []string{createDatabase(340, withoutLog), changeDatabase}}
+	emptyVolume   = &content{name: "empty", size: "20G", generations: []string{doNothing, doNothing}}
+	hugeVolume    = &content{name: "huge", size: "1T", generations: []string{doNothing, doNothing}}
 )
 
 func ciRows() (rows []ciRow) {
@@ -39,13 +59,19 @@ func ciRows() (rows []ciRow) {
 	jobs := []ciRow{
 		{name: "cache, a tenth", content: buildCache, script: buildJob},
 		{name: "cache, a tenth, saved", content: buildCache, script: buildJob + "\n" + addGeneration(savedGenerations), saves: true},
+		{name: "cache, another tenth", content: buildCache, script: buildJob, earlierScript: readOldEntries},
 		{name: "cache, all", content: buildCache, script: readAll},
 		{name: "small files", content: smallFiles, script: readAll},
 		{name: "database", content: database, script: testDatabase("on")},
 		{name: "database, fsync=off", content: database, script: testDatabase("off")},
+		{name: "database, 5 GiB", content: largeDatabase, script: testDatabase("on")},
+		{name: "empty", content: emptyVolume, script: doNothing},
+		{name: "empty, saved", content: emptyVolume, script: doNothing, saves: true},
+		{name: "empty, 1 TiB", content: hugeVolume, script: doNothing},
+		{name: "empty, 1 TiB, saved", content: hugeVolume, script: doNothing, saves: true},
 	}
 
-	for _, roundTrip := range []time.Duration{500 * time.Microsecond, 5 * time.Millisecond, 25 * time.Millisecond} {
+	for _, roundTrip := range []time.Duration{500 * time.Microsecond, 25 * time.Millisecond} {
 		for _, row := range jobs {
 			row.name = fmt.Sprintf("%g ms: %s", roundTrip.Seconds()*1e3, row.name)
 			row.roundTrip = roundTrip
@@ -91,10 +117,21 @@ trap '[ ! -e data/postmaster.pid ] || pg pg_ctl -m immediate stop; rm -r "$PGHOS
 start() { pg pg_ctl -o "-k $PGHOST -h '' $*" -l "$PGHOST/log" -t 600 start; }
 `
 
-const createDatabase = postgresTools + `install -d -o postgres data
+// withoutLog are the options with which PostgreSQL fills a new table without writing it to its log too.
+const withoutLog = "-c wal_level=minimal -c max_wal_senders=0"
+
+// createDatabase returns a script that creates pgbench's tables, which take 15 MiB for each unit of scale.
+func createDatabase(scale int, options string) string {
+	return postgresTools + fmt.Sprintf(`install -d -o postgres data
 pg initdb --no-sync
-start -c fsync=off
-pg pgbench -i -q -s 10
+start -c fsync=off %s
+pg pgbench -i -q -s %d
+pg pg_ctl -t 600 stop`, options, scale)
+}
+
+// changeDatabase commits 300 times, to other rows than testDatabase does.
+const changeDatabase = postgresTools + `start -c fsync=off
+pg pgbench -n -t 300 --random-seed=2
 pg pg_ctl stop`
 
 // testDatabase returns a script that starts PostgreSQL, creates 30 tables, and commits 300 times.

@@ -72,6 +72,7 @@ type cluster struct {
 	setup
 	binary    string
 	dir       string
+	kept      bool   // dir outlives the run
 	cache     string // --cache-size, if any
 	models    modelDrives
 	shared    []string // the directories that mountJournal has made mount points
@@ -80,7 +81,7 @@ type cluster struct {
 	api       *client.Client
 }
 
-// startCluster runs a setup in a new directory, with unshaped links, and waits until it is
+// startCluster runs a setup in a new or kept directory, with unshaped links, and waits until it is
 // balanced and in sync.
 func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cluster, err error) {
 	c := &cluster{setup: s, cache: b.cache, models: b.newModelDrives(s)}
@@ -90,6 +91,12 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 	if c.dir, err = os.MkdirTemp(b.dir, ""); err != nil {
 		return nil, err
 	}
+	networkName := "localsnap-bench-" + filepath.Base(c.dir)
+	if s.ci && b.keep != "" {
+		if err := c.keepIn(b.keep); err != nil {
+			return nil, err
+		}
+	}
 	defer func() {
 		if err != nil {
 			c.stop()
@@ -97,14 +104,14 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 		}
 	}()
 	nodes := max(s.drives, servers)
-	c.network = network{name: "localsnap-bench-" + filepath.Base(c.dir), machines: nodes}
+	c.network = network{name: networkName, machines: nodes}
 	if s.balancer || s.ci {
 		c.network.machines++
 	}
 	if err := c.network.create(ctx); err != nil {
 		return nil, err
 	}
-	if c.tls {
+	if c.tls && !exists(filepath.Join(c.dir, "ca")) {
 		if err := execute(ctx, c.binary, "cert", "ca", "--out", filepath.Join(c.dir, "ca")); err != nil {
 			return nil, err
 		}
@@ -124,6 +131,15 @@ func (b *bench) startCluster(ctx context.Context, s setup, binary string) (_ *cl
 	return c, c.moveJournals(ctx)
 }
 
+// keepIn gives the cluster a directory that an earlier run may have filled.
+func (c *cluster) keepIn(dir string) (err error) {
+	c.kept = true
+	if c.dir, err = filepath.Abs(dir); err != nil {
+		return err
+	}
+	return os.MkdirAll(c.dir, 0o700)
+}
+
 func (c *cluster) machine(i int) string { return filepath.Join(c.dir, fmt.Sprint("m", i)) }
 
 func (c *cluster) adminSocket() string { return filepath.Join(c.machine(0), "server", "admin.sock") }
@@ -133,6 +149,9 @@ func (c *cluster) modelDrives() *modelDrives { return &c.models }
 // startMachine sets up machine i, and boots it.
 func (c *cluster) startMachine(ctx context.Context, i int) error {
 	dir := c.machine(i)
+	if c.kept && exists(dir) {
+		return c.boot(ctx, i)
+	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
@@ -270,7 +289,7 @@ func (c *cluster) traffic(ctx context.Context) (sent, written float64, err error
 	return sent, written, err
 }
 
-// stop kills the processes and deletes their data and network.
+// stop kills the processes and deletes their network. It also deletes their data, unless that is kept.
 func (c *cluster) stop() {
 	for _, process := range c.processes {
 		process.Kill()
@@ -286,5 +305,7 @@ func (c *cluster) stop() {
 		syscall.Unmount(dir, syscall.MNT_DETACH)
 	}
 	c.network.remove()
-	os.RemoveAll(c.dir)
+	if !c.kept {
+		os.RemoveAll(c.dir)
+	}
 }

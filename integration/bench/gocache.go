@@ -44,6 +44,8 @@ func main() {}
 `
 	// buildJob is a script that compiles and links that program, with the working directory as its cache.
 	buildJob = `GOCACHE=$PWD "$GO" -C "$GENERATIONS/source" build -o /dev/null ./benchjob`
+	// readOldEntries is a script that reads another tenth, from the packages that early commits have changed. 141 is SIGPIPE.
+	readOldEntries = `{ tar -c --no-recursion -T <(cat "$GENERATIONS"/{1..18}.list) || [ $? = 141 ]; } | head -c 140M | wc -c`
 )
 
 // openGoCache builds the generations that are missing in dir.

@@ -30,6 +30,11 @@ func finish(cmd *exec.Cmd) error {
 	return nil
 }
 
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
 // busy returns the CPU time that the whole machine has used, from proc_stat(5).
 func busy() (time.Duration, error) {
 	text, err := os.ReadFile("/proc/stat")

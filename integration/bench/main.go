@@ -50,6 +50,7 @@ func main() {
 	flag.IntVar(&b.rpm, "rpm", 7200, "revolutions per minute of the model hard disks")
 	flag.DurationVar(&b.flush, "flush", 2*time.Millisecond, "mean duration of a flush of the model SSDs")
 	flag.StringVar(&b.goCache, "gocache", "bin/bench-gocache", "`directory` in which the setup ci builds its Go cache, and finds it in later runs")
+	flag.StringVar(&b.keep, "keep", "", "`directory` in which the setup ci keeps its cluster, with the images and archives, for later runs")
 	flag.BoolVar(&b.floor, "disk", false, "also compare writes with the disk itself")
 	flag.StringVar(&b.ceph, "ceph", "", "also compare with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
 	flag.StringVar(&b.vitastor, "vitastor", "", "also compare with Vitastor, using these fio `options` for an image of --size GiB; the image is overwritten")
@@ -84,6 +85,7 @@ type bench struct {
 	rpm       int
 	flush     time.Duration
 	goCache   string
+	keep      string
 	floor     bool
 	ceph      string // path of ceph.conf, if any
 	vitastor  string // fio's options, if any
@@ -122,7 +124,7 @@ func (b *bench) rows(s setup) ([]job, []command) {
 }
 
 func (b *bench) run(ctx context.Context) (err error) {
-	b.ciRows = slices.DeleteFunc(ciRows(), func(row ciRow) bool { return !b.only.MatchString(row.name) })
+	b.ciRows = b.selectCIRows()
 	b.setups = slices.DeleteFunc(b.setups, func(s setup) bool {
 		if s.ci {
 			return len(b.ciRows) == 0

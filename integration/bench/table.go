@@ -99,26 +99,34 @@ func printCommand(c command, took []time.Duration) {
 }
 
 // ciLine is the layout of a line of the setup "ci".
-const ciLine = "%-32s %-14s %-22s %8s %9s %9s %8s\n"
+const ciLine = "%-30s %-10s %-26s %9s %8s %6s %9s %7s %9s %8s\n"
 
 func printCIHeader(s setup) {
-	fmt.Printf("\n"+ciLine, s.name, "system", "job s", "script s", "MiB down", "MiB up", "/ first")
+	fmt.Printf("\n"+ciLine, s.name, "system", "job s", "/ archive", "script s", "CPU s", "MiB down", "MiB up", "processes", "peak MiB")
 }
 
-// printCIRow prints a line per system. runs holds the results by system and round.
-func printCIRow(row ciRow, systems []string, runs [][]ciResult) {
+// printCIRow prints a line for each of a row's columns. runs holds the results by column and round.
+func printCIRow(row ciRow, runs [][]ciResult) {
 	seconds := func(r ciResult) float64 { return r.job.Seconds() }
+	archive := slices.Index(row.columns, archiveColumn)
 	name := row.name
-	for i, system := range systems {
-		cell := func(of func(ciResult) float64) string { return fmt.Sprintf("%.1f", median(runs[i], of)) }
+	for i, column := range row.columns {
+		cell := func(format string, of func(ciResult) float64) string { return fmt.Sprintf(format, median(runs[i], of)) }
 		all := collect(runs[i], seconds)
+		var share string
+		if archive >= 0 {
+			share = fmt.Sprintf("%.2f", median(runs[i], seconds)/median(runs[archive], seconds))
+		}
 
-		fmt.Printf(ciLine, name, system,
-			fmt.Sprintf("%s (%.1f to %.1f)", cell(seconds), slices.Min(all), slices.Max(all)),
-			cell(func(r ciResult) float64 { return r.script.Seconds() }),
-			cell(func(r ciResult) float64 { return float64(r.down) / (1 << 20) }),
-			cell(func(r ciResult) float64 { return float64(r.up) / (1 << 20) }),
-			fmt.Sprintf("%.2f", median(runs[i], seconds)/median(runs[0], seconds)))
+		fmt.Printf(ciLine, name, column.name,
+			fmt.Sprintf("%s (%.2f to %.2f)", cell("%.2f", seconds), slices.Min(all), slices.Max(all)),
+			share,
+			cell("%.2f", func(r ciResult) float64 { return r.script.Seconds() }),
+			cell("%.1f", func(r ciResult) float64 { return r.cpu.Seconds() }),
+			cell("%.1f", func(r ciResult) float64 { return float64(r.down) / (1 << 20) }),
+			cell("%.1f", func(r ciResult) float64 { return float64(r.up) / (1 << 20) }),
+			cell("%.0f", func(r ciResult) float64 { return float64(r.processes) }),
+			cell("%.0f", func(r ciResult) float64 { return float64(r.memory) / (1 << 20) }))
 		name = ""
 	}
 }
