@@ -3,10 +3,14 @@ package signature
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
@@ -30,16 +34,18 @@ func Inspect(ctx context.Context, gateway, export string, checkEmpty bool, luksH
 	}
 	defer remote.Close(false) // true would tell the gateway that the disk is finished
 	c.Size = remote.Info().Size
+	hasData := false
 	c.SectorSize, err = detectSectorSize(c.Size, func(off, n int64) ([]byte, error) {
 		data, err := remote.Read(ctx, off, n)
 		c.LUKS = c.LUKS || off == 0 && hasMagic(data, 0, luksMagic)
+		hasData = hasData || !isZero(data)
 		return data, err
 	})
 	switch {
 	case err != nil || !checkEmpty:
 	case c.LUKS:
 		c.HeaderOnly, err = isEmpty(ctx, remote, luksHeader)
-	default:
+	case !hasData:
 		c.Empty, err = isEmpty(ctx, remote, 0)
 	}
 	if err != nil {
@@ -48,25 +54,53 @@ func Inspect(ctx context.Context, gateway, export string, checkEmpty bool, luksH
 	return c, nil
 }
 
-// statusRange is how many bytes one block status request covers.
-const statusRange = 1 << 31
+const (
+	// statusRange is how many bytes one block status request covers.
+	statusRange = 1 << 31
+	// statusRequests limits the block status requests in flight.
+	statusRequests = 64
+)
+
+var errAllocated = errors.New("a block is allocated")
 
 // isEmpty reports whether an export has no allocated block at or after the offset from.
 func isEmpty(ctx context.Context, remote *nbd.Remote, from int64) (bool, error) {
-	for at, size := from, remote.Info().Size; at < size; {
-		extents, err := remote.Extents(ctx, at, min(size-at, statusRange))
+	size := remote.Info().Size
+	requests, searching := errgroup.WithContext(ctx)
+	requests.SetLimit(statusRequests)
+
+	// Most volumes with data have some at their start, so the first request goes alone.
+	err := checkHoles(ctx, remote, from, min(size, from+statusRange))
+	for at := from + statusRange; err == nil && at < size; at += statusRange {
+		requests.Go(func() error { return checkHoles(ctx, remote, at, min(size, at+statusRange)) })
+		err = searching.Err()
+	}
+
+	err = cmp.Or(requests.Wait(), err)
+	if errors.Is(err, errAllocated) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// checkHoles returns errAllocated unless a range has only holes.
+func checkHoles(ctx context.Context, remote *nbd.Remote, at, end int64) error {
+	for at < end {
+		extents, err := remote.Extents(ctx, at, end-at)
 		if err != nil {
-			return false, err
+			return err
 		}
 		for _, e := range extents {
 			if !e.Hole {
-				return false, nil
+				return errAllocated
 			}
 			at += e.Length
 		}
 	}
-	return true, nil
+	return nil
 }
+
+func isZero(data []byte) bool { return len(bytes.TrimLeft(data, "\x00")) == 0 }
 
 // detectSectorSize returns the logical sector size for a volume of the given size.
 //
