@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -19,9 +17,6 @@ import (
 )
 
 const (
-	// fiTrim is an ioctl of linux/fs.h, _IOWR('X', 121, struct fstrim_range).
-	fiTrim = 0xc0185879
-
 	// copyPause is the interval between two searches for copies of a mount.
 	copyPause = 250 * time.Millisecond
 	// minCopyWait outlasts the copy that each container has while it starts. Only a longer wait is logged.
@@ -60,11 +55,7 @@ func (c *draftCloser) close(ctx context.Context) error {
 		return d.explainFailure(ctx)
 	}
 
-	d.withRoot(func(root int) {
-		_ = unix.Syncfs(root) // frees the blocks of deleted files; the keeper reports a failure
-		whole := [3]uint64{0, math.MaxUint64, 0}
-		_, _, _ = unix.Syscall(unix.SYS_IOCTL, uintptr(root), fiTrim, uintptr(unsafe.Pointer(&whole))) // a failure costs only space
-	})
+	d.trimDraft(ctx)
 	if err := c.awaitUnused(ctx); errors.Is(err, ErrInUse) {
 		return retryableError{err}
 	} else if err != nil {
