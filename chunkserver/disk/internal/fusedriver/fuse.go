@@ -122,8 +122,15 @@ func (d Device) Connect(ctx context.Context, export string) (string, error) {
 		return "", errors.Join(fmt.Errorf("nbdfuse: %w: %s", err, strings.TrimSpace(string(output))), d.Disconnect())
 	}
 	d.removeSocket()
+	return d.CreateLoop(ctx)
+}
 
-	loop := []string{"--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, blockdevice.SmallSector)), dir + "/volume"}
+// File returns the path of the file that backs the loop device.
+func (d Device) File() string { return d.dir() + "/volume" }
+
+// CreateLoop creates the device once a FUSE server presents File, and returns its path.
+func (d Device) CreateLoop(ctx context.Context) (string, error) {
+	loop := []string{"--direct-io=on", "--sector-size", strconv.Itoa(cmp.Or(d.SectorSize, blockdevice.SmallSector)), d.File()}
 	if d.ReadOnly {
 		loop = append([]string{"--read-only"}, loop...)
 	}
