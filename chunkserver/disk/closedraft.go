@@ -83,13 +83,13 @@ func (c *draftCloser) close(ctx context.Context) error {
 	}
 
 	// The relay may have answered that flush. removeDevice fails unless a gateway confirms another one.
-	return d.removeDevice(ctx)
+	return d.removeDevice(ctx, c.upload)
 }
 
 // explainFailure says why a draft has stopped working.
 func (d Disk) explainFailure(ctx context.Context) error {
 	verdict := d.askKeeper(ctx, keeper.SyncMount)
-	if d.Failed && !d.Ended { // the keeper has not ended them
+	if d.Failed && !d.Ended && !d.writesLocally() { // the keeper has not ended them
 		return errors.New("its nbdfuse or qemu-nbd has exited")
 	}
 	return cmp.Or(verdict, errors.New("its disk was disconnected"))

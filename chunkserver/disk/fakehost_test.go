@@ -21,13 +21,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/keeper"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 var errInjected = errors.New("injected fault")
 
 // remains are the things that a job's disk has, apart from its record.
-type remains struct{ reservation, device, link, keeper, mount bool }
+type remains struct{ reservation, device, link, keeper, mount, overlay bool }
 
 // A fakeHost plays the machine, its driver and the cluster for the disk of one job. It needs no root.
 type fakeHost struct {
@@ -37,12 +38,15 @@ type fakeHost struct {
 	isDraft bool
 
 	// These fields set the scene.
+	local                         LocalStore
+	unmarked                      bool // the cluster does not know of the local writes
 	unprivileged, unserved, ended bool
 	busyWith                      []string // the users of the disk
 	// fault returns the error of a step, or nil. A step that has occurred before has its count after its name.
 	fault func(step string) error
 
-	writes atomic.Uint64 // that the device has completed
+	renewals atomic.Uint64
+	writes   atomic.Uint64 // that the device has completed
 
 	mu    sync.Mutex
 	steps []string
@@ -108,11 +112,12 @@ func (h *fakeHost) state() remains {
 var errLostReply = errors.New("the reply is lost")
 
 func (h *fakeHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	localWrites := h.local.Dir != "" && !h.unmarked
 	reply := struct {
 		client.Reply
 		Reservations []client.Reservation
 		Snapshots    []client.Snapshot
-	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft}}, []client.Snapshot{{Name: "new"}}}
+	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft, LocalWrites: localWrites}}, []client.Snapshot{{Name: "new"}}}
 
 	var err error
 	switch action := r.FormValue("Action"); {
@@ -120,6 +125,10 @@ func (h *fakeHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = h.step(action, &h.has.reservation, false)
 	case !h.state().reservation:
 		reply.Code = client.NotExist
+	case action == "RenewReservation": // it runs beside the steps
+		h.renewals.Add(1)
+	case action == "SaveDraft" && localWrites != (r.FormValue("Uploaded") == "true"):
+		reply.Code = client.InvalidStatus
 	case action == "SaveDraft":
 		err = h.do(action)
 		if err == nil || err == errLostReply {
@@ -220,3 +229,21 @@ func (h *fakeHost) stopKeeper(context.Context, Disk) {
 	defer h.mu.Unlock()
 	h.has.keeper = false
 }
+
+func (h *fakeHost) startOverlay(context.Context, Disk, []string) (string, error) {
+	return h.machine.Gateway, h.step("start overlay", &h.has.overlay, true)
+}
+
+// upload lasts until the draft has been renewed.
+func (h *fakeHost) upload(ctx context.Context, _ Disk, _ func(sent, total int64)) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for h.renewals.Load() == 0 {
+		if err := sleep.For(ctx, time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return h.do("upload")
+}
+
+func (h *fakeHost) removeOverlay(Disk) error { return h.step("remove overlay", &h.has.overlay, false) }

@@ -39,6 +39,10 @@ type host interface {
 	startKeeper(device, record string) error
 	askKeeper(ctx context.Context, d Disk, request keeper.Request) error
 	stopKeeper(ctx context.Context, d Disk)
+
+	startOverlay(ctx context.Context, d Disk, args []string) (socket string, err error)
+	upload(ctx context.Context, d Disk, progress func(sent, total int64)) error
+	removeOverlay(d Disk) error
 }
 
 // A deviceFile is an open block device, or the file system on it.
@@ -64,7 +68,10 @@ type linux struct{}
 func (linux) isRoot() bool { return os.Geteuid() == 0 }
 
 func (linux) transport(d Disk) driver {
-	if d.Fuse {
+	switch {
+	case d.writesLocally():
+		return local{}
+	case d.Fuse:
 		return fuse{}
 	}
 	return kernel{}
@@ -129,3 +136,18 @@ func (linux) askKeeper(ctx context.Context, d Disk, request keeper.Request) erro
 }
 
 func (linux) stopKeeper(ctx context.Context, d Disk) { d.keeperSocket().Stop(ctx) }
+
+func (linux) startOverlay(ctx context.Context, d Disk, args []string) (string, error) {
+	return d.overlay().Socket(), d.overlay().Start(ctx, args)
+}
+
+func (linux) upload(ctx context.Context, d Disk, progress func(sent, total int64)) error {
+	return d.overlay().Upload(ctx, progress)
+}
+
+func (linux) removeOverlay(d Disk) error {
+	if !d.writesLocally() {
+		return nil
+	}
+	return d.overlay().Remove()
+}

@@ -17,7 +17,7 @@ const jobName = "job"
 
 // begin attaches and mounts the job's disk.
 func (h *fakeHost) begin(ctx context.Context) error {
-	if _, err := h.machine.Attach(ctx, Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs"}); err != nil {
+	if _, err := h.machine.Attach(ctx, Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs", Local: h.local}); err != nil {
 		return err
 	}
 	return h.machine.Mount(ctx, jobName, h.dir)
@@ -54,20 +54,31 @@ func TestEachStepOfAJobFails(t *testing.T) {
 		attach = "connect, start keeper, link, "
 		mount  = "probe, mount, keeper open, "
 		save   = "find users, GetReservations 2, find users 2, open, (watch), keeper sync, unmount, claim, flush, " +
-			"find users 3, claim 2, find users 4, flush 2, flush 3, disconnect, SaveDraft, (unlink)"
+			"find users 3, claim 2, find users 4, flush 2, flush 3, "
+		commit  = "disconnect, SaveDraft, (unlink)"
+		upload  = "upload, disconnect, SaveDraft, (remove overlay), (unlink)"
 		discard = "(unmount), disconnect, unlink, (DeleteReservation)"
 	)
 	for name, job := range map[string]struct {
 		draft, empty, saves bool
 		steps               string
 	}{
-		"first save":      {true, true, true, adopt + format + mount + save},
-		"later save":      {true, false, true, adopt + attach + mount + save},
+		"first save":      {true, true, true, adopt + format + mount + save + commit},
+		"later save":      {true, false, true, adopt + attach + mount + save + commit},
+		"local save":      {true, false, true, adopt + "start overlay, " + attach + mount + save + upload},
 		"discarded draft": {true, false, false, adopt + attach + mount + "(keeper close), " + discard},
 		"private copy":    {false, false, false, adopt + "connect, link, probe, mount, " + discard},
 	} {
-		t.Run(name, func(t *testing.T) {
+		newHost := func(t *testing.T) *fakeHost {
 			h := newFakeHost(t, job.draft, job.empty)
+			if strings.Contains(job.steps, "overlay") {
+				h.local.Dir = "/local"
+			}
+			return h
+		}
+
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t)
 			must(t, h.play(t.Context(), job.saves))
 			h.checkRemains(t, remains{})
 			steps := strings.Split(strings.NewReplacer("(", "", ")", "").Replace(job.steps), ", ")
@@ -77,7 +88,7 @@ func TestEachStepOfAJobFails(t *testing.T) {
 
 			for _, step := range steps {
 				t.Run(step, func(t *testing.T) {
-					h := newFakeHost(t, job.draft, job.empty)
+					h := newHost(t)
 					h.failAt(step, errInjected)
 					err := h.play(t.Context(), job.saves)
 
@@ -166,4 +177,33 @@ func TestDiskAt(t *testing.T) {
 	if _, err := h.machine.DiskAt(h.dir); !errors.Is(err, ErrNotAttached) {
 		t.Errorf("after an unmount: %v", err)
 	}
+}
+
+func TestLocalWritesNeedTheirMarkInTheCluster(t *testing.T) {
+	t.Parallel()
+	h := newFakeHost(t, true, false)
+	h.local.Dir, h.unmarked = "/local", true
+
+	if err := h.begin(t.Context()); err == nil || !strings.Contains(err.Error(), "lacks LocalWrites") {
+		t.Errorf("the error is %v", err)
+	}
+	h.checkRemains(t, remains{})
+}
+
+func TestSignalAtTheEndOfTheUploadSavesNothing(t *testing.T) {
+	t.Parallel()
+	h := newFakeHost(t, true, false)
+	h.local.Dir = "/local"
+	ctx, cancel := context.WithCancel(t.Context())
+	h.fault = func(step string) error {
+		if step == "upload" {
+			cancel()
+		}
+		return nil
+	}
+
+	if err := h.play(ctx, true); err == nil || errors.Is(err, client.ErrUnknownOutcome) || h.saved {
+		t.Errorf("the job has ended with %v; saved: %v", err, h.saved)
+	}
+	h.checkRemains(t, remains{})
 }

@@ -63,6 +63,30 @@ func Check() error {
 	return nil
 }
 
+// CheckLoop returns an error unless this process may run a FUSE server of its own, and CreateLoop can work.
+func CheckLoop() error {
+	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
+		f, err := os.OpenFile(device, os.O_RDWR, 0)
+		if err != nil {
+			return fmt.Errorf("%w: run modprobe -a fuse loop", err)
+		}
+		f.Close()
+	}
+
+	_, err := program.Find("losetup")
+	return err
+}
+
+// All returns the names of the loop devices of all disks on this machine.
+func All() (names []string) {
+	for name, backing := range loopdevice.All() {
+		if strings.Contains(backing, "/localsnap/disks/") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // IsRemnant reports whether the named loop device was left by a disconnect, because it was still open.
 // The directory of its backing file is unmounted then, so nothing shows whose device it was.
 func IsRemnant(name string) bool { return loopdevice.All()[name] == "/volume" }

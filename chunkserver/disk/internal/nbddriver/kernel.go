@@ -505,3 +505,15 @@ func (d Device) DisconnectAtLastClose() error {
 
 	return c.reconfigure(index, d.Name, func(ae *netlink.AttributeEncoder) { ae.Uint64(attrClientFlags, flagDisconnectOnClose) })
 }
+
+// All returns the names of the nbd devices of all disks on this machine.
+func All() (names []string) {
+	files, _ := filepath.Glob(blockdevice.Sysfs + "/nbd*/backend") // fails only for a malformed pattern
+	for _, file := range files {
+		backend, _ := os.ReadFile(file) // empty if it was just disconnected
+		if strings.Contains(string(backend), backendPrefix) {
+			names = append(names, filepath.Base(filepath.Dir(file)))
+		}
+	}
+	return names
+}
