@@ -329,6 +329,8 @@ type diskInfo struct {
 func shownDisk(d disk.Disk) diskInfo {
 	info := diskInfo{Volume: d.Volume, Path: d.Path(), Device: d.Device, ReadOnly: d.ReadOnly, Mount: d.At, State: "connected", Encrypted: d.Encrypted}
 	switch {
+	case d.Cause != "":
+		info.State = "has ended (" + d.Cause + "): detach it"
 	case d.Device == "" && d.Job:
 		info.State = "has ended: detach it"
 	case d.Device == "":

@@ -10,7 +10,7 @@ import (
 )
 
 // flushers are the commands that are on the write path of a disk.
-var flushers = []string{"dev", "node", "server", "chunkserver", "gateway", "relay"}
+var flushers = []string{"dev", "node", "server", "chunkserver", "gateway", "relay", "overlay"}
 
 // becomeFlusher sets PR_SET_IO_FLUSHER for a role, which prevents a deadlock when the machine
 // serves its own disks. The kernel then neither throttles the role on dirty pages that only the

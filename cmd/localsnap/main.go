@@ -89,6 +89,7 @@ type commands struct {
 
 	Disks        disksCmd        `cmd:"" help:"Run the service that keeps attached disks connected to the gateway." example:""`
 	Relay        relayCmd        `cmd:"" hidden:"" help:"Connect a disk to the metadata servers. Started by attach."`
+	Overlay      overlayCmd      `cmd:"" hidden:"" help:"Serve the disk of a job that writes locally. Started by run."`
 	JobDisk      jobDiskCmd      `cmd:"" name:"job-disk" hidden:"" help:"Hold the disk of a job. Started by run."`
 	Docker       dockerCmd       `cmd:"" help:"Run the Docker volume plugin." example:""`
 	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver." example:"--listen /csi/csi.sock"`

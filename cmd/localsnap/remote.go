@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-
-	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -153,6 +150,8 @@ func (c *attachCmd) attachingMachine(ctx context.Context, a *access) (*disk.Mach
 	return m, err
 }
 
+const fuseNote = "note: this kernel has no usable nbd driver, so the disk uses --fuse"
+
 // routedMachine is like machine, but its new disks reach the data through the servers if the token allows that and the
 // machine has no gateway. It also reports whether they use FUSE: if that is wanted, or such a machine has no other driver.
 func (d disks) routedMachine(ctx context.Context, a *access, wantsFuse bool) (m *disk.Machine, fuse bool, err error) {
@@ -167,7 +166,7 @@ func (d disks) routedMachine(ctx context.Context, a *access, wantsFuse bool) (m 
 	m.Remote, m.Gateway = remote, d.Gateway.configured()
 
 	if !wantsFuse && onlyFuseWorks(ctx) {
-		fmt.Fprintln(a.err, "note: this kernel has no usable nbd driver, so the disk uses --fuse")
+		fmt.Fprintln(a.err, fuseNote)
 		return m, true, nil
 	}
 	return m, wantsFuse, nil
@@ -190,21 +189,4 @@ func onlyFuseWorks(ctx context.Context) bool {
 		_ = modprobe.Run() // the next check shows the result
 	}
 	return !works(false) && works(true)
-}
-
-type relayCmd struct {
-	diskState `embed:""`
-
-	Disk string `arg:"" help:"Name of the disk."`
-}
-
-func (c *relayCmd) Run(ctx context.Context, k *kong.Context) error {
-	m := &disk.Machine{Dir: c.State, Log: newLog(k.Stderr, slog.LevelInfo).With("disk", c.Disk)}
-	defer guardMemory(ctx, m.Log)()
-
-	return m.Relay(ctx, c.Disk, func(r disk.Remote) (*client.Client, error) {
-		a := &access{err: k.Stderr, isRelay: true}
-		err := a.useRemote(r)
-		return a.api, err
-	})
 }

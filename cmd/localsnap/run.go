@@ -39,6 +39,9 @@ type runCmd struct {
 	Background bool          `help:"Mount the disk and return, without a command. localsnap detach DIR ends the job."`
 	ExpiresIn  time.Duration `placeholder:"DURATION" help:"With --background, when the disk expires unless it was detached, such as 2h."`
 
+	LocalDir  string         `placeholder:"DIR" env:"LOCALSNAP_LOCAL_DIR" help:"Keep the job's writes in DIR until it saves, and keep what it has read there for the next job."`
+	LocalSize bytesize.Bytes `placeholder:"SIZE" env:"LOCALSNAP_LOCAL_SIZE" help:"Limit of all read caches in --local-dir together. Default: a quarter of the space that would be free without them."`
+
 	KeyFile  string        `placeholder:"FILE" help:"Key of an encrypted image. An empty draft becomes encrypted. Default for an encrypted image: its volume's file in /etc/localsnap/keys."`
 	Patience time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`
 	Fuse     bool          `help:"Use nbdfuse and a loop device, which is the default only if the kernel has no nbd driver."`
@@ -161,8 +164,7 @@ func (c *runCmd) Run(ctx context.Context, a *access, k *kong.Context, rest jobCo
 		spec.NoCluster = withTokenHint(a.noServer).Error()
 	}
 
-	usesNoDriver := c.Fuse || c.Mount == ""
-	j := job.Job{Spec: spec, Stderr: a.err, Warn: a.warn, Holder: c.subcommand(a, job.HolderCommand, fmt.Sprint("--fuse=", usesNoDriver))}
+	j := job.Job{Spec: spec, Stderr: a.err, Warn: a.warn, Holder: c.subcommand(a, job.HolderCommand, fmt.Sprint("--fuse=", c.Fuse))}
 	if !c.Background {
 		err := j.Run(ctx, command, callerEnvironment())
 		j.DieIfInterrupted(err)
@@ -188,6 +190,7 @@ func (c *runCmd) spec() (job.Spec, error) {
 	spec := job.Spec{
 		Volume: c.Volume.file, Image: c.Volume.name, Mount: absolutePath(job.ResolveDots(c.Mount)), Socket: absolutePath(job.ResolveDots(c.NBDSocket)),
 		Patience: c.Patience, ExpiresIn: c.ExpiresIn, Saving: c.saving(),
+		Local: disk.LocalStore{Dir: absolutePath(job.ResolveDots(c.LocalDir)), CacheSize: uint64(c.LocalSize)},
 		Draft: job.DraftSpec{Fresh: c.Fresh, FreshAt: int(c.FreshAt), Bytes: uint64(c.Size) << 30, Pool: c.Pool, With: c.With, FileSystem: c.FS, Wait: c.Wait},
 	}
 	if c.Keep != nil {

@@ -64,29 +64,38 @@ type jobDiskCmd struct {
 // needsNoCluster postpones the connection until connect, because a job with --try-save runs without one.
 func (c *jobDiskCmd) needsNoCluster() bool { return !c.connecting }
 
-// connect gives m the access to the cluster, and chooses the driver.
-func (c *jobDiskCmd) connect(ctx context.Context, a *access, k *kong.Context, m *disk.Machine) (fuse bool, err error) {
+// connect gives m the access to the cluster.
+func (c *jobDiskCmd) connect(ctx context.Context, a *access, k *kong.Context, m *disk.Machine) error {
 	c.connecting = true
 	a.warnedOfProxy = true // by run
-	err = a.AfterApply(ctx, k)
+	err := a.AfterApply(ctx, k)
 	if err := cmp.Or(err, a.noServer); err != nil {
-		return false, err
-	}
-	routed, fuse, err := c.routedMachine(ctx, a, c.Fuse)
-	if err != nil {
-		return false, err
+		return err
 	}
 
-	*m = *routed
-	c.Fuse = fuse || m.Remote == nil && onlyFuseWorks(ctx)
-	return c.Fuse, nil
+	routed, _, err := c.routedMachine(ctx, a, true) // usesFuse chooses the driver, if the job needs one
+	if err == nil {
+		*m = *routed
+	}
+	return err
+}
+
+func (c *jobDiskCmd) usesFuse(ctx context.Context, a *access, m *disk.Machine) bool {
+	fallsBack := !c.Fuse && onlyFuseWorks(ctx)
+	if fallsBack && m.Remote != nil {
+		fmt.Fprintln(a.err, fuseNote)
+	}
+
+	c.Fuse = c.Fuse || fallsBack
+	return c.Fuse
 }
 
 func (c *jobDiskCmd) Run(a *access, k *kong.Context) error {
 	m := c.machine(a)
 	holder := job.Holder{
 		Machine: m, Disks: m,
-		Connect:  func(ctx context.Context) (bool, error) { return c.connect(ctx, a, k, m) },
+		Connect:  func(ctx context.Context) error { return c.connect(ctx, a, k, m) },
+		UsesFuse: func(ctx context.Context) bool { return c.usesFuse(ctx, a, m) },
 		Attached: func() error { return ensureWatcher(m, a, c.Fuse) },
 		Note:     func(text string) { fmt.Fprintln(a.err, "localsnap:", plain(text)) },
 		Warn:     a.warn,

@@ -87,7 +87,7 @@ func (h *Holder) claimCopy(ctx context.Context, name string) (c claim, err error
 	path := pathOfCopy(name)
 	created, err := call(ctx, h, api.CloneVolume, client.CloneRequest{
 		User: user, File: spec.Volume, Name: spec.Image, Image: spec.Image == "", Destination: path,
-		ExpiresIn: spec.lifetime(), Disposable: true, Private: true,
+		ExpiresIn: spec.lifetime(), Disposable: true, Private: true, LocalWrites: spec.writesLocally(),
 	})
 	if err != nil {
 		return c, err
@@ -115,8 +115,8 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 	c.name = name
 	request := client.BeginDraftRequest{
 		User: h.Machine.User, File: spec.Volume, Name: spec.Image, Machine: host, Device: c.name, ExpiresIn: spec.lifetime(),
-		Purpose: strings.TrimSpace(purpose + " " + spec.Draft.URL),
-		Fresh:   spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,
+		Purpose: strings.TrimSpace(purpose + " " + spec.Draft.URL), LocalWrites: spec.writesLocally(),
+		Fresh: spec.Draft.Fresh, Bytes: spec.Draft.Bytes, Poolset: spec.Draft.Pool, Keep: spec.Draft.Keep, With: spec.Draft.With,
 	}
 
 	limit := spec.Draft.Wait

@@ -69,7 +69,7 @@ func procOf(pid int) string { return fmt.Sprint("/proc/", pid) }
 // that blocks while a process is stuck in a page fault.
 func argumentsIfOurs(pid int) []string {
 	self, _ := os.Executable() // without it, the usual name remains
-	programs := []string{fmt.Sprintf("%.15s", filepath.Base(self)), "localsnap", "localsnap-keep", "nbdfuse", "sudo"}
+	programs := []string{fmt.Sprintf("%.15s", filepath.Base(self)), "localsnap", "localsnap-keep", "localsnap-disk", "nbdfuse", "sudo"}
 	if !slices.Contains(programs, program.NameOf(procOf(pid))) {
 		return nil
 	}
@@ -82,13 +82,13 @@ func isHolder(args []string) bool {
 	return slices.Contains(args, subcommandFlag) || slices.Index(args, HolderCommand) == 0
 }
 
-// servesDisk recognizes a disk's relay, watcher, keeper or nbdfuse.
+// servesDisk recognizes a disk's relay, overlay, watcher, keeper or nbdfuse.
 func servesDisk(args []string) bool {
 	if len(args) == 0 {
 		return false
 	}
 	isFuseFile := func(arg string) bool { return strings.HasPrefix(arg, "/run/localsnap/disks/") }
-	return slices.Contains([]string{"relay", "disks", "--disk-keeper"}, args[0]) || slices.ContainsFunc(args, isFuseFile)
+	return slices.Contains([]string{"relay", "overlay", "disks", "--disk-keeper"}, args[0]) || slices.ContainsFunc(args, isFuseFile)
 }
 
 // describeProcesses names the first few of some processes.

@@ -54,7 +54,8 @@ func (w *fakeWorld) holder(spec Spec) *Holder {
 	return &Holder{
 		Machine: &disk.Machine{API: api, User: "ci", Timeout: 30 * time.Second}, Disks: w, spec: spec,
 		Attached: func() error { return w.step("Attached") },
-		Connect:  func(ctx context.Context) (bool, error) { return false, w.slowStep(ctx, "Connect") },
+		Connect:  func(ctx context.Context) error { return w.slowStep(ctx, "Connect") },
+		UsesFuse: func(context.Context) bool { return false },
 		Note:     w.note,
 		Warn:     func(text string) { w.note("warning: " + text) },
 		Explain:  error.Error,
@@ -240,4 +241,8 @@ func (w *fakeWorld) remove(step string) error {
 	defer w.mu.Unlock()
 	w.attached, w.claimed = false, false
 	return nil
+}
+
+func (w *fakeWorld) CheckLocal(ctx context.Context, _ disk.LocalStore, _ bool) error {
+	return w.slowStep(ctx, "CheckLocal")
 }

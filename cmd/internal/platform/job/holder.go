@@ -37,6 +37,7 @@ type Disks interface {
 	RemoveEnded(ctx context.Context, name, dir string) error
 	DiskAt(dir string) (disk.Disk, error)
 
+	CheckLocal(ctx context.Context, store disk.LocalStore, withDevice bool) error
 	Attach(ctx context.Context, w disk.Wish) (disk.Disk, error)
 	Grow(ctx context.Context, name string) error
 	Mount(ctx context.Context, name, dir string, options ...string) error
@@ -51,10 +52,11 @@ type Disks interface {
 type Holder struct {
 	// Machine has a timeout. Connect gives it the cluster's client, the user and the route to the data.
 	Machine *disk.Machine
-	Disks   Disks // not used with Spec.Socket
-	// Connect also reports whether the disk uses FUSE.
-	Connect func(context.Context) (fuse bool, err error)
-	// Attached is called when a disk has got its device.
+	Disks   Disks
+	Connect func(context.Context) error
+	// UsesFuse chooses the driver of a disk that does not write locally.
+	UsesFuse func(context.Context) bool
+	// Attached is called when such a disk has got its device.
 	Attached func() error
 	// Note and Warn show a message to the user.
 	Note, Warn func(string)
@@ -118,15 +120,34 @@ func (h *Holder) Run(input io.Reader, output io.Writer) error {
 // connect prepares the access to the cluster. After an error, each request fails at once.
 func (h *Holder) connect(ctx context.Context) (err error) {
 	if h.spec.NoCluster == "" {
-		h.fuse, err = h.Connect(ctx)
+		err = h.Connect(ctx)
 	} else {
 		err = errors.New(h.spec.NoCluster)
+	}
+	if err == nil {
+		err = h.chooseDriver(ctx)
 	}
 
 	if err != nil {
 		h.Machine.API = client.New()
 	}
 	return err
+}
+
+// chooseDriver decides how the disk is served. That precedes the claim, which tells the cluster of local writes.
+func (h *Holder) chooseDriver(ctx context.Context) error {
+	hasDevice := h.spec.Mount != ""
+	if h.spec.writesLocally() {
+		err := h.Disks.CheckLocal(ctx, h.spec.Local, hasDevice)
+		if !errors.Is(err, disk.ErrNoLocalWrites) {
+			return err
+		}
+		h.Warn(err.Error())
+		h.spec.Local = disk.LocalStore{}
+	}
+
+	h.fuse = hasDevice && h.UsesFuse(ctx)
+	return nil
 }
 
 // An awaitVerdict tells run that the disk is ready, and returns when the job has ended.

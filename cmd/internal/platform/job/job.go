@@ -29,6 +29,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -60,6 +61,8 @@ type Spec struct {
 	Socket string // instead of Mount, the path at which to serve it by NBD
 	Key    []byte // of an encrypted image
 
+	Local disk.LocalStore // the job does without it if necessary
+
 	Patience time.Duration // see disk.Wish
 	// ExpiresIn makes this a background job, whose disk stays for that long without a process that renews it.
 	ExpiresIn time.Duration
@@ -87,6 +90,8 @@ type DraftSpec struct {
 }
 
 func (s Spec) background() bool { return s.ExpiresIn != 0 }
+
+func (s Spec) writesLocally() bool { return s.Local.Dir != "" }
 
 // Kind is the kind of disk that a job has got.
 type Kind string

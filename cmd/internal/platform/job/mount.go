@@ -92,7 +92,7 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 	spec := h.spec
 	wish := disk.Wish{
 		Volume: spec.Volume, Name: c.name, Reservation: c.UUID, Transient: !spec.background(),
-		Patience: spec.Patience, Key: string(spec.Key), Fuse: h.fuse,
+		Patience: spec.Patience, Key: string(spec.Key), Fuse: h.fuse, Local: spec.Local,
 	}
 	if c.Draft {
 		wish.FileSystem = spec.Draft.FileSystem
@@ -102,8 +102,10 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 	if err != nil {
 		return err
 	}
-	if err := h.Attached(); err != nil {
-		return err
+	if !spec.writesLocally() {
+		if err := h.Attached(); err != nil {
+			return err
+		}
 	}
 
 	// ext4 grows before the mount, and the other file systems only after it.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/local"
@@ -44,23 +45,34 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 	defer h.release(ctx, c)
 	defer h.tend(ctx, c)()
 
-	disk := newServedDisk(h.gateway(), c.Export(), h.spec.Patience)
-	defer disk.connections.Close(true)
-	err = disk.connections.Do(ctx, func(remote *nbd.Remote) error {
-		disk.info = nbd.Info{Size: remote.Info().Size}
-		return nil
-	})
+	exports, closeDisk, err := h.openExports(ctx, c)
 	if err != nil {
 		return err
 	}
+	defer closeDisk()
 
 	serving, stop := context.WithCancel(ctx)
 	served := make(chan error, 1)
-	go func() { served <- (&nbd.Server{Exports: disk}).Serve(serving, listener) }()
+	go func() { served <- (&nbd.Server{Exports: exports}).Serve(serving, listener) }()
 	h.announce(c, nil)
 	await(PrivateCopy)
 	stop()
 	return <-served
+}
+
+// openExports connects to the private copy of a claim.
+func (h *Holder) openExports(ctx context.Context, c claim) (exports nbd.Exports, closeDisk func(), err error) {
+	if spec := h.spec; spec.writesLocally() {
+		wish := disk.Wish{Volume: spec.Volume, Reservation: c.UUID, Patience: spec.Patience, Local: spec.Local}
+		return h.Machine.OpenLocal(ctx, wish, h.gateway())
+	}
+
+	served := newServedDisk(h.gateway(), c.Export(), h.spec.Patience)
+	err = served.connections.Do(ctx, func(remote *nbd.Remote) error {
+		served.info = nbd.Info{Size: remote.Info().Size}
+		return nil
+	})
+	return served, func() { served.connections.Close(true) }, err
 }
 
 // gateway returns the route to the data.

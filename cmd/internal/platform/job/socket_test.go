@@ -15,6 +15,11 @@ import (
 )
 
 func TestSocketServesAPrivateCopy(t *testing.T) {
+	t.Run("remote", func(t *testing.T) { testSocket(t, disk.LocalStore{}) })
+	t.Run("local", func(t *testing.T) { testSocket(t, disk.LocalStore{Dir: t.TempDir()}) })
+}
+
+func testSocket(t *testing.T, store disk.LocalStore) {
 	api, gateway := apitest.Cluster(t)
 	ctx := t.Context()
 	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 200)) // too long for the address of a socket
@@ -22,7 +27,7 @@ func TestSocketServesAPrivateCopy(t *testing.T) {
 	t.Chdir(deep)
 	h := &Holder{
 		Machine: &disk.Machine{API: api, User: "ann", Gateway: gateway, Timeout: time.Minute}, Note: func(text string) { t.Log(text) },
-		spec: Spec{Volume: "/golden", Socket: deep + "/s", Patience: time.Minute},
+		spec: Spec{Volume: "/golden", Socket: deep + "/s", Patience: time.Minute, Local: store},
 	}
 	if err := h.serve(ctx, nil); !client.Refused(err, client.NotExist) {
 		t.Fatalf("without an image: %v", err)
