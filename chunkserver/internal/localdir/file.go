@@ -92,18 +92,22 @@ func (d *Dir) Put(name Name, data []byte) error {
 	}
 	defer ledger.close()
 
+	size := footprint(int64(len(data)))
 	deadline := time.Now().Add(evictionTimeout)
 	for {
-		if err := d.makeCapacity(ledger, footprint(int64(len(data))), deadline); err != nil {
+		if err := d.makeCapacity(ledger, size, deadline); err != nil {
 			return err
 		}
 
 		err := d.putIfFits(ledger, name, data)
+		mayRetry := err == errOverCapacity
 		if isFull(err) {
 			// A quota or the inodes are exhausted, which the free space does not show.
-			d.Evict(int64(len(data)))
+			d.evicting.Lock()
+			mayRetry = d.evictLocked(ledger, size)
+			d.evicting.Unlock()
 		}
-		if err != errOverCapacity || time.Now().After(deadline) {
+		if !mayRetry || time.Now().After(deadline) {
 			return err
 		}
 	}

@@ -61,8 +61,9 @@ type Cache struct {
 	ctx     context.Context // of all loads; Close cancels it while it holds mu
 	cancel  context.CancelFunc
 	loaders sync.WaitGroup
-	workers chan struct{} // a semaphore for the hashing and the file I/O of prefetches
 	closing sync.Once
+
+	readWorkers, prefetchWorkers chan struct{} // semaphores
 
 	mu     sync.Mutex // guards the fields below, and those of each unit
 	units  map[int64]*unit
@@ -94,10 +95,12 @@ func Open(dir *localdir.Dir, source Source, o Options) *Cache {
 		options: o,
 		files:   files,
 		hints:   last.hashes(),
-		workers: make(chan struct{}, prefetchWorkers),
 		units:   make(map[int64]*unit),
 		plan:    newPlan(last.replay(), int(min(dir.Capacity()/unitSize, maxUnits))),
 		link:    newLink(),
+
+		readWorkers:     make(chan struct{}, readWorkers),
+		prefetchWorkers: make(chan struct{}, prefetchWorkers),
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 

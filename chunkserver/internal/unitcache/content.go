@@ -3,8 +3,10 @@ package unitcache
 import (
 	"bytes"
 	"crypto/sha256"
-	"hash/maphash"
+	"math/rand/v2"
 	"slices"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/internal/localdir"
@@ -37,7 +39,7 @@ type files struct {
 	dir      *localdir.Dir
 	space    [16]byte // of the user's units
 	listName localdir.Name
-	seed     maphash.Seed // random, so that no two blocks have the same checksum in every job
+	seed     uint64 // of the checksums; random, so that a collision does not recur in the next job
 }
 
 func newFiles(dir *localdir.Dir, o Options) files {
@@ -47,16 +49,18 @@ func newFiles(dir *localdir.Dir, o Options) files {
 		dir:      dir,
 		space:    [16]byte(units[:]),
 		listName: localdir.Name{Space: [16]byte(lists[:]), Hash: sha256.Sum256([]byte(o.Volume))},
-		seed:     maphash.MakeSeed(),
+		seed:     rand.Uint64(),
 	}
 }
 
 func (f *files) nameOf(h hash) localdir.Name { return localdir.Name{Space: f.space, Hash: h} }
 
+func (f *files) checksum(block []byte) uint64 { return xxh3.HashSeed(block, f.seed) }
+
 func (f *files) describe(data []byte) *content {
 	c := &content{hash: sha256.Sum256(data), length: len(data)}
 	for start := 0; start < len(data); start += blockSize {
-		c.sums[start/blockSize] = maphash.Bytes(f.seed, data[start:min(start+blockSize, len(data))])
+		c.sums[start/blockSize] = f.checksum(data[start:min(start+blockSize, len(data))])
 	}
 	return c
 }
@@ -129,7 +133,7 @@ func (f *files) readBlocks(c *content, p []byte, off int) bool {
 	}
 
 	for block := range slices.Chunk(p, blockSize) {
-		if maphash.Bytes(f.seed, block) != c.sums[off/blockSize] {
+		if f.checksum(block) != c.sums[off/blockSize] {
 			return false
 		}
 		off += blockSize

@@ -65,13 +65,15 @@ func (l *link) measure(latency time.Duration) {
 
 // adapt resizes a window after a prefetch. In one round trip, the window can double or halve.
 func (l *link) adapt(k kind, latency time.Duration, hasPayload bool) {
-	w := &l.windows[k]
-	switch {
-	case latency > 2*l.fastest+queueAllowance:
-		w.size = max(w.size-0.5, minWindow)
-	case hasPayload || k == comparison: // a quick reply of zeros does not show that the link can carry data
-		w.size = min(w.size+1, maxPrefetches)
+	// The steps get smaller near the target. Equal steps would overshoot it, because each reply shows an earlier queue.
+	target := 2*l.fastest + queueAllowance
+	step := min(max(2*(1-latency.Seconds()/target.Seconds()), -0.5), 1)
+
+	// A quick reply of zeros does not show that the link can carry data.
+	if k == transfer && !hasPayload {
+		step = min(step, 0)
 	}
+	l.windows[k].size = min(max(l.windows[k].size+step, minWindow), maxPrefetches)
 }
 
 // reach returns how many prefetches a miss is worth: a complete zone on a fast link, and few on a slow one,

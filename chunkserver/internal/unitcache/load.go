@@ -14,7 +14,9 @@ const (
 	// maxPrefetches is the number of loads in progress at which no prefetch starts.
 	maxPrefetches = 64
 
-	// prefetchWorkers limits the prefetches that use a CPU or the drive, so that the job's reads do not queue behind them.
+	// These limit the loads that use a CPU or open files. The job's reads have their own workers, so that they do not
+	// queue behind prefetches.
+	readWorkers     = 8
 	prefetchWorkers = 4
 )
 
@@ -94,7 +96,9 @@ func (c *Cache) run(l *load) *content {
 
 	// A waiting read gains from a verification during the round trip. Prefetches overlap each other anyway,
 	// so they wait for the reply, and hash no file that is out of date.
-	verify := sync.OnceValue(func() *content { return c.files.verify(hint, length) })
+	verify := sync.OnceValue(func() *content {
+		return c.work(l, func() *content { return c.files.verify(hint, length) })
+	})
 	if !l.isPrefetch {
 		c.loaders.Go(func() { verify() })
 		defer verify() // the load must count toward maxLoads until the verification has ended
@@ -104,7 +108,7 @@ func (c *Cache) run(l *load) *content {
 	if !same {
 		return c.store(l, data)
 	}
-	if verified := c.work(l, verify); verified != nil {
+	if verified := verify(); verified != nil {
 		return verified
 	}
 	return c.download(l)
@@ -159,12 +163,15 @@ func (c *Cache) store(l *load, data []byte) *content {
 	return stored
 }
 
-// work runs the local step of a load, unless the cache is closing. A prefetch first waits for a worker.
+// work runs the local step of a load when a worker is free, unless the cache is closing.
 func (c *Cache) work(l *load, step func() *content) *content {
+	workers := c.readWorkers
 	if l.isPrefetch {
-		c.workers <- struct{}{}
-		defer func() { <-c.workers }()
+		workers = c.prefetchWorkers
 	}
+	workers <- struct{}{}
+	defer func() { <-workers }()
+
 	if c.ctx.Err() != nil {
 		return nil
 	}

@@ -98,6 +98,7 @@ func targets(releases []string) []target {
 			goTest("chunkserver/internal/nbdrelay", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
 			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
+		fixed("cache-mutants", 2, goTest("chunkserver/internal/localdir", "TestMutants", "-mutants"), goTest("chunkserver/internal/unitcache", "TestMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
