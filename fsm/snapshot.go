@@ -358,7 +358,7 @@ func (s *State) checkFreezable(v Volume, id uuid.UUID) error {
 	if v.Mark != "" {
 		return v.unfinished()
 	}
-	return cmp.Or(v.checkNotLocal("have a snapshot, a clone or a backup"), v.checkCurrent())
+	return cmp.Or(v.checkNotLocal("have a snapshot, a clone, an export or a backup"), v.checkCurrent())
 }
 
 // checkWriter returns a Stale error unless v has no writer, or writer is its token for a later
