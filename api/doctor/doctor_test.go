@@ -82,6 +82,9 @@ func faults() []fault {
 		{"no right to ask", func(e *Evidence) {
 			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user.", Detail: "ann is not an administrator"}}
 		}, []string{"problem: the cluster denied the status request: ann is not an administrator"}},
+		{"a member asks", func(e *Evidence) {
+			*e = Evidence{Member: "ann", Refusal: &client.Error{Code: client.InvalidUser}}
+		}, []string{"note: the cluster replies, but ann may not check its health"}},
 		{"no certificate", func(e *Evidence) {
 			*e = Evidence{Refusal: errors.New("HTTP status 400"), Asked: []Asked{{Address: "m1", Refused: true}}}
 		}, []string{"problem: the cluster denied the status request: HTTP status 400"}},

@@ -13,6 +13,9 @@ type Evidence struct {
 	// NoCluster is the reason why the caller does not know which servers to ask, or nil.
 	NoCluster error
 
+	// Member is the caller's name, if the leader has accepted its credentials, but it is not an administrator.
+	Member string
+
 	// The leader's replies. Refusal is the error if it could not be queried, for example a *NoLeader.
 	Refusal error
 	Servers client.ServersReply

@@ -49,6 +49,14 @@ func checkLeader(e *examination) {
 	if e.clockRejects { // checkClocks has named the cause
 		return
 	}
+	if e.Member != "" {
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Note, What: "the cluster replies, but " + e.Member + " may not check its health",
+			Why:     "Only an administrator may, so only this machine was checked.",
+			Actions: steps(run("see the health of the pools, and your quota", "localsnap status")),
+		})
+		return
+	}
 	if reason, denied := e.denial(); denied {
 		e.add(Finding{
 			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",

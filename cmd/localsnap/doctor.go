@@ -39,6 +39,8 @@ fault, its impact and the fix. The exit code is 1 if there is a problem or warni
   localsnap doctor
   localsnap doctor --bundle report.tar.gz
 
+Only an administrator can check the cluster. For other users, doctor checks their access to it, and this machine.
+
 A bundle holds the findings, versions, nodes, drives, pools, backup jobs, events and metrics, and this machine's kernel version,
 settings and recent log lines. Create one as root on each affected machine. It needs no working cluster: its index lists
 the parts that failed, and the exit code is 0 once the file is written.
@@ -71,7 +73,10 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 			fmt.Fprintln(w)
 		}
 		_, err := fmt.Fprintln(w, "checked", checked(e))
-		if healthy {
+		switch {
+		case healthy && e.Member != "":
+			fmt.Fprintln(w, "nothing is wrong on this machine")
+		case healthy:
 			fmt.Fprintln(w, "nothing is wrong")
 		}
 		return err
@@ -85,7 +90,10 @@ func (c *doctorCmd) Run(ctx context.Context, a *access) error {
 // checked lists what the evidence covers.
 func checked(e *doctor.Evidence) string {
 	roles := english.Plural(len(e.Roles), "role", "") + " on this machine"
-	if e.Refusal != nil {
+	switch {
+	case e.Member != "":
+		return "your access to the cluster, and " + roles
+	case e.Refusal != nil:
 		return roles + "; the leader could not be asked about the rest"
 	}
 	return fmt.Sprintf("%s, %s, %s and %s", english.Plural(len(e.Servers.Servers), "server", ""),
@@ -159,6 +167,12 @@ func (a *access) askCluster(ctx context.Context) (e *doctor.Evidence, servers []
 	ctx, cancel := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
 	defer cancel()
 	e = overview.Ask(ctx, a.api)
+	if client.Refused(e.Refusal, client.InvalidUser) {
+		if caller, err := a.api.GetCaller(ctx, client.CallerRequest{}); err == nil && !caller.Admin {
+			e.Member = caller.User
+		}
+	}
+
 	if e.Refusal != nil || a.trustsSystem() { // the system's authorities cannot verify the servers behind a balancer
 		return e, address.Texts(a.Servers)
 	}

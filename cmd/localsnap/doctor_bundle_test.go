@@ -131,6 +131,14 @@ func TestBundleHoldsNoSecrets(t *testing.T) {
 	// A user who is not an administrator gets the rest.
 	text = bundleOf(t, servers, "--tls", in("ca"), "--token-file", in("user-token"), "--data", t.TempDir())
 	wantParts(t, text, "FAILED: ListServers", "FAILED: no role was found", `"Replicas": 3`, "kernel: ")
+
+	// Such a user's lack of rights is no fault of the cluster, but a wrong token is a problem.
+	t.Setenv("LOCALSNAP_CONFIG_DIR", t.TempDir())
+	asUser := []string{"doctor", servers, "--tls", in("ca"), "--token-file", in("user-token"), "--data", t.TempDir()}
+	text, _ = localsnap(t, 0, asUser...)
+	wantParts(t, text, "ann may not check its health", "nothing is wrong on this machine")
+	write("user-token", strings.Repeat("0", len(userToken)))
+	localsnap(t, 1, asUser...)
 }
 
 func TestBundleOfDeadCluster(t *testing.T) {
