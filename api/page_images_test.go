@@ -45,6 +45,34 @@ func TestPagePromisesNoRecycleBinForAPrivateCopy(t *testing.T) {
 	checkPage(t, "the deletion", text, []string{"private copy is destroyed immediately"}, nil)
 }
 
+func TestPageShowsJobsThatWriteLocally(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	b := browse(t, w)
+	draft := fsm.BeginDraft{User: fsm.Root, Path: "/cache", Size: 1 << 30, Machine: "m", Device: "d", UUID: uuid.New(), ExpiresIn: 600e6, LocalWrites: true}
+	w.must(t, draft)
+	_, text, _ := b.get("/volume?file=/cache")
+	checkPage(t, "the draft", text, []string{"runner until it saves"}, nil)
+
+	w.must(t, fsm.SaveDraft{User: fsm.Root, Draft: draft.UUID, Uploaded: true})
+	w.must(t, fsm.Clone{User: fsm.Root, Path: "/cache", Image: true, Destination: "/job", Lazy: true, UUID: uuid.New(),
+		ExpiresIn: 600e6, Disposable: true, Private: true, LocalWrites: true})
+	refused := []string{"/do/snapshot?", "/do/clone", "/do/flatten", "/do/rename", "/do/remove-expiry", "/do/schedule", "/do/protect", "/do/find-backups"}
+	_, text, _ = b.get("/volume?file=/job")
+	checkPage(t, "the copy", text, []string{"only the job can use this copy", "/do/delete?"}, refused)
+}
+
+func TestPageShowsTheRunnerOfAnOpenVolume(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	draft := fsm.BeginDraft{User: fsm.Root, Path: "/cache", Size: 1 << 30, Machine: "<i>runner", Device: "d", UUID: uuid.New(), ExpiresIn: 600e6}
+	w.must(t, draft)
+	w.must(t, fsm.Claim{Reservation: draft.UUID})
+
+	_, text, _ := browse(t, w).get("/nodes")
+	checkPage(t, "the overview", text, []string{`"machine"><bdi>&lt;i&gt;runner`}, nil)
+}
+
 func TestPageShowsStaleImages(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})

@@ -66,6 +66,8 @@ type overviewView struct {
 	MoreTasks  int // background tasks that are not shown
 	MoreMoves  int // moves that are not shown
 	MoreOpen   int // attachments that are not shown
+
+	Machines map[string]string // the machine of each disk, such as a job's runner, by the UUID of its reservation
 }
 
 const (
@@ -94,6 +96,10 @@ func newOverview(now *overview.Cluster, e *doctor.Evidence) overviewView {
 		view.All = view.All.Plus(c.Rate)
 		view.Used += c.Used
 		view.Free += c.Free
+	}
+	view.Machines = make(map[string]string, len(e.Open.Reservations))
+	for _, r := range e.Open.Reservations {
+		view.Machines[r.UUID] = r.Machine
 	}
 	view.MoreTasks, now.Jobs = cut(now.Jobs)
 	view.MoreMoves, now.Moves = cut(now.Moves)

@@ -141,7 +141,7 @@ const (
 	newestImageDeleted = "This is the newest image. Jobs then get the previous one, and the next save is shared with that image's users. " +
 		"If no image remains, the next draft erases the volume."
 	newestImageUnshared = "This is the newest image. Later saves are not shared with these users either, and still build on its content. " +
-		"To withdraw a bad image, delete it instead."
+		"To withdraw a bad image, delete it instead. While jobs use it, that needs localsnap snapshot delete --deferred."
 )
 
 // ifNewestImage returns caution if a snapshot is the newest image of an image volume, and otherwise "".

@@ -148,6 +148,7 @@ func TestSlowNight(t *testing.T) {
 	b.do(chromedp.WaitReady(`#history:not([data-old]) .x-axis text`))
 
 	t.Run("layout", func(t *testing.T) { s.checkLayout(browser{t, b.ctx}) })
+	t.Run("names of images", func(t *testing.T) { s.checkImageNames(browser{t, b.ctx}) })
 }
 
 func (b browser) save(path string, screenshot chromedp.Action[[]byte]) {

@@ -69,3 +69,32 @@ func (s site) checkLayout(b browser) {
 	}
 	b.expect("th", "Activity|Schedule|Last backup")
 }
+
+// checkImageNames checks that no line ends within the name of an image.
+func (s site) checkImageNames(b browser) {
+	const path, name = "/frontend-build-cache-main", "2026-01-02T03:04:05Z"
+	ctx, api := b.t.Context(), client.New(strings.TrimPrefix(s.url, "http://"))
+	defer api.HTTP.CloseIdleConnections()
+
+	createErr := api.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: path, Size: 1, PoolSet: "scratch"})
+	_, imageErr := api.EnableImages(ctx, client.EnableImagesRequest{User: "ann", File: path, Name: name})
+	shareErr := api.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: "ann", File: path, Name: name, All: true})
+	if err := errors.Join(createErr, imageErr, shareErr); err != nil {
+		b.t.Fatal(err)
+	}
+
+	countLines := fmt.Sprintf(`Math.max(0, ...[...document.querySelectorAll("bdi")].filter((e) => e.textContent == %q).map((e) => {
+		const text = new Range();
+		text.selectNodeContents(e);
+		return text.getClientRects().length;
+	}))`, name)
+	for _, page := range []string{"/shares", "/volume?file=" + path, "/do/unshare?File=" + path + "&Name=" + name} {
+		b.do(chromedp.Navigate(s.url + page))
+		for _, width := range []int64{390, 1090} {
+			b.do(chromedp.EmulateViewport(width, 900))
+			if lines := evaluate[int](b, countLines); lines != 1 {
+				b.t.Errorf("on %s, the image's name takes %d lines in a window of %d pixels", page, lines, width)
+			}
+		}
+	}
+}
