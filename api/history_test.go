@@ -30,8 +30,12 @@ func (w *world) recordWrites(t *testing.T, end time.Time, paths ...string) {
 	r.Attachments = make(map[uint64]history.AttachmentReading)
 	for i, path := range paths {
 		writes := uint64(150 * (i + 1))
+		v, private := w.volume(t, path), history.PrivateCopy{}
+		if v.Expiry.Private {
+			private = history.PrivateCopy{Image: measure.FileID(w.volume(t, v.Origin.NewestOf)), User: v.User}
+		}
 		r.Attachments[writes] = history.AttachmentReading{
-			Volume: measure.FileID(w.volume(t, path)), Pool: "default", Reported: true,
+			Volume: measure.FileID(v), Pool: "default", Private: private, Reported: true,
 			Traffic: client.Traffic{Writes: writes}, Timings: latency.Timings{Counts: map[uint64]uint64{2048: writes}, Total: 2000 * writes},
 		}
 	}
@@ -127,6 +131,41 @@ func TestHistoryBelongsToTheVolume(t *testing.T) {
 	}
 	if own, all := rankedFiles(t, ann, "ann"), rankedFiles(t, admin, ""); len(own) != 0 || all[0] != "" {
 		t.Errorf("with a deleted volume, the user's ranking is %q, and the administrator's %q", own, all)
+	}
+}
+
+func TestRankingCountsPrivateCopiesTowardTheirImage(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/cache", Size: 1 << 30})
+	w.must(t, fsm.ConvertToImages{User: "ann", Path: "/cache", Name: "first", UUID: uuid.New()})
+	w.must(t, fsm.ShareSnapshot{User: "ann", Path: "/cache", Name: "first", All: true})
+	for path, user := range map[string]string{"/kept": "ann", "/ended": "ann", "/running": "ann", "/guest": "bob"} {
+		w.must(t, fsm.Clone{User: user, Path: "/cache", Image: true, Destination: path, Lazy: true, UUID: uuid.New(), ExpiresIn: 600e6, Disposable: true, Private: true})
+	}
+	w.recordWrites(t, time.Now().Add(-time.Minute), "/kept", "/ended", "/running", "/guest") // 10 to 40 per second
+	w.must(t, fsm.SetExpiry{User: "ann", Path: "/kept"})
+	w.must(t, fsm.Delete{User: "ann", Path: "/ended"})
+
+	_, text, _ := browse(t, w).get("/history")
+	checkPage(t, "the history", text, []string{"with 3 private copies"}, []string{"a deleted volume"})
+
+	if files := rankedFiles(t, w.clientFor(t, fsm.Token{User: "boss", Admin: true}), ""); files[0] != "/guest" {
+		t.Errorf("without ByImage, the ranking is %q", files)
+	}
+	for user, want := range map[string][]string{
+		fsm.Root: {"/cache and 3: 90/s", "/kept and 0: 10/s"},
+		"ann":    {"/cache and 2: 50/s", "/kept and 0: 10/s"},
+		"bob":    {"/guest and 0: 40/s"},
+	} {
+		ranking, err := w.clientFor(t, fsm.Token{User: user}).GetRanking(t.Context(), client.RankingRequest{User: user, ByImage: true})
+		var got []string
+		for _, v := range ranking.Volumes {
+			got = append(got, fmt.Sprintf("%s and %d: %v/s", v.File, v.Copies, v.Rate.Writes))
+		}
+		if diff := cmp.Diff(want, got); diff != "" || err != nil {
+			t.Errorf("the ranking of %s: %v (-want +got):\n%s", user, err, diff)
+		}
 	}
 }
 

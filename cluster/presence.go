@@ -203,6 +203,7 @@ type GatewayClient struct {
 type Released struct {
 	Attachment uint64
 	Volume     fsm.Volume
+	Parent     chunk.VolumeID // the volume from which that one reads, or 0
 	Time       time.Time
 
 	Traffic meter.Amounts

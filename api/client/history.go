@@ -89,6 +89,9 @@ type RankingRequest struct {
 	User string // administrators may omit it
 	HistoryPeriod
 	Limit uint64 `query:"omitzero"` // the length of each list, at most 500; 0 means 10
+
+	// ByImage counts a job's private copy toward the volume of its image, if the caller may see both.
+	ByImage bool `query:"omitzero"`
 }
 
 // RankingReply is the reply of [Client.GetRanking].
@@ -104,6 +107,7 @@ type RankedVolume struct {
 	ID   string // FileInfo.ID
 	File string `json:",omitempty"` // its present path; empty if it no longer exists
 	Activity
+	Copies int `json:",omitempty"` // the number of private copies of its images whose requests Activity includes
 }
 
 // RankedDrive is the activity of a drive during a period.

@@ -89,7 +89,7 @@ func (p *page) history(w http.ResponseWriter, r *http.Request, v *visitor) {
 		return
 	}
 	body := historyView{window: window, Pool: r.FormValue("pool")}
-	body.RankingReply, err = v.api.GetRanking(r.Context(), client.RankingRequest{User: v.user(), HistoryPeriod: window.request()})
+	body.RankingReply, err = v.api.GetRanking(r.Context(), client.RankingRequest{User: v.user(), HistoryPeriod: window.request(), ByImage: true})
 	if client.Refused(err, client.BadRequest) {
 		p.show(w, r, http.StatusServiceUnavailable, "failure", view{Title: "Request failed", Visitor: v, Body: historyFault(err)})
 		return

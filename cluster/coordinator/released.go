@@ -34,12 +34,17 @@ func (c *Coordinator) Released() ([]cluster.Released, error) {
 }
 
 func (l *releaseLog) add(held fsm.Grant, final wire.Counters) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.all = append(l.all, cluster.Released{
+	released := cluster.Released{
 		Attachment: held.Attachment.ID, Volume: held.Volume, Time: time.Now(),
 		Traffic: final.Traffic, Timings: final.Timings, Worst: final.Worst,
-	})
+	}
+	if parent := held.View.Parent(); parent != nil {
+		released.Parent = parent.Volume()
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.all = append(l.all, released)
 	l.trimLocked()
 }
 

@@ -163,13 +163,19 @@ func getHistory(p *params) operation {
 
 // getRanking returns the busiest volumes that the user may see and, to administrators, the slowest drives.
 func getRanking(p *params) operation {
-	user, period := p.optional("User"), p.period()
+	user, period, byImage := p.optional("User"), p.period(), p.flag("ByImage")
 	limit := int(cmp.Or(p.number("Limit", history.MaxVolumes, 0), defaultLimit))
 	return withHistory(func(ctx context.Context, m Metadata, store *history.Store) (reply, error) {
-		volumes, drives := store.Rank(period)
+		ranking, viewer := store.Rank(period), access.CallerOf(ctx).Sight(cmp.Or(user, fsm.Root))
+		var volumes []client.RankedVolume
+		var drives []client.RankedDrive
 		answer := &client.RankingReply{From: microsOf(period.From), To: microsOf(period.To), Drives: []client.RankedDrive{}}
 		err := m.Read(ctx, func(s *fsm.State) error {
-			answer.Volumes = nameVolumes(s, access.CallerOf(ctx).Sight(cmp.Or(user, fsm.Root)), volumes, limit)
+			if byImage {
+				ranking.MergeCopies(func(id string, c history.PrivateCopy) bool { return countsTowardImage(s, viewer, id, c) })
+			}
+			volumes, drives = ranking.Lists()
+			answer.Volumes = nameVolumes(s, viewer, volumes, limit)
 			return nil
 		})
 		if err != nil || !access.CallerOf(ctx).MayAdminister() {
@@ -178,6 +184,23 @@ func getRanking(p *params) operation {
 		answer.Drives = append(answer.Drives, drives[:min(len(drives), limit)]...)
 		return answer, nameDrives(m, answer.Drives)
 	})
+}
+
+// countsTowardImage reports whether a user's ranking counts the private copy with an ID toward the volume of its image.
+// The user must be allowed to see both, so the owner of an image learns nothing about the jobs of its guests.
+func countsTowardImage(s *fsm.State, user, id string, c history.PrivateCopy) bool {
+	if user != fsm.Root {
+		if c.User != user {
+			return false
+		}
+		if _, err := volumeWithID(s, user, c.Image); err != nil {
+			return false
+		}
+	}
+
+	v, err := volumeWithID(s, fsm.Root, id)
+	becameOrdinary := err == nil && !v.Expiry.Private
+	return !becameOrdinary
 }
 
 // nameVolumes returns the first volumes that belong to a user, with their paths. Root also gets those that no longer exist.

@@ -88,7 +88,11 @@ func appendFigures(b []byte, f *figures) []byte {
 	// Version 0.7.0 ends here.
 	b = appendNumbers(b, uint64(f.longest.Microseconds()), f.stored.Writes, f.stored.WrittenBytes)
 	b = appendField(b, []byte(f.node))
-	return appendOutages(b, f.outages)
+	b = appendOutages(b, f.outages)
+
+	// Version 0.10.0 ends here.
+	b = appendField(b, []byte(f.private.Image))
+	return appendField(b, []byte(f.private.User))
 }
 
 func appendOutages(b []byte, outages []Outage) []byte {
@@ -184,6 +188,7 @@ func (r *reader) figures(s Subject) *figures {
 	}
 	f.node = string(r.field())
 	f.outages = r.outages()
+	f.private = PrivateCopy{Image: string(r.field()), User: string(r.field())}
 	return f
 }
 

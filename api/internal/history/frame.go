@@ -48,6 +48,8 @@ type figures struct {
 	stored client.Traffic // a drive's writes, as the primary or not
 	node   string         // of a drive; empty if it is unknown
 
+	private PrivateCopy // zero unless the subject is a private copy
+
 	// latency has the requests at the gateways or, for a drive, its syncs. readLatency has a drive's reads.
 	// Drives report no histogram, so all their requests are in the bucket 0.
 	latency, readLatency latency.Timings
@@ -76,6 +78,7 @@ func (f *figures) extend(later *figures) {
 	f.stored.Writes += later.stored.Writes
 	f.stored.WrittenBytes += later.stored.WrittenBytes
 	f.node = cmp.Or(later.node, f.node)
+	f.private = cmp.Or(later.private, f.private)
 
 	if later.observed > 0 && uint64(later.longest.Microseconds()) >= f.latency.Waiting {
 		f.latency.Waiting = 0 // the later interval counts that request

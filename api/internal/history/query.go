@@ -5,7 +5,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -116,41 +115,3 @@ func (f *figures) rate(during time.Duration) *client.HistoryRate {
 		StoredWrites: perSecond(f.stored.Writes), StoredBytes: perSecond(f.stored.WrittenBytes),
 	}
 }
-
-// Rank returns the volumes that had requests during p, the busiest first, and the drives, the slowest first. The caller
-// must fill in their names.
-func (s *Store) Rank(p Period) (volumes []client.RankedVolume, drives []client.RankedDrive) {
-	v := s.view()
-	defer v.close()
-	m, peaks := newMerger(), make(map[Subject]uint64)
-	for _, i := range p.intervals() {
-		f := v.frame(i, p.Now, everything)
-		if f == nil {
-			continue
-		}
-		m.add(f)
-		for s := range f.subjects {
-			if s.isDrive() {
-				peaks[s] = max(peaks[s], slowness(f.activity(s)))
-			}
-		}
-	}
-	total := m.finish()
-	for _, s := range total.sorted((*figures).stuck) {
-		of := total.subjects[s]
-		switch {
-		case s.isDrive():
-			id, _ := strconv.ParseUint(s.name(), 10, 64) // Drive has formatted it
-			drives = append(drives, client.RankedDrive{Chunkserver: id, Activity: total.activity(s), PeakLatency: peaks[s]})
-		case s.isVolume() && of.active():
-			// A volume was quiet whenever a cut frame omitted it, so its rates are those of the whole period.
-			of.observed = total.observed
-			volumes = append(volumes, client.RankedVolume{ID: s.name(), Activity: total.activity(s)})
-		}
-	}
-	slices.SortStableFunc(drives, func(a, b client.RankedDrive) int { return cmp.Compare(slowness(b.Activity), slowness(a.Activity)) })
-	return volumes, drives
-}
-
-// slowness ranks drives.
-func slowness(a client.Activity) uint64 { return max(a.Latency, a.ReadLatency) }

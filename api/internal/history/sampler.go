@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -34,6 +35,8 @@ type AttachmentReading struct {
 	Volume string // its ID; empty for the hidden target of a move
 	Pool   string
 	Backup bool // a backup reads through it
+
+	Private PrivateCopy // zero unless the volume is a private copy
 
 	Reported bool // the gateway has recently sent the counters
 	Traffic  client.Traffic
@@ -86,6 +89,7 @@ func (s *Sampler) Sample(now time.Time, r Reading) *Frame {
 	}
 
 	s.addWorst(f, r.Attachments)
+	f.markCopies(r.Attachments)
 	if len(r.Outages) > 0 {
 		f.of(Cluster).addOutages(r.Outages...)
 	}
@@ -93,6 +97,15 @@ func (s *Sampler) Sample(now time.Time, r Reading) *Frame {
 		return nil
 	}
 	return f
+}
+
+// markCopies records which of the frame's volumes are private copies.
+func (f *Frame) markCopies(attachments map[uint64]AttachmentReading) {
+	for _, a := range attachments {
+		if of := f.subjects[Volume(a.Volume)]; of != nil {
+			of.private = cmp.Or(a.Private, of.private)
+		}
+	}
 }
 
 // addPools adds the space and the health of the pools, and of the cluster.

@@ -151,7 +151,7 @@ func TestRank(t *testing.T) {
 	*quiet.of(Drive(2)) = figures{observed: Step, readLatency: meanOnly(1, time.Millisecond)}
 	s := newStore(t)
 	now := record(s, record(s, midnight, Step, Step, f), Step, Step, quiet)
-	volumes, drives := s.Rank(last(time.Hour, now))
+	volumes, drives := s.Rank(last(time.Hour, now)).Lists()
 	expect(t, "the volumes", volumes, []client.RankedVolume{
 		{ID: "backup", Activity: client.Activity{Rate: &client.HistoryRate{Reads: 10, ReadBytes: 10 << 20}}},
 		{ID: "database", Activity: client.Activity{Rate: &client.HistoryRate{Writes: 50, WrittenBytes: 50 << 12}}},
@@ -160,7 +160,7 @@ func TestRank(t *testing.T) {
 		{Chunkserver: 2, Activity: client.Activity{Rate: writing(0), Latency: 1000, ReadLatency: 5000}, PeakLatency: 9000},
 		{Chunkserver: 1, Activity: client.Activity{Rate: writing(0), Latency: 1000}, PeakLatency: 1000},
 	})
-	if volumes, _ := s.Rank(last(Step, now)); len(volumes) != 0 {
+	if volumes, _ := s.Rank(last(Step, now)).Lists(); len(volumes) != 0 {
 		t.Errorf("the quiet step has the volumes %v", volumes)
 	}
 }
@@ -283,7 +283,7 @@ func TestInterruptedFlush(t *testing.T) {
 		if len(old) < 4 || len(old)+len(written) < 7 {
 			t.Errorf("a kill after %d bytes has left the frames %v and %v", room, old, written)
 		}
-		volumes, _ := killed.Rank(last(time.Hour, now))
+		volumes, _ := killed.Rank(last(time.Hour, now)).Lists()
 		for _, v := range volumes {
 			expect(t, v.ID, v.Rate, writing(2))
 		}

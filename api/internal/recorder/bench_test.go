@@ -84,7 +84,7 @@ func BenchmarkHistory(b *testing.B) {
 		})
 		b.Run(fmt.Sprint(volumes, "/ranking"), func(b *testing.B) {
 			for b.Loop() {
-				store.Rank(period)
+				store.Rank(period).Lists()
 			}
 		})
 		b.Run(fmt.Sprint(volumes, "/sample"), func(b *testing.B) {

@@ -65,17 +65,35 @@ func addReleased(m Leader, attachments map[uint64]history.AttachmentReading) err
 	}
 
 	released, err := keeper.Released()
-	for _, a := range released {
-		reading := history.AttachmentReading{
-			Pool: a.Volume.Pool, Reported: true, Released: true,
-			Traffic: client.Traffic(a.Traffic), Timings: a.Timings, Worst: a.Worst, Received: a.Time,
-		}
-		if !a.Volume.IsTarget() {
-			reading.Volume = measure.FileID(a.Volume)
-		}
-		attachments[a.Attachment] = reading
+	if err != nil {
+		return err
 	}
-	return err
+	return m.ReadLocal(func(s *fsm.State) error {
+		for _, a := range released {
+			reading := history.AttachmentReading{
+				Pool: a.Volume.Pool, Private: describeCopy(s, a.Volume, a.Parent), Reported: true, Released: true,
+				Traffic: client.Traffic(a.Traffic), Timings: a.Timings, Worst: a.Worst, Received: a.Time,
+			}
+			if !a.Volume.IsTarget() {
+				reading.Volume = measure.FileID(a.Volume)
+			}
+			attachments[a.Attachment] = reading
+		}
+		return nil
+	})
+}
+
+// describeCopy returns the zero value unless v is a private copy that reads from the volume parent.
+func describeCopy(s *fsm.State, v fsm.Volume, parent chunk.VolumeID) history.PrivateCopy {
+	if !v.Expiry.Private {
+		return history.PrivateCopy{}
+	}
+
+	image, err := s.VolumeByID(parent)
+	if err != nil { // the copy was flattened, or both volumes are gone
+		return history.PrivateCopy{}
+	}
+	return history.PrivateCopy{Image: measure.FileID(image), User: v.User}
 }
 
 // nodeKeeper is a Leader that knows the cluster's nodes.
@@ -132,6 +150,10 @@ func readAttachments(s *fsm.State, gateways map[string]cluster.Gateway, volumes 
 		if !v.IsTarget() {
 			reading.Volume = measure.FileID(v)
 			volumes[v.ID] = reading.Volume
+		}
+		if v.Expiry.Private {
+			image, _ := s.ReadableSnapshot(fsm.Root, v.Parent, "") // a flattened copy has none
+			reading.Private = describeCopy(s, v, image.Volume)
 		}
 		attachments[a.ID] = reading
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/history"
@@ -94,5 +95,40 @@ func TestReadingHasTheDrivesWithCurrentCounters(t *testing.T) {
 	want := map[uint64]history.DriveReading{1: {Node: "m1", Used: 4096}}
 	if diff := cmp.Diff(want, reading.Drives); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
+	}
+}
+
+// leaderWithReleased has the final counters of some attachments.
+type leaderWithReleased struct {
+	fakeLeader
+	released []cluster.Released
+}
+
+func (m leaderWithReleased) Released() ([]cluster.Released, error) { return m.released, nil }
+
+func TestReadingNamesTheImagesOfPrivateCopies(t *testing.T) {
+	t.Parallel()
+	w := leaderWithReleased{fakeLeader: fakeLeader{Metadata: leadertest.New(t)}}
+	w.Must(t, fsm.CreateVolume{User: "ann", Path: "/cache", Size: 1 << 30})
+	w.Must(t, fsm.CreateSnapshot{User: "ann", Path: "/cache", Name: "s", UUID: uuid.New()})
+	for path, private := range map[string]bool{"/running": true, "/ended": true, "/clone": false} {
+		w.Must(t, fsm.Clone{User: "ann", Path: "/cache", Name: "s", Destination: path, Lazy: true, UUID: uuid.New(), ExpiresIn: 600e6, Disposable: true, Private: private})
+	}
+
+	image := w.Volume(t, "/cache")
+	w.released = []cluster.Released{
+		{Attachment: 8, Volume: w.Volume(t, "/ended"), Parent: image.ID},
+		{Attachment: 9, Volume: w.Volume(t, "/clone"), Parent: image.ID},
+	}
+	w.Must(t, fsm.Attach{Path: "/running"})
+	w.Must(t, fsm.Delete{User: "ann", Path: "/ended"})
+	w.Must(t, fsm.DeleteSnapshot{User: "ann", Path: "/cache", Name: "s", Deferred: true})
+
+	reading, err := readCounters(w)
+	ofImage := history.PrivateCopy{Image: measure.FileID(image), User: "ann"}
+	for id, want := range map[uint64]history.PrivateCopy{1: ofImage, 8: ofImage, 9: {}} {
+		if got := reading.Attachments[id].Private; got != want || err != nil {
+			t.Errorf("attachment %d has %+v, %v; want %+v", id, got, err, want)
+		}
 	}
 }
