@@ -68,7 +68,7 @@ func playModel(t *testing.T, r *runner, fillDrive func(*rand.Rand)) {
 		r.read(caches[0], 0, r.options.Size)
 		r.corrupt(random)
 		if t.Failed() {
-			t.Fatalf("in generation %d", generation)
+			t.Fatalf("seed %d: wrong read in generation %d", testseed.Seed(), generation)
 		}
 	}
 }
