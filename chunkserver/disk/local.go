@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -34,7 +35,7 @@ func (d Disk) overlay() overlayprocess.Process {
 // local is the driver of such a disk. It differs from fuse only in the server of the file.
 type local struct{ fuse }
 
-func (local) check() error { return fusedriver.CheckLoop() }
+func (local) check() error { return cmp.Or(fusedriver.CheckLoop(), overlayprocess.CheckMemoryLimit()) }
 
 func (local) served(d Disk) bool { return d.overlay().Running() }
 

@@ -118,6 +118,9 @@ func (s *server) start(ctx context.Context) (err error) {
 func prepareProcess() error {
 	_ = os.WriteFile("/proc/self/comm", []byte(Name), 0)
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0) // needs CAP_SYS_RESOURCE
+	if err := leaveMemoryLimit(); err != nil {
+		return err
+	}
 
 	namespace, err := fsmount.HoldNamespace()
 	if err != nil {
