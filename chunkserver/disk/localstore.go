@@ -49,7 +49,7 @@ func (m *Machine) CheckLocal(ctx context.Context, store LocalStore, withDevice b
 
 	dir, err := store.open()
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrNoLocalWrites, err)
+		return fmt.Errorf("%w, because its --local-dir is unusable: %w", ErrNoLocalWrites, err)
 	}
 	return dir.Close()
 }
@@ -72,7 +72,7 @@ func checkNotOnDisk(dir *os.File) error {
 			return err
 		}
 		if len(fsmount.Table{mount}.On(devices)) > 0 {
-			return fmt.Errorf("it is on the localsnap disk at %s: choose a directory on a local drive", mount.Mountpoint)
+			return fmt.Errorf("%s is on the localsnap disk at %s: choose a directory on a local drive", dir.Name(), mount.Mountpoint)
 		}
 	}
 	return nil

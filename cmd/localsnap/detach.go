@@ -106,6 +106,7 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	}
 
 	if d.Job {
+		m.Log = newJobLog(a.err)
 		return c.endJob(ctx, a, m, d)
 	}
 	if c.Save {

@@ -39,8 +39,8 @@ type runCmd struct {
 	Background bool          `help:"Mount the disk and return, without a command. localsnap detach DIR ends the job."`
 	ExpiresIn  time.Duration `placeholder:"DURATION" help:"With --background, when the disk expires unless it was detached, such as 2h."`
 
-	LocalDir  string         `placeholder:"DIR" env:"LOCALSNAP_LOCAL_DIR" help:"Keep the job's writes in DIR until it saves, and keep what it has read there for the next job."`
-	LocalSize bytesize.Bytes `placeholder:"SIZE" env:"LOCALSNAP_LOCAL_SIZE" help:"Limit of all read caches in --local-dir together. Default: a quarter of the space that would be free without them."`
+	LocalDir  string       `placeholder:"DIR" env:"LOCALSNAP_LOCAL_DIR" help:"Keep the job's writes in DIR until it saves, and keep what it has read there for the next job (env ${env})."`
+	LocalSize optionalSize `placeholder:"SIZE" env:"LOCALSNAP_LOCAL_SIZE" help:"Limit of all read caches in --local-dir together. Default: a quarter of the space that would be free without them (env ${env})."`
 
 	KeyFile  string        `placeholder:"FILE" help:"Key of an encrypted image. An empty draft becomes encrypted. Default for an encrypted image: its volume's file in /etc/localsnap/keys."`
 	Patience time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`

@@ -7,6 +7,8 @@ import (
 	"unicode"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/localsnap/localsnap/api/bytesize"
 )
 
 // A percentage is the value of a flag such as --fresh-at 80%.
@@ -45,4 +47,14 @@ func (c *runCmd) likelyMistakes(k *kong.Context, rest jobCommand) (mistakes []st
 		mistakes = append(mistakes, fmt.Sprintf("%s does not get the -- that follows it: put another -- before the command", c.Command[0]))
 	}
 	return mistakes
+}
+
+// An optionalSize is 0 if its text is empty. CI systems set a variable like that if its value is missing.
+type optionalSize bytesize.Bytes
+
+func (s *optionalSize) UnmarshalText(text []byte) error {
+	if len(text) == 0 {
+		return nil
+	}
+	return (*bytesize.Bytes)(s).UnmarshalText(text)
 }

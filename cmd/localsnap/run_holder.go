@@ -75,6 +75,7 @@ func (c *jobDiskCmd) connect(ctx context.Context, a *access, k *kong.Context, m 
 
 	routed, _, err := c.routedMachine(ctx, a, true) // usesFuse chooses the driver, if the job needs one
 	if err == nil {
+		routed.Log = m.Log
 		*m = *routed
 	}
 	return err
@@ -92,6 +93,7 @@ func (c *jobDiskCmd) usesFuse(ctx context.Context, a *access, m *disk.Machine) b
 
 func (c *jobDiskCmd) Run(a *access, k *kong.Context) error {
 	m := c.machine(a)
+	m.Log = newJobLog(a.err)
 	holder := job.Holder{
 		Machine: m, Disks: m,
 		Connect:  func(ctx context.Context) error { return c.connect(ctx, a, k, m) },

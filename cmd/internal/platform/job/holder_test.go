@@ -323,3 +323,23 @@ func TestAbortDisconnectsTheDisk(t *testing.T) {
 	}))
 	checkText(t, "the steps", w.story(), "Disconnect")
 }
+
+func TestClaimDeclaresLocalWrites(t *testing.T) {
+	unusable := fmt.Errorf("%w: no FUSE", disk.ErrNoLocalWrites)
+	for saving, action := range map[Saving]string{Save: "BeginDraft", Discard: "Clone"} {
+		for _, refusal := range []error{nil, unusable} {
+			virtual(t, fmt.Sprint(action, " after ", refusal), func(t *testing.T) {
+				w, spec := &fakeWorld{faults: faults{"CheckLocal": refusal}}, newSpec(t, saving)
+				spec.Local.Dir = "/local"
+				_, err := w.play(t, spec, 0, discardDisk)
+				must(t, err)
+
+				checkText(t, "the notes", strings.Join(w.notes, "\n"), textOf(refusal))
+				declared, attached := w.requests[action].Get("LocalWrites") == "true", w.wish.Local == spec.Local
+				if want := refusal == nil; declared != want || attached != want {
+					t.Errorf("local writes in the claim: %v, and in the disk: %v", declared, attached)
+				}
+			})
+		}
+	}
+}
