@@ -72,7 +72,8 @@ func testKernel(t *testing.T, suite string) {
 	for _, outsider := range []struct{ job, tests string }{
 		{"outsider", "^TestRemotePostgres$/haproxy"},
 		{"docker", "^TestRemoteDockerPlugin$"},
-		{"runner", "^(TestRunnerStaysClean|TestRunPrivateCopy|TestRunSaves|TestRunReadsAhead|TestJobGenerations)$"},
+		{"runner", "^(TestRunnerStaysClean|TestRunPrivateCopy|TestRunSaves|TestRunReadsAhead)$/remote"},
+		{"local-runner", "^(TestRunPrivateCopy|TestRunSaves|TestLocalJobNeverHangs|TestJobGenerations)$/local"},
 	} {
 		t.Run(outsider.job, func(t *testing.T) {
 			out, err := run(testContext(t, guestTimeout), "", "go", "test", "-v", "-count=1", "-timeout=0", "./nemesis",

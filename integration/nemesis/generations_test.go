@@ -29,12 +29,12 @@ const generationsForAllFaults = 100
 const imageJournal = 4 << 20
 
 // Eight runners use and save one image volume through a balancer, while jobs, relays, runners and leaders are killed.
-// TestKernel runs a short form with -guest.
+// All but one write locally. TestKernel runs a short form with -guest.
 func TestJobGenerations(t *testing.T) {
 	needLong(t)
 	r := &runners{outsider: startRunner(t), random: rand.New(rand.NewPCG(*seed, 0))}
 	r.putFile("generations", r.readFile("testdata/generations.sh"))
-	r.sh(". ./generations && seed")
+	r.sh(". ./generations && need_fuse && seed")
 
 	r.runUntil(min(20, *generations/2))
 	early := r.measure()
@@ -43,7 +43,7 @@ func TestJobGenerations(t *testing.T) {
 	t.Logf("early: %+v; late: %+v", early, late)
 
 	r.checkJobs()
-	r.sh("eventually clean && ! find $LOCALSNAP_DISKS -name disk.json | grep .")
+	r.sh("eventually clean && ! find $LOCALSNAP_DISKS -name '*disk.json' | grep .", "! grep 'does not write locally' trace/*.said")
 	if late.space > early.space*5/4+imageJournal {
 		t.Errorf("the volume has grown from %d to %d bytes", early.space, late.space)
 	}

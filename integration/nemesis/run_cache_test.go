@@ -2,9 +2,11 @@ package nemesis
 
 import "testing"
 
-func TestRunSavesOnlyFinishedWork(t *testing.T) {
+func TestRunSavesOnlyFinishedWork(t *testing.T) { onBothPaths(t, testRunSavesOnlyFinishedWork) }
+
+func testRunSavesOnlyFinishedWork(t *testing.T, path writePath) {
 	needLong(t)
-	o := startRunner(t)
+	o := startRunner(t).use(path)
 	o.sh(firstImage)
 
 	t.Log("== a canceled script exits with 0")
@@ -32,9 +34,11 @@ func TestRunSavesOnlyFinishedWork(t *testing.T) {
 	)
 }
 
-func TestRunNeedsNoCache(t *testing.T) {
+func TestRunNeedsNoCache(t *testing.T) { onBothPaths(t, testRunNeedsNoCache) }
+
+func testRunNeedsNoCache(t *testing.T, path writePath) {
 	needLong(t)
-	o := startRunner(t)
+	o := startRunner(t).use(path)
 	o.sh("localsnap volume mkdir /ci", `cache() { run /ci/feature/login --size 1G --try-save "$@"; }`)
 
 	t.Log("== a branch gets a cache, which fills up")

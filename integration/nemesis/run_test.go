@@ -14,8 +14,10 @@ import (
 const firstImage = "localsnap volume create /image 1G && localsnap image enable /image@empty && run /image --save -- sh -c 'echo saved >/srv/db/file'"
 
 // TestKernel runs this test with -guest.
-func TestRunPrivateCopy(t *testing.T) {
-	o := startRunner(t)
+func TestRunPrivateCopy(t *testing.T) { onBothPaths(t, testRunPrivateCopy) }
+
+func testRunPrivateCopy(t *testing.T, path writePath) {
+	o := startRunner(t).use(path)
 	o.sh(
 		"localsnap volume create /bare 1G && exits 125 run /bare -- true && grep 'has no image' said",
 		"exits 125 run /bare --no-such-flag -- true && exits 125 run /bare",
@@ -46,8 +48,13 @@ func TestRunPrivateCopy(t *testing.T) {
 	o.sh(
 		"pause && kill -9 $job && eventually ended $(cat started) && eventually clean",
 		"pause && kill -9 $(holder); wait $job; [ $? = 125 ] && ended $(cat started) && eventually clean",
-		"pause && kill_relay && resume 'dd if=/dev/zero of=/srv/db/file count=1 conv=fsync && touch written' && rm written && clean",
 	)
+	const killAndWrite = "pause && kill_relay && resume 'dd if=/dev/zero of=/srv/db/file count=1 conv=fsync && touch written'"
+	if path == localWrites {
+		o.sh(killAndWrite + " && test ! -e written && grep 'localsnap-disk.*killed' said && clean")
+	} else {
+		o.sh(killAndWrite + " && rm written && clean")
+	}
 
 	t.Log("== a copy lasts while run renews it, and expires when its machine is silent")
 	o.sh(
@@ -68,8 +75,10 @@ func TestRunPrivateCopy(t *testing.T) {
 }
 
 // TestKernel runs this test with -guest.
-func TestRunSaves(t *testing.T) {
-	o := startRunner(t)
+func TestRunSaves(t *testing.T) { onBothPaths(t, testRunSaves) }
+
+func testRunSaves(t *testing.T, path writePath) {
+	o := startRunner(t).use(path)
 	o.sh("localsnap volume mkdir /ci")
 	o.putFile("web.token", o.administer("token", "create", "web", "--data"))
 	o.sh(`guest() { LOCALSNAP_TOKEN_FILE=web.token "$@"; }`)
@@ -109,7 +118,9 @@ func TestRunSaves(t *testing.T) {
 		"pause --save && resume 'mount -o remount,ro /srv/db'; [ $? = 125 ] && grep read-only said && unsaved",
 		"pause --try-save && kill -9 $(named localsnap-keep) && resume && grep 'cannot save' said && unsaved",
 	)
-	if *guestDir == "" {
+	if path == localWrites {
+		o.sh("pause --save && kill -9 $(named localsnap-disk) && resume; [ $? = 125 ] && grep 'cannot save.*localsnap-disk.*killed' said && unsaved")
+	} else if *guestDir == "" {
 		o.sh("pause --save && kill -9 $(named nbdfuse) && resume; [ $? = 125 ] && grep 'nbdfuse or qemu-nbd has exited' said && unsaved")
 	}
 
@@ -131,19 +142,24 @@ func TestRunSaves(t *testing.T) {
 		// Like a reboot, the end of a container takes the processes, the mounts, the device and /run.
 		`contained "LOCALSNAP_DISKS=$LOCALSNAP_DISKS; run /image --save --background --expires-in 1h --patience 5s; remember; echo unsaved >/srv/db/file; sync -f /srv/db"`,
 		"eventually no_devices && localsnap image list | grep 'draft on'",
-		`sed -i 's/"Boot": "/&earlier-/' $LOCALSNAP_DISKS/*/disk.json`,
+		`sed -i 's/"Boot": "/&earlier-/' $LOCALSNAP_DISKS/*/*disk.json`,
 		"fails 'device is gone' localsnap detach /srv/db --save && unsaved",
 	)
 
 	t.Log("== an outage outlasts the patience, and the job ignores its failed write")
 	o.sh("begin --save --patience 5s")
 	o.balancer.kill()
+	if path == localWrites { // only a read needs the cluster
+		o.sh("! dd if=$(echo /dev/disk/by-localsnap/run-*) of=/dev/null bs=1M iflag=direct")
+	}
 	o.sh("! dd if=/dev/zero of=/srv/db/direct bs=4k count=1 oflag=direct")
 	o.balancer.start()
 	o.sh("eventually localsnap image list && fails 'has waited for more than 5s' localsnap detach /srv/db --save && unsaved")
 
 	if *guestDir != "" {
 		runEncrypted(o)
+	}
+	if *guestDir != "" && path == remoteWrites {
 		killRelayLast(o)
 	}
 }
@@ -162,9 +178,11 @@ func killRelayLast(o *outsider) {
 }
 
 // A job ignores a write that has failed in a full pool, and the pool has space again when the job ends.
-func TestRunInFullPool(t *testing.T) {
+func TestRunInFullPool(t *testing.T) { onBothPaths(t, testRunInFullPool) }
+
+func testRunInFullPool(t *testing.T, path writePath) {
 	needLong(t)
-	o := newRunner(startFleet(t, layout{chunkservers: 3, gateways: 1, small: true}))
+	o := newRunner(startFleet(t, layout{chunkservers: 3, gateways: 1, small: true})).use(path)
 	o.sh(firstImage)
 
 	for _, flag := range []string{"conv=fsync", "oflag=direct"} {
@@ -172,7 +190,12 @@ func TestRunInFullPool(t *testing.T) {
 		for _, c := range o.chunkservers {
 			must(t, fillDisk(filepath.Dir(c.dir)))
 		}
-		o.sh("! dd if=/dev/urandom of=/srv/db/large bs=1M count=600 " + flag)
+		write := "dd if=/dev/urandom of=/srv/db/large bs=1M count=600 " + flag
+		if path == localWrites { // only the upload needs the pool
+			o.sh(write + " && echo true >resumed && eventually grep 'cannot save' said")
+		} else {
+			o.sh("! " + write)
+		}
 		for _, c := range o.chunkservers {
 			must(t, emptyDisk(filepath.Dir(c.dir)))
 		}
@@ -190,6 +213,7 @@ func runEncrypted(o *outsider) {
 		"(umask 077; head -c 32 /dev/urandom >key; head -c 32 /dev/urandom >wrong)",
 		"run /ci/secret --size 1G --key-file key --save -- sh -c 'echo secret >/srv/db/file'",
 		"run /ci/secret --key-file key -- grep secret /srv/db/file",
+		`[ -z "$LOCALSNAP_LOCAL_DIR" ] || { grep -rlq aes-xts-plain64 local && ! grep -rl secret local; }`,
 		"exits 125 run /ci/secret -- true && grep 'needs its key' said",
 		"exits 125 run /ci/secret --key-file wrong --save -- true && grep 'does not accept this key' said",
 		"exits 125 run /ci/secret --fresh --save -- true && grep 'needs its key' said",
@@ -200,7 +224,9 @@ func runEncrypted(o *outsider) {
 }
 
 // A user without root follows the manual, with a token in a variable. The test also runs the commands of its workflows.
-func TestRunPage(t *testing.T) {
+func TestRunPage(t *testing.T) { onBothPaths(t, testRunPage) }
+
+func testRunPage(t *testing.T, path writePath) {
 	testneed.Programs(t, "sudo", "make", "qemu-img", "qemu-io")
 	o := startRunner(t)
 	const page = "../../docs/use/ci.md"
@@ -211,7 +237,9 @@ func TestRunPage(t *testing.T) {
 		must(t, err)
 		steps = append(steps, examples...)
 	}
-	o.putFile("page", strings.ReplaceAll(pages.Join(steps).Script, "disks.example.com", o.balancer.address))
+	localDir := map[writePath]string{localWrites: "/srv"}[path]
+	o.sh("export LOCALSNAP_LOCAL_DIR=" + localDir)
+	o.putFile("page", strings.NewReplacer("disks.example.com", o.balancer.address, "/var/tmp", localDir).Replace(pages.Join(steps).Script))
 
 	var workflows []string
 	for _, step := range regexp.MustCompile(`(?m)^ +- (?:run: exec )?((?:localsnap|make) .*)\n( +if: )?`).FindAllStringSubmatch(o.readFile(page), -1) {
@@ -232,7 +260,7 @@ func TestRunPage(t *testing.T) {
 		"exits 125 unprivileged localsnap run /any --mount /srv/db -- true && grep 'sudo -n has failed' said",
 		"cat rule >>sudoers",
 		`[ -z "$driver" ] || sed -i 's/localsnap run/& --fuse/' /srv/home/page /srv/home/workflows`,
-		"unprivileged sh -ex page",
+		"exits 0 unprivileged sh -ex page && ! grep 'does not write locally' said",
 		"LOCALSNAP_TOKEN=$(cat ci.token) LOCALSNAP_TOKEN_FILE= unprivileged env RUNNER_TEMP=/srv/home/temp sh -ex workflows",
 		"test ! -e /srv/sudo-io",
 		`run /ci/golden -- sh -ec 'grep -x "65534 " /srv/db/refreshes; grep -Ff ci.token /srv/db/refreshes >/dev/null'`,
@@ -281,10 +309,12 @@ func TestRunRevivesRelayDuringSetup(t *testing.T) {
 }
 
 // A draft and its image's private copies have the same file system UUID, which XFS and btrfs do not expect.
-func TestRunWithOtherFileSystems(t *testing.T) {
+func TestRunWithOtherFileSystems(t *testing.T) { onBothPaths(t, testRunWithOtherFileSystems) }
+
+func testRunWithOtherFileSystems(t *testing.T, path writePath) {
 	needLong(t)
 	testneed.Programs(t, "mkfs.xfs", "mkfs.btrfs")
-	o := startRunner(t)
+	o := startRunner(t).use(path)
 	o.sh("localsnap volume mkdir /ci")
 
 	for _, kind := range []string{"xfs", "btrfs"} {
@@ -308,9 +338,11 @@ func TestRunWithOtherFileSystems(t *testing.T) {
 
 // All processes of a job are killed after the cluster has granted its claim, and before its disk has a record.
 // The next job ends that claim. It would otherwise have to wait for an abandoned draft to expire.
-func TestRunIsKilledBeforeItsRecord(t *testing.T) {
+func TestRunIsKilledBeforeItsRecord(t *testing.T) { onBothPaths(t, testRunIsKilledBeforeItsRecord) }
+
+func testRunIsKilledBeforeItsRecord(t *testing.T, path writePath) {
 	needLong(t)
-	o := startRunner(t)
+	o := startRunner(t).use(path)
 	o.sh(
 		firstImage+" && mkfifo never",
 		// A record contains the boot ID, so a holder that cannot read that ID blocks before it writes one.
@@ -321,7 +353,7 @@ func TestRunIsKilledBeforeItsRecord(t *testing.T) {
 
 	for _, flags := range []string{"--save", ""} {
 		o.sh(
-			"stall "+flags+"; eventually reserved && ! find $LOCALSNAP_DISKS -name disk.json | grep .",
+			"stall "+flags+"; eventually reserved && ! find $LOCALSNAP_DISKS -name '*disk.json' | grep .",
 			"run /image -- true && reserved", // the stalled job is alive, so it keeps its claim
 			"kill -STOP $job && stalled=$(holder) && kill -9 $stalled $job; wait $job; eventually ended $stalled && reserved",
 			"run /image --save --wait 30s -- true && eventually clean",
@@ -370,14 +402,12 @@ func TestRunReadsAhead(t *testing.T) {
 func runInSmallCgroup(o *outsider) {
 	o.t.Log("== a job fills its cache, and writes more than its cgroup can hold")
 	o.sh(
-		"mkdir cgroups && mount -t cgroup2 none cgroups && echo +memory >cgroups/cgroup.subtree_control",
-		"mkdir cgroups/job && echo 144M >cgroups/job/memory.max",
-		`limited() { sh -c 'echo $$ >cgroups/job/cgroup.procs; exec "$@"' sh "$@"; }`,
+		"small_cgroup 144M",
 		"limited localsnap run /image --mount /srv/db --background --expires-in 1h && remember && started=$(relays)",
 		"dd if=/dev/zero of=/srv/db/zeros bs=1M count=16 oflag=direct && dd if=/srv/db/zeros of=/dev/null bs=32k iflag=direct",
 		"eventually cached /srv/db/data 0",
 		"limited dd if=/dev/zero of=/srv/db/much bs=1M count=160 conv=fsync",
-		"grep '^max [1-9]' cgroups/job/memory.events && grep -x 'oom_kill 0' cgroups/job/memory.events",
+		"grep '^max [1-9]' $cgroup/memory.events && grep -x 'oom_kill 0' $cgroup/memory.events",
 		`[ "$(relays)" = "$started" ] && reread /srv/db/data 0 && cmp data got`,
 		"localsnap detach /srv/db && eventually clean",
 	)

@@ -20,6 +20,32 @@ func newRunner(f *fleet) *outsider {
 	return o
 }
 
+// A writePath says where the jobs of a runner write.
+type writePath string
+
+const (
+	remoteWrites writePath = "remote"
+	localWrites  writePath = "local"
+)
+
+// onBothPaths runs a scenario with and without --local-dir.
+func onBothPaths(t *testing.T, scenario func(*testing.T, writePath)) {
+	if !*long {
+		t.Parallel()
+	}
+	for _, path := range []writePath{remoteWrites, localWrites} {
+		t.Run(string(path), func(t *testing.T) { scenario(t, path) })
+	}
+}
+
+// use sets the path of the runner's jobs, and returns o.
+func (o *outsider) use(path writePath) *outsider {
+	if path == localWrites {
+		o.sh("need_fuse && export LOCALSNAP_LOCAL_DIR=$PWD/local")
+	}
+	return o
+}
+
 // Jobs are canceled, lose their credentials, and die with their containers. TestKernel runs this test with -guest.
 func TestRunnerStaysClean(t *testing.T) {
 	o := startRunner(t)

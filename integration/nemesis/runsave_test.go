@@ -3,8 +3,10 @@ package nemesis
 import "testing"
 
 // A job's result survives the other users of its machine, and an outage does not hold up a job with --try-save.
-func TestRunKeepsItsResult(t *testing.T) {
-	o := startRunner(t)
+func TestRunKeepsItsResult(t *testing.T) { onBothPaths(t, testRunKeepsItsResult) }
+
+func testRunKeepsItsResult(t *testing.T, path writePath) {
+	o := startRunner(t).use(path)
 	o.sh(
 		firstImage,
 		`begin() { run /image --background --expires-in 1h "$@" && remember; }`,

@@ -14,8 +14,8 @@ import (
 )
 
 // An upgrade stops before the last server, goes back, and is then completed, one process at a time. All the while, disks
-// that the previous version has attached with a token are in use, and keyed requests are refused. The previous version must
-// be 0.9.0 or later.
+// and jobs that the previous version has started with a token are in use, and keyed requests are refused. The previous version must
+// be 0.10.0 or later.
 func TestUpgradeWithTokens(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
@@ -30,6 +30,7 @@ func TestUpgradeWithTokens(t *testing.T) {
 	u.replace(current, allButOneServer)
 	u.install(current)
 	u.sh("kill_worker && progresses", "start_disk new", "check_snapshot old2")
+	u.sh("localsnap run $driver /jobs/copied --mount /srv/job --local-dir local --save -- true 2>said && grep 'does not write locally.*format' said")
 	u.checkServers(oldFormat)
 
 	t.Log("== they go back")
@@ -45,8 +46,17 @@ func TestUpgradeWithTokens(t *testing.T) {
 
 	t.Log("== the disks have all their data")
 	u.sh(
-		"progresses && stop_disks && no_relay",
+		"progresses && end_jobs && stop_disks && no_relay",
 		"localsnap snapshot create /old1@image && localsnap run $driver /old1 --mount /srv/job -- diff -r copies/old1 /srv/job/files",
+	)
+
+	t.Log("== both versions share the runner")
+	u.sh(
+		fmt.Sprintf("old() { %q \"$@\"; }", old),
+		"localsnap run /jobs/copied --mount /srv/local --local-dir local --save --background --expires-in 1h && echo local >/srv/local/file",
+		"old run $driver /jobs/copied --mount /srv/job -- true && ! old run $driver /jobs/copied --mount /srv/local -- true",
+		"! old detach /srv/local --save && localsnap detach /srv/local --save",
+		"old run $driver /jobs/copied --mount /srv/job -- grep local /srv/job/file",
 	)
 	u.story.end()
 }
@@ -67,7 +77,7 @@ func beginUpgrade(t *testing.T, program string) *upgrade {
 
 	u.putFile("load", u.readFile("testdata/upgrade.sh"))
 	u.install(program)
-	u.sh(". ./load", "start_disk old1", "start_disk old2")
+	u.sh(". ./load", "start_disk old1", "start_disk old2", "start_jobs")
 
 	u.refusals = newRefusalLog(u.outsider)
 	u.refusals.sendEach()

@@ -95,7 +95,7 @@ func targets(releases []string) []target {
 		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants"),
-			goTest("chunkserver/internal/nbdrelay", "TestMutants", "-mutants")),
+			goTest("chunkserver/internal/nbdrelay", "TestMutants", "-mutants"), goTest("chunkserver/internal/localdisk", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
 			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
 		fixed("cache-mutants", 2, goTest("chunkserver/internal/localdir", "TestMutants", "-mutants"), goTest("chunkserver/internal/unitcache", "TestMutants", "-mutants")),
@@ -170,6 +170,7 @@ func targets(releases []string) []target {
 				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
 				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
 				raceTest("chunkserver/internal/nbdrelay", "TestModel", "-seeds 10"),
+				raceTest("chunkserver/internal/localdisk", "TestModel TestModelOnAFullDrive", "-seeds 2"),
 			}
 		}),
 		repeated("leader-kills", 2, 90*time.Second, func(uint64) []step {

@@ -15,7 +15,7 @@ set -e
 cd "$1"
 read -r generation author <head
 touch "$OLDPWD/trace/seen-$generation"
-if [ "${JOB%-*}" != probe ] && ! grep -q '"Draft"' $LOCALSNAP_DISKS/*/disk.json; then
+if [ "${JOB%-*}" != probe ] && ! grep -q '"Draft"' $LOCALSNAP_DISKS/*/*disk.json; then
   until [ -e "$OLDPWD/trace/seen-$((generation + 4))" ] || [ -e "$OLDPWD/stop" ]; do sleep 0.5; done
 fi
 [ "$(cat data/* | uniq)" = "$generation $author" ]
@@ -35,11 +35,23 @@ seed() {
     mkfs.ext4 -q -b 4096 -J size=4 -E lazy_itable_init=0 -d tree seed.img 64M && localsnap volume import --exact seed.img /image && localsnap image enable /image
 }
 
+# local_flags RUNNER gives each runner but r1 a local directory. r0 and r5 share one, r3 has a tiny cache, and r2
+# returns to each of its caches only after several generations.
+local_flags() {
+  case $1 in
+    r1) ;;
+    r0 | r5) echo --local-dir local-shared ;;
+    r2) echo --local-dir local-r2-$(($(ls trace | grep -c '^r2-.*status') % 5)) ;;
+    r3) echo --local-dir local-r3 --local-size 1M ;;
+    *) echo --local-dir local-$1 ;;
+  esac
+}
+
 # one_job RUNNER ID FLAG...
 one_job() {
   runner=$1 id=$2; shift 2
-  JOB=$id LOCALSNAP_DISKS=$LOCALSNAP_DISKS/$runner localsnap run $driver /image --mount /srv/$runner "$@" -- sh -c '
-    sed -n "s/^  \"ID\": \"\(.*\)\",/\1/p" $LOCALSNAP_DISKS/*/disk.json >>ids; exec sh next $0' /srv/$runner 2>trace/$id.said &
+  JOB=$id LOCALSNAP_DISKS=$LOCALSNAP_DISKS/$runner localsnap run $driver $(local_flags $runner) /image --mount /srv/$runner "$@" -- sh -c '
+    sed -n "s/^  \"ID\": \"\(.*\)\",/\1/p" $LOCALSNAP_DISKS/*/*disk.json >>ids; exec sh next $0' /srv/$runner 2>trace/$id.said &
   echo $id $! >current.$runner.new && mv current.$runner.new current.$runner
   wait $!
   echo $? >trace/$id.status
@@ -61,8 +73,9 @@ parts() {
   grep -lsE "LOCALSNAP_(DISKS|KEEPER_RECORD)=$LOCALSNAP_DISKS/$1" /proc/[0-9]*/environ | cut -d/ -f3
 }
 
-# is_relay PID also looks for the relay's flag, because the arguments of nbdfuse and qemu-nbd name the relay's socket.
-is_relay() { grep -qs 'rela[y]' /proc/$1/cmdline && grep -qs -e '--stat[e]' /proc/$1/cmdline; }
+# is_relay PID includes the process that serves local writes. It also looks for their flag, because the arguments of
+# nbdfuse and qemu-nbd name the relay's socket.
+is_relay() { grep -qsE 'rela[y]|overla[y]' /proc/$1/cmdline && grep -qs -e '--stat[e]' /proc/$1/cmdline; }
 
 # strike RUNNER FAULT hits the current job of a runner.
 strike() {

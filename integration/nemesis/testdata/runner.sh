@@ -21,11 +21,11 @@ devices() {
 no_devices() { ! devices | grep .; }
 
 # remember adds the disks that are recorded in a directory to those that devices looks for. Loop devices are global.
-remember() { sed -n 's/^  "ID": "\(.*\)",/\1/p' ${1:-$LOCALSNAP_DISKS}/*/disk.json >>ids; }
+remember() { sed -n 's/^  "ID": "\(.*\)",/\1/p' ${1:-$LOCALSNAP_DISKS}/*/*disk.json >>ids; }
 
 # helpers prints the process IDs of the programs that serve disks.
 helpers() {
-  relays
+  relays # also finds localsnap-disk
   grep -lsxE 'nbdfuse|qemu-nbd|localsnap-keep' /proc/[0-9]*/comm | while read -r file; do
     if [ "$(readlink ${file%comm}ns/mnt)" = "$(readlink /proc/self/ns/mnt)" ]; then echo $file | cut -d/ -f3; fi
   done
@@ -34,7 +34,7 @@ named() { for pid in $(helpers); do if grep -qsx "$1" /proc/$pid/comm; then echo
 
 # clean succeeds if no disk has left anything on this machine or in the cluster.
 clean() {
-  ! { localsnap attached | sed 1d; helpers; devices; grep ' /srv/' /proc/self/mountinfo; } | grep . &&
+  ! { localsnap attached | sed 1d; helpers; devices; ls /run/localsnap/overlays 2>/dev/null; grep ' /srv/' /proc/self/mountinfo; } | grep . &&
     ! { localsnap volume list; localsnap volume list /RecycleBin; localsnap reservation list; } | grep -E 'copy-|run-|disk:'
 }
 
@@ -77,7 +77,7 @@ pause() {
   localsnap run $driver --mount /srv/db /image "$@" -- sh -c \
     'echo unsaved >/srv/db/file; sync -f /srv/db; echo $$ >started; until [ -s resumed ]; do sleep 0.1; done; sh resumed; true' 2>said &
   job=$!
-  eventually test -s started && remember
+  eventually test -s started && remember && { [ -z "$LOCALSNAP_LOCAL_DIR" ] || named localsnap-disk | grep .; }
 }
 resume() {
   echo "${1:-true}" >resumed
@@ -93,3 +93,17 @@ images() { localsnap snapshot list $1 | sed 1d | wc -l; }
 
 # holder prints the process ID of the process that holds the disk of a job.
 holder() { grep -ls 'job-dis[k]' /proc/[0-9]*/cmdline | while read -r file; do grep -ls "$LOCALSNAP_DISKS" ${file%cmdline}environ | cut -d/ -f3; done; }
+
+# need_fuse loads the modules that a virtual machine lacks for --local-dir.
+need_fuse() { for module in /fuse/*; do if [ -e $module ]; then insmod $module; fi; done; test -e /dev/fuse; }
+
+# small_cgroup SIZE creates $cgroup with a memory limit, in either version of cgroups. limited COMMAND... runs in it.
+small_cgroup() {
+  mkdir cgroups && own=$(sed -n 's/.*:memory://p' /proc/self/cgroup) && cgroup=$PWD/cgroups$own/job-$(cat /proc/sys/kernel/random/uuid) || return
+  if [ -n "$own" ]; then
+    mount -t cgroup -o memory none cgroups && mkdir $cgroup && echo $1 >$cgroup/memory.limit_in_bytes
+  else
+    mount -t cgroup2 none cgroups && echo +memory >cgroups/cgroup.subtree_control && mkdir $cgroup && echo $1 >$cgroup/memory.max
+  fi
+}
+limited() { sh -c 'echo $$ >$0/cgroup.procs; exec "$@"' $cgroup "$@"; }
