@@ -175,7 +175,7 @@ func TestNamedTempsLeaveNothing(t *testing.T) {
 func TestForeignFilesStay(t *testing.T) {
 	name := nameOf(0)
 	shard := shardName(name.shard())
-	for _, place := range []string{ledgerFile, shard, shard + "/" + incompleteFile, shard + "/" + name.file()} {
+	for _, place := range []string{ledgerName, shard, shard + "/" + incompleteFile, shard + "/" + name.file()} {
 		for kind, replace := range map[string]func(foreign, path string) error{
 			"symlink":           os.Symlink,
 			"directory symlink": func(foreign, path string) error { return os.Symlink(filepath.Dir(foreign), path) },

@@ -85,7 +85,7 @@ func (d *Dir) freeSpace() (free, spare int64) {
 }
 
 // makeCapacity evicts until the cache can take size more bytes.
-func (d *Dir) makeCapacity(ledger ledger, size int64, deadline time.Time) error {
+func (d *Dir) makeCapacity(ledger ledgerFile, size int64, deadline time.Time) error {
 	d.evicting.Lock()
 	defer d.evicting.Unlock()
 
@@ -122,7 +122,7 @@ func (d *Dir) makeCapacity(ledger ledger, size int64, deadline time.Time) error 
 func isRecent(seconds int64) bool { return time.Since(time.Unix(seconds, 0)).Abs() < refillDelay }
 
 // evictLocked deletes cached files of at least the given size, or else all, and reports whether it has deleted any.
-func (d *Dir) evictLocked(ledger ledger, bytes int64) bool {
+func (d *Dir) evictLocked(ledger ledgerFile, bytes int64) bool {
 	remaining := bytes
 	for remaining > 0 {
 		freed := d.evictSampleLocked(ledger, remaining)
@@ -136,7 +136,7 @@ func (d *Dir) evictLocked(ledger ledger, bytes int64) bool {
 
 // evictSampleLocked deletes the least recently used files of the next shards, and returns their size.
 // These shards give up their share of excess, which is the size by which the whole cache must shrink.
-func (d *Dir) evictSampleLocked(ledger ledger, excess int64) (freed int64) {
+func (d *Dir) evictSampleLocked(ledger ledgerFile, excess int64) (freed int64) {
 	shards, sample := d.sampleLocked()
 	slices.SortFunc(sample, func(a, b entry) int { return cmp.Compare(a.lastUse, b.lastUse) })
 	goal := max(excess/shardCount*int64(len(shards)), int64(minEvictedShare*float64(sizeOf(sample))))

@@ -41,8 +41,8 @@ func TestEvictsLeastRecentlyUsed(t *testing.T) {
 func TestLimitAfterChanges(t *testing.T) {
 	for name, change := range map[string]func(d *Dir) error{
 		"lower limit":    func(d *Dir) error { d.limit /= 4; return nil },
-		"deleted ledger": func(d *Dir) error { return removeAt(d.own, ledgerFile) },
-		"corrupt ledger": func(d *Dir) error { return os.WriteFile(d.own.Name()+"/"+ledgerFile, make([]byte, 500), 0) },
+		"deleted ledger": func(d *Dir) error { return removeAt(d.own, ledgerName) },
+		"corrupt ledger": func(d *Dir) error { return os.WriteFile(d.own.Name()+"/"+ledgerName, make([]byte, 500), 0) },
 		"deleted shards": func(d *Dir) error { return exec.Command("sh", "-c", `rm -r "$0"/cache-??`, d.own.Name()).Run() },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -114,7 +114,7 @@ func (d *Dir) Put(name Name, data []byte) error {
 }
 
 // putIfFits returns errOverCapacity if another writer has taken the space.
-func (d *Dir) putIfFits(ledger ledger, name Name, data []byte) error {
+func (d *Dir) putIfFits(ledger ledgerFile, name Name, data []byte) error {
 	index, size := name.shard(), footprint(int64(len(data)))
 	shard, err := d.lockShard(index)
 	if err != nil {

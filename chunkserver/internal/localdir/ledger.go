@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	ledgerFile = "cache-usage"
+	ledgerName = "cache-usage"
 	recordSize = 16
 
 	// lastFullRecord is the index of the record that follows those of the shards.
@@ -19,12 +19,12 @@ const (
 	unknown = -1
 )
 
-// A ledger is the file through which processes share the cache's size. Each record is a little-endian 64-bit value,
+// A ledgerFile is the open ledger, through which processes share the cache's size. Each record is a little-endian 64-bit value,
 // followed by its complement.
 //
 // Invariant: a shard's record is unknown, or at least the size of its files. A record rises before a write and falls
 // after a deletion, so a kill can only leave it too high. A power failure can leave it too low. Eviction corrects both.
-type ledger struct{ file *os.File }
+type ledgerFile struct{ file *os.File }
 
 // usage is the content of the ledger.
 type usage struct {
@@ -41,20 +41,20 @@ func (u usage) total() (bytes int64) {
 
 // openLedger opens or creates the ledger. Each operation opens it again, because a user may have deleted it.
 // After an error, the returned ledger has only unknown records, and its writes fail.
-func (d *Dir) openLedger() (ledger, error) {
-	if stat, err := statAt(d.own, ledgerFile); err == nil && !isPlain(stat) {
-		if err := removeAt(d.own, ledgerFile); err != nil {
-			return ledger{}, fmt.Errorf("the cache's ledger is not a regular file: %w", err)
+func (d *Dir) openLedger() (ledgerFile, error) {
+	if stat, err := statAt(d.own, ledgerName); err == nil && !isPlain(stat) {
+		if err := removeAt(d.own, ledgerName); err != nil {
+			return ledgerFile{}, fmt.Errorf("the cache's ledger is not a regular file: %w", err)
 		}
 	}
 
-	file, err := openAt(d.own, ledgerFile, unix.O_RDWR|unix.O_CREAT|unix.O_NOATIME)
-	return ledger{file}, err
+	file, err := openAt(d.own, ledgerName, unix.O_RDWR|unix.O_CREAT|unix.O_NOATIME)
+	return ledgerFile{file}, err
 }
 
-func (l ledger) close() { l.file.Close() }
+func (l ledgerFile) close() { l.file.Close() }
 
-func (l ledger) read() (u usage) {
+func (l ledgerFile) read() (u usage) {
 	var records [(lastFullRecord + 1) * recordSize]byte
 	_, _ = l.file.ReadAt(records[:], 0) // a record that stays zero is unknown
 
@@ -74,7 +74,7 @@ func decodeRecord(record []byte) int64 {
 	return int64(value)
 }
 
-func (l ledger) write(index int, value int64) error {
+func (l ledgerFile) write(index int, value int64) error {
 	var record [recordSize]byte
 	binary.LittleEndian.PutUint64(record[:], uint64(value))
 	binary.LittleEndian.PutUint64(record[8:], ^uint64(value))

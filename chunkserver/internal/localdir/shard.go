@@ -108,7 +108,7 @@ func (d *Dir) remove(e entry) bool {
 }
 
 // recount sets a shard's record to the size of its files. It also removes the file of a killed writer.
-func (d *Dir) recount(ledger ledger, index int) error {
+func (d *Dir) recount(ledger ledgerFile, index int) error {
 	shard, err := d.lockShard(index)
 	if err != nil {
 		return err
