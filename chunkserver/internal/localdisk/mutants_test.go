@@ -9,7 +9,7 @@ import (
 func TestMutants(t *testing.T) {
 	const overlay, index, files = "../overlay/overlay.go", "../overlay/index.go", "../overlay/files.go"
 	mutants.Hunt{Test: "TestModel", Args: []string{"-seeds", "30"}}.Catch(t, []mutants.Mutant{
-		{Name: "no checksum", File: overlay, Old: "maphash.Bytes(o.seed, block) != o.index.checksum(off)", New: "block == nil"},
+		{Name: "no checksum", File: overlay, Old: "xxh3.HashSeed(block, o.seed) != o.index.checksum(off)", New: "block == nil"},
 		{Name: "trim shows the base", File: overlay, Old: "o.index.setZeroed(middle)", New: ""},
 		{Name: "trim keeps written blocks", File: overlay, Old: "if state == Written {", New: "if state < 0 {"},
 		{Name: "trim keeps its last bytes", File: overlay, Old: "make([]byte, tail.length())", New: "nil"},
@@ -21,7 +21,7 @@ func TestMutants(t *testing.T) {
 			Old: "return u.current.Load().ReadIfChanged", New: "if have != nil { return nil, true, nil }; return u.current.Load().ReadIfChanged"},
 
 		{Name: "failed write is forgotten", By: "TestModelOnAFullDrive", File: overlay, Old: "err := apply(); err != nil", New: "err := apply(); false"},
-		{Name: "no eviction", By: "TestFullDriveEvictsFirst", File: files, Old: "!f.drive.Evict(roomStep)", New: "true"},
+		{Name: "no eviction", By: "TestFullDriveEvictsFirst", File: files, Old: "f.drive.Evict(roomStep)", New: "false"},
 		{Name: "no seal", By: "TestUploadIsInterrupted", File: "upload.go", Old: "d.Seal()", New: ""},
 		{Name: "fetches outlast the upload", By: "TestUploadFlushesAndBypassesTheCache", File: "upload.go", Old: "d.cache.Close()", New: ""},
 		{Name: "no flush", By: "TestUploadFlushesAndBypassesTheCache", File: "upload.go", Old: "remote.Flush(ctx)", New: "nil"},

@@ -63,14 +63,13 @@ func (f *files) ensure(number int64) (err error) {
 
 // withSpace repeats a step while the drive is full and can free some space.
 func (f *files) withSpace(step func() error) error {
-	for {
+	// An eviction that frees nothing earns one more attempt, because another process may just have freed the rest.
+	for mayRetry := true; ; mayRetry = f.drive.Evict(roomStep) {
 		err := step()
 		if err == nil {
 			return nil
 		}
-
-		failure := &DriveError{err}
-		if !failure.IsFull() || !f.drive.Evict(roomStep) {
+		if failure := (&DriveError{err}); !failure.IsFull() || !mayRetry {
 			return failure
 		}
 	}

@@ -14,9 +14,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
+	"math/rand/v2"
 	"slices"
 	"sync"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
@@ -35,7 +37,7 @@ type Base interface {
 type Overlay struct {
 	base Base
 	// seed keys the checksums. CRC32C would miss a lost write of a block that contains its own CRC32C, as ext4's superblock does.
-	seed maphash.Seed
+	seed uint64
 
 	life context.Context
 	fail context.CancelCauseFunc
@@ -53,7 +55,7 @@ func New(ctx context.Context, base Base, drive Drive) (*Overlay, error) {
 		return nil, err
 	}
 
-	o := &Overlay{base: base, seed: maphash.MakeSeed(), index: index{}, files: files}
+	o := &Overlay{base: base, seed: rand.Uint64(), index: index{}, files: files}
 	o.life, o.fail = context.WithCancelCause(ctx)
 	return o, nil
 }
@@ -143,7 +145,7 @@ func (o *Overlay) loadLocked(p []byte, off int64) error {
 	}
 
 	for block := range slices.Chunk(p, BlockSize) {
-		if maphash.Bytes(o.seed, block) != o.index.checksum(off) {
+		if xxh3.HashSeed(block, o.seed) != o.index.checksum(off) {
 			return &DriveError{fmt.Errorf("the block at offset %d has a wrong checksum", off)}
 		}
 		off += BlockSize
@@ -226,7 +228,7 @@ func (o *Overlay) storeLocked(p []byte, off int64) error {
 	}
 
 	for block := range slices.Chunk(p, BlockSize) {
-		o.index.setWritten(off, maphash.Bytes(o.seed, block))
+		o.index.setWritten(off, xxh3.HashSeed(block, o.seed))
 		off += BlockSize
 	}
 	return nil
