@@ -82,7 +82,7 @@ func (r *runner) commandLine(row ciRow, column ciColumn) ([]string, error) {
 
 // onDisk returns the command line that runs a script in an image's directory.
 func (r *runner) onDisk(binary, image string, flags []string, script string) []string {
-	run := []string{binary, "run", image, "--mount", r.workDir()}
+	run := []string{binary, "run", image, "--mount", r.workDir(), "--patience=30s"} // a full pool must not stall the run
 	return slices.Concat(run, flags, []string{"--"}, shell("cd work", script))
 }
 
