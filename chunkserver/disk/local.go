@@ -32,6 +32,13 @@ func (d Disk) overlay() overlayprocess.Process {
 	return overlayprocess.Process("/run/localsnap/overlays/" + d.ID)
 }
 
+// mayBeInUse reports whether the job of a disk with local writes may still be running, although the disk has failed.
+// Such a disk must stay mounted. Its job would otherwise write to the bare directory, or save the disk of the next job.
+func (d Disk) mayBeInUse() bool {
+	hasClaim := time.Now().Before(d.Expires) && d.Cause != d.expiry()
+	return hasClaim && d.Mount != ""
+}
+
 // local is the driver of such a disk. It differs from fuse only in the server of the file.
 type local struct{ fuse }
 

@@ -46,6 +46,13 @@ func TestLocalDirectory(t *testing.T) {
 		`pause --save && for file in $(find /proc/$(named localsnap-disk)/fd -lname '*(deleted)'); do truncate -s 0 $file && truncate -s 1G $file; done`,
 		"resume; [ $? = 125 ] && grep 'cannot save.*wrong checksum' said && unsaved",
 	)
+
+	t.Log("== the failed disk of a job with separate steps keeps its directory")
+	o.sh(
+		"begin --try-save --local-dir small && ! dd if=/dev/zero of=/srv/db/large bs=1M count=64 oflag=direct && eventually shows 'no space'",
+		"localsnap run --mount /srv/other /image -- true && exits 125 run /image --save -- true && mounted /srv/db",
+		"exits 0 localsnap detach /srv/db --save && grep 'cannot save.*no space' said && unsaved",
+	)
 }
 
 // A save must free the blocks of deleted files, although it runs no FITRIM on ext4.

@@ -94,6 +94,9 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 		Volume: spec.Volume, Name: c.name, Reservation: c.UUID, Transient: !spec.background(),
 		Patience: spec.Patience, Key: string(spec.Key), Fuse: h.fuse, Local: spec.Local,
 	}
+	if spec.background() {
+		wish.Expires = time.Now().Add(spec.ExpiresIn)
+	}
 	if c.Draft {
 		wish.FileSystem = spec.Draft.FileSystem
 	}
