@@ -85,6 +85,8 @@ func (h *Holder) tryDisks(ctx context.Context) (*mountedDisk, error) {
 	case err == nil:
 		d.noDraft = noDraft
 		return h.renewIfFull(ctx, d)
+	case client.Refused(err, client.NotExist) && (h.encrypted || len(h.spec.Key) > 0):
+		return nil, h.fallBack(ctx, noDraft) // which refuses the plain directory
 	case client.Refused(err, client.NotExist):
 		h.Note(fmt.Sprintf("this job gets no disk, because %s has no image for it, and saves nothing: %s", h.spec.Volume, h.Explain(noDraft)))
 		return nil, checkVacant(h.Disks, h.spec.Mount)

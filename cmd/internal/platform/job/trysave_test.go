@@ -142,3 +142,12 @@ func TestSaveInAnOutageLeavesAnIntent(t *testing.T) {
 		}
 	})
 }
+
+func TestJobWithAKeyNeedsADiskEvenWithoutAnImage(t *testing.T) {
+	w := &fakeWorld{faults: faults{"BeginDraft": errInjected, "Clone": refusal(client.NotExist)}}
+	spec := newSpec(t, TrySave)
+	spec.Key = []byte("secret")
+
+	_, err := w.play(t, spec, 0, discardDisk)
+	checkText(t, "the error", textOf(err), "its disk has a key")
+}
