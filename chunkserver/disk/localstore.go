@@ -48,10 +48,13 @@ func (m *Machine) CheckLocal(ctx context.Context, store LocalStore, withDevice b
 	}
 
 	dir, err := store.open()
+	if err == nil {
+		err = errors.Join(overlay.CheckDrive(dir), dir.Close())
+	}
 	if err != nil {
 		return fmt.Errorf("%w, because its --local-dir is unusable: %w", ErrNoLocalWrites, err)
 	}
-	return dir.Close()
+	return nil
 }
 
 func (s LocalStore) open() (*localdir.Dir, error) {

@@ -28,10 +28,12 @@ func TestLocalDirectory(t *testing.T) {
 		"run /image --local-size 5M -- cmp data /srv/db/copy && [ $(du -sm local | cut -f1) -le 6 ]",
 	)
 
-	t.Log("== a job without a usable directory warns")
+	t.Log("== a job without a usable directory or FUSE warns")
 	o.sh(
 		`falls_back() { reason=$1; shift; exits 0 run /image --save "$@" -- true && grep "does not write locally.*$reason" said; }`,
 		"falls_back 'no such file' --local-dir /mistyped/dir",
+		"(ulimit -f 100000 && falls_back ulimit)",
+		"mount --bind /dev/null /dev/fuse && { run /image -- true 2>said; umount /dev/fuse; } && grep 'does not write locally.*/dev/fuse' said",
 		"mkdir trap bait && ln -s ../bait trap/localsnap-0 && falls_back localsnap-0 --local-dir trap && rmdir bait",
 		"localsnap run $driver --mount /srv/other /image --background --expires-in 1h && remember",
 		"falls_back 'localsnap disk at /srv/other' --local-dir /srv/other/local && test ! -e /srv/other/local && localsnap detach /srv/other",

@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 
@@ -23,6 +24,20 @@ type Drive interface {
 	MakeRoom(bytes int64) (freed bool)
 	// Evict frees about that many bytes, if it can.
 	Evict(bytes int64) (freed bool)
+}
+
+// CheckDrive returns an error unless a drive, and this process's limits, allow the sparse files of an overlay.
+func CheckDrive(drive Drive) error {
+	file, err := drive.CreateTemp()
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	if err := file.Truncate(fileSize); err != nil {
+		return fmt.Errorf("its file system or ulimit -f allows no sparse file of 1 TiB: %w", &DriveError{err})
+	}
+	return nil
 }
 
 // A DriveError means that the local drive has failed to store or to return a change.

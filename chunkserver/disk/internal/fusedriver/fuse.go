@@ -65,16 +65,27 @@ func Check() error {
 
 // CheckLoop returns an error unless this process may run a FUSE server of its own, and CreateLoop can work.
 func CheckLoop() error {
-	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
-		f, err := os.OpenFile(device, os.O_RDWR, 0)
-		if err != nil {
-			return fmt.Errorf("%w: run modprobe -a fuse loop", err)
-		}
-		f.Close()
-	}
-
 	_, err := program.Find("losetup")
-	return err
+	return cmp.Or(checkMiscDevice("/dev/fuse"), checkMiscDevice("/dev/loop-control"), err)
+}
+
+func checkMiscDevice(path string) error {
+	const miscMajor = 10
+
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: run modprobe -a fuse loop", err)
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+
+	var stat unix.Stat_t
+	if unix.Fstat(int(f.Fd()), &stat) != nil || unix.Major(stat.Rdev) != miscMajor {
+		return fmt.Errorf("%s is not the kernel's device: a sandbox may have masked it", path)
+	}
+	return nil
 }
 
 // All returns the names of the loop devices of all disks on this machine.
