@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -81,22 +82,41 @@ func (c *draftCloser) upload(ctx context.Context) error {
 		return nil
 	}
 
-	var renewing sync.WaitGroup
-	defer renewing.Wait()
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !d.Transient { // the owner of a transient disk renews it
-		renewing.Go(func() { c.machine.renewDraft(ctx, d) })
+		helpers.Go(func() { c.machine.renewDraft(ctx, d) })
 	}
 
-	var shown time.Time
+	var latest atomic.Pointer[uploadProgress]
 	return d.host().upload(ctx, d, func(sent, total int64) {
 		c.stall.excuse()
-		if time.Since(shown) >= progressPeriod {
-			c.machine.log().Info("uploading the job's writes", "sent", humanize.IBytes(uint64(sent)), "total", humanize.IBytes(uint64(total)))
-			shown = time.Now()
+		if isFirst := latest.Swap(&uploadProgress{sent, total}) == nil; isFirst {
+			helpers.Go(func() { c.machine.showProgress(ctx, &latest) })
 		}
 	})
+}
+
+// An uploadProgress counts bytes.
+type uploadProgress struct{ sent, total int64 }
+
+// showProgress logs the latest progress at once, and then periodically until ctx ends.
+func (m *Machine) showProgress(ctx context.Context, latest *atomic.Pointer[uploadProgress]) {
+	var shown *uploadProgress
+	for {
+		now, message := latest.Load(), "uploading the job's writes"
+		if now == shown {
+			message = "the upload is waiting, as it does in a full pool or during an outage"
+		}
+		m.log().Info(message, "sent", humanize.IBytes(uint64(now.sent)), "total", humanize.IBytes(uint64(now.total)))
+		shown = now
+
+		if sleep.For(ctx, progressPeriod) != nil {
+			return
+		}
+	}
 }
 
 // renewDraft keeps a draft alive until ctx ends, and for an outage after that.

@@ -99,6 +99,7 @@ func TestUploadIsDisturbed(t *testing.T) {
 	o.sh("uploading --save")
 	o.balancer.kill()
 	o.leader().kill()
+	o.sh("eventually grep 'upload is waiting' said")
 	o.balancer.start()
 	o.sh("resume && run /image --local-dir '' -- cmp data /srv/db/data && eventually clean")
 }

@@ -122,7 +122,7 @@ func (u *upstream) do(ctx context.Context, request func(context.Context, *nbd.Re
 func (u *upstream) stalled() error {
 	reason := "the pool is full or the cluster is unreachable"
 	if outage := u.outage.Load(); outage != nil {
-		reason = fmt.Sprint("the cluster is unreachable: ", *outage)
+		reason = fmt.Sprint("it cannot connect: ", *outage)
 	}
 	return fmt.Errorf("its I/O has waited for more than %v, because %s", u.options.Patience, reason)
 }
