@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"runtime"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -20,6 +21,8 @@ const (
 	// maxRequest and maxRequests bound the memory of the requests in flight.
 	maxRequest  = 1 << 20
 	maxRequests = 32
+
+	spareProcessors = 4
 
 	// validSeconds is how long the kernel may cache the name and the attributes, which never change.
 	validSeconds = 1 << 30
@@ -36,7 +39,7 @@ type Disk interface {
 }
 
 // Mount mounts a file system at the directory of path, in which path is the disk. The caller must then call serve,
-// which returns when the kernel has ended the connection.
+// which returns when the kernel has ended the connection. Mount raises GOMAXPROCS.
 func Mount(path string, disk Disk) (serve func(), err error) {
 	options := &fuse.MountOptions{
 		Name:              "localsnap",
@@ -45,6 +48,7 @@ func Mount(path string, disk Disk) (serve func(), err error) {
 		MaxBackground:     maxRequests,
 		ExtraCapabilities: fuse.CAP_ASYNC_DIO, // lets a loop device have several requests in flight
 		DisableXAttrs:     true,
+		DisableSplice:     true, // the data is in memory, so a pipe would only add system calls
 
 		ExplicitDataCacheControl: true,
 		// By default, a panic would fail only its request, and the disk would not know that it has lost a write.
@@ -55,6 +59,10 @@ func Mount(path string, disk Disk) (serve func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("mount FUSE at %s: %w", filepath.Dir(path), err)
 	}
+
+	// The server keeps a thread for each core blocked in a read. Without spare processors, the Go runtime would take
+	// one from such a thread for each request, which costs a job with small files a tenth of its time.
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + spareProcessors)
 	return server.Serve, nil
 }
 
