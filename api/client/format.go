@@ -42,6 +42,5 @@ func (c *Client) hasFormat(ctx context.Context, format uint64) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	c.format.Store(caller.Format)
 	return caller.Format >= format, nil
 }

@@ -69,7 +69,11 @@ func (c *Client) ListTokens(ctx context.Context, r ListTokensRequest) (TokensRep
 
 // GetCaller returns the user that the client's token or certificate authenticates.
 func (c *Client) GetCaller(ctx context.Context, r CallerRequest) (CallerReply, error) {
-	return get[CallerReply](ctx, c, "GetCaller", r)
+	reply, err := get[CallerReply](ctx, c, "GetCaller", r)
+	if err == nil {
+		c.format.Store(reply.Format) // spares hasFormat a request
+	}
+	return reply, err
 }
 
 // CallerRequest is the request of [Client.GetCaller] and [Client.Logout]. It has no parameters.
