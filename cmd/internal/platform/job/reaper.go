@@ -248,6 +248,9 @@ func (r *reaper) wentToGroup(s syscall.Signal) bool {
 // they have all ended before that.
 func (r *reaper) endDescendants() (orderly bool) {
 	if r.grace > 0 {
+		if hasNoChild() { // the search below reads a file of each process on the machine
+			return true
+		}
 		signalAll(findFamily().ofCommand, syscall.SIGTERM)
 		if r.awaitGrace() {
 			return true
@@ -268,6 +271,10 @@ func (r *reaper) endDescendants() (orderly bool) {
 		fmt.Fprintln(os.Stderr, "warning: SIGKILL has not ended", describeProcesses(left))
 	}
 	return false
+}
+
+func hasNoChild() bool {
+	return unix.Waitid(unix.P_ALL, 0, new(unix.Siginfo), unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) == unix.ECHILD
 }
 
 // awaitGrace reports whether the descendants end within the grace period.
