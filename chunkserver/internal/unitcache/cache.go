@@ -197,7 +197,7 @@ func (c *Cache) useLocked(index int64, n int) *unit {
 	isMissing := u.content == nil && u.load == nil
 	if !u.isUsed {
 		u.isUsed = true
-		c.plan.use(index, isMissing, c.link.reach(c.kindOf(index)))
+		c.plan.use(index, isMissing, c.link.reach(c.kindOf(index)), c.link.missCost())
 		if len(c.order) < maxUnits {
 			c.order = append(c.order, index)
 		}

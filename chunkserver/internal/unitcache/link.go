@@ -83,6 +83,12 @@ func (l *link) reach(k kind) int {
 	return int(size * size)
 }
 
+// missCost returns how many prefetches take as much CPU time as a read waits for a miss.
+func (l *link) missCost() int {
+	const unitCost = time.Millisecond // to read, compress, hash and store a unit
+	return 1 + int(l.fastest/unitCost)
+}
+
 // stallTimeout returns the age at which a load counts as stalled.
 func (l *link) stallTimeout() time.Duration {
 	return min(max(4*l.slowest, minStallTimeout), maxStallTimeout)

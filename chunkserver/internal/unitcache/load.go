@@ -38,15 +38,14 @@ func (c *Cache) prefetchLocked() {
 		return
 	}
 
+	isMissing := func(index int64) bool { return c.units[index] == nil && c.lengthOf(index) > 0 }
 	for c.loads < maxPrefetches && c.link.hasRoom() {
-		index, ok := c.plan.next()
+		index, ok := c.plan.next(isMissing)
 		if !ok {
 			return
 		}
-		if c.units[index] == nil && c.lengthOf(index) > 0 {
-			c.link.beginPrefetch(c.kindOf(index))
-			c.startLocked(c.unitLocked(index), &load{index: index, isPrefetch: true})
-		}
+		c.link.beginPrefetch(c.kindOf(index))
+		c.startLocked(c.unitLocked(index), &load{index: index, isPrefetch: true})
 	}
 }
 

@@ -21,6 +21,7 @@ func TestMutants(t *testing.T) {
 		{Name: "failed stores are ignored", By: "TestUnwritableCache", File: "load.go", Old: "h.failures++", New: ""},
 		{Name: "window never shrinks", By: "TestLinks", File: "link.go", Old: "size+step", New: "size+max(step, 0)"},
 		{Name: "window never grows", By: "TestLinks", File: "link.go", Old: "size+step", New: "size+min(step, 0)"},
+		{Name: "nearby units have no bound", By: "TestUselessPrefetchesStop", File: "plan.go", Old: "p.credits--", New: ""},
 		{Name: "replay has no bound", By: "TestWrongReplay", File: "plan.go", Old: "initialLead+leadPerHit*p.hits", New: "maxUnits"},
 	})
 }

@@ -14,9 +14,14 @@ const (
 	// So a job that reads other data than its predecessor pays only for the start of the replay.
 	initialLead = 512
 	leadPerHit  = 3
+
+	// Each prefetch of a nearby unit costs one credit. A read earns creditsPerHit if its unit was prefetched, and
+	// otherwise the cost of its miss. Without that bound, a few hundred random reads would fetch all of a large database.
+	maxCredits    = 1024
+	creditsPerHit = 6
 )
 
-// A plan selects the units to prefetch. It may select a unit twice, or one beyond the volume's end.
+// A plan selects the units to prefetch.
 type plan struct {
 	capacity int // of the directory, in units; prefetches must not evict each other before their use
 
@@ -25,23 +30,30 @@ type plan struct {
 	replayed int // the number of units that next has taken from replay
 	hits     int // the number of units in replay that the job has read
 
-	uses   map[int64]int // the number of units that the job has read, by zone
-	nearby []int64       // a stack, because the latest miss shows best where the job reads now
+	uses    map[int64]int // the number of units that the job has read, by zone
+	nearby  []int64       // a stack, because the latest miss shows best where the job reads now
+	credits int
 }
 
 func newPlan(replay []int64, capacity int) plan {
-	p := plan{capacity: capacity, replay: replay, inReplay: make(map[int64]bool, len(replay)), uses: make(map[int64]int)}
+	p := plan{capacity: capacity, credits: maxCredits, replay: replay, inReplay: make(map[int64]bool, len(replay)), uses: make(map[int64]int)}
 	for _, index := range replay {
 		p.inReplay[index] = true
 	}
 	return p
 }
 
-// use records the job's first read of a unit. reach is the number of prefetches that a miss is worth.
-func (p *plan) use(index int64, isMiss bool, reach int) {
+// use records the job's first read of a unit. reach and missCost are those of the link.
+func (p *plan) use(index int64, isMiss bool, reach, missCost int) {
 	if p.inReplay[index] {
 		p.hits++
 	}
+	earned := creditsPerHit
+	if isMiss {
+		earned = missCost
+	}
+	p.credits = min(p.credits+earned, maxCredits)
+
 	if len(p.uses) >= maxZones {
 		clear(p.uses)
 	}
@@ -86,17 +98,24 @@ func stackOf(first int64, count int) (stack []int64) {
 	return stack
 }
 
-// next returns the next unit to prefetch. This job's misses take precedence over the replay, which may be wrong.
-func (p *plan) next() (index int64, ok bool) {
-	if top := len(p.nearby) - 1; top >= 0 {
+// next returns the next missing unit to prefetch. This job's misses take precedence over the replay, which may be wrong.
+func (p *plan) next(isMissing func(index int64) bool) (index int64, ok bool) {
+	for len(p.nearby) > 0 && p.credits > 0 {
+		top := len(p.nearby) - 1
 		index, p.nearby = p.nearby[top], p.nearby[:top]
-		return index, true
+		if isMissing(index) {
+			p.credits--
+			return index, true
+		}
 	}
 
 	lead := min(initialLead+leadPerHit*p.hits, p.capacity/2)
-	if p.replayed >= min(p.hits+lead, len(p.replay)) {
-		return 0, false
+	for p.replayed < min(p.hits+lead, len(p.replay)) {
+		index = p.replay[p.replayed]
+		p.replayed++
+		if isMissing(index) {
+			return index, true
+		}
 	}
-	p.replayed++
-	return p.replay[p.replayed-1], true
+	return 0, false
 }
