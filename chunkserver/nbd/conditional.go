@@ -22,7 +22,7 @@ import (
 // 32 zero bytes if it has no copy. The reply is one of:
 //
 //	chunkSame        no payload: the range has that hash
-//	chunkCompressed  the whole range as one S2 block, which is shorter than the range
+//	chunkCompressed  the whole range as one Snappy block, which is shorter than the range
 //	any structured reply to a READ, such as a hole for a range of zeros
 
 // maxConditionalRead is the largest range of a conditional read, in bytes.
@@ -87,13 +87,13 @@ func allZeros(data []byte) bool {
 	return data[0] == 0 && bytes.Equal(data[1:], data[:len(data)-1])
 }
 
-// compress replaces the request's data with an S2 block, if that is shorter. The block stays in the request's own
+// compress replaces the request's data with a Snappy block, if that is shorter. The block stays in the request's own
 // buffer, so a reply that waits for a slow client holds no more memory than that of a READ.
 func (r *request) compress() {
 	scratch := buffer.Take(s2.MaxEncodedLen(len(r.data)))
 	defer buffer.Give(scratch)
 
-	block := s2.Encode(scratch, r.data)
+	block := s2.EncodeSnappy(scratch, r.data)
 	if len(block) < len(r.data) {
 		r.form = chunkCompressed
 		r.data = append(r.data[:0], block...)

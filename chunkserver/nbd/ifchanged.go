@@ -66,7 +66,7 @@ func (r *Remote) conditionalChunk(c *call, kind uint16, length uint32) error {
 	return err
 }
 
-// decompress returns the n bytes of an S2 block, in memory from package buffer.
+// decompress returns the n bytes of a Snappy block, in memory from package buffer.
 func decompress(block []byte, n int) ([]byte, error) {
 	declared, err := s2.DecodedLen(block)
 	if err != nil {

@@ -34,7 +34,7 @@ func answeredWith(t *testing.T, size int, reply []byte) *Remote {
 
 const conditionalSize = requestSize + sha256.Size
 
-func zerosBlock(n int) []byte { return s2.Encode(nil, make([]byte, n)) }
+func zerosBlock(n int) []byte { return s2.EncodeSnappy(nil, make([]byte, n)) }
 
 func invalidConditionalReplies() map[string][]byte {
 	block := zerosBlock(fuzzSize)

@@ -52,7 +52,7 @@ type call struct {
 	conditional bool   // the request is a conditional read
 	hasCopy     bool   // it carries a hash
 	form        uint16 // chunkSame or chunkCompressed, if the reply has such a chunk
-	compressed  int    // length of the S2 block with which data begins
+	compressed  int    // length of the Snappy block with which data begins
 
 	done      chan struct{}
 	abandoned bool // the caller has stopped waiting; guarded by Remote.mu
