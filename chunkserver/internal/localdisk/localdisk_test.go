@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,14 +13,15 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/internal/overlay"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 func ignoreProgress(int64, int64) {}
 
-func someImage() []byte { return randomBytes(rand.New(rand.NewPCG(1, 0)), 8<<20) }
+func someImage(t *testing.T) []byte { return randomBytes(testseed.Rand(t, 0), 8<<20) }
 
 func TestIdleDiskLearnsOfItsEnd(t *testing.T) {
-	c := startCluster(t, someImage())
+	c := startCluster(t, someImage(t))
 	d := c.openDisk(t, t.TempDir(), time.Minute)
 
 	c.unknown.Store(true)
@@ -37,7 +37,7 @@ func TestIdleDiskLearnsOfItsEnd(t *testing.T) {
 }
 
 func TestOutageFailsOnlyADiskThatWaitsForIt(t *testing.T) {
-	c := startCluster(t, someImage())
+	c := startCluster(t, someImage(t))
 	d := c.openDisk(t, t.TempDir(), 100*time.Millisecond)
 	c.down.Store(true)
 	c.cut()
@@ -76,7 +76,7 @@ func TestUploadIsInterrupted(t *testing.T) {
 
 			d := c.openDisk(t, t.TempDir(), time.Minute)
 			disks <- d
-			must(t, d.WriteAt(someImage(), 0))
+			must(t, d.WriteAt(someImage(t), 0))
 			if err := d.Upload(ctx, ignoreProgress); err == nil {
 				t.Error("the upload has succeeded")
 			}
@@ -86,7 +86,7 @@ func TestUploadIsInterrupted(t *testing.T) {
 
 // The draft may still be discarded after its upload.
 func TestUploadFlushesAndBypassesTheCache(t *testing.T) {
-	c, dir := startCluster(t, someImage()), t.TempDir()
+	c, dir := startCluster(t, someImage(t)), t.TempDir()
 	d := c.openDisk(t, dir, time.Minute)
 	secret := bytes.Repeat([]byte("unsaved "), overlay.BlockSize/8)
 	must(t, d.WriteAt(secret, 0))
@@ -108,7 +108,7 @@ func TestUploadFlushesAndBypassesTheCache(t *testing.T) {
 }
 
 func TestFullDriveEvictsFirst(t *testing.T) {
-	image, dir := someImage(), smallDrive(t)
+	image, dir := someImage(t), smallDrive(t)
 	c := startCluster(t, image)
 	earlier := c.openDisk(t, dir, time.Minute)
 	must(t, earlier.ReadAt(t.Context(), make([]byte, len(image)), 0))
