@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -26,6 +28,19 @@ type call interface {
 	status(header http.Header, err error) int
 	// logged returns the parameters for the log.
 	logged() string
+}
+
+// newForwardedRequest returns a POST for the leader at address, with exactly the given query.
+func newForwardedRequest(ctx context.Context, address, path, query string, body io.Reader) (*http.Request, error) {
+	target := url.URL{Scheme: "http", Host: address, Path: path}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), body)
+	if err != nil {
+		return nil, err
+	}
+
+	// A server reads a "#" as a part of the query, but the parser of URLs would drop the query from there on.
+	r.URL.RawQuery = query
+	return r, nil
 }
 
 // queryOf returns the query of r, with its continuation in a header.

@@ -124,8 +124,7 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 func (c *curveCall) awaitSupport(context.Context, *service) error { return nil } // every version has this form
 
 func (c *curveCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
-	target := url.URL{Scheme: "http", Host: address, Path: servicePath, RawQuery: c.http.URL.RawQuery}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), nil)
+	r, err := newForwardedRequest(ctx, address, servicePath, c.http.URL.RawQuery, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -96,6 +96,30 @@ func TestFollowerForwards(t *testing.T) {
 	}
 }
 
+// Clients that encode nothing can send a "#". If the rest of the query were lost, the leader would act on another name.
+func TestFollowerForwardsTheWholeQuery(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{makeDir, servicePath + "/CreateDir?User=ann&File=/d", restPath + "CreateDir?User=ann&File=/d"} {
+		leader, follower := &member{}, &member{}
+		var got string
+		leader.lead(func(_ context.Context, c fsm.Command) (any, error) {
+			got = c.(fsm.CreateDir).Path
+			return fsm.Directory{}, nil
+		})
+		at, _ := startServer(t, leader, time.Minute)
+		follower.follow(at)
+
+		service := (&Server{Metadata: follower}).service(nil)
+		reply := body(t, do(service.routes(), httptest.NewRequest(http.MethodPost, target+"#1", nil)))
+		service.peers.CloseIdleConnections()
+
+		expect(t, reply, client.OK, "")
+		if got != "/d#1" {
+			t.Errorf("%s#1: the leader has created %q", target, got)
+		}
+	}
+}
+
 // Two servers that each believe the other leads do not forward in a loop.
 func TestRequestIsForwardedOnce(t *testing.T) {
 	t.Parallel()

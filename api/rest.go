@@ -163,8 +163,7 @@ func checkRESTFormat(s *fsm.State) error {
 }
 
 func (c *restCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
-	target := url.URL{Scheme: "http", Host: address, Path: restPath + c.named, RawQuery: c.http.URL.RawQuery}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, target.String(), bytes.NewReader(c.body))
+	r, err := newForwardedRequest(ctx, address, restPath+c.named, c.http.URL.RawQuery, bytes.NewReader(c.body))
 	if err != nil {
 		return nil, err
 	}
