@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -18,7 +20,13 @@ type imageWarning string
 // withdrawsImage reports whether the deletion of n changes the content of an image volume. The caller must then call
 // succeedImage after that deletion.
 func (s *State) withdrawsImage(n Snapshot) bool {
-	return s.Format() >= cleanHeadFormat && s.isNewestImage(n)
+	return s.Format() >= cleanHeadFormat && (s.isNewestImage(n) || s.isDiscardedImage(n))
+}
+
+// isDiscardedImage reports whether n is the confirmed image that went to /RecycleBin with its volume.
+func (s *State) isDiscardedImage(n Snapshot) bool {
+	usable := n.Status == SnapshotDone && !n.Doubtful
+	return usable && n.MadeBy == ByExpiry && s.volume(n.Volume).Image.On
 }
 
 // succeedImage updates the head of an image volume whose newest image the present command has deleted. deleted is
@@ -56,7 +64,13 @@ func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
 	case s.mayCleanHead(v):
 		s.resetHead(&v, deleted)
 		v.Image.Kept = true
-		outcome = "so jobs and backups find no content, and the next draft erases the volume: to keep the content, run localsnap image disable " + quote.Argument(v.Path)
+		v.Saved = uuid.Nil // or a rollback would take the deleted image for its undo snapshot
+
+		remedy := "run localsnap image disable " + quote.Argument(v.Path)
+		if v.Trash != nil {
+			remedy = "restore the volume, and run localsnap image disable " + quote.Argument(v.Trash.Path)
+		}
+		outcome = "so jobs and backups find no content, and the next draft erases the volume: to keep the content, " + remedy
 	default:
 		outcome = "and a job is using the volume, so the volume is empty unless that job saves"
 	}

@@ -156,3 +156,30 @@ func TestDoubtfulLastImageIsNotKept(t *testing.T) {
 	s.wantWarning(withdraw(older), "last image, and was not confirmed")
 	s.wantFreed(older.Seq, true)
 }
+
+func TestLastImageDeletedInTheRecycleBinIsKept(t *testing.T) {
+	s := newJobScene(t)
+	last := s.save(newDraft())
+	s.do(deleteWithImages)
+	s.wantWarning(withdraw(last), "restore the volume, and run localsnap image disable "+cachePath)
+
+	s.do(RestoreFile{User: "ann", Path: s.State().volume(last.Volume).Path})
+	s.wantWarning(ConvertFromImages{User: "ann", Path: cachePath}, "")
+	if head := s.volume(cachePath).Lineage; !head.Sees(last.Seq) {
+		t.Errorf("the head %v has lost layer %d", head, last.Seq)
+	}
+}
+
+// A clone keeps the deleted image, but no rollback can return to that.
+func TestRollbackOfKeptContentHasAnUndo(t *testing.T) {
+	s := newJobScene(t)
+	older := s.do(CreateVolume{User: "ann", Path: cachePath, Size: gib},
+		CreateSnapshot{User: "ann", Path: cachePath, Name: "older", UUID: uuid.New(), MadeBy: ByBackup}).(Snapshot)
+	last := s.do(ConvertToImages{User: "ann", Path: cachePath, UUID: uuid.New()}).([]Snapshot)[0]
+	s.wantCopyOf("ann", last)
+	s.do(withdraw(last), ConvertFromImages{User: "ann", Path: cachePath})
+
+	if task := s.do(Recover{User: "ann", Snapshot: older.UUID, UUID: uuid.New()}).(Task); task.Undo == "" {
+		t.Error("the rollback has dropped the content without an undo snapshot")
+	}
+}
