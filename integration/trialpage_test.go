@@ -44,7 +44,8 @@ func newTrialCheckout(t *testing.T) *trialCheckout {
 // start does what make cluster does after the build, and waits until the cluster is ready.
 func (c *trialCheckout) start() *launch.Process {
 	c.t.Helper()
-	cmd, log := exec.Command("bash", "deploy/cluster", "run"), filepath.Join(c.t.TempDir(), "output")
+	const start = "ulimit -n 4096; exec bash deploy/cluster run" // the kernel's default hard limit, which only root can raise
+	cmd, log := exec.Command("bash", "-c", start), filepath.Join(c.t.TempDir(), "output")
 	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "CLUSTER_PORT="+strconv.Itoa(c.port))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	script := launch.Command(c.t, cmd, log)
