@@ -25,9 +25,9 @@ func checkImages(e *examination) {
 			"No job or backup uses these volumes until their owners decide.",
 		Actions: steps(
 			run("if the volume has a backup, restore that, which is always safe", "localsnap backup restore --help"),
-			run("if no job has saved since the metadata's backup, confirm the newest image", "localsnap image confirm VOLUME@NAME"),
+			run("if no job has saved and no image was deleted since the metadata's backup, confirm the newest image", "localsnap image confirm VOLUME@NAME"),
 			run("confirm the current content only if no draft since the metadata's backup was discarded, was only partly uploaded, was fresh or began from an older image, "+
-				"because it is otherwise a corrupt mixture", "localsnap image confirm VOLUME --current"),
+				"and no user has deleted the newest image, because it is otherwise a corrupt mixture", "localsnap image confirm VOLUME --current"),
 			hand("otherwise, build the content again with localsnap run VOLUME --fresh --save"),
 		),
 	})

@@ -30,6 +30,13 @@ func TestDoubtfulImagesAdviseARestoreFirst(t *testing.T) {
 	if !strings.Contains(actions[0].Hint, "restore") || !strings.Contains(actions[2].Hint, "corrupt mixture") {
 		t.Errorf("the steps are %+v", actions)
 	}
+
+	// The deletion of the newest image frees its data, even if no job has saved.
+	for _, confirmation := range actions[1:3] {
+		if !strings.Contains(confirmation.Hint, "deleted") {
+			t.Errorf("%q ignores deleted images", confirmation.Hint)
+		}
+	}
 }
 
 func TestUsersAtTheirQuotaAreNamed(t *testing.T) {

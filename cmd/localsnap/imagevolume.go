@@ -139,7 +139,7 @@ func (c *imageDisable) Run(ctx context.Context, a *access) error {
 
 type imageConfirm struct {
 	Image   source `arg:"" help:"VOLUME@NAME, or VOLUME with --current."`
-	Current bool   `help:"Make the volume's current content a new image. It is a corrupt mixture if any draft since the metadata's backup was discarded, was only partly uploaded, was fresh or began from an older image."`
+	Current bool   `help:"Make the volume's current content a new image. It is a corrupt mixture if any draft since the metadata's backup was discarded, was only partly uploaded, was fresh or began from an older image, or if a user has deleted the newest image since."`
 }
 
 func (*imageConfirm) Help() string {
