@@ -185,7 +185,8 @@ func (j *Job) Run(ctx context.Context, command, env []string) error {
 
 // judge decides what becomes of the disk. The error says why a draft holds unfinished work, whatever the command's status.
 func (j *Job) judge(ended ending, kind Kind) (verdict, error) {
-	for len(j.signals) > 0 { // a signal to the process group can end the command before this process has seen it
+	flushSignals() // a signal to the process group can end the command before this process has seen it
+	for len(j.signals) > 0 {
 		j.receive(<-j.signals)
 	}
 

@@ -188,6 +188,28 @@ func TestCanceledJobIsNotSaved(t *testing.T) {
 	checkJob(t, Save, "sleep 600 & trap 'exit 0' USR2; kill -USR2 $RUN; wait", 0, "last step: Save")
 }
 
+// A signal to the process group can end the command while the signal is still on its way through this process.
+func TestSignalJustBeforeTheVerdictCancels(t *testing.T) {
+	if _, _, err := syscall.AllThreadsSyscall(syscall.SYS_GETPID, 0, 0, 0); err == syscall.ENOTSUP {
+		t.Skip("with cgo, a small window remains")
+	}
+
+	for range 500 {
+		j := new(Job)
+		stop := j.catchSignals()
+		must(t, syscall.Kill(os.Getpid(), syscall.SIGTERM))
+		if v, _ := j.judge(ending{orderly: true}, Draft); v != discardDisk {
+			<-j.signals // it would kill this process after stop
+			t.Errorf("the verdict is to %s", v)
+		}
+
+		stop()
+		if t.Failed() {
+			return
+		}
+	}
+}
+
 // daemonWith returns a script that leaves a process behind, which runs onTerm at SIGTERM.
 func daemonWith(onTerm string) string {
 	return `mkfifo ready; (trap '` + onTerm + `' TERM; echo >ready; while :; do sleep 0.1; done) & read line <ready`

@@ -31,6 +31,27 @@ func (j *Job) catchSignals() (stop func()) {
 	return func() { signal.Stop(j.signals) }
 }
 
+// flushTimeout limits the wait of flushSignals for its marker, which the caller of run may have blocked.
+const flushTimeout = 5 * time.Second
+
+// flushSignals returns when each of passedSignals that was sent to this process before the call has reached its channels.
+// On a busy machine, such a signal can wait in the kernel, in a thread's handler, or in the runtime's queue.
+func flushSignals() {
+	marker := make(chan os.Signal, 1)
+	signal.Notify(marker, syscall.SIGWINCH)
+	defer signal.Stop(marker) // waits until the runtime's queue is empty
+
+	// The kernel delivers the signals with lower numbers first.
+	_ = syscall.Kill(os.Getpid(), syscall.SIGWINCH) // a process may always signal itself
+	select {
+	case <-marker:
+	case <-time.After(flushTimeout):
+	}
+
+	// A thread takes part in this call only after it has left its handler. A build with cgo omits the call.
+	_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_GETPID, 0, 0, 0)
+}
+
 // receive records a signal that has arrived.
 func (j *Job) receive(arrived os.Signal) syscall.Signal {
 	s := arrived.(syscall.Signal)
