@@ -27,14 +27,15 @@ type faults map[string]error
 
 // A fakeWorld plays the cluster and the disks for one holder. It needs no root, and works in virtual time.
 type fakeWorld struct {
-	empty      bool // Attach formats the disk
-	occupied   bool // another disk has the directory
-	otherDraft bool // another job has the draft
-	encrypted  bool
-	beforeSave func(context.Context)
-	images     int                        // the number of saved images
-	owner      string                     // of the images, unless that is the job's user
-	tree       map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
+	empty       bool // Attach formats the disk
+	occupied    bool // another disk has the directory
+	otherDraft  bool // another job has the draft
+	encrypted   bool
+	duringMount func()
+	beforeSave  func(context.Context)
+	images      int                        // the number of saved images
+	owner       string                     // of the images, unless that is the job's user
+	tree        map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
 
 	mu           sync.Mutex
 	faults       faults
@@ -192,12 +193,18 @@ func (w *fakeWorld) perform(action string, form url.Values, reply *fakeReply) {
 	}
 }
 
-func (w *fakeWorld) RemoveOrphans(context.Context) error                    { return w.step("RemoveOrphans") }
-func (w *fakeWorld) RemoveEnded(context.Context, string, string) error      { return w.step("RemoveEnded") }
-func (w *fakeWorld) Grow(context.Context, string) error                     { return w.step("Grow") }
-func (w *fakeWorld) Mount(context.Context, string, string, ...string) error { return w.step("Mount") }
-func (w *fakeWorld) Supervise(ctx context.Context, _ string)                { <-ctx.Done() }
-func (w *fakeWorld) Disconnect(context.Context, string) error               { return w.step("Disconnect") }
+func (w *fakeWorld) RemoveOrphans(context.Context) error               { return w.step("RemoveOrphans") }
+func (w *fakeWorld) RemoveEnded(context.Context, string, string) error { return w.step("RemoveEnded") }
+func (w *fakeWorld) Grow(context.Context, string) error                { return w.step("Grow") }
+func (w *fakeWorld) Supervise(ctx context.Context, _ string)           { <-ctx.Done() }
+func (w *fakeWorld) Disconnect(context.Context, string) error          { return w.step("Disconnect") }
+
+func (w *fakeWorld) Mount(context.Context, string, string, ...string) error {
+	if w.duringMount != nil {
+		w.duringMount()
+	}
+	return w.step("Mount")
+}
 
 func (w *fakeWorld) DiskAt(string) (disk.Disk, error) {
 	if err := w.step("DiskAt"); err != nil || w.occupied {

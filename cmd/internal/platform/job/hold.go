@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -87,16 +88,23 @@ func holdDirectory(ctx context.Context, dir string) (hold, error) {
 		return h, err
 	}
 
-	if terms, apply := readTerms(h.lock.Name()); apply && sinceBoot() < terms.HeldUntil {
+	if h.hasJobWithoutDisk() {
 		h.release()
 		return h, fmt.Errorf("a background job without a disk is using %s: use another directory, or run localsnap detach %s", dir, quote.Argument(dir))
 	}
 
-	if err := os.WriteFile(filepath.Join(h.lock.Name(), placeFile), []byte(placeOf(dir)), 0o600); err != nil {
+	err = os.WriteFile(filepath.Join(h.lock.Name(), placeFile), []byte(placeOf(dir)), 0o600)
+	if err := cmp.Or(err, h.recordSites(dir)); err != nil {
 		h.release()
 		return h, err
 	}
 	return h, nil
+}
+
+// hasJobWithoutDisk reports whether a background job without a disk has the hold, and has not expired.
+func (h hold) hasJobWithoutDisk() bool {
+	terms, apply := readTerms(h.lock.Name())
+	return apply && sinceBoot() < terms.HeldUntil
 }
 
 // checkNoJobBelow fails if a mount at dir would cover the directory of another job, and so receive that job's files.
@@ -109,7 +117,9 @@ func checkNoJobBelow(ctx context.Context, dir string) error {
 			return fmt.Errorf("a disk at %s would cover %s, which another job is using: use another directory, or end that job", dir, below)
 		}
 	}
-	return nil
+
+	s, _ := sitesOf(dir)
+	return s.checkReachesNoJob(ctx, dir)
 }
 
 func isHeld(ctx context.Context, dir string) bool {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 func withoutCluster() *fakeWorld { return &fakeWorld{faults: faults{"Connect": errInjected}} }
@@ -70,4 +72,67 @@ func TestJobEndsByEitherNameOfItsDirectory(t *testing.T) {
 		Unmark(name)
 		checkHeld(t, parent, "")
 	}
+}
+
+// bindTwice pretends that two new directories are mounts of one, with the given propagation tags.
+func bindTwice(t *testing.T, firstTags, secondTags string) (first, second string) {
+	first, second = physicalPath(t.TempDir()), physicalPath(t.TempDir())
+	before := mountTable
+	t.Cleanup(func() { mountTable = before })
+
+	mountTable = func() ([]*mountinfo.Info, error) {
+		return []*mountinfo.Info{
+			{Mountpoint: first, Root: "/builds", Optional: firstTags},
+			{Mountpoint: second, Root: "/builds", Optional: secondTags},
+			{Mountpoint: "/", Root: "/", Optional: "shared:9"},
+		}, nil
+	}
+	return first, second
+}
+
+func TestMountPropagatesOntoNoOtherJob(t *testing.T) {
+	const refused = "through a bind mount or another mount namespace"
+	for name, c := range map[string]struct{ heldTags, held, mountedTags, mounted, err string }{
+		"slave":             {"shared:2 master:1", "/db", "shared:1", "/db", refused},
+		"peer":              {"shared:1", "/db", "shared:1", "/db", refused},
+		"below":             {"master:1", "/db/sub", "shared:1", "/db", refused},
+		"another directory": {"master:1", "/db2", "shared:1", "/db", ""},
+		"master":            {"shared:1", "/db", "shared:2 master:1", "/db", ""},
+		"two slaves":        {"master:1", "/db", "master:1", "/db", ""},
+		"private":           {"", "/db", "", "/db", ""},
+	} {
+		virtual(t, name, func(t *testing.T) {
+			holding, mounting := newSpec(t, TrySave), newSpec(t, Save)
+			first, second := bindTwice(t, c.heldTags, c.mountedTags)
+			holding.Mount, mounting.Mount = first+c.held, second+c.mounted
+
+			w := new(fakeWorld)
+			must(t, withoutCluster().holder(holding).mount(t.Context(), func(Kind) verdict {
+				_, err := w.play(t, mounting, 0, saveDisk)
+				checkText(t, "the error", textOf(err), c.err)
+				return discardDisk
+			}))
+			if hasClaimed := w.requests["BeginDraft"] != nil; hasClaimed != (c.err == "") {
+				t.Errorf("the steps were %s", w.story())
+			}
+		})
+	}
+}
+
+func TestJobThatBeginsDuringAMountIsNotCovered(t *testing.T) {
+	holding, mounting := newSpec(t, TrySave), newSpec(t, Save)
+	first, second := bindTwice(t, "master:1", "shared:1")
+	holding.Mount, holding.ExpiresIn, mounting.Mount = first+"/db", time.Hour, second+"/db"
+
+	w := &fakeWorld{duringMount: func() {
+		_, err := withoutCluster().play(t, holding, 0, keepDisk)
+		must(t, err)
+	}}
+	_, err := w.play(t, mounting, 0, saveDisk)
+	checkText(t, "the error", textOf(err), "another job is using")
+	w.checkNothingStays(t)
+
+	Unmark(holding.Mount)
+	_, err = new(fakeWorld).play(t, mounting, 0, saveDisk)
+	must(t, err)
 }

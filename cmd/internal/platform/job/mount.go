@@ -121,7 +121,11 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 	if err := checkNoJobBelow(ctx, spec.Mount); err != nil { // one may have begun during the wait for the draft
 		return err
 	}
+	covered, _ := sitesOf(spec.Mount)
 	if err := h.Disks.Mount(ctx, c.name, spec.Mount, "nosuid", "nodev"); err != nil {
+		return err
+	}
+	if err := covered.checkReachesNoJob(ctx, spec.Mount); err != nil { // or during the mount
 		return err
 	}
 
