@@ -41,8 +41,11 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 	if os.Geteuid() != 0 && (isJob || c.Save) { // like the run that has mounted the disk
 		a.delegates = true
 		_ = c.connect(ctx, a, k, nil) // without a cluster, root uses the disk's record
-		flags := []string{fmt.Sprint("--json=", a.JSON), "--", c.Volume}
-		return a.jobError(c.subcommand(a, "detach", slices.Concat(c.endFlag(), flags)...).RunAsRoot(ctx, a.out, a.err))
+		flags := append(c.endFlag(), fmt.Sprint("--json=", a.JSON))
+		if namesTimeout(k) {
+			flags = append(flags, timeoutFlag(a))
+		}
+		return a.jobError(c.subcommand(a, "detach", append(flags, "--", c.Volume)...).RunAsRoot(ctx, a.out, a.err))
 	}
 	if os.Geteuid() != 0 {
 		return a.diskError(disk.ErrNoRights)
@@ -69,6 +72,11 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 	return nil
 }
 
+// namesTimeout reports whether the command line has --timeout.
+func namesTimeout(k *kong.Context) bool {
+	return slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "timeout" })
+}
+
 func (c *detachCmd) endFlag() []string {
 	switch {
 	case c.Force:
@@ -84,6 +92,13 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	if err != nil {
 		return err
 	}
+	if c.Save && d.Transient {
+		return fmt.Errorf("the disk at %s belongs to a job that saves only if its command succeeds, so nothing was done: --save ends a job of localsnap run --background", d.Mount)
+	}
+	if c.saving == job.TrySave && !namesTimeout(k) {
+		a.Timeout = cmp.Or(job.PlanOf(d, c.saving).Timeout, a.Timeout)
+	}
+
 	if c.Force {
 		if err := c.machine(a).Disconnect(ctx, d.Name); err != nil {
 			return err

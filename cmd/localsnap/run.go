@@ -164,7 +164,7 @@ func (c *runCmd) Run(ctx context.Context, a *access, k *kong.Context, rest jobCo
 		spec.NoCluster = withTokenHint(a.noServer).Error()
 	}
 
-	j := job.Job{Spec: spec, Stderr: a.err, Warn: a.warn, Holder: c.subcommand(a, job.HolderCommand, fmt.Sprint("--fuse=", c.Fuse))}
+	j := job.Job{Spec: spec, Stderr: a.err, Warn: a.warn, Holder: c.subcommand(a, job.HolderCommand, timeoutFlag(a), fmt.Sprint("--fuse=", c.Fuse))}
 	if !c.Background {
 		err := j.Run(ctx, command, callerEnvironment())
 		j.DieIfInterrupted(err)

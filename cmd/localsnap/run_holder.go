@@ -48,8 +48,10 @@ func (d disks) subcommand(a *access, command string, args ...string) job.Subcomm
 		}
 		env = append(env, "LOCALSNAP_SERVERS="+strings.Join(a.endpoints(), ","), "LOCALSNAP_SOCKET="+absolutePath(a.Socket), "LOCALSNAP_TLS="+absolutePath(a.TLS))
 	}
-	return job.Subcommand{Args: append([]string{command, "--timeout=" + a.Timeout.String()}, args...), Env: env}
+	return job.Subcommand{Args: append([]string{command}, args...), Env: env}
 }
+
+func timeoutFlag(a *access) string { return "--timeout=" + a.Timeout.String() }
 
 // jobDiskCmd is the holder of package job.
 type jobDiskCmd struct {

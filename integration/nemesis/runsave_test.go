@@ -29,6 +29,20 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 		"kill -9 $saver $box; wait $saver $box; localsnap detach /srv/db --save && run /image -- test -e /srv/db/waited",
 	)
 
+	t.Log("== detach does not save the disk of a command that still runs")
+	o.sh(
+		"pause --save && fails 'saves only if its command succeeds' localsnap detach /srv/db --save && mounted /srv/db",
+		"kill $job; wait $job; [ $? = 143 ] && unsaved",
+	)
+
+	t.Log("== the save of a background job has the --timeout of its run, unless detach has its own")
+	o.sh(
+		"begin --try-save --timeout 10m && sandbox",
+		`localsnap detach /srv/db --save 2>notes & saver=$!; eventually grep "waiting to save" notes && grep "limit: 9m" notes`,
+		"kill -9 $saver; wait $saver; exits 0 timeout 60 localsnap detach /srv/db --save --timeout 3s && grep \"process $box\" said",
+		"kill -9 $box; wait $box; eventually unsaved",
+	)
+
 	t.Log("== a save refuses a disk that lies under another one")
 	o.sh(
 		"pause --save && localsnap run $driver --mount /srv/other /image --background --expires-in 1h && remember",

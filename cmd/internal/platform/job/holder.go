@@ -248,7 +248,10 @@ func checkVacant(disks Disks, dir string) error {
 
 // finish carries out the verdict on a mounted disk.
 func (h *Holder) finish(ctx context.Context, d *mountedDisk, held hold, v verdict) error {
-	plan := SavePlan{Volume: h.spec.Volume, Mount: h.spec.Mount, Saving: h.spec.Saving, Wait: h.spec.Draft.Wait, Prunable: d.prunable}
+	plan := SavePlan{
+		Volume: h.spec.Volume, Mount: h.spec.Mount, Saving: h.spec.Saving,
+		Wait: h.spec.Draft.Wait, Timeout: h.Machine.Timeout, Prunable: d.prunable,
+	}
 	if v == keepDisk {
 		return h.leave(v, held, backgroundTerms{Save: plan})
 	}

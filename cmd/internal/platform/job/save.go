@@ -14,6 +14,7 @@ type SavePlan struct {
 	Volume, Mount string
 	Saving        Saving
 	Wait          time.Duration // see DraftSpec
+	Timeout       time.Duration // of the run that has begun the job; a detach without its own uses it
 	// Prunable is the number of saved images before the job, or 0 if the job says how many to keep.
 	Prunable int
 }
