@@ -52,6 +52,12 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 	}
 
 	c.saving = saving
+	if !isJob {
+		if err := c.selectJobOfVolume(a); err != nil {
+			return a.diskError(err)
+		}
+	}
+
 	err := c.detach(ctx, a, k)
 	switch {
 	case errors.Is(err, disk.ErrNotAttached) && c.saving == job.TrySave:
@@ -68,6 +74,30 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 	}
 	if err != nil {
 		return a.diskError(err)
+	}
+	return nil
+}
+
+// selectJobOfVolume prepares the end of a background job that the argument names by its volume or its device. A job
+// without a disk has no record, so the argument becomes its directory.
+func (c *detachCmd) selectJobOfVolume(a *access) error {
+	matches, err := c.machine(a).Matching(c.Volume)
+	isOrdinary := func(d disk.Disk) bool { return !d.Job }
+	if err != nil || slices.ContainsFunc(matches, isOrdinary) {
+		return err
+	}
+
+	dirs := job.WithoutDisk(c.Volume)
+	switch {
+	case len(dirs) == 0 && len(matches) == 1 && !matches[0].Transient:
+		c.saving, _ = job.Marked(matches[0].Mount)
+	case len(dirs) == 1 && len(matches) == 0:
+		c.Volume, c.saving = dirs[0], job.TrySave
+	case len(dirs) > 0:
+		for _, d := range matches {
+			dirs = append(dirs, d.Mount)
+		}
+		return fmt.Errorf("%s matches %d jobs, so nothing was detached: name one of %s", c.Volume, len(dirs), strings.Join(dirs, ", "))
 	}
 	return nil
 }

@@ -43,6 +43,15 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 		"kill -9 $box; wait $box; eventually unsaved",
 	)
 
+	t.Log("== detach names a job with --try-save by its volume")
+	o.sh(
+		`without_disk() { (unset LOCALSNAP_TOKEN_FILE; LOCALSNAP_TOKEN= localsnap run /image --mount /srv/plain --try-save --timeout 3s --background --expires-in 1h); }`,
+		"without_disk && localsnap detach /image --save | grep 'has no disk'",
+		"without_disk && begin --try-save && fails 'matches 2 jobs' localsnap detach /image --save && localsnap detach /srv/plain",
+		"sleep 600 </srv/db/file & user=$!; eventually test /proc/$user/fd/0 -ef /srv/db/file",
+		"exits 0 localsnap detach /image --save && grep 'in use' said && kill $user; wait $user; eventually unsaved",
+	)
+
 	t.Log("== a save refuses a disk that lies under another one")
 	o.sh(
 		"pause --save && localsnap run $driver --mount /srv/other /image --background --expires-in 1h && remember",

@@ -107,6 +107,18 @@ func (h hold) hasJobWithoutDisk() bool {
 	return apply && sinceBoot() < terms.HeldUntil
 }
 
+// WithoutDisk returns the directories of a volume's background jobs that have no disk, and have not expired.
+func WithoutDisk(volume string) (dirs []string) {
+	for _, path := range allHolds() {
+		terms, apply := readTerms(path)
+		isCurrent := apply && sinceBoot() < terms.HeldUntil
+		if isCurrent && terms.Save.Volume == volume && holdOf(terms.Save.Mount) == path {
+			dirs = append(dirs, terms.Save.Mount)
+		}
+	}
+	return dirs
+}
+
 // checkNoJobBelow fails if a mount at dir would cover the directory of another job, and so receive that job's files.
 func checkNoJobBelow(ctx context.Context, dir string) error {
 	top := placeOf(dir) + "/"

@@ -3,6 +3,7 @@ package job
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,6 +51,10 @@ func TestBackgroundJobHoldsItsDirectoryUntilItEnds(t *testing.T) {
 		for range 2 { // a refused job must not end the hold
 			checkHeld(t, spec.Mount, wantError)
 		}
+		if dirs := WithoutDisk(spec.Volume); slices.Contains(dirs, spec.Mount) != (wantError != "") || len(WithoutDisk("/other")) > 0 {
+			t.Errorf("the jobs without a disk are at %q", dirs)
+		}
+
 		Unmark(spec.Mount)
 		if _, err := os.Stat(holdOf(spec.Mount)); err == nil {
 			t.Error("the hold has stayed")

@@ -167,7 +167,8 @@ func (h *Holder) mount(ctx context.Context, await awaitVerdict) error {
 		return err
 	}
 	if d == nil {
-		return h.leave(await(NoDisk), held, backgroundTerms{HeldUntil: sinceBoot() + h.spec.ExpiresIn})
+		terms := backgroundTerms{HeldUntil: sinceBoot() + h.spec.ExpiresIn, Save: SavePlan{Volume: h.spec.Volume, Mount: h.spec.Mount, Saving: TrySave}}
+		return h.leave(await(NoDisk), held, terms)
 	}
 	defer d.stopTending()
 
