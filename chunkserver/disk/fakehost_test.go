@@ -42,6 +42,7 @@ type fakeHost struct {
 	unmarked                      bool // the cluster does not know of the local writes
 	unprivileged, unserved, ended bool
 	busyWith                      []string // the users of the disk
+	sandboxLasts                  int      // the number of searches that find a copy of the mount
 	// fault returns the error of a step, or nil. A step that has occurred before has its count after its name.
 	fault func(step string) error
 
@@ -203,8 +204,12 @@ func (h *fakeHost) mounts(Disk) (all fsmount.Table, own *mountinfo.Info, err err
 	return fsmount.Table{own}, own, nil
 }
 
-func (h *fakeHost) users(fsmount.UserSearch) (users, foreign []string, err error) {
-	return h.busyWith, nil, h.do("find users")
+func (h *fakeHost) users(search fsmount.UserSearch) (users, foreign []string, err error) {
+	if h.sandboxLasts > 0 && !search.IgnoreCopies {
+		foreign = []string{"a sandbox"}
+		h.sandboxLasts--
+	}
+	return h.busyWith, foreign, h.do("find users")
 }
 
 func (h *fakeHost) watchFileSystem(Disk) (deviceFile, error) { return h, h.do("watch") }

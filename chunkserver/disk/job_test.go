@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -136,6 +137,18 @@ func TestSaveRefuses(t *testing.T) {
 			}
 			h.checkRemains(t, c.remains)
 		})
+	}
+}
+
+func TestSandboxOnlyDelaysTheSave(t *testing.T) {
+	t.Parallel()
+	h := newFakeHost(t, true, false)
+	must(t, h.begin(t.Context()))
+	h.sandboxLasts = busyTries + 1 // longer than the search for other users
+
+	_, err := h.machine.SaveWith(t.Context(), jobName, SaveOptions{CopyWait: time.Minute, StallLimit: 3 * time.Second})
+	if err != nil || !h.saved || h.sandboxLasts > 0 {
+		t.Errorf("the save has ended with %v, %d searches before the sandbox; saved: %v", err, h.sandboxLasts, h.saved)
 	}
 }
 

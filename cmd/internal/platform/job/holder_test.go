@@ -168,7 +168,7 @@ func TestBackgroundJobKeepsItsDisk(t *testing.T) {
 		must(t, err)
 
 		renewed := strings.Contains(w.story(), "Renew")
-		if !w.attached || w.wish.Transient || renewed {
+		if !w.attached || w.wish.Transient || renewed || time.Until(w.wish.Expires) != time.Hour {
 			t.Errorf("the steps were %s, with %+v", w.story(), w.wish)
 		}
 		checkText(t, "the lifetime", w.requests["BeginDraft"].Get("ExpiresIn"), "7200")
@@ -224,6 +224,7 @@ func TestRenewals(t *testing.T) {
 			_, err := w.play(t, newSpec(t, Discard), 630*time.Second, discardDisk)
 			must(t, err)
 
+			<-time.After(time.Hour) // no renewal follows the job's end
 			checkText(t, "the notes", strings.Join(w.notes, "\n"), c.note)
 			if got := strings.Count(w.story(), "RenewReservation"); got != c.renewals {
 				t.Errorf("%d renewals, want %d", got, c.renewals)
@@ -287,6 +288,18 @@ func TestSaveWarnsWhenItDeletesAHistory(t *testing.T) {
 		_, err := w.play(t, spec, 0, saveDisk)
 		must(t, err)
 		checkText(t, fmt.Sprint(c), strings.TrimSuffix(strings.Join(w.notes, ""), "saved new"), c.warning)
+	}
+}
+
+// The cluster keeps images that have clones or holds.
+func TestSaveThatDeletesOneImageDoesNotWarn(t *testing.T) {
+	w := &fakeWorld{images: 5}
+	w.beforeSave = func(context.Context) { w.images = 5 }
+	_, err := w.play(t, newSpec(t, Save), 0, saveDisk)
+	must(t, err)
+
+	if !slices.Equal(w.notes, []string{"saved new"}) {
+		t.Errorf("the notes are %q", w.notes)
 	}
 }
 

@@ -28,6 +28,9 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == HolderCommand {
 		exitWith(playHolder())
 	}
+	if len(os.Args) > 1 && os.Args[1] == "detach" {
+		exitWith(playDetach())
+	}
 
 	dir, err := os.MkdirTemp("", "job")
 	if err != nil {
@@ -93,6 +96,21 @@ func playHolder() error {
 	return err
 }
 
+// playDetach is a save under sudo, which lasts until its caller is canceled.
+func playDetach() error {
+	select {
+	case <-FollowCaller(context.Background()).Done():
+		return Status(7)
+	case <-time.After(time.Minute):
+		return nil
+	}
+}
+
+func fakeSudo(t *testing.T, dir string) {
+	t.Helper()
+	must(t, os.WriteFile(dir+"/sudo", []byte("#!/bin/sh\nshift; exec \"$@\"\n"), 0o700))
+}
+
 // runJob runs the processes of a job until all have closed their output. fault names a step of the holder that fails.
 func runJob(t *testing.T, dir string, saving Saving, fault string, command ...string) (Status, string) {
 	t.Helper()
@@ -100,7 +118,7 @@ func runJob(t *testing.T, dir string, saving Saving, fault string, command ...st
 	defer cancel()
 	self, err := os.Executable()
 	must(t, err)
-	must(t, os.WriteFile(dir+"/sudo", []byte("#!/bin/sh\nshift; exec \"$@\"\n"), 0o700))
+	fakeSudo(t, dir)
 
 	var output bytes.Buffer
 	cmd := exec.CommandContext(ctx, self, append([]string{"run", string(saving)}, command...)...)
@@ -147,6 +165,9 @@ func TestProcessesOfAJob(t *testing.T) {
 			status, output := runJob(t, dir, c.saving, c.fault, c.command...)
 			if status != c.status || !strings.Contains(output, "last step: "+c.lastStep+"\n") {
 				t.Errorf("status %d, want %d after %s:\n%s", status, c.status, c.lastStep, output)
+			}
+			if holders := strings.Count(output, "last step: "); holders != 1 {
+				t.Errorf("%d holders have ended by themselves:\n%s", holders, output)
 			}
 
 			text, _ := os.ReadFile(filepath.Join(dir, "daemon"))
@@ -225,6 +246,11 @@ func TestFailedJobDoesNotWaitForADaemon(t *testing.T) {
 	checkJob(t, Save, daemonWith("")+"; exit 3", 3, "killing process", "last step: Detach")
 }
 
+func TestPrivateCopyDoesNotWaitForADaemon(t *testing.T) {
+	t.Parallel()
+	checkJob(t, Discard, daemonWith(""), 0, "killing process", "last step: Detach")
+}
+
 func TestKilledDaemonPreventsTheSave(t *testing.T) {
 	t.Setenv("GRACE", "300ms")
 	checkJob(t, Save, daemonWith(""), Failed, "killing process", "had to be killed", "last step: Detach")
@@ -256,6 +282,25 @@ func TestScriptNeedsNoInterpreterLine(t *testing.T) {
 func TestHolderLacksTheVariablesOfTheJob(t *testing.T) {
 	t.Setenv("RUNNER_TRACKING_ID", "7")
 	checkJob(t, Discard, `test "$RUNNER_TRACKING_ID" && grep -c RUNNER_TRACKING_ID /proc/$(cat holder)/environ`, 1, "0\n")
+}
+
+// A runner waits until each process has closed the pipes of its step.
+func TestHolderLacksTheDescriptorsOfTheJob(t *testing.T) {
+	self, err := os.Executable()
+	must(t, err)
+	checkJob(t, Discard, fmt.Sprintf(`mkdir inner; DIR=$DIR/inner %q run save sh -c 'ls -l /proc/$(cat inner/holder)/fd/ /proc/$$/fd/ | grep -c /inherited' 9>inherited`, self), 0, "1\n")
+}
+
+func TestCancellationReachesASubcommand(t *testing.T) {
+	dir := t.TempDir()
+	fakeSudo(t, dir)
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	if err := (Subcommand{Args: []string{"detach"}}).RunAsRoot(ctx, t.Output(), t.Output()); err != Status(7) {
+		t.Errorf("the subcommand has ended with %v", err)
+	}
 }
 
 func TestKilledJobSparesTheHolderOfANestedJob(t *testing.T) {

@@ -25,8 +25,9 @@ func testSocket(t *testing.T, store disk.LocalStore) {
 	deep := filepath.Join(t.TempDir(), strings.Repeat("d", 200)) // too long for the address of a socket
 	must(t, os.Mkdir(deep, 0o700))
 	t.Chdir(deep)
+	var notes string
 	h := &Holder{
-		Machine: &disk.Machine{API: api, User: "ann", Gateway: gateway, Timeout: time.Minute}, Note: func(text string) { t.Log(text) },
+		Machine: &disk.Machine{API: api, User: "ann", Gateway: gateway, Timeout: time.Minute}, Note: func(text string) { notes += text },
 		spec: Spec{Volume: "/golden", Socket: deep + "/s", Patience: time.Minute, Local: store},
 	}
 	if err := h.serve(ctx, nil); !client.Refused(err, client.NotExist) {
@@ -57,6 +58,7 @@ func testSocket(t *testing.T, store disk.LocalStore) {
 		return discardDisk
 	}))
 
+	checkText(t, "the notes", notes, "a private copy of /golden@v1, from ")
 	must(t, os.Remove(deep)) // fails if the job has left a file
 	clear(ones[block:])
 	if !bytes.Equal(got, ones) || len(extents) != 1 || !extents[0].Hole {

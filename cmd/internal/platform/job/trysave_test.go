@@ -32,6 +32,9 @@ func TestCacheFailsNoJob(t *testing.T) {
 			must(t, err)
 
 			checkText(t, "the notes", strings.Join(w.notes, "\n"), "warning: this job gets no disk")
+			if namesCure := strings.Contains(strings.Join(w.notes, "\n"), "--fresh"); namesCure != (name == "broken image") {
+				t.Errorf("the notes are %q", w.notes)
+			}
 			if kind != NoDisk || time.Since(began) > timeout || w.attached {
 				t.Errorf("the job has got the disk %q after %v and %s", kind, time.Since(began), w.story())
 			}
@@ -42,6 +45,17 @@ func TestCacheFailsNoJob(t *testing.T) {
 			w.checkNothingStays(t)
 		})
 	}
+}
+
+func TestJobWithoutATokenNeedsNoClient(t *testing.T) {
+	spec := newSpec(t, TrySave)
+	spec.NoCluster = "no token"
+	w := new(fakeWorld)
+	h := w.holder(spec)
+	h.Machine.API = nil
+
+	must(t, h.mount(t.Context(), func(Kind) verdict { return saveDisk }))
+	checkText(t, "the notes", strings.Join(w.notes, "\n"), "gets no disk, and saves nothing: no token")
 }
 
 func TestLongJobKeepsItsCache(t *testing.T) {
@@ -127,6 +141,9 @@ func TestFreshAt(t *testing.T) {
 		must(t, err)
 
 		checkText(t, name, c.world.announcement, c.gets)
+		if c.gets == "" {
+			checkText(t, name, strings.Join(c.world.notes, "\n"), "gets no disk, and saves nothing: the newest image of /cache uses 81%")
+		}
 		c.world.checkNothingStays(t)
 	}
 }
