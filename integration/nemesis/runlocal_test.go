@@ -32,6 +32,7 @@ func TestLocalDirectory(t *testing.T) {
 	o.sh(
 		`falls_back() { reason=$1; shift; exits 0 run /image --save "$@" -- true && grep "does not write locally.*$reason" said; }`,
 		"falls_back 'no such file' --local-dir /mistyped/dir",
+		"mkdir tiny && mount -t tmpfs -o size=100k tmpfs tiny && falls_back 'less than 8 MiB free' --local-dir tiny",
 		"(ulimit -f 100000 && falls_back ulimit)",
 		"mount --bind /dev/null /dev/fuse && { run /image -- true 2>said; umount /dev/fuse; } && grep 'does not write locally.*/dev/fuse' said",
 		"mkdir trap bait && ln -s ../bait trap/localsnap-0 && falls_back localsnap-0 --local-dir trap && rmdir bait",

@@ -21,7 +21,7 @@ func TestMutants(t *testing.T) {
 			Old: "return u.current.Load().ReadIfChanged", New: "if have != nil { return nil, true, nil }; return u.current.Load().ReadIfChanged"},
 
 		{Name: "failed write is forgotten", By: "TestModelOnAFullDrive", File: overlay, Old: "err := apply(); err != nil", New: "err := apply(); false"},
-		{Name: "no eviction", By: "TestFullDriveEvictsFirst", File: files, Old: "f.drive.Evict(roomStep)", New: "false"},
+		{Name: "no eviction", By: "TestFullDriveEvictsFirst", File: files, Old: "drive.Evict(roomStep)", New: "false"},
 		{Name: "no seal", By: "TestUploadIsInterrupted", File: "upload.go", Old: "d.Seal()", New: ""},
 		{Name: "fetches outlast the upload", By: "TestUploadFlushesAndBypassesTheCache", File: "upload.go", Old: "d.cache.Close()", New: ""},
 		{Name: "no flush", By: "TestUploadFlushesAndBypassesTheCache", File: "upload.go", Old: "remote.Flush(ctx)", New: "nil"},

@@ -14,6 +14,8 @@ const (
 	fileSize = 1 << 40
 	// roomStep is how many bytes the overlay writes between two checks of the drive's free space.
 	roomStep = 32 << 20
+	// minSpace is the least free space with which an overlay should begin. With less, even a mount may fill the drive.
+	minSpace = 8 << 20
 )
 
 // A Drive provides the files of an overlay. It may also hold data that it can delete to free space.
@@ -26,7 +28,8 @@ type Drive interface {
 	Evict(bytes int64) (freed bool)
 }
 
-// CheckDrive returns an error unless a drive, and this process's limits, allow the sparse files of an overlay.
+// CheckDrive returns an error unless a drive, and this process's limits, allow the sparse files of an overlay, and the
+// drive has space for its first writes.
 func CheckDrive(drive Drive) error {
 	file, err := drive.CreateTemp()
 	if err != nil {
@@ -36,6 +39,12 @@ func CheckDrive(drive Drive) error {
 
 	if err := file.Truncate(fileSize); err != nil {
 		return fmt.Errorf("its file system or ulimit -f allows no sparse file of 1 TiB: %w", &DriveError{err})
+	}
+
+	// An allocation also meets quotas, which the free space does not show. Not all file systems support one.
+	failure := withSpace(drive, func() error { return unix.Fallocate(int(file.Fd()), 0, 0, minSpace) })
+	if full, ok := errors.AsType[*DriveError](failure); ok && full.IsFull() {
+		return fmt.Errorf("its drive has less than %d MiB free: %w", minSpace>>20, full)
 	}
 	return nil
 }
@@ -65,7 +74,7 @@ type files struct {
 // newFiles creates the first file at once, because a user may delete the drive's directory later.
 func newFiles(drive Drive) (files, error) {
 	f := files{drive: drive, open: make(map[int64]*os.File)}
-	err := f.withSpace(func() error { return f.ensure(0) })
+	err := withSpace(drive, func() error { return f.ensure(0) })
 	return f, err
 }
 
@@ -77,9 +86,9 @@ func (f *files) ensure(number int64) (err error) {
 }
 
 // withSpace repeats a step while the drive is full and can free some space.
-func (f *files) withSpace(step func() error) error {
+func withSpace(drive Drive, step func() error) error {
 	// An eviction that frees nothing earns one more attempt, because another process may just have freed the rest.
-	for mayRetry := true; ; mayRetry = f.drive.Evict(roomStep) {
+	for mayRetry := true; ; mayRetry = drive.Evict(roomStep) {
 		err := step()
 		if err == nil {
 			return nil
@@ -97,7 +106,7 @@ func (f *files) writeAt(p []byte, off int64) error {
 		f.unchecked = 0
 	}
 
-	return f.withSpace(func() error {
+	return withSpace(f.drive, func() error {
 		for s := range (span{off, off + int64(len(p))}).split(fileSize) {
 			if err := f.ensure(s.start / fileSize); err != nil {
 				return err
