@@ -37,16 +37,16 @@ func (w *stallWatch) run(ctx context.Context, d Disk, do func(context.Context) e
 	defer watching.Wait()
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	watching.Go(func() { end(w.await(ctx, d.host(), device)) })
+	watching.Go(func() { end(w.await(ctx, d, device)) })
 
 	return interruptible(ctx, func() error { return do(ctx) }, func() error { return d.transport().disconnect(d) })
 }
 
 // await returns an error when the device has stalled, or when ctx ends.
-func (w *stallWatch) await(ctx context.Context, h host, device string) error {
+func (w *stallWatch) await(ctx context.Context, d Disk, device string) error {
 	var before uint64
 	for moved := time.Now(); time.Since(moved) < w.limit; {
-		now, err := h.progress(device)
+		now, err := d.host().progress(device)
 		advanced := err == nil && now.Completed != before
 		if w.excused.Swap(false) || advanced {
 			before, moved = now.Completed, time.Now()
@@ -55,7 +55,16 @@ func (w *stallWatch) await(ctx context.Context, h host, device string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("its disk has made no progress for %v, because the pool is full or the cluster is unreachable", w.limit)
+	return fmt.Errorf("its disk has made no progress for %v, because %s", w.limit, d.stallCauses())
+}
+
+// stallCauses lists what can keep the disk's requests waiting.
+func (d Disk) stallCauses() string {
+	const ofCluster = "the pool is full or the cluster is unreachable"
+	if d.writesLocally() {
+		return fmt.Sprintf("the drive of %s hangs, %s", d.Local.Dir, ofCluster)
+	}
+	return ofCluster
 }
 
 // interruptible calls do. If ctx ends first, it calls disconnect, and fails with the context's cause.

@@ -50,6 +50,13 @@ func TestLocalDirectory(t *testing.T) {
 		"resume; [ $? = 125 ] && grep 'cannot save.*wrong checksum' said && unsaved",
 	)
 
+	t.Log("== the disk's process hangs, as it does on a drive that hangs")
+	o.sh(
+		"pause --save --patience 3s && kill -STOP $(named localsnap-disk)",
+		"resume 'dd if=/dev/zero of=/srv/db/file bs=4k count=1 oflag=direct; kill -9 $PPID'; [ $? = 137 ]",
+		"grep 'drive of.*local hangs' said && unsaved",
+	)
+
 	t.Log("== the failed disk of a job with separate steps keeps its directory")
 	o.sh(
 		"begin --try-save --local-dir small && ! dd if=/dev/zero of=/srv/db/large bs=1M count=64 oflag=direct && eventually shows 'no space'",

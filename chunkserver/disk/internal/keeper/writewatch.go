@@ -26,7 +26,7 @@ import (
 // DraftMargin is how much longer than the keeper the driver of a draft waits for a connection.
 const DraftMargin = time.Minute
 
-var errMountGone = errors.New("its original mount is gone")
+var errMountGone = errors.New("its original mount is gone, as after an unmount or an interrupted save")
 
 // A writeWatch is the part of a keeper that watches a draft.
 type writeWatch struct {
@@ -111,11 +111,7 @@ func (w *writeWatch) watch(ctx context.Context, task Task, device *os.File) {
 	w.mu.Lock()
 	w.stalled = err
 	w.mu.Unlock()
-	_ = task.Disconnect() // sync reports the cause
-}
-
-func (task Task) errStalled() error {
-	return fmt.Errorf("its I/O has waited for more than %v, because the pool is full or the cluster is unreachable", task.Patience)
+	_ = task.Disconnect(err) // sync reports the cause
 }
 
 // watchReads returns when a read of its own fails or waits for too long. That reveals an outage, in which the nbd
@@ -136,7 +132,7 @@ func watchReads(ctx context.Context, task Task, device *os.File) error {
 
 		select {
 		case <-time.After(task.Patience):
-			return task.errStalled()
+			return task.Stalled
 		case err := <-read:
 			if err != nil {
 				return fmt.Errorf("its disk has failed: %w", err)
@@ -162,7 +158,7 @@ func watchWrites(ctx context.Context, task Task) error {
 		case now.InFlight == 0 || now.Completed != before.Completed:
 			before, moved = now, time.Now()
 		case time.Since(moved) > task.Patience:
-			return task.errStalled()
+			return task.Stalled
 		}
 	}
 	return ctx.Err()

@@ -65,7 +65,7 @@ func TestFailedDiskIsDisconnected(t *testing.T) {
 	w.watch(t.Context(), Task{
 		Patience:   DraftMargin,
 		Transport:  func() (string, error) { return "", failure },
-		Disconnect: func() error { disconnected = true; return nil },
+		Disconnect: func(error) error { disconnected = true; return nil },
 	}, nil)
 
 	if err := w.sync(); !errors.Is(err, failure) || !disconnected {

@@ -44,6 +44,7 @@ const (
 	nbdSocket     = "nbd.sock"
 	logFile       = "log"
 	causeFile     = "cause"
+	hangFile      = "hang"
 )
 
 // stopTimeout is how long a process may take to stop before it is killed.
@@ -147,7 +148,19 @@ func (p Process) Failure() error {
 	return p.cause() // the process may have ended since the first call
 }
 
+// RecordHang stores why the caller is about to stop a process that no longer completes its I/O. Failure then returns
+// that cause, unless the process has failed before.
+func (p Process) RecordHang(cause error) {
+	if p.Failure() == nil {
+		_ = os.WriteFile(p.file(hangFile), []byte(oneLine(cause.Error())), 0o600) // a failure costs only the message
+	}
+}
+
 func (p Process) cause() error {
+	if hang, _ := os.ReadFile(p.file(hangFile)); len(hang) > 0 {
+		return errors.New(string(hang))
+	}
+
 	content, _ := os.ReadFile(p.file(causeFile)) // missing unless the process has got ready
 	switch text, _, _ := strings.Cut(string(content), "\n"); text {
 	case "":
