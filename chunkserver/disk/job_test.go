@@ -152,6 +152,31 @@ func TestSandboxOnlyDelaysTheSave(t *testing.T) {
 	}
 }
 
+func TestOnlyASandboxDelaysTheSave(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(*fakeHost, context.CancelFunc){
+		"cancellation": func(_ *fakeHost, cancel context.CancelFunc) { cancel() },
+		"another user": func(h *fakeHost, _ context.CancelFunc) { h.busyWith = []string{"postgres"} },
+	} {
+		h := newFakeHost(t, true, false)
+		must(t, h.begin(t.Context()))
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		h.sandboxLasts = 10
+		h.fault = func(step string) error {
+			if step == "find users 2" { // the first search for copies
+				change(h, cancel)
+			}
+			return nil
+		}
+
+		_, err := h.machine.SaveWith(ctx, jobName, SaveOptions{CopyWait: time.Minute})
+		if !errors.Is(err, ErrInUse) || h.sandboxLasts == 0 || !h.state().mount {
+			t.Errorf("%s: the save has ended with %v, %d searches before the sandbox", name, err, h.sandboxLasts)
+		}
+	}
+}
+
 func TestOnlyADraftIsSaved(t *testing.T) {
 	t.Parallel()
 	h := newFakeHost(t, false, false)

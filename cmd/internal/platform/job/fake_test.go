@@ -27,15 +27,16 @@ type faults map[string]error
 
 // A fakeWorld plays the cluster and the disks for one holder. It needs no root, and works in virtual time.
 type fakeWorld struct {
-	empty       bool // Attach formats the disk
-	occupied    bool // another disk has the directory
-	otherDraft  bool // another job has the draft
-	encrypted   bool
-	duringMount func()
-	beforeSave  func(context.Context)
-	images      int                        // the number of saved images
-	owner       string                     // of the images, unless that is the job's user
-	tree        map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
+	empty        bool // Attach formats the disk
+	occupied     bool // another disk has the directory
+	otherDraft   bool // another job has the draft
+	encrypted    bool
+	beforeAttach func()
+	duringMount  func()
+	beforeSave   func(context.Context)
+	images       int                        // the number of saved images
+	owner        string                     // of the images, unless that is the job's user
+	tree         map[string]client.FileInfo // if set, BeginDraft needs the volume's directory in it
 
 	mu           sync.Mutex
 	faults       faults
@@ -214,6 +215,9 @@ func (w *fakeWorld) DiskAt(string) (disk.Disk, error) {
 }
 
 func (w *fakeWorld) Attach(ctx context.Context, wish disk.Wish) (disk.Disk, error) {
+	if w.beforeAttach != nil {
+		w.beforeAttach()
+	}
 	err := w.slowStep(ctx, "Attach")
 	w.wish, w.attached = wish, err == nil
 	return disk.Disk{Formatted: w.empty}, err

@@ -87,6 +87,7 @@ func bindTwice(t *testing.T, firstTags, secondTags string) (first, second string
 
 	mountTable = func() ([]*mountinfo.Info, error) {
 		return []*mountinfo.Info{
+			{Mountpoint: first, Root: "/", Optional: "shared:8"}, // the next mount covers it
 			{Mountpoint: first, Root: "/builds", Optional: firstTags},
 			{Mountpoint: second, Root: "/builds", Optional: secondTags},
 			{Mountpoint: "/", Root: "/", Optional: "shared:9"},
@@ -140,4 +141,15 @@ func TestJobThatBeginsDuringAMountIsNotCovered(t *testing.T) {
 	Unmark(holding.Mount)
 	_, err = new(fakeWorld).play(t, mounting, 0, saveDisk)
 	must(t, err)
+}
+
+func TestNextJobRemovesTheHoldOfAKilledOne(t *testing.T) {
+	killed, err := holdDirectory(t.Context(), t.TempDir())
+	must(t, err)
+	must(t, killed.lock.Close())
+
+	checkHeld(t, t.TempDir(), "")
+	if _, err := os.Stat(killed.lock.Name()); err == nil {
+		t.Error("the hold has stayed")
+	}
 }

@@ -176,7 +176,7 @@ func TestBackgroundJobKeepsItsDisk(t *testing.T) {
 		link := filepath.Join(t.TempDir(), "link")
 		must(t, os.Symlink(filepath.Dir(spec.Mount), link))
 		t.Chdir(link)
-		if saving, _ := Marked(filepath.Base(spec.Mount)); saving != TrySave {
+		if saving, marked := Marked(filepath.Base(spec.Mount)); saving != TrySave || !marked {
 			t.Errorf("the mark is %q", saving)
 		}
 		Unmark(spec.Mount)

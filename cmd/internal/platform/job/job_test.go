@@ -90,7 +90,13 @@ func playHolder() error {
 			<-ctx.Done()
 		}
 	}
+	if os.Getenv("FAILING") == "cancel" { // while the job waits for its disk
+		w.faults["Attach"] = errHangs
+		w.beforeAttach = func() { _ = syscall.Kill(os.Getppid(), syscall.SIGTERM) } // otherwise the test times out
+	}
+
 	err := w.holder(Spec{}).Run(os.Stdin, os.Stdout)
+	fmt.Fprintln(os.Stderr, "purpose:", w.requests["BeginDraft"].Get("Purpose"))
 	steps := strings.Fields(strings.NewReplacer("Disconnect", "", "RenewReservation", "").Replace(w.story()))
 	fmt.Fprintln(os.Stderr, "last step:", steps[len(steps)-1])
 	return err
@@ -238,7 +244,28 @@ func daemonWith(onTerm string) string {
 
 func TestSaveWaitsForADaemon(t *testing.T) {
 	t.Parallel()
-	checkJob(t, Save, daemonWith("sleep 6; echo flushed; exit"), 0, "waiting up to 2m0s for process", `("sh")`, "flushed\nlast step: Save")
+	checkJob(t, Save, daemonWith("sleep 6; echo flushed; exit"), 0, "waiting up to 2m0s for process", `("sh")`, "flushed\npurpose", "last step: Save")
+}
+
+func TestChildrenOfADaemonAreAskedToEnd(t *testing.T) {
+	t.Setenv("GRACE", "20s")
+	const child = `trap 'exit' TERM; echo >ready; while :; do sleep 0.1; done`
+	checkJob(t, Save, `mkfifo ready; (trap : TERM; (`+child+`); true) & read line <ready`, 0, "last step: Save")
+}
+
+func TestJobIsCanceledBeforeItHasADisk(t *testing.T) {
+	for _, saving := range []Saving{Save, TrySave} {
+		status, output := runJob(t, t.TempDir(), saving, "cancel", "echo", "started")
+		if status != 143 || strings.Contains(output, "started") || !strings.Contains(output, "last step: DeleteReservation") {
+			t.Errorf("%s: status %d:\n%s", saving, status, output)
+		}
+	}
+}
+
+func TestDraftNamesItsJob(t *testing.T) {
+	t.Setenv("GITHUB_RUN_ID", "")
+	t.Setenv("CI_JOB_URL", "https://ci.example/7")
+	checkJob(t, Save, "true", 0, "purpose: localsnap run https://ci.example/7\n")
 }
 
 func TestFailedJobDoesNotWaitForADaemon(t *testing.T) {

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"context"
 	"os"
 	"strings"
 	"testing"
@@ -56,6 +57,15 @@ func TestJobWithoutATokenNeedsNoClient(t *testing.T) {
 
 	must(t, h.mount(t.Context(), func(Kind) verdict { return saveDisk }))
 	checkText(t, "the notes", strings.Join(w.notes, "\n"), "gets no disk, and saves nothing: no token")
+}
+
+func TestAbortedJobDoesNotFallBack(t *testing.T) {
+	ctx, abort := context.WithCancelCause(t.Context())
+	w := &fakeWorld{faults: faults{"Attach": errHangs}, beforeAttach: func() { abort(errAborted) }}
+	err := w.holder(newSpec(t, TrySave)).mount(ctx, func(Kind) verdict { return discardDisk })
+
+	checkText(t, "the error", textOf(err), errAborted.Error())
+	w.checkNothingStays(t)
 }
 
 func TestLongJobKeepsItsCache(t *testing.T) {
