@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"unicode"
 
 	"github.com/alecthomas/kong"
 
@@ -52,10 +53,16 @@ func withTokenHint(err error) error {
 	switch {
 	case token == "" && (refused || errors.Is(err, errUnreachable)):
 		return fmt.Errorf("%w; %s is set but empty, as it is when a CI system withholds a secret", err, tokenVariable)
-	case refused && strings.ContainsAny(token, `"'<> `):
+	case refused && strings.ContainsFunc(token, surroundsText):
 		return fmt.Errorf("%w; %s has quotes, brackets or spaces: store only the token itself", err, tokenVariable)
 	}
 	return err
+}
+
+// surroundsText reports whether r is a quote, a bracket, a space or an invisible mark, such as those that an editor or a
+// chat adds to a pasted token.
+func surroundsText(r rune) bool {
+	return strings.ContainsRune("`<>", r) || unicode.In(r, unicode.Quotation_Mark, unicode.Ps, unicode.Pe, unicode.White_Space, unicode.Cf)
 }
 
 // warnOfEmptyTokenFile explains why the cluster will ask for authentication. An empty file is no error, because

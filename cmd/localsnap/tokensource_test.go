@@ -93,7 +93,12 @@ func TestOddTokenVariableIsNamed(t *testing.T) {
 	defer server.Close()
 	defer func(take func() string, isSet bool) { takeTokenVariable, tokenVariableIsSet = take, isSet }(takeTokenVariable, tokenVariableIsSet)
 
-	for token, want := range map[string]string{"": "is set but empty", `"secret"`: "has quotes", "secret\nsecret": "has several lines"} {
+	hints := map[string]string{"": "is set but empty", "secret\nsecret": "has several lines"}
+	for _, token := range []string{`"secret"`, "'secret'", "<secret>", "“secret”", "`secret`", "{secret}", "secret\tsecret", "\ufeffsecret"} {
+		hints[token] = "has quotes"
+	}
+
+	for token, want := range hints {
 		takeTokenVariable, tokenVariableIsSet = func() string { return token }, true
 		got := outputOf(t, "volume", "list", "--servers", server.URL)
 		if showsToken := token != "" && strings.Contains(got, "secret"); showsToken || !strings.Contains(got, "LOCALSNAP_TOKEN "+want) {
