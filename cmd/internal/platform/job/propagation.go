@@ -33,7 +33,9 @@ func sitesOf(dir string) (sendsTo site, receivesFrom []string) {
 	var below string
 	for _, m := range table {
 		rest, err := filepath.Rel(m.Mountpoint, dir)
-		if contains := err == nil && filepath.IsLocal(rest); contains && (parent == nil || len(m.Mountpoint) >= len(parent.Mountpoint)) {
+		contains := err == nil && filepath.IsLocal(rest)
+		isCloser := parent == nil || len(m.Mountpoint) >= len(parent.Mountpoint)
+		if contains && isCloser {
 			parent, below = m, rest
 		}
 	}
