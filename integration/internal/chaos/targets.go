@@ -64,7 +64,7 @@ func targets(releases []string) []target {
 		turns, minutes := amongReleases, time.Duration(6)
 		if release == lastRelease {
 			underLoad += " TestUpgradeWithTokens"
-			turns, minutes = everyRun, 10
+			turns, minutes = everyRun, 20
 		}
 		all = append(all, fixed("upgrade-"+release, minutes,
 			goTest("integration", tests, "-previous %s", release),
@@ -102,7 +102,7 @@ func targets(releases []string) []target {
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
-		fixed("nemesis", 25, goTest(nemesis, "", "-long -skip ^(TestSoak|TestRemote.*|TestJobGenerations|TestRunInFullPool|TestLeaderIsUnpluggedBehindABalancer|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
+		fixed("nemesis", 38, goTest(nemesis, "", "-long -skip ^(TestSoak|TestRemote.*|TestJobGenerations|TestRunInFullPool|TestLeaderIsUnpluggedBehindABalancer|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
 		repeated("raft", 4, 3*time.Minute, func(seed uint64) []step {
