@@ -42,7 +42,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 		a.delegates = true
 		_ = c.connect(ctx, a, k, nil) // without a cluster, root uses the disk's record
 		flags := append(c.endFlag(), fmt.Sprint("--json=", a.JSON))
-		if namesTimeout(k) {
+		if namesFlag(k, "timeout") {
 			flags = append(flags, timeoutFlag(a))
 		}
 		return a.jobError(c.subcommand(a, "detach", append(flags, "--", c.Volume)...).RunAsRoot(ctx, a.out, a.err))
@@ -102,11 +102,6 @@ func (c *detachCmd) selectJobOfVolume(a *access) error {
 	return nil
 }
 
-// namesTimeout reports whether the command line has --timeout.
-func namesTimeout(k *kong.Context) bool {
-	return slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "timeout" })
-}
-
 func (c *detachCmd) endFlag() []string {
 	switch {
 	case c.Force:
@@ -125,7 +120,7 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	if c.Save && d.Transient {
 		return fmt.Errorf("the disk at %s belongs to a job that saves only if its command succeeds, so nothing was done: --save ends a job of localsnap run --background", d.Mount)
 	}
-	if c.saving == job.TrySave && !namesTimeout(k) {
+	if c.saving == job.TrySave && !namesFlag(k, "timeout") {
 		a.Timeout = cmp.Or(job.PlanOf(d, c.saving).Timeout, a.Timeout)
 	}
 

@@ -73,11 +73,15 @@ func (a *access) warnOfEmptyTokenFile() {
 	}
 }
 
+// namesFlag reports whether the command line has a flag. A default or a variable does not count.
+func namesFlag(k *kong.Context, name string) bool {
+	return slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == name })
+}
+
 // useTokenVariable selects the token in LOCALSNAP_TOKEN, unless the command line has --token-file.
 func (c *credentials) useTokenVariable(k *kong.Context) error {
 	value := takeTokenVariable()
-	isTokenFile := func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "token-file" }
-	if value == "" || slices.ContainsFunc(k.Path, isTokenFile) {
+	if value == "" || namesFlag(k, "token-file") {
 		return nil
 	}
 	if c.TokenFile != "" {
