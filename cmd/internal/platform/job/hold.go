@@ -103,17 +103,22 @@ func holdDirectory(ctx context.Context, dir string) (hold, error) {
 
 // hasJobWithoutDisk reports whether a background job without a disk has the hold, and has not expired.
 func (h hold) hasJobWithoutDisk() bool {
-	terms, apply := readTerms(h.lock.Name())
-	return apply && sinceBoot() < terms.HeldUntil
+	_, found := jobWithoutDisk(h.lock.Name())
+	return found
+}
+
+// jobWithoutDisk returns the plan of such a job for the hold at path. It needs no lock.
+func jobWithoutDisk(path string) (plan SavePlan, found bool) {
+	terms, apply := readTerms(path)
+	return terms.Save, apply && sinceBoot() < terms.HeldUntil
 }
 
 // WithoutDisk returns the directories of a volume's background jobs that have no disk, and have not expired.
 func WithoutDisk(volume string) (dirs []string) {
 	for _, path := range allHolds() {
-		terms, apply := readTerms(path)
-		isCurrent := apply && sinceBoot() < terms.HeldUntil
-		if isCurrent && terms.Save.Volume == volume && holdOf(terms.Save.Mount) == path {
-			dirs = append(dirs, terms.Save.Mount)
+		plan, found := jobWithoutDisk(path)
+		if found && plan.Volume == volume && holdOf(plan.Mount) == path {
+			dirs = append(dirs, plan.Mount)
 		}
 	}
 	return dirs

@@ -125,7 +125,7 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 	if err := h.Disks.Mount(ctx, c.name, spec.Mount, "nosuid", "nodev"); err != nil {
 		return err
 	}
-	if err := covered.checkReachesNoJob(ctx, spec.Mount); err != nil { // or during the mount
+	if err := covered.checkReachesNoJob(ctx, spec.Mount); err != nil { // another job may have begun during the mount
 		return err
 	}
 
