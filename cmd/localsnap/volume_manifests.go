@@ -30,7 +30,7 @@ Use kubectl create, because kubectl apply also changes the policy of PersistentV
 }
 
 func (c *volumeManifests) Run(ctx context.Context, k *kong.Context, a *access) error {
-	if !slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "user" && !p.Resolved }) {
+	if !namesFlag(k, "user") {
 		a.User = driverUser
 	}
 	selection := claims.Selection{Owner: a.User, Namespaces: c.Namespace}
