@@ -107,7 +107,8 @@ func (h hold) hasJobWithoutDisk() bool {
 	return found
 }
 
-// jobWithoutDisk returns the plan of such a job for the hold at path. It needs no lock.
+// jobWithoutDisk returns the save plan of the background job that has the hold at path, if that job has no disk
+// and has not expired. The caller need not lock the hold.
 func jobWithoutDisk(path string) (plan SavePlan, found bool) {
 	terms, apply := readTerms(path)
 	return terms.Save, apply && sinceBoot() < terms.HeldUntil

@@ -118,7 +118,7 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 			return err
 		}
 	}
-	if err := checkNoJobBelow(ctx, spec.Mount); err != nil { // one may have begun during the wait for the draft
+	if err := checkNoJobBelow(ctx, spec.Mount); err != nil { // another job may have begun during the wait for the draft
 		return err
 	}
 	covered, _ := sitesOf(spec.Mount)
