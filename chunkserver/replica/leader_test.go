@@ -29,6 +29,18 @@ func (s *sim) lead() {
 	}
 }
 
+// configureFormerMembers sends the configuration to each running chunkserver that it omits. The real leader
+// does that once the new primary has confirmed the configuration. Until then, a removed primary keeps its
+// pending requests, because it can neither commit them nor know that it must reject them.
+func (s *sim) configureFormerMembers() {
+	for _, cs := range s.chunkservers {
+		isMember := s.config.Member(cs.id) != nil
+		if s.alive(cs) && !isMember {
+			s.step(cs, Configure{s.config})
+		}
+	}
+}
+
 // A report is what a leader has heard of a primary, which may be long ago.
 type report struct {
 	epoch chunk.Epoch

@@ -46,6 +46,8 @@ var protocolMutants = []mutants.Mutant{
 		Old: "c.commitTo(m.Entry.Commit)", New: "c.commitTo(m.Entry.LSN)"},
 	{Name: "give a client up without an answer", File: "primary.go",
 		Old: "c.refuse(s.ticket, chunk.ErrStaleEpoch)\n\t\t\ts.awaited = false", New: "s.awaited = false"},
+	{Name: "leave the copyset without rejecting pending writes", File: "core.go", By: "TestRemovedPrimaryRejectsPendingWrites",
+		Old: "c.promise(config.Epoch)\n", New: "if config.Member(c.self) == nil {\n\t\tc.primary = nil\n\t}\n\tc.promise(config.Epoch)\n"},
 	{Name: "answer a client twice", File: "primary.go",
 		Old: "c.refuse(s.ticket, chunk.ErrStaleEpoch)\n\t\t\ts.awaited = false", New: "c.refuse(s.ticket, chunk.ErrStaleEpoch)"},
 	{Name: "do not probe over a new connection", File: "core.go",

@@ -46,6 +46,17 @@ func TestSim(t *testing.T) {
 	}
 }
 
+// TestRemovedPrimaryRejectsPendingWrites plays a rare schedule. Its last configuration removes the primary, which
+// still accepts writes. The clients repeat them at the new primary before the old one learns of its removal.
+func TestRemovedPrimaryRejectsPendingWrites(t *testing.T) {
+	const seed = 845419602121
+
+	var story strings.Builder
+	if _, err := simulate(seed, &story); err != nil {
+		t.Fatalf("%s%v", &story, err)
+	}
+}
+
 // results are what n schedules have come to, or the first that failed.
 type results struct {
 	tally
@@ -250,6 +261,7 @@ func (s *sim) calm() {
 		}
 		s.work()
 		if s.settled() {
+			s.configureFormerMembers()
 			s.checkEnd()
 			return
 		}
