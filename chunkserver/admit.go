@@ -96,7 +96,7 @@ func (s *Server) price(op *chunk.Op, drives []watchedDrive) (growth uint64, loan
 	volume, seq, now := op.Ref.Volume, op.Token.Seq, time.Now()
 	cost, err := s.store.WriteCost(op, s.lender.Views(volume, seq))
 	if err == nil && cost.Covers {
-		err = s.lender.AwaitViews(now, volume, seq)
+		err = s.lender.AwaitViews(now, volume, op.Token)
 	}
 	growth = cost.Growth + cost.Index
 	if err != nil || cost.Replaced == 0 {

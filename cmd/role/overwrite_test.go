@@ -69,6 +69,31 @@ func TestOverwritesAmongFailuresInFullPool(t *testing.T) {
 	})
 }
 
+// The leader reports no views for a volume without a writer. A primary that has asked during that time must ask again
+// for the next attachment, although that continues with the same sequence number.
+func TestOverwritesAfterReattachInFullPool(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		v, _ := startSmall(t, 48, 48, 48)
+		v.places = []uint64{0, mib, ownedBytes - chunk.PartSize}
+		v.create("/db", 1)
+		v.overwriteOwned("/db", func(int) {})
+		end := v.grow("/db", ownedBytes)
+		v.detach("/db")
+		v.grow("/db", end) // uses up the extra portion of a new attachment
+
+		v.newLayer("/db")
+		v.write("/db", 0)
+		v.detach("/db")
+		time.Sleep(3 * time.Second) // the primary asks the leader to purge the block that the write has replaced
+
+		// The first refusal now fails a write, as it does once other writes of the volume have waited for the timeout.
+		v.attach("/db").writer.SetSpaceTimeout(0)
+		v.overwriteOwned("/db", func(int) {})
+		v.compare()
+	})
+}
+
 // The leader purges nothing in the target of a move, whose head does not show the twins of earlier snapshots. After the
 // move, the volume overwrites its blocks in a full pool.
 func TestOverwritesAndMoves(t *testing.T) {

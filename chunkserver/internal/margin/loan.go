@@ -57,7 +57,7 @@ type Lender struct {
 
 // A borrower is a volume that writes over blocks of its older layers.
 type borrower struct {
-	seq      chunk.Seq     // of its last write
+	token    chunk.Token   // the largest token of the writes that have needed views
 	views    []*chunk.View // from the leader's last reply
 	viewsSeq chunk.Seq     // the sequence number for which views is complete
 
@@ -108,12 +108,12 @@ func (l *Lender) Views(volume chunk.VolumeID, seq chunk.Seq) []*chunk.View {
 
 // AwaitViews must be called for a write that covers blocks of older layers and gets no loan for them. It returns
 // [chunk.ErrNotReady] if the write should wait, because newer views may permit the loan.
-func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, seq chunk.Seq) error {
+func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.Token) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.borrower(now, volume)
-	if seq != b.seq {
-		b.seq = seq
+	if b.isNewer(token) {
+		b.token = token
 		b.changes++
 	}
 	if b.answered == b.changes {
@@ -128,6 +128,10 @@ func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, seq chunk.Seq)
 	l.hurry(b)
 	return errAwaitsViews
 }
+
+// isNewer reports whether a token shows that the volume has changed since its earlier writes. A new attachment counts even
+// if it keeps the sequence number, because the leader reports no views while a volume has no writer.
+func (b *borrower) isNewer(token chunk.Token) bool { return token.Compare(b.token) > 0 }
 
 // Outdate records that a volume may have lost a snapshot.
 func (l *Lender) Outdate(volume chunk.VolumeID) {

@@ -22,11 +22,16 @@ func onlyRequest(t *testing.T, l *Lender, now time.Time) Request {
 	return requests[0]
 }
 
+// awaitViews makes the calls of a primary for a write to volume 1 that gets no loan.
+func awaitViews(l *Lender, now time.Time, token chunk.Token) error {
+	return l.AwaitViews(now, 1, token)
+}
+
 func TestWritesWaitForCurrentViews(t *testing.T) {
 	l, now := NewLender(), time.Unix(1e9, 0)
 	expect := func(when string, seq chunk.Seq, want error) {
 		t.Helper()
-		if err := l.AwaitViews(now, 1, seq); !errors.Is(err, want) {
+		if err := awaitViews(l, now, chunk.Token{Attachment: 1, Seq: seq}); !errors.Is(err, want) {
 			t.Fatalf("%s: %v, want %v", when, err, want)
 		}
 	}
@@ -51,6 +56,24 @@ func TestWritesWaitForCurrentViews(t *testing.T) {
 	l.Due(now.Add(idleTimeout))
 	if !l.Idle() {
 		t.Error("an idle volume is not forgotten")
+	}
+}
+
+func TestOnlyNewerTokensOutdateViews(t *testing.T) {
+	l, now := NewLender(), time.Unix(1e9, 0)
+	tokens := []chunk.Token{{Attachment: 1, Seq: 2}, {Attachment: 2, Seq: 2}, {Attachment: 2, Seq: 3}}
+	for _, token := range tokens {
+		if err := awaitViews(l, now, token); !errors.Is(err, chunk.ErrNotReady) {
+			t.Fatalf("the first write with token %v does not wait: %v", token, err)
+		}
+		l.Answered(now, onlyRequest(t, l, now), 0, nil, nil)
+	}
+
+	// The retries of a replaced writer must not keep its successor waiting.
+	for _, token := range tokens {
+		if err := awaitViews(l, now, token); err != nil {
+			t.Errorf("a later write with token %v waits: %v", token, err)
+		}
 	}
 }
 
