@@ -93,10 +93,11 @@ func (c *copyset) admitWrite(epoch chunk.Epoch, op *chunk.Op) (loan margin.Loan,
 // price returns the bytes of a write that count against its volume's portion, and a loan for the blocks that replace
 // those of older layers.
 func (s *Server) price(op *chunk.Op, drives []watchedDrive) (growth uint64, loan margin.Loan, err error) {
-	volume, seq, now := op.Ref.Volume, op.Token.Seq, time.Now()
-	cost, err := s.store.WriteCost(op, s.lender.Views(volume, seq))
+	volume, now := op.Ref.Volume, time.Now()
+	views := s.lender.Views(volume, op.Token)
+	cost, err := s.store.WriteCost(op, views.All)
 	if err == nil && cost.Covers {
-		err = s.lender.AwaitViews(now, volume, op.Token)
+		err = s.lender.AwaitViews(now, volume, op.Token, views)
 	}
 	growth = cost.Growth + cost.Index
 	if err != nil || cost.Replaced == 0 {

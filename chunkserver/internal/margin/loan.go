@@ -95,20 +95,35 @@ func NewLender() *Lender {
 	return &Lender{urgent: make(chan struct{}, 1), borrowers: make(map[chunk.VolumeID]*borrower)}
 }
 
-// Views returns the views of a volume whose writer is at seq, with the head first. It returns nil if they are unknown,
-// or if a purge would free nothing that the writer overwrites.
-func (l *Lender) Views(volume chunk.VolumeID, seq chunk.Seq) []*chunk.View {
+// Views is what a Lender knew about a volume's views at one moment.
+type Views struct {
+	// All has the head first. It is nil if the views are unknown, or if a purge would free nothing that the writer overwrites.
+	All []*chunk.View
+
+	// current means that the leader had replied since the last known change of the volume.
+	current bool
+}
+
+// Views returns the views of a volume for a write with the given token.
+func (l *Lender) Views(volume chunk.VolumeID, token chunk.Token) Views {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if b := l.borrowers[volume]; b != nil && b.viewsSeq == seq {
-		return b.views
+	b := l.borrowers[volume]
+	if b == nil {
+		return Views{}
 	}
-	return nil
+
+	views := Views{current: b.answered == b.changes && !b.isNewer(token)}
+	if b.viewsSeq == token.Seq {
+		views.All = b.views
+	}
+	return views
 }
 
 // AwaitViews must be called for a write that covers blocks of older layers and gets no loan for them. It returns
-// [chunk.ErrNotReady] if the write should wait, because newer views may permit the loan.
-func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.Token) error {
+// [chunk.ErrNotReady] if the write should wait, because newer views may permit the loan. The caller passes the views
+// with which it has computed the write's cost, because the leader's reply may have arrived since.
+func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.Token, used Views) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.borrower(now, volume)
@@ -116,9 +131,10 @@ func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.To
 		b.token = token
 		b.changes++
 	}
-	if b.answered == b.changes {
+	if used.current {
 		return nil
 	}
+
 	if b.waiting.IsZero() {
 		b.waiting = now
 	}

@@ -24,7 +24,7 @@ func onlyRequest(t *testing.T, l *Lender, now time.Time) Request {
 
 // awaitViews makes the calls of a primary for a write to volume 1 that gets no loan.
 func awaitViews(l *Lender, now time.Time, token chunk.Token) error {
-	return l.AwaitViews(now, 1, token)
+	return l.AwaitViews(now, 1, token, l.Views(1, token))
 }
 
 func TestWritesWaitForCurrentViews(t *testing.T) {
@@ -42,7 +42,7 @@ func TestWritesWaitForCurrentViews(t *testing.T) {
 	expect("after a reply that predates a purge", 2, chunk.ErrNotReady)
 	l.Answered(now, onlyRequest(t, l, now), 2, someViews, nil)
 	expect("after a current reply", 2, nil)
-	if l.Views(1, 2) == nil || l.Views(1, 3) != nil {
+	if l.Views(1, chunk.Token{Attachment: 1, Seq: 2}).All == nil || l.Views(1, chunk.Token{Attachment: 1, Seq: 3}).All != nil {
 		t.Error("the views must be valid for their own sequence number, and for no other")
 	}
 
@@ -74,6 +74,25 @@ func TestOnlyNewerTokensOutdateViews(t *testing.T) {
 		if err := awaitViews(l, now, token); err != nil {
 			t.Errorf("a later write with token %v waits: %v", token, err)
 		}
+	}
+}
+
+// The leader's reply can arrive while the primary computes the cost of a write without views. That cost is too high.
+func TestWriteIsRepeatedIfViewsArriveMeanwhile(t *testing.T) {
+	l, now := NewLender(), time.Unix(1e9, 0)
+	token := chunk.Token{Attachment: 1, Seq: 2}
+	if err := awaitViews(l, now, token); !errors.Is(err, chunk.ErrNotReady) {
+		t.Fatalf("the first write does not wait: %v", err)
+	}
+
+	used := l.Views(1, token)
+	l.Answered(now, onlyRequest(t, l, now), token.Seq, someViews, nil)
+	if err := l.AwaitViews(now, 1, token, used); !errors.Is(err, chunk.ErrNotReady) {
+		t.Errorf("the write that has missed the reply counts as growth: %v", err)
+	}
+
+	if err := awaitViews(l, now, token); err != nil {
+		t.Errorf("its retry waits: %v", err)
 	}
 }
 
