@@ -71,6 +71,7 @@ type borrower struct {
 	used     time.Time // of the last write
 	asked    time.Time // when the last request began
 	asking   bool
+	failed   bool // the last request has failed, so views may be missing or outdated
 	isUrgent bool // a write waits for the next request, or soon will
 }
 
@@ -260,7 +261,8 @@ func (l *Lender) Due(now time.Time) (requests []Request) {
 // due reports whether b needs a request.
 func (b *borrower) due(now time.Time) bool {
 	active := b.owed.bytes > 0 || b.used.After(b.asked)
-	return b.isUrgent || active && now.Sub(b.asked) >= askPeriod
+	needed := active || b.failed
+	return b.isUrgent || needed && now.Sub(b.asked) >= askPeriod
 }
 
 // Answered records the result of a request. If that is no error, views is complete for seq.
@@ -269,6 +271,7 @@ func (l *Lender) Answered(now time.Time, req Request, seq chunk.Seq, views []*ch
 	defer l.mu.Unlock()
 	b := l.borrowers[req.Volume]
 	b.asking, b.answered, b.waiting = false, req.changes, time.Time{}
+	b.failed = err != nil
 	l.asking--
 	l.signal()
 	if err != nil {

@@ -96,6 +96,26 @@ func TestWriteIsRepeatedIfViewsArriveMeanwhile(t *testing.T) {
 	}
 }
 
+// After a failed request, overwrites count as growth. That must end when a leader is back, even if no write has come since.
+func TestFailedRequestIsRepeated(t *testing.T) {
+	l, now := NewLender(), time.Unix(1e9, 0)
+	token := chunk.Token{Attachment: 1, Seq: 2}
+	if err := awaitViews(l, now, token); !errors.Is(err, chunk.ErrNotReady) {
+		t.Fatalf("the first write does not wait: %v", err)
+	}
+
+	l.Answered(now, onlyRequest(t, l, now), 0, nil, wire.ErrUnavailable)
+	if requests := l.Due(now); len(requests) > 0 {
+		t.Fatalf("the request is repeated without a pause: %+v", requests)
+	}
+
+	now = now.Add(askPeriod)
+	l.Answered(now, onlyRequest(t, l, now), token.Seq, someViews, nil)
+	if requests := l.Due(now.Add(askPeriod)); len(requests) > 0 {
+		t.Errorf("the request is repeated after its success: %+v", requests)
+	}
+}
+
 // The chunkserver does not poll an idle Lender. Without a signal, it would never repay the first loan.
 func TestFirstLoanEndsIdleness(t *testing.T) {
 	l := NewLender()
