@@ -68,50 +68,76 @@ func (c *copyset) admit(epoch chunk.Epoch, op *chunk.Op) (margin.Loan, error) {
 	return margin.Loan{}, nil
 }
 
-func (c *copyset) admitWrite(epoch chunk.Epoch, op *chunk.Op) (loan margin.Loan, err error) {
+func (c *copyset) admitWrite(epoch chunk.Epoch, op *chunk.Op) (_ margin.Loan, err error) {
 	drives := c.watchedDrives(make([]watchedDrive, 0, 4))
 	if len(drives) == 0 {
-		return loan, nil
+		return margin.Loan{}, nil
 	}
 	if err := c.check(epoch); err != nil { // or a misdirected write would use up the volume's portion
-		return loan, err
-	}
-	w := margin.Write{Volume: op.Ref.Volume, Attachment: op.Token.Attachment, Bytes: uint64(op.Len), Growth: uint64(op.Len)}
-	if !roomy(drives, w.Bytes) {
-		if w.Growth, loan, err = c.server.price(op, drives); err != nil {
-			return loan, err
-		}
-		w.Bytes = max(w.Bytes, w.Growth)
-	}
-	if err := charge(drives, w); err != nil {
-		c.server.endLoan(loan, err)
 		return margin.Loan{}, err
 	}
-	return loan, nil
+
+	bytes := uint64(op.Len)
+	p := writePrice{growth: bytes}
+	if !roomy(drives, bytes) {
+		if p, err = c.server.price(op, drives); err != nil {
+			return margin.Loan{}, err
+		}
+	}
+
+	w := margin.Write{Volume: op.Ref.Volume, Attachment: op.Token.Attachment, Bytes: max(bytes, p.growth), Growth: p.growth}
+	err = charge(drives, w)
+	if p.overdue && errors.Is(err, chunk.ErrNoSpace) {
+		err = margin.ErrOverdue
+	}
+	if err != nil {
+		c.server.endLoan(p.loan, err)
+		return margin.Loan{}, err
+	}
+	return p.loan, nil
 }
 
-// price returns the bytes of a write that count against its volume's portion, and a loan for the blocks that replace
-// those of older layers.
-func (s *Server) price(op *chunk.Op, drives []watchedDrive) (growth uint64, loan margin.Loan, err error) {
+// A writePrice is the space that a write needs on drives that are in their margins.
+type writePrice struct {
+	growth  uint64      // the bytes that count against the volume's portion
+	loan    margin.Loan // the space for the blocks that replace those of older layers
+	overdue bool        // growth may shrink once the leader replies; see margin.ErrOverdue
+}
+
+// price returns the price of a write, and takes the loan that is part of it.
+func (s *Server) price(op *chunk.Op, drives []watchedDrive) (writePrice, error) {
 	volume, now := op.Ref.Volume, time.Now()
 	views := s.lender.Views(volume, op.Token)
 	cost, err := s.store.WriteCost(op, views.All)
 	if err == nil && cost.Covers {
 		err = s.lender.AwaitViews(now, volume, op.Token, views)
 	}
-	growth = cost.Growth + cost.Index
-	if err != nil || cost.Replaced == 0 {
-		return growth, margin.Loan{}, err
+	p := writePrice{growth: cost.Growth + cost.Index, overdue: errors.Is(err, margin.ErrOverdue)}
+	if err != nil && !p.overdue {
+		return writePrice{}, err
 	}
+	if cost.Replaced == 0 {
+		return p, nil
+	}
+
 	limit := drives[0].LoanLimit()
 	for _, d := range drives[1:] {
 		limit = min(limit, d.LoanLimit())
 	}
-	loan = margin.Loan{Ref: op.Ref, Bytes: cost.Replaced}
-	if granted, err := s.lender.Lend(now, loan, limit); !granted {
-		return growth + cost.Replaced, margin.Loan{}, err
+	loan := margin.Loan{Ref: op.Ref, Bytes: cost.Replaced}
+	granted, err := s.lender.Lend(now, loan, limit)
+	switch {
+	case granted:
+		p.loan = loan
+		return p, nil
+	case errors.Is(err, margin.ErrOverdue):
+		p.overdue = true
+	case err != nil:
+		return writePrice{}, err
 	}
-	return growth, loan, nil
+
+	p.growth += cost.Replaced
+	return p, nil
 }
 
 // admitTrim admits the index entries that a trim adds. A trim that may hide or free data is never refused. Any other

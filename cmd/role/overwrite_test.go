@@ -94,6 +94,43 @@ func TestOverwritesAfterReattachInFullPool(t *testing.T) {
 	})
 }
 
+// An overwrite that needs a purge waits through an outage that blocks the purge, if its volume has no portion left.
+func TestOverwritesWaitForABlockedPurge(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		const outage = 25 * time.Second
+		v, _ := startSmall(t, 48, 48, 48)
+		v.places = []uint64{0, ownedBytes - chunk.PartSize}
+		v.create("/db", 1)
+		v.overwriteOwned("/db", func(int) {})
+		v.grow("/db", ownedBytes)
+		v.newLayer("/db")
+		v.write("/db", 0) // the primary learns the volume's views
+
+		for i := range v.servers {
+			v.stop(&v.servers[i])
+		}
+		m := v.attach("/db")
+		v.stamp++
+		written := make(chan error, 1)
+		go func() { written <- m.writer.WriteAt(v.ctx, stamped(v.stamp, ownedBytes/chunk.BlockSize), 0) }()
+		select {
+		case err := <-written:
+			t.Fatalf("the overwrite has not waited for the purge: %v", err)
+		case <-time.After(outage):
+		}
+
+		for i := range v.servers {
+			v.startServer(i)
+		}
+		v.must(<-written, "the overwrite after the outage")
+		for _, off := range v.places {
+			m.head[off] = v.stamp
+		}
+		v.compare()
+	})
+}
+
 // The leader purges nothing in the target of a move, whose head does not show the twins of earlier snapshots. After the
 // move, the volume overwrites its blocks in a full pool.
 func TestOverwritesAndMoves(t *testing.T) {

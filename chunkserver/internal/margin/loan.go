@@ -26,9 +26,11 @@ const (
 	maxAsking = 16
 
 	// viewsTimeout is how long writes wait for the views, and purgeTimeout how long for a purge. After that they
-	// count as growth, so that a leader that is down cannot block them forever.
+	// count as growth, so that a leader that is down does not block a volume that has some of its portion left.
 	viewsTimeout = 2 * time.Second
 	purgeTimeout = 10 * time.Second
+	// overdueTimeout is how long writes wait for either if the drives refuse that growth.
+	overdueTimeout = time.Minute
 
 	// idleTimeout is how long a volume without a loan is remembered after its last overwrite.
 	idleTimeout = 10 * time.Second
@@ -38,6 +40,18 @@ var (
 	errAwaitsViews = fmt.Errorf("%w: the leader has not yet reported the volume's snapshots", chunk.ErrNotReady)
 	errAwaitsPurge = fmt.Errorf("%w: the blocks that earlier writes have replaced are not yet purged", chunk.ErrNotReady)
 )
+
+// ErrOverdue means that the leader is late with the views or the purge that a write needs for a loan. The caller should
+// count the write as growth. If a drive refuses that, the write should keep waiting, because it may need no new space.
+var ErrOverdue = fmt.Errorf("%w: the leader is late in freeing the blocks that the volume's writes replace", chunk.ErrNotReady)
+
+// overdue returns ErrOverdue, or nil if writes have waited so long that a drive's refusal is final.
+func overdue(waited time.Duration) error {
+	if waited >= overdueTimeout {
+		return nil
+	}
+	return ErrOverdue
+}
 
 // A Loan is the space for the blocks of one write that replace blocks of older layers.
 type Loan struct {
@@ -123,7 +137,8 @@ func (l *Lender) Views(volume chunk.VolumeID, token chunk.Token) Views {
 
 // AwaitViews must be called for a write that covers blocks of older layers and gets no loan for them. It returns
 // [chunk.ErrNotReady] if the write should wait, because newer views may permit the loan. The caller passes the views
-// with which it has computed the write's cost, because the leader's reply may have arrived since.
+// with which it has computed the write's cost, because the leader's reply may have arrived since. After a long
+// wait, the error is [ErrOverdue].
 func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.Token, used Views) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,8 +154,8 @@ func (l *Lender) AwaitViews(now time.Time, volume chunk.VolumeID, token chunk.To
 	if b.waiting.IsZero() {
 		b.waiting = now
 	}
-	if now.Sub(b.waiting) >= viewsTimeout {
-		return nil
+	if waited := now.Sub(b.waiting); waited >= viewsTimeout {
+		return overdue(waited)
 	}
 	l.hurry(b)
 	return errAwaitsViews
@@ -161,6 +176,7 @@ func (l *Lender) Outdate(volume chunk.VolumeID) {
 
 // Lend reports whether it has granted a loan, which the caller must then pass to Repay or Cancel. limit is the
 // smallest [Member.LoanLimit] of the drives. Lend returns [chunk.ErrNotReady] if the write should wait for a purge.
+// After a long wait, the error is [ErrOverdue].
 func (l *Lender) Lend(now time.Time, loan Loan, limit uint64) (granted bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -168,8 +184,8 @@ func (l *Lender) Lend(now time.Time, loan Loan, limit uint64) (granted bool, err
 	if b.lent == 0 { // one write at a time can always proceed
 		b.repaid = now
 	} else if b.lent+loan.Bytes > limit {
-		if now.Sub(b.repaid) >= purgeTimeout {
-			return false, nil
+		if waited := now.Sub(b.repaid); waited >= purgeTimeout {
+			return false, overdue(waited)
 		}
 		l.hurry(b)
 		return false, errAwaitsPurge

@@ -35,21 +35,23 @@ func TestWritesWaitForCurrentViews(t *testing.T) {
 			t.Fatalf("%s: %v, want %v", when, err, want)
 		}
 	}
-	expect("at first", 2, chunk.ErrNotReady)
+	expect("at first", 2, errAwaitsViews)
 	req := onlyRequest(t, l, now)
 	l.Outdate(1)
 	l.Answered(now, req, 2, someViews, nil)
-	expect("after a reply that predates a purge", 2, chunk.ErrNotReady)
+	expect("after a reply that predates a purge", 2, errAwaitsViews)
 	l.Answered(now, onlyRequest(t, l, now), 2, someViews, nil)
 	expect("after a current reply", 2, nil)
 	if l.Views(1, chunk.Token{Attachment: 1, Seq: 2}).All == nil || l.Views(1, chunk.Token{Attachment: 1, Seq: 3}).All != nil {
 		t.Error("the views must be valid for their own sequence number, and for no other")
 	}
 
-	expect("after a snapshot", 3, chunk.ErrNotReady)
+	expect("after a snapshot", 3, errAwaitsViews)
 	req = onlyRequest(t, l, now)
 	now = now.Add(viewsTimeout)
-	expect("while the leader does not reply", 3, nil)
+	expect("while the leader does not reply", 3, ErrOverdue)
+	now = now.Add(overdueTimeout - viewsTimeout)
+	expect("if it never replies", 3, nil)
 	l.Answered(now, req, 0, nil, chunk.ErrInvalid)
 	expect("after an older leader's rejection", 3, nil)
 
@@ -146,7 +148,7 @@ func TestPurgeRepaysLoans(t *testing.T) {
 	expect("the second", 8, true, nil)
 	l.Cancel(loan(8))
 	expect("in place of a write that has failed", 9, true, nil)
-	expect("beyond the limit", 5, false, chunk.ErrNotReady)
+	expect("beyond the limit", 5, false, errAwaitsPurge)
 
 	l.Repay(loan(7))
 	req := onlyRequest(t, l, now)
@@ -154,9 +156,11 @@ func TestPurgeRepaysLoans(t *testing.T) {
 		t.Errorf("the purge has the chunks %v, want only that of the committed write", req.Chunks)
 	}
 	l.Answered(now, req, 0, nil, wire.ErrUnavailable)
-	expect("after a purge that has failed", 5, false, chunk.ErrNotReady)
+	expect("after a purge that has failed", 5, false, errAwaitsPurge)
 	now = now.Add(purgeTimeout)
-	expect("after the timeout", 5, false, nil)
+	expect("after the timeout", 5, false, ErrOverdue)
+	now = now.Add(overdueTimeout - purgeTimeout)
+	expect("if no purge ever succeeds", 5, false, nil)
 
 	l.Repay(loan(9))
 	if req = onlyRequest(t, l, now); !slices.Equal(req.Chunks, []uint32{7, 9}) {
