@@ -35,10 +35,18 @@ func TestKeyedCommandsOfFormat12KeepTheirResults(t *testing.T) {
 // It uses gob, because a JSON string cannot hold the type bytes from 128 on.
 func TestKeyedCommandsOfFormat13KeepTheirResults(t *testing.T) {
 	t.Parallel()
-	var logs [][]keyedStep
-	fixture := bytes.NewReader(gunzip(t, "testdata/206d75c5/keyed.gob.gz"))
-	must(gob.NewDecoder(fixture).Decode(&logs))
-	replayKeyedLogs(t, logs, 13)
+	replayKeyedLogs(t, readKeyedLogs(t, "testdata/206d75c5/keyed.gob.gz"), 13)
+}
+
+// The same holds for format 14 and version 0.11.0, which wrote this fixture.
+func TestKeyedCommandsOfFormat14KeepTheirResults(t *testing.T) {
+	t.Parallel()
+	replayKeyedLogs(t, readKeyedLogs(t, "testdata/99f9306c/keyed.gob.gz"), 14)
+}
+
+func readKeyedLogs(t *testing.T, path string) (logs [][]keyedStep) {
+	must(gob.NewDecoder(bytes.NewReader(gunzip(t, path))).Decode(&logs))
+	return logs
 }
 
 // replayKeyedLogs replays each log on a new state. Together, the logs must contain each command of their format.

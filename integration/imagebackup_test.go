@@ -138,18 +138,23 @@ func TestImageBackupsWithPreviousVersion(t *testing.T) {
 	old.wantImage(restored, 2, "ann", "web")
 	old.wantImage(byHand, 4, "ann")
 
-	// This version's commands name what a cluster of the previous version cannot do.
+	// This version's commands name what a cluster before format 14 cannot do, and do it in a later one.
+	who, err := oldCluster.Client().GetCaller(ctx, client.CallerRequest{})
+	source.check(err)
+	limited := who.Format < 14
 	mixed := imageSite{oldCluster, t, binary}
 	old.must(t, "snapshot", "create", followed+"@local")
 	source.backup("create", "--all", repo)
-	if out := mixed.backup("restore", "--all", "--follow", repo, "/followed"); !strings.Contains(out, "snapshot local instead") {
-		t.Error("the update does not name the snapshot that displaces the image")
+	if out := mixed.backup("restore", "--all", "--follow", repo, "/followed"); strings.Contains(out, "snapshot local instead") != limited {
+		t.Errorf("in format %d, the update after a local snapshot prints: %s", who.Format, out)
 	}
 	old.must(t, "snapshot", "delete", followed+"@local")
 	old.backup("failover")
 	old.wantImage(followed, 2, "ann", "web")
-	if out, err := mixed.tryBackup("restore", "--all", "--overwrite", repo, "/followed"); err == nil || !strings.Contains(out, "upgrade") {
-		t.Error("the overwrite of an image volume does not wait for the upgrade")
+	out, err := mixed.tryBackup("restore", "--all", "--overwrite", repo, "/followed")
+	awaitsUpgrade := err != nil && strings.Contains(out, "upgrade")
+	if limited && !awaitsUpgrade || !limited && err != nil {
+		t.Errorf("in format %d, the overwrite of an image volume ends with %v: %s", who.Format, err, out)
 	}
 	mixed.backup("create", followed, repo)
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// An upgrade stops before the last server, goes back, and is then completed, one process at a time. All the while, disks
-// and jobs that the previous version has started with a token are in use, and keyed requests are refused. The previous version must
-// be 0.10.0 or later.
+// An upgrade stops before the last server, goes back, and is then completed, one process at a time. The balancer gets
+// its new file last. All the while, disks and jobs that the previous version has started with a token are in use, and keyed requests
+// are refused. The previous version must be 0.10.0 or later.
 func TestUpgradeWithTokens(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
@@ -24,13 +24,19 @@ func TestUpgradeWithTokens(t *testing.T) {
 	old, current := os.Getenv(previousVariable), os.Getenv(binaryVariable)
 	u := beginUpgrade(t, old)
 	oldFormat := u.format()
+	lacksLocalWrites := oldFormat < 14
 	allButOneServer := u.processes()[1:]
 
 	t.Log("== all but one server are upgraded, and so is the outsider")
 	u.replace(current, allButOneServer)
 	u.install(current)
 	u.sh("kill_worker && progresses", "start_disk new", "check_snapshot old2")
-	u.sh("localsnap run $driver /jobs/copied --mount /srv/job --local-dir local --save -- true 2>said && grep 'does not write locally.*format' said")
+	u.sh("localsnap run $driver /jobs/copied --mount /srv/job --local-dir local --save -- true 2>said")
+	if lacksLocalWrites {
+		u.sh("grep 'does not write locally.*format' said")
+	} else {
+		u.sh("! grep 'does not write locally' said")
+	}
 	u.checkServers(oldFormat)
 
 	t.Log("== they go back")
@@ -51,11 +57,15 @@ func TestUpgradeWithTokens(t *testing.T) {
 	)
 
 	t.Log("== both versions share the runner")
+	saveLocalDraft := "old detach /srv/local --save"
+	if lacksLocalWrites {
+		saveLocalDraft = "! old detach /srv/local --save && localsnap detach /srv/local --save"
+	}
 	u.sh(
 		fmt.Sprintf("old() { %q \"$@\"; }", old),
 		"localsnap run /jobs/copied --mount /srv/local --local-dir local --save --background --expires-in 1h && echo local >/srv/local/file",
 		"old run $driver /jobs/copied --mount /srv/job -- true && ! old run $driver /jobs/copied --mount /srv/local -- true",
-		"! old detach /srv/local --save && localsnap detach /srv/local --save",
+		saveLocalDraft,
 		"old run $driver /jobs/copied --mount /srv/job -- grep local /srv/job/file",
 	)
 	u.story.end()

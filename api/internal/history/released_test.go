@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/api/client"
 )
 
 // openReleased opens the file that a commit wrote.
@@ -36,4 +38,14 @@ func TestReleasedOutage(t *testing.T) {
 	s, period := openReleased(t, "a2dcd794"), last(time.Hour, second(7300))
 	expect(t, "the outages", s.Outages(period, Volume("v")), []Outage{{Kind: Hung, From: second(10), To: second(7210)}})
 	expect(t, "the longest request", s.Series(period, Volume("v"))[0].LatencyMax, 7200e6)
+}
+
+// Version 0.11.0 wrote this file. It has a private copy of the volume "cache", with 7 writes per second.
+func TestReleasedPrivateCopy(t *testing.T) {
+	t.Parallel()
+	ranking := openReleased(t, "99f9306c").Rank(last(2*Step, midnight.Add(2*Step)))
+	ranking.MergeCopies(func(_ string, c PrivateCopy) bool { return c.User == "web" })
+
+	volumes, _ := ranking.Lists()
+	expect(t, "the volumes", volumes, []client.RankedVolume{{ID: "cache", Copies: 1, Activity: client.Activity{Rate: writing(7)}}})
 }

@@ -317,16 +317,24 @@ func testHealedImage(t *testing.T, a, b *site) {
 	b.wantImage(dir+"/base", "ann", blocks{0: 2, 1: 1})
 }
 
+// openReleased replaces the site's repository by a copy of one that a release has written.
+func (s *site) openReleased(fixture string) {
+	s.t.Helper()
+	copied := s.t.TempDir()
+	s.must(os.CopyFS(copied, os.DirFS("../testdata/"+fixture)))
+
+	at, err := place.Open(copied, os.Getenv)
+	s.must(err)
+	s.repo, err = backup.Open(s.t.Context(), at, nil, time.Minute, s.Log)
+	s.must(err)
+}
+
 // Version 0.10.0 has backed up the directory /v010 after each of three saves, which filled block 0 with the values
 // 1, 2 and 3, and were shared with web. The owner has then deleted the last image, and a fourth run has followed.
 func testImagesOfVersion0100(t *testing.T, a, b *site) {
 	const dir, db = "/v010", "/v010/db"
-	ctx, copied := t.Context(), t.TempDir()
-	a.must(os.CopyFS(copied, os.DirFS("../testdata/v0.10.0/images")))
-	at, err := place.Open(copied, os.Getenv)
-	a.must(err)
-	a.repo, err = backup.Open(ctx, at, nil, time.Minute, a.Log)
-	a.must(err)
+	ctx := t.Context()
+	a.openReleased("v0.10.0/images")
 	b.repo = a.repo
 
 	a.prune()
@@ -344,4 +352,17 @@ func testImagesOfVersion0100(t *testing.T, a, b *site) {
 	b.restore(RestoreAllOptions{Directory: dir, Follow: true, From: first.Cluster}, map[string]Outcome{db: Updated})
 	b.must(failed(b.Failover(ctx, dir)))
 	b.wantImage(db, "web", blocks{0: 4, 1: 4})
+}
+
+// Version 0.11.0 has backed up the directory /v011, whose image was shared with web. A second image filled block 0 with
+// the value 2, and was shared with eve. A backup of that volume alone has followed, so only its manifest names eve.
+func testImagesOfVersion0110(t *testing.T, a, _ *site) {
+	const dir, db = "/v011", "/v011/db"
+	a.openReleased("v0.11.0/images")
+	a.must(a.API.SetQuota(t.Context(), client.SetQuotaRequest{For: "eve", Size: 100})) // an earlier scenario has left her over quota
+
+	a.prune()
+	a.restore(RestoreAllOptions{Directory: dir}, map[string]Outcome{db: Restored})
+	a.wantGuests(db, "+eve")
+	a.wantImage(db, "eve", blocks{0: 2})
 }
