@@ -49,6 +49,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/timebudget"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
@@ -137,9 +138,9 @@ type Server struct {
 }
 
 const (
-	defaultTimeout     = 10 * time.Second
+	defaultTimeout     = timebudget.Request
 	defaultMaxConns    = 1024
-	defaultMaxRequests = 512
+	defaultMaxRequests = timebudget.MaxRequests
 
 	headerTimeout  = 5 * time.Second
 	idleTimeout    = 2 * time.Minute

@@ -16,11 +16,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 const (
 	// heartbeatPeriod is the interval between heartbeats to the leader.
-	heartbeatPeriod = 500 * time.Millisecond
+	heartbeatPeriod = timebudget.DriveHeartbeat
 	// replyTimeout bounds the wait for a reply to a handshake or heartbeat. It is short because a
 	// stalled leader is soon replaced, and the new one treats a chunkserver as failed unless it
 	// connects within two seconds.

@@ -10,7 +10,9 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // Server holds the ID and addresses of a member. Addresses have the form host:port.
@@ -93,7 +95,7 @@ func (c *Config) Validate() error {
 // withDefaults returns c with defaults for its zero fields.
 func (c Config) withDefaults() Config {
 	if c.Timeout == 0 {
-		c.Timeout = 400 * time.Millisecond
+		c.Timeout = timebudget.ElectionTimeout
 	}
 	if c.DiskTimeout == 0 {
 		c.DiskTimeout = 10 * time.Second

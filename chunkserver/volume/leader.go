@@ -15,11 +15,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 const (
 	// renewPeriod is the interval between heartbeats to the leader.
-	renewPeriod = time.Second
+	renewPeriod = timebudget.GatewayHeartbeat
 	// leaderTimeout bounds a server's handshake, and the leader's reply to a heartbeat or a
 	// resume. After that the session tries another server.
 	leaderTimeout = 3 * time.Second

@@ -2,11 +2,11 @@ package wire
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // ReaderLease is how long the leader retains the read-only attachments of a silent gateway. Readers
@@ -15,7 +15,7 @@ import (
 //
 // The gateway relies on its own clocks for this. In a paused virtual machine they do not advance
 // until they are set.
-const ReaderLease = 10 * time.Second
+const ReaderLease = timebudget.ReaderLease
 
 // Open requests an attachment to a volume's head or to one of its snapshots. With KindStat it
 // requests only a description.

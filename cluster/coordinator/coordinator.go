@@ -45,6 +45,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // Config configures a Coordinator.
@@ -76,7 +77,7 @@ type Config struct {
 const DefaultReplaceAfter = 10 * time.Minute
 
 // DefaultPatience is four heartbeat intervals.
-const DefaultPatience = 2 * time.Second
+const DefaultPatience = timebudget.Patience
 
 // Coordinator runs the leader's work on this server. Its methods may be called at any time. Those
 // that need leadership return cluster.ErrNotLeader without it.

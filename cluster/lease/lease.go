@@ -39,16 +39,17 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/awake"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 const (
 	// Writer is how long a silent gateway retains its writable attachments. Readers have
 	// wire.ReaderLease.
-	Writer = 5 * time.Second
+	Writer = timebudget.WriterLease
 
 	// silenceTimeout is how long a connected gateway may be silent before its connection is presumed dead.
 	// It sends a heartbeat every second.
-	silenceTimeout = 2500 * time.Millisecond
+	silenceTimeout = timebudget.GatewayHeartbeat * 5 / 2
 
 	// reviewed is the maximum number of attachments examined per call to Review.
 	reviewed = 256

@@ -6,18 +6,18 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cmd/internal/health/events"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // startupHold bounds how long a starting server holds a command that is too new for the
 // metadata format. It is half of the API's request timeout.
-const startupHold = 5 * time.Second
+const startupHold = timebudget.Request / 2
 
 // metadata is the coordinator as the API sees it, with the server's startup state.
 type metadata struct {
