@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -151,7 +152,7 @@ func (s *State) Writer(id chunk.VolumeID) (a Attachment, ok bool) {
 // the command that takes the snapshot, without a writer's token.
 func (s *State) InTheWay(id chunk.VolumeID, c Command) (writer Grant, ok bool) {
 	a, ok := s.Writer(id)
-	if !ok {
+	if !ok || s.CheckKey(c) != nil {
 		return Grant{}, false
 	}
 	if once, wraps := c.(Once); wraps {

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -79,6 +80,7 @@ func (c *checker) invariants() {
 	c.lingering()
 	c.totals()
 	c.receiptWeights()
+	c.receiptNumbers()
 }
 
 // indexes recomputes the index and the counts, and compares them with the stored ones.

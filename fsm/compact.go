@@ -129,6 +129,10 @@ func startWithoutReceipts(tx *bbolt.Tx) error {
 			s.setMeta(class.metaWeight, 0)
 		}
 	}
+	for _, key := range []string{metaNumberedReceipts, metaDroppedReceipt} { // a restored cluster numbers its receipts from 1
+		must(s.bucket(bucketMeta).Delete([]byte(key)))
+	}
+
 	_, err := tx.CreateBucket([]byte(bucketReceipts))
 	return err
 }

@@ -53,7 +53,7 @@
 //   - The log: fsm.go, command.go, admit.go, format.go, errors.go, history.go, trial.go
 //   - Storage: database.go, compact.go, file.go, backup.go, backupsize.go, bucket.go, checksum.go, seal.go, verify.go, check.go, state.go
 //   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, recordcache.go, copysetcache.go
-//   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go
+//   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
 //   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go

@@ -43,6 +43,9 @@ const (
 	Reserved
 	// OverQuota: the operation would exceed the user's quota.
 	OverQuota
+	// Outdated: the request is so old that the state may have dropped the receipt of another copy of it. That copy
+	// may have taken effect.
+	Outdated
 
 	kindsEnd
 )

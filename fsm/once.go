@@ -20,6 +20,7 @@ type RequestKey struct {
 // because the leader retries the command after that.
 //
 // A later Once changes nothing, and fails with Exists. Its caller finds the first result with [State.Receipt].
+// If the state may have dropped that result, a Once with a Birth fails with Outdated, which is not recorded.
 type Once struct {
 	RequestKey
 	Clock   uint64  // the leader's reading of the cluster clock
@@ -28,6 +29,10 @@ type Once struct {
 	// ByPath means that the client has named only a path, and that the leader has bound the command to
 	// a volume. The receipt must then record the result of [UnboundError].
 	ByPath bool `json:",omitempty"`
+
+	// Birth is the next number of [State.ReceiptNumbers] at some time before the request has arrived, or 0 if that
+	// is unknown. See birth.go.
+	Birth uint64 `json:",omitempty" since:"15,drop"`
 }
 
 // With returns c with the form that the leader has given to its command.
@@ -37,14 +42,29 @@ func (c Once) With(prepared Command) Command {
 	return c
 }
 
-func (c Once) apply(s *State) (any, error) {
+// CheckKey returns the refusal of a [Once] that would not apply its command. It returns nil for all other commands.
+// The leader calls it before a step that precedes the command and affects clients, such as a cut or a fence.
+func (s *State) CheckKey(c Command) error {
+	once, keyed := c.(Once)
 	switch {
+	case !keyed:
+		return nil
 	case s.Format() < receiptFormat:
-		return nil, errNotUpgraded
-	case len(c.Key) > MaxRequestKey:
-		return nil, refuse(InvalidArgument, "the idempotency key has %d bytes; the limit is %d", len(c.Key), MaxRequestKey)
-	case s.storedReceipt(c.RequestKey) != nil:
-		return nil, refuse(Exists, "a request with the idempotency key %q was already executed", c.Key)
+		return errNotUpgraded
+	case len(once.Key) > MaxRequestKey:
+		return refuse(InvalidArgument, "the idempotency key has %d bytes; the limit is %d", len(once.Key), MaxRequestKey)
+	case s.storedReceipt(once.RequestKey) != nil:
+		return refuse(Exists, "a request with the idempotency key %q was already executed", once.Key)
+	case s.mayHaveLostReceipt(once):
+		return refuse(Outdated, "the request was delayed for longer than the cluster remembers requests, so it was not executed now, "+
+			"but another copy of it may have taken effect: check its result before you send it again")
+	}
+	return nil
+}
+
+func (c Once) apply(s *State) (any, error) {
+	if err := s.CheckKey(c); err != nil {
+		return nil, err
 	}
 
 	value, err := c.Command.apply(s)

@@ -118,6 +118,7 @@ func (s *State) Receipt(key RequestKey) (*Receipt, error) {
 
 // A receiptRecord is the stored form of a Receipt.
 type receiptRecord struct {
+	Number uint64 `json:",omitempty"` // see birth.go; receiptNumber expects it first
 	Digest uint64 // see RequestKey
 	Receipt
 
@@ -133,7 +134,7 @@ type receiptRecord struct {
 // the warning follows the record, so that the digest and the weight can leave it out.
 func (s *State) encodeReceipt(r Receipt, digest uint64) []byte {
 	if s.Format() < wordingFormat {
-		return r.encode(digest)
+		return r.encode(0, digest)
 	}
 
 	message := r.Warning
@@ -142,7 +143,7 @@ func (s *State) encodeReceipt(r Receipt, digest uint64) []byte {
 		message = r.Refusal.Detail
 		r.Refusal = &Error{Kind: r.Refusal.Kind}
 	}
-	return append(r.encode(digest), "\n"+shorten(message, maxReceiptMessage)...)
+	return append(r.encode(s.nextReceiptNumber(), digest), "\n"+shorten(message, maxReceiptMessage)...)
 }
 
 // splitReceipt splits a stored receipt into its record and its message. The JSON of a record has no newline.
@@ -171,8 +172,8 @@ func shorten(message string, limit int) string {
 	return strings.ToValidUTF8(message[:kept]+gap+message[len(message)-kept:], "")
 }
 
-func (r Receipt) encode(digest uint64) []byte {
-	stored := receiptRecord{Digest: digest, Receipt: r}
+func (r Receipt) encode(number, digest uint64) []byte {
+	stored := receiptRecord{Number: number, Digest: digest, Receipt: r}
 	for _, n := range r.Snapshots {
 		stored.Paths = append(stored.Paths, n.Path)
 	}

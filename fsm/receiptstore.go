@@ -19,7 +19,8 @@ import (
 //	'r' | owner | u64 clock | receipt ID -> receiptRecord as JSON; from format 13 on also a newline and the message
 //	'w' | owner                          -> u64 weight of the owner's receipts, if not 0
 //
-// From format 14 on, the receipts of automatic keys have the prefixes 'a' and 'v' instead.
+// From format 14 on, the receipts of automatic keys have the prefixes 'a' and 'v' instead. birth.go has two
+// more prefixes.
 //
 // The owner is a hash of the user's name. A receipt weighs 1, and 1 more for each full KiB of its record, so
 // that the limit on the weight also bounds the memory. The message has a limit of its own.
@@ -47,14 +48,15 @@ const (
 type receiptClass struct {
 	receiptPrefix string
 	weightPrefix  string
+	droppedPrefix string
 	metaWeight    string // names the weight of the whole class
 }
 
 var (
 	// clientReceipts belong to the keys that clients have chosen.
-	clientReceipts = receiptClass{receiptPrefix: "r", weightPrefix: "w", metaWeight: "receipts"}
+	clientReceipts = receiptClass{receiptPrefix: "r", weightPrefix: "w", droppedPrefix: "d", metaWeight: "receipts"}
 	// automaticReceipts belong to the keys that a load balancer or a follower has added.
-	automaticReceipts = receiptClass{receiptPrefix: "a", weightPrefix: "v", metaWeight: "automaticReceipts"}
+	automaticReceipts = receiptClass{receiptPrefix: "a", weightPrefix: "v", droppedPrefix: "e", metaWeight: "automaticReceipts"}
 
 	receiptClasses = []receiptClass{clientReceipts, automaticReceipts}
 )
@@ -70,7 +72,7 @@ func (s *State) receiptClassOf(key RequestKey) receiptClass {
 	return clientReceipts
 }
 
-// isReceiptKey tells the keys of receipts from those of weights.
+// isReceiptKey tells the keys of receipts from the other keys of their bucket.
 func isReceiptKey(key []byte) bool {
 	return slices.ContainsFunc(receiptClasses, func(class receiptClass) bool {
 		return bytes.HasPrefix(key, []byte(class.receiptPrefix))
@@ -128,6 +130,7 @@ func (s *State) storeReceipt(key RequestKey, clock uint64, data []byte) {
 	must(s.bucket(bucketReceipts).Put(class.key(owner, clock, id), data))
 	s.receipts.add(id, clock)
 	s.addReceiptWeight(class, owner, weight)
+	s.countReceipt(weight)
 }
 
 func (s *State) addReceiptWeight(class receiptClass, owner string, weight int) {
@@ -168,19 +171,28 @@ func (s *State) receiptHolders(class receiptClass) (holders []receiptHolder) {
 	return holders
 }
 
-// dropReceipts deletes an owner's receipts from the oldest on. It stops when it has freed the wanted weight, or at a
-// receipt that is newer than the cutoff. It returns the freed weight, and the clock of the last deleted receipt.
-func (s *State) dropReceipts(class receiptClass, owner string, wanted int, cutoff uint64) (freed int, newest uint64) {
+// A receiptCutoff selects the receipts that exceed neither a clock nor a number.
+type receiptCutoff struct{ clock, number uint64 }
+
+// dropReceipts deletes an owner's receipts within the cutoff, from the oldest on, until it has freed the wanted weight.
+// It returns the freed weight, and the clock of the last deleted receipt.
+func (s *State) dropReceipts(class receiptClass, owner string, wanted int, cutoff receiptCutoff) (freed int, newest uint64) {
 	var dropped [][]byte
+	var highest uint64
 	for rest, data := range s.receiptEntries(class.receiptPrefix + owner) {
 		clock, id := splitReceiptKey(rest)
-		if freed >= wanted || clock > cutoff {
+		if freed >= wanted || clock > cutoff.clock {
 			break
 		}
+		numbered := receiptNumber(data)
+		if numbered > cutoff.number {
+			continue // a later receipt may have a lower number, because requests overtake each other
+		}
+
 		dropped = append(dropped, class.key(owner, clock, id))
 		s.receipts.remove(id)
 		freed += receiptWeight(data)
-		newest = clock
+		newest, highest = clock, max(highest, numbered)
 	}
 	if freed == 0 {
 		return 0, 0
@@ -190,6 +202,7 @@ func (s *State) dropReceipts(class receiptClass, owner string, wanted int, cutof
 		must(s.bucket(bucketReceipts).Delete(key))
 	}
 	s.addReceiptWeight(class, owner, -freed)
+	s.recordDropped(class, owner, highest)
 	return freed, newest
 }
 
@@ -205,7 +218,7 @@ func (s *State) expireReceiptsOf(class receiptClass) {
 		return
 	}
 
-	budget, cutoff := maxExpiredReceipts, s.Clock()-receiptLife
+	budget, cutoff := maxExpiredReceipts, receiptCutoff{clock: s.Clock() - receiptLife, number: math.MaxUint64}
 	for _, holder := range s.receiptHolders(class) {
 		freed, _ := s.dropReceipts(class, holder.owner, budget, cutoff)
 		budget -= freed
@@ -229,14 +242,19 @@ func (s *State) evictReceipts(class receiptClass, wanted int, clock uint64) {
 	}
 
 	var youngest uint64
-	for _, holder := range holders[:affected] {
-		freed, newest := s.dropReceipts(class, holder.owner, min(wanted, holder.weight-ceiling), math.MaxUint64)
-		youngest = max(youngest, newest)
-		wanted -= freed
-		if wanted <= 0 {
-			break
+	cutoff := receiptCutoff{clock: math.MaxUint64, number: s.newestEvictable()}
+	evict := func(holders []receiptHolder, ceiling int) {
+		for _, holder := range holders {
+			if wanted <= 0 {
+				return
+			}
+			freed, newest := s.dropReceipts(class, holder.owner, min(wanted, holder.weight-ceiling), cutoff)
+			youngest = max(youngest, newest)
+			wanted -= freed
 		}
 	}
+	evict(holders[:affected], ceiling)
+	evict(holders, 0) // does something only if receipts above the ceiling were too new
 
 	if class == clientReceipts {
 		s.setMeta(metaEvictedAt, clock)

@@ -415,6 +415,13 @@ func TestRefusals(t *testing.T) {
 		}
 		reached[c.want] = true
 	}
+
+	do(t, f, Upgrade{Format: Format})
+	late := born(t, f, "ann", "k", CreateDir{User: "ann", Path: "/late"})
+	do(t, f, late, Tick{Clock: 2 * receiptLife})
+	_, err := apply(t, f, late)
+	reached[kind(t, err)] = true
+
 	for _, k := range Kinds() {
 		if !reached[k] && k != CancelFinished { // CancelSnapshot is a query
 			t.Errorf("no command is refused with kind %d", k)

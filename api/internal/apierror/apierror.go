@@ -30,6 +30,7 @@ var codes = map[fsm.Kind]client.Code{
 	fsm.Stale:           client.InvalidStatus, // the volume's writer kept changing
 	fsm.Reserved:        client.Occupied,
 	fsm.OverQuota:       client.InvalidStatus,
+	fsm.Outdated:        client.Stopped,
 }
 
 // New returns an error that the API layer detects by itself.
