@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -32,7 +33,7 @@ type Member struct {
 	Writer chunk.Token // as in CreateSnapshot
 	Left   uint64      // Volume.Left before the first writer advanced
 
-	Volume chunk.VolumeID `json:",omitempty"` // as in Delete; only State.Obstructed sets it, from format 11 on
+	Volume chunk.VolumeID `json:",omitempty"` // as in Delete; only State.ObstacleTo sets it, from format 11 on
 }
 
 // maxGroupSize is the maximum number of members of a CreateSnapshots command, and of a group.

@@ -45,6 +45,8 @@ type ConvertToImages struct {
 	// AtActivation postpones the conversion of a standby volume, which updates must still write to. The user snapshots
 	// that they create are its images.
 	AtActivation bool `json:",omitempty"`
+
+	Volume chunk.VolumeID `json:",omitempty" since:"15,drop"` // as in Delete
 }
 
 // ConvertFromImages makes an image volume an ordinary one, whose content is that of the newest image. Its value is
@@ -52,6 +54,8 @@ type ConvertToImages struct {
 type ConvertFromImages struct {
 	User string
 	Path string
+
+	Volume chunk.VolumeID `json:",omitempty" since:"15,drop"` // as in Delete
 }
 
 // imageEntries lists an image volume for Root and for its owner, and once more while it is in doubt.
@@ -179,7 +183,7 @@ func (c ConvertToImages) apply(s *State) (any, error) {
 	if err := cmp.Or(checkGiven(c.Name, checkSnapshot), checkUUID(c.UUID)); err != nil {
 		return nil, err
 	}
-	v, err := s.liveVolume(c.User, c.Path)
+	v, err := s.expectedVolume(c.User, c.Path, c.Volume)
 	if err != nil || v.Image.On {
 		return []Snapshot{}, err
 	}
@@ -242,7 +246,7 @@ func (s *State) addImage(v Volume, n Snapshot) Snapshot {
 }
 
 func (c ConvertFromImages) apply(s *State) (any, error) {
-	v, err := s.liveVolume(c.User, c.Path)
+	v, err := s.expectedVolume(c.User, c.Path, c.Volume)
 	switch {
 	case err != nil:
 		return nil, err

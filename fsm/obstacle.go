@@ -11,64 +11,96 @@ import (
 )
 
 // A program sends its next request as soon as the previous step has returned. By then, a snapshot that it has
-// deleted may not be purged yet, and the gateway may not have reported its disconnect. The leader waits briefly
-// for such obstacles. Another volume can take the path meanwhile, so the command is first bound to its volume.
+// deleted may not be purged yet, and the gateway may not have reported its disconnect. The leader waits for such
+// obstacles. Another volume can take the path meanwhile, so the command is first bound to its volume.
 
-// Obstructed reports whether c would be refused now, for a reason that may end by itself within moments. If
-// so, it also returns c in a form that rejects any other volume than the one that c names now.
+// An Obstacle is a reason to refuse a command that may end by itself.
+type Obstacle struct {
+	Path    string       // of a volume that has the obstacle; empty if there is no obstacle
+	Cleanup bool         // the cluster has not yet removed deleted snapshots or expired copies
+	Clients []Attachment // plain NBD clients, which may just have disconnected
+}
+
+// Exists reports whether o obstructs a command.
+func (o Obstacle) Exists() bool { return o.Path != "" }
+
+// and returns the obstacle of a command that has both o and other.
+func (o Obstacle) and(other Obstacle) Obstacle {
+	return Obstacle{Path: cmp.Or(o.Path, other.Path), Cleanup: o.Cleanup || other.Cleanup, Clients: append(o.Clients, other.Clients...)}
+}
+
+// Obstructed is like [State.ObstacleTo], but reports only whether there is an obstacle.
 func (s *State) Obstructed(c Command) (bound Command, obstructed bool) {
+	bound, obstacle := s.ObstacleTo(c)
+	return bound, obstacle.Exists()
+}
+
+// ObstacleTo returns the obstacle for which c would be refused now. If there is one, it also returns c in a form
+// that rejects any other volume than the one that c names now.
+func (s *State) ObstacleTo(c Command) (bound Command, obstacle Obstacle) {
 	if s.Format() < 11 {
-		return c, false
+		return c, obstacle
 	}
 
 	switch c := c.(type) {
 	case Delete:
-		v, ok := s.bind(c.User, c.Path, &c.Volume)
-		if ok && c.includesImages(v) {
-			return c, s.jobMayBeEnding(v)
+		if v, ok := s.bind(c.User, c.Path, &c.Volume); ok {
+			obstacle = s.obstacleToDeletion(c, v)
 		}
-		return c, ok && s.deletionObstructed(v, c.Deferred)
+		return c, obstacle
 	case CreateSnapshot:
-		v, ok := s.bind(c.User, c.Path, &c.Volume)
-		return c, ok && s.nameBeingFreed(v, c.Name)
+		if v, ok := s.bind(c.User, c.Path, &c.Volume); ok {
+			obstacle = s.obstacleToSnapshot(v, c.Name, c.MadeBy)
+		}
+		return c, obstacle
 	case CreateSnapshots:
 		c.Members = slices.Clone(c.Members)
 		for i, m := range c.Members {
 			v, ok := s.bind(c.User, m.Path, &c.Members[i].Volume)
 			if !ok {
-				return c, false
+				return c, Obstacle{}
 			}
-			obstructed = obstructed || s.nameBeingFreed(v, m.Name)
+			obstacle = obstacle.and(s.obstacleToSnapshot(v, m.Name, c.MadeBy))
 		}
-		return c, obstructed
+		return c, obstacle
 	case Recover:
-		v, ok := s.bind(c.User, cmp.Or(c.Path, c.Destination), &c.Volume)
-		return c, ok && s.mayBeClosing(v)
+		obstacle = s.closingAt(c.User, s.recoveredPath(c), &c.Volume)
+		return c, obstacle
 	case RecoverGroup:
-		v, ok := s.bind(c.User, c.Path, &c.Volume)
-		return c, ok && slices.ContainsFunc(s.Members(v), s.mayBeClosing)
-	case BeginDraft:
-		return c, s.closingAt(c.User, c.Path)
+		if v, ok := s.bind(c.User, c.Path, &c.Volume); ok {
+			for _, member := range s.Members(v) {
+				obstacle = obstacle.and(s.closingClients(member))
+			}
+		}
+		return c, obstacle
+	case BeginDraft: // it needs no binding, because a job wants the images at its path, whichever volume has them
+		return c, s.closingAt(c.User, c.Path, new(chunk.VolumeID))
 	case ConvertToImages:
-		return c, s.closingAt(c.User, c.Path)
+		obstacle = s.closingAt(c.User, c.Path, &c.Volume)
+		return c, obstacle
 	case ConvertFromImages:
-		return c, s.closingAt(c.User, c.Path)
+		obstacle = s.closingAt(c.User, c.Path, &c.Volume)
+		return c, obstacle
 	case DeleteSnapshot:
-		n, ok, _ := s.named(c)
-		if ok && s.lastImageAwaitsFence(n) {
+		if n, ok, _ := s.named(c); ok {
+			obstacle = s.obstacleToSnapshotDeletion(c, n)
 			c.UUID = n.UUID
-			return c, true
 		}
-		if !ok || !c.hides(s, n) {
-			return c, false
-		}
-		c.UUID = n.UUID
-		return c, s.readerMayBeClosing(n) && !c.overtakesBackup(s, n)
+		return c, obstacle
 	}
-	return c, false
+	return c, obstacle
 }
 
-// UnboundError returns the error of c, given that of the bound form that [State.Obstructed] has returned for it.
+// recoveredPath returns the path of the volume that c rolls back, or "" if c names no existing snapshot.
+func (s *State) recoveredPath(c Recover) string {
+	if path := cmp.Or(c.Path, c.Destination); path != "" {
+		return path
+	}
+	n, _ := s.recoverable(c)
+	return n.Path
+}
+
+// UnboundError returns the error of c, given that of the bound form that [State.ObstacleTo] has returned for it.
 //
 // A caller that has named only a path does not expect the error for a replaced volume. The path was vacant before
 // the other volume took it, and the caller was already waiting then. So it gets the result of that moment, which
@@ -105,6 +137,10 @@ func selectsVolume(c Command) bool {
 		return c.Volume != 0
 	case RecoverGroup:
 		return c.Volume != 0
+	case ConvertToImages:
+		return c.Volume != 0
+	case ConvertFromImages:
+		return c.Volume != 0
 	case CreateSnapshots:
 		return slices.ContainsFunc(c.Members, func(m Member) bool { return m.Volume != 0 })
 	}
@@ -113,12 +149,21 @@ func selectsVolume(c Command) bool {
 
 // bind returns the volume at path, and stores its first ID in expected. It fails if expected names another one.
 func (s *State) bind(user, path string, expected *chunk.VolumeID) (v Volume, ok bool) {
-	v, err := s.liveVolume(user, path)
-	if err != nil || v.checkExpected(*expected) != nil {
+	v, err := s.expectedVolume(user, path, *expected)
+	if err != nil {
 		return v, false
 	}
 	*expected = v.FirstID()
 	return v, true
+}
+
+// expectedVolume is liveVolume for a command that may be bound to the volume with a first ID.
+func (s *State) expectedVolume(user, path string, first chunk.VolumeID) (Volume, error) {
+	v, err := s.liveVolume(user, path)
+	if err != nil {
+		return v, err
+	}
+	return v, v.checkExpected(first)
 }
 
 // checkExpected returns an error if first is set, and is not the first ID of v.
@@ -135,66 +180,137 @@ func errReplaced(path string) error {
 	return refusal
 }
 
-// mayBeClosing reports whether only plain NBD clients keep v from being idle. The leader cannot know whether
+// closingClients returns the plain NBD clients of v, if only they keep it from being idle. The leader cannot know whether
 // such a client has just disconnected. A disk keeps its reservation after that, so it is a lasting obstacle.
-func (s *State) mayBeClosing(v Volume) bool {
-	return len(s.Holders(v.ID)) > 0 && v.checkNotFlattening() == nil && s.checkUnreserved(v, false) == nil
+func (s *State) closingClients(v Volume) Obstacle {
+	clients := s.Holders(v.ID)
+	if len(clients) == 0 {
+		return Obstacle{}
+	}
+
+	lasting := cmp.Or(v.checkNotFlattening(), s.checkUnreserved(v, false))
+	if lasting != nil {
+		return Obstacle{}
+	}
+	return Obstacle{Path: v.Path, Clients: clients}
 }
 
-func (s *State) readerMayBeClosing(n Snapshot) bool {
-	_, reserved := s.snapshotReserved(n)
-	blocked := s.count(byReader, string(n.UUID[:])) > 0 && !s.onlyDownloaded(n.UUID)
-	return blocked && !reserved
+// closingAt is closingClients for the volume at a path. It binds the command like bind.
+func (s *State) closingAt(user, path string, expected *chunk.VolumeID) Obstacle {
+	v, ok := s.bind(user, path, expected)
+	if !ok {
+		return Obstacle{}
+	}
+	return s.closingClients(v)
 }
 
-// nameBeingFreed reports whether a deleted snapshot of v still has a name.
-func (s *State) nameBeingFreed(v Volume, name string) bool {
-	id := s.find(bySnapshot, number(v.ID), name)
-	return id != nil && s.snapshot(uuid.UUID(id)).Status == SnapshotDeleting
+// obstacleToSnapshot returns an obstacle if a deleted snapshot of v still has the name, or still counts toward the limit.
+func (s *State) obstacleToSnapshot(v Volume, name string, by Maker) Obstacle {
+	var awaitsPurge bool
+	if id := s.find(bySnapshot, number(v.ID), name); id != nil {
+		awaitsPurge = s.snapshot(uuid.UUID(id)).Status == SnapshotDeleting
+	} else {
+		awaitsPurge = by == ByUser && s.purgeEndsSnapshotLimit(v)
+	}
+
+	if !awaitsPurge {
+		return Obstacle{}
+	}
+	return Obstacle{Path: v.Path, Cleanup: true}
 }
 
-// deletionObstructed reports whether deleted snapshots or plain NBD clients keep v from being deleted.
-func (s *State) deletionObstructed(v Volume, deferred bool) bool {
-	if deferred { // snapshots and clones do not refuse it
-		return s.mayBeClosing(v)
+// purgeEndsSnapshotLimit reports whether v is at its limit of user snapshots only because deleted ones still count.
+func (s *State) purgeEndsSnapshotLimit(v Volume) bool {
+	deleted := s.uuids(byDeletion, number(v.ID))
+	if len(deleted) == 0 {
+		return false
+	}
+
+	counted, _ := s.countSnapshots(v)
+	limit := s.Settings().SnapshotLimit
+	if counted < limit {
+		return false
+	}
+
+	for _, id := range deleted {
+		if indexed[Snapshot](s, id[:]).MadeBy == ByUser {
+			counted--
+		}
+	}
+	return counted < limit
+}
+
+// obstacleToDeletion returns the deleted snapshots or the plain NBD clients that keep v from being deleted.
+func (s *State) obstacleToDeletion(c Delete, v Volume) Obstacle {
+	if c.includesImages(v) {
+		return s.remainsOfJob(v)
+	}
+	if c.Deferred { // snapshots and clones do not refuse it
+		return s.closingClients(v)
 	}
 
 	if snapshots := s.count(bySeq, visible(v.ID)); snapshots > 0 {
 		live := func(id uuid.UUID) bool { return indexed[Snapshot](s, id[:]).Status == SnapshotDone }
-		return !slices.ContainsFunc(s.uuids(bySeq, visible(v.ID)), live)
+		if slices.ContainsFunc(s.uuids(bySeq, visible(v.ID)), live) {
+			return Obstacle{}
+		}
+		return Obstacle{Path: v.Path, Cleanup: true, Clients: s.Holders(v.ID)}
 	}
 
 	refusal, refused := s.checkDiscard(v).(*Error)
-	return refused && refusal.Kind == Occupied && !v.Flattening
+	onlyAttached := refused && refusal.Kind == Occupied && !v.Flattening
+	if !onlyAttached {
+		return Obstacle{}
+	}
+	return Obstacle{Path: v.Path, Clients: s.AttachmentsOf(v.ID)}
 }
 
-// closingAt is mayBeClosing for a command that needs no binding: it does no harm to another volume at its path.
-func (s *State) closingAt(user, path string) bool {
-	v, err := s.liveVolume(user, path)
-	return err == nil && s.mayBeClosing(v)
+// obstacleToSnapshotDeletion returns the clients for which c must wait before it deletes n.
+func (s *State) obstacleToSnapshotDeletion(c DeleteSnapshot, n Snapshot) Obstacle {
+	// The draft of an image volume may have ended, but still have its writer. The deletion of the last image would
+	// succeed, but the head can keep its content only once that writer is fenced.
+	if v := s.volume(n.Volume); s.withdrawsImage(n) {
+		writers := s.closingClients(v)
+		if writers.Exists() && len(s.userSnapshots(v)) == 1 {
+			return writers
+		}
+	}
+
+	if !c.hides(s, n) || c.overtakesBackup(s, n) {
+		return Obstacle{}
+	}
+	_, reserved := s.snapshotReserved(n)
+	readers := s.readersOf(n.UUID)
+	blocked := len(readers) > 0 && !s.onlyDownloaded(n.UUID)
+	if reserved || !blocked {
+		return Obstacle{}
+	}
+	return Obstacle{Path: n.Path, Clients: slices.DeleteFunc(readers, Attachment.isDownload)}
 }
 
-// lastImageAwaitsFence reports whether n is the last image of a volume whose draft has ended, but still has its writer.
-// The deletion of n would succeed, but the head can keep its content only once that writer is fenced.
-func (s *State) lastImageAwaitsFence(n Snapshot) bool {
-	v := s.volume(n.Volume)
-	return s.withdrawsImage(n) && s.mayBeClosing(v) && len(s.userSnapshots(v)) == 1
-}
-
-// jobMayBeEnding reports whether the remains of a finished job keep the image volume v from being deleted with its
+// remainsOfJob returns what a finished job has left that keeps the image volume v from being deleted with its
 // images: a client without a reservation, or private copies that have expired.
-func (s *State) jobMayBeEnding(v Volume) bool {
+func (s *State) remainsOfJob(v Volume) Obstacle {
 	refusal, refused := s.checkDiscardWithImages(v).(*Error)
-	if !refused {
-		return false
-	}
-	if refusal.Kind != UnderSnapshot {
-		return refusal.Kind == Occupied && !v.Flattening
-	}
 
-	lasts := func(id chunk.VolumeID) bool {
-		expiry := s.volume(id).Expiry
-		return !expiry.Private || expiry.At > s.Clock()
+	switch {
+	case !refused:
+	case refusal.Kind == Occupied && !v.Flattening:
+		return Obstacle{Path: v.Path, Clients: s.AttachmentsOf(v.ID)}
+	case refusal.Kind == UnderSnapshot && s.hasOnlyExpiredCopies(v):
+		return Obstacle{Path: v.Path, Cleanup: true, Clients: s.Holders(v.ID)}
 	}
-	return !slices.ContainsFunc(s.dependents(v), lasts)
+	return Obstacle{}
+}
+
+// hasOnlyExpiredCopies reports whether all dependents of v are private copies that the next Ticks will delete.
+func (s *State) hasOnlyExpiredCopies(v Volume) bool {
+	for _, id := range s.dependents(v) {
+		clone := s.volume(id)
+		expired := clone.Expiry.Private && clone.Expiry.At <= s.Clock()
+		if !expired || s.checkExpiry(clone) != nil {
+			return false
+		}
+	}
+	return true
 }

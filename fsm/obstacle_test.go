@@ -29,6 +29,8 @@ func TestObstacles(t *testing.T) {
 		"client, deferred":         {[]Command{attach}, Delete{User: "ann", Path: "/gold", Deferred: true}, true},
 		"client, rollback":         {[]Command{attach}, rollback, true},
 		"client, group":            {[]Command{group, attach}, RecoverGroup{User: "ann", Path: "/gold", Name: "v1", UUID: id(3)}, true},
+		"client, conversion":       {[]Command{attach}, ConvertToImages{User: "ann", Path: "/gold", UUID: id(3)}, true},
+		"client, conversion back":  {[]Command{attach}, ConvertFromImages{User: "ann", Path: "/gold"}, true},
 
 		"idle":          {[]Command{dropV1, purged}, remove, false},
 		"live snapshot": {[]Command{attach}, remove, false},
@@ -65,5 +67,65 @@ func TestObstacles(t *testing.T) {
 				t.Errorf("a caller that has selected the volume gets %v", got)
 			}
 		})
+	}
+}
+
+func TestKindsOfObstacles(t *testing.T) {
+	var (
+		attach = Attach{Path: "/gold", Gateway: "g"}
+		read   = Attach{Path: "/gold", Snapshot: "v1", ReadOnly: true, Gateway: "g"}
+		clone  = Clone{User: "ann", Path: "/gold", Name: "v1", Destination: "/c", Lazy: true, UUID: id(5)}
+		dropV1 = DeleteSnapshot{User: "ann", UUID: id(1)}
+		remove = Delete{User: "ann", Path: "/gold"}
+	)
+	for name, test := range map[string]struct {
+		before  []Command
+		next    Command
+		cleanup bool
+		clients int
+	}{
+		"purge":                       {[]Command{dropV1}, remove, true, 0},
+		"purge and client":            {[]Command{dropV1, attach}, remove, true, 1},
+		"purge and its reader":        {[]Command{read, dropV1}, remove, true, 0},
+		"rollback by UUID":            {[]Command{attach}, Recover{User: "ann", Snapshot: id(1), UUID: id(3)}, false, 1},
+		"reader of a cloned snapshot": {[]Command{clone, read}, DeleteSnapshot{User: "ann", UUID: id(1), Deferred: true}, false, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := openGolden(t)
+			do(t, f, test.before...)
+			got := obstacleTo(t, f, test.next)
+			if got.Path != "/gold" || got.Cleanup != test.cleanup || len(got.Clients) != test.clients {
+				t.Errorf("%+v", got)
+			}
+		})
+	}
+}
+
+func obstacleTo(t *testing.T, f *FSM, c Command) Obstacle {
+	return ask(t, f, func(s *State) (Obstacle, error) {
+		_, obstacle := s.ObstacleTo(c)
+		return obstacle, nil
+	})
+}
+
+// A program that rotates its snapshots at the limit deletes one, and takes the next at once.
+func TestSnapshotAtTheLimitAwaitsAPurge(t *testing.T) {
+	t.Parallel()
+	f := world(t)
+	do(t, f, Upgrade{Format: Format})
+	next := CreateSnapshot{User: "ann", Path: "/full", Name: "5", UUID: id(25)}
+	if got := obstacleTo(t, f, next); got.Exists() {
+		t.Errorf("without a deleted snapshot: %+v", got)
+	}
+
+	do(t, f, DeleteSnapshot{User: "ann", UUID: id(21)})
+	if _, err := apply(t, f, next); kind(t, err) != SnapshotLimit {
+		t.Fatalf("before the purge: %v", err)
+	}
+	if got := obstacleTo(t, f, next); !got.Cleanup {
+		t.Errorf("before the purge: %+v", got)
+	}
+	if got := obstacleTo(t, f, CreateSnapshot{User: "ann", Path: "/a", Name: "new", UUID: id(25)}); got.Exists() {
+		t.Errorf("below the limit: %+v", got)
 	}
 }
