@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,6 +21,7 @@ const callTimeout = 5 * time.Second
 // chunkservers holds the sessions and status of all chunkservers.
 type chunkservers struct {
 	*term
+	patience time.Duration // see Config
 
 	mu       sync.Mutex
 	fleet    *fleet.Fleet                    // status of chunkservers and copysets
@@ -28,7 +30,7 @@ type chunkservers struct {
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
-	return &chunkservers{term: t, fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver)}
+	return &chunkservers{term: t, patience: cfg.Patience, fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver)}
 }
 
 // chunkserver is the session of a chunkserver.
@@ -38,7 +40,9 @@ type chunkserver struct {
 	conn        *wire.Conn
 	cluster     string // cluster ID in its store; empty for a new store
 
-	*fleet.Session // guarded by of.mu
+	// Guarded by of.mu.
+	*fleet.Session
+	heard time.Time // when its last message has arrived
 }
 
 // Handle dispatches the chunkserver's requests.
@@ -90,7 +94,21 @@ func (s *chunkserver) Closed(conn *wire.Conn, err error) {
 func (cs *chunkservers) recordContact(s *chunkserver) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	cs.fleet.Hear(time.Now(), s.Session)
+	s.heard = time.Now()
+	cs.fleet.Hear(s.heard, s.Session)
+}
+
+// failingOver reports whether writes in a range may be waiting for a member that has failed, and is still in sync.
+func (cs *chunkservers) failingOver(r chunk.CopysetRange) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+
+	lateBefore := time.Now().Add(-cs.patience / 2)
+	holdsUpWrites := func(m chunk.Member) bool {
+		s := cs.chunkserver(m.Chunkserver)
+		return m.State == chunk.InSync && (s == nil || s.heard.Before(lateBefore))
+	}
+	return slices.ContainsFunc(r.Of(cs.fleet.Copysets()), func(c chunk.Copyset) bool { return slices.ContainsFunc(c.Members, holdsUpWrites) })
 }
 
 // errNoPools rejects an older chunkserver. It is an ErrForeign because that version logs no other

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/google/uuid"
 
@@ -10,9 +11,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
-// do executes a command, after a brief wait for its obstacles.
+// do executes a command, after a wait for its obstacles.
 func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	ctx, done := l.within(ctx)
 	defer done()
@@ -28,7 +30,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 	}
 
-	bound, err := l.awaitObstacles(ctx, command)
+	bound, err := l.awaitObstacles(ctx, command, keyed)
 	if err != nil {
 		return nil, err
 	}
@@ -113,10 +115,22 @@ func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying)
 // vacateFor ends the attachments of dead gateways that would make the state refuse a reservation. It leaves all
 // refusals to the command, so that the command's first result is final, and its receipt can record it.
 func (gs *gateways) vacateFor(ctx context.Context, c fsm.Reserve) error {
-	_, err := gs.freeing(ctx, wire.Open{Path: c.Path}, lease.Gateway{}, func() (any, error) {
+	check := func() (any, error) {
 		return nil, gs.node.ReadLocal(func(s *fsm.State) error { return s.CheckReserve(c) })
-	})
-	if _, refusal := errors.AsType[*fsm.Error](err); refusal && !errors.Is(err, errUnfenced) {
+	}
+	if _, err := check(); !refused(err, fsm.Occupied) {
+		return nil
+	}
+
+	waiting, leave := gs.waits.enter(ctx, obstacleQueue, &timebudget.WaitError{Detail: fmt.Sprintf(
+		"the previous client of %s cannot be fenced yet, because its gateway or some drives are not up", c.Path)})
+	defer leave()
+	_, err := gs.freeing(waiting, wire.Open{Path: c.Path}, lease.Gateway{}, check)
+
+	if err != nil && waiting.Err() != nil {
+		return context.Cause(waiting)
+	}
+	if _, refusal := errors.AsType[*fsm.Error](err); refusal {
 		return nil
 	}
 	return err

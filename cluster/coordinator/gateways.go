@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // gateways applies the decisions of package lease.
@@ -177,6 +178,32 @@ func (gs *gateways) holder(a fsm.Attachment) *wire.Conn {
 		return nil
 	}
 	return gs.runs[a.Session].conn
+}
+
+// vouchesFor reports whether the gateway of an attachment holds it, and has sent a heartbeat lately. A gateway that
+// has just failed still holds its attachments for some seconds.
+func (gs *gateways) vouchesFor(a fsm.Attachment) bool {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	now := time.Now()
+	return gs.lessor.Holds(now, a) && now.Sub(gs.lessor.Heard(a.Session)) < timebudget.LateGateway
+}
+
+// hurry ends an attachment before all others if its gateway is gone. It reads the state itself, because an earlier
+// view may still have an attachment that has ended.
+func (gs *gateways) hurry(attachment fsm.Attachment) {
+	copysets := gs.chunkservers.firstRange()
+	_ = gs.node.ReadLocal(func(state *fsm.State) error { // the waiting request meets the same error
+		for _, a := range state.AttachmentsOf(attachment.Volume) {
+			if a.ID != attachment.ID {
+				continue
+			}
+			gs.mu.Lock()
+			gs.begin(gs.lessor.Hurry(time.Now(), state, copysets, a))
+			gs.mu.Unlock()
+		}
+		return nil
+	})
 }
 
 // expire disconnects silent gateways and starts ending expired or revoked attachments.

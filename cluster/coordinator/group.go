@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,23 +33,46 @@ const (
 	// minRecovery and maxRecovery bound the backoff after an attempt that timed out.
 	minRecovery = 4 * maxSilence
 	maxRecovery = 2 * time.Second
+	// absencePause is the pause after an attempt that has found a gateway absent, and so has disturbed no client.
+	absencePause = 25 * time.Millisecond
 )
 
 // errNotAtomic means that the writers did not all switch within maxSilence.
 var errNotAtomic = errors.New("the volumes' writers could not be paused at the same time")
 
+// errAbsent means that the gateway of a writer is not connected.
+var errAbsent = errors.New("a gateway is not connected")
+
 // snapshotGroup snapshots several volumes at one point in time. It applies the command that wrap makes
 // of c, once that has the writers' tokens.
 func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (any, error) {
 	c.Members = slices.Clone(c.Members)
+	writers, err := ws.writersOf(&c, wrap)
+	if err != nil {
+		return nil, err
+	}
+
+	// A group takes one place, in the queue of its first writer, for all its attempts.
+	queue := obstacleQueue
+	if len(writers) > 0 {
+		queue = writers[0].Attachment.Session
+	}
+	waiting, leave := ws.waits.enter(ctx, queue, cluster.ErrBusy)
+	defer leave()
+
 	delays := backoff.Delays{Min: minRecovery, Max: maxRecovery}
 	for {
-		value, err := ws.trySnapshotGroup(ctx, c, wrap)
-		if !errors.Is(err, errNotAtomic) && !refused(err, fsm.Stale) {
+		value, err := ws.trySnapshotGroup(ctx, waiting, c, wrap)
+		pause := absencePause
+		switch {
+		case errors.Is(err, errNotAtomic), refused(err, fsm.Stale):
+			pause = delays.Next()
+		case !errors.Is(err, errAbsent):
 			return value, err
 		}
-		if sleep.For(ctx, delays.Next()) != nil {
-			return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
+
+		if sleep.For(waiting, pause) != nil {
+			return nil, fmt.Errorf("%w: %v", context.Cause(waiting), err) // err must not decide the reply's code
 		}
 	}
 }
@@ -61,12 +85,13 @@ type cutting struct {
 	switched  bool // it has switched
 }
 
-func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (any, error) {
-	writers, leave, err := ws.enterAll(ctx, &c)
+// trySnapshotGroup is one attempt of snapshotGroup. The context waiting bounds the steps before the command.
+func (ws *writers) trySnapshotGroup(ctx, waiting context.Context, c fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (any, error) {
+	writers, unlock, err := ws.lockWriters(waiting, &c, wrap)
 	if err != nil {
 		return nil, err
 	}
-	defer leave()
+	defer unlock()
 	if len(writers) == 0 {
 		return ws.node.Apply(ctx, wrap(c))
 	}
@@ -74,7 +99,7 @@ func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots, 
 	brief, cancel := context.WithTimeout(ctx, maxSilence)
 	err = parallel(brief, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].withholdAcks(ctx, round) })
 	cancel()
-	settled := parallel(ctx, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].awaitEarlierWrites(ctx, round) })
+	settled := parallel(waiting, len(writers), len(writers), func(ctx context.Context, i int) error { return writers[i].awaitEarlierWrites(ctx, round) })
 	if err == nil && settled == nil {
 		for _, w := range writers {
 			c.Members[w.member].Writer = w.Token
@@ -89,67 +114,72 @@ func (ws *writers) trySnapshotGroup(ctx context.Context, c fsm.CreateSnapshots, 
 	return nil, errors.Join(err, ws.advanceSeqs(ctx, writers))
 }
 
-// enterAll locks the command's volumes against other cuts and returns their writers. It records
-// each volume's prior state in the command.
-func (ws *writers) enterAll(ctx context.Context, c *fsm.CreateSnapshots) (writers []*cutting, leave func(), err error) {
-	var undo []func()
-	leave = func() {
-		for _, f := range slices.Backward(undo) {
+// writersOf returns the writers of a command's volumes, sorted by volume. It records each volume's prior state in the
+// command. It returns no writers if the state would refuse the command, because applying it then gives the reason.
+func (ws *writers) writersOf(c *fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (writers []*cutting, err error) {
+	err = ws.node.ReadLocal(func(s *fsm.State) error {
+		volumes, grants, _, err := s.Writers(*c)
+		if err != nil || s.CheckKey(wrap(*c)) != nil {
+			return nil
+		}
+
+		for i, v := range volumes {
+			c.Members[i].Left = v.Left
+			if grants[i] != nil {
+				w := &cutting{Grant: *grants[i], member: i}
+				w.Token.Seq++
+				writers = append(writers, w)
+			}
+		}
+		return nil
+	})
+
+	slices.SortFunc(writers, func(a, b *cutting) int { return cmp.Compare(a.Volume.ID, b.Volume.ID) })
+	return writers, err
+}
+
+// lockWriters is like writersOf, but also locks the writers against other cuts, and finds their connections.
+func (ws *writers) lockWriters(waiting context.Context, c *fsm.CreateSnapshots, wrap func(fsm.CreateSnapshots) fsm.Command) (writers []*cutting, unlock func(), err error) {
+	var unlocks []func()
+	unlockAll := func() {
+		for _, f := range slices.Backward(unlocks) {
 			f()
 		}
 	}
-	look := func() error {
-		writers = nil
-		return ws.node.ReadLocal(func(s *fsm.State) error {
-			volumes, grants, _, err := s.Writers(*c)
-			if err != nil {
-				return nil // applying the command returns this error
-			}
-			for i, v := range volumes {
-				c.Members[i].Left = v.Left
-				if grants[i] != nil {
-					w := &cutting{Grant: *grants[i], member: i}
-					w.Token.Seq++
-					writers = append(writers, w)
-				}
-			}
-			slices.SortFunc(writers, func(a, b *cutting) int { return int(a.Volume.ID) - int(b.Volume.ID) })
-			return nil
-		})
-	}
-	if err := look(); err != nil {
+	defer func() {
+		if err != nil {
+			unlockAll()
+		}
+	}()
+
+	locked, err := ws.writersOf(c, wrap)
+	if err != nil {
 		return nil, nil, err
 	}
-	locked := writers
-	for _, w := range locked {
-		waiting, out, err := ws.queues.enter(ctx, w.Attachment.Session)
-		if err != nil {
-			leave()
-			return nil, nil, err
-		}
-		undo = append(undo, out)
-		unlock, err := ws.cutting.Lock(waiting, w.Volume.ID)
-		if err != nil {
-			leave()
-			return nil, nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
-		}
-		undo = append(undo, unlock)
+	if len(locked) > 0 && waiting.Err() != nil {
+		return nil, nil, context.Cause(waiting)
 	}
-	if err := look(); err != nil {
-		leave()
+	for _, w := range locked {
+		unlockOne, err := ws.cutting.Lock(waiting, w.Volume.ID)
+		if err != nil {
+			return nil, nil, context.Cause(waiting)
+		}
+		unlocks = append(unlocks, unlockOne)
+	}
+
+	if writers, err = ws.writersOf(c, wrap); err != nil {
 		return nil, nil, err
 	}
 	if !slices.EqualFunc(locked, writers, func(a, b *cutting) bool { return a.Volume.ID == b.Volume.ID }) {
-		leave()
 		return nil, nil, errNotAtomic
 	}
+
 	for _, w := range writers {
 		if w.conn = ws.gateways.holder(w.Attachment); w.conn == nil {
-			leave()
-			return nil, nil, fmt.Errorf("%w: the gateway that serves %s is not connected", errNotAtomic, w.Volume.Path)
+			return nil, nil, fmt.Errorf("%w: it serves %s", errAbsent, w.Volume.Path)
 		}
 	}
-	return writers, leave, nil
+	return writers, unlockAll, nil
 }
 
 // withholdAcks switches a writer to its next sequence number and makes it withhold acknowledgments.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -19,8 +18,7 @@ import (
 // leader owns the components that run during a term. Each depends only on those listed before it.
 type leader struct {
 	*term
-	undo       *time.Duration // see Config
-	obstructed atomic.Int32   // commands that wait in awaitObstacles
+	undo *time.Duration // see Config
 
 	chunkservers     *chunkservers // chunkserver sessions and requests
 	gateways         *gateways     // gateway sessions and leases

@@ -2,47 +2,112 @@ package coordinator
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
-const (
-	// obstaclePatience is how long a command waits for an obstacle that may be ending.
-	obstaclePatience = 2 * time.Second
-	// maxObstructed bounds the commands that wait. It is half the API's concurrency limit.
-	maxObstructed = 256
-)
+// A command can have two kinds of obstacles (see fsm.Obstacle). The cluster removes some by itself, such as deleted
+// snapshots and the attachments of a dead gateway, although a failover delays that. The command waits for those as long
+// as its request may, and is never refused for them. A client on a healthy gateway may keep its volume forever. The
+// command waits for it only for timebudget.Disconnect, and the state then refuses the command.
 
-// awaitObstacles waits briefly if a command would be refused for a reason that may be ending (see
-// fsm.State.Obstructed). It returns the command to execute, whether or not the obstacle has ended.
-func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command) (fsm.Command, error) {
-	var bound fsm.Command
-	var obstructed bool
-	check := func(s *fsm.State) error {
-		bound, obstructed = s.Obstructed(command)
-		return nil
-	}
-	if err := l.node.ReadLocal(check); err != nil || !obstructed {
+// An obstruction is a command's obstacle at one moment.
+type obstruction struct {
+	fsm.Obstacle
+	bound    fsm.Command // the command, bound to its volume
+	attached bool        // a client is known to be attached
+}
+
+// awaitObstacles waits until a command has no obstacle, or one that is known to last. It returns the command to execute.
+func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed keying) (fsm.Command, error) {
+	if obstructed, err := l.isObstructed(command, keyed); err != nil || !obstructed {
 		return command, err
 	}
 
-	command = bound
-	waiters := l.obstructed.Add(1)
-	defer l.obstructed.Add(-1)
-	if waiters > maxObstructed {
-		return command, nil
+	found, err := l.obstructionOf(command, keyed)
+	if err != nil || !found.Exists() {
+		return command, err
 	}
+	command = found.bound
 
-	patience, cancel := context.WithTimeout(ctx, obstaclePatience)
-	defer cancel()
+	waiting, leave := l.waits.enter(ctx, obstacleQueue, errObstructed(found.Obstacle))
+	defer leave()
+
+	attachedSince := time.Now()
 	delays := backoff.Delays{Min: time.Millisecond, Max: 25 * time.Millisecond}
-	for obstructed && sleep.For(patience, delays.Next()) == nil {
-		if err := l.node.ReadLocal(check); err != nil {
+	for found.Exists() {
+		if !found.attached {
+			attachedSince = time.Now()
+			for _, a := range found.Clients {
+				l.gateways.hurry(a)
+			}
+		}
+		left := timebudget.Disconnect - time.Since(attachedSince)
+		if left <= 0 {
+			break
+		}
+
+		if sleep.For(waiting, min(left, delays.Next())) != nil {
+			return nil, context.Cause(waiting)
+		}
+		if found, err = l.obstructionOf(command, keyed); err != nil {
 			return nil, err
 		}
 	}
 	return command, nil
+}
+
+// isObstructed is a cheaper form of obstructionOf, for the usual command that has no obstacle.
+func (l *leader) isObstructed(command fsm.Command, keyed keying) (obstructed bool, err error) {
+	err = l.node.ReadLocal(func(s *fsm.State) error {
+		if err := s.CheckKey(keyed(command)); err != nil {
+			return err
+		}
+		_, obstructed = s.Obstructed(command)
+		return nil
+	})
+	return obstructed, err
+}
+
+// obstructionOf returns the present obstacle of a command. It fails if the command's key would make the state refuse
+// the command, so that a late copy neither waits nor disturbs a client.
+func (l *leader) obstructionOf(command fsm.Command, keyed keying) (found obstruction, err error) {
+	err = l.node.ReadLocal(func(s *fsm.State) error {
+		if err := s.CheckKey(keyed(command)); err != nil {
+			return err
+		}
+
+		found.bound, found.Obstacle = s.ObstacleTo(command)
+		found.attached = slices.ContainsFunc(found.Clients, func(a fsm.Attachment) bool { return l.knownAttached(s, a) })
+		return nil
+	})
+	return found, err
+}
+
+// knownAttached reports whether the leader would have learned of it if the client of an attachment had disconnected.
+func (l *leader) knownAttached(s *fsm.State, a fsm.Attachment) bool {
+	if s.Ended(a) || !l.gateways.vouchesFor(a) {
+		return false
+	}
+	if a.ReadOnly {
+		return true
+	}
+
+	// A gateway releases a writer only after its last writes, and those wait for a drive that has just failed.
+	v, err := s.VolumeByID(a.Volume)
+	return err == nil && !l.chunkservers.failingOver(s.RangeOf(v))
+}
+
+// errObstructed returns the error of a request whose time ends while it waits for an obstacle.
+func errObstructed(o fsm.Obstacle) error {
+	if o.Cleanup {
+		return &timebudget.WaitError{Detail: fmt.Sprintf("the cluster is still removing deleted snapshots or expired copies of %s", o.Path)}
+	}
+	return &timebudget.WaitError{Detail: fmt.Sprintf("the cluster cannot tell yet whether the client of %s has disconnected", o.Path)}
 }

@@ -33,8 +33,11 @@ func (gs *gateways) pair(ctx context.Context, user string, source uuid.UUID, com
 		if err == nil {
 			return gs.node.Apply(ctx, command)
 		}
-		if !refused(err, fsm.BadStatus) || time.Now().After(deadline) || sleep.For(ctx, claimPause/4) != nil {
+		if !refused(err, fsm.BadStatus) || time.Now().After(deadline) {
 			return nil, err
+		}
+		if sleep.For(ctx, claimPause/4) != nil {
+			return nil, context.Cause(ctx) // the next leader may find the source attached
 		}
 	}
 }

@@ -2,11 +2,9 @@ package coordinator
 
 import (
 	"context"
-	"fmt"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster"
 )
 
 // A writer is cut again only after the snapshots of its last cut are committed. So that a volume can get more than
@@ -70,7 +68,7 @@ func (c *sharedCut) awaitToken(ctx context.Context) (chunk.Token, error) {
 	case <-c.decided:
 		return c.token, nil
 	case <-ctx.Done():
-		return chunk.Token{}, fmt.Errorf("%w: %w", cluster.ErrBusy, context.Cause(ctx))
+		return chunk.Token{}, context.Cause(ctx)
 	}
 }
 

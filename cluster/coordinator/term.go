@@ -23,6 +23,7 @@ type term struct {
 	log        *slog.Logger
 	cluster    uuid.UUID
 	wakeWanted chan struct{} // full if wakeSoon has been called since the last wakeup
+	waits      waits         // the requests that wait for gateways and obstacles
 
 	guard   sync.Mutex              // guards the fields below
 	conns   map[*wire.Conn]struct{} // of all sessions

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -21,7 +20,6 @@ type writers struct {
 	gateways *gateways
 	cutting  keyed.Locks[chunk.VolumeID]
 	shared   sharedCuts
-	queues   queues
 }
 
 // volumeOf finds the volume that a command snapshots.
@@ -51,7 +49,7 @@ func (w *writers) withCut(ctx context.Context, of volumeOf, command func(writer 
 			return value, err
 		}
 		if sleep.For(ctx, 10*time.Millisecond) != nil {
-			return nil, errors.Join(context.Cause(ctx), err)
+			return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, context.Cause(ctx)) // a Stale refusal would be final
 		}
 	}
 }
@@ -71,11 +69,11 @@ func (w *writers) blockingWriter(of volumeOf, command func(chunk.Token) fsm.Comm
 // the snapshot request waits, not the writer. The error is fsm.Stale if the obstacle has changed
 // meanwhile.
 func (w *writers) afterCut(ctx context.Context, of volumeOf, writer fsm.Grant, command func(chunk.Token) fsm.Command) (any, error) {
-	waiting, leave, err := w.queues.enter(ctx, writer.Attachment.Session)
-	if err != nil {
-		return nil, err
-	}
+	waiting, leave := w.waits.enter(ctx, writer.Attachment.Session, cluster.ErrBusy)
 	defer leave()
+	if waiting.Err() != nil {
+		return nil, context.Cause(waiting)
+	}
 
 	limit, err := w.sharingLimit()
 	if err != nil {
@@ -118,7 +116,7 @@ func (w *writers) hostCut(ctx, waiting context.Context, shared *sharedCut, volum
 	w.shared.seal(shared)
 	if err != nil {
 		shared.decide(chunk.Token{})
-		return nil, fmt.Errorf("%w: %w", cluster.ErrBusy, err)
+		return nil, context.Cause(waiting)
 	}
 	defer unlock()
 
@@ -158,7 +156,7 @@ func (w *writers) retryCut(ctx context.Context, shared *sharedCut, of volumeOf, 
 			}
 		}
 		if sleep.For(ctx, 10*time.Millisecond) != nil {
-			return chunk.Token{}, fmt.Errorf("%w: %w: %w", cluster.ErrBusy, context.Cause(ctx), err)
+			return chunk.Token{}, fmt.Errorf("%w: %v", context.Cause(ctx), err) // err must not decide the reply's code
 		}
 	}
 }
@@ -189,6 +187,7 @@ func (w *writers) cut(ctx context.Context, writer fsm.Grant, snapshots chunk.Seq
 
 	conn := w.gateways.holder(writer.Attachment)
 	if conn == nil {
+		w.gateways.hurry(writer.Attachment)
 		return 0, next, fmt.Errorf("the gateway that serves %s is not connected", writer.Volume.Path)
 	}
 	writer.Token.Seq += snapshots

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // fakeGateway has volumes open for writing, and goes on with their next numbers when it
@@ -191,7 +192,7 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 		goOn := slow.stand()
 		defer goOn()
 
-		const asked = maxWaiting + 50
+		const asked = maxQueued + 50
 		answers := make(chan error, asked)
 		for i := range asked {
 			go func() {
@@ -199,7 +200,7 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 				answers <- err
 			}()
 		}
-		for range asked - maxLate {
+		for range asked - timebudget.MaxLongWaits {
 			if err := <-answers; !errors.Is(err, cluster.ErrBusy) {
 				t.Fatalf("a request that waits for the gateway returned: %v", err)
 			}
@@ -211,7 +212,7 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 			t.Errorf("one more is told: %v", err)
 		}
 		goOn()
-		for range maxLate {
+		for range timebudget.MaxLongWaits {
 			if err := <-answers; err != nil {
 				t.Errorf("who has waited gets: %v", err)
 			}

@@ -246,15 +246,29 @@ func (l *Lessor) Vacate(now time.Time, state *fsm.State, copysets int, id chunk.
 		standing, disposed := l.leaseState(now, a), state.Ended(a)
 		switch {
 		case standing == over, a.Session == by.Run, !a.ReadOnly && (a.Gateway == by.Name || disposed):
-			e := l.endings[a.ID]
-			if e == nil || e.mayBeHeld() {
-				e = fencing(state, a, copysets)
-			}
-			e.wanted = true
-			tasks = append(tasks, l.end(e)...)
+			tasks = append(tasks, l.fenceNow(state, copysets, a)...)
 		case standing == held && !disposed:
 			soon = false
 		}
 	}
 	return tasks, soon
+}
+
+// Hurry ends an attachment whose lease is over before all others, because a request waits for that. It leaves any
+// other attachment alone. After a restore of the metadata, each volume has such an attachment.
+func (l *Lessor) Hurry(now time.Time, state *fsm.State, copysets int, a fsm.Attachment) []*Errand {
+	if l.leaseState(now, a) != over {
+		return nil
+	}
+	return l.fenceNow(state, copysets, a)
+}
+
+// fenceNow ends an attachment without its gateway, and lets the tasks bypass the queues.
+func (l *Lessor) fenceNow(state *fsm.State, copysets int, a fsm.Attachment) []*Errand {
+	e := l.endings[a.ID]
+	if e == nil || e.mayBeHeld() {
+		e = fencing(state, a, copysets)
+	}
+	e.wanted = true
+	return l.end(e)
 }

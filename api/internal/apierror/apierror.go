@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // codes maps each kind of fsm error to its API code.
@@ -59,9 +60,12 @@ func IsUnauthenticated(err error) bool {
 func From(err error) *client.Error {
 	var known *client.Error
 	var refused *fsm.Error
+	var waited *timebudget.WaitError
 	switch {
 	case errors.As(err, &known):
 		return known
+	case errors.As(err, &waited):
+		return New(client.Stopped, "%v: retry, and run localsnap doctor if this lasts; %s", waited, noEffectText)
 	case errors.As(err, &refused):
 		if code, ok := codes[refused.Kind]; ok {
 			return &client.Error{Code: code, Detail: refused.Detail}

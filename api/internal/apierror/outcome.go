@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // noEffectText ends the detail of an attempt that has changed nothing. It speaks only of that attempt, because a
@@ -29,7 +30,8 @@ func MarkNoEffect(failure *client.Error) error { return noEffectError{failure} }
 // HadNoEffect reports whether err has code -4, and its attempt has changed nothing.
 func HadNoEffect(err error) bool {
 	_, marked := errors.AsType[noEffectError](err)
-	return marked || errors.Is(err, cluster.ErrBusy)
+	_, waited := errors.AsType[*timebudget.WaitError](err)
+	return marked || waited || errors.Is(err, cluster.ErrBusy)
 }
 
 // IsInterruption reports whether an attempt has ended without a result, because of a timeout or a change of leader.
