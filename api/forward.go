@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // headerForwarded marks a forwarded request and carries its remaining time. Such a request is not
@@ -22,8 +23,14 @@ const headerForwarded = "Localsnap-Forwarded"
 
 const (
 	dialTimeout     = time.Second
-	maxPeerConns    = 128
 	idlePeerTimeout = 30 * time.Second
+
+	// maxBriefForwards bounds the requests that a follower has forwarded less than briefForward ago. Further ones queue
+	// here, so that they do not use up the leader's limit. An older request is probably in one of the leader's long
+	// waits. Those have connections of their own, so they hold up no other request.
+	maxBriefForwards = 128
+	briefForward     = timebudget.LongWait / 4
+	maxPeerConns     = maxBriefForwards + timebudget.MaxLongWaits
 
 	// handoverGrace is the time in which a healthy leader that has stepped down finishes its replies.
 	handoverGrace = 750 * time.Millisecond
@@ -43,7 +50,7 @@ func newPeers(id *identity.Identity, dial func(context.Context, string) (net.Con
 				return dial(ctx, address)
 			},
 			MaxConnsPerHost:     maxPeerConns,
-			MaxIdleConnsPerHost: maxPeerConns,
+			MaxIdleConnsPerHost: maxBriefForwards,
 			IdleConnTimeout:     idlePeerTimeout,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -67,6 +74,12 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 // The error is cluster.ErrNotLeader if the request has not reached a leader, and cluster.ErrUnknown if it may have
 // taken effect. A reply with code -4 becomes an error too.
 func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, p *pendingRequest) error {
+	leave, err := s.queueForLeader(ctx, address)
+	if err != nil {
+		return err
+	}
+	defer leave()
+
 	ctx, abandon := context.WithCancelCause(ctx)
 	defer abandon(nil)
 
@@ -93,6 +106,29 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 		s.log.Warn("api: forwarded reply was truncated", "request", p.id, "leader", address, "err", err)
 	}
 	return nil
+}
+
+// queueForLeader waits until this server may forward another request to the leader at address. The caller must call
+// leave when that request has ended. The error is cluster.ErrNotLeader.
+func (s *service) queueForLeader(ctx context.Context, address string) (leave func(), err error) {
+	select {
+	case s.forwards <- struct{}{}:
+	case <-ctx.Done():
+		return nil, cluster.ErrNotLeader
+	}
+
+	if leader, _, _ := s.metadata.Leader(); leader != address {
+		<-s.forwards
+		return nil, cluster.ErrNotLeader
+	}
+
+	free := func() { <-s.forwards }
+	timer := time.AfterFunc(briefForward, free)
+	return func() {
+		if timer.Stop() {
+			free()
+		}
+	}, nil
 }
 
 // copyFor returns the HTTP request that forwards p to the leader at address.

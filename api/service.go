@@ -56,6 +56,7 @@ type service struct {
 	identity *identity.Identity // nil without TLS
 	local    bool               // every caller is an administrator
 	slots    chan struct{}      // semaphore of requests in flight
+	forwards chan struct{}      // semaphore for maxBriefForwards
 
 	data     *dataService
 	uses     *access.UseRecorder
@@ -84,6 +85,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		identity: s.Identity,
 		uses:     new(access.UseRecorder),
 		slots:    make(chan struct{}, cmp.Or(s.MaxRequests, defaultMaxRequests)),
+		forwards: make(chan struct{}, maxBriefForwards),
 	}
 	api.data = newDataService(s, api)
 	return api
