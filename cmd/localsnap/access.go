@@ -108,7 +108,7 @@ func (a *access) AfterApply(ctx context.Context, k *kong.Context) error {
 // userIsOfToken reports whether only the cluster knows the user.
 func (a *access) userIsOfToken() bool { return !a.userGiven && a.hasToken() && a.Socket == "" }
 
-func (a *access) warn(text string) { fmt.Fprintln(a.err, "warning:", plain(text)) }
+func (a *access) warn(text string) { fmt.Fprintln(logWriter{a.err}, "warning:", plain(text)) }
 
 // findTokenUser sets User to the owner of the token, unless the command line sets it. A token takes precedence over a certificate.
 func (a *access) findTokenUser(ctx context.Context) error {

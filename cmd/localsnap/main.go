@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"os/signal"
 	"reflect"
@@ -24,9 +23,9 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/cmd/internal/health/redact"
 	"github.com/localsnap/localsnap/cmd/internal/platform/job"
+	"github.com/localsnap/localsnap/internal/logqueue"
 )
 
 func main() {
@@ -38,11 +37,13 @@ func main() {
 
 // execute runs one command line and returns its exit code.
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	defer logqueue.Stderr.Drain() // also after a panic
 	err := run(ctx, args, stdout, stderr)
 	code, silent := jobExitCode(args, err)
 	if !silent && err != errNoCommand {
 		secrets := slices.Concat(invitationParts(args), misplacedTokens(args))
-		fmt.Fprintln(stderr, "localsnap:", plain(redact.Text(errorText(withTokenHint(err)), secrets...))) // that of a service goes to the journal
+		logqueue.Stderr.Drain()                                                                                      // a full queue would drop the error
+		fmt.Fprintln(logWriter{stderr}, "localsnap:", plain(redact.Text(errorText(withTokenHint(err)), secrets...))) // that of a service goes to the journal
 	}
 	return code
 }
@@ -160,6 +161,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := checkNonEmpty(command); err != nil {
 		return err
 	}
+	queueLogOfService(command)
 	return withCode(command.Run(), command)
 }
 
@@ -199,8 +201,4 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 		kong.PostBuild(func(k *kong.Kong) error { addExamples(k.Model.Node); return nil }),
 		kong.Help(printHelp),
 	)...)
-}
-
-func newLog(w io.Writer, level slog.Level) *slog.Logger {
-	return slog.New(trace.Log(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level})))
 }

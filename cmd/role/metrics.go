@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/logqueue"
 )
 
 // figures receives the metrics of one scrape. The roles count in plain Stats values, which only
@@ -90,6 +91,7 @@ func processRegistry(id *identity.Identity) *prometheus.Registry {
 			}
 		}
 		f.gauge("localsnap_clock_seconds", "Wall clock of the machine, in seconds since the Unix epoch.", float64(time.Now().UnixMicro())/1e6)
+		f.counter("localsnap_log_dropped_lines_total", "Log lines that the process has dropped, because its log was blocked or has failed.", logqueue.Stderr.Dropped())
 	}))
 	return r
 }
