@@ -44,6 +44,8 @@
 //     TestLateTimeoutNow.
 //   - Many calls of VerifyLeader fill a queue, and the heartbeats then wait for the main loop.
 //     probe.go; TestReadsDuringWrite.
+//   - The main loop waits for the disk. If that hangs, a leader cannot step down, and no member learns of a new
+//     leader. resign.go; TestResign and TestLeaderDuringWrite.
 //   - Some futures never complete after a shutdown. guards.go; TestShutdownCompletesFutures.
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and
 //     cannot be bootstrapped again. store.go; TestCrashDuringBootstrap.
@@ -80,9 +82,9 @@
 // entries with the same index and term, because its term was durable before it led, and it never leads that
 // term again. The messages are unchanged, so the other members may run any version.
 //
-// Heartbeats and probes never wait, so a slow disk causes no election and delays no read. The owner of the Disk
-// must fail it if a write hangs. The transport then passes on no acceptance, and the leader steps down.
-// TestSlowPendingWrite and TestHungPendingWrite.
+// Heartbeats and probes never wait, so a slow disk causes no election and delays no read. If a write hangs, the owner
+// of the Disk may call [Guards.Resign], and must eventually fail the Disk. In both cases the library gets no more
+// acceptances, and the leader steps down. TestSlowPendingWrite, TestResign and TestHungPendingWrite.
 //
 // # Upgrading the library
 //

@@ -9,7 +9,7 @@ func (t transport) SetHeartbeatHandler(func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(t.guards.answerHeartbeat)
 }
 
-// answerHeartbeat replies to a heartbeat without changing anything, and queues a copy for the main loop.
+// answerHeartbeat replies to a heartbeat without changing the term or the role, and queues a copy for the main loop.
 // The reply cannot wait for that loop: the loop waits for the disk, and a leader without replies steps down.
 //
 // A successful reply states only that this member has not entered a later term than the sender's. The
@@ -21,6 +21,7 @@ func (g *Guards) answerHeartbeat(rpc raft.RPC) {
 		rpc.Respond(&raft.AppendEntriesResponse{Term: term, LastLog: g.Raft.LastIndex()}, nil)
 		return
 	}
+	g.leadership.recordHeartbeat(req)
 	select {
 	case g.heartbeats <- req:
 	default: // the queued copy restarts the election timer too, and the leader keeps sending

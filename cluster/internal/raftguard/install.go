@@ -22,8 +22,8 @@ var errRejected = errors.New("the receiver has discarded a corrupt snapshot")
 // InstallSnapshot implements raft.Transport. A deposed leader sends nothing, because its snapshot may be
 // of a later term than the request.
 func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if req.Term != t.guards.currentTerm() {
-		return errDeposed
+	if err := t.guards.checkSender(req.Term); err != nil {
+		return err
 	}
 
 	err := t.NetworkTransport.InstallSnapshot(id, to, req, resp, data)

@@ -9,7 +9,7 @@ import (
 // Each mutant removes one guard, or one part of it.
 func TestMutants(t *testing.T) {
 	const handler = "SetHeartbeatHandler(func(raft.RPC)) {\n\tt.NetworkTransport.SetHeartbeatHandler(t.guards.answerHeartbeat)"
-	const deposed = "\n\tif req.Term != t.guards.currentTerm() {"
+	const deposed = "t.guards.checkSender(req.Term)"
 	const drain, overtakes = "s.pending.drain()\n\t", "TestWritesWaitForPendingEntries"
 	mutants.Hunt{Args: []string{"-test.timeout=1m"}}.Catch(t, []mutants.Mutant{
 		{Name: "library handles heartbeats", By: "TestHeartbeatDuringElection", File: "heartbeat.go",
@@ -25,8 +25,8 @@ func TestMutants(t *testing.T) {
 			Old: "limitCommit(req) // for leaders", New: "//"},
 		{Name: "sent commit index is unlimited", By: "TestSentCommitIndex", File: "append.go",
 			Old: "limitCommit(req) // for followers", New: "//"},
-		{Name: "deposed leader sends entries", By: "TestDeposedLeaderSendsNothing", File: "append.go", Old: deposed, New: "\n\tif false {"},
-		{Name: "deposed leader sends a snapshot", By: "TestDeposedLeaderSendsNothing", File: "install.go", Old: deposed, New: "\n\tif false {"},
+		{Name: "deposed leader sends entries", By: "TestDeposedLeaderSendsNothing", File: "append.go", Old: deposed, New: "error(nil)"},
+		{Name: "deposed leader sends a snapshot", By: "TestDeposedLeaderSendsNothing", File: "install.go", Old: deposed, New: "error(nil)"},
 		{Name: "entries of a later term are accepted", By: "TestEntriesOfLaterTerm", File: "append.go",
 			Old: "if end(req).term > req.Term {", New: "if false {"},
 		{Name: "library gets covered entries", By: "TestEntriesBelowSnapshot", File: "append.go", Old: "\t\tskipCovered(req, snapshot)\n", New: ""},
@@ -83,6 +83,13 @@ func TestMutants(t *testing.T) {
 		{Name: "each read calls VerifyLeader", By: "TestReadsDuringWrite", File: "quorum.go",
 			Old: "g.requestProbes(members)", New: "g.Raft.VerifyLeader()"},
 		{Name: "futures outlive the shutdown", By: "TestShutdownCompletesFutures", File: "guards.go", Old: "; abort.CanSet() {", New: "; false {"},
+
+		{Name: "leader sends after it has resigned", By: "TestResign", File: "resign.go", Old: "; term == resigned {", New: "; term < resigned {"},
+		{Name: "leader claims a term that it has resigned", By: "TestResign", File: "resign.go", Old: "term > resigned &&", New: "term >= resigned &&"},
+		{Name: "resignation is permanent", By: "TestResign", File: "resign.go", Old: "; term == resigned {", New: "; resigned > 0 {"},
+		{Name: "leader ignores its successor's heartbeat", By: "TestLeaderDuringWrite", File: "resign.go", Old: "&& term >= last.term", New: "&& term >= last.term-1"},
+		{Name: "only the main loop records a leader", By: "TestLeaderDuringWrite", File: "heartbeat.go", Old: "g.leadership.recordHeartbeat(req)", New: ""},
+		{Name: "heartbeat never expires", By: "TestLeaderDuringWrite", File: "resign.go", Old: " && time.Since(last.received) < g.timeout", New: ""},
 
 		{Name: "target may lag", By: "TestTransferToLaggingMember", File: "transfer.go",
 			Old: "if replied && index >= last {", New: "if replied || index >= last {"},
