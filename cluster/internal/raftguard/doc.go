@@ -46,6 +46,8 @@
 //     probe.go; TestReadsDuringWrite.
 //   - The main loop waits for the disk. If that hangs, a leader cannot step down, and no member learns of a new
 //     leader. resign.go; TestResign and TestLeaderDuringWrite.
+//   - The replication to a member that has returned sleeps for up to ten seconds, and the library does not
+//     report that. catchup.go; TestCaughtUp.
 //   - Some futures never complete after a shutdown. guards.go; TestShutdownCompletesFutures.
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and
 //     cannot be bootstrapped again. store.go; TestCrashDuringBootstrap.

@@ -25,6 +25,7 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req 
 	if err := t.guards.checkSender(req.Term); err != nil {
 		return err
 	}
+	t.guards.followers.caughtUp.Delete(id)
 
 	err := t.NetworkTransport.InstallSnapshot(id, to, req, resp, data)
 	if rejected := err != nil && err.Error() == errRejected.Error(); rejected {
