@@ -3,9 +3,13 @@ package api
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"slices"
+	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -66,4 +70,17 @@ func (m *membership) Transfer(_ context.Context, id string) error {
 		m.members[i].Leader = m.members[i].ID == id || id == "" && i == 1
 	}
 	return nil
+}
+
+// A voter that has just returned answers heartbeats before Raft sends it entries again.
+func TestVoterCountsOnlyOnceItHasCaughtUp(t *testing.T) {
+	t.Parallel()
+	for catchingUp, want := range map[bool]string{false: `"MayFail":1`, true: `"MayFail":0`} {
+		w := newWorld(t, func(*fsm.Settings) {})
+		returned := &w.Membership.(*membership).members[2]
+		returned.Health, returned.CatchingUp = &cluster.Health{Applied: 1, Version: "1.0"}, catchingUp
+
+		reply := do((&Server{Metadata: w}).Handler(), httptest.NewRequest(http.MethodGet, restPath+"ListServers", nil))
+		expect(t, body(t, reply), client.OK, want)
+	}
 }

@@ -22,6 +22,10 @@ type Member struct {
 	Health *Health // nil if it does not respond
 	Fault  string  // why it has stopped or is faulty, if known
 
+	// CatchingUp is set for a voter that responds, but cannot help to commit yet: it has not caught up with the
+	// leader since the last failure of its replication. Only the leader knows that, so other members never set it.
+	CatchingUp bool
+
 	Damage *inventory.ServerDamage // set if it has stopped, and has reported that its directory is the cause
 
 	Stranger string // the ID of another cluster whose server responds at its address
@@ -118,10 +122,18 @@ func (n *Node) Members(ctx context.Context) []Member {
 	seats := n.raftMembers()
 	replies := n.poll(ctx, seats, 2*n.config.Timeout, 0)
 	differences := n.differences(ctx, seats, replies)
-	_, leader := n.raft.LeaderWithID()
+
+	// A new leader has not yet heard from all followers, and a single failed request is repeated at once.
+	catchingUp := func(s raftMember) bool {
+		_, responds := replies[s.ID]
+		return responds && n.isCatchingUp(s)
+	}
+	n.await(ctx, n.config.Timeout, func() bool { return !slices.ContainsFunc(seats, catchingUp) })
+
+	leader := n.guards.Leader()
 	var members []Member
 	for _, s := range seats {
-		m := Member{Server: n.locate(s), Voter: s.votes(), Leader: s.ID == leader}
+		m := Member{Server: n.locate(s), Voter: s.votes(), Leader: s.ID == leader, CatchingUp: catchingUp(s)}
 		if r, ok := replies[s.ID]; !ok {
 			ends, _ := n.lastEnds.Load(m.ID)
 			last, _ := ends.(farewell)
@@ -135,6 +147,12 @@ func (n *Node) Members(ctx context.Context) []Member {
 	}
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	return members
+}
+
+// isCatchingUp reports whether this member leads, and another voter has yet to catch up with it.
+func (n *Node) isCatchingUp(s raftMember) bool {
+	isOtherVoter := s.votes() && string(s.ID) != n.self.ID
+	return isOtherVoter && n.guards.Leads() && !n.guards.CaughtUp(s.ID)
 }
 
 // poll queries members until each has applied entry or the timeout expires, and returns the last

@@ -59,7 +59,7 @@ type Server struct {
 	RaftAddress string // host:port at which the other servers reach it
 	Role        ServerRole
 	Connected   bool   // it replies to the leader
-	Healthy     bool   // it is Connected and receives the leader's heartbeats
+	Healthy     bool   // it is Connected, receives the leader's heartbeats and, if it votes, has caught up
 	Silent      uint64 // microseconds since it received a heartbeat, if Connected
 	Applied     uint64 // index of the last log entry that it has applied, if Connected
 	Behind      uint64 // log entries by which it lags the most advanced server, if Connected

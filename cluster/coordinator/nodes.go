@@ -187,7 +187,7 @@ func (m *machines) receiveNetwork(ctx context.Context, r inventory.Report) (peer
 func (m *machines) pollServers(ctx context.Context) {
 	var servers []nodes.Server
 	for _, member := range m.node.Members(ctx) {
-		s := nodes.Server{ID: member.ID, Host: hosts.Of(member.API), Voter: member.Voter, Leader: member.Leader}
+		s := nodes.Server{ID: member.ID, Host: hosts.Of(member.API), Voter: member.Voter, Leader: member.Leader, CatchingUp: member.CatchingUp}
 		if h := member.Health; h != nil {
 			s.Healthy, s.Version = h.Silent < maxServerSilence, h.Version
 		}

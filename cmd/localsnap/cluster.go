@@ -63,11 +63,16 @@ func printServers(w io.Writer, servers []client.Server) error {
 			return row{s.ID, s.Address, s.Role, "does not answer", "-", "-", "-", "-"}
 		}
 		state, heard := "healthy", "-"
-		if !s.Healthy {
+		silent := time.Duration(s.Silent) * time.Microsecond
+		switch {
+		case s.Healthy:
+		case silent < time.Second: // it receives the heartbeats, so only the entries are missing
+			state = "catching up"
+		default:
 			state = "out of touch"
 		}
 		if s.Role != client.ServerLeader {
-			heard = (time.Duration(s.Silent) * time.Microsecond).Round(time.Millisecond).String() + " ago"
+			heard = silent.Round(time.Millisecond).String() + " ago"
 		}
 		return row{s.ID, s.Address, s.Role, state, heard, s.Applied, s.Behind, s.Version}
 	})

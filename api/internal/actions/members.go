@@ -57,7 +57,7 @@ func renderServer(m cluster.Member, latest uint64) client.Server {
 		s.Role = client.ServerVoter
 	}
 	if h := m.Health; h != nil {
-		s.Connected, s.Healthy, s.Silent = true, h.Silent < maxSilence, uint64(h.Silent/time.Microsecond)
+		s.Connected, s.Healthy, s.Silent = true, h.Silent < maxSilence && !m.CatchingUp, uint64(h.Silent/time.Microsecond)
 		s.Applied, s.Behind, s.Version = h.Applied, latest-h.Applied, h.Version
 		s.MissingFile = h.MissingFile
 	}

@@ -53,7 +53,11 @@ type Server struct {
 	ID, Host, Version string
 	Voter, Leader     bool
 	Healthy           bool // it replies, and receives the leader's heartbeats
+	CatchingUp        bool // it is a voter that cannot help to commit yet; see cluster.Member
 }
+
+// helpsQuorum reports whether the cluster can rely on the server to commit changes.
+func (s *Server) helpsQuorum() bool { return s.Voter && s.Healthy && !s.CatchingUp }
 
 // Gateway is a connected gateway.
 type Gateway struct {

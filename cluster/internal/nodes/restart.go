@@ -143,6 +143,8 @@ func (v *View) awaitsReturn(n *node) string {
 		return fmt.Sprintf("node %s has not stopped", n.Name)
 	case n.server != nil && !n.server.Healthy:
 		return fmt.Sprintf("the metadata server of %s has not returned", n.Name)
+	case n.server != nil && n.server.CatchingUp:
+		return fmt.Sprintf("the metadata server of %s is catching up", n.Name)
 	}
 	for _, d := range v.awaitedDrives() {
 		if state := d.state(); !d.cs.present && state != inventory.Starting {

@@ -42,7 +42,7 @@ func (v *View) checkDowntime(n *node) error {
 		for _, other := range v.nodes {
 			if s := other.server; s != nil && s.Voter {
 				voters++
-				running += count(other != n && s.Healthy && v.dependable(other))
+				running += count(other != n && s.helpsQuorum() && v.dependable(other))
 			}
 		}
 		if running <= voters/2 {
@@ -73,6 +73,8 @@ func (v *View) remedy(n *node, otherwise string) string {
 			return "wait for the restart of " + other.Name
 		case other.server != nil && !other.server.Healthy:
 			return "first start or replace " + other.Name
+		case other.server != nil && other.server.CatchingUp:
+			return "wait until the metadata server of " + other.Name + " has caught up"
 		}
 		for _, d := range other.drives {
 			if other != n && d.cs != nil && !d.cs.present && d.cs.replicas > 0 {
@@ -93,7 +95,7 @@ func (v *View) checkServerRemoval(n *node, removal fsm.Removal, replacements int
 	for _, other := range v.nodes {
 		if s := other.server; s != nil && other != n {
 			voters += count(s.Voter)
-			running += count(s.Voter && s.Healthy && v.dependable(other))
+			running += count(s.helpsQuorum() && v.dependable(other))
 			staying += count(!other.retiring() && (s.Voter || s.Healthy))
 		}
 	}

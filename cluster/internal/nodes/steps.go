@@ -68,7 +68,7 @@ func (v *View) staleMaintenance(n *node) bool {
 func (v *View) nextLeader() string {
 	eligible := func(n *node) bool {
 		s := n.server
-		return s != nil && s.Voter && s.Healthy && !s.Leader && v.dependable(n) && !n.retiring()
+		return s != nil && s.helpsQuorum() && !s.Leader && v.dependable(n) && !n.retiring()
 	}
 	n := cmp.Or(v.find(func(n *node) bool { return eligible(n) && !n.isolated() }), v.find(eligible))
 	if n == nil {
