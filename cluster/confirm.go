@@ -1,10 +1,6 @@
 package cluster
 
-import (
-	"context"
-
-	"github.com/hashicorp/raft"
-)
+import "context"
 
 // A linearizable read needs two facts: the state has every acknowledged command, and no other leader
 // had been elected when the read began. A barrier proves both, but it is a log entry, for which every
@@ -30,7 +26,7 @@ func (n *Node) confirm(ctx context.Context) bool {
 	abandoned := n.pending.abandoned()
 	term := n.raft.CurrentTerm()
 	members := n.raft.GetConfiguration().Configuration().Servers // committed, unless the next line finds their change in flight
-	if n.changes.Load() > 0 || n.settledTerm.Load() != term || n.raft.State() != raft.Leader {
+	if n.changes.Load() > 0 || n.settledTerm.Load() != term || !n.guards.Leads() {
 		return false
 	}
 
@@ -44,8 +40,8 @@ func (n *Node) confirm(ctx context.Context) bool {
 	confirmed := n.guards.Confirm(ctx, term, members) && awaitCommands(ctx, abandoned)
 
 	// A leader that steps down fails its pending commands, but the next leader may still commit them.
-	stillLeads := n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term
-	return confirmed && stillLeads && n.disk.err() == nil
+	stillLeads := n.guards.Leads() && n.raft.CurrentTerm() == term
+	return confirmed && stillLeads
 }
 
 // trackChange is the tracker of membership changes.

@@ -82,6 +82,7 @@ var (
 	keyExpelled  = []byte("localsnap expelled")  // present if the member was removed
 	keyEnded     = []byte("localsnap ended")     // the fatal error, if an operator must inspect the directory
 	keyMarked    = []byte("localsnap marked")    // see guard.marked
+	keyTested    = []byte("localsnap tested")    // never read; see Node.testDisk
 )
 
 // checkOwner verifies that the directory belongs to this member and that the member was not

@@ -35,6 +35,8 @@ type guard struct {
 	broken chan struct{} // closed when err is set
 	writes meter.Durations
 
+	begun, ended atomic.Uint64 // numbers of writes
+
 	marked    uint64        // index from which every entry must have a mark
 	committed atomic.Uint64 // highest index known to be committed
 
@@ -64,8 +66,9 @@ func (g *guard) err() error {
 	}
 }
 
-// watch fails the disk with the error of late, unless done is called within the limit. It counts the time
-// in steps, so that a pause of the process or machine costs only one step and is not blamed on the disk.
+// watch fails the disk with the error of late, unless done is called within the limit. If late returns nil, the limit
+// begins again. watch counts the time in steps, so that a pause of the process or machine costs only one step and is
+// not blamed on the disk.
 func (g *guard) watch(late func() error) (done func()) {
 	const pieces = 8
 	var over atomic.Bool
@@ -77,7 +80,11 @@ func (g *guard) watch(late func() error) (done func()) {
 			case piece < pieces:
 				count(piece + 1)
 			default:
-				g.fail(late())
+				if err := late(); err != nil {
+					g.fail(err)
+					return
+				}
+				count(1)
 			}
 		})
 	}
@@ -97,12 +104,30 @@ func (g *guard) write(what string, op func() error) error {
 	done := g.watch(func() error {
 		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: %w for %s", what, inventory.StallError{Limit: g.limit}, g.path)}
 	})
+	g.begun.Add(1)
+	defer g.ended.Add(1)
 	err := bolt.Try(g.path, op)
 	done()
 	if err != nil {
 		g.fail(fmt.Errorf("%s: %w", what, fileError(g.path, err)))
 	}
 	return g.err()
+}
+
+// writeProgress describes the writes of a disk at one moment.
+type writeProgress struct {
+	ended   uint64 // number of writes
+	writing bool
+}
+
+func (g *guard) progress() writeProgress {
+	ended := g.ended.Load()
+	return writeProgress{ended: ended, writing: g.begun.Load() > ended}
+}
+
+// stuckSince reports whether the disk was writing at an earlier moment, and has completed no write since.
+func (g *guard) stuckSince(before writeProgress) bool {
+	return before.writing && g.ended.Load() == before.ended
 }
 
 // read runs op and returns its error. Corruption also fails the disk.

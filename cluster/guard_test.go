@@ -181,9 +181,10 @@ func TestLeaderWithBadDisk(t *testing.T) {
 		err  error
 		hang bool
 		why  string
+		lost string // why its term ends
 	}{
-		"fails": {errDisk, false, "input/output error"},
-		"hangs": {nil, true, "wait first"},
+		"fails": {errDisk, false, "input/output error", "input/output error"},
+		"hangs": {nil, true, "wait first", "its disk hangs"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
@@ -209,7 +210,7 @@ func TestLeaderWithBadDisk(t *testing.T) {
 					t.Errorf("gave up because: %v", err)
 				}
 				recv(t, term.Done())
-				if cause := context.Cause(term); !strings.Contains(cause.Error(), test.why) {
+				if cause := context.Cause(term); !strings.Contains(cause.Error(), test.lost) {
 					t.Errorf("its term ended with %v", cause)
 				}
 				if _, err := n.Apply(ctx, register(1, "three")); !errors.Is(err, ErrNotLeader) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -39,6 +40,7 @@ type greeting struct {
 	Revived   uint64 // see fsm.State.Revived
 	Recent    span   `json:",omitzero"`  // the entries whose checksum the dialer requests
 	Purges    bool   `json:",omitempty"` // the connection is not for Raft; see purgeconn.go
+	TestDisk  bool   `json:",omitempty"` // the dialer is a leader whose disk hangs; see stall.go
 	farewell
 }
 
@@ -60,6 +62,7 @@ type reply struct {
 
 	SecretHash string `json:",omitempty"` // see Node.Credential
 	Copy       bool   `json:",omitempty"` // the dialer is rejected as the copy of a running member
+	DiskWorks  bool   `json:",omitempty"` // the member has passed the requested test of its disk
 
 	Recent checksum `json:",omitzero"` // of the requested entries, as far as the member remembers them
 }
@@ -286,12 +289,15 @@ func (n *Node) reply(ctx context.Context, g greeting) reply {
 		}
 		n.learn(g.ID, g.Address)
 		r.Recent = n.machine.recent.checksum(g.Recent)
+		if g.TestDisk {
+			r.DiskWorks = n.testDisk(ctx)
+		}
 		return r
 	}
 	// The dialer was not a member when it connected. If a newer entry commits, then the
 	// configuration without it is committed too. The barrier may run in a later term, for which this
 	// member has received a newer configuration, so check the dialer again.
-	if n.raft.State() == raft.Leader && n.barrier(ctx) == nil {
+	if n.guards.Leads() && n.barrier(ctx) == nil {
 		_, member = n.raftMember(g.ID)
 		r.Expelled = !member || n.directoryMismatch(g.ID, g.Directory)
 	}
@@ -309,7 +315,7 @@ func (n *Node) baseReply() reply {
 // health returns this member's status.
 func (n *Node) health() Health {
 	h := Health{Applied: n.raft.AppliedIndex(), Version: n.config.Version, Format: n.config.format, Digest: n.state.Taken()}
-	if n.raft.State() != raft.Leader {
+	if !n.guards.Leads() {
 		h.Silent = min(time.Since(n.raft.LastContact()), time.Since(n.began))
 	}
 	if missing := n.missingFile.Load(); missing != nil {

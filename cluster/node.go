@@ -57,6 +57,8 @@
 //     disk, would keep it leader indefinitely.
 //   - A corrupt log entry stops the member in the same way, before the entry is applied or
 //     replicated (see mark.go).
+//   - A leader whose write hangs resigns long before that write fails, once a quorum without it has waited
+//     for five election timeouts (stall.go). It continues as a follower if the write ends in time.
 //   - All members have the same state after the same entry. They compare their recent commands and
 //     digests of their states, and one that differs from the majority stops permanently (compare.go).
 //   - A committed entry is never revoked. If the other members have lost one, a member that has it
@@ -71,6 +73,8 @@
 //   - A member that was down while others joined does not vote for them until it has caught up,
 //     which can take the Raft library ten seconds. If the leader fails in that time, the election
 //     may have to wait.
+//   - A leader resigns only if a single write hangs. A disk that completes each write within two seconds
+//     delays all commands, but causes no election.
 //   - Members trust any peer that can connect to their Raft address.
 package cluster
 
@@ -93,8 +97,9 @@ var (
 	// ErrNotLeader means that this server is not, or no longer, the leader. The request had no
 	// effect and should be sent to the leader.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrUnknown means that the command may have taken effect, or may still do so. All commands are
-	// idempotent, so the caller can retry.
+	// ErrUnknown means that the command may have taken effect, or may still do so. The caller may repeat it only
+	// if a second copy is harmless: the command is wrapped in an fsm.Once, or its own fields make that copy fail or
+	// do nothing. A plain deletion by name, for example, could delete a newer volume.
 	ErrUnknown = errors.New("outcome unknown")
 	// ErrBusy means that the command timed out waiting for a slow gateway. It had no effect and can
 	// be retried.
@@ -102,8 +107,12 @@ var (
 	// ErrRestart is the failure of a member that only has to be closed and opened again.
 	ErrRestart = raftguard.ErrStuck
 
-	errClosed = fmt.Errorf("%w: server is closing", ErrNotLeader)
-	errLost   = fmt.Errorf("%w any more", ErrNotLeader)
+	errClosed  = fmt.Errorf("%w: server is closing", ErrNotLeader)
+	errLost    = fmt.Errorf("%w any more", ErrNotLeader)
+	errStalled = fmt.Errorf("%w any more: its disk hangs", ErrNotLeader)
+
+	// errResigned must not wrap ErrNotLeader, because the followers may have the request's entry.
+	errResigned = fmt.Errorf("%w: the leader's disk hangs", ErrUnknown)
 )
 
 // Node is a running member. It is safe for concurrent use.
@@ -127,7 +136,7 @@ type Node struct {
 	closing chan struct{}         // closed when Yield or Close begins
 	stopped chan struct{}         // closed when Raft has stopped
 	started chan struct{}         // closed when raft is set
-	running sync.WaitGroup        // watch, watchRemoval, compare, maintain and announceFailure
+	running sync.WaitGroup        // watch, watchStalls, watchRemoval, compare, startJournal, maintain and announceFailure
 
 	addressBook addressBook
 	purges      purgeChecks
@@ -157,10 +166,9 @@ const maxInFlight = 256
 // Self returns this member's ID and addresses.
 func (n *Node) Self() Server { return n.self }
 
-// Leader returns the leader, if this member knows one.
+// Leader returns the leader, if this member knows one. It is current even while this member's disk hangs.
 func (n *Node) Leader() (Server, bool) {
-	_, id := n.raft.LeaderWithID()
-	s, ok := n.raftMember(string(id))
+	s, ok := n.raftMember(string(n.guards.Leader()))
 	if !ok {
 		return Server{}, false
 	}
@@ -249,6 +257,7 @@ func untracked(context.Context) (complete func()) { return func() {} }
 // submit passes a request to Raft and waits for its outcome. If the error is nil, the returned
 // future has succeeded.
 func (n *Node) submit(ctx context.Context, track tracker, request func() raft.Future) (raft.Future, error) {
+	resigned := n.guards.NextResignation() // before acquire checks the role, so that no resignation is missed
 	if err := n.acquire(ctx); err != nil {
 		return nil, err
 	}
@@ -266,6 +275,8 @@ func (n *Node) submit(ctx context.Context, track tracker, request func() raft.Fu
 	}()
 	select {
 	case <-ctx.Done():
+	case <-resigned:
+		return nil, errResigned
 	case future := <-done:
 		return future, n.outcome(future)
 	}
@@ -285,7 +296,14 @@ func (n *Node) acquire(ctx context.Context) error {
 	if err := n.refusing(); err != nil {
 		return err
 	}
+
+	resigned := n.guards.NextResignation()
+	if !n.guards.Leads() { // Raft would reject the request too, but only when its disk responds
+		return ErrNotLeader
+	}
 	select {
+	case <-resigned:
+		return errStalled
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	case <-n.closing:

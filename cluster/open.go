@@ -97,6 +97,7 @@ func (n *Node) start() (err error) {
 	}))
 	close(n.started)
 	n.running.Go(n.watch)
+	n.running.Go(n.watchStalls)
 	n.running.Go(n.watchRemoval)
 	n.running.Go(n.compare)
 	n.running.Go(func() { n.Lead(context.Background(), n.maintain) })
@@ -108,7 +109,7 @@ func (n *Node) start() (err error) {
 // only at shutdown.
 func (n *Node) drain() {
 	drained := func() bool { return len(n.slots) == 0 }
-	unhealthy := func() bool { return n.raft.State() != raft.Leader || n.disk.err() != nil }
+	unhealthy := func() bool { return !n.guards.Leads() }
 	n.await(context.Background(), n.config.DiskTimeout, func() bool { return drained() || unhealthy() })
 	n.await(context.Background(), n.config.Timeout, drained)
 }
@@ -133,7 +134,7 @@ func (n *Node) yieldOnce() {
 	n.drain()
 	n.endTerm(errClosed)
 	others := n.successors("")
-	if n.raft.State() != raft.Leader || len(others) == 0 {
+	if !n.guards.Leads() || len(others) == 0 {
 		return
 	}
 	// If the transfer fails, the others hold an election.

@@ -35,6 +35,11 @@ func (n *Node) Status() Status {
 		Requests: len(n.slots),
 		Writes:   n.disk.writes.Seen(),
 	}
+
+	if s.State == "leader" && !n.guards.Leads() { // Raft steps down only when its disk responds
+		s.State = "follower"
+	}
+
 	switch contact := n.raft.LastContact(); {
 	case s.State == "leader":
 	case contact.IsZero():

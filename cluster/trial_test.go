@@ -202,7 +202,11 @@ func (tr *trial) startClients(r *rand.Rand) {
 // startFaults starts the faults of the network, and a random choice of the others.
 func (tr *trial) startFaults(r *rand.Rand) {
 	climate := newClimate(r)
-	tr.every(r, pick(r, 400*time.Millisecond, 1500*time.Millisecond), func(r *rand.Rand) {
+	changes := pick(r, 400*time.Millisecond, 1500*time.Millisecond)
+	if tr.seed%6 == 1 { // the network must leave a leader in place for long enough to resign
+		changes = 6 * time.Second
+	}
+	tr.every(r, changes, func(r *rand.Rand) {
 		isolated := ""
 		if leaders := tr.leaders(); len(leaders) > 0 && r.IntN(3) == 0 {
 			isolated = leaders[0].self.ID
@@ -226,9 +230,22 @@ func (tr *trial) startFaults(r *rand.Rand) {
 			tr.every(r, fault.mean, func(r *rand.Rand) { fault.strike(pick(r, tr.all()...), r) })
 		}
 	}
+	if tr.seed%3 != 0 { // not at random, so that each short series has hanging disks
+		tr.every(r, 3*time.Second, tr.hangDisk)
+	}
 	if tr.seed%2 == 0 { // not at random, so that each short series has power failures
 		tr.every(r, pick(r, time.Second, 2*time.Second), tr.planPowerFailure)
 	}
+}
+
+// hangDisk makes the disk of a member hang. In half of the cases it is that of a leader.
+func (tr *trial) hangDisk(r *rand.Rand) {
+	m := pick(r, tr.all()...)
+	if leaders := tr.leaders(); len(leaders) > 0 && r.IntN(2) == 0 {
+		members := tr.all()
+		m = members[slices.IndexFunc(members, func(m *trialMember) bool { return m.id == leaders[0].self.ID })]
+	}
+	m.hangDisk(pick(r, time.Second, 4*time.Second, 6*time.Second, 12*time.Second))
 }
 
 // startOperators starts a random choice of snapshots, transfers, joins and removals.

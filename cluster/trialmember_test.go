@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A trialMember is a member of a trial, over all its restarts.
@@ -37,10 +38,11 @@ type trialMember struct {
 	device      atomic.Pointer[volatileDevice] // of the latest start
 	interrupted atomic.Pointer[entryID]        // the first pending entry at a power failure, until the next start
 
-	mu        sync.Mutex
-	random    *rand.Rand
-	writeTime time.Duration // the longest
-	crashIn   int           // steps of the disk until a crash; 0 for none
+	mu         sync.Mutex
+	random     *rand.Rand
+	writeTime  time.Duration // the longest
+	hangsUntil time.Time     // writes wait until then
+	crashIn    int           // steps of the disk until a crash; 0 for none
 }
 
 type plannedRestart struct {
@@ -74,6 +76,27 @@ func (m *trialMember) slowDisk(r *rand.Rand) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.writeTime = pick(r, 0, 0, 20*time.Millisecond, 200*time.Millisecond, time.Second)
+}
+
+// hangDisk makes the member's writes wait for some time, which may exceed DiskTimeout.
+func (m *trialMember) hangDisk(d time.Duration) {
+	if m.node.Load() == nil { // it may be closing, which gives up on such a disk
+		return
+	}
+
+	m.trial.event("the disk of %s hangs for %v", m.id, d)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Now().After(m.hangsUntil) {
+		m.hangsUntil = time.Now().Add(d)
+	}
+}
+
+// endOfHang returns the time at which the disk's latest hang ends. It is zero if there was none.
+func (m *trialMember) endOfHang() time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.hangsUntil
 }
 
 // pause stops the member's network, disk, role and state machine for a while. Its timers fire, as they would
@@ -147,6 +170,8 @@ func (m *trialMember) run() {
 		case flipped && errors.As(err, new(corruptState)):
 			tr.count("rebuilds")
 			continue
+		case errors.As(err, new(inventory.StallError)) && !m.endOfHang().IsZero():
+			tr.count("fatal hangs")
 		case m.repairFile(err):
 			tr.count("refused files")
 			continue
@@ -179,6 +204,7 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 	tr.event("%s starts at %s", m.id, n.self.Raft)
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, m.observe))
 	m.node.Store(n)
+	resigned := n.guards.NextResignation()
 	select {
 	case next = <-m.restarts:
 		tr.count("restarts")
@@ -187,10 +213,17 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 		err = n.disk.err()
 	}
 	tr.event("%s stops: %+v, %v", m.id, next, err)
+	select {
+	case <-resigned:
+		tr.count("resignations")
+	default:
+	}
 	m.node.Store(nil)
 	if !next.clean {
 		n.leave()
 	}
+	closable := m.endOfHang().Add(-n.config.DiskTimeout / 2) // an earlier Close would give up, and leave the files locked
+	_ = sleep.For(tr.faults, time.Until(closable))
 	closeErr := n.Close()
 	if closeErr != nil && !errors.Is(closeErr, errPowerFailure) {
 		tr.violated("%s does not close: %v", m.id, closeErr)
@@ -235,7 +268,7 @@ func (m *trialMember) mayShutDown() bool {
 	return !listed || !self.votes()
 }
 
-// trialDisk is slow, crashes before or after a write, and reports its writes to the referee.
+// trialDisk is slow, hangs, crashes before or after a write, and reports its writes to the referee.
 type trialDisk struct {
 	disk
 	member *trialMember
@@ -253,7 +286,7 @@ func (d trialDisk) step() (took time.Duration, crash bool) {
 		m.crashIn--
 		crash = m.crashIn == 0
 	}
-	return atMost(m.random, m.writeTime/2), crash
+	return max(atMost(m.random, m.writeTime/2), time.Until(m.hangsUntil)), crash
 }
 
 // write runs op between two steps, so that a crash can come before it, or before its caller learns of it.

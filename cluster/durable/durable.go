@@ -28,6 +28,7 @@ func WriteFile(path string, data []byte) error {
 	}
 	_, err = f.Write(data)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // it may hold the last free space
 		return err
 	}
 	return Replace(f.Name(), path)
