@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/detour"
+	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/api/internal/streams"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/inprocess"
@@ -164,6 +165,7 @@ func (d *dataService) serve(w http.ResponseWriter, r *http.Request, handle dataH
 	if socket == nil || d.exportsOf == nil {
 		return errNoGateway
 	}
+	defer listener.Below(socket).Stream()()
 
 	// Only the token counts. The connection's certificate may belong to a load balancer.
 	return d.streams.Serve(tokenOf(r), func(ctx context.Context, rights streams.Rights) error {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -196,7 +197,7 @@ func TestNoChangeAfterHangup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	accepted, err := limitConns(l, 1).Accept()
+	accepted, err := listener.Limit(l, 1).Accept()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,6 +41,7 @@ import (
 	"github.com/julienschmidt/httprouter"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/space"
@@ -171,7 +172,7 @@ func (s *Server) Administration(ctx context.Context) http.Handler {
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	service := s.service(ctx.Done())
 	server := &http.Server{
-		Handler:           reconsiderRejected(service.routes()),
+		Handler:           abortStale(reconsiderRejected(service.routes())),
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       service.timeout + slack,
 		WriteTimeout:      service.timeout + 2*slack,
@@ -189,7 +190,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 
 	drained := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() { drained <- service.drain(server) })
-	l = limitConns(l, cmp.Or(s.MaxConns, defaultMaxConns))
+	l = listener.Limit(l, cmp.Or(s.MaxConns, defaultMaxConns))
 	if s.Identity != nil {
 		l = tls.NewListener(tunnelListener{l}, s.Identity.Meet())
 	}
@@ -207,7 +208,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 }
 
 func (s *Server) peerListener() net.Listener {
-	l := limitConns(s.Peers, cmp.Or(s.MaxConns, defaultMaxConns))
+	l := listener.Limit(s.Peers, cmp.Or(s.MaxConns, defaultMaxConns))
 	if s.Identity == nil {
 		return l
 	}
