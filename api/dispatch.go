@@ -31,8 +31,8 @@ type pendingRequest struct {
 	id        string
 	who       access.Caller
 	arrived   time.Time
-	forwarded bool   // another server has sent the request
-	key       string // the idempotency key, or ""
+	forwarded bool         // another server has sent the request
+	copy      actions.Copy // what relates the request to other copies of it
 
 	// uncertain means that an earlier attempt, of this server or of the load balancer, may have been executed.
 	uncertain bool
@@ -52,7 +52,7 @@ func (s *service) dispatch(ctx context.Context, w http.ResponseWriter, p *pendin
 		// The format is read before the attempt, because an attempt that precedes the upgrade leaves no receipt.
 		keyWorks := p.Action.Keyed && s.storesReceipts()
 		answer, err := s.attempt(ctx, w, p, keyWorks)
-		protected := keyWorks && p.key != ""
+		protected := keyWorks && p.copy.Key != ""
 		repeatable := p.Action.ReadOnly || protected
 
 		switch {
@@ -89,8 +89,8 @@ func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pending
 		return nil, cluster.ErrNotLeader
 	}
 
-	if keyWorks && p.key == "" {
-		p.key = idempotency.AutomaticKeyPrefix + uuid.NewString()
+	if keyWorks && p.copy.Key == "" {
+		p.copy.Key = idempotency.AutomaticKeyPrefix + uuid.NewString()
 	}
 	return nil, s.forward(ctx, w, address, p)
 }
@@ -105,7 +105,7 @@ func (s *service) execute(ctx context.Context, p *pendingRequest) (reply, error)
 		return nil, err
 	}
 
-	answer, warning, err := s.executor.Execute(ctx, p.Request, resolved, p.key)
+	answer, warning, err := s.executor.Execute(ctx, p.Request, resolved, p.copy)
 	if !errors.Is(err, cluster.ErrNotLeader) {
 		p.Warnings = joinWarnings(p.Warnings, warning)
 	}

@@ -72,7 +72,7 @@ func (s *service) left(r *http.Request) (left time.Duration, forwarded bool) {
 
 // forward sends a request to the leader at address and relays the reply. On error nothing has been written to w.
 // The error is cluster.ErrNotLeader if the request has not reached a leader, and cluster.ErrUnknown if it may have
-// taken effect. A reply with code -4 becomes an error too.
+// taken effect. A reply with code -4 becomes an error too, unless it refuses an outdated request.
 func (s *service) forward(ctx context.Context, w http.ResponseWriter, address string, p *pendingRequest) error {
 	leave, err := s.queueForLeader(ctx, address)
 	if err != nil {
@@ -140,9 +140,7 @@ func (p *pendingRequest) copyFor(ctx context.Context, address string) (*http.Req
 
 	request.Header.Set(headerRequestID, p.id)
 	request.Header[headerQuery] = p.original.Header[headerQuery]
-	if p.key != "" {
-		request.Header.Set(headerForwardedKey, p.key)
-	}
+	passOn(request.Header, p.copy)
 	vouch(request.Header, p.who)
 	nameSender(request.Header, p.original)
 	if deadline, ok := ctx.Deadline(); ok {
@@ -161,7 +159,7 @@ func (s *service) awaitLeader(request *http.Request, action actions.Action, aban
 	var watcher sync.WaitGroup
 	if !action.Deposes {
 		watcher.Go(func() {
-			if s.awaitSuccessor(watching, request.URL.Host) {
+			if s.awaitSuccessor(watching, request.URL.Host, handoverGrace) {
 				abandon(errDeposed)
 			}
 		})
@@ -185,14 +183,14 @@ func (s *service) awaitLeader(request *http.Request, action actions.Action, aban
 	return leaderReply{}, fmt.Errorf("%w: %w", cluster.ErrUnknown, err)
 }
 
-// awaitSuccessor waits until another server than the one at address leads, and then for handoverGrace. It returns
+// awaitSuccessor waits until another server than the one at address leads, and then for a grace period. It returns
 // false if ctx ends first.
-func (s *service) awaitSuccessor(ctx context.Context, address string) bool {
+func (s *service) awaitSuccessor(ctx context.Context, address string, grace time.Duration) bool {
 	for sleep.For(ctx, pollInterval) == nil {
 		leader, self, known := s.metadata.Leader()
 		otherLeads := known && leader != address
 		if self || otherLeads {
-			return sleep.For(ctx, handoverGrace) == nil
+			return sleep.For(ctx, grace) == nil
 		}
 	}
 	return false

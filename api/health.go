@@ -8,6 +8,8 @@ import (
 	"github.com/julienschmidt/httprouter"
 )
 
+const leaderPath = "/leader"
+
 // healthz succeeds as long as the process is running.
 func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
 	fmt.Fprintln(w, "ok")
@@ -32,23 +34,35 @@ func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Pa
 		s.reportHealth(w, false, err.Error())
 		return
 	}
-	if _, self, known := s.metadata.Leader(); self || known {
-		now := time.Now()
-		s.led.Store(&now)
+	s.reportHealth(w, s.reachedLeader(), "no leader has answered for some time")
+}
+
+// reachedLeader reports whether this server leads, or has reached a leader within the request timeout.
+func (s *service) reachedLeader() bool {
+	_, self, known := s.metadata.Leader()
+	if s.pulse != nil {
+		return self || s.pulse.Ready()
+	}
+
+	// Only Run keeps a pulse. A plain handler goes by the leader that its Metadata names.
+	if self || known {
+		s.led.Store(new(time.Now()))
 	}
 	led := s.led.Load()
-	s.reportHealth(w, led != nil && time.Since(*led) < s.timeout, "no leader has been known for some time")
+	return led != nil && time.Since(*led) < s.timeout
 }
 
 // leader reports whether this server is the leader, for load balancers that avoid the extra hop
 // through a follower.
-func (s *service) leader(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+func (s *service) leader(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	_, self, _ := s.metadata.Leader()
+	s.answerPulse(w.Header(), r, self)
 	s.reportHealth(w, self, "this server is not the leader")
 }
 
 // reportHealth replies to a health check. A server that is shutting down replies 404, on which
-// HAProxy (disable-on-404) drains it. Any other error status would abort its requests in flight.
+// HAProxy (disable-on-404) drains it. With the haproxy.cfg of 0.11.0, any other error status would
+// abort its requests in flight.
 func (s *service) reportHealth(w http.ResponseWriter, yes bool, why string) {
 	switch {
 	case s.isStopping(), closed(s.leaving):

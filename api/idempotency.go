@@ -3,6 +3,7 @@ package api
 import (
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -16,10 +17,48 @@ const (
 	// headerForwardedKey replaces headerIdempotencyKey between servers. net/http would repeat a POST that has
 	// the standard header, although a leader before format 12 would execute both copies.
 	headerForwardedKey = "Localsnap-Idempotency-Key"
+	// headerBirth carries the birth of a forwarded request.
+	headerBirth = "Localsnap-Birth"
+	// headerOutdated marks the refusal of a request for its birth. The follower must not repeat that request.
+	headerOutdated = "Localsnap-Outdated"
 
 	// receiptFormat is the first metadata format in which a key has an effect.
 	receiptFormat = 12
 )
+
+// copyOf returns what relates r to other copies of it.
+func (s *service) copyOf(r *http.Request, action actions.Action, forwarded bool) (c actions.Copy, err error) {
+	if action.ReadOnly {
+		return c, nil
+	}
+
+	if forwarded { // the request may have waited on the other server, so only that one knows its age
+		c.Birth, _ = strconv.ParseUint(r.Header.Get(headerBirth), 10, 64)
+	} else {
+		c.Birth = s.birth()
+	}
+
+	c.Key, err = idempotencyKey(r, action)
+	return c, err
+}
+
+// birth returns the birth of a request that this server has just read, or 0 if it knows none.
+func (s *service) birth() uint64 {
+	if s.pulse == nil {
+		return 0
+	}
+	return s.pulse.Birth()
+}
+
+// passOn sets the headers from which the leader's copyOf restores c.
+func passOn(header http.Header, c actions.Copy) {
+	if c.Key != "" {
+		header.Set(headerForwardedKey, c.Key)
+	}
+	if c.Birth != 0 {
+		header.Set(headerBirth, strconv.FormatUint(c.Birth, 10))
+	}
+}
 
 // idempotencyKey returns the key of r. It returns "" if r has none, or if the action takes none.
 func idempotencyKey(r *http.Request, action actions.Action) (string, error) {

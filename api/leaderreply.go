@@ -45,7 +45,7 @@ func (r leaderReply) failure() error {
 	if r.StatusCode == http.StatusMisdirectedRequest {
 		return cluster.ErrNotLeader
 	}
-	if r.StatusCode < http.StatusInternalServerError {
+	if r.StatusCode < http.StatusInternalServerError || r.Header.Get(headerOutdated) != "" {
 		return nil
 	}
 

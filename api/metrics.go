@@ -24,6 +24,8 @@ type metrics struct {
 	took     *prometheus.HistogramVec // by action
 	inFlight prometheus.Gauge
 	corrupt  *prometheus.CounterVec // data streams, by direction
+
+	handedBack, outdated prometheus.Counter
 }
 
 func newMetrics(registry *prometheus.Registry) *metrics {
@@ -43,8 +45,14 @@ func newMetrics(registry *prometheus.Registry) *metrics {
 			Name: "localsnap_api_requests_in_flight", Help: "API requests that are being executed or forwarded.",
 		}),
 		corrupt: newCorruptStreams(),
+		handedBack: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "localsnap_api_handed_back_requests_total", Help: "API requests that this server has left to its load balancer, because another server may serve them.",
+		}),
+		outdated: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "localsnap_api_outdated_requests_total", Help: "Changes that the leader has refused, because they were older than the results that it remembers.",
+		}),
 	}
-	registry.MustRegister(m.answers, m.took, m.inFlight, m.corrupt)
+	registry.MustRegister(m.answers, m.took, m.inFlight, m.corrupt, m.handedBack, m.outdated)
 	return m
 }
 

@@ -16,6 +16,7 @@ var optionalInterfaces = []reflect.Type{
 	reflect.TypeFor[Credentials](),
 	reflect.TypeFor[historian](),
 	reflect.TypeFor[nodeKeeper](),
+	reflect.TypeFor[peerLister](),
 	reflect.TypeFor[quorumObserver](),
 	reflect.TypeFor[readiness](),
 	reflect.TypeFor[streamHost](),

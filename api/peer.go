@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/julienschmidt/httprouter"
 
@@ -129,7 +130,7 @@ func (p peerRoute[Request, Reply]) callLeader(ctx context.Context, d *dataServic
 		case self:
 			reply, err = p.answer(d, ctx, request)
 		case known:
-			whileLeading, stop := d.api.untilDeposed(ctx, address)
+			whileLeading, stop := d.api.untilDeposed(ctx, address, handoverGrace)
 			reply, err = p.call(whileLeading, d, address, request)
 			stop()
 		default:
@@ -143,12 +144,12 @@ func (p peerRoute[Request, Reply]) callLeader(ctx context.Context, d *dataServic
 	}
 }
 
-// untilDeposed returns a context that also ends soon after another server than the one at address has become the leader.
-func (s *service) untilDeposed(ctx context.Context, address string) (_ context.Context, stop func()) {
+// untilDeposed returns a context that also ends when another server than the one at address has led for a grace period.
+func (s *service) untilDeposed(ctx context.Context, address string, grace time.Duration) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
-		s.awaitSuccessor(ctx, address)
+		s.awaitSuccessor(ctx, address, grace)
 		cancel()
 	})
 

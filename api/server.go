@@ -9,8 +9,23 @@
 // The leader resolves the caller
 // (caller.go), and executes the request through [Metadata]. Package apierror gives each failure its code.
 //
+// Each server keeps asking the leader (pulse.go). If it gets no answer, it may hand a request back to the load balancer.
+//
 // The routes below /data/ are not actions. They stream the content of volumes (data.go). For them, the servers call
 // each other at the routes below /servers/ (peer.go).
+//
+// # Parts
+//
+// The server's packages below api/internal have an order, which cmd/localsnap/imports_test.go enforces. Each imports only
+// later ones, and none imports net/http.
+//
+//	actions    the table of actions, their handlers, idempotency keys and notes among the events
+//	recorder   the samples for the graphs
+//	admission  the decision whether a move, restore or import fits into its pool
+//	measure    the leader's arithmetic: health, capacity, usage and forecasts
+//	access     the caller, and the decision what it may do
+//	apierror   the code of each failure
+//	arguments  the decoding of queries, forms and JSON
 //
 // # Invariants
 //
@@ -42,6 +57,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/localsnap/localsnap/api/internal/listener"
+	"github.com/localsnap/localsnap/api/internal/pulse"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/space"
@@ -171,6 +187,14 @@ func (s *Server) Administration(ctx context.Context) http.Handler {
 // New requests, and those waiting for a leader, fail with code -4, unless their load balancer repeats them.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	service := s.service(ctx.Done())
+	limited := listener.Limit(l, cmp.Or(s.MaxConns, defaultMaxConns))
+	network := pulseNetwork{service, newPeers(s.Identity, s.Dial)}
+	defer network.http.CloseIdleConnections()
+	service.pulse = pulse.New(network, service.timeout, func() {
+		service.log.Warn("api: closing all connections, because this server was paused or cut off for longer than the cluster remembers requests")
+		limited.Reset()
+	})
+
 	server := &http.Server{
 		Handler:           abortStale(reconsiderRejected(service.routes())),
 		ReadHeaderTimeout: headerTimeout,
@@ -187,10 +211,11 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	streaming, endStreams := context.WithCancel(ctx)
 	defer endStreams()
 	data.Go(func() { service.data.run(streaming) })
+	data.Go(func() { service.pulse.Run(streaming) })
 
 	drained := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() { drained <- service.drain(server) })
-	l = listener.Limit(l, cmp.Or(s.MaxConns, defaultMaxConns))
+	l = limited
 	if s.Identity != nil {
 		l = tls.NewListener(tunnelListener{l}, s.Identity.Meet())
 	}
@@ -256,7 +281,7 @@ func (s *service) routes() http.Handler {
 	for _, method := range []string{http.MethodGet, http.MethodHead} {
 		router.Handle(method, "/healthz", s.healthz)
 		router.Handle(method, "/readyz", s.readyz)
-		router.Handle(method, "/leader", s.leader)
+		router.Handle(method, leaderPath, s.leader)
 		router.Handle(method, curveDescriptionPath, serveDescription)
 		router.Handle(method, "/quorum", s.quorum)
 		router.Handle(method, "/metrics", s.serveMetrics)

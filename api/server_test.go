@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"go.uber.org/goleak"
 )
 
@@ -140,14 +141,18 @@ func expectDraining(t *testing.T, address string) {
 
 func TestShutdownFailsWaitingRequests(t *testing.T) {
 	t.Parallel()
-	m := &member{}
-	server := run(t, &Server{Metadata: m, Timeout: time.Hour})
+	server := run(t, &Server{Metadata: &member{}, Timeout: time.Hour})
 	reply := make(chan string)
 	go func() {
+		defer close(reply) // also if ask fails the test
 		_, text := ask(t, server.address, makeDir)
 		reply <- text
 	}()
-	m.looked(t, 1)
+	polltest.Await(t, "the request to arrive", func() bool {
+		_, metrics := ask(t, server.address, "/metrics")
+		return strings.Contains(metrics, "\nlocalsnap_api_requests_in_flight 1\n")
+	})
+
 	server.stop()
 	expect(t, <-reply, client.Stopped, "this server is stopping")
 	server.wait()

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/internal/pulse"
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/internal/idempotency"
@@ -32,7 +33,7 @@ const (
 	// headerQuery continues the query of the URL, for parameters that must stay out of logs.
 	headerQuery = "Localsnap-Query"
 	// headerBalancerRepeats means that the load balancer sends the request again if it gets no reply. It may have
-	// done so already.
+	// done so already. The value is the request's ID, which all copies share, or pulse.NoID.
 	headerBalancerRepeats = "Localsnap-Balancer-Repeats"
 
 	// pollInterval is how often a waiting request checks for a leader.
@@ -57,6 +58,7 @@ type service struct {
 	local    bool               // every caller is an administrator
 	slots    chan struct{}      // semaphore of requests in flight
 	forwards chan struct{}      // semaphore for maxBriefForwards
+	pulse    *pulse.Monitor     // nil unless Run serves
 
 	data     *dataService
 	uses     *access.UseRecorder
@@ -122,12 +124,13 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	ctx, cancel := context.WithTimeout(trace.With(r.Context(), id), left)
 	defer cancel()
 
-	balancerRepeats := r.Header.Get(headerBalancerRepeats) != ""
+	stamp := r.Header.Get(headerBalancerRepeats)
+	balancerRepeats := stamp != ""
 	p := &pendingRequest{call: c, original: r, id: id, arrived: s.now(), forwarded: forwarded, uncertain: balancerRepeats}
 	var malformed, unidentified, badKey error
 	p.Request, malformed = c.decode(p.arrived)
 	p.who, unidentified = s.callerOf(r)
-	p.key, badKey = idempotencyKey(r, p.Action)
+	p.copy, badKey = s.copyOf(r, p.Action, forwarded)
 
 	answer := func(reply reply, err error) {
 		if p.uncertain && !p.Action.ReadOnly {
@@ -149,15 +152,18 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 		return
 	}
 
+	ctx, stop := s.untilHandedBack(ctx, stamp)
+	defer stop()
 	reply, err := s.dispatch(ctx, w, p)
 	relayed := reply == nil && err == nil
 	switch {
 	case relayed:
 	case errors.Is(err, errMisdirected):
 		s.misdirected(w, id)
-	case errors.Is(err, errStopping) && balancerRepeats:
-		// The balancer would pass a reply on to the client. A closed connection makes it try another server.
-		panic(http.ErrAbortHandler)
+	case balancerRepeats && handsBack(ctx, err):
+		s.handBack()
+	case err != nil && ctx.Err() != nil:
+		answer(nil, s.explainTimeout(err))
 	default:
 		answer(reply, err)
 	}
@@ -199,6 +205,10 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 		}
 		if apierror.HadNoEffect(err) {
 			w.Header().Set(idempotency.HeaderNoEffect, "true")
+		}
+		if apierror.IsOutdated(err) {
+			s.metrics.outdated.Inc()
+			w.Header().Set(headerOutdated, "true")
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail}
 	}

@@ -196,5 +196,8 @@ func (c *Coordinator) Leader() (apiAddress string, self, known bool) {
 	return leader.API, false, true
 }
 
+// Self returns this server.
+func (c *Coordinator) Self() cluster.Server { return c.node.Self() }
+
 // Servers returns the metadata servers, without querying them.
 func (c *Coordinator) Servers() []cluster.Server { return c.node.Servers() }

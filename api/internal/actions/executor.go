@@ -30,9 +30,9 @@ func NewExecutor(m Metadata, historyOf func() *history.Store) *Executor {
 	return &Executor{metadata: m, history: historyOf}
 }
 
-// Execute executes a request if the resolved caller may make it, unless an earlier request of that caller had the same
-// idempotency key. An empty key matches none. The warning is for the reply, whether or not the request fails.
-func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, key string) (answer reply, warning string, err error) {
+// Execute executes a request if the resolved caller may make it, unless another copy of it has been
+// executed. The warning is for the reply, whether or not the request fails.
+func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, c Copy) (answer reply, warning string, err error) {
 	if r, err = r.authorize(who); err != nil {
 		return nil, "", err
 	}
@@ -40,5 +40,5 @@ func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, ke
 	ctx = access.WithCaller(ctx, who)
 	ctx = context.WithValue(ctx, historyKey{}, e.history)
 	ctx = e.health.WithTicket(ctx)
-	return r.executeOnce(ctx, e.metadata, key)
+	return r.executeOnce(ctx, e.metadata, c)
 }

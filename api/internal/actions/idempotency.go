@@ -22,6 +22,12 @@ import (
 // A client gives all attempts of a request the same idempotency key. The state records the key and the result
 // in the same command as the change (see fsm.Once). Every further copy gets its reply from that receipt.
 
+// A Copy has what relates a request to other copies of it. The zero Copy is unrelated to any other request.
+type Copy struct {
+	Key   string // the idempotency key, or ""
+	Birth uint64 // see fsm.Once
+}
+
 const warningKeyIgnored = "Idempotency-Key is ignored until all metadata servers are upgraded, so a late copy of this request can take effect again"
 
 // digest returns a hash of the parameters that the action has read, including Action. It does not depend on their
@@ -42,32 +48,33 @@ func (p *params) digest() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// requestKeyKey is the context key of the fsm.RequestKey that the request's command must carry.
-type requestKeyKey struct{}
+// onceKey is the context key of the fsm.Once that must wrap the request's command.
+type onceKey struct{}
 
 // withKey adds the request's idempotency key, if it has one, to its command.
 func withKey(ctx context.Context, c fsm.Command) fsm.Command {
-	if key, ok := ctx.Value(requestKeyKey{}).(fsm.RequestKey); ok {
-		return fsm.Once{RequestKey: key, Command: c}
+	if once, ok := ctx.Value(onceKey{}).(fsm.Once); ok {
+		once.Command = c
+		return once
 	}
 	return c
 }
 
 // executeOnce executes an authorized request, unless an earlier one had the same key. An empty key matches none.
 // The warning is for the reply, whether or not the request fails.
-func (r Request) executeOnce(ctx context.Context, m Metadata, key string) (answer reply, warning string, err error) {
-	if key == "" {
+func (r Request) executeOnce(ctx context.Context, m Metadata, c Copy) (answer reply, warning string, err error) {
+	if c.Key == "" {
 		answer, err = r.do(ctx, m)
 		return answer, "", err
 	}
 
 	who := access.CallerOf(ctx)
-	requestKey := fsm.RequestKey{User: cmp.Or(who.User, r.user), Key: key, Digest: r.params.digest()}
+	once := fsm.Once{RequestKey: fsm.RequestKey{User: cmp.Or(who.User, r.user), Key: c.Key, Digest: r.params.digest()}, Birth: c.Birth}
 
-	first, err := firstReply(m, requestKey)
+	first, err := firstReply(m, once)
 	if errors.Is(err, errNoReceipts) {
 		answer, err = r.do(ctx, m)
-		if idempotency.IsAutomaticKey(key) { // the client has sent no key, so it expects nothing of one
+		if idempotency.IsAutomaticKey(c.Key) { // the client has sent no key, so it expects nothing of one
 			return answer, "", err
 		}
 		return answer, warningKeyIgnored, err
@@ -76,14 +83,14 @@ func (r Request) executeOnce(ctx context.Context, m Metadata, key string) (answe
 		return first, "", err
 	}
 
-	answer, err = r.do(context.WithValue(ctx, requestKeyKey{}, requestKey), m)
+	answer, err = r.do(context.WithValue(ctx, onceKey{}, once), m)
 	if err == nil || apierror.From(err).Code == client.Stopped {
 		return answer, "", err
 	}
 
 	// Another copy may have overtaken this one. The state has then refused this copy, or the other's effect has
 	// made one of its checks fail.
-	if first, firstErr := firstReply(m, requestKey); !errors.Is(firstErr, errUnusedKey) {
+	if first, firstErr := firstReply(m, once); !errors.Is(firstErr, errUnusedKey) {
 		return first, "", firstErr
 	}
 	return nil, "", err
@@ -95,16 +102,20 @@ var (
 )
 
 // firstReply returns the reply or the refusal of the first request with a key, or else errUnusedKey or errNoReceipts.
+// If the state may have dropped that reply, firstReply returns the refusal of an outdated request.
 // The leader's own state suffices for that: a receipt never changes, and fsm.Once looks for it again.
-func firstReply(m Metadata, key fsm.RequestKey) (first reply, err error) {
+func firstReply(m Metadata, once fsm.Once) (first reply, err error) {
 	err = m.ReadLocal(func(s *fsm.State) error {
-		receipt, err := s.Receipt(key)
+		receipt, err := s.Receipt(once.RequestKey)
 		switch refusal, refused := errors.AsType[*fsm.Error](err); {
 		case refused && refusal.Kind == fsm.Unsupported:
 			return errNoReceipts
 		case err != nil:
 			return err
 		case receipt == nil:
+			if err := s.CheckKey(once); apierror.IsOutdated(err) {
+				return err
+			}
 			return errUnusedKey
 		case receipt.Refusal != nil:
 			return receipt.Refusal

@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
@@ -46,4 +47,10 @@ func AfterUnknownOutcome(err error) error {
 		return err
 	}
 	return New(client.Stopped, "%s, but an earlier one may have taken effect", From(err).Detail)
+}
+
+// IsOutdated reports whether err refuses a request that is older than the cluster's receipts.
+func IsOutdated(err error) bool {
+	refusal, refused := errors.AsType[*fsm.Error](err)
+	return refused && refusal.Kind == fsm.Outdated
 }

@@ -1,0 +1,197 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/internal/pulse"
+	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// The questions of package pulse go to /leader, because servers of every version have that route. A newer server adds
+// these headers to its reply if another server asks.
+const (
+	headerPulse          = "Localsnap-Pulse" // in the reply, the result of pulse.Monitor.Steady
+	headerNextReceipt    = "Localsnap-Next-Receipt"
+	headerDroppedReceipt = "Localsnap-Dropped-Receipt"
+
+	// maxHealthReply bounds the body of a reply to a health check, in bytes.
+	maxHealthReply = 4 << 10
+)
+
+// peerLister is a Metadata that knows the cluster's servers without asking them.
+type peerLister interface {
+	Self() cluster.Server
+	Servers() []cluster.Server
+}
+
+// pulseNetwork implements pulse.Network.
+type pulseNetwork struct {
+	api *service
+	// http dials like service.peers, but has connections of its own, so that no question waits behind requests.
+	http *http.Client
+}
+
+func (n pulseNetwork) AskLeader(ctx context.Context) (pulse.Answer, error) {
+	address, self, known := n.api.metadata.Leader()
+	switch {
+	case self:
+		return n.api.receiptNumbers(), nil
+	case !known:
+		return pulse.Answer{}, pulse.ErrNoLeader
+	}
+
+	ctx, stop := n.api.untilDeposed(ctx, address, 0)
+	defer stop()
+	leads, header, err := n.ask(ctx, address, "")
+	if err != nil {
+		return pulse.Answer{}, err
+	}
+	if !leads {
+		return pulse.Answer{}, cluster.ErrNotLeader
+	}
+
+	next, _ := strconv.ParseUint(header.Get(headerNextReceipt), 10, 64) // an older leader sends neither
+	dropped, _ := strconv.ParseUint(header.Get(headerDroppedReceipt), 10, 64)
+	return pulse.Answer{Next: next, Dropped: dropped}, nil
+}
+
+func (n pulseNetwork) Peers() (addresses []string) {
+	members, ok := n.api.metadata.(peerLister)
+	if !ok {
+		return nil
+	}
+
+	for _, member := range members.Servers() {
+		if member.API != "" && member.ID != members.Self().ID {
+			addresses = append(addresses, member.API)
+		}
+	}
+	return addresses
+}
+
+func (n pulseNetwork) AskPeer(ctx context.Context, address string) (steady bool, err error) {
+	leads, header, err := n.ask(ctx, address, "")
+	if err != nil {
+		return false, err
+	}
+
+	if steady, err := strconv.ParseBool(header.Get(headerPulse)); err == nil {
+		return steady, nil
+	}
+	if leads {
+		return true, nil
+	}
+	return false, fmt.Errorf("server %s does not report its pulse", address)
+}
+
+// ask asks the server at address whether it leads. If clusterID is not empty, a server of another cluster refuses.
+func (n pulseNetwork) ask(ctx context.Context, address, clusterID string) (leads bool, _ http.Header, _ error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+leaderPath, nil)
+	if err != nil {
+		return false, nil, err
+	}
+	request.Header.Set(headerPulse, "?")
+	if clusterID != "" {
+		request.Header.Set(inventory.HeaderCluster, clusterID)
+	}
+
+	response, err := n.http.Do(request)
+	if err != nil {
+		return false, nil, err
+	}
+	_, err = io.Copy(io.Discard, io.LimitReader(response.Body, maxHealthReply)) // so that the connection stays open
+	return response.StatusCode == http.StatusOK, response.Header, errors.Join(err, response.Body.Close())
+}
+
+// receiptNumbers returns this server's answer as the leader.
+func (s *service) receiptNumbers() (answer pulse.Answer) {
+	_ = s.metadata.ReadLocal(func(state *fsm.State) error { // without numbers, the other servers keep theirs
+		answer.Next, answer.Dropped = state.ReceiptNumbers()
+		return nil
+	})
+	return answer
+}
+
+// answerPulse adds the headers of the pulse to a reply of /leader, if another server has asked for them.
+func (s *service) answerPulse(header http.Header, r *http.Request, leads bool) {
+	if s.pulse == nil || r.Header.Get(headerPulse) == "" || !s.mayBeServer(r) {
+		return
+	}
+
+	header.Set(headerPulse, strconv.FormatBool(s.pulse.Steady() && !s.isStopping()))
+	if leads {
+		answer := s.receiptNumbers()
+		header.Set(headerNextReceipt, strconv.FormatUint(answer.Next, 10))
+		header.Set(headerDroppedReceipt, strconv.FormatUint(answer.Dropped, 10))
+	}
+}
+
+// mayBeServer reports whether the sender of r has a server's certificate, or cannot have one.
+func (s *service) mayBeServer(r *http.Request) bool {
+	if r.TLS == nil {
+		return true
+	}
+	peer, err := s.peerOf(r)
+	return err == nil && peer.Is(identity.Server)
+}
+
+// errHandedBack ends the context of a request that the server hands back to its load balancer.
+var errHandedBack = errors.New("this server cannot reach the leader")
+
+// untilHandedBack returns a context that ends with errHandedBack if another server should serve the request with a
+// balancer's ID. An empty ID means that no balancer would repeat the request.
+func (s *service) untilHandedBack(ctx context.Context, id string) (_ context.Context, stop func()) {
+	if id == "" || s.pulse == nil {
+		return ctx, func() {}
+	}
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	unwatch := s.pulse.Watch(id, func() { cancel(errHandedBack) })
+	return ctx, func() {
+		unwatch()
+		cancel(nil)
+	}
+}
+
+// handBack closes the connection of the present request, and does not return. A load balancer would pass any reply on
+// to its client, but a closed connection makes it try another server.
+func (s *service) handBack() {
+	s.metrics.handedBack.Inc()
+	panic(http.ErrAbortHandler)
+}
+
+// handsBack reports whether the server must hand back a request that a balancer would repeat, and that has ended with err.
+func handsBack(ctx context.Context, err error) bool {
+	undecided := apierror.IsInterruption(err) || apierror.HadNoEffect(err)
+	cutOff := errors.Is(context.Cause(ctx), errHandedBack)
+	return errors.Is(err, errStopping) || cutOff && undecided
+}
+
+// explainTimeout returns the error of a request whose time has ended with err. If Raft knows a leader that gives this
+// server no pulse, it names that cause.
+func (s *service) explainTimeout(err error) error {
+	address, self, known := s.metadata.Leader()
+	follows := known && !self
+	if !follows || s.pulse == nil || !s.pulse.Lost() {
+		return err
+	}
+
+	const cause = "the leader runs, but this server cannot reach its API at %s: check the firewall for that port"
+	switch {
+	case errors.Is(err, errNoLeader):
+		return apierror.NoEffect(cause, address)
+	case apierror.IsInterruption(err):
+		return apierror.New(client.Stopped, cause+"; the request may have taken effect, and it is safe to retry", address)
+	}
+	return err
+}
