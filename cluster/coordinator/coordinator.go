@@ -89,6 +89,7 @@ type Coordinator struct {
 	log  *slog.Logger
 
 	copyLedger *copyspace.Ledger
+	yields     yieldLimit
 
 	mu     sync.Mutex
 	leader *leader // nil unless this server is the leader

@@ -59,7 +59,12 @@ func (c *Coordinator) ReportNode(ctx context.Context, from inventory.Sender, r i
 	if err != nil {
 		return inventory.Orders{}, err
 	}
-	return l.nodes.receive(ctx, from, r)
+
+	orders, err := l.nodes.receive(ctx, from, r)
+	if err == nil {
+		l.nodes.yieldIfBlocked(ctx, r, &c.yields)
+	}
+	return orders, err
 }
 
 // NoteNode handles the notice of a node that cannot report.

@@ -42,8 +42,9 @@ const maxError = 400
 type Tracker struct {
 	Servers []Server // the metadata servers, as last polled
 
-	reports map[string]received // by node; bounded by the records in the metadata
-	notices map[string]noted    // likewise
+	reports map[string]received     // by node; bounded by the records in the metadata
+	notices map[string]noted        // likewise
+	control map[string]controlState // likewise
 	peers   []inventory.Peer
 	listed  time.Time // when peers was built
 }
