@@ -2,6 +2,7 @@ package api
 
 import (
 	"net/http"
+	"strings"
 
 	"github.com/google/uuid"
 
@@ -10,31 +11,52 @@ import (
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
-// refuseForeign returns a handler that refuses the requests of another cluster's nodes. The refusal has code -4, so
-// such a node tries its next server.
+// refuseForeign returns a handler that refuses the requests which name another cluster, as those of a node or of a
+// load balancer can. The refusal makes the sender try its next server.
 func (s *service) refuseForeign(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := s.checkCluster(r.Header.Get(inventory.HeaderCluster)); err != nil {
-			s.answer(w, http.StatusServiceUnavailable, requestID(r), "", nil, err)
+		named := r.Header.Get(inventory.HeaderCluster)
+		if named == "" {
+			h.ServeHTTP(w, r)
 			return
 		}
-		h.ServeHTTP(w, r)
+
+		own := s.clusterID()
+		balancerRepeats := r.Header.Get(headerBalancerRepeats) != ""
+		switch {
+		case strings.EqualFold(own, named):
+			h.ServeHTTP(w, r)
+		case balancerRepeats: // also if this server has no cluster yet, because it may be founding one
+			s.handBack()
+		case own == "":
+			h.ServeHTTP(w, r)
+		default:
+			refusal := apierror.NoEffect("this server belongs to cluster %s, but the request is for cluster %.40q: run localsnap doctor", own, named)
+			s.nameCluster(w.Header())
+			s.answer(w, http.StatusServiceUnavailable, requestID(r), "", nil, refusal)
+		}
 	})
 }
 
-// checkCluster returns an error if a request names a cluster, and this server is known to belong to another.
-func (s *service) checkCluster(named string) error {
-	if named == "" {
-		return nil
+// nameCluster adds the ID of this server's cluster to a reply, if the server knows it.
+func (s *service) nameCluster(header http.Header) {
+	if id := s.clusterID(); id != "" {
+		header.Set(inventory.HeaderCluster, id)
+	}
+}
+
+// clusterID returns the ID of this server's cluster, or "" if it knows none yet.
+func (s *service) clusterID() (id string) {
+	if known := s.cluster.Load(); known != nil {
+		return *known
 	}
 
-	var own uuid.UUID
-	_ = s.metadata.ReadLocal(func(state *fsm.State) error { // the request itself fails on an unreadable state
-		own = state.Settings().Cluster
+	_ = s.metadata.ReadLocal(func(state *fsm.State) error { // a request fails by itself on an unreadable state
+		if own := state.Settings().Cluster; own != uuid.Nil {
+			id = own.String()
+			s.cluster.Store(&id)
+		}
 		return nil
 	})
-	if own == uuid.Nil || own.String() == named {
-		return nil
-	}
-	return apierror.NoEffect("this server belongs to cluster %s, but the node to %.40q: run localsnap doctor", own, named)
+	return id
 }

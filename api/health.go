@@ -12,6 +12,7 @@ const leaderPath = "/leader"
 
 // healthz succeeds as long as the process is running.
 func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+	s.nameCluster(w.Header())
 	fmt.Fprintln(w, "ok")
 }
 
@@ -30,6 +31,7 @@ func (s *service) ready() error {
 // server is not ready while that returns an error. It stays ready during an election that is
 // shorter than the request timeout, because it holds requests until there is a leader.
 func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+	s.nameCluster(w.Header())
 	if err := s.ready(); err != nil {
 		s.reportHealth(w, false, err.Error())
 		return

@@ -80,7 +80,7 @@ func (n pulseNetwork) Peers() (addresses []string) {
 }
 
 func (n pulseNetwork) AskPeer(ctx context.Context, address string) (steady bool, err error) {
-	leads, header, err := n.ask(ctx, address, "")
+	leads, header, err := n.ask(ctx, address, n.api.clusterID()) // a reinstalled machine may lead a cluster of its own
 	if err != nil {
 		return false, err
 	}

@@ -63,7 +63,8 @@ type service struct {
 	data     *dataService
 	uses     *access.UseRecorder
 	receipts atomic.Bool               // caches a positive result of storesReceipts
-	led      atomic.Pointer[time.Time] // when a leader was last known; nil: never yet
+	cluster  atomic.Pointer[string]    // caches a non-empty result of clusterID
+	led      atomic.Pointer[time.Time] // without a pulse, when a leader was last known; nil: never yet
 }
 
 func (s *Server) service(stopping <-chan struct{}) *service {

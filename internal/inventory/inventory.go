@@ -165,7 +165,8 @@ type Sender struct {
 	Key  string // see identity.KeyID
 }
 
-// HeaderCluster, in a node's request, has the ID of the node's cluster. A server of another cluster refuses the request.
+// HeaderCluster, in a request of a node or a load balancer, has the ID of the cluster for which the request is meant. A server
+// of another cluster refuses the request. In the reply to a health check, it has the server's own cluster.
 const HeaderCluster = "Localsnap-Cluster"
 
 // ServerGatewayPrefix begins the ID of the gateway with which a metadata server serves the API's data routes. That
