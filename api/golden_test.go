@@ -42,28 +42,28 @@ func TestGolden(t *testing.T) {
 	for _, path := range scripts {
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			t.Parallel()
-			golden(t, path, false)
+			golden(t, path, &play{})
 			if !*rewrite {
-				golden(t, path, true)
+				golden(t, path, &play{useREST: true})
 			}
 		})
 	}
 }
 
-// golden plays one script. With rest, it sends the well-formed requests to /api/ as JSON, and expects the same bodies.
-func golden(t *testing.T, path string, rest bool) {
+// golden plays one script, with the options of a new play.
+func golden(t *testing.T, path string, p *play) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &play{t: t, uuids: map[string]string{}}
+	p.t, p.uuids = t, map[string]string{}
 	p.begin(func(*fsm.Settings) {})
 	var out strings.Builder
 	lines := strings.Split(strings.TrimRight(string(data), "\n"), "\n")
 	for i := 0; i < len(lines); i++ {
 		out.WriteString(lines[i] + "\n")
 		if name, query, ok := strings.Cut(lines[i], "> "); ok && !strings.Contains(name, " ") {
-			p.rest = rest && wellFormed(query, lines[min(i+1, len(lines)-1)])
+			p.rest = p.useREST && wellFormed(query, lines[min(i+1, len(lines)-1)])
 			for i+1 < len(lines) && lines[i+1] != "" { // the reply as it was
 				i++
 			}
@@ -83,6 +83,11 @@ func golden(t *testing.T, path string, rest bool) {
 
 // play is a script being played.
 type play struct {
+	// These options must not change the replies.
+	useREST bool                                // the well-formed requests go to /api/ as JSON
+	repeat  func(r *http.Request, reply string) // if set, each request has a balancer's ID, and this function gets it afterward
+
+	clock   *clock
 	t       *testing.T
 	world   *world
 	handler http.Handler
@@ -94,7 +99,8 @@ type play struct {
 // begin starts with an empty cluster.
 func (p *play) begin(change func(*fsm.Settings)) {
 	p.world = newWorld(p.t, change)
-	server := &Server{Metadata: p.world, Now: (&clock{now: epoch}).Now}
+	p.clock = &clock{now: epoch}
+	server := &Server{Metadata: p.world, Now: p.clock.Now}
 	p.handler = server.Handler()
 }
 
@@ -106,6 +112,9 @@ func (p *play) ask(name, query string) string {
 	r.URL.RawQuery = asked
 	r.Header.Set(headerRequestID, "id")
 	r.Header.Set(headerIdempotencyKey, uuid.NewString())
+	if p.repeat != nil {
+		r.Header.Set(headerBalancerRepeats, uuid.NewString())
+	}
 	first := r // the late copy always has the Curve form
 	if p.rest {
 		first = asJSONRequest(p.t, asked)
@@ -117,6 +126,9 @@ func (p *play) ask(name, query string) string {
 	text := body(p.t, response)
 	if reachedLog := p.world.fsm.Applied() > applied; reachedLog {
 		p.repeatAtTheEnd(r, text)
+	}
+	if p.repeat != nil {
+		p.repeat(r, text)
 	}
 	p.check(query, response, text)
 	checkDescribed(p.t, asked, response.StatusCode, text)

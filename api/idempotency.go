@@ -32,12 +32,19 @@ func (s *service) copyOf(r *http.Request, action actions.Action, forwarded bool)
 		return c, nil
 	}
 
-	if forwarded { // the request may have waited on the other server, so only that one knows its age
+	switch form, fromForm := r.Context().Value(formKey{}).(actions.Copy); {
+	case fromForm:
+		c = form
+	case forwarded: // the request may have waited on the other server, so only that one knows its age
 		c.Birth, _ = strconv.ParseUint(r.Header.Get(headerBirth), 10, 64)
-	} else {
-		c.Birth = s.birth()
+		c.Claim = decodeClaim(r.Header.Get(headerClaim))
+	default:
+		c.Birth, c.Claim = s.birth(), newClaim(r)
 	}
 
+	if !c.Claim.AppliesTo(action) {
+		c.Claim = actions.Claim{}
+	}
 	c.Key, err = idempotencyKey(r, action)
 	return c, err
 }
@@ -57,6 +64,9 @@ func passOn(header http.Header, c actions.Copy) {
 	}
 	if c.Birth != 0 {
 		header.Set(headerBirth, strconv.FormatUint(c.Birth, 10))
+	}
+	if c.Claim.ID != "" {
+		header.Set(headerClaim, encodeClaim(c.Claim))
 	}
 }
 

@@ -32,6 +32,8 @@
 //   - The receiving server rejects a malformed request, with or without a leader.
 //   - A request is forwarded at most one hop, and only to an address that Metadata names. It is
 //     repeated only if it had no effect, is read-only, or has an idempotency key that the cluster honors.
+//   - Of the copies of a change that a load balancer has sent, at most one takes effect (claim.go).
+//   - A change gets its birth from the first server, and keeps it in all of that server's attempts.
 //   - Every reply to an action is sent within the request's deadline.
 //   - If a failed request may have taken effect, its reply says so.
 //   - The receiving server authenticates certificates, and the leader authenticates tokens and
@@ -301,7 +303,7 @@ func (s *service) routes() http.Handler {
 		router.Handler(http.MethodPost, "/enroll/*route", s.enroll)
 	}
 	if s.page != nil {
-		router.NotFound = s.page(router)
+		router.NotFound = s.claimForms(s.page(router))
 	}
 	return cleanPaths(uncached(s.refuseForeign(router)))
 }

@@ -25,6 +25,9 @@ type Action struct {
 	Frequent bool // it is a heartbeat
 	Secret   bool // its parameters contain a credential
 
+	// BearsRepeat means that it is a change without a key whose repeat does no harm, so it needs no [Claim].
+	BearsRepeat bool
+
 	// These are derived from the Go client's method of the same name, so a new action needs no further declaration.
 	Parameters []Parameter
 	Shapes     map[string]arguments.Shape // of the parameters, and of User, which every action accepts
@@ -85,8 +88,9 @@ func (r row) describe(name string) Action {
 		Name: name, Rights: r.rights,
 		Query: query, ReadOnly: query || r.readOnly,
 		Keyed: r.keyed, Deposes: r.deposes, Frequent: r.frequent, Secret: r.secret,
-		Shapes: map[string]arguments.Shape{"User": arguments.Scalar},
-		Reply:  replyType(name, method.Type.Out(0)),
+		BearsRepeat: r.bearsRepeat || r.frequent || r.rights.Include(access.Anonymous),
+		Shapes:      map[string]arguments.Shape{"User": arguments.Scalar},
+		Reply:       replyType(name, method.Type.Out(0)),
 	}
 
 	for _, field := range reflect.VisibleFields(method.Type.In(2)) {

@@ -38,6 +38,12 @@ func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, c 
 	}
 
 	ctx = access.WithCaller(ctx, who)
+	if c.Claim.AppliesTo(r.Action) {
+		if err := claim(ctx, e.metadata, c); err != nil {
+			return nil, "", err
+		}
+	}
+
 	ctx = context.WithValue(ctx, historyKey{}, e.history)
 	ctx = e.health.WithTicket(ctx)
 	return r.executeOnce(ctx, e.metadata, c)

@@ -26,6 +26,7 @@ import (
 type Copy struct {
 	Key   string // the idempotency key, or ""
 	Birth uint64 // see fsm.Once
+	Claim Claim
 }
 
 const warningKeyIgnored = "Idempotency-Key is ignored until all metadata servers are upgraded, so a late copy of this request can take effect again"

@@ -11,6 +11,7 @@ type row struct {
 
 	readOnly    bool // it changes nothing, although its name is not that of a query
 	keyed       bool // it accepts an idempotency key, so it must call apply exactly once; see idempotency.go
+	bearsRepeat bool // it needs neither a key nor a claim, like each frequent or anonymous action; see claim.go
 	carriesNote bool // its command can record the note of audit; see withNote
 	deposes     bool // it can end the leader's term, so a follower keeps waiting for the former leader's reply
 	frequent    bool // it is a heartbeat, which is logged at debug level like a query
@@ -71,7 +72,7 @@ var table = map[string]row{
 	"ListImageVolumes": {handle: listImageVolumes, rights: access.Owners | access.Readers},
 	"BeginDraft":       {handle: beginDraft, rights: access.Owners, keyed: true},
 	"SaveDraft":        {handle: saveDraft, rights: access.Owners, keyed: true},
-	"RenewReservation": {handle: renewReservation, rights: access.Owners},
+	"RenewReservation": {handle: renewReservation, rights: access.Owners, bearsRepeat: true},
 
 	"GetCloneTasks":    {handle: getCloneTasks, rights: access.Owners | access.Readers},
 	"GetCloneTaskList": {handle: getCloneTaskList, rights: access.Owners | access.Readers},
@@ -92,8 +93,8 @@ var table = map[string]row{
 	"CommitUpdate":    {handle: commitUpdate, rights: access.Owners, keyed: true},
 	"CommitStaged":    {handle: commitStaged, rights: access.Owners, keyed: true},
 	"ActivateStandby": {handle: activateStandby, rights: access.Owners, keyed: true},
-	"PlanCopy":        {handle: planCopy, rights: access.Owners},
-	"GrantCopy":       {handle: grantCopy, rights: access.Owners},
+	"PlanCopy":        {handle: planCopy, rights: access.Owners, bearsRepeat: true},
+	"GrantCopy":       {handle: grantCopy, rights: access.Owners, bearsRepeat: true},
 
 	"GetCaller": {handle: getCaller, rights: access.AnyUser | access.Readers},
 	"GetQuota":  {handle: getQuota, rights: access.Owners | access.Readers},
