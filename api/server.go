@@ -48,6 +48,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
@@ -205,7 +206,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		IdleTimeout:       idleTimeout,
 		ConnContext:       withConnection,
 		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          slog.NewLogLogger(service.log.Handler(), slog.LevelWarn),
+		ErrorLog:          log.New(httpLog{service.log}, "", 0),
 	}
 
 	var data sync.WaitGroup
