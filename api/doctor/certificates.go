@@ -14,6 +14,9 @@ const renewBefore = 30 * 24 * time.Hour
 
 // endAt returns when the certificate of the role at address expires, or the zero time if that is unknown.
 func (e *Evidence) endAt(address string) time.Time {
+	if balancer := e.balancerAt(address); balancer != nil {
+		return balancer.ValidUntil
+	}
 	if end, asked := e.Ends[address]; asked || e.Watch == nil {
 		return end
 	}
@@ -74,6 +77,9 @@ func checkCertificates(e *examination) {
 		}
 	}
 	for _, address := range append(e.Addresses(), slices.Collect(maps.Keys(e.Ends))...) {
+		if e.balancerAt(address) != nil { // checkDialed reports it
+			continue
+		}
 		if _, asked := e.Ends[address]; asked || e.enrolled(address) == nil { // the leader's probe may predate a renewal
 			add(e.holder(address), e.endAt(address))
 		}

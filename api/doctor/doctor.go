@@ -21,6 +21,7 @@ type check struct {
 // checks are in the order of cause and effect, because a check can refer to earlier findings.
 var checks = []check{
 	{"clocks", checkClocks},
+	{"dialed-addresses", checkDialed},
 	{"leader", checkLeader},
 	{"certificates", checkCertificates},
 	{"addresses", checkAddresses},

@@ -48,6 +48,8 @@ type Evidence struct {
 	Ends  map[string]time.Time // certificate expiry times, by address
 	Roles []Role               // roles with a data directory on this machine
 
+	Dialed []Dialed // the caller's addresses, and those of the servers
+
 	Damaged []client.ServerDamage // the metadata servers on this machine that cannot use their directories
 
 	Installed   string // the version of the program on this machine, if it is a node

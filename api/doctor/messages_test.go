@@ -21,6 +21,7 @@ var silentChecks = map[string]string{
 	"trash":          onlyNotes,
 	"quotas":         onlyNotes,
 
+	"dialed-addresses": "only the caller knows its addresses",
 	"journal-recovery": onlyNotes,
 	"shared-journal":   onlyNotes,
 }

@@ -140,6 +140,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 			e.SilentLeader = view.Leader
 		})
 	}
+	others.Go(func() { e.Dialed = a.probeAddresses(asking, addresses) })
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/inventory"
+)
+
+// probesPerAddress lets a load balancer send a probe to each of up to seven servers.
+const probesPerAddress = 7
+
+// probeAddresses probes the command's own addresses and those of the servers concurrently.
+func (a *access) probeAddresses(ctx context.Context, servers []string) []doctor.Dialed {
+	if a.Socket != "" || a.noServer != nil { // the command dials no address
+		return nil
+	}
+	addresses := slices.Concat(address.Texts(a.Servers), servers)
+	slices.Sort(addresses)
+	addresses = slices.Compact(addresses)
+
+	dialed := make([]doctor.Dialed, len(addresses))
+	var all sync.WaitGroup
+	for i, address := range addresses {
+		all.Go(func() { dialed[i] = a.probeAddress(ctx, address) })
+	}
+	all.Wait()
+	return dialed
+}
+
+// probeAddress finds the clusters that reply at an address, and the certificate of a load balancer there.
+func (a *access) probeAddress(ctx context.Context, address string) doctor.Dialed {
+	d := doctor.Dialed{Address: address}
+	for range probesPerAddress {
+		cluster, certificate := probeHealth(ctx, a.api.HTTP, a.urlOf(address))
+		if certificate != nil {
+			recordBalancer(&d, certificate)
+		}
+		if cluster == uuid.Nil {
+			break
+		}
+		if !slices.Contains(d.Clusters, cluster.String()) {
+			d.Clusters = append(d.Clusters, cluster.String())
+		}
+	}
+	return d
+}
+
+// recordBalancer adds a certificate to d, unless it is that of a metadata server, which has a check of its own.
+func recordBalancer(d *doctor.Dialed, certificate *x509.Certificate) {
+	holder := identity.HolderOf(certificate)
+	if holder.Is(identity.Server) {
+		return
+	}
+	d.ValidFrom, d.ValidUntil = certificate.NotBefore, certificate.NotAfter
+	d.Public = !holder.Is(identity.Balancer)
+}
+
+// probeHealth requests the health check at a base URL, which needs no credentials and no leader. It returns the cluster
+// that the reply names, and the peer's certificate, even an expired one. Each is zero if it is unknown: the other
+// checks report an address that fails, and servers before 0.12.0 name no cluster.
+func probeHealth(ctx context.Context, c *http.Client, base string) (uuid.UUID, *x509.Certificate) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/healthz", nil)
+	if err != nil {
+		return uuid.Nil, nil
+	}
+	reply, err := c.Do(request)
+	if rejected, is := errors.AsType[*tls.CertificateVerificationError](err); is && len(rejected.UnverifiedCertificates) > 0 {
+		return uuid.Nil, rejected.UnverifiedCertificates[0]
+	}
+	if err != nil {
+		return uuid.Nil, nil
+	}
+	defer reply.Body.Close()
+	_, _ = io.CopyN(io.Discard, reply.Body, 4<<10) // lets the next probe use the same connection
+
+	cluster, _ := uuid.Parse(reply.Header.Get(inventory.HeaderCluster))
+	if reply.TLS == nil {
+		return cluster, nil
+	}
+	return cluster, reply.TLS.PeerCertificates[0]
+}
