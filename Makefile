@@ -159,14 +159,21 @@ test-packages: $(TEST_DEPS) test-binary
 	@$(TEST) $(filter $(STORES),$(ALL))
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) ./cmd/role,$(OTHERS))
 
-test-long: deps deps-balancers ## run what make test leaves out or shortens; part of make chaos
+# The Caddy that can repeat a body. It takes minutes to build, so it is cached outside the checkout.
+NEW_CADDY ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/caddy-2.11/caddy
+
+$(NEW_CADDY):
+	GOBIN=$(dir $@) $(GO) install -ldflags '-s -w' github.com/caddyserver/caddy/v2/cmd/caddy@v2.11.9
+
+test-long: deps deps-balancers $(NEW_CADDY) ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(filter $(STORES),$(ALL))
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
 	$(TEST) ./integration -run '^Test(LoginWithOwnCertificate|SiteRecovery)$$'
-	$(TEST) -parallel 4 ./integration -run Balancer
+	$(TEST) -parallel 4 ./integration -run 'Balancer|HAProxy'
+	PATH=$(dir $(NEW_CADDY)):$$PATH $(TEST) -parallel 4 ./integration -run Balancer/caddy
 	$(TEST) ./integration/nemesis -run '^TestLeaderIsUnpluggedBehindABalancer$$' -long
 	$(TEST) ./integration/nemesis -run '^TestRemote(Job|DiskMishaps|CopiesResume|DiskKeepsItsCredentials)$$' -long
 	$(TEST) $(IN_MEMORY) -parallel 4 ./integration -run '^TestProxmox$$'

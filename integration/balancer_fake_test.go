@@ -18,11 +18,15 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 )
 
-// fakeServers describes three HTTP servers that stand for the metadata servers, with the same kind of TLS.
+// fakeServers describes HTTP servers that stand for the metadata servers, with the same kind of TLS.
 type fakeServers struct {
 	serve  http.HandlerFunc // receives all requests except health checks
 	health http.HandlerFunc // nil passes all checks
 	slow   bool             // delay each TLS handshake
+	count  int              // by default three
+
+	// adjust, if not nil, changes the balancer's setup.
+	adjust func(*balancer.Setup)
 
 	name, host string // replace the right values in the certificates
 	foreign    bool   // the balancer trusts another CA
@@ -34,10 +38,20 @@ type front struct {
 	ctx     context.Context
 	address string
 	servers []*httptest.Server
+	setup   balancer.Setup
+	log     string // the balancer's output
 }
 
 // startBehind runs the servers and a balancer until the test ends.
 func (s fakeServers) startBehind(t *testing.T, kind balancer.Kind) *front {
+	t.Helper()
+	f := s.startServers(t, kind)
+	launchBalancer(t, f.setup, f.log)
+	return f
+}
+
+// startServers runs the servers until the test ends. The caller starts the balancer.
+func (s fakeServers) startServers(t *testing.T, kind balancer.Kind) *front {
 	t.Helper()
 	ca, otherCA := t.TempDir(), t.TempDir()
 	port, err := FreePorts()
@@ -45,17 +59,20 @@ func (s fakeServers) startBehind(t *testing.T, kind balancer.Kind) *front {
 		t.Fatal(err)
 	}
 	f := &front{t: t, ctx: testContext(t, time.Minute), address: loopback(port)}
-	setup := balancer.Setup{Kind: kind, Listen: f.address, CA: filepath.Join(ca, "ca-cert.pem")}
+	setup := balancer.Setup{Kind: kind, Deploy: shippedFiles, Listen: f.address, CA: filepath.Join(ca, "ca-cert.pem")}
 	if s.foreign {
 		setup.CA = filepath.Join(otherCA, "ca-cert.pem")
 	}
 
-	for i := range apiServers {
+	for i := range cmp.Or(s.count, apiServers) {
 		server := s.start(t, ca, fmt.Sprint("m", i+1))
 		f.servers = append(f.servers, server)
 		setup.Servers = append(setup.Servers, server.Listener.Addr().String())
 	}
-	launchBalancer(t, setup, filepath.Join(t.TempDir(), "log"))
+	if s.adjust != nil {
+		s.adjust(&setup)
+	}
+	f.setup, f.log = setup, filepath.Join(t.TempDir(), "log")
 	return f
 }
 

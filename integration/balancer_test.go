@@ -38,11 +38,30 @@ func eachBalancer(t *testing.T, test func(*testing.T, balancer.Kind)) {
 	})
 }
 
-// launchBalancer runs a balancer with its shipped file until the test ends, and waits until it listens.
-func launchBalancer(t *testing.T, setup balancer.Setup, log string) {
+// shippedFiles is the directory of the balancers' files.
+const shippedFiles = "../deploy"
+
+// launchBalancer runs a balancer until the test ends, and waits until it listens. By default, it has the shipped file.
+func launchBalancer(t *testing.T, setup balancer.Setup, log string) *launch.Process {
 	t.Helper()
-	setup.Deploy = "../deploy"
-	process := launch.Command(t, setup.Command(t), log)
+	if setup.Deploy == "" {
+		setup.Deploy = shippedFiles
+	}
+	return launchBalancerCommand(t, setup, setup.Command(t), log)
+}
+
+// launchBalancerService is like launchBalancer, for a balancer that can reload.
+func launchBalancerService(t *testing.T, setup balancer.Setup, log string) *balancer.Service {
+	t.Helper()
+	setup.Deploy = shippedFiles
+	service := setup.Service(t)
+	launchBalancerCommand(t, setup, service.Command(), log)
+	return service
+}
+
+func launchBalancerCommand(t *testing.T, setup balancer.Setup, cmd *exec.Cmd, log string) *launch.Process {
+	t.Helper()
+	process := launch.Command(t, cmd, log)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%s:\n%s", setup.Kind, Tail(log))
@@ -62,13 +81,14 @@ func launchBalancer(t *testing.T, setup balancer.Setup, log string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return process
 }
 
 // startBalancer runs HAProxy in front of the servers.
 func (r *roles) startBalancer() (address string) { return r.startBalancerOf(balancer.HAProxy) }
 
-// startBalancerOf runs a balancer once the servers are ready. HAProxy assumes that a server is up until its first
-// health check, and aborts requests in flight to a server that fails it.
+// startBalancerOf runs a balancer once the servers are ready. A balancer assumes that a server is up until its first
+// health check.
 func (r *roles) startBalancerOf(kind balancer.Kind) (address string) {
 	r.t.Helper()
 	setup := balancer.Setup{Kind: kind, Listen: r.address(45), Socket: r.balancerSocket()}
@@ -113,7 +133,7 @@ func testLeadersDieBehindABalancer(t *testing.T, kind balancer.Kind) {
 }
 
 // A rolling restart of the metadata servers causes no errors for clients of the load balancer,
-// not even retryable ones. nginx has no health checks, so its clients get those from a stopping server.
+// not even retryable ones.
 func TestServersRestartBehindABalancer(t *testing.T) {
 	eachBalancer(t, testServersRestartBehindABalancer)
 }
@@ -129,7 +149,7 @@ func testServersRestartBehindABalancer(t *testing.T, kind balancer.Kind) {
 		p.awaitServer(i)
 	}
 	p.end()
-	if p.repeated > 0 && kind != balancer.Nginx {
+	if p.repeated > 0 {
 		t.Errorf("%d requests failed", p.repeated)
 	}
 }
@@ -156,6 +176,9 @@ func testBalancerWithoutALeader(t *testing.T, kind balancer.Kind) {
 		log, err := os.ReadFile(r.balancerLog())
 		return bytes.Contains(log, []byte(message[kind])), err
 	})
+	if body, err := run(ctx, "", "curl", "-sS", "-d", "Nothing={http.request.host}", "http://"+front+"/api/CreateFile"); !strings.Contains(body, "Nothing") {
+		t.Errorf("a body has not reached the server: %s, %v", body, err)
+	}
 	for _, path := range []string{"/SnapshotCloneService?Action=Nothing", "/SnapshotCloneService/Nothing"} {
 		if body := get(path); !strings.Contains(body, "unknown action") {
 			t.Errorf("%s has not reached the server: %s", path, body)
@@ -663,18 +686,8 @@ func TestBalancerRejectsMalformedRequests(t *testing.T) {
 	defer file.Close()
 	checkBadRequest(t, "the file", file)
 
-	need(t, "haproxy")
-	path, err := LookPath("haproxy")
-	if err != nil {
-		t.Fatal(err)
-	}
-	version, err := exec.Command(path, "-v").Output()
-	var major, minor int
-	if _, scanErr := fmt.Sscanf(string(version), "HAProxy version %d.%d", &major, &minor); err != nil || scanErr != nil {
-		t.Fatalf("%s: %v", version, errors.Join(err, scanErr))
-	}
-	if major < 3 || major == 3 && minor < 3 {
-		t.Skipf("HAProxy %d.%d ignores errorfile for malformed requests", major, minor)
+	if !balancer.HAProxy.AtLeast(t, 3, 3) {
+		t.Skip("HAProxy before 3.3 ignores errorfile for malformed requests")
 	}
 	front := startRoles(t).startBalancer()
 	for _, request := range []string{"GET /a b HTTP/1.1\r\n\r\n", "hello\r\n\r\n", "GET / HTTP/1.1\r\n"} { // the last one is incomplete

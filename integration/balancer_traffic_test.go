@@ -3,43 +3,18 @@ package integration
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 )
-
-// A server dies after it has received a request that is not known to be safe. The balancer must not send it again, although it is a GET.
-func TestBalancerRepeatsNoRequest(t *testing.T) {
-	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
-		var copies atomic.Int32
-		front := fakeServers{serve: func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/delete" {
-				copies.Add(1)
-				panic(http.ErrAbortHandler)
-			}
-			fmt.Fprint(w, r.Context().Value(http.LocalAddrContextKey))
-		}}.startBehind(t, kind)
-		front.awaitAllServers() // leaves connections that the balancer can reuse
-
-		for range 2 * apiServers {
-			response, err := front.open(front.ctx, "/delete", http.Header{})
-			if err != nil {
-				t.Fatal(err)
-			}
-			checkRetryable(t, response)
-			if n := copies.Swap(0); n > 1 {
-				t.Errorf("the servers received %d copies", n)
-			}
-		}
-	})
-}
 
 // checkRetryable checks that a balancer's own response is the API's retryable error, and closes it.
 func checkRetryable(t *testing.T, response *http.Response) {
@@ -61,7 +36,6 @@ func TestBalancerSkipsADeadServer(t *testing.T) {
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		front := fakeServers{serve: func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/" {
-				w.Header().Set("Connection", "close") // a request that fails on a reused connection is not retried
 				fmt.Fprint(w, r.Context().Value(http.LocalAddrContextKey))
 				return
 			}
@@ -81,12 +55,6 @@ func TestBalancerSkipsADeadServer(t *testing.T) {
 
 // A server starts no change for a client that has disconnected, so the balancer must pass that on.
 func TestBalancerPassesADisconnect(t *testing.T) {
-	t.Parallel()
-	t.Run("sent once", func(t *testing.T) { testBalancerPassesADisconnect(t, "/") })
-	t.Run("repeatable", func(t *testing.T) { testBalancerPassesADisconnect(t, "/SnapshotCloneService/DeleteFile") })
-}
-
-func testBalancerPassesADisconnect(t *testing.T, path string) {
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		connected, disconnect := context.WithCancel(t.Context())
 		defer disconnect()
@@ -97,12 +65,12 @@ func testBalancerPassesADisconnect(t *testing.T, path string) {
 			close(noticed)
 		}}.startBehind(t, kind)
 
-		if _, body, err := front.get(connected, path); err == nil {
+		if _, body, err := front.get(connected, "/SnapshotCloneService/DeleteFile"); err == nil {
 			t.Fatalf("the balancer has replied: %s", body)
 		}
 		select {
 		case <-noticed:
-		case <-time.After(20 * time.Second): // less than the balancers' own timeouts
+		case <-time.After(10 * time.Second): // less than the balancers' own timeouts
 			t.Error("the server's connection is still open")
 		}
 	})
@@ -131,35 +99,48 @@ func TestBalancerPassesLongPaths(t *testing.T) {
 	})
 }
 
+// This key of a WebSocket and its reply are the example of RFC 6455.
+const webSocketKey, webSocketAccept = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+
+// acceptWebSocket is a fake server's side of openWebSocket.
+func acceptWebSocket(w http.ResponseWriter, r *http.Request) (net.Conn, error) {
+	if r.Header.Get("Upgrade") != "websocket" || !strings.EqualFold(r.Header.Get("Connection"), "upgrade") {
+		return nil, errors.New("the request asks for no WebSocket")
+	}
+	conn, _, err := http.NewResponseController(w).Hijack() // the client sends nothing before the reply
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n", webSocketAccept)
+	return conn, nil
+}
+
+func (f *front) openWebSocket(path string) io.ReadWriter {
+	f.t.Helper()
+	response, err := f.open(f.ctx, path, http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Key": {webSocketKey}})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	context.AfterFunc(f.ctx, func() { response.Body.Close() })
+
+	socket, upgraded := response.Body.(io.ReadWriter)
+	if !upgraded {
+		f.t.Fatalf("the reply is %s", response.Status)
+	}
+	return socket
+}
+
 func TestBalancerPassesWebSockets(t *testing.T) {
-	// The key and its reply are the example of RFC 6455.
-	const key, accept = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 	const message = "ping"
 	echo := func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Upgrade") != "websocket" || !strings.EqualFold(r.Header.Get("Connection"), "upgrade") {
-			return
+		if conn, err := acceptWebSocket(w, r); err == nil {
+			defer conn.Close()
+			_, _ = io.Copy(conn, conn) // the client reports a failure
 		}
-		conn, received, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			return
-		}
-		defer conn.Close()
-		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n", accept)
-		_, _ = io.Copy(conn, received) // the client reports a failure
 	}
 
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
-		front := fakeServers{serve: echo}.startBehind(t, kind)
-		response, err := front.open(front.ctx, "/", http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Key": {key}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		context.AfterFunc(front.ctx, func() { response.Body.Close() })
-		socket, upgraded := response.Body.(io.ReadWriter)
-		if !upgraded {
-			t.Fatalf("the reply is %s", response.Status)
-		}
-
+		socket := fakeServers{serve: echo}.startBehind(t, kind).openWebSocket("/data/nbd")
 		fmt.Fprint(socket, message)
 		if got, err := io.ReadAll(io.LimitReader(socket, int64(len(message)))); string(got) != message {
 			t.Errorf("the echo is %q, %v", got, err)

@@ -223,6 +223,8 @@ func TestContainers(t *testing.T) {
 		}
 	}
 	ready()
+	rebound := fmt.Sprintf("curl -sS -H 'Host: page.example.test' http://127.0.0.1:%d/api/DeleteFile -d 'User=%s&File=/v'", port, user)
+	must("sh", "-c", rebound+` | grep '"Code":"-7"'`)
 	image, copied := filepath.Join(build, "image"), filepath.Join(build, "copy")
 	uri := fmt.Sprintf("nbd://127.0.0.1:%d//v", port+nbdOffset)
 	must("cp", binary, image)

@@ -183,7 +183,7 @@ func newPretended(t *testing.T) *pretended {
 		}
 	}
 	for _, host := range hosts {
-		for _, dir := range []string{"etc/localsnap/tls", "etc/haproxy", "etc/default", "run/localsnap-gateway", "../mnt/backup"} {
+		for _, dir := range []string{"etc/localsnap/tls", "etc/haproxy", "etc/default", "run/haproxy", "var/lib/haproxy", "run/localsnap-gateway", "../mnt/backup"} {
 			if err := os.MkdirAll(filepath.Join(p.machine(host), dir), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -244,6 +244,9 @@ systemctl() {
     start|restart)
       start "$unit" & echo $! >"run/$unit.pid"
       while kill -0 $! && ! ready "$unit"; do sleep 0.05; done ;;
+    reload) # HAProxy ignores the signal while it starts
+      local worker; worker=$(pgrep -n -P "$pid")
+      until kill -USR2 "$pid" && sleep 0.5 && test "$(pgrep -n -P "$pid")" != "$worker"; do kill -0 "$pid"; done ;;
     is-active) if test -e "/proc/$pid/exe"; then echo active; else echo inactive; fi ;;
     esac
   done
@@ -251,6 +254,7 @@ systemctl() {
 ready() { # stands for the notification that systemd waits for
   local ports=() port
   case $1 in
+  haproxy) pgrep -P $! >/dev/null || return; ports=(5555) ;;
   *-gateway) ports=(10809) ;;
   *-node) if grep -q -e '--role=server ' etc/localsnap/node.conf; then ports=(5555); else ports=(10809 5585); fi
     if test -s var/lib/localsnap/server/raft.db; then ports+=(5555); fi ;;
@@ -262,7 +266,7 @@ start() {
   if [ "$1" = haproxy ]; then
     set -a; . etc/default/haproxy
     ln -sfn .. etc/haproxy/etc # it resolves relative paths from there
-    exec haproxy -db -f etc/haproxy/haproxy.cfg
+    exec haproxy -W -db -f "$CONFIG"
   fi
   local role=${1#localsnap-}
   role=${role/@/}
@@ -277,6 +281,7 @@ start() {
 
 var (
 	deviceSteps = regexp.MustCompile(`(?m)^(formatting|mounted) /dev/.*\n`)
+	dropsRoot   = regexp.MustCompile(`(?m)^    (user|group|chroot) \S*haproxy\n`)
 	addedDrive  = regexp.MustCompile(`(?m)^added drive \S+$`)
 )
 
@@ -294,6 +299,9 @@ func (p *pretended) output(ctx context.Context, host, script string) (string, er
 	}
 	here := strings.NewReplacer("10.0.0.", p.network, "/etc/", "etc/", "/var/lib/", "var/lib/", "/run/", "run/", "/mnt/", "../mnt/",
 		"/usr/share/doc/localsnap/deploy", deploy, " --drive /dev/sdb", "", "/dev/sd", pretendedDevice)
+	if os.Getuid() != 0 {
+		script = dropsRoot.ReplaceAllString(script, "")
+	}
 	env := []string{"PATH=" + filepath.Dir(binary) + ":" + p.dir + ":" + os.Getenv("PATH"), "DEPLOY=" + deploy,
 		"LOCALSNAP_CONFIG_DIR=etc/localsnap", "LOCALSNAP_DATA_DIR=var/lib/localsnap"}
 	if host != yours { // commands find the server of a real machine by themselves

@@ -23,8 +23,10 @@ services:
     image: ${LOCALSNAP_BALANCER_IMAGE:-haproxy:lts}
     command: haproxy -db -f /config/haproxy.cfg
     stop_signal: SIGUSR1 # lets the requests in flight finish
+    stop_grace_period: 15s # HAProxy also waits for idle connections
     environment:
       LOCALSNAP_BIND: 10.77.0.10:5555
+      LOCALSNAP_LOOPBACK: "true" # refuses a domain name as Host, which a web page could point at 127.0.0.1
       LOCALSNAP_SERVER_1: 10.77.0.11:5555
       LOCALSNAP_SERVER_2: 10.77.0.12:5555
       LOCALSNAP_SERVER_3: 10.77.0.13:5555

@@ -14,12 +14,12 @@ import (
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
-// longestCall is the limit for a call of the Go client while the leader is unplugged. Only HAProxy aborts the
-// requests to a silent server. Behind the others, the client's own timeout of 15 s ends such an attempt.
+// longestCall is the limit for a call of the Go client while the leader is unplugged. Only HAProxy's keepalives
+// find a dead machine. The others repeat a request after 12 s of silence, which is before the client's own timeout.
 var longestCall = map[balancer.Kind]time.Duration{
 	balancer.HAProxy: 4 * time.Second,
-	balancer.Nginx:   20 * time.Second,
-	balancer.Caddy:   20 * time.Second,
+	balancer.Nginx:   14 * time.Second,
+	balancer.Caddy:   14 * time.Second,
 }
 
 // The leader's machine falls silent while the Go client calls through a load balancer. Every call succeeds in time.
