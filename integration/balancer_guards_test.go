@@ -1,0 +1,121 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/internal/balancer"
+)
+
+// checkRefusal checks that a balancer's own response is the API's error with that code, and closes it.
+func checkRefusal(t *testing.T, request fmt.Stringer, response *http.Response, code client.Code) {
+	t.Helper()
+	defer response.Body.Close()
+	var reply client.Reply
+	err := json.NewDecoder(response.Body).Decode(&reply)
+	if err != nil || reply.Code != code || reply.Message != code.Message() || reply.RequestID == "" || reply.Detail == "" {
+		t.Errorf("%v: %s: %+v, %v", request, response.Status, reply, err)
+	}
+	if response.StatusCode < http.StatusBadRequest {
+		t.Errorf("%v: the status is %s", request, response.Status)
+	}
+}
+
+// Each health check and each request names the cluster, so that a server of another one can refuse it.
+func TestBalancerNamesItsCluster(t *testing.T) {
+	const header, cluster = "Localsnap-Cluster", "26ffe85b-55e8-46c4-8823-0104fcf9b362"
+	checks := map[balancer.Kind][]string{balancer.HAProxy: {"/healthz", "/readyz"}, balancer.Caddy: {"/readyz"}}
+
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		for _, configured := range []string{cluster, ""} {
+			var checked sync.Map
+			front := fakeServers{
+				adjust: func(s *balancer.Setup) { s.Cluster = configured },
+				serve:  func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get(header)) },
+				health: func(_ http.ResponseWriter, r *http.Request) { checked.Store(r.URL.Path, r.Header.Get(header)) },
+			}.startBehind(t, kind)
+
+			for sent, want := range map[string]string{"": configured, header + ": own\r\n": "own"} {
+				got, err := io.ReadAll(front.send(rawRequest{line: "GET /", header: sent}).Body)
+				if string(got) != want {
+					t.Errorf("a request with %q names the cluster %q, want %q: %v", sent, got, want, err)
+				}
+			}
+			for _, path := range checks[kind] {
+				err := wait(front.ctx, fmt.Sprintf("a check of %s for the cluster %q", path, configured), func() (bool, error) {
+					named, _ := checked.Load(path)
+					return named == configured, nil
+				})
+				if err != nil {
+					t.Error(err)
+				}
+			}
+		}
+	})
+}
+
+// In a container, HAProxy cannot see that its client has connected over loopback. It must still prevent DNS rebinding.
+func TestHAProxyRejectsDomainNamesInAContainer(t *testing.T) {
+	t.Parallel()
+	front := fakeServers{adjust: func(s *balancer.Setup) {
+		s.Variables = map[string]string{"LOCALSNAP_LOOPBACK": "true"}
+	}}.startBehind(t, balancer.HAProxy)
+
+	for host, accepted := range map[string]bool{
+		"localhost:5555": true, "127.0.0.1:5555": true, "[::1]:5555": true, "balancer": true,
+		"page.example.test:5555": false, "127.0.0.1.example.test": false, "localhost.": false, "localhost,a.test": false,
+	} {
+		request := rawRequest{line: "GET /SnapshotCloneService?Action=DeleteFile"}
+		conn := front.dial()
+		fmt.Fprint(conn, strings.Replace(request.text(), "localhost", host, 1))
+		response := front.receive(conn)
+
+		if (response.StatusCode == http.StatusOK) != accepted {
+			t.Errorf("Host %s: %s", host, response.Status)
+		} else if !accepted && response.StatusCode != http.StatusBadRequest { // HAProxy 3 calls a comma malformed
+			checkRefusal(t, request, response, client.InvalidUser)
+		}
+	}
+}
+
+// nginx and Caddy store a body before they send it, so they limit its size.
+func TestBalancerRefusesAHugeBody(t *testing.T) {
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		if kind == balancer.HAProxy || !kind.RepeatsBodies(t) {
+			t.Skip("leaves that to the servers")
+		}
+		request := rawRequest{line: "POST /api/Clone", body: strings.Repeat("v", 1<<20+1)}
+		checkRefusal(t, request, fakeServers{}.startBehind(t, kind).send(request), client.BadRequest)
+	})
+}
+
+// A body that breaks off must not look complete to a server: File=/volume would become File=/vol.
+func TestBalancerCompletesNoBrokenBody(t *testing.T) {
+	const head = "POST /api/DeleteFile HTTP/1.1\r\nHost: localhost\r\n"
+	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
+		for _, broken := range []string{
+			head + "Content-Length: 12\r\n\r\nFile=/vol",
+			head + "Transfer-Encoding: chunked\r\n\r\n9\r\nFile=/vol\r\n",
+			head + "Transfer-Encoding: chunked\r\n\r\n9\r\nFile=/vol\r\nno size\r\n",
+		} {
+			front := fakeServers{serve: func(_ http.ResponseWriter, r *http.Request) {
+				if body, err := io.ReadAll(r.Body); err == nil {
+					t.Errorf("%q has become the complete body %q", broken, body)
+				}
+			}}.startBehind(t, kind)
+
+			conn := front.dial()
+			fmt.Fprint(conn, broken)
+			if !strings.HasSuffix(broken, "no size\r\n") {
+				_ = conn.CloseWrite() // the balancer may have closed already
+			}
+			_, _ = conn.Read(make([]byte, 1)) // any reply or close ends the request
+		}
+	})
+}
