@@ -27,6 +27,7 @@ var guestDir = flag.String("guest", "", "make the outsider a virtual machine wit
 type outsider struct {
 	*fleet
 	balancer *process
+	setup    balancer.Setup // of the balancer
 	machine  *host
 
 	keyboard io.Writer
@@ -81,13 +82,21 @@ func (o *outsider) startSecureBalancer(kind balancer.Kind) string {
 	must(o.t, tool("", o.program, "cert", "node", "api", "--ca", ca, "--role=balancer", "--host", b.address, "--out", own))
 	must(o.t, os.WriteFile(pair, []byte(o.readFile(own+"/server-cert.pem")+o.readFile(own+"/server-key.pem")), 0o600))
 
-	setup := balancer.Setup{Kind: kind, Deploy: cmp.Or(o.deploy, "../../deploy"), Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
-	cmd := setup.Command(o.t)
+	o.balancer = b
+	o.setup = balancer.Setup{Kind: kind, Deploy: cmp.Or(o.deploy, currentDeploy), Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
+	o.launchBalancer()
+	return o.readFile(ca + "/ca-cert.pem")
+}
+
+// currentDeploy has this version's files for the balancers.
+const currentDeploy = "../../deploy"
+
+// launchBalancer starts the balancer with o.setup, and waits until it listens.
+func (o *outsider) launchBalancer() {
+	b, cmd := o.balancer, o.setup.Command(o.t)
 	b.program, b.args, b.env = cmd.Path, cmd.Args[1:], cmd.Env
 	b.start()
-	polltest.AwaitWithin(o.t, patient, "the balancer to listen", func() bool { return reaches(o.t, b.host, setup.Listen) })
-	o.balancer = b
-	return o.readFile(ca + "/ca-cert.pem")
+	polltest.AwaitWithin(o.t, patient, "the balancer to listen", func() bool { return reaches(o.t, b.host, o.setup.Listen) })
 }
 
 // openShell makes the outsider a shell with its own mounts. Its disks use FUSE.

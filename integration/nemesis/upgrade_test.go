@@ -50,6 +50,14 @@ func TestUpgradeWithTokens(t *testing.T) {
 	polltest.AwaitWithin(t, patient, "the new format", func() bool { return u.format() == fsm.Format })
 	u.checkServers(fsm.Format)
 
+	t.Log("== the balancer gets its new file, and the servers restart behind it")
+	u.setup.Deploy = currentDeploy
+	u.balancer.kill()
+	u.launchBalancer()
+	u.sh("progresses")
+	u.replace(current, u.servers)
+	u.checkServers(fsm.Format)
+
 	t.Log("== the disks have all their data")
 	u.sh(
 		"progresses && end_jobs && stop_disks && no_relay",
