@@ -5,13 +5,15 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-	"syscall"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,76 +23,123 @@ import (
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// A seat is an address that the balancer knows, with the metadata server that has it at present.
-type seat struct {
-	address, certificates string
+// The ports of a node.
+const (
+	nodeAPIPort     = 5555
+	nodeRaftPort    = 5565
+	nodeControlPort = 5575
+	nodeDrivePort   = 5585
+)
 
-	id      string // empty while the seat is free
-	flags   []string
-	process *launch.Process
-}
+// recoveryLimit bounds each wait for the cluster or its clients.
+const recoveryLimit = 2 * time.Minute
 
-// A securedCluster has three or four metadata servers and three chunkservers behind a balancer. All use TLS.
+// A securedCluster has nodes with a metadata server, a drive and a gateway each, behind a balancer. All use TLS.
 type securedCluster struct {
-	*roles
-	ctx     context.Context
-	seats   [apiServers + 1]*seat
-	started int // the number of servers that have got an ID
+	t     *testing.T
+	dir   string
+	nodes []*lanMachine
 
-	front   string      // the address of the balancer
-	trusted *tls.Config // verifies the balancer and the servers
-	token   string      // of an administrator
-	admin   *client.Client
+	// reader is a machine with only a gateway, which no fault strikes. It reads the snapshots, because the lease of a
+	// failed reader lasts longer than a request.
+	reader *lanMachine
+
+	kind     balancer.Kind
+	balancer *balancer.Service
+	front    string      // the address of the balancer
+	trusted  *tls.Config // verifies the balancer and the servers
+	token    string      // of an administrator
+	admin    *client.Client
+
+	// closesIdle is set while the balancer may close an idle connection just as its client reuses it.
+	closesIdle atomic.Bool
 }
 
-func startSecuredCluster(ctx context.Context, t *testing.T, kind balancer.Kind) *securedCluster {
-	port, err := FreePorts()
-	c := &securedCluster{roles: &roles{t: t, dir: t.TempDir(), port: port}, ctx: ctx}
-	c.must(err)
+func startSecuredCluster(t *testing.T, kind balancer.Kind, nodes int) *securedCluster {
+	c := &securedCluster{t: t, dir: t.TempDir(), kind: kind}
+	createBridge(t)
 	c.must(identity.NewAuthority(c.path("ca"), 48*time.Hour))
+	c.must(identity.Issue(c.path("ca"), c.path("root"), identity.Holder{Name: "root", Roles: []identity.Role{identity.Admin}}, nil, 24*time.Hour))
 	c.trusted = &tls.Config{RootCAs: x509.NewCertPool()}
 	c.trusted.RootCAs.AppendCertsFromPEM(c.read("ca/ca-cert.pem"))
 
-	var addresses, urls, founders []string
-	for i := range c.seats {
-		c.seats[i] = &seat{address: c.address(i), certificates: c.issue(fmt.Sprint("m", i+1), identity.Server)}
-		addresses = append(addresses, c.address(i))
-		urls = append(urls, "https://"+c.address(i))
+	for i := range nodes {
+		c.nodes = append(c.nodes, newLANMachine(t, i+1, c.dir))
 	}
-	for _, s := range c.seats[:apiServers] {
-		founders = append(founders, c.assignID(s))
+	c.reader = newLANMachine(t, 50, c.dir)
+	for _, m := range c.nodes {
+		c.prepareNode(m)
 	}
-	for _, s := range c.seats[:apiServers] {
-		s.flags = founders
-		c.launch(s)
-	}
+	c.reader.args = slices.Concat([]string{"gateway"}, c.commonFlags(c.reader, identity.Gateway))
 
-	for i := range chunkservers {
-		beginSmall(t, c.chunks(i))
-		certificates := c.issue(fmt.Sprint("c", i), identity.Chunkserver)
-		c.start("chunkserver", "--data="+c.chunks(i), "--listen="+c.address(30+i), "--servers="+strings.Join(addresses, ","), "--tls="+certificates)
+	var urls []string
+	for _, server := range c.servers() {
+		urls = append(urls, "https://"+server)
 	}
-
 	c.admin = client.New(urls...)
 	c.admin.HTTP.Transport = &http.Transport{TLSClientConfig: c.trusted, DisableKeepAlives: true}
-	c.awaitReady()
-	c.token = c.command("token", "create", "root", "--admin")
-	c.admin.Token = c.token
-	c.command("copyset", "list", "--wait")
 
-	c.startFront(kind, addresses)
+	c.startMachines()
+	c.startFront()
 	return c
 }
 
-func (c *securedCluster) startFront(kind balancer.Kind, servers []string) {
-	c.issue("api", identity.Balancer)
+func (c *securedCluster) prepareNode(m *lanMachine) {
+	m.system = newLoopDisk(c.t, c.path(m.name), "300M")
+	m.drive = newLoopDisk(c.t, c.path(m.name+"/chunkserver"), "8G")
+	beginSmall(c.t, m.drive.dir)
+
+	m.args = []string{"node", "--id=" + m.name, "--host=" + m.name, "--address=" + m.address, "--cache-size=32M"}
+	m.args = append(m.args, c.commonFlags(m, identity.Server, identity.Chunkserver, identity.Gateway)...)
+}
+
+// commonFlags issues a machine's certificate, and returns the flags that a node and a gateway share.
+func (c *securedCluster) commonFlags(m *lanMachine, roles ...identity.Role) []string {
+	certificates := c.path(m.name + "-tls")
+	c.must(identity.Issue(c.path("ca"), certificates, identity.Holder{Name: m.name, Roles: roles}, []string{m.address}, 24*time.Hour))
+	return []string{"--data=" + c.path(m.name), "--tls=" + certificates, "--nbd-socket=" + m.socket, "--servers=" + strings.Join(c.servers(), ",")}
+}
+
+// startMachines creates the cluster on the first node, and lets the others join it.
+func (c *securedCluster) startMachines() {
+	for i, m := range append(slices.Clone(c.nodes), c.reader) {
+		if i == 0 {
+			m.start("--bootstrap")
+		} else {
+			m.start()
+		}
+		c.t.Cleanup(func() {
+			m.process.Kill()
+			if c.t.Failed() {
+				c.t.Logf("%s:\n%s", m.name, Tail(m.log.file.Name()))
+			}
+		})
+		c.await("the first server", func() bool { return c.passes(c.nodes[0], "/readyz") })
+	}
+
+	token, err := c.command("token", "create", "root", "--admin").Output()
+	c.must(err)
+	c.token = strings.TrimSpace(string(token))
+	c.admin.Token = c.token
+	c.awaitHealthy()
+}
+
+func (c *securedCluster) startFront() {
+	holder := identity.Holder{Name: "api", Roles: []identity.Role{identity.Balancer}}
+	c.must(identity.Issue(c.path("ca"), c.path("api"), holder, []string{ownAddress}, 24*time.Hour))
 	c.must(os.WriteFile(c.path("api.pem"), slices.Concat(c.read("api/server-cert.pem"), c.read("api/server-key.pem")), 0o600))
 
-	c.front = c.address(45)
-	launchBalancer(c.t, balancer.Setup{
-		Kind: kind, Listen: c.front, Servers: servers,
+	c.front = ownAddress + ":8443"
+	c.balancer = balancer.Setup{
+		Kind: c.kind, Deploy: "../deploy", Listen: c.front, Servers: c.servers(),
 		CA: c.path("ca/ca-cert.pem"), Certificate: c.path("api.pem"), RevealKeys: true,
-	}, c.balancerLog())
+	}.Service(c.t)
+	launch.Command(c.t, c.balancer.Command(), filepath.Join(os.Getenv(isolatedLogs), "balancer.log"))
+
+	c.await("the balancer to listen", func() bool {
+		conn, err := net.Dial("tcp", c.front)
+		return err == nil && conn.Close() == nil
+	})
 }
 
 func (c *securedCluster) must(err error) {
@@ -98,6 +147,13 @@ func (c *securedCluster) must(err error) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+}
+
+func (c *securedCluster) await(what string, done func() bool) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), recoveryLimit)
+	defer cancel()
+	c.must(wait(ctx, what, func() (bool, error) { return done(), nil }))
 }
 
 func (c *securedCluster) path(name string) string { return filepath.Join(c.dir, name) }
@@ -108,41 +164,25 @@ func (c *securedCluster) read(name string) []byte {
 	return data
 }
 
-// issue creates a certificate, and returns its directory.
-func (c *securedCluster) issue(name string, role identity.Role) string {
-	holder := identity.Holder{Name: name, Roles: []identity.Role{role}}
-	c.must(identity.Issue(c.path("ca"), c.path(name), holder, []string{"127.0.0.1"}, 24*time.Hour))
-	return c.path(name)
+func apiAddressOf(m *lanMachine) string { return fmt.Sprint(m.address, ":", nodeAPIPort) }
+
+func (c *securedCluster) servers() (addresses []string) {
+	for _, m := range c.nodes {
+		addresses = append(addresses, apiAddressOf(m))
+	}
+	return addresses
 }
 
-// command runs a command at the first server's admin socket, and returns its output.
-func (c *securedCluster) command(args ...string) string {
-	c.t.Helper()
-	out, err := exec.CommandContext(c.ctx, binary, append(args, "--socket", c.path("s1/admin.sock"))...).Output()
-	c.must(err)
-	return strings.TrimSpace(string(out))
-}
-
-// assignID gives a free seat a new server, and returns the flag that names it.
-func (c *securedCluster) assignID(s *seat) string {
-	c.started++
-	s.id = fmt.Sprint("s", c.started)
-	return "--server=" + s.id + "=" + s.address
-}
-
-func (c *securedCluster) launch(s *seat) {
-	args := []string{"server", "--id=" + s.id, "--data=" + c.path(s.id), "--tls=" + s.certificates}
-	s.process = launch.Command(c.t, prioritized(append(args, s.flags...)), c.path(s.id+".log"))
-}
-
-// members returns the seats that have a server.
-func (c *securedCluster) members() []*seat {
-	return slices.DeleteFunc(slices.Clone(c.seats[:]), func(s *seat) bool { return s.id == "" })
+// command returns a command of an administrator that bypasses the balancer.
+func (c *securedCluster) command(args ...string) *exec.Cmd {
+	args = append(args, "--tls="+c.path("root"), "--servers="+strings.Join(c.servers(), ","))
+	return exec.CommandContext(c.t.Context(), binary, args...)
 }
 
 // passes reports whether a server passes the health check at a path.
-func (c *securedCluster) passes(s *seat, path string) bool {
-	response, err := c.admin.HTTP.Get("https://" + s.address + path)
+func (c *securedCluster) passes(m *lanMachine, path string) bool {
+	checker := http.Client{Transport: c.admin.HTTP.Transport, Timeout: 2 * time.Second}
+	response, err := checker.Get("https://" + apiAddressOf(m) + path)
 	if err != nil {
 		return false
 	}
@@ -150,65 +190,48 @@ func (c *securedCluster) passes(s *seat, path string) bool {
 	return response.StatusCode == http.StatusOK
 }
 
-func (c *securedCluster) awaitReady() {
-	for _, s := range c.members() {
-		c.await(c.ctx, s.id+" to be ready", func() (bool, error) { return c.passes(s, "/readyz"), nil })
-	}
-}
-
 // awaitHealthy waits until the cluster tolerates the next fault.
 func (c *securedCluster) awaitHealthy() {
-	c.awaitReady()
-	c.await(c.ctx, "all servers to be healthy voters", func() (bool, error) {
-		reply, err := c.admin.ListServers(c.ctx, client.ListServersRequest{})
+	c.t.Helper()
+	for _, m := range c.nodes {
+		c.await(m.name+" to be ready", func() bool { return c.passes(m, "/readyz") })
+	}
+
+	c.await("all servers to be healthy voters", func() bool {
+		reply, err := c.admin.ListServers(c.t.Context(), client.ListServersRequest{})
 		unfit := slices.ContainsFunc(reply.Servers, func(s client.Server) bool { return !s.Healthy || s.Role == client.ServerJoining })
-		return !unfit && len(reply.Servers) == len(c.members()), err
+		return err == nil && !unfit && len(reply.Servers) == len(c.nodes)
+	})
+
+	c.await("all replicas to be in sync", func() bool {
+		reply, err := c.admin.ListPools(c.t.Context(), client.ListPoolsRequest{})
+		if err != nil || len(reply.Pools) == 0 {
+			return false
+		}
+		pool := reply.Pools[0]
+		return pool.Health == client.PoolHealthy && pool.Moving == 0 && pool.Chunkservers == len(c.nodes)
 	})
 }
 
 // pick returns the leader, or a follower.
-func (c *securedCluster) pick(leader bool) (picked *seat) {
-	c.await(c.ctx, "a server to pick", func() (bool, error) {
-		for _, picked = range c.members() {
+func (c *securedCluster) pick(leader bool) (picked *lanMachine) {
+	c.await("a server to pick", func() bool {
+		for _, picked = range c.nodes {
 			if c.passes(picked, "/leader") == leader {
-				return true, nil
+				return true
 			}
 		}
-		return false, nil
+		return false
 	})
 	return picked
 }
 
-// These methods inject a fault into a server. Each returns the function that ends the fault.
-
-func (c *securedCluster) kill(s *seat) (end func()) {
-	s.process.Kill()
-	return func() { c.launch(s) }
-}
-
-func (c *securedCluster) freeze(s *seat) (end func()) {
-	c.must(s.process.Signal(syscall.SIGSTOP))
-	return func() { c.must(s.process.Signal(syscall.SIGCONT)) }
-}
-
-func (c *securedCluster) restart(s *seat) (end func()) {
-	c.must(s.process.Signal(syscall.SIGTERM))
-	c.must(s.process.Wait())
-	c.launch(s)
-	return func() {}
-}
-
-// join starts a server on the free seat, which joins through the server s.
-func (c *securedCluster) join(s *seat) (end func()) {
-	free := c.seats[slices.IndexFunc(c.seats[:], func(s *seat) bool { return s.id == "" })]
-	free.flags = []string{c.assignID(free), "--join=" + s.address}
-	c.launch(free)
-	return func() {}
-}
-
-func (c *securedCluster) leave(s *seat) (end func()) {
-	c.must(c.admin.RemoveServer(c.ctx, client.RemoveServerRequest{ID: s.id}))
-	c.await(c.ctx, s.id+" to exit", func() (bool, error) { return !s.process.Running(), nil })
-	s.id = ""
-	return func() {}
+// elections returns how often a server has become the leader.
+func (c *securedCluster) elections() (count int) {
+	for _, m := range c.nodes {
+		log, err := os.ReadFile(m.log.file.Name())
+		c.must(err)
+		count += len(regexp.MustCompile(`cluster: leader changed.* leader=`+m.name+`\n`).FindAll(log, -1))
+	}
+	return count
 }

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -20,7 +21,8 @@ type curveReply struct {
 	Snapshots []client.Snapshot
 	TaskInfos []client.TaskInfo
 
-	key string // the idempotency key that the balancer has added
+	key  string // the idempotency key that the balancer has added
+	took time.Duration
 }
 
 // A pastChange is a request whose late copy can still arrive.
@@ -37,20 +39,34 @@ type curveState struct {
 	CloneTask, Rollback   string // the UUIDs of the tasks
 }
 
-// A curveModel makes random changes as one user, and compares the cluster with its own state after each. It reuses
-// three names, so a change that takes effect twice hits a newer object, or brings a deleted one back.
+// A curveModel makes random changes as one user, and compares the cluster with its own state. It reuses three names,
+// so a change that takes effect twice hits a newer object, or brings a deleted one back.
+//
+// It never waits for the background work of a change. It deletes a volume right after its snapshot, and rolls it
+// back right after its writer has disconnected.
 type curveModel struct {
 	user, volume, clone string
 	random              *rand.Rand
 	send                func(query, key string) (curveReply, error)
+	data                dataPath
 
 	curveState
+	flattening bool            // the flatten may have ended; Unflattened is set until a comparison shows that
+	deleted    map[string]bool // the UUIDs of snapshots, which are listed until they are purged
+
+	writer           *volumeWriter   // nil unless the volume exists
+	snapshotContents []volumeContent // the possible ones; only one after a comparison
+	cloneContent     volumeContent
+
 	past []pastChange
 	err  error // the first failure, after which the model sends nothing
 }
 
-func newCurveModel(user string, random *rand.Rand, send func(query, key string) (curveReply, error)) *curveModel {
-	return &curveModel{user: user, volume: "/" + user + "/volume", clone: "/" + user + "/clone", random: random, send: send}
+func newCurveModel(user string, random *rand.Rand, send func(query, key string) (curveReply, error), data dataPath) *curveModel {
+	return &curveModel{
+		user: user, volume: "/" + user + "/volume", clone: "/" + user + "/clone",
+		random: random, send: send, data: data, deleted: make(map[string]bool),
+	}
 }
 
 // play makes changes until running ends, or a reply is wrong.
@@ -59,8 +75,11 @@ func (m *curveModel) play(running context.Context) error {
 	for running.Err() == nil && m.err == nil {
 		steps := m.possibleSteps()
 		steps[m.random.IntN(len(steps))]()
-		m.compare()
+		if m.random.IntN(3) == 0 { // otherwise the next change follows at once
+			m.compare()
+		}
 	}
+	m.stopWriter()
 	return m.err
 }
 
@@ -71,6 +90,7 @@ func (m *curveModel) possibleSteps() []func() {
 		steps = append(steps, m.createVolume)
 	case m.Snapshot == "":
 		steps = append(steps, m.createSnapshot, m.deleteVolume)
+	case m.flattening: // the snapshot can be deleted or not, depending on the progress
 	case m.Rollback == "":
 		steps = append(steps, m.deleteSnapshot, m.cancelSnapshot, m.rollBack)
 	default:
@@ -78,6 +98,8 @@ func (m *curveModel) possibleSteps() []func() {
 	}
 
 	switch {
+	case m.flattening:
+		steps = append(steps, m.queryReferences)
 	case m.Unflattened:
 		steps = append(steps, m.flatten)
 	case m.CloneTask != "":
@@ -99,12 +121,12 @@ func (m *curveModel) call(want client.Code, query, key string) curveReply {
 		return curveReply{}
 	}
 
-	reply, err := m.send("Version=1.5&User="+m.user+"&Action="+query, key)
+	reply, err := m.send(query+"&User="+m.user, key)
 	switch {
 	case err != nil:
-		m.err = fmt.Errorf("%s: %w", query, err)
+		m.err = fmt.Errorf("%s of %s, after %.1f s: %w", query, m.user, reply.took.Seconds(), err)
 	case reply.Code != want || reply.Warnings != "":
-		m.err = fmt.Errorf("%s: the reply is %+v, want code %d", query, reply.Reply, want)
+		m.err = fmt.Errorf("%s of %s, after %.1f s: the reply is %+v, want code %d", query, m.user, reply.took.Seconds(), reply.Reply, want)
 	}
 	return reply
 }
@@ -137,15 +159,47 @@ func (m *curveModel) sendLateCopy() {
 func (m *curveModel) createVolume() {
 	m.VolumeSize = 1 + m.random.Uint64N(4)
 	m.change(client.OK, fmt.Sprint("CreateFile&File=", m.volume, "&Size=", m.VolumeSize))
+	m.startWriter(volumeContent{})
+}
+
+// startWriter attaches the volume at a random node.
+func (m *curveModel) startWriter(content volumeContent) {
+	const maxWrites = 40
+	if m.err == nil {
+		m.writer = m.data.startWriter(m.volume, content, m.random.IntN(len(m.data.cluster.nodes)), 1+m.random.IntN(maxWrites))
+	}
+}
+
+func (m *curveModel) stopWriter() {
+	if m.writer != nil {
+		m.err = errors.Join(m.err, m.writer.stop())
+		m.writer = nil
+	}
+}
+
+// compareData checks the data of an export, and returns which of the expected contents it has.
+func (m *curveModel) compareData(export string, expected ...volumeContent) (found volumeContent) {
+	if m.err == nil {
+		found, m.err = m.data.compare(export, expected)
+	}
+	return found
+}
+
+// snapshotContent checks the snapshot's data, which must never change, and returns it.
+func (m *curveModel) snapshotContent() volumeContent {
+	content := m.compareData(m.volume+"@s", m.snapshotContents...)
+	m.snapshotContents = []volumeContent{content}
+	return content
 }
 
 func (m *curveModel) deleteVolume() {
+	m.stopWriter()
 	m.change(client.OK, "DeleteFile&File="+m.volume)
 	m.VolumeSize = 0
 }
 
 func (m *curveModel) createSnapshot() {
-	m.Snapshot = m.change(client.OK, "CreateSnapshot&Name=s&File="+m.volume)
+	m.snapshotContents = m.writer.during(func() { m.Snapshot = m.change(client.OK, "CreateSnapshot&Name=s&File="+m.volume) })
 }
 
 func (m *curveModel) cancelSnapshot() {
@@ -159,32 +213,42 @@ func (m *curveModel) deleteSnapshot() {
 		return
 	}
 
+	m.snapshotContent()
 	m.change(client.OK, query)
+	m.deleted[m.Snapshot] = true
 	m.Snapshot = ""
-	m.awaitBackground("the deletion", func(s curveState) bool { return s.Snapshot == "" })
 }
 
+// rollBack relies on later snapshots to show the volume's content. A second rollback would undo the writes in between.
 func (m *curveModel) rollBack() {
+	content := m.snapshotContent()
+	m.stopWriter()
 	m.Rollback = m.change(client.OK, "Recover&Lazy=false&Source="+m.Snapshot+"&Destination="+m.volume)
+	m.startWriter(content)
 }
 
 func (m *curveModel) createClone() {
+	m.cloneContent = m.snapshotContent()
 	source := m.either("&Name=s&File="+m.volume, "&Lazy=true&Source="+m.Snapshot)
 	m.CloneTask = m.change(client.OK, "Clone&Destination="+m.clone+source)
 	m.CloneSize, m.Unflattened = m.VolumeSize, true
+	m.queryReferences()
+}
 
-	if reply := m.query("GetCloneRefStatus&Source=" + m.volume); m.err == nil && reply.RefStatus == 0 {
+func (m *curveModel) queryReferences() {
+	reply := m.query("GetCloneRefStatus&Source=" + m.volume)
+	if m.err == nil && !m.flattening && reply.RefStatus == 0 {
 		m.err = fmt.Errorf("nothing refers to %s, although it has a clone", m.volume)
 	}
 }
 
 func (m *curveModel) flatten() {
 	m.change(client.OK, "Flatten"+m.either("&File="+m.clone, "&UUID="+m.CloneTask))
-	m.Unflattened = false
-	m.awaitBackground("the flatten", func(s curveState) bool { return !s.Unflattened })
+	m.flattening = true
 }
 
 func (m *curveModel) deleteClone() {
+	m.compareData(m.clone, m.cloneContent)
 	m.change(client.OK, "DeleteFile&File="+m.clone)
 	m.CloneSize = 0
 }
@@ -193,17 +257,6 @@ func (m *curveModel) deleteClone() {
 func (m *curveModel) cleanTask(task *string) {
 	m.change(client.OK, "CleanCloneTask&UUID="+*task)
 	*task = ""
-}
-
-// awaitBackground waits for work that continues after its request.
-func (m *curveModel) awaitBackground(what string, done func(curveState) bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-
-	m.err = wait(ctx, what, func() (bool, error) {
-		state := m.observe()
-		return done(state), m.err
-	})
 }
 
 // observe returns the cluster's state. It joins the UUIDs of objects of one kind, so that a surplus object shows.
@@ -218,7 +271,9 @@ func (m *curveModel) observe() (s curveState) {
 	}
 
 	for _, snapshot := range m.query(m.either("GetFileSnapshotInfo", "GetFileSnapshotList")).Snapshots {
-		s.Snapshot += snapshot.UUID
+		if purging := m.deleted[snapshot.UUID] && snapshot.Status == client.SnapshotDeleting; !purging {
+			s.Snapshot += snapshot.UUID
+		}
 	}
 
 	for _, task := range m.query(m.either("GetCloneTasks", "GetCloneTaskList")).TaskInfos {
@@ -232,7 +287,12 @@ func (m *curveModel) observe() (s curveState) {
 }
 
 func (m *curveModel) compare() {
-	if diff := cmp.Diff(m.curveState, m.observe()); diff != "" && m.err == nil {
+	observed := m.observe()
+	if m.flattening && !observed.Unflattened {
+		m.flattening, m.Unflattened = false, false
+	}
+
+	if diff := cmp.Diff(m.curveState, observed); diff != "" && m.err == nil {
 		m.err = fmt.Errorf("the objects of %s (-model +cluster):\n%s", m.user, diff)
 	}
 }

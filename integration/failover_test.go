@@ -1,226 +1,95 @@
 package integration
 
 import (
-	"context"
-	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"maps"
-	"net/http"
+	"regexp"
 	"slices"
-	"sync"
-	"sync/atomic"
+	"strings"
 	"testing"
+	"text/tabwriter"
 	"time"
 
-	"golang.org/x/time/rate"
-
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 var (
-	failoverFaults   = flag.Int("failover-faults", 5, "number of faults in TestFailoversGoUnnoticed")
-	failoverBalancer = flag.String("failover-balancer", "haproxy", "the balancer of that test; behind another one, it only counts the failed requests")
+	failoverBalancer = flag.String("failover-balancer", "haproxy", "the balancer in TestFailoversGoUnnoticed: haproxy, nginx or caddy")
+	failoverServers  = flag.Int("failover-servers", 3, "the number of nodes in that test")
+	failoverFaults   = flag.String("failover-faults", "", "a regular expression that selects its faults by name, such as . for all; by default it runs a short form")
+	failoverHold     = flag.Duration("failover-hold", 0, "the least time for which each of its faults lasts")
 )
 
-const (
-	plainClients = 8
-	// requestsPerPhase is the least number of requests that each client sends during a fault, and again after it.
-	// With 50 faults, that makes 20,000 requests.
-	requestsPerPhase = 25
-)
-
-// serverFaults is the cycle of faults. Its joins and leaves alternate.
-var serverFaults = []struct {
-	name     string
-	ofLeader bool
-	inject   func(*securedCluster, *seat) (end func())
-}{
-	{"the leader dies", true, (*securedCluster).kill},
-	{"the leader freezes", true, (*securedCluster).freeze},
-	{"the leader restarts", true, (*securedCluster).restart},
-	{"a server joins", false, (*securedCluster).join},
-	{"the leader leaves", true, (*securedCluster).leave},
-	{"a follower dies", false, (*securedCluster).kill},
-	{"a follower freezes", false, (*securedCluster).freeze},
-	{"a follower restarts", false, (*securedCluster).restart},
-	{"a server joins", true, (*securedCluster).join},
-	{"a follower leaves", false, (*securedCluster).leave},
-}
-
-// Clients that neither retry nor send keys call all actions of Curve's API through the balancer, while one server
-// after the other fails. No request may fail, and each reply must agree with the client's model.
+// Clients that do not retry, poll or send keys call all actions of Curve's API through a balancer, and write to their
+// volumes, while one node after the other fails. No request may fail. Each reply, and the data of each snapshot,
+// must agree with the client's model.
 func TestFailoversGoUnnoticed(t *testing.T) {
 	t.Parallel()
-	kind := balancer.Kind(*failoverBalancer)
-	ctx := testContext(t, time.Minute+time.Duration(*failoverFaults)*30*time.Second)
-	c := startSecuredCluster(ctx, t, kind)
-	load := startPlainLoad(c, kind != balancer.HAProxy)
+	testneed.Root(t)
+	testneed.Programs(t, *failoverBalancer, "ip", "nft", "nsenter", "mkfs.ext4", "fsfreeze", "findmnt")
+	testneed.Devices(t, "/dev/loop-control")
+	faults := selectFaults(t)
+	if !isolateMachines(t) {
+		return
+	}
+
+	c := startSecuredCluster(t, balancer.Kind(*failoverBalancer), *failoverServers)
+	load := startPlainLoad(c)
+	defer func() { t.Log("\n" + formatPhases(load.stop())) }()
 
 	load.awaitProgress()
-	for i := range *failoverFaults {
-		fault := serverFaults[i%len(serverFaults)]
-		load.beginPhase(fault.name)
-		end := fault.inject(c, c.pick(fault.ofLeader))
+	for _, fault := range faults {
+		victim, elections := c.pick(fault.ofLeader), c.elections()
+		t.Logf("%s %s: %s", time.Now().Format(time.TimeOnly), victim.name, fault.name)
+		phase := load.beginPhase(fault.name)
+
+		end := fault.inject(c, victim)
+		held := time.After(*failoverHold)
 		load.awaitProgress()
+		<-held
 
 		end()
 		c.awaitHealthy()
 		load.awaitProgress()
+		phase.elections = c.elections() - elections
+		phase.needless = max(0, phase.elections-fault.elections)
 	}
-	load.stop()
-
-	for _, name := range slices.Sorted(maps.Keys(load.phases)) {
-		p := load.phases[name]
-		t.Logf("%-20s %6d requests, %3d failed, longest pause %4.1f s", name, p.sent, p.failed, p.longest.Seconds())
-	}
-	t.Logf("%d late copies", load.lateCopies.Load())
-	if load.lateCopies.Load() == 0 && !load.mayFail {
-		t.Error("no late copy was sent")
-	}
+	load.checkCoverage()
 }
 
-// A plainLoad is a set of clients, each with a curveModel.
-type plainLoad struct {
-	*securedCluster
-	mayFail bool // the balancer does not promise to hide a fault
-	pace    *rate.Limiter
-	stop    func()
-
-	progress   [plainClients]atomic.Int64 // the completed requests of each client
-	lateCopies atomic.Int64
-
-	mu     sync.Mutex
-	phase  string
-	phases map[string]phaseFigures
-}
-
-type phaseFigures struct {
-	sent, failed int
-	longest      time.Duration
-}
-
-func startPlainLoad(c *securedCluster, mayFail bool) *plainLoad {
-	l := &plainLoad{securedCluster: c, mayFail: mayFail, pace: rate.NewLimiter(rate.Inf, plainClients), phase: "no fault", phases: map[string]phaseFigures{}}
-	if testing.Short() { // leaves the processors to the tests beside it
-		l.pace.SetLimit(200)
+func selectFaults(t *testing.T) []nodeFault {
+	if *failoverFaults == "" {
+		return nodeFaults[:shortFaults]
 	}
 
-	running, cancel := context.WithCancel(c.ctx)
-	var clients sync.WaitGroup
-	for i := range plainClients {
-		clients.Go(func() { l.runClient(running, i) })
-	}
-	l.stop = func() {
-		cancel()
-		clients.Wait()
-	}
-	c.t.Cleanup(l.stop)
-	return l
-}
-
-func (l *plainLoad) beginPhase(name string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.phase = name
-}
-
-// record counts a request, and returns the name of the current phase.
-func (l *plainLoad) record(took time.Duration, err error) string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	p := l.phases[l.phase]
-	p.sent++
-	p.longest = max(p.longest, took)
+	wanted, err := regexp.Compile(*failoverFaults)
 	if err != nil {
-		p.failed++
+		t.Fatal(err)
 	}
-	l.phases[l.phase] = p
-	return l.phase
+	faults := slices.DeleteFunc(slices.Clone(nodeFaults), func(f nodeFault) bool { return !wanted.MatchString(f.name) })
+	if len(faults) == 0 {
+		t.Fatalf("-failover-faults %q selects no fault", *failoverFaults)
+	}
+	return faults
 }
 
-func (l *plainLoad) awaitProgress() {
-	var enough [plainClients]int64
-	for i := range enough {
-		enough[i] = l.progress[i].Load() + requestsPerPhase
-	}
-	for i := range enough {
-		l.await(l.ctx, "more requests", func() (bool, error) { return l.t.Failed() || l.progress[i].Load() >= enough[i], nil })
-	}
-	if l.t.Failed() {
-		l.stop()
-		l.t.FailNow()
-	}
+// A faultPhase has the figures of one fault and of the recovery from it. The test only reports the elections, because
+// a busy machine can cause one too.
+type faultPhase struct {
+	name                string
+	sent, failed        int
+	longest             time.Duration
+	elections, needless int
 }
 
-// runClient plays random steps until running ends. After a failed request its model no longer knows the state, so
-// it continues as a new user.
-func (l *plainLoad) runClient(running context.Context, number int) {
-	// Half of the clients connect for each request, as curl does.
-	transport := &http.Transport{TLSClientConfig: l.trusted, DisableKeepAlives: number%2 == 0}
-	defer transport.CloseIdleConnections()
-	send := func(query, key string) (curveReply, error) {
-		_ = l.pace.Wait(l.ctx) // if that context has ended, the request fails
-		began := time.Now()
-		reply, err := l.sendOnce(transport, query, key)
-		phase := l.record(time.Since(began), err)
-		if err != nil {
-			return reply, fmt.Errorf("%w while %s: %w", errRequestFailed, phase, err)
-		}
-
-		l.progress[number].Add(1)
-		if key != "" {
-			l.lateCopies.Add(1)
-		}
-		return reply, nil
+func formatPhases(phases []*faultPhase) string {
+	var text strings.Builder
+	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "FAULT\tREQUESTS\tFAILED\tLONGEST PAUSE\tELECTIONS\tNEEDLESS")
+	for _, p := range phases {
+		fmt.Fprintf(table, "%s\t%d\t%d\t%.1f s\t%d\t%d\n", p.name, p.sent, p.failed, p.longest.Seconds(), p.elections, p.needless)
 	}
-
-	random := testseed.Rand(l.t, uint64(number))
-	for user := 0; running.Err() == nil; user++ {
-		err := newCurveModel(fmt.Sprintf("u%d-%d", number, user), random, send).play(running)
-		excused := l.mayFail && errors.Is(err, errRequestFailed)
-		if err != nil && !excused {
-			l.t.Error(err)
-			return
-		}
-	}
-}
-
-var errRequestFailed = errors.New("the request has failed")
-
-// sendOnce sends a request through the balancer. It returns an error unless the cluster has decided the request.
-func (l *plainLoad) sendOnce(transport *http.Transport, query, key string) (reply curveReply, err error) {
-	ctx, cancel := context.WithTimeout(l.ctx, 15*time.Second)
-	defer cancel()
-
-	// net/http would repeat a GET, and also a POST whose key has the canonical spelling.
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+l.front+"/SnapshotCloneService?"+query, nil)
-	if err != nil {
-		return reply, err
-	}
-	request.Header.Set("Authorization", "Bearer "+l.token)
-	if key != "" {
-		request.Header["idempotency-key"] = []string{key}
-	}
-
-	response, err := transport.RoundTrip(request)
-	if err != nil {
-		return reply, err
-	}
-	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	if err != nil {
-		return reply, err
-	}
-
-	reply.key = response.Header.Get("Idempotency-Key")
-	if json.Unmarshal(body, &reply) != nil || reply.Code == client.Stopped {
-		return reply, fmt.Errorf("%s: %s", response.Status, body)
-	}
-	return reply, nil
+	table.Flush()
+	return text.String()
 }

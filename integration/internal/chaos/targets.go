@@ -29,7 +29,12 @@ const (
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "206d75c5"
+const lastRelease = "99f9306c"
+
+// failovers returns the step that strikes nodes behind a balancer with each fault once.
+func failovers(flags string) step {
+	return goTest("integration", "TestFailoversGoUnnoticed", "-failover-faults . %s", flags)
+}
 
 // targets returns all targets. The random ones share randomBudget. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
@@ -75,7 +80,8 @@ func targets(releases []string) []target {
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
 		fixed("measurements", 6, goTest("chunkserver", "TestResyncCost TestLostJournalCost", "-resync-chunks 2000 -recovery-mib 256"),
 			simulation("TestGrowth", "-growth"), goTest(nemesis, "TestStorageNetworkRate", "-scale")),
-		fixed("failover", 7, goTest("integration", "TestFailoversGoUnnoticed", "-failover-faults 50")),
+		fixed("failover", 14, failovers("-failover-servers 5 -failover-hold 13s")), // longer than all timeouts of servers and balancers
+		fixed("failover-balancers", 14, failovers("-failover-balancer nginx"), failovers("-failover-balancer caddy")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("diagnoses", 5, goTest(nemesis, "TestDiagnoses", "-long -parallel 5")),
 		fixed("journal-devices", 18, goTest(nemesis, journalTests, "-long"), goTest("integration", "TestJournalDevice", "-machines")),
