@@ -41,7 +41,7 @@ func (m *Machine) closeDraft(ctx context.Context, name string, o SaveOptions) er
 	case err != nil:
 		return err
 	case d.Device == "":
-		return errors.New("its device is gone, as after a reboot")
+		return errDeviceGone
 	}
 
 	d.awaitsCopies = true
@@ -90,9 +90,9 @@ func (c *draftCloser) close(ctx context.Context) error {
 func (d Disk) explainFailure(ctx context.Context) error {
 	verdict := d.askKeeper(ctx, keeper.SyncMount)
 	if d.Failed && !d.Ended && !d.writesLocally() { // the keeper has not ended them
-		return errors.New("its nbdfuse or qemu-nbd has exited")
+		return errHelperExited
 	}
-	return cmp.Or(verdict, errors.New("its disk was disconnected"))
+	return cmp.Or(verdict, errDisconnected)
 }
 
 // awaitUnused returns ErrInUse if the draft should stay mounted for another try.

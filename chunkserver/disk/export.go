@@ -26,7 +26,7 @@ func (d Disk) dial(ctx context.Context) (conn nbd.Bare, export string, err error
 // how long writes wait for space, since version 0.6.0. They know no-status since 0.10.0.
 func (d Disk) exportNames() []string {
 	seconds := min(d.Patience/time.Second, math.MaxUint32)
-	if d.kind() == draft { // see package keeper
+	if d.failsAsAWhole() { // see package keeper
 		seconds = math.MaxUint32
 	}
 

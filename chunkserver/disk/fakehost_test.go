@@ -39,6 +39,7 @@ type fakeHost struct {
 
 	// These fields set the scene.
 	local                         LocalStore
+	expires                       time.Time
 	unmarked                      bool // the cluster does not know of the local writes
 	unprivileged, unserved, ended bool
 	busyWith                      []string // the users of the disk

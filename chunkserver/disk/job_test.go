@@ -18,7 +18,7 @@ const jobName = "job"
 
 // begin attaches and mounts the job's disk.
 func (h *fakeHost) begin(ctx context.Context) error {
-	if _, err := h.machine.Attach(ctx, Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs", Local: h.local}); err != nil {
+	if _, err := h.machine.Attach(ctx, Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs", Local: h.local, Expires: h.expires}); err != nil {
 		return err
 	}
 	return h.machine.Mount(ctx, jobName, h.dir)
@@ -68,7 +68,7 @@ func TestEachStepOfAJobFails(t *testing.T) {
 		"later save":      {true, false, true, adopt + attach + mount + save + commit},
 		"local save":      {true, false, true, adopt + "start overlay, " + attach + mount + save + upload},
 		"discarded draft": {true, false, false, adopt + attach + mount + "(keeper close), " + discard},
-		"private copy":    {false, false, false, adopt + "connect, link, probe, mount, " + discard},
+		"private copy":    {false, false, false, adopt + attach + "probe, mount, (keeper close), " + discard},
 	} {
 		newHost := func(t *testing.T) *fakeHost {
 			h := newFakeHost(t, job.draft, job.empty)

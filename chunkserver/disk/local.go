@@ -33,13 +33,6 @@ func (d Disk) overlay() overlayprocess.Process {
 	return overlayprocess.Process("/run/localsnap/overlays/" + d.ID)
 }
 
-// mayBeInUse reports whether the job of a disk with local writes may still be running, although the disk has failed.
-// Such a disk must stay mounted. Its job would otherwise write to the bare directory, or save the disk of the next job.
-func (d Disk) mayBeInUse() bool {
-	hasClaim := time.Now().Before(d.Expires) && d.Cause != d.expiry()
-	return hasClaim && d.Mount != ""
-}
-
 // local is the driver of such a disk. It differs from fuse only in the server of the file.
 type local struct{ fuse }
 
@@ -131,9 +124,4 @@ func (m *Machine) renewDraft(ctx context.Context, d Disk) {
 		}
 		sleep.For(ctx, pause)
 	}
-}
-
-// reportFailure tells the user why the I/O of a disk with local writes fails.
-func (m *Machine) reportFailure(d Disk, cause error) {
-	m.log().Warn(fmt.Sprintf("the disk of %s has failed: %v", d.Volume, cause))
 }

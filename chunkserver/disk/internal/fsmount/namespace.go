@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/internal/program"
 )
 
 // A namespace is a mount namespace as seen by one of its processes.
@@ -20,7 +21,10 @@ type namespace struct {
 }
 
 // namespaces returns all mount namespaces that have a process, this process's first.
-func namespaces() ([]namespace, error) {
+func namespaces() ([]namespace, error) { return namespacesOf(processes()) }
+
+// namespacesOf returns this process's mount namespace, and then those of some processes.
+func namespacesOf(processes []string) ([]namespace, error) {
 	table, err := OwnTable()
 	if err != nil {
 		return nil, err
@@ -30,7 +34,7 @@ func namespaces() ([]namespace, error) {
 		return nil, err
 	}
 	all, seen := []namespace{{mounts: table}}, map[string]bool{own: true}
-	for _, process := range processes() {
+	for _, process := range processes {
 		id, err := os.Readlink(process + "/ns/mnt")
 		if err != nil || seen[id] {
 			continue
@@ -46,6 +50,15 @@ func namespaces() ([]namespace, error) {
 		}
 	}
 	return all, nil
+}
+
+// MountedElsewhere reports whether a process in another mount namespace has a mount of one of the devices. It ignores
+// the processes whose program is selected by ignore.
+func MountedElsewhere(devices blockdevice.Devices, ignore func(program string) bool) bool {
+	others := slices.DeleteFunc(processes(), func(process string) bool { return ignore(program.NameOf(process)) })
+	spaces, _ := namespacesOf(others) // empty without /proc
+
+	return slices.ContainsFunc(spaces, func(n namespace) bool { return n.process != "" && len(n.mounts.On(devices)) > 0 })
 }
 
 // open opens the root directory of a mount. It fails if the path leads to another file system,
@@ -71,7 +84,23 @@ func (n namespace) open(m *mountinfo.Info) (*os.File, error) {
 }
 
 // OpenRoot opens the root directory of m, a mount in this namespace. It fails if the path leads to another mount.
-func OpenRoot(m *mountinfo.Info) (*os.File, error) { return namespace{mounts: Table{m}}.open(m) }
+func OpenRoot(m *mountinfo.Info) (*os.File, error) {
+	root, err := namespace{mounts: Table{m}}.open(m)
+	if err != nil {
+		return nil, err
+	}
+
+	// The kernel reuses the ID of a mount, so another file system may have replaced m since the caller has read the table.
+	opened, err := Of(root)
+	if err == nil && (opened == nil || Superblock(opened) != Superblock(m)) {
+		err = fmt.Errorf("the file system at %s has been unmounted", m.Mountpoint)
+	}
+	if err != nil {
+		root.Close()
+		return nil, err
+	}
+	return root, nil
+}
 
 // mountID returns the ID of the mount through which a file was opened.
 func mountID(f *os.File) (id int, err error) {

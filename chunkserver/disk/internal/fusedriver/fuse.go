@@ -282,6 +282,31 @@ func (d Device) Running() bool {
 	return err != nil || d.Export == "" || len(programs) == len(helpers)
 }
 
+// The time after which AwaitExit returns, if it can await the helpers, and otherwise.
+const (
+	exitWait  = 5 * time.Second
+	exitPause = 250 * time.Millisecond
+)
+
+// AwaitExit returns when one of the disk's helpers has exited, or after a few seconds.
+func (d Device) AwaitExit() {
+	programs, _ := d.programs(helpers...) // without them, the caller polls
+	var exits []unix.PollFd
+	for _, p := range programs {
+		if fd, err := unix.PidfdOpen(p.Pid, 0); err == nil {
+			defer unix.Close(fd)
+			exits = append(exits, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
+		}
+		p.Release()
+	}
+
+	limit := exitWait
+	if len(exits) < len(helpers) {
+		limit = exitPause
+	}
+	_, _ = unix.Poll(exits, int(limit.Milliseconds())) // an early return does no harm
+}
+
 // programs returns the disk's processes that have one of the given names. It recognizes them by
 // the disk's export or directory in their arguments; both are unique.
 func (d Device) programs(names ...string) ([]*os.Process, error) {

@@ -21,9 +21,9 @@ import (
 //   - It opens the mount before the job starts. syncfs then reports each failed writeback since, even one that it has
 //     already reported to the job.
 //   - syncfs knows nothing of writes with O_DIRECT. So the requests of a draft do not time out one by one. Instead, the
-//     keeper disconnects the whole disk when they have waited for Task.Patience.
+//     keeper disconnects the whole disk when they have waited for Task.Patience. It does the same for a private copy.
 
-// DraftMargin is how much longer than the keeper the driver of a draft waits for a connection.
+// DraftMargin is how much longer than the keeper the driver of a job's disk waits for a connection.
 const DraftMargin = time.Minute
 
 var errMountGone = errors.New("its original mount is gone, as after an unmount or an interrupted save")

@@ -32,6 +32,7 @@ const Name = "localsnap-disk"
 const (
 	requestUpload = "upload"
 	requestStop   = "stop"
+	requestWait   = "wait" // has no reply; the process hangs up when its disk has ended
 
 	replyProgress = "progress %d %d"
 	replyDone     = "done"
@@ -137,6 +138,19 @@ func (p Process) Running() bool {
 		conn.Close()
 	}
 	return !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT)
+}
+
+// AwaitEnd returns when the disk has ended, or when ctx ends. The exit of the process can take longer.
+func (p Process) AwaitEnd(ctx context.Context) {
+	conn, err := p.dial()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
+	fmt.Fprintln(conn, requestWait)
+	_, _ = io.Copy(io.Discard, conn) // an error means that the process has died
 }
 
 // Failure says why the process has ended. It is nil if the process runs, or was stopped while its disk worked.

@@ -44,6 +44,7 @@ type server struct {
 	cause   *os.File
 
 	stop    context.CancelFunc
+	ended   chan struct{} // closed when the disk has ended, and its cause is stored
 	stopped chan struct{} // closed when only the exit remains
 }
 
@@ -52,7 +53,7 @@ type server struct {
 func (p Process) Serve(ctx context.Context, task Task) error {
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
-	s := &server{process: p, task: task, stop: stop, stopped: make(chan struct{})}
+	s := &server{process: p, task: task, stop: stop, ended: make(chan struct{}), stopped: make(chan struct{})}
 	defer close(s.stopped)
 
 	err := s.start(serving)
@@ -61,6 +62,7 @@ func (p Process) Serve(ctx context.Context, task Task) error {
 		return err
 	}
 	defer s.disk.Close()
+	defer close(s.ended)
 
 	select {
 	case <-serving.Done():
@@ -164,6 +166,8 @@ func (s *server) handle(ctx context.Context, conn net.Conn) {
 	case requestStop:
 		s.stop()
 		<-s.stopped
+	case requestWait:
+		<-s.ended
 	default:
 		s.reply(conn, fmt.Errorf("%s does not know the request %q", Name, request))
 	}
