@@ -60,6 +60,9 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 
 	err := c.detach(ctx, a, k)
 	switch {
+	case errors.Is(err, disk.ErrNotAttached) && c.Save && job.HadDisk(c.Volume):
+		job.Unmark(c.Volume)
+		err = fmt.Errorf("the disk at %s has expired or was removed, so nothing was saved, and the job may have read wrong data", c.Volume)
 	case errors.Is(err, disk.ErrNotAttached) && c.saving == job.TrySave:
 		job.Unmark(c.Volume)
 		return a.say(struct{ Volume string }{}, "the job at %s has no disk", c.Volume)
@@ -131,23 +134,17 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	}
 
 	unreachable := c.connect(ctx, a, k, d.Remote)
-	mustSave := c.Save && c.saving != job.TrySave
-	mayDiscard := c.Force || d.Job && !mustSave
-	if unreachable != nil && !mayDiscard {
-		return unreachable
-	}
 	m := c.machine(a)
 	if unreachable != nil {
 		m.API = nil
 	}
-	if unreachable != nil && c.Save {
-		a.warn(fmt.Sprintf("cannot save %s: %s", d.Volume, errorText(unreachable)))
-		c.Save, c.Force = false, true
-	}
-
 	if d.Job {
 		m.Log = newJobLog(a.err)
-		return c.endJob(ctx, a, m, d)
+		return c.endJob(ctx, a, m, d, unreachable)
+	}
+
+	if unreachable != nil && !c.Force {
+		return unreachable
 	}
 	if c.Save {
 		return fmt.Errorf("%s is not a draft, so nothing was done: --save ends a job of localsnap run --background --save", d.Volume)
@@ -161,8 +158,8 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	return a.say(struct{ Volume string }{d.Volume}, "detached %s", c.Volume)
 }
 
-// endJob saves or discards the disk of a job.
-func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d disk.Disk) error {
+// endJob saves or discards the disk of a job. unreachable, if set, is why m has no cluster.
+func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d disk.Disk, unreachable error) error {
 	result := struct {
 		Volume, Image string
 		SharedWith    []string `json:",omitempty"`
@@ -176,6 +173,17 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 			job.Unmark(cmp.Or(plan.Mount, c.Volume))
 		}
 	}()
+
+	if err := c.discardIfFailed(ctx, a, m, d, plan); err != nil {
+		return err
+	}
+	if unreachable != nil && c.Save {
+		if c.saving != job.TrySave {
+			return unreachable
+		}
+		a.warn(fmt.Sprintf("cannot save %s: %s", d.Volume, errorText(unreachable)))
+		c.Save, c.Force = false, true
+	}
 
 	hasNothingToSave := c.saving == job.TrySave && !d.Draft // run has said so
 	if c.Save && !hasNothingToSave {
@@ -193,6 +201,22 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 		return err
 	}
 	return a.say(result, "discarded the disk of %s", d.Volume)
+}
+
+// discardIfFailed removes the disk of a job if that has failed. It then returns an error with --save, and otherwise warns.
+func (c *detachCmd) discardIfFailed(ctx context.Context, a *access, m *disk.Machine, d disk.Disk, plan job.SavePlan) error {
+	if c.Force { // this command has disconnected the disk
+		return nil
+	}
+	if c.Save {
+		return plan.DiscardIfFailed(ctx, m, m, d.Name)
+	}
+
+	plan.Saving = job.Discard
+	if err := plan.DiscardIfFailed(ctx, m, m, d.Name); err != nil {
+		a.warn(err.Error())
+	}
+	return nil
 }
 
 // find returns the one disk that the argument selects. It asks the cluster only for the new path of a renamed volume.

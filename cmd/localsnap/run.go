@@ -56,7 +56,7 @@ volume's draft instead, and its result becomes the next image. For example:
   localsnap run /db/golden --mount /srv/db --save --with ci,web -- ./refresh.sh
 
 The command runs as you, and gets your signals. Unless you are root, the disk needs sudo -n. The exit status is that of the command, or 125
-if localsnap fails. See docs/use/ci.md.`
+if localsnap or the disk fails. See docs/use/ci.md.`
 }
 
 // nameRunFlags gives run its own --socket. The parser accepts no two flags of one name, so they are renamed afterward.

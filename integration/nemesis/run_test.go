@@ -51,7 +51,7 @@ func testRunPrivateCopy(t *testing.T, path writePath) {
 	)
 	const killAndWrite = "pause && kill_relay && resume 'dd if=/dev/zero of=/srv/db/file count=1 conv=fsync && touch written'"
 	if path == localWrites {
-		o.sh(killAndWrite + " && test ! -e written && grep 'localsnap-disk.*killed' said && clean")
+		o.sh(killAndWrite + "; [ $? = 125 ] && test ! -e written && grep 'localsnap-disk.*killed' said && clean")
 	} else {
 		o.sh(killAndWrite + " && rm written && clean")
 	}
@@ -61,7 +61,7 @@ func testRunPrivateCopy(t *testing.T, path writePath) {
 		`pause --patience 3s && copy=$(localsnap volume list | grep -o '/run-[a-z0-9]*')`,
 		"renewed $copy && renewed $copy && renewed $copy && renewed $copy",
 		"silent=$(holder); kill -STOP $silent && eventually gone $copy && ! localsnap volume list /RecycleBin | grep run-",
-		"kill -CONT $silent && eventually grep 'has expired' said && gone $copy && resume && eventually clean",
+		"kill -CONT $silent && eventually grep 'has expired' said && gone $copy && resume; [ $? = 125 ] && eventually clean",
 	)
 
 	t.Log("== a job with separate steps is canceled")
@@ -70,7 +70,7 @@ func testRunPrivateCopy(t *testing.T, path writePath) {
 		"exits 125 run /image -- true && grep 'is mounted at /srv/db' said",
 		"fails 'not a draft' localsnap detach /srv/db --save && mounted /srv/db",
 		"localsnap clone expire $(localsnap volume list | grep -o '/run-[a-z0-9]*') --in 1s && eventually shows 'has ended'",
-		"run /image --background --expires-in 1h && remember && bare localsnap detach /srv/db && clean",
+		"exits 125 run /image -- true && grep 'has failed' said && bare localsnap detach /srv/db && clean",
 	)
 }
 
@@ -140,7 +140,7 @@ func testRunSaves(t *testing.T, path writePath) {
 	o.sh(
 		"localsnap detach /srv/db",
 		// Like a reboot, the end of a container takes the processes, the mounts, the device and /run.
-		`contained "LOCALSNAP_DISKS=$LOCALSNAP_DISKS; run /image --save --background --expires-in 1h --patience 5s; remember; echo unsaved >/srv/db/file; sync -f /srv/db"`,
+		`contained "LOCALSNAP_DISKS=$LOCALSNAP_DISKS; run /image --save --background --expires-in 1h --patience 5s; remember; echo unsaved >/srv/db/file; sync -f /srv/db; until idle; do :; done"`,
 		"eventually no_devices && localsnap image list | grep 'draft on'",
 		`sed -i 's/"Boot": "/&earlier-/' $LOCALSNAP_DISKS/*/*disk.json`,
 		"fails 'device is gone' localsnap detach /srv/db --save && unsaved",
@@ -218,7 +218,7 @@ func runEncrypted(o *outsider) {
 		"exits 125 run /ci/secret --key-file wrong --save -- true && grep 'does not accept this key' said",
 		"exits 125 run /ci/secret --fresh --save -- true && grep 'needs its key' said",
 		"run /ci/secret --key-file key --fresh --save -- grep 'localsnap-.* /srv/db' /proc/mounts",
-		"contained 'run /ci/secret --key-file key --patience 5s --background --expires-in 5s'",
+		"contained 'run /ci/secret --key-file key --patience 5s --background --expires-in 5s; until idle; do :; done'",
 		"eventually clean && ! ls /sys/block | grep dm-",
 	)
 }

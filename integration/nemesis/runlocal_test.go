@@ -61,20 +61,7 @@ func TestLocalDirectory(t *testing.T) {
 	o.sh(
 		"begin --try-save --local-dir small && ! dd if=/dev/zero of=/srv/db/large bs=1M count=64 oflag=direct && eventually shows 'no space'",
 		"localsnap run --mount /srv/other /image -- true && exits 125 run /image --save -- true && mounted /srv/db",
-		"exits 0 localsnap detach /srv/db --save && grep 'cannot save.*no space' said && unsaved",
-	)
-}
-
-// A save must free the blocks of deleted files, although it runs no FITRIM on ext4.
-func TestSaveDiscardsDeletedFiles(t *testing.T) { onBothPaths(t, testSaveDiscardsDeletedFiles) }
-
-func testSaveDiscardsDeletedFiles(t *testing.T, path writePath) {
-	needLong(t)
-	startRunner(t).use(path).sh(
-		firstImage,
-		`run /image --save -- sh -c 'for i in $(seq 2000); do echo kept >/srv/db/kept$i; echo obsolete >/srv/db/old$i; done'`,
-		`run /image --save -- sh -c 'rm /srv/db/old*'`,
-		`[ "$(run /image -- sh -c 'tr -d "\\0" <$(echo /dev/disk/by-localsnap/run-*) | grep -ac obsolete')" = 0 ]`,
+		"exits 1 localsnap detach /srv/db --save && grep 'cannot save.*no space' said && unsaved",
 	)
 }
 
@@ -121,7 +108,8 @@ func TestLocalJobNeverHangs(t *testing.T) {
 	for _, end := range []string{"kill -9 $server", "kill $server", "localsnap reservation delete $(localsnap reservation list | grep -o 'disk:[0-9a-f-]*')"} {
 		o.sh(
 			`/usr/bin/unshare --mount sh -ec "localsnap run --mount /srv/db /image --background --expires-in 1h; echo dirty >/srv/db/file"`,
-			"remember && server=$(named localsnap-disk) && "+end,
+			"remember && server=$(named localsnap-disk) && keeper=$(grep -ls \"LOCALSNAP_KEEPER_RECORD=$LOCALSNAP_DISKS\" /proc/[0-9]*/environ | cut -d/ -f3)",
+			"kill -9 $keeper && eventually ended $keeper && "+end,
 			`exited() { ! grep -s '^State:.[^Z]' /proc/$server/task/*/status; }; eventually exited`,
 			"unsaved",
 		)

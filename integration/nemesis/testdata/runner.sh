@@ -58,6 +58,13 @@ contained() {
   /usr/bin/unshare --pid --fork /usr/bin/unshare --mount --mount-proc sh -ec "mount -t tmpfs tmpfs /run; export LOCALSNAP_DISKS=/run/disks; driver=$driver; . ./jobs; $1"
 }
 
+# idle succeeds if no nbd device has had a request for half a second. A container that ends with such a request in flight
+# cannot exit, and ext4 sends its discards only after a sync has returned.
+idle() {
+  requests() { cat /sys/block/nbd*/stat 2>/dev/null || true; }
+  before=$(requests) && sleep 0.5 && [ "$(requests)" = "$before" ]
+}
+
 # run VOLUME ARGUMENT... runs a job with its disk at /srv/db.
 run() { localsnap run $driver --mount /srv/db "$@"; }
 

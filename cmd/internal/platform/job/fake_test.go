@@ -31,6 +31,7 @@ type fakeWorld struct {
 	occupied     bool // another disk has the directory
 	otherDraft   bool // another job has the draft
 	encrypted    bool
+	diskFailure  error // why the disk has failed during the job
 	beforeAttach func()
 	duringMount  func()
 	beforeSave   func(context.Context)
@@ -235,6 +236,14 @@ func (w *fakeWorld) SaveWith(ctx context.Context, _ string, options disk.SaveOpt
 		return client.Snapshot{}, context.Cause(ctx)
 	}
 	return client.Snapshot{Name: "new"}, w.remove("Save")
+}
+
+// DiscardIfFailed is a step only if the disk has failed.
+func (w *fakeWorld) DiscardIfFailed(context.Context, string) error {
+	if w.diskFailure == nil {
+		return nil
+	}
+	return errors.Join(w.diskFailure, w.remove("DiscardIfFailed"))
 }
 
 func (w *fakeWorld) Detach(context.Context, string, bool) error { return w.remove("Detach") }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -43,6 +44,7 @@ type Disks interface {
 	Mount(ctx context.Context, name, dir string, options ...string) error
 	Supervise(ctx context.Context, name string)
 
+	DiscardIfFailed(ctx context.Context, name string) error
 	SaveWith(ctx context.Context, name string, o disk.SaveOptions) (client.Snapshot, error)
 	Disconnect(ctx context.Context, name string) error
 	Detach(ctx context.Context, name string, force bool) error
@@ -244,7 +246,12 @@ func checkVacant(disks Disks, dir string) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("the disk of %s is mounted at %s: use another directory, or run localsnap detach %s", d.Volume, dir, quote.Argument(d.Path()))
+
+	state := "is mounted at " + dir
+	if hasFailed := d.Ended || d.Failed || d.Cause != ""; hasFailed && !d.Expires.IsZero() {
+		state += fmt.Sprintf(", and has failed, but its job may still use that directory until %s", d.Expires.Local().Format(time.DateTime))
+	}
+	return fmt.Errorf("the disk of %s %s: use another directory, or run localsnap detach %s", d.Volume, state, quote.Argument(d.Path()))
 }
 
 // finish carries out the verdict on a mounted disk.
@@ -258,6 +265,11 @@ func (h *Holder) finish(ctx context.Context, d *mountedDisk, held hold, v verdic
 	}
 
 	h.ending.Store(true)
+	if aborted := ctx.Err() != nil; !aborted { // an abort itself disconnects the disk
+		if err := plan.DiscardIfFailed(ctx, h.Machine, h.Disks, d.name); err != nil {
+			return holderFailure{err}
+		}
+	}
 	if v != saveDisk || !d.Draft {
 		return h.discard(ctx, d.claim)
 	}

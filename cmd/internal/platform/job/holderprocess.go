@@ -53,8 +53,8 @@ func (h *holderProcess) result() error {
 	switch status := statusOf(h.cmd.ProcessState.Sys().(syscall.WaitStatus)); {
 	case status == 0:
 		return nil
-	case status == Failed:
-		return Failed
+	case status == Failed || status == diskFailed:
+		return status
 	case status < Failed && usesSudo(h.cmd):
 		return errNoSudo
 	case status < Failed:

@@ -10,7 +10,8 @@
 // or discards it (holder.go). Only the holder needs root. The reaper adopts the command's orphans, so that it can end
 // all descendants of the command, and no other process (reaper.go).
 //
-// A job that uses a cache can do without a disk (trysave.go). Even then it holds its directory (hold.go).
+// A job that uses a cache can do without a disk (trysave.go). Even then it holds its directory (hold.go). But no job
+// succeeds if the disk that it has got fails (failure.go).
 //
 // If run is killed, the reaper and the holder each see the end of a pipe. The reaper then kills the command, and the
 // holder discards the disk. If the holder is killed too, the next job ends its claim. It finds the claim through the disk's
@@ -151,8 +152,8 @@ func (j *Job) Leave(ctx context.Context) (Kind, error) {
 	return kind, j.end(keepDisk)
 }
 
-// Run runs a command with the disk, and then saves or discards that. The error is a [Status] if the command has failed.
-// ctx ends if a signal has preceded the call.
+// Run runs a command with the disk, and then saves or discards that. The error is a [Status] if the command or
+// the disk has failed. ctx ends if a signal has preceded the call.
 func (j *Job) Run(ctx context.Context, command, env []string) error {
 	defer j.catchSignals()()
 	kind, err := j.start(ctx)
@@ -169,6 +170,10 @@ func (j *Job) Run(ctx context.Context, command, env []string) error {
 	err = j.cleanUpAfter(j.end(verdict))
 	if errors.Is(err, killedBy(syscall.SIGINT)) {
 		return err
+	}
+
+	if errors.Is(err, diskFailed) { // the holder has named the cause
+		return cmp.Or(ended.failure, error(Failed))
 	}
 
 	commandDecides := ended.failure != nil || j.Saving == TrySave

@@ -90,6 +90,9 @@ func playHolder() error {
 			<-ctx.Done()
 		}
 	}
+	if os.Getenv("FAILING") == "disk" {
+		w.diskFailure = errInjected
+	}
 	if os.Getenv("FAILING") == "cancel" { // while the job waits for its disk
 		w.faults["Attach"] = errHangs
 		w.beforeAttach = func() { _ = syscall.Kill(os.Getppid(), syscall.SIGTERM) } // otherwise the test times out
@@ -97,7 +100,7 @@ func playHolder() error {
 
 	err := w.holder(Spec{}).Run(os.Stdin, os.Stdout)
 	fmt.Fprintln(os.Stderr, "purpose:", w.requests["BeginDraft"].Get("Purpose"))
-	steps := strings.Fields(strings.NewReplacer("Disconnect", "", "RenewReservation", "").Replace(w.story()))
+	steps := strings.Fields(strings.NewReplacer("Disconnect", "", "RenewReservation", "", "ListFile", "").Replace(w.story()))
 	fmt.Fprintln(os.Stderr, "last step:", steps[len(steps)-1])
 	return err
 }
@@ -149,22 +152,26 @@ func TestProcessesOfAJob(t *testing.T) {
 		status   Status
 		lastStep string
 	}{
-		"save":              {Save, "", shell("test -d mount"), 0, "Save"},
-		"private copy":      {Discard, "", shell("true"), 0, "Detach"},
-		"background":        {Save, "", nil, 0, "Mount"},
-		"failed background": {Save, "Mount", nil, Failed, "Detach"},
-		"failed command":    {Save, "", shell("exit 3"), 3, "Detach"},
-		"killed command":    {Save, "", shell("kill -KILL $$"), 137, "Detach"},
-		"missing command":   {Save, "", []string{"no-such-command"}, notFound, "Detach"},
-		"directory":         {Save, "", []string{"/"}, notRunnable, "Detach"},
-		"no disk":           {Save, "Mount", shell("exit 3"), Failed, "Detach"},
-		"failed save":       {Save, "Save", shell("true"), Failed, "Detach"},
-		"failed try":        {TrySave, "Save", shell("true"), 0, "Detach"},
-		"failed discard":    {Save, "Detach", shell("exit 3"), 3, "Detach"},
-		"daemon":            {Save, "", shell(daemon), 0, "Save"},
-		"signal":            {Save, "", shell(daemon + "trap 'exit 7' USR1; kill -USR1 $RUN; wait"), 7, "Detach"},
-		"killed run":        {Save, "", shell(daemon + "kill -KILL $RUN; wait"), 137, "Detach"},
-		"killed holder":     {Save, "", shell(daemon + "kill -KILL $(cat holder); wait"), Failed, "RemoveOrphans"},
+		"save":                    {Save, "", shell("test -d mount"), 0, "Save"},
+		"private copy":            {Discard, "", shell("true"), 0, "Detach"},
+		"background":              {Save, "", nil, 0, "Mount"},
+		"failed background":       {Save, "Mount", nil, Failed, "Detach"},
+		"failed command":          {Save, "", shell("exit 3"), 3, "Detach"},
+		"killed command":          {Save, "", shell("kill -KILL $$"), 137, "Detach"},
+		"missing command":         {Save, "", []string{"no-such-command"}, notFound, "Detach"},
+		"directory":               {Save, "", []string{"/"}, notRunnable, "Detach"},
+		"no disk":                 {Save, "Mount", shell("exit 3"), Failed, "Detach"},
+		"failed save":             {Save, "Save", shell("true"), Failed, "Detach"},
+		"failed try":              {TrySave, "Save", shell("true"), 0, "Detach"},
+		"failed discard":          {Save, "Detach", shell("exit 3"), 3, "Detach"},
+		"failed disk":             {Save, "disk", shell("true"), Failed, "DiscardIfFailed"},
+		"failed cache":            {TrySave, "disk", shell("true"), Failed, "DiscardIfFailed"},
+		"failed copy":             {Discard, "disk", shell("true"), Failed, "DiscardIfFailed"},
+		"failed disk and command": {TrySave, "disk", shell("exit 3"), 3, "DiscardIfFailed"},
+		"daemon":                  {Save, "", shell(daemon), 0, "Save"},
+		"signal":                  {Save, "", shell(daemon + "trap 'exit 7' USR1; kill -USR1 $RUN; wait"), 7, "Detach"},
+		"killed run":              {Save, "", shell(daemon + "kill -KILL $RUN; wait"), 137, "Detach"},
+		"killed holder":           {Save, "", shell(daemon + "kill -KILL $(cat holder); wait"), Failed, "RemoveOrphans"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -48,10 +48,13 @@ func (p SavePlan) Save(ctx context.Context, m *disk.Machine, disks Disks, name s
 	return image, nil
 }
 
+// briefRequest limits a request that must not delay the end of a job during an outage.
+const briefRequest = time.Second
+
 // leaveToNextJob lets the next job on this machine end an abandoned draft, if the cluster is out of reach now. The draft
 // of a background job would otherwise block all saves for hours.
 func (p SavePlan) leaveToNextJob(ctx context.Context, m *disk.Machine, name string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefRequest)
 	defer cancel()
 	_, err := m.API.ListFile(ctx, client.ListFileRequest{User: m.User, File: p.Volume})
 	if answered := err == nil || client.IsFinalRefusal(err); answered {

@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"os"
@@ -56,8 +57,25 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 	go func() { served <- (&nbd.Server{Exports: exports}).Serve(serving, listener) }()
 	h.announce(c, nil)
 	await(PrivateCopy)
+	h.ending.Store(true)
 	stop()
-	return <-served
+	if err := <-served; err != nil || ctx.Err() != nil {
+		return err
+	}
+	return h.checkServed(ctx, c, failureOf(ctx, exports))
+}
+
+// failureOf returns why the disk of openExports has failed, or nil.
+func failureOf(ctx context.Context, exports nbd.Exports) error {
+	if remote, isRemote := exports.(*servedDisk); isRemote {
+		return context.Cause(remote.working)
+	}
+
+	local, err := exports.Open(ctx, "")
+	if err != nil {
+		return err
+	}
+	return errors.Join(local.Flush(ctx), local.Close(false)) // such a flush only reports the disk's state
 }
 
 // openExports connects to the private copy of a claim.
@@ -92,6 +110,9 @@ func (h *Holder) gateway() nbd.Client {
 type servedDisk struct {
 	connections reconnect.Session[*nbd.Remote]
 	info        nbd.Info
+
+	working context.Context // ends when the first request has failed
+	fail    context.CancelCauseFunc
 }
 
 // newServedDisk returns a disk that repeats each request until the cluster has replied to it, for up to patience.
@@ -107,7 +128,8 @@ func newServedDisk(gateway nbd.Client, export string, patience time.Duration) *s
 		return nil
 	}
 
-	return &servedDisk{connections: reconnect.Session[*nbd.Remote]{
+	working, fail := context.WithCancelCause(context.Background())
+	return &servedDisk{working: working, fail: fail, connections: reconnect.Session[*nbd.Remote]{
 		Open: open, Unavailable: nbd.ErrShutdown, Wait: wait,
 		Delays: backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second},
 	}}
@@ -120,8 +142,17 @@ func (d *servedDisk) Info() nbd.Info                                   { return 
 func (d *servedDisk) Life() context.Context                            { return context.Background() }
 func (d *servedDisk) Close(bool) error                                 { return nil }
 
+// do sends a request, and remembers a failure that its client has not caused.
+func (d *servedDisk) do(ctx context.Context, request func(*nbd.Remote) error) error {
+	err := d.connections.Do(ctx, request)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, nbd.ErrInvalid) {
+		d.fail(err)
+	}
+	return err
+}
+
 func (d *servedDisk) Read(ctx context.Context, off, n int64) (data []byte, err error) {
-	err = d.connections.Do(ctx, func(remote *nbd.Remote) (err error) {
+	err = d.do(ctx, func(remote *nbd.Remote) (err error) {
 		data, err = remote.Read(ctx, off, n)
 		return err
 	})
@@ -129,7 +160,7 @@ func (d *servedDisk) Read(ctx context.Context, off, n int64) (data []byte, err e
 }
 
 func (d *servedDisk) Extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
-	err = d.connections.Do(ctx, func(remote *nbd.Remote) (err error) {
+	err = d.do(ctx, func(remote *nbd.Remote) (err error) {
 		extents, err = remote.Extents(ctx, off, n)
 		return err
 	})
@@ -137,17 +168,17 @@ func (d *servedDisk) Extents(ctx context.Context, off, n int64) (extents []nbd.E
 }
 
 func (d *servedDisk) WriteAt(ctx context.Context, p []byte, off int64) error {
-	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.WriteAt(ctx, p, off) })
+	return d.do(ctx, func(remote *nbd.Remote) error { return remote.WriteAt(ctx, p, off) })
 }
 
 func (d *servedDisk) Flush(ctx context.Context) error {
-	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Flush(ctx) })
+	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Flush(ctx) })
 }
 
 func (d *servedDisk) Discard(ctx context.Context, off, n int64) error {
-	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Discard(ctx, off, n) })
+	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Discard(ctx, off, n) })
 }
 
 func (d *servedDisk) Zero(ctx context.Context, off, n int64, punch bool) error {
-	return d.connections.Do(ctx, func(remote *nbd.Remote) error { return remote.Zero(ctx, off, n, punch) })
+	return d.do(ctx, func(remote *nbd.Remote) error { return remote.Zero(ctx, off, n, punch) })
 }

@@ -2,6 +2,10 @@ package job
 
 import (
 	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -67,4 +71,66 @@ func testSocket(t *testing.T, store disk.LocalStore) {
 	if left, err := api.GetReservations(ctx, client.ReservationsRequest{User: "ann"}); err != nil || len(left.Reservations) > 0 {
 		t.Errorf("the reservations %+v are left, %v", left.Reservations, err)
 	}
+
+	h.spec.Socket = t.TempDir() + "/s"
+
+	// No client notices that a user ends the copy.
+	err = h.serve(ctx, func(Kind) verdict {
+		claims, err := api.GetReservations(ctx, client.ReservationsRequest{User: "ann"})
+		must(t, err)
+		must(t, api.DeleteReservation(ctx, client.DeleteReservationRequest{User: "ann", UUID: claims.Reservations[0].UUID}))
+		return discardDisk
+	})
+	if !errors.Is(err, diskFailed) {
+		t.Errorf("a job whose copy was discarded has ended with %v", err)
+	}
+
+	// The cluster still has the copy, but a read outlasts the patience.
+	link := newCuttableLink(t, gateway)
+	h.Machine.Gateway, h.spec.Patience = link.address, 100*time.Millisecond
+	err = h.serve(ctx, func(Kind) verdict {
+		remote, err := nbd.Client{Address: h.spec.Socket}.Open(ctx, "any")
+		must(t, err)
+		defer remote.Close(true)
+
+		link.cut()
+		if _, err := remote.Read(ctx, 1<<29, block); err == nil {
+			t.Error("the read has succeeded")
+		}
+		return discardDisk
+	})
+	if !errors.Is(err, diskFailed) {
+		t.Errorf("a job whose read has failed has ended with %v", err)
+	}
+}
+
+// A cuttableLink passes the connections at address to a gateway.
+type cuttableLink struct {
+	address string
+	cut     func()
+}
+
+func newCuttableLink(t *testing.T, gateway string) cuttableLink {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	ctx, cut := context.WithCancel(t.Context())
+	context.AfterFunc(ctx, func() { listener.Close() })
+
+	go func() { // this goroutine and the copies end with ctx
+		for {
+			near, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			far, err := net.Dial("tcp", gateway)
+			if err != nil {
+				near.Close()
+				continue
+			}
+			context.AfterFunc(ctx, func() { near.Close(); far.Close() })
+			go io.Copy(near, far)
+			go io.Copy(far, near)
+		}
+	}()
+	return cuttableLink{listener.Addr().String(), cut}
 }
