@@ -5,6 +5,15 @@
 //
 // The cluster gets no write before Upload, and Upload first closes the cache. So the content below the cache never
 // changes, and the cache never holds a write of this disk.
+//
+// # Parts
+//
+// The process localsnap-disk is built from four packages, which know nothing of FUSE or jobs:
+//
+//	localdisk  joins the others, keeps the connection to the cluster, and uploads
+//	overlay    the job's writes, in unlinked files with checksums
+//	unitcache  what jobs have read, compared by SHA-256 with a conditional NBD read, and the prefetches
+//	localdir   safe access to the directory, its size limit, and eviction
 package localdisk
 
 import (
@@ -100,15 +109,32 @@ func (e export) Read(ctx context.Context, off, n int64) ([]byte, error) {
 	return data, nil
 }
 
-func (e export) Extents(ctx context.Context, off, n int64) ([]nbd.Extent, error) {
-	state, end := e.disk.SpanAt(off, off+n)
-	if err := context.Cause(e.disk.Life()); err != nil {
+// Extents describes the start of a range. It takes at most one round trip, however many changes the range has.
+func (e export) Extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
+	base := []nbd.Extent{{Length: n}}
+	if state, end := e.disk.SpanAt(off, off+n); state != overlay.Unchanged {
+		base[0].Length = end - off
+	} else if base, err = e.disk.upstream.extents(ctx, off, n); err != nil {
 		return nil, err
 	}
+
+	for _, unchanged := range base {
+		for limit := off + unchanged.Length; off < limit; {
+			state, end := e.disk.SpanAt(off, limit)
+			extents = append(extents, extentOf(state, unchanged, end-off))
+			off = end
+		}
+	}
+	return extents, context.Cause(e.disk.Life())
+}
+
+// extentOf describes n bytes that have one state, and lie within one extent of the cluster's volume.
+func extentOf(state overlay.State, base nbd.Extent, n int64) nbd.Extent {
 	if state == overlay.Unchanged {
-		return e.disk.upstream.extents(ctx, off, end-off)
+		base.Length = n
+		return base
 	}
 
 	isZeroed := state == overlay.Zeroed
-	return []nbd.Extent{{Length: end - off, Hole: isZeroed, Zero: isZeroed}}, nil
+	return nbd.Extent{Length: n, Hole: isZeroed, Zero: isZeroed}
 }

@@ -175,8 +175,14 @@ func (j *modelJob) compare(off, end int) {
 	}
 
 	extents, err := device.Extents(j.t.Context(), int64(off), int64(end-off))
-	if j.succeeded(err) && extents[0].Zero && !isZero(j.model[off:][:extents[0].Length]) {
-		j.t.Errorf("the data at %d is reported as zeros", off)
+	if !j.succeeded(err) {
+		return
+	}
+	for _, e := range extents {
+		if e.Zero && !isZero(j.model[off:][:e.Length]) {
+			j.t.Errorf("the data at %d is reported as zeros", off)
+		}
+		off += int(e.Length)
 	}
 }
 

@@ -16,6 +16,7 @@ func TestMutants(t *testing.T) {
 		{Name: "partial writes race", File: overlay, Old: "o.readChangesLocked(block, start)", New: "o.readChangesLocked(nil, start)"},
 		{Name: "merge drops a zeroed range", File: index, Old: "if first < after {", New: "if false {"},
 		{Name: "upload omits trims", File: "upload.go", Old: "state != overlay.Unchanged &&", New: "state == overlay.Written &&"},
+		{Name: "written blocks count as holes", File: "localdisk.go", Old: "if state == overlay.Unchanged {", New: "if state != overlay.Zeroed {"},
 		{Name: "lost request is not repeated", File: "upstream.go", Old: "!errors.Is(err, nbd.ErrShutdown) ||", New: "true ||"},
 		{Name: "cache is trusted", File: "upstream.go",
 			Old: "return u.current.Load().ReadIfChanged", New: "if have != nil { return nil, true, nil }; return u.current.Load().ReadIfChanged"},
