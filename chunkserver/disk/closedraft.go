@@ -55,7 +55,30 @@ func (c *draftCloser) close(ctx context.Context) error {
 		return d.explainFailure(ctx)
 	}
 
-	d.trimDraft(ctx)
+	var trimErr error
+	trimsUnmounted := d.hasMountedExt4()
+	if !trimsUnmounted {
+		trimErr = d.trimMounted()
+	}
+
+	if err := c.unmountAndFlush(ctx); err != nil {
+		return err
+	}
+	if trimsUnmounted {
+		trimErr = c.trimExt4(ctx)
+	}
+
+	// The relay may have answered the flush so far. removeDevice fails unless a gateway confirms another one.
+	err := d.removeDevice(ctx, c.upload)
+	if err == nil && trimErr != nil && ctx.Err() == nil {
+		c.machine.log().Warn(fmt.Sprintf("cannot trim %s, so its new image may still have the content of deleted files: %v", d.Volume, trimErr))
+	}
+	return err
+}
+
+// unmountAndFlush ends the draft's file system. It fails unless all writes have succeeded.
+func (c *draftCloser) unmountAndFlush(ctx context.Context) error {
+	d := c.disk
 	if err := c.awaitUnused(ctx); errors.Is(err, ErrInUse) {
 		return retryableError{err}
 	} else if err != nil {
@@ -78,12 +101,9 @@ func (c *draftCloser) close(ctx context.Context) error {
 		return fmt.Errorf("the flush has failed: %w", err)
 	}
 	device.Close()
-	if err := d.checkNoNewErrors(); err != nil {
-		return err
-	}
 
-	// The relay may have answered that flush. removeDevice fails unless a gateway confirms another one.
-	return d.removeDevice(ctx, c.upload)
+	// A stored cause means that the keeper has shut the file system down, which not every kernel's syncfs reports.
+	return cmp.Or(d.storedCause(), d.checkNoNewErrors())
 }
 
 // explainFailure says why a draft has stopped working.

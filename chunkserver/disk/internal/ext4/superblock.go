@@ -19,13 +19,15 @@ const (
 	atMagic          = 0x38
 	atState          = 0x3a
 	atIncompatible   = 0x60
+	atReadOnly       = 0x64 // the features that an unaware kernel may only read
 	atBlocksHigh     = 0x150
 	atErrorCount     = 0x194
 
-	magic        = 0xef53
-	stateErrors  = 0x2
-	feature64Bit = 0x80
-	minBlockSize = 1024
+	magic           = 0xef53
+	stateErrors     = 0x2
+	feature64Bit    = 0x80
+	featureBigalloc = 0x200
+	minBlockSize    = 1024
 )
 
 // minGroupSize is the space, in bytes, that a new block group needs to be of use. mke2fs and resize2fs omit a last group
@@ -36,8 +38,9 @@ const minGroupSize = 8 << 20
 type Superblock struct {
 	HasErrors  bool   // the file system is marked for a repair
 	ErrorCount uint32 // the errors that the kernel has found since the last repair
+	Bigalloc   bool   // it allocates clusters of blocks
 
-	size, groupSize uint64 // in bytes
+	Size, BlockSize, GroupSize uint64 // in bytes
 }
 
 // Read returns the superblock on a device, or the zero value if the device has no ext4.
@@ -64,16 +67,18 @@ func Read(device string) (Superblock, error) {
 	return Superblock{
 		HasErrors:  order.Uint16(raw[atState:])&stateErrors != 0,
 		ErrorCount: order.Uint32(raw[atErrorCount:]),
-		size:       blocks * blockSize,
-		groupSize:  uint64(order.Uint32(raw[atBlocksPerGroup:])) * blockSize,
+		Bigalloc:   order.Uint32(raw[atReadOnly:])&featureBigalloc != 0,
+		Size:       blocks * blockSize,
+		BlockSize:  blockSize,
+		GroupSize:  uint64(order.Uint32(raw[atBlocksPerGroup:])) * blockSize,
 	}, nil
 }
 
 // Fills reports whether the file system has no room to grow on a device with the given size in bytes.
 func (s Superblock) Fills(deviceSize uint64) bool {
-	needsNewGroup := s.groupSize != 0 && s.size%s.groupSize == 0
+	needsNewGroup := s.GroupSize != 0 && s.Size%s.GroupSize == 0
 	if needsNewGroup {
-		return deviceSize < s.size+minGroupSize
+		return deviceSize < s.Size+minGroupSize
 	}
-	return deviceSize <= s.size
+	return deviceSize <= s.Size
 }

@@ -65,3 +65,33 @@ func Unmount(dir string, flags int) error {
 	}
 	return &fs.PathError{Op: "unmount", Path: dir, Err: err}
 }
+
+// OpenUnmounted opens the root directory of the file system on a device, through a read-only mount that is attached
+// nowhere. That mount ends with the descriptor, so no other process sees it, and a kill leaves nothing behind.
+func OpenUnmounted(kind, device string) (*os.File, error) {
+	config, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("fsopen", err)
+	}
+	defer unix.Close(config)
+
+	err = errors.Join(unix.FsconfigSetString(config, "source", device), unix.FsconfigSetFlag(config, "ro"))
+	if err == nil {
+		err = unix.FsconfigCreate(config)
+	}
+	if err != nil {
+		return nil, os.NewSyscallError("fsconfig", err)
+	}
+
+	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_RDONLY)
+	if err != nil {
+		return nil, os.NewSyscallError("fsmount", err)
+	}
+	defer unix.Close(mount)
+
+	root, err := unix.Openat(mount, ".", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, os.NewSyscallError("openat", err)
+	}
+	return os.NewFile(uintptr(root), device), nil
+}
