@@ -2,6 +2,7 @@ package disk
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"strings"
 	"testing"
@@ -43,6 +44,41 @@ func TestExt4IsCheckedOnlyIfNecessary(t *testing.T) {
 	mustRun(t, "debugfs", "-w", "-R", "ssv state 3", d.Device)
 	grow(600, "e2fsck")
 	grow(600, "")
+}
+
+// resize2fs -f would corrupt it.
+func TestBigallocKeepsItsSize(t *testing.T) {
+	testneed.Programs(t, "debugfs")
+	m, d := loopDraft(t, "ext4", true)
+	must(t, (&record{disk: d}).mkfs(t.Context(), fileSystems["ext4"], []string{"-O", "bigalloc"}))
+	must(t, os.Truncate(imageOf(t, d), 1<<30))
+	must(t, loopdevice.Resize(d.Device))
+	r, err := m.open(t.Context(), d.Name, false)
+	must(t, err)
+	r.disk.Reservation = "claim" // only now, because the keeper would look for its nbdfuse
+	must(t, r.write())
+	r.close()
+
+	var log strings.Builder
+	m.API, m.Log = newFakeHost(t, true, false).machine.API, slog.New(slog.NewTextHandler(&log, nil))
+	grow := func(want string) {
+		t.Helper()
+		h := new(recordingHost)
+		m.fakeHost = h
+		must(t, m.Grow(t.Context(), d.Name))
+		if got := strings.Join(h.programs, " "); got != want {
+			t.Errorf("the programs are %q, want %q", got, want)
+		}
+	}
+
+	grow("")
+	mustRun(t, "debugfs", "-w", "-R", "ssv state 3", d.Device)
+	grow("e2fsck")
+	mountAt(t, m, d, t.TempDir())
+	grow("")
+	if strings.Count(log.String(), "stays at 512 MiB") != 1 {
+		t.Errorf("the log is %q", &log)
+	}
 }
 
 func TestExt4SuitsOlderTools(t *testing.T) {
