@@ -135,7 +135,7 @@ func (a *access) connect() (name string, err error) {
 		}
 		here := setup.Installed()
 		if a.Socket, a.Servers, a.noServer = nearest(here.ServerSocket(), dev); a.noServer != nil {
-			a.Servers = dev // not yet an error: cluster restore works offline
+			a.Servers = dev // not yet an error: doctor and run --try-save work without a server
 			a.useJoined(here)
 		}
 		if a.noServer != nil {

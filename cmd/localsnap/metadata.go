@@ -82,6 +82,9 @@ docs/protect/lost-metadata-servers.md describes the full procedure. For example:
   localsnap server --data ./new --id s1 --server s1=127.0.0.1:5555`
 }
 
+// needsNoCluster keeps the command from asking the lost cluster for the user of a token.
+func (*clusterRestore) needsNoCluster() bool { return true }
+
 func (c *clusterRestore) Validate() error {
 	if c.DryRun {
 		return nil
