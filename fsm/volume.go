@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"iter"
+	"maps"
 
 	"github.com/google/uuid"
 
@@ -221,11 +222,18 @@ func (s *State) Volumes() iter.Seq[Volume] { return recordsFrom[Volume](s, nil) 
 
 // Roots maps the ID of every volume, including those still being purged, to its Root.
 func (s *State) Roots() map[chunk.VolumeID]chunk.VolumeID {
-	roots := make(map[chunk.VolumeID]chunk.VolumeID)
-	for _, v := range all[Volume](s) {
-		roots[v.ID] = v.Root
+	return maps.Collect(s.RootsFrom(0))
+}
+
+// RootsFrom iterates over the IDs and roots of [State.Roots] in the order of the IDs, starting at from.
+func (s *State) RootsFrom(from chunk.VolumeID) iter.Seq2[chunk.VolumeID, chunk.VolumeID] {
+	return func(yield func(id, root chunk.VolumeID) bool) {
+		for v := range recordsFrom[Volume](s, Volume{ID: from}.key()) {
+			if !yield(v.ID, v.Root) {
+				return
+			}
+		}
 	}
-	return roots
 }
 
 // volume returns a volume that another record refers to. It panics if the volume is missing.

@@ -4,42 +4,12 @@ import (
 	"maps"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 )
-
-// The volume that took the last of the space has grown most, however fast it did so, and however much
-// larger another one is.
-func TestGrowthCoversTheLatestData(t *testing.T) {
-	const archive, log = 1, 2
-	for _, pace := range []time.Duration{time.Second, time.Hour, 30 * 24 * time.Hour} {
-		now := time.Unix(1e9, 0)
-		g := newGrowth(now)
-		sizes := make(map[chunk.VolumeID]uint64)
-		grow := func(id chunk.VolumeID, steps int) {
-			for range steps {
-				g.change(id, sizes[id], sizes[id]+10)
-				sizes[id] += 10
-				now = now.Add(pace)
-				g.advance(now)
-			}
-		}
-		grow(archive, 70)
-		grow(log, 30)
-		if a, l := g.of(archive, sizes[archive]), g.of(log, sizes[log]); l <= a {
-			t.Errorf("at one step in %v, the archive has grown by %d and the log by %d", pace, a, l)
-		}
-		g.advance(now.Add(3 * maxPeriod))
-		g.advance(now.Add(5 * maxPeriod))
-		if l := g.of(log, sizes[log]); l != 0 {
-			t.Errorf("days later, the log has still grown by %d", l)
-		}
-	}
-}
 
 // sizes plays chunkservers whose volumes have some MiB in copyset 0.
 type sizes struct {

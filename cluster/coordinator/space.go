@@ -14,14 +14,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/internal/usage"
 	"github.com/localsnap/localsnap/fsm"
 )
-
-// The leader caches the space usage of volumes, so that queries cost the chunkservers nothing.
-// Chunkservers report which volumes have changed, and the leader then measures those. It measures
-// all volumes at the start of a term, and whenever a primary changes or reconnects, because changes
-// may have gone unreported. Volumes in a range with a disconnected primary keep their last result,
-// and do not delay the others.
 
 const (
 	// spacePeriod is the interval between polls for changed volumes.
@@ -31,54 +26,25 @@ const (
 	// recordPeriod is the interval at which the usage of users with a space quota is recorded.
 	recordPeriod = 10 * time.Second
 	// maxMeasured is the maximum number of volumes per measurement.
-	maxMeasured = 64
+	maxMeasured = 256
+	// volumesPerScan is the number of volumes that one view of the state lists at the start of a measurement of all.
+	volumesPerScan = 1024
 )
 
-// spaces caches the space usage of volumes.
+// spaces measures the volumes that package usage selects, so that queries of space cost the chunkservers nothing.
 type spaces struct {
 	*term
 	chunkservers *chunkservers
 
-	mu       sync.Mutex
-	lastPoll time.Time                // time of the last poll for changes
-	complete bool                     // every volume has been measured at least once
-	found    map[chunk.VolumeID]taken // of volumes that have data
+	mu     sync.Mutex
+	ledger *usage.Ledger
 
-	// deferred holds the volumes of offline ranges that would be stale or altered, with the same
-	// times. They are measured when their range returns.
-	deferred map[chunk.VolumeID]time.Time
-
-	// Volumes to measure, each with the time at which its cached usage was last correct, or zero if
-	// it has none. Altered volumes take priority over doubted ones.
-	altered, stale map[chunk.VolumeID]time.Time
-
-	// pending holds the ranges with volumes that could not be measured in this term yet.
-	pending map[chunk.CopysetRange]bool
-
-	began  time.Time          // of the term
-	growth map[string]*growth // by class; see growth.go
-
-	// Owned by the goroutine that runs measure.
+	// Owned by measure.
 	recorded []fsm.Growth                // as in the metadata
 	online   map[chunk.CopysetRange]bool // ranges that the sources cover
 	sources  map[chunk.ChunkserverID]*source
 	families map[chunk.VolumeID]bool // roots that have clones, which may share files with them
 }
-
-// taken is the space usage of one volume.
-type taken struct {
-	user        string
-	root        chunk.VolumeID
-	copysets    chunk.CopysetRange
-	measureLive space.Lives
-	shared      uint64 // blocks
-	part        uint64 // blocks; see space.Lives.Blocks
-	replaced    uint64 // the blocks of part that its current content does not include
-	class       string // of its pool
-	created     time.Time
-}
-
-func (t taken) bytes() uint64 { return t.part * chunk.BlockSize }
 
 // source is a chunkserver that is queried for some copysets.
 type source struct {
@@ -88,12 +54,7 @@ type source struct {
 }
 
 func newSpaces(t *term, cs *chunkservers) *spaces {
-	return &spaces{
-		term: t, chunkservers: cs,
-		found: make(map[chunk.VolumeID]taken), altered: make(map[chunk.VolumeID]time.Time), stale: make(map[chunk.VolumeID]time.Time),
-		families: make(map[chunk.VolumeID]bool), deferred: make(map[chunk.VolumeID]time.Time), pending: make(map[chunk.CopysetRange]bool),
-		began: time.Now(), growth: make(map[string]*growth),
-	}
+	return &spaces{term: t, chunkservers: cs, ledger: usage.New(time.Now()), families: make(map[chunk.VolumeID]bool)}
 }
 
 // Space returns the lifetimes of a volume's blocks and the age of that result. known is false until
@@ -106,20 +67,8 @@ func (c *Coordinator) Space(id chunk.VolumeID) (lives space.Lives, age time.Dura
 	s := l.spaces
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	right := s.correctAt(id)
-	return s.found[id].measureLive, time.Since(right), !right.IsZero()
-}
-
-// correctAt returns the time at which a volume's cached usage was last correct, or zero if it has not been
-// measured in this term. mu must be held.
-func (s *spaces) correctAt(id chunk.VolumeID) time.Time {
-	right := s.lastPoll
-	for _, of := range []map[chunk.VolumeID]time.Time{s.altered, s.stale, s.deferred} {
-		if at, ok := of[id]; ok && at.Before(right) {
-			right = at
-		}
-	}
-	return right
+	lives, correctAt := s.ledger.Lives(id)
+	return lives, time.Since(correctAt), !correctAt.IsZero()
 }
 
 // Taken returns the bytes used by each user's volumes, counting one replica. Blocks in shared files
@@ -136,14 +85,7 @@ func (c *Coordinator) Taken() (by map[string]uint64, known bool) {
 func (s *spaces) byUser() (by map[string]uint64, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.complete {
-		return nil, false
-	}
-	by = make(map[string]uint64)
-	for _, v := range s.found {
-		by[v.user] += v.bytes()
-	}
-	return by, true
+	return s.ledger.ByUser()
 }
 
 // TakenByRange returns the bytes used in each range of copysets, counting one replica. It omits a
@@ -163,18 +105,7 @@ func (s *spaces) byRange() (by map[chunk.CopysetRange]uint64, known bool) {
 	s.chunkservers.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.complete {
-		return nil, false
-	}
-	by = make(map[chunk.CopysetRange]uint64)
-	for _, r := range ranges {
-		by[r] = 0
-	}
-	for _, v := range s.found {
-		by[v.copysets] += v.bytes()
-	}
-	maps.DeleteFunc(by, func(r chunk.CopysetRange, _ uint64) bool { return s.pending[r] })
-	return by, true
+	return s.ledger.ByRange(ranges)
 }
 
 // weighRanges passes the bytes of each range to the placement of replicas.
@@ -236,7 +167,7 @@ func (s *spaces) recordUsage(ctx context.Context) error {
 
 // measureSome polls for changes and measures one batch of volumes. It reports whether more remain.
 func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
-	pool, err := s.findSources()
+	pool, err := s.findSources(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -247,7 +178,7 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	if err != nil || len(volumes) == 0 {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return len(s.stale) > 0, err
+		return s.ledger.Busy(), err
 	}
 	all := make([]space.Lives, len(questions))
 	for i := range all {
@@ -277,12 +208,12 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 		if v.IsTarget() || v.Superseded() {
 			v.User = "" // a second copy counts toward no quota
 		}
-		s.storeUsage(v.ID, taken{
-			user: v.User, root: v.Root, copysets: v.Range.OrFirst(pool), measureLive: all[i], shared: shared, part: part,
-			replaced: min(part, blocks-current), class: classes[v.Pool], created: time.UnixMicro(int64(v.Time)),
+		s.ledger.Store(v.ID, usage.Volume{
+			User: v.User, Root: v.Root, Copysets: v.Range.OrFirst(pool), Lives: all[i], Shared: shared, Part: part,
+			Replaced: min(part, blocks-current), Class: classes[v.Pool], Created: time.UnixMicro(int64(v.Time)),
 		})
 	}
-	return len(s.altered)+len(s.stale) > 0, nil
+	return s.ledger.Busy(), nil
 }
 
 // poolClasses returns the class of each pool.
@@ -320,7 +251,7 @@ func (s *spaces) primaries() (sources map[chunk.ChunkserverID]*source, online ma
 }
 
 // findSources updates the sources to the current primaries, and returns the size of the first range.
-func (s *spaces) findSources() (pool int, err error) {
+func (s *spaces) findSources(ctx context.Context) (pool int, err error) {
 	sources, online, pool := s.primaries()
 	if len(sources) == 0 {
 		return 0, fmt.Errorf("%w: no range of copysets has all its primaries connected", wire.ErrUnavailable)
@@ -330,36 +261,44 @@ func (s *spaces) findSources() (pool int, err error) {
 	if maps.EqualFunc(sources, s.sources, same) {
 		return pool, nil
 	}
-	var roots map[chunk.VolumeID]chunk.VolumeID
-	err = s.node.ReadLocal(func(state *fsm.State) error {
-		roots = state.Roots()
-		return nil
-	})
-	if err != nil {
+
+	if err := s.markAllStale(ctx); err != nil {
 		return 0, err
 	}
 	s.sources = sources
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	maps.Copy(s.stale, s.deferred)
-	clear(s.deferred)
-	for id, root := range roots {
-		s.markStale(id)
-		if id != root {
-			s.families[root] = true
-		}
-	}
-	for id := range s.found { // it may have been deleted
-		s.markStale(id)
-	}
 	return pool, nil
 }
 
-// markStale schedules a volume for measurement. mu must be held.
-func (s *spaces) markStale(id chunk.VolumeID) {
-	if _, doubted := s.stale[id]; !doubted {
-		s.stale[id] = s.lastPoll
+// markAllStale schedules all volumes for measurement. It reads them in pages, so that it ends soon after its term.
+func (s *spaces) markAllStale(ctx context.Context) error {
+	s.mu.Lock()
+	s.ledger.MarkAllStale()
+	s.mu.Unlock()
+
+	for from := chunk.VolumeID(0); ctx.Err() == nil; {
+		var ids []chunk.VolumeID
+		err := s.node.ReadLocal(func(state *fsm.State) error {
+			for id, root := range state.RootsFrom(from) {
+				if len(ids) == volumesPerScan {
+					break
+				}
+				ids = append(ids, id)
+				if id != root {
+					s.families[root] = true
+				}
+			}
+			return nil
+		})
+		if err != nil || len(ids) == 0 {
+			return err
+		}
+
+		s.mu.Lock()
+		s.ledger.MarkStale(ids...)
+		s.mu.Unlock()
+		from = ids[len(ids)-1] + 1
 	}
+	return context.Cause(ctx)
 }
 
 // pollChanges polls all sources for changed volumes.
@@ -373,11 +312,7 @@ func (s *spaces) pollChanges(ctx context.Context, pool int) error {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		for _, id := range answer.Altered {
-			if _, known := s.altered[id]; !known {
-				s.altered[id] = s.lastPoll
-			}
-		}
+		s.ledger.MarkAltered(answer.Altered...)
 		sources[i].as = answer.As
 		return nil
 	})
@@ -386,7 +321,7 @@ func (s *spaces) pollChanges(ctx context.Context, pool int) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.lastPoll = began
+	s.ledger.Polled(began)
 	return nil
 }
 
@@ -429,21 +364,7 @@ func (s *source) measureLive(ctx context.Context, pool int, volumes []wire.Space
 // from the cache.
 func (s *spaces) nextMeasured(pool int) (volumes []fsm.Volume, questions []wire.SpaceOf, err error) {
 	s.mu.Lock()
-	if len(s.stale) == 0 {
-		s.complete = true
-		maps.DeleteFunc(s.pending, func(r chunk.CopysetRange, _ bool) bool { return s.online[r] })
-	}
-	var ids []chunk.VolumeID
-	for id := range s.altered {
-		if len(ids) < maxMeasured {
-			ids = append(ids, id)
-		}
-	}
-	for id := range s.stale {
-		if _, altered := s.altered[id]; !altered && len(ids) < maxMeasured {
-			ids = append(ids, id)
-		}
-	}
+	ids := s.ledger.Next(s.online, maxMeasured)
 	s.mu.Unlock()
 	var gone []chunk.VolumeID
 	var offline []fsm.Volume
@@ -475,40 +396,10 @@ func (s *spaces) nextMeasured(pool int) (volumes []fsm.Volume, questions []wire.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, id := range gone {
-		s.storeUsage(id, taken{root: s.found[id].root})
+		s.ledger.Forget(id)
 	}
 	for _, v := range offline {
-		s.deferVolume(v.ID, v.Range.OrFirst(pool))
+		s.ledger.Defer(v.ID, v.Range.OrFirst(pool))
 	}
 	return volumes, questions, err
-}
-
-// deferVolume postpones the measurement of a volume in range r until the sources change. mu must be
-// held.
-func (s *spaces) deferVolume(id chunk.VolumeID, r chunk.CopysetRange) {
-	right := s.correctAt(id)
-	delete(s.altered, id)
-	delete(s.stale, id)
-	s.deferred[id] = right
-	s.pending[r] = s.pending[r] || right.IsZero()
-}
-
-// storeUsage stores a volume's usage. If its shared blocks have changed, its relatives are measured
-// again. mu must be held.
-func (s *spaces) storeUsage(id chunk.VolumeID, now taken) {
-	if before := s.found[id]; before.shared != now.shared {
-		for other, v := range s.found {
-			if other != id && v.root == now.root {
-				s.markStale(other)
-			}
-		}
-	}
-	s.trackGrowth(id, now)
-	delete(s.altered, id)
-	delete(s.stale, id)
-	if len(now.measureLive) == 0 {
-		delete(s.found, id)
-	} else {
-		s.found[id] = now
-	}
 }

@@ -57,7 +57,7 @@ func TestSpaceIsAskedForWhenItAlters(t *testing.T) {
 		r.pool.takes = k.answer
 		c, depose := r.lead()
 		var ids []chunk.VolumeID
-		for i := range 70 { // more than are asked about at once
+		for i := range maxMeasured + 6 { // more than are asked about at once
 			ids = append(ids, r.do(c, fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30}).(fsm.Volume).ID)
 		}
 		depose()

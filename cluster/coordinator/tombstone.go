@@ -47,9 +47,7 @@ func (l *leader) finishMove(ctx context.Context, id chunk.VolumeID) error {
 func (s *spaces) remeasure(ids ...chunk.VolumeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, id := range ids {
-		s.markStale(id)
-	}
+	s.ledger.MarkStale(ids...)
 }
 
 // storeTombstoneInAny stores t in at least one copyset of a range. A client is waiting, so it tries several
