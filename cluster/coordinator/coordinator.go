@@ -8,7 +8,8 @@
 // earlier log entries, and ends when it loses leadership. A [leader] holds only soft state, such as
 // sessions and heartbeat times. Durable state is in the metadata (package fsm), so the next leader
 // resumes the work: chunkservers and gateways reconnect to it, and it finds the unfinished jobs in
-// the metadata. Each field of a leader is one component, with a file of its own.
+// the metadata. Each field of a leader is one component, with a file of its own. duty.go lists all
+// background work.
 //
 // # Invariants
 //

@@ -46,13 +46,7 @@ func newJobs(t *term, kind string, width int, list list, work func(context.Conte
 	return &jobs{term: t, kind: kind, width: width, list: list, work: work, busy: make(map[chunk.VolumeID]struct{}), failing: make(map[chunk.VolumeID]failure)}
 }
 
-// run schedules jobs until the term ends.
-func (j *jobs) run() {
-	j.term.loop(time.Second, j.begin)()
-	j.running.Wait()
-}
-
-// begin starts jobs up to the concurrency limit. A job that succeeds wakes the loop to start the
+// begin starts jobs up to the concurrency limit. A job that succeeds wakes the duties to start the
 // next. One that fails is retried at the next tick.
 func (j *jobs) begin(ctx context.Context) error {
 	if !j.hasCapacity() {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/cluster/awake"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -27,6 +26,7 @@ type leader struct {
 	scheduler        *scheduler    // periodic tasks
 	maintenance      *maintenance  // flatten and purge jobs
 	flattens, purges *jobs         // their schedulers
+	schedules, moves *jobs         // scheduled snapshots, and the last step of moves
 	spaces           *spaces       // space usage
 	nodes            *machines     // nodes, drives and their jobs
 }
@@ -55,6 +55,8 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.maintenance = newMaintenance(t, l.chunkservers)
 	l.flattens = newJobs(t, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten)
 	l.purges = newJobs(t, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge)
+	l.schedules = newJobs(t, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule)
+	l.moves = newJobs(t, "move", maxPurges, (*fsm.State).Swapped, l.finishMove)
 	l.spaces = newSpaces(t, l.chunkservers)
 	l.nodes = newMachines(l.chunkservers, l.gateways)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
@@ -64,31 +66,18 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	return l, nil
 }
 
-// run runs all components, and returns when the term has ended and they have stopped.
+// run performs all duties, and returns when the term has ended and they have stopped.
 func (l *leader) run() {
 	var running sync.WaitGroup
-	for _, work := range []func(){
-		l.paceWakeups,
-		l.loop(awake.Beat, l.stayAwake),
-		l.loop(500*time.Millisecond, l.reconciler.reconcile),
-		l.loop(500*time.Millisecond, l.chunkservers.probeLost),
-		l.loop(time.Second, l.reconciler.tick),
-		l.loop(fleet.RecordPeriod, l.reconciler.recordPositions),
-		l.loop(growPeriod, l.reconciler.grow),
-		l.loop(time.Second, l.gateways.expire),
-		l.loop(time.Second, l.scheduler.expireTrash),
-		l.loop(time.Second, l.scheduler.sweep),
-		newJobs(l.term, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule).run,
-		l.flattens.run,
-		l.purges.run,
-		newJobs(l.term, "move", maxPurges, (*fsm.State).Swapped, l.finishMove).run,
-		l.spaces.measure,
-		l.maintenance.runRangeFences,
-		l.nodes.run,
-	} {
-		running.Go(work)
+	running.Go(l.paceWakeups)
+	for _, d := range l.duties() {
+		running.Go(func() { l.perform(d) })
 	}
 	running.Wait()
+
+	for _, j := range []*jobs{l.schedules, l.flattens, l.purges, l.moves} {
+		j.running.Wait()
+	}
 	l.reconciler.requests.Wait()
 	l.gateways.wait()
 }

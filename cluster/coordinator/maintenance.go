@@ -33,7 +33,7 @@ type maintenance struct {
 
 	flattened, purged workload
 	purgeRequests     *semaphore.Weighted // in flight, for all volumes
-	rangeFencesDue    atomic.Bool         // a volume was removed since the last pass; see rangefence.go
+	rangeFences       rangeFencePace
 }
 
 func newMaintenance(t *term, cs *chunkservers) *maintenance {

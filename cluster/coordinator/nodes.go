@@ -33,7 +33,8 @@ type machines struct {
 
 	tracker nodes.Tracker // guarded by mu
 	turn    chan struct{} // a lock, held from a view to the end of the steps that follow from it
-	started chan struct{} // wakes run
+	started chan struct{} // wakes continueJobs
+	busy    bool          // a job is running; owned by continueJobs
 }
 
 func newMachines(cs *chunkservers, gs *gateways) *machines {
@@ -164,7 +165,7 @@ func (m *machines) receive(ctx context.Context, from inventory.Sender, r invento
 }
 
 // receiveNetwork returns the peers for a node with storage addresses, and hands the leadership to its server if
-// that reaches more nodes. The handover cannot wait for run, which polls the unreachable server first: it must
+// that reaches more nodes. The handover cannot wait for continueJobs, which polls the unreachable server first: it must
 // happen before this leader takes the drives that it cannot reach for failed.
 func (m *machines) receiveNetwork(ctx context.Context, r inventory.Report) (peers []inventory.Peer, err error) {
 	better := false
@@ -275,23 +276,19 @@ func (m *machines) awaitView(ctx context.Context, condition func(*nodes.View) bo
 	})
 }
 
-// run continues the recorded jobs until the term ends.
-func (m *machines) run() {
-	for m.ctx.Err() == nil {
-		period := idlePeriod
-		err := m.decide(m.ctx, false, func(v *nodes.View) ([]nodes.Step, error) {
-			if v.Busy() {
-				period = busyPeriod
-			}
-			return v.Steps(), nil
-		})
-		if err != nil && m.ctx.Err() == nil {
-			m.log.Debug("an operation on nodes failed, retrying", "err", err)
-		}
-		select {
-		case <-m.ctx.Done():
-		case <-m.started:
-		case <-time.After(period):
-		}
+// continueJobs takes the next steps of the recorded jobs.
+func (m *machines) continueJobs(ctx context.Context) error {
+	m.busy = false
+	return m.decide(ctx, false, func(v *nodes.View) ([]nodes.Step, error) {
+		m.busy = v.Busy()
+		return v.Steps(), nil
+	})
+}
+
+// pause returns the pause after continueJobs.
+func (m *machines) pause(time.Duration) time.Duration {
+	if m.busy {
+		return busyPeriod
 	}
+	return idlePeriod
 }

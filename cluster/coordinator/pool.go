@@ -68,7 +68,7 @@ func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
 // connected, which could not open the volumes created afterward.
 func (r *reconciler) grow(ctx context.Context) error {
 	if r.gateways.outdated() || time.Since(r.grown) < growPeriod {
-		return nil
+		return errNotDue
 	}
 	r.grown = time.Now()
 	r.placing.Lock()

@@ -51,7 +51,7 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 	}
 	_, err = m.node.Apply(ctx, job.Done())
 	if job.Volume.Purging {
-		m.rangeFencesDue.Store(true)
+		m.rangeFences.due.Store(true)
 	}
 	if err == nil {
 		m.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -28,28 +28,39 @@ const (
 	volumesPerPage = 16 << 10
 )
 
-// runRangeFences runs the passes until the term ends.
-func (m *maintenance) runRangeFences() {
-	var completed time.Time
-	var pace throttle
-	for sleep.For(m.ctx, rangeFencePause) == nil {
-		due := m.rangeFencesDue.Swap(false) || time.Since(completed) >= rangeFenceRefresh
-		if !due {
-			continue
-		}
+// rangeFencePace is the state of the duty that replaces the tokens. Only that duty uses it, except for due.
+type rangeFencePace struct {
+	due       atomic.Bool // a volume was removed since the last pass
+	begun     bool        // the duty has had its first turn
+	completed time.Time   // of the last pass that has succeeded
+}
 
-		if err := pace.do(m.ctx, m.fenceDeadIDs); err != nil {
-			m.log.Debug("cannot replace the tokens of deleted volumes, retrying", "err", err)
-			m.rangeFencesDue.Store(true)
-			continue
-		}
-		completed = time.Now()
+// pause limits the passes to a tenth of the time.
+func (*rangeFencePace) pause(took time.Duration) time.Duration { return max(rangeFencePause, 9*took) }
+
+// fenceIfDue runs a pass if a volume was removed, or if the last pass is old.
+func (m *maintenance) fenceIfDue(ctx context.Context) error {
+	pace := &m.rangeFences
+	if !pace.begun { // the drives have not connected yet
+		pace.begun = true
+		return errNotDue
 	}
+	due := pace.due.Swap(false) || time.Since(pace.completed) >= rangeFenceRefresh
+	if !due {
+		return errNotDue
+	}
+
+	if err := m.fenceDeadIDs(ctx); err != nil {
+		pace.due.Store(true)
+		return err
+	}
+	pace.completed = time.Now()
+	return nil
 }
 
 // fenceDeadIDs runs one pass. A primary that fails does not keep the later pages from the others.
-func (m *maintenance) fenceDeadIDs() (failure error) {
-	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0; {
+func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
+	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0 && ctx.Err() == nil; {
 		var known []fsm.Chunkserver
 		err := m.node.ReadLocal(func(state *fsm.State) (err error) {
 			known = state.Chunkservers()
@@ -61,7 +72,7 @@ func (m *maintenance) fenceDeadIDs() (failure error) {
 		}
 
 		if len(page.Ranges) > 0 {
-			failure = cmp.Or(failure, m.chunkservers.fenceRanges(m.ctx, page))
+			failure = cmp.Or(failure, m.chunkservers.fenceRanges(ctx, page))
 		}
 	}
 	return failure
@@ -77,7 +88,7 @@ func (cs *chunkservers) checkRangeFenceSupport(known []fsm.Chunkserver) error {
 			enforces = s.Said.RangeFences
 		}
 		if !enforces {
-			return fmt.Errorf("the drive at %s has not registered with a version that enforces range fences", record.Address)
+			return fmt.Errorf("%w: the drive at %s has not registered with a version that enforces range fences", wire.ErrUnavailable, record.Address)
 		}
 	}
 	return nil

@@ -120,7 +120,7 @@ func (r *reconciler) createPool(ctx context.Context) error {
 	pool, err := r.fleet.NewPool(time.Now())
 	r.mu.Unlock()
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", wire.ErrUnavailable, err) // it waits for drives
 	}
 	if _, err := r.node.Apply(ctx, pool); err != nil {
 		return fmt.Errorf("create the pool: %w", err)

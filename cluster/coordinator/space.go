@@ -11,7 +11,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/internal/usage"
@@ -44,6 +43,10 @@ type spaces struct {
 	online   map[chunk.CopysetRange]bool // ranges that the sources cover
 	sources  map[chunk.ChunkserverID]*source
 	families map[chunk.VolumeID]bool // roots that have clones, which may share files with them
+	loaded   bool                    // the growth was read from the metadata
+	hurries  bool                    // more volumes wait for their measurement
+	tracked  time.Time               // when the growth was last recorded
+	noted    time.Time               // when the users' usage was last recorded
 }
 
 // source is a chunkserver that is queried for some copysets.
@@ -116,29 +119,41 @@ func (s *spaces) weighRanges() {
 	s.chunkservers.fleet.Measure(by)
 }
 
-// measure keeps the cache current until the term ends.
-func (s *spaces) measure() {
-	if err := s.loadGrowth(); err != nil {
-		s.log.Debug("cannot read the growth of volumes", "err", err)
+// measure measures one batch of volumes. It records the growth and the users' usage when those are due.
+func (s *spaces) measure(ctx context.Context) error {
+	s.hurries = false
+	if !s.loaded {
+		if err := s.loadGrowth(); err != nil {
+			return err
+		}
+		s.loaded = true
 	}
-	var noted, tracked time.Time
-	for rest := time.Duration(0); sleep.For(s.ctx, rest) == nil; {
-		began := time.Now()
-		more, err := s.measureSome(s.ctx)
-		if err == nil && time.Since(tracked) >= spacePeriod {
-			err, tracked = s.recordGrowth(s.ctx), began
-		}
-		if err == nil && time.Since(noted) > recordPeriod {
-			s.weighRanges()
-			err, noted = s.recordUsage(s.ctx), began
-		}
-		rest = spacePeriod
-		if err != nil && s.ctx.Err() == nil {
-			s.log.Debug("cannot measure space usage", "err", err)
-		} else if more {
-			rest = min(rest, spacePauseFactor*time.Since(began))
-		}
+
+	began := time.Now()
+	more, err := s.measureSome(ctx)
+	if err == nil && time.Since(s.tracked) >= spacePeriod {
+		s.tracked = began
+		err = s.recordGrowth(ctx)
 	}
+	if err == nil && time.Since(s.noted) > recordPeriod {
+		s.noted = began
+		s.weighRanges()
+		err = s.recordUsage(ctx)
+	}
+
+	s.hurries = more && err == nil
+	return err
+}
+
+// pause returns the pause after measure.
+func (s *spaces) pause(took time.Duration) time.Duration {
+	if !s.hurries {
+		return spacePeriod
+	}
+	if _, known := s.byUser(); !known { // the quotas wait for a new leader's first measurement of all volumes
+		return min(spacePeriod, took/2)
+	}
+	return min(spacePeriod, spacePauseFactor*took)
 }
 
 // recordUsage records a user's usage in the metadata if it has changed by more than 1% of the user's

@@ -24,39 +24,26 @@ type term struct {
 	cluster    uuid.UUID
 	wakeWanted chan struct{} // full if wakeSoon has been called since the last wakeup
 	waits      waits         // the requests that wait for gateways and obstacles
+	record     dutyRecord
 
 	guard   sync.Mutex              // guards the fields below
 	conns   map[*wire.Conn]struct{} // of all sessions
-	wakeups []chan struct{}         // wake the loops
+	wakeups []chan struct{}         // see onChange
 }
 
 // now returns the wall-clock time for commands, in Unix microseconds.
 func now() uint64 { return uint64(time.Now().UnixMicro()) }
 
-// loop returns a function that calls work at the given interval, and after every ring, until the
-// term ends.
-func (t *term) loop(every time.Duration, work func(context.Context) error) func() {
-	bell := make(chan struct{}, 1)
+// onChange returns the wakeup of a duty that must notice changes, such as commands. Each call of wake signals it.
+func (t *term) onChange() <-chan struct{} {
+	wakeup := make(chan struct{}, 1)
 	t.guard.Lock()
-	t.wakeups = append(t.wakeups, bell)
-	t.guard.Unlock()
-	return func() {
-		tick := time.NewTicker(every)
-		defer tick.Stop()
-		for t.ctx.Err() == nil {
-			if err := work(t.ctx); err != nil && t.ctx.Err() == nil {
-				t.log.Debug("background task failed, retrying", "err", err)
-			}
-			select {
-			case <-t.ctx.Done():
-			case <-bell:
-			case <-tick.C:
-			}
-		}
-	}
+	defer t.guard.Unlock()
+	t.wakeups = append(t.wakeups, wakeup)
+	return wakeup
 }
 
-// wake wakes all loops.
+// wake wakes all duties that wait for a change.
 func (t *term) wake() {
 	t.guard.Lock()
 	defer t.guard.Unlock()
@@ -68,7 +55,7 @@ func (t *term) wake() {
 	}
 }
 
-// wakePeriod is the least time between two wakeups by wakeSoon. A pass of all loops costs more than a command.
+// wakePeriod is the least time between two wakeups by wakeSoon. A pass of all duties costs more than a command.
 const wakePeriod = 25 * time.Millisecond
 
 // wakeSoon is wake for events that clients can cause at any rate. It acts at once on a quiet leader, and

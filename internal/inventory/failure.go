@@ -10,6 +10,17 @@ type FailingJob struct {
 	Err    error     // the last one
 }
 
+// A Duty is one kind of background work of the leader, with its figures for the present term.
+type Duty struct {
+	Name             string
+	Passes, Failures uint64
+	Busy             time.Duration // the duration of all passes, including their waits
+
+	// These are zero unless the last pass has failed, for another reason than a drive that is down.
+	FailingSince time.Time // of the first of its consecutive failures
+	Err          error     // the last one
+}
+
 // ServerDamage is the reason why a metadata server cannot use its directory. client.ServerDamage documents the fields.
 type ServerDamage struct {
 	Server, Address string
