@@ -19,6 +19,9 @@ type WatchReply struct {
 	Open         []OpenEvent   `json:",omitempty"`
 	FailingJobs  []FailingJob  `json:",omitempty"` // at most 20 of each kind, oldest first
 
+	// FailingDuties has the leader's background work whose last pass has failed, unless a drive that is down is the cause.
+	FailingDuties []FailingDuty `json:",omitempty"`
+
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`
 
@@ -54,6 +57,13 @@ type OpenEvent struct {
 type FailingJob struct {
 	Job   string // "flatten" or "purge"
 	File  string
+	Error string
+	Age   uint64 // since the first of its consecutive failures
+}
+
+// FailingDuty is a kind of the leader's background work whose last pass has failed.
+type FailingDuty struct {
+	Duty  string // its name, as in the metrics
 	Error string
 	Age   uint64 // since the first of its consecutive failures
 }

@@ -71,6 +71,7 @@ var checks = []check{
 	{"node-jobs", checkNodeJobs},
 	{"moves", checkMoves},
 	{"volume-jobs", checkVolumeJobs},
+	{"duties", checkDuties},
 	{"volume-moves", checkVolumeMoves},
 	{"copies", checkCopies},
 	{"disks", checkDisks},

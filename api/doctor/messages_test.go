@@ -119,6 +119,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a stalled restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Pending: []string{"m1"}} },
 	"a stopped restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Failure: "m1 is not back"} },
 	"a stalled move":       func(e *Evidence) { e.Pools.Pools[0].Moving = 1 },
+	"a failing duty": func(e *Evidence) {
+		e.Watch.FailingDuties = []client.FailingDuty{{Duty: "sweep", Error: "it fails", Age: twoDays}}
+	},
 	"a failing flatten": func(e *Evidence) {
 		e.Watch.FailingJobs = []client.FailingJob{{Job: "flatten", File: "/db", Age: twoDays}}
 	},

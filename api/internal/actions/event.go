@@ -95,6 +95,26 @@ type watcher interface {
 	FailingJobs() ([]inventory.FailingJob, error)
 }
 
+// dutyLister is a Metadata that describes the leader's background work.
+type dutyLister interface {
+	Duties() ([]inventory.Duty, error)
+}
+
+func failingDuties(m Metadata) (failing []client.FailingDuty, err error) {
+	leader, ok := m.(dutyLister)
+	if !ok {
+		return nil, nil
+	}
+
+	duties, err := leader.Duties()
+	for _, d := range duties {
+		if d.Err != nil {
+			failing = append(failing, client.FailingDuty{Duty: d.Name, Error: d.Err.Error(), Age: uint64(time.Since(d.FailingSince).Microseconds())})
+		}
+	}
+	return failing, err
+}
+
 func getWatch(p *params) operation {
 	now := p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -108,6 +128,9 @@ func getWatch(p *params) operation {
 		}
 		answer, err := w.Watch()
 		if err != nil {
+			return nil, err
+		}
+		if answer.FailingDuties, err = failingDuties(m); err != nil {
 			return nil, err
 		}
 		for _, j := range failing {
