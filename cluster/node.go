@@ -209,7 +209,7 @@ func (n *Node) Read(ctx context.Context, fn func(*fsm.State) error) error {
 			return fmt.Errorf("read: %w", err)
 		}
 	}
-	return n.ReadLocal(fn)
+	return n.stateError(n.state.ViewContext(ctx, fn))
 }
 
 // ReadLocal calls fn with this member's current state, which may be stale.

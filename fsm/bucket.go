@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"bytes"
+	"context"
 	"hash/crc32"
+	"sync/atomic"
 
 	"go.etcd.io/bbolt"
 
@@ -24,6 +26,31 @@ type transaction struct {
 	guard  *bolt.Guard
 	format uint64
 	opened []*bucket
+
+	accesses uint64         // the records read
+	reported uint64         // the part of them that was added to a progress
+	progress *atomic.Uint64 // nil unless the transaction applies commands
+
+	ctx         context.Context // nil unless the transaction is a view that can be interrupted
+	interrupted bool
+}
+
+// accessesPerReport keeps the counting of accesses from costing an atomic operation each.
+const accessesPerReport = 256
+
+func (t *transaction) countAccess() {
+	t.accesses++
+	if t.progress != nil && t.accesses%accessesPerReport == 0 {
+		t.reportAccesses()
+	}
+	if t.ctx != nil && t.accesses%accessesPerCheck == 0 {
+		t.interruptIfCanceled()
+	}
+}
+
+func (t *transaction) reportAccesses() {
+	t.progress.Add(t.accesses - t.reported)
+	t.reported = t.accesses
 }
 
 func newTransaction(tx *bbolt.Tx) *transaction {
@@ -62,6 +89,7 @@ type bucket struct {
 
 // get returns the value under a key and its checksum, or nil and 0.
 func (b *bucket) get(key []byte) (value []byte, sum uint32) {
+	b.tx.countAccess()
 	b.tx.guard.Path(b.name, key, false)
 	if stored := b.raw.Get(key); stored != nil {
 		return b.unpack(key, stored)
@@ -173,6 +201,7 @@ func (c *bucketCursor) hasPredecessor() bool {
 func (c *bucketCursor) guardStep() { c.bucket.tx.guard.Path(c.bucket.name, c.at, true) }
 
 func (c *bucketCursor) moved(key, stored []byte) (_, _ []byte) {
+	c.bucket.tx.countAccess()
 	if key != nil {
 		c.at = key
 	}

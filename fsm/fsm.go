@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/bbolt"
 )
@@ -20,6 +21,9 @@ type FSM struct {
 	corrupt    atomic.Pointer[error]  // see digestError
 	decoded    *copysetCache
 	backupSize *backupSizeCache
+
+	observe                       *func(command string, took time.Duration) // see TimeCommands; a pointer keeps FSM comparable
+	commandAccesses, viewAccesses atomic.Uint64                             // see Accesses
 
 	mu       sync.RWMutex // held for writing while db is replaced
 	db       database
@@ -82,6 +86,8 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 	applied, compare := f.applied.Load(), false
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		checked := newTransaction(tx)
+		checked.progress = &f.commandAccesses
+		defer checked.reportAccesses()
 		for ; n < len(entries) && !compare; n++ {
 			e := entries[n]
 			if e.Index <= applied {
@@ -92,7 +98,7 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 				return fmt.Errorf("entry %d: %w", e.Index, err)
 			}
 			s := &State{tx: tx, checked: checked, receipts: f.receipts, index: e.Index}
-			results[n].Value, err = c.apply(s)
+			results[n].Value, err = f.applyTimed(c, s)
 			if refusal := (*Error)(nil); err != nil && !errors.As(err, &refusal) {
 				return fmt.Errorf("entry %d: %w", e.Index, err)
 			}
@@ -127,7 +133,12 @@ func (f *FSM) View(fn func(*State) error) (err error) {
 	defer f.mu.RUnlock()
 	defer f.recoverDamage(&err)
 	return f.db.View(func(tx *bbolt.Tx) error {
-		return fn(&State{tx: tx, decoded: f.decoded, backupSize: f.backupSize, receipts: f.receipts})
+		s := &State{tx: tx, decoded: f.decoded, backupSize: f.backupSize, receipts: f.receipts}
+		err := fn(s)
+		if s.checked != nil {
+			f.viewAccesses.Add(s.checked.accesses)
+		}
+		return err
 	})
 }
 
