@@ -23,6 +23,7 @@ type machine struct {
 	reached uint64   // index of the last entry seen
 	capture *capture // the latest, or nil
 	recent  recentCommands
+	times   commandTimes
 
 	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
 }
@@ -54,8 +55,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	}
 	// A long command runs on every member, so it must not trip the disk timeout on all of them.
 	if !slices.ContainsFunc(entries, fsm.LogEntry.Long) {
-		late := func() error { return fmt.Errorf("apply commands: the state takes longer than %v", m.disk.limit) }
-		defer m.disk.watch(late)()
+		defer m.watchApply()()
 	}
 	m.changed.Store(new(time.Now()))
 	results := m.state.Apply(entries)
@@ -69,6 +69,27 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		}
 	}
 	return responses
+}
+
+// maxApplyLimits bounds the time for one batch of commands that makes progress, in multiples of the disk's limit.
+const maxApplyLimits = 30
+
+// watchApply fails the disk if the state is stuck, unless done is called first. A slow command is as slow on all members,
+// and would stop them all. So the state has more time while it keeps reading records.
+func (m *machine) watchApply() (done func()) {
+	seen, _ := m.state.Accesses()
+	limits := 0
+	return m.disk.watch(func() error {
+		accesses, _ := m.state.Accesses()
+		advanced := accesses != seen
+		seen = accesses
+		limits++
+
+		if advanced && limits < maxApplyLimits {
+			return nil
+		}
+		return fmt.Errorf("apply commands: the state takes longer than %v", time.Duration(limits)*m.disk.limit)
+	})
 }
 
 // Restore implements raft.FSM. The snapshot comes from the leader, and the log does not have its last

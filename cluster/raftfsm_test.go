@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -201,4 +203,63 @@ func TestStateIsWatched(t *testing.T) {
 			return m.disk.err() != nil
 		})
 	})
+}
+
+// slowBatch applies a batch whose commands each take a second, and returns the time after which the disk has failed, or 0.
+// Each command reads enough records to count as progress, unless the batch is stuck.
+func slowBatch(t *testing.T, commands int, stuck bool) (failedAfter time.Duration) {
+	const limit = 10 * time.Second
+	m := newMachine(t)
+	m.disk = newGuard(nowhere{}, "raft.db", limit)
+	began := time.Now()
+	m.state.TimeCommands(func(string, time.Duration) {
+		time.Sleep(time.Second)
+		if failedAfter == 0 && m.disk.err() != nil {
+			failedAfter = time.Since(began)
+		}
+	})
+
+	var batch []*raft.Log
+	for i := range commands {
+		var c fsm.Command = fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30}
+		if stuck {
+			c = fsm.CreateVolume{} // it is refused before it reads a record
+		}
+		batch = append(batch, command(uint64(1+i), c))
+	}
+	m.ApplyBatch(batch)
+	return failedAfter
+}
+
+func TestWatchdogSparesProgressUpToALimit(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		if after := slowBatch(t, 60, false); after != 0 {
+			t.Errorf("a batch that makes progress has stopped the server after %v", after)
+		}
+		if after := slowBatch(t, 60, true); after < 10*time.Second || after > 11*time.Second {
+			t.Errorf("a stuck batch has stopped the server after %v", after)
+		}
+		if after := slowBatch(t, 320, false); after < 300*time.Second || after > 301*time.Second {
+			t.Errorf("an endless batch has stopped the server after %v", after)
+		}
+	})
+}
+
+func TestCommandsAreTimedByType(t *testing.T) {
+	t.Parallel()
+	var log bytes.Buffer
+	m := newMachine(t)
+	m.times.log = slog.New(slog.NewTextHandler(&log, nil))
+	m.state.TimeCommands(m.times.observe)
+	m.ApplyBatch([]*raft.Log{command(1, fsm.Upgrade{Format: fsm.Format}), command(2, fsm.Once{Command: register(1, "one")}), command(3, register(2, "two"))})
+	if got := m.times.current()["RegisterChunkserver"]; got.Count != 2 {
+		t.Errorf("the registrations are counted as %+v", got)
+	}
+
+	log.Reset()
+	m.times.observe("Fast", slowCommand-1)
+	m.times.observe("Slow", slowCommand)
+	if text := log.String(); strings.Contains(text, "Fast") || !strings.Contains(text, "command=Slow") {
+		t.Errorf("the log has %q", text)
+	}
 }

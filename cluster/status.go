@@ -18,6 +18,9 @@ type Status struct {
 	Silence  time.Duration      // time since the last contact with the leader; 0 on the leader, -1 if there was none
 	Requests int                // requests in flight
 	Writes   meter.Distribution // latency of writes to the log and the vote
+
+	Commands map[string]CommandTime // the applied commands, by the name of their type
+	Accesses uint64                 // the records that commands and queries have read
 }
 
 var states = map[raft.RaftState]string{
@@ -34,7 +37,10 @@ func (n *Node) Status() Status {
 		Applied:  n.raft.AppliedIndex(),
 		Requests: len(n.slots),
 		Writes:   n.disk.writes.Seen(),
+		Commands: n.machine.times.current(),
 	}
+	byCommands, byViews := n.state.Accesses()
+	s.Accesses = byCommands + byViews
 
 	if s.State == "leader" && !n.guards.Leads() { // Raft steps down only when its disk responds
 		s.State = "follower"
