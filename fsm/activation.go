@@ -90,7 +90,7 @@ func (c ActivateStandby) activate(s *State, v Volume) {
 	}
 	if v.Restored.Deleting {
 		// Without clones it would be purged, although a user has just asked for its restore.
-		v.Deleting = len(s.dependents(v)) > 0 && s.checkIdle(v) == nil
+		v.Deleting = s.countDependents(v) > 0 && s.checkIdle(v) == nil
 		v.Restored.Deleting = false
 	}
 	if v.Deleting {

@@ -36,7 +36,8 @@ func (s *State) finishDeletes() {
 	}
 
 	left, budget := maxExpired, s.newBudget()
-	for _, id := range s.idsFrom(byDeferred, "", first, math.MaxInt) {
+	affordable := min(budget.left, math.MaxInt-1) // each volume costs at least 1
+	for _, id := range s.idsFrom(byDeferred, "", first, affordable+1) {
 		if budget.exhausted() {
 			s.setMeta(metaNextDeferred, uint64(id))
 			return

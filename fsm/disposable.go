@@ -117,7 +117,7 @@ func (s *State) SkipsBackup(v Volume) bool {
 		return false
 	}
 
-	for _, id := range s.dependents(v) {
+	for id := range s.dependents(v) {
 		if clone := s.volume(id); clone.Trash == nil && !s.SkipsBackup(clone) {
 			return false
 		}

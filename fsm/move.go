@@ -212,25 +212,10 @@ func (s *State) checkMovable(v Volume) error {
 	case written && writer.Reservation == uuid.Nil:
 		return refuse(Occupied, "%s is open in %s, which cannot pause: close it, or use localsnap attach or a reservation instead", v.Path, s.clientOf(writer))
 	}
-	var clones []string
-	for _, id := range s.dependents(v) {
-		clones = append(clones, s.volume(id).Path)
-	}
-	if len(clones) > 0 {
-		return refuse(SnapshotInUse, "%s has clones that read from it (%s): flatten, move or permanently delete them", v.Path, abridge(clones))
+	if count := s.countDependents(v); count > 0 {
+		return refuse(SnapshotInUse, "%s has clones that read from it (%s): flatten, move or permanently delete them", v.Path, s.nameDependents(v, count))
 	}
 	return nil
-}
-
-// dependents returns the unflattened clones of v, including those in /RecycleBin.
-func (s *State) dependents(v Volume) (clones []chunk.VolumeID) {
-	for _, group := range []string{visible(v.ID), made(v.ID), hidden(v.ID)} {
-		for _, id := range s.uuids(bySeq, group) {
-			clones = append(clones, s.ids(byParent, children(id, true))...)
-			clones = append(clones, s.ids(byParent, children(id, false))...)
-		}
-	}
-	return clones
 }
 
 // checkCopy returns an error if the twins of v may no longer equal their snapshots.

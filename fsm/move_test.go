@@ -252,7 +252,7 @@ func TestMoveMutants(t *testing.T) {
 	}
 	skip("TestSwapGuards", "moveswap.go", "saved.UUID == uuid.Nil || saved.Seq != v.Move.Copied", "saved.Seq != v.Move.Copied",
 		"live[len(live)-1].seq > v.Move.Copied", "pending || v.Move.Step != (MoveStep{})", "len(readers) > 0")
-	skip("TestSwapGuards", "move.go", "len(clones) > 0", "v.Trash != nil", "v.Deleting", `v.Mark != ""`, "v.Move.Mover != run.Mover",
+	skip("TestSwapGuards", "move.go", "count > 0", "v.Trash != nil", "v.Deleting", `v.Mark != ""`, "v.Move.Mover != run.Mover",
 		"v.Loss != v.Move.Loss", "target.Loss != VolumeLoss{}", "v.Move.Revived != s.Revived()", `s.find(byPair, "", number(v.ID)) != nil`)
 	skip("TestSwapKeepsTheIdentity", "moveswap.go", "target.First != 0")
 	skip("TestMoveSteps", "movestep.go", "len(s.Holders(c.Target)) > 0")

@@ -305,7 +305,7 @@ func (s *State) remainsOfJob(v Volume) Obstacle {
 
 // hasOnlyExpiredCopies reports whether all dependents of v are private copies that the next Ticks will delete.
 func (s *State) hasOnlyExpiredCopies(v Volume) bool {
-	for _, id := range s.dependents(v) {
+	for id := range s.dependents(v) {
 		clone := s.volume(id)
 		expired := clone.Expiry.Private && clone.Expiry.At <= s.Clock()
 		if !expired || s.checkExpiry(clone) != nil {

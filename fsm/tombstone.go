@@ -194,7 +194,7 @@ func (s *State) isolate(v Volume) {
 		remove(s, a)
 		s.release(a.Snapshot)
 	}
-	for _, id := range s.dependents(v) {
+	for _, id := range slices.Collect(s.dependents(v)) {
 		clone := s.volume(id)
 		parent := clone.Parent
 		clone.dropParent()

@@ -39,7 +39,7 @@ func (c AcceptOlderBlocks) apply(s *State) (any, error) {
 func (s *State) Readers(v Volume) []Volume {
 	readers := []Volume{v}
 	for i := 0; i < len(readers); i++ {
-		for _, id := range s.dependents(readers[i]) {
+		for id := range s.dependents(readers[i]) {
 			readers = append(readers, s.volume(id))
 		}
 	}
