@@ -10,9 +10,13 @@ const (
 	budgetFormat = 13
 	// tickRecords is the budget of one kind of automatic deletion in a Tick.
 	tickRecords = 2000
+
+	trashBudgetFormat = 15
+	// trashRecords is the budget of one command for the volumes in /RecycleBin, and that of a Sweep.
+	trashRecords = 500
 )
 
-// A recordBudget bounds the volumes and snapshots that a Tick examines, because all other changes wait for the Tick.
+// A recordBudget bounds the volumes and snapshots that a command examines, because all other changes wait for it.
 // It counts records and not time, so that all servers stop at the same volume. The last volume may overdraw the
 // budget, so that a volume with more snapshots than the whole budget also gets its turn.
 type recordBudget struct{ left int }
@@ -23,6 +27,22 @@ func (s *State) newBudget() *recordBudget {
 		return &recordBudget{math.MaxInt}
 	}
 	return &recordBudget{tickRecords}
+}
+
+// trashBudget returns the budget that all steps of this command share for /RecycleBin. Before format 15, it has no limit.
+func (s *State) trashBudget() *recordBudget {
+	if s.trash == nil {
+		s.trash = &recordBudget{s.batchLimit()}
+	}
+	return s.trash
+}
+
+// batchLimit returns the number of volumes after which a command leaves the others to a later command.
+func (s *State) batchLimit() int {
+	if s.Format() < trashBudgetFormat {
+		return math.MaxInt
+	}
+	return trashRecords
 }
 
 func (b *recordBudget) exhausted() bool   { return b.left <= 0 }

@@ -78,6 +78,7 @@ func (c *checker) invariants() {
 	c.copysets()
 	c.moves()
 	c.lingering()
+	c.condemnations()
 	c.totals()
 	c.receiptWeights()
 	c.receiptNumbers()
@@ -201,10 +202,11 @@ func (c *checker) volumes() {
 		if v.Flattening && v.Parent == uuid.Nil || v.Flattening && v.Trash != nil {
 			c.fail("volume %d is being flattened, but is deleted or has no parent", v.ID)
 		}
-		snapshots := c.count(bySeq, visible(v.ID)) + c.count(bySeq, hidden(v.ID))
+
+		snapshots := c.count(bySeq, visible(v.ID)) // condemnations checks the hidden ones in /RecycleBin
 		writers, readers := c.count(byHead, heads(v.ID, writer)), c.count(byHead, heads(v.ID, reader))
 		if v.Purging {
-			snapshots += c.count(bySeq, made(v.ID))
+			snapshots = c.snapshotRecords(v.ID)
 		}
 		if (v.Trash != nil || v.Purging) && snapshots+writers+readers > 0 {
 			c.fail("volume %d is deleted but has %d snapshots and %d attachments", v.ID, snapshots, writers+readers)

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -12,16 +13,24 @@ import (
 //
 // A volume that is not a clone and never had a snapshot deleted does not erode.
 
-// Sweep flags all eroding volumes for purging. Its value is their number, an int.
+// Sweep flags all eroding volumes for purging. Its value is their number, an int. From format 15 on, it stops
+// after 500 volumes, and the next Sweep continues with the others.
 type Sweep struct {
 	Time  uint64 // microseconds since the epoch
 	Clock uint64 `json:",omitempty" since:"3,drop"` // the leader's reading of the cluster clock
 }
 
-// Swept returns the time of the last Sweep (see [State.Time]), or 0, and whether any volume is
-// eroding and could benefit from another.
+// metaNextSwept is the ID of the volume at which the last Sweep has stopped, or 0.
+const metaNextSwept = "nextSwept"
+
+// Swept returns the time of the last Sweep (see [State.Time]), and whether any volume is eroding and could benefit
+// from another. The time is 0 if there was no Sweep, or if the last one is unfinished.
 func (s *State) Swept() (time uint64, eroding bool) {
-	return s.meta(metaSwept), s.count(byErosion, "") > 0
+	eroding = s.count(byErosion, "") > 0
+	if s.meta(metaNextSwept) != 0 {
+		return 0, eroding
+	}
+	return s.meta(metaSwept), eroding
 }
 
 // erode recomputes Volume.Eroding. Commands call it after changing a volume's writer, snapshots or
@@ -29,16 +38,23 @@ func (s *State) Swept() (time uint64, eroding bool) {
 func (s *State) erode(id chunk.VolumeID) {
 	v := s.volume(id)
 	_, written := s.Writer(id)
-	eroding := written && s.erodible(v)
+	if s.updateErosion(&v, written) {
+		put(s, v)
+	}
+}
+
+// updateErosion is erode for a caller that stores v itself. It reports whether v has changed.
+func (s *State) updateErosion(v *Volume, written bool) bool {
+	eroding := written && s.erodible(*v)
 	if eroding == v.Eroding {
-		return
+		return false
 	}
 	if v.Eroding {
-		s.addGarbage(&v, chunk.Range{From: v.ErodedFrom, To: v.Seq})
+		s.addGarbage(v, chunk.Range{From: v.ErodedFrom, To: v.Seq})
 	}
 	v.Eroding = eroding
-	s.restartErosion(&v)
-	put(s, v)
+	s.restartErosion(v)
+	return true
 }
 
 // restartErosion records that v.Dirty covers all overwrites so far.
@@ -70,7 +86,14 @@ func (s *State) erodible(v Volume) bool {
 }
 
 func (c Sweep) apply(s *State) (any, error) {
-	volumes := s.ids(byErosion, "")
+	first, limit := chunk.VolumeID(s.meta(metaNextSwept)), s.batchLimit()
+	volumes := s.idsFrom(byErosion, "", first, limit)
+	if len(volumes) == limit {
+		s.setMeta(metaNextSwept, uint64(volumes[limit-1])+1)
+	} else if first != 0 {
+		s.setMeta(metaNextSwept, 0)
+	}
+
 	for _, id := range volumes {
 		v := s.volume(id)
 		s.addGarbage(&v, chunk.Range{From: v.ErodedFrom, To: v.Seq})

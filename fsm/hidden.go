@@ -37,6 +37,9 @@ func (s *State) attachableHidden(c Attach) (chunk.VolumeID, error) {
 	}
 
 	v := s.volume(n.Volume)
+	if v.Trash != nil { // only condemned clones keep the snapshot, and a reader must not keep it for longer
+		return 0, refuse(NotExist, "hidden snapshot %s is being deleted", c.Hidden)
+	}
 	return v.ID, cmp.Or(v.checkCurrent(), v.checkNotFencing())
 }
 
@@ -82,6 +85,11 @@ func (s *State) hideForClones(n Snapshot) error {
 
 func (s *State) hide(n Snapshot) {
 	s.keepForMove(n)
+	s.removeName(n)
+}
+
+// removeName turns n into a hidden snapshot.
+func (s *State) removeName(n Snapshot) {
 	n.Hidden, n.Name, n.MadeBy = true, "", ByUser
 	n.clearAttributes()
 	put(s, n)

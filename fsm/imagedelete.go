@@ -111,7 +111,9 @@ func (s *State) discardImages(v Volume) {
 			put(s, n)
 		default:
 			s.deleteSnapshot(n)
-			remove(s, n) // the purge finds its data through Volume.Dirty
+			if !s.hasClones(id) {
+				remove(s, n) // the purge finds its data through Volume.Dirty
+			}
 		}
 	}
 }

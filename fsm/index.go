@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -89,6 +90,7 @@ const (
 	byQueue       index = 'Q' // volumes whose move is left to the nodes, and not stopped; key: id
 	byImage       index = 'i' // live image volumes; group: all or doubtful, then owner or allUsers; key: path; value: id
 	byDraft       index = 'J' // drafts; key: expiry, UUID; value: UUID
+	byCondemned   index = 'z' // snapshots with condemned clones; group: volume; key: UUID; value: UUID
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 )
 

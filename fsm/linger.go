@@ -11,7 +11,8 @@ import (
 // It then counts toward its owner's quota on size again.
 //
 // Every new volume needs its owner's total. Since format 10, the Tick that ends a volume's grace period sets
-// Trash.Lingers, and the state maintains the totals. Earlier formats scan the owner's recycle bin instead.
+// Trash.Lingers, and the state maintains the totals. From format 15 on, ExpireTrash marks those that exceed the
+// Tick's budget. Earlier formats scan the owner's recycle bin instead.
 
 func metaLingering(user string) string { return "lingering/" + user }
 
@@ -79,28 +80,37 @@ func (v Volume) lingerEntries() []indexEntry {
 	return []indexEntry{{byGrace, "", number(v.Trash.Time) + number(v.ID), ""}}
 }
 
-// markLingering sets Trash.Lingers for the volumes whose grace period has ended. Before format 10, it finds none.
+// markLingering sets Trash.Lingers for the volumes whose grace period has ended, until the command's budget ends.
 func (s *State) markLingering() {
-	var due []Volume
-	s.scan(byGrace, "", "", func(key, _ []byte) bool {
-		v := s.volume(chunk.VolumeID(fromNumber(key[8:])))
-		ended := s.lingers(v.Trash)
-		if ended {
-			due = append(due, v)
-		}
-		return ended
-	})
-	for _, v := range due {
+	budget := s.trashBudget()
+	for _, v := range s.dueToLinger(budget.left) {
 		v.Trash.Lingers = true
 		put(s, v)
+		budget.spend(1)
 	}
+}
+
+// dueToLinger returns up to limit volumes whose grace period has ended, and that are not marked yet. Before format 10,
+// it finds none.
+func (s *State) dueToLinger(limit int) (due []Volume) {
+	s.scan(byGrace, "", "", func(key, _ []byte) bool {
+		v := s.volume(chunk.VolumeID(fromNumber(key[8:])))
+		wanted := len(due) < limit && s.lingers(v.Trash)
+		if wanted {
+			due = append(due, v)
+		}
+		return wanted
+	})
+	return due
 }
 
 // lingering checks Trash.Lingers against the clock.
 func (c *checker) lingering() {
 	for _, id := range c.Trashed() {
 		t := c.volume(id).Trash
-		if want := c.Format() >= 10 && c.lingers(t); t.Lingers != want {
+		want := c.Format() >= 10 && c.lingers(t)
+		awaitsMark := want && c.Format() >= trashBudgetFormat
+		if t.Lingers != want && !awaitsMark {
 			c.fail("volume %d lingers: %v, but its record says otherwise", id, want)
 		}
 	}

@@ -103,7 +103,7 @@ func (s *State) keepForMove(n Snapshot) {
 	if err != nil {
 		return // the mover falls back to an older base
 	}
-	n.UUID, n.Name, n.MadeBy = id, name, ByMove
+	n.UUID, n.Name, n.MadeBy, n.Condemned = id, name, ByMove, 0
 	n.clearAttributes()
 	put(s, n)
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/dustin/go-humanize/english"
@@ -37,6 +38,9 @@ type Snapshot struct {
 
 	FromDraft bool `json:",omitempty"` // a save has made it, so later saves may delete it; see draft.go
 	Doubtful  bool `json:",omitempty"` // see doubt.go
+
+	// Condemned is not 0 while clones in /RecycleBin, up to this ID, wait for their purge. See condemned.go.
+	Condemned chunk.VolumeID `json:",omitempty"`
 }
 
 // Number returns the sequence number that clients see. It grows with each snapshot of a volume, as Seq does. But it
@@ -64,14 +68,18 @@ func (n Snapshot) key() []byte { return n.UUID[:] }
 
 func (n Snapshot) entries() []indexEntry {
 	id := string(n.UUID[:])
+	var entries []indexEntry
+	if n.Condemned != 0 {
+		entries = append(entries, indexEntry{byCondemned, number(n.Volume), id, id})
+	}
 	if n.Hidden {
-		return []indexEntry{{bySeq, hidden(n.Volume), number(n.Seq), id}}
+		return append(entries, indexEntry{bySeq, hidden(n.Volume), number(n.Seq), id})
 	}
 	seq := number(n.Seq)
 	if n.MadeBy == ByMove {
 		seq += "m" // a deleted snapshot may have the same number; see keepForMove
 	}
-	entries := []indexEntry{{bySnapshot, number(n.Volume), n.Name, id}}
+	entries = append(entries, indexEntry{bySnapshot, number(n.Volume), n.Name, id})
 	if n.MadeBy != ByUser {
 		entries = append(entries, indexEntry{bySeq, made(n.Volume), seq, id})
 	} else {
@@ -447,8 +455,15 @@ func (c DeleteSnapshot) hides(s *State, n Snapshot) bool {
 // deleteSnapshot starts the deletion of a snapshot. The caller has checked that it is not in use.
 func (s *State) deleteSnapshot(n Snapshot) {
 	s.keepForMove(n)
-	s.purgeTrashed(n.UUID)
-	n.Status, n.Progress, n.Holds = SnapshotDeleting, 0, nil
+	if n.MadeBy == ByMove { // it cannot be hidden, because a hidden snapshot may have the same sequence number
+		s.trashBudget().left = math.MaxInt
+	}
+	if !s.purgeTrashed(n.UUID) {
+		s.hideForCondemned(n.UUID)
+		return
+	}
+
+	n.Status, n.Progress, n.Holds, n.Condemned = SnapshotDeleting, 0, nil, 0
 	n.Share = Share{}
 	put(s, n)
 	s.markGarbage(n)
@@ -473,7 +488,13 @@ func (s *State) named(c DeleteSnapshot) (n Snapshot, ok bool, err error) {
 	if e, refused := err.(*Error); refused && e.Kind == NotExist {
 		return n, false, nil
 	}
-	return n, err == nil, err
+	if err != nil {
+		return n, false, err
+	}
+
+	trash := s.volume(n.Volume).Trash
+	goesWithVolume := trash != nil && trash.Condemned
+	return n, !goesWithVolume, nil
 }
 
 // namedSnapshot returns the snapshot identified by id, or else by path and name. It must belong to

@@ -17,6 +17,7 @@ type State struct {
 	backupSize *backupSizeCache // like decoded
 	receipts   *receiptIndex    // nil while the state is being loaded or checked
 	index      uint64           // log index of the command being applied
+	trash      *recordBudget    // see trashBudget
 	compare    bool             // set by a command after which servers compare digests
 }
 

@@ -201,7 +201,7 @@ func (s *State) isolate(v Volume) {
 		put(s, clone)
 		s.restage(clone)
 		s.erode(id)
-		s.release(parent)
+		s.leaveParent(parent)
 	}
 }
 

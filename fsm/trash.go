@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/advice"
 )
@@ -22,6 +23,8 @@ type Trash struct {
 	Extra uint64 `json:",omitempty"`
 	// Lingers is set once it counts toward its owner's quota again; see linger.go.
 	Lingers bool `json:",omitempty"`
+	// Condemned is set if its purge waits for that of its clones; see condemned.go.
+	Condemned bool `json:",omitempty"`
 }
 
 // expiryStart returns the time from which the volume stays for Settings.Retention.
@@ -68,7 +71,8 @@ type RestoreFile struct {
 }
 
 // ExpireTrash starts purging up to 1,000 volumes whose deletion time plus Trash.Extra is at or before
-// a given time, oldest first. Its value is their number, an int.
+// a given time, oldest first. Its value is their number, an int. From format 15 on, it first continues the work of
+// [State.TrashIsBehind], and stops earlier if that or the volumes' snapshots use up its budget.
 type ExpireTrash struct {
 	Before uint64 // microseconds since the epoch
 	Clock  uint64 `json:",omitempty" since:"3,drop"` // the same cutoff on the cluster clock
@@ -219,7 +223,8 @@ func (s *State) discard(v Volume, time uint64) error {
 	v.Deleting = false
 	settings := s.Settings()
 	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v), Extra: settings.TimeInTrash() - settings.Retention}
-	if settings.TimeInTrash() == 0 {
+	trash.Condemned = settings.TimeInTrash() == 0
+	if trash.Condemned && !s.awaitsCondemned(v.ID) {
 		s.startPurge(v)
 		return nil
 	}
@@ -277,8 +282,14 @@ func TrashName(name string, id chunk.VolumeID) string {
 }
 
 // startPurge marks a volume for purging. It removes the volume's path, schedule and system
-// snapshots, and releases its parent.
+// snapshots, and releases its parent. A volume with condemned clones is in /RecycleBin, and only becomes condemned itself.
 func (s *State) startPurge(v Volume) {
+	if s.awaitsCondemned(v.ID) {
+		v.Trash.Condemned = true
+		put(s, v)
+		return
+	}
+
 	v = s.endMove(v)
 	s.recordDeletion(v)
 	parent := v.Parent
@@ -289,15 +300,7 @@ func (s *State) startPurge(v Volume) {
 	v.Purging = true
 	s.addGarbage(&v, allLayers)
 	put(s, v)
-	s.release(parent)
-}
-
-// purgeTrashed starts purging the clones of a snapshot that are in /RecycleBin. The caller has checked that
-// none is a guest clone.
-func (s *State) purgeTrashed(snapshot uuid.UUID) {
-	for _, id := range s.ids(byParent, children(snapshot, false)) {
-		s.startPurge(s.volume(id))
-	}
+	s.leaveParent(parent)
 }
 
 func (c RestoreFile) apply(s *State) (any, error) {
@@ -319,6 +322,9 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	if v.Trash == nil {
 		return nil, refuse(BadStatus, "%s is not deleted", c.Path)
 	}
+	if s.condemned(v) {
+		return nil, refuse(NotExist, "%s is being purged, so it cannot be restored", c.Path)
+	}
 	dir, err := s.parent(v.Trash.Path)
 	if err != nil {
 		return nil, err
@@ -333,7 +339,7 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	if s.Format() < 6 {
 		check = s.checkQuota
 	}
-	counted := s.lingers(v.Trash)
+	counted := v.Trash.Lingers || s.Format() < trashBudgetFormat && s.lingers(v.Trash)
 	if err := check(v.User, v.Size); err != nil && !counted {
 		return nil, err
 	}
@@ -362,6 +368,11 @@ func (s *State) restored(user, path string) (Volume, bool) {
 }
 
 func (c ExpireTrash) apply(s *State) (any, error) {
+	s.purgeCondemned("")
+	if s.Format() >= trashBudgetFormat {
+		s.markLingering()
+	}
+
 	before := s.Time(c.Before, c.Clock)
 	var expired []chunk.VolumeID
 	s.scan(byTrash, "", "", func(key, _ []byte) bool {
@@ -371,8 +382,12 @@ func (c ExpireTrash) apply(s *State) (any, error) {
 		expired = append(expired, chunk.VolumeID(fromNumber(key[8:])))
 		return len(expired) < maxExpired
 	})
-	for _, id := range expired {
-		s.startPurge(s.volume(id))
+
+	for i, id := range expired {
+		if s.trashBudget().exhausted() {
+			return i, nil
+		}
+		s.purgeFromTrash(id)
 	}
 	return len(expired), nil
 }

@@ -58,14 +58,15 @@ func (s *scheduler) anyDriveFull() bool {
 	return false
 }
 
-// expireTrash purges volumes whose retention in the recycle bin has expired.
+// expireTrash purges volumes whose retention in the recycle bin has expired, and continues large deletions.
 func (s *scheduler) expireTrash(ctx context.Context) error {
 	var retention uint64
 	wall, clock, due := now(), s.chunkservers.clock(), false
 	err := s.node.ReadLocal(func(state *fsm.State) error {
 		oldest, ok := state.OldestTrash()
 		retention = state.Settings().Retention
-		due = ok && oldest+retention <= state.Time(wall, clock)
+		expired := ok && oldest+retention <= state.Time(wall, clock)
+		due = expired || state.TrashIsBehind()
 		return nil
 	})
 	if err != nil || !due {
