@@ -91,6 +91,7 @@ const (
 	byImage       index = 'i' // live image volumes; group: all or doubtful, then owner or allUsers; key: path; value: id
 	byDraft       index = 'J' // drafts; key: expiry, UUID; value: UUID
 	byCondemned   index = 'z' // snapshots with condemned clones; group: volume; key: UUID; value: UUID
+	byPool        index = 'j' // volumes outside the default pool; group: pool; key: whether it is being purged, id
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 )
 
@@ -279,6 +280,8 @@ func (s *State) hasIndex(i index) bool {
 		return s.Format() >= 10
 	case byLabel, byStage:
 		return s.Format() >= 11
+	case byPool:
+		return s.Format() >= 15
 	}
 	return true
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/dustin/go-humanize/english"
@@ -357,10 +358,37 @@ func (c DeletePool) apply(s *State) (any, error) {
 	return nil, nil
 }
 
+func (v Volume) poolEntries() []indexEntry {
+	if v.Pool == DefaultPool {
+		return nil
+	}
+
+	state := "l"
+	if v.Purging {
+		state = "p"
+	}
+	return []indexEntry{{byPool, text(v.Pool), state + number(v.ID), ""}}
+}
+
+// candidatesIn iterates over volumes, among which is the first live one of a pool other than the default. If that pool
+// has none, there is one of its volumes that are being purged, if any.
+func (s *State) candidatesIn(pool string) iter.Seq[Volume] {
+	if !s.hasIndex(byPool) {
+		return s.Volumes()
+	}
+
+	var first []Volume
+	s.scan(byPool, text(pool), "", func(key, _ []byte) bool {
+		first = append(first, s.volume(chunk.VolumeID(fromNumber(key[1:]))))
+		return false
+	})
+	return slices.Values(first)
+}
+
 // checkEmpty returns an error if any volume is stored in a pool.
 func (s *State) checkEmpty(name string) error {
 	var purging bool
-	for _, v := range all[Volume](s) {
+	for v := range s.candidatesIn(name) {
 		switch {
 		case v.Pool != name:
 		case v.Purging:

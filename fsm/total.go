@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -11,18 +12,26 @@ import (
 //
 //	lingering/USER  see State.Lingering
 //	moving/POOL     see State.MovingTo
+//	volumes/USER    the number of the user's volumes outside /RecycleBin, since format 15
 
-// A share is the number of bytes that a volume adds to the sum under a key of the bucket meta.
+// A share is the amount that a volume adds to the sum under a key of the bucket meta.
 type share struct {
-	key   string
-	bytes uint64
+	key    string
+	amount uint64
 }
+
+const volumeCountFormat = 15
+
+func metaVolumes(user string) string { return "volumes/" + user }
 
 // sharesOf returns the shares of a record.
 func (s *State) sharesOf(r record) (shares []share) {
 	v, ok := r.(Volume)
 	if !ok {
 		return nil
+	}
+	if provisioned(v) > 0 && s.Format() >= volumeCountFormat {
+		shares = append(shares, share{metaVolumes(v.User), 1})
 	}
 	if v.Trash != nil && v.Trash.Lingers {
 		shares = append(shares, share{metaLingering(v.User), v.Size})
@@ -40,10 +49,10 @@ func (s *State) updateTotals(old, now record) {
 		return
 	}
 	for _, share := range before {
-		s.setTotal(share.key, s.meta(share.key)-share.bytes)
+		s.setTotal(share.key, s.meta(share.key)-share.amount)
 	}
 	for _, share := range after {
-		s.setTotal(share.key, s.meta(share.key)+share.bytes)
+		s.setTotal(share.key, s.meta(share.key)+share.amount)
 	}
 }
 
@@ -56,19 +65,19 @@ func (s *State) setTotal(key string, bytes uint64) {
 }
 
 // sumShares recomputes the sums from some volumes.
-func (s *State) sumShares(volumes []Volume) map[string]uint64 {
+func (s *State) sumShares(volumes iter.Seq[Volume]) map[string]uint64 {
 	totals := make(map[string]uint64)
-	for _, v := range volumes {
+	for v := range volumes {
 		for _, share := range s.sharesOf(v) {
-			totals[share.key] += share.bytes
+			totals[share.key] += share.amount
 		}
 	}
 	return totals
 }
 
-// createTotals creates the sums during the upgrade to format 10. No volume is marked as lingering yet.
+// createTotals computes all sums during an upgrade that adds some.
 func (s *State) createTotals() {
-	totals := s.sumShares(s.Moving())
+	totals := s.sumShares(s.Volumes())
 	for _, key := range slices.Sorted(maps.Keys(totals)) {
 		s.setTotal(key, totals[key])
 	}
@@ -78,10 +87,12 @@ func (s *State) createTotals() {
 func (c *checker) totals() {
 	want := make(map[string]uint64)
 	if c.Format() >= 10 {
-		want = c.sumShares(all[Volume](c.State))
+		want = c.sumShares(c.Volumes())
 	}
 	must(c.bucket(bucketMeta).ForEach(func(k, _ []byte) error {
-		if key := string(k); strings.HasPrefix(key, metaLingering("")) || strings.HasPrefix(key, metaMoving("")) {
+		key := string(k)
+		begins := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
+		if slices.ContainsFunc([]string{metaLingering(""), metaMoving(""), metaVolumes("")}, begins) {
 			want[key] += 0 // so that a sum without shares is compared too
 		}
 		return nil

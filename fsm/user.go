@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"bytes"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -101,19 +103,46 @@ func (s *State) Users(now uint64) []UserSummary {
 			named(t.User).Tokens++
 		}
 	}
-	s.scan(byPossession, "", "", func(key, ref []byte) bool {
-		owner, dirAndName, _ := strings.Cut(string(key), text(""))
-		u := named(owner)
-		deleted := strings.HasPrefix(dirAndName, text(RecycleBin))
-		if ref[0] == isVolume && !deleted {
-			u.Volumes++
-		}
-		return true
-	})
+	for owner := range s.owners() {
+		named(owner).Volumes = s.liveVolumesOf(owner)
+	}
 
 	var sorted []UserSummary
 	for _, name := range slices.Sorted(maps.Keys(users)) {
 		sorted = append(sorted, *users[name])
 	}
 	return sorted
+}
+
+// owners iterates over the users that own a volume or a directory. It reads one index entry of each.
+func (s *State) owners() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for from := ""; ; {
+			owner, found := "", false
+			s.scan(byPossession, "", from, func(key, _ []byte) bool {
+				owner, _, found = strings.Cut(string(key), text(""))
+				return false
+			})
+			if !found || !yield(owner) {
+				return
+			}
+			from = owner + "\x01" // follows all keys that begin with text(owner)
+		}
+	}
+}
+
+// liveVolumesOf counts a user's volumes outside /RecycleBin.
+func (s *State) liveVolumesOf(user string) (count int) {
+	if s.Format() >= volumeCountFormat {
+		return int(s.meta(metaVolumes(user)))
+	}
+
+	s.scan(byPossession, text(user), "", func(dirAndName, ref []byte) bool {
+		deleted := bytes.HasPrefix(dirAndName, []byte(text(RecycleBin)))
+		if ref[0] == isVolume && !deleted {
+			count++
+		}
+		return true
+	})
+	return count
 }

@@ -102,9 +102,9 @@ func (v Volume) key() []byte { return []byte(number(v.ID)) }
 
 func (v Volume) entries() []indexEntry {
 	if v.IsTarget() {
-		return nil
+		return v.poolEntries()
 	}
-	entries := make([]indexEntry, 0, 4)
+	entries := append(make([]indexEntry, 0, 4), v.poolEntries()...)
 	if !v.Purging {
 		dir, name := split(v.Path)
 		ref := fileRef(isVolume, v.ID)
