@@ -1,9 +1,11 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"math"
 	"slices"
+	"sort"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
@@ -233,10 +235,56 @@ func (s *State) snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total
 		}
 		return page(s, bySeq, visible(v.ID), p, get, match)
 	}
+
+	i, group := byVolume, ""
 	if f.User != "" {
-		return page(s, byOwner, text(f.User), p, get, match)
+		i, group = byOwner, text(f.User)
 	}
-	return page(s, byVolume, "", p, get, match)
+	if f.Status == nil {
+		return page(s, i, group, p, get, nil)
+	}
+	ids, total := s.pageByStatus(i, group, *f.Status, p)
+	snapshots = []Snapshot{}
+	for _, id := range ids {
+		snapshots = append(snapshots, s.snapshot(id))
+	}
+	return snapshots, total
+}
+
+// pageByStatus returns one page of the snapshots with a status in a group of byVolume or byOwner, and their total number.
+// All snapshots are done, except those in byDeletion. So its cost follows those, and not the whole group.
+func (s *State) pageByStatus(i index, group string, status SnapshotStatus, p Page) (ids []uuid.UUID, total int) {
+	var deleting []string // their keys in the group, sorted
+	s.scan(byDeletion, "", "", func(key, id []byte) bool {
+		if bytes.Equal(s.find(i, group, string(key)), id) {
+			deleting = append(deleting, string(key))
+		}
+		return true
+	})
+
+	switch status {
+	case SnapshotDeleting:
+		rest := deleting[min(p.Offset, len(deleting)):]
+		for _, key := range rest[:min(max(0, p.Limit), len(rest))] {
+			ids = append(ids, uuid.UUID(s.find(i, group, key)))
+		}
+		return ids, len(deleting)
+	case SnapshotDone:
+		total = s.count(i, group) - len(deleting)
+	}
+	if p.Limit <= 0 || p.Offset >= total {
+		return nil, total
+	}
+
+	// Each deleted snapshot up to the page's first one moves that one back by one place.
+	skipped := sort.Search(len(deleting), func(n int) bool { return deleting[n] > s.seek(i, group, p.Offset+n) })
+	s.scan(i, group, s.seek(i, group, p.Offset+skipped), func(key, id []byte) bool {
+		if _, deleted := slices.BinarySearch(deleting, string(key)); !deleted {
+			ids = append(ids, uuid.UUID(id))
+		}
+		return len(ids) < p.Limit
+	})
+	return ids, total
 }
 
 // allSnapshots returns the matching snapshots of a volume, including system snapshots.
