@@ -1,10 +1,8 @@
 package api
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/internal/longjson"
 	"github.com/localsnap/localsnap/api/internal/pulse"
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/cluster/identity"
@@ -222,17 +221,23 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 func (s *service) write(w http.ResponseWriter, status int, id string, reply reply) {
 	head := reply.Head()
 	head.Message, head.RequestID = head.Code.Message(), id
-	var body bytes.Buffer
-	encoder := json.NewEncoder(&body)
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(reply); err != nil {
+	body, err := longjson.Encode(reply)
+	if err != nil {
 		panic(err) // strings and numbers only: can't fail
 	}
+	length := 0
+	for _, piece := range body {
+		length += len(piece)
+	}
+
 	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
+	w.Header().Set("Content-Length", strconv.Itoa(length))
 	w.Header().Set(headerRequestID, id)
 	w.WriteHeader(status)
-	if _, err := w.Write(body.Bytes()); err != nil {
-		s.log.Debug("api: client disconnected before the reply", "request", id, "err", err)
+	for _, piece := range body {
+		if _, err := w.Write(piece); err != nil {
+			s.log.Debug("api: client disconnected before the reply", "request", id, "err", err)
+			return
+		}
 	}
 }

@@ -216,15 +216,11 @@ func recordsFrom[R record](s *State, first []byte) iter.Seq[R] {
 
 // all returns all records of a type, in the order of their keys.
 func all[R record](s *State) []R {
-	var r R
-	records := []R{}
-	if s.trial != nil {
-		records = make([]R, 0, len(s.trial.table(r.table()).entries))
-	}
+	var records longList[R]
 	for r := range recordsFrom[R](s, nil) {
-		records = append(records, r)
+		records.add(r)
 	}
-	return records
+	return records.slice()
 }
 
 // put inserts or replaces a record and updates the indexes and totals.
@@ -380,26 +376,27 @@ func (s *State) uuids(i index, group string) []uuid.UUID {
 // page returns one page of a group of a ranked index, converted by get, and the total count. If
 // match is not nil, page scans the entire group, and counts and returns only the matches.
 func page[T any](s *State, i index, group string, p Page, get func(value []byte) T, match func(*T) bool) ([]T, int) {
-	found, total := []T{}, 0
+	var found longList[T]
+	total := 0
 	if match == nil {
 		if total = s.count(i, group); p.Limit > 0 && p.Offset < total {
 			s.scan(i, group, s.seek(i, group, p.Offset), func(_, value []byte) bool {
-				found = append(found, get(value))
-				return len(found) < p.Limit
+				found.add(get(value))
+				return found.len() < p.Limit
 			})
 		}
-		return found, total
+		return found.slice(), total
 	}
 	s.scan(i, group, "", func(_, value []byte) bool {
 		if t := get(value); match(&t) {
-			if total >= p.Offset && len(found) < p.Limit {
-				found = append(found, t)
+			if total >= p.Offset && found.len() < p.Limit {
+				found.add(t)
 			}
 			total++
 		}
 		return true
 	})
-	return found, total
+	return found.slice(), total
 }
 
 // single returns one page of a list that contains only t.
