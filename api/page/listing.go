@@ -17,6 +17,10 @@ const (
 	maxScan  = 100_000
 	scanTime = pageTimeout / 2
 
+	// maxSorted is the number of entries up to which a listing is sorted without a request. A longer one keeps the
+	// API's order, so that its first pages need no scan.
+	maxSorted = 10_000
+
 	// maxLive is the number of entries up to which a listing is reloaded automatically.
 	maxLive = 2000
 )
@@ -37,6 +41,7 @@ type listing struct {
 	Total       int  // rows that match Query
 	Scanned     int  // entries that were read
 	Partial     bool // there are more entries than were read
+	Unsorted    bool // the listing is too long to sort, and was read only up to its visible rows
 }
 
 func newListing(r *http.Request, fixed ...string) *listing {
@@ -50,6 +55,8 @@ type columns[T any] struct {
 	orders map[string]func(a, b T) int // by key; the default is "", or else "name"
 	hidden func(T) bool                // entries that are never rows, but count toward the bounds of a scan; may be nil
 }
+
+func (c columns[T]) hides(entry T) bool { return c.hidden != nil && c.hidden(entry) }
 
 // bounded returns the entries up to the bounds of a scan, and records their number in l.
 func bounded[T any](l *listing, all iter.Seq2[T, error]) iter.Seq2[T, error] {
@@ -69,14 +76,25 @@ func bounded[T any](l *listing, all iter.Seq2[T, error]) iter.Seq2[T, error] {
 	}
 }
 
-// arrange reads all entries and returns the rows that l selects.
+// arrange returns the rows that l selects. It reads all entries, unless there are many, and l neither sorts nor narrows them.
 func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) ([]T, error) {
+	isPlain := l.Sort == "" && !l.Narrowed()
 	var entries []T
+	rows := 0
 	for entry, err := range bounded(l, all) {
 		if err != nil {
 			return nil, err
 		}
 		entries = append(entries, entry)
+		if !c.hides(entry) {
+			rows++
+		}
+
+		l.Unsorted = isPlain && rows > maxSorted
+		hasNextPage := rows > l.from+pageRows
+		if l.Unsorted && hasNextPage {
+			break
+		}
 	}
 	return c.selectRows(l, entries), nil
 }
@@ -86,14 +104,16 @@ func (c columns[T]) arrange(l *listing, all iter.Seq2[T, error]) ([]T, error) {
 func (c columns[T]) selectRows(l *listing, entries []T) []T {
 	words := strings.Fields(strings.ToLower(l.Query))
 	rows := slices.DeleteFunc(entries, func(row T) bool {
-		if c.hidden != nil && c.hidden(row) {
+		if c.hides(row) {
 			return true
 		}
 		text := strings.ToLower(strings.Join(c.text(row), "\n"))
 		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
 	})
 
-	slices.SortStableFunc(rows, c.order(l.Sort))
+	if !l.Unsorted {
+		slices.SortStableFunc(rows, c.order(l.Sort))
+	}
 	l.Total = len(rows)
 	rows = rows[min(l.from, len(rows)):min(l.from+pageRows, len(rows))]
 	l.shown = len(rows)

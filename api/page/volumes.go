@@ -161,10 +161,6 @@ func hasHealth(f client.FileInfo, choice string) bool {
 	return string(f.Health) == choice
 }
 
-// maxSortedDirectory is the number of entries up to which a directory is sorted without a request. A larger one keeps
-// the API's order, by bytes, so that a page needs only one query, and no bound of a scan hides the last pages.
-const maxSortedDirectory = 10_000
-
 // directory returns the entries of a directory that l selects. A search includes the subdirectories.
 func (v *visitor) directory(ctx context.Context, dir string, l *listing) ([]client.FileInfo, error) {
 	columns, list := fileColumns, v.lister(ctx)
@@ -177,7 +173,7 @@ func (v *visitor) directory(ctx context.Context, dir string, l *listing) ([]clie
 	if err != nil {
 		return nil, err
 	}
-	if l.Sort == "" && reply.TotalCount > maxSortedDirectory {
+	if l.Sort == "" && reply.TotalCount > maxSorted { // one query suffices, so no bound of a scan hides the last pages
 		l.shown, l.Total = len(reply.FileInfos), reply.TotalCount
 		return slices.DeleteFunc(reply.FileInfos, columns.hidden), nil
 	}
