@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"go.etcd.io/bbolt"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -156,10 +157,8 @@ func checkFormat(name string, tx *bbolt.Tx) error {
 // openDatabase runs bbolt on a memory file, and takes ownership of that file.
 func openDatabase(file *os.File) (database, error) {
 	db, err := bolt.Open(file.Name(), 0o600, &bbolt.Options{
-		OpenFile: memfile.Opener(file),
-		// An open read transaction would block Apply when the file outgrows its mapping. An unused
-		// mapping costs nothing.
-		InitialMmapSize: 1 << 30,
+		OpenFile:        memfile.Opener(file),
+		InitialMmapSize: mappingSize(),
 		FreelistType:    bbolt.FreelistMapType,
 		NoFreelistSync:  true,
 		NoSync:          true,
@@ -169,6 +168,28 @@ func openDatabase(file *os.File) (database, error) {
 		return database{}, err
 	}
 	return database{db, file}, nil
+}
+
+// When a file outgrows its mapping, bbolt maps it again. That waits for all read transactions, and all new ones wait
+// for it. An unused mapping costs only address space, so a file gets one that it will not outgrow.
+const (
+	minMapping = 1 << 30
+	maxMapping = 32 << 30
+)
+
+// mappingSize returns the size of a new file's mapping. It is smaller than maxMapping if the address space is limited,
+// and then leaves most of that space to the heap and to copies of the state.
+func mappingSize() int {
+	const spared = 8
+	size := maxMapping
+	for ; size > minMapping; size /= 2 {
+		probe, err := unix.Mmap(-1, 0, spared*size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
+		if err == nil {
+			_ = unix.Munmap(probe) // it cannot fail for a mapping that has just been made
+			break
+		}
+	}
+	return size
 }
 
 // verify checks all pages and records that a read transaction sees. Like any query, it panics with
