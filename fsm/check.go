@@ -65,18 +65,18 @@ func (c *checker) file() {
 	}
 }
 
+// invariants decodes each volume and each snapshot only once, because that is most of its work.
 func (c *checker) invariants() {
-	c.indexes()
-	c.names()
-	c.volumes()
-	c.accounts()
-	c.snapshots()
-	c.purges()
+	var index expectedIndex
+	snapshots := c.snapshots(&index)
+	c.volumes(&index, snapshots)
+	c.tasks(&index)
+	c.indexes(&index)
+
+	c.directories()
 	c.attachments()
 	c.reservations()
-	c.tasks()
 	c.copysets()
-	c.moves()
 	c.lingering()
 	c.condemnations()
 	c.totals()
@@ -84,98 +84,59 @@ func (c *checker) invariants() {
 	c.receiptNumbers()
 }
 
-// indexes recomputes the index and the counts, and compares them with the stored ones.
-func (c *checker) indexes() {
-	index := map[string]indexEntry{}
-	enter[Volume](c, index)
-	enter[Directory](c, index)
-	enter[Snapshot](c, index)
-	enter[Task](c, index)
-	enter[Attachment](c, index)
-	enter[Chunkserver](c, index)
-	enter[pool](c, index)
-	enter[copyset](c, index)
-	enter[Event](c, index)
-	enter[Token](c, index)
-	enter[Machine](c, index)
-	enter[Reservation](c, index)
-	enter[Deletion](c, index)
-	enter[reissue](c, index)
-
-	must(c.bucket(bucketIndex).ForEach(func(k, v []byte) error {
-		e, ok := index[string(k)]
-		if !ok || e.value != string(v) {
-			c.fail("index entry %q -> %x, want %x", k, v, e.value)
-		}
-		return nil
-	}))
-	for k, e := range index {
-		if c.find(e.index, e.group, e.key) == nil {
-			c.fail("index entry %q is missing", k)
-		}
-	}
-	counts := c.countAll(index)
-	must(c.bucket(bucketCounts).ForEach(func(k, v []byte) error {
-		if n := int(fromNumber(v)); n != counts[string(k)] {
-			c.fail("count of %q is %d, want %d", k, n, counts[string(k)])
-		}
-		delete(counts, string(k))
-		return nil
-	}))
-	for k := range counts {
-		c.fail("count of %q is missing", k)
+// checkName checks that a path is valid and has a parent directory.
+func (c *checker) checkName(path string) {
+	if err := checkPath(path); err != nil {
+		c.fail("name: %w", err)
+	} else if _, err := c.parent(path); err != nil {
+		c.fail("%s has no parent directory: %w", path, err)
 	}
 }
 
-// enter adds the entries of all records of type R to index.
-func enter[R record](c *checker, index map[string]indexEntry) {
-	for _, r := range all[R](c.State) {
-		if _, ok := load[R](c.State, r.key()); !ok {
-			c.fail("record %+v is not under its key", r)
-		}
-		for _, e := range r.entries() {
-			if !c.hasIndex(e.index) {
-				continue
-			}
-			key := string(e.fullKey())
-			if _, ok := index[key]; ok {
-				c.fail("two records have the index entry %q", key)
-			}
-			index[key] = e
-		}
-	}
-}
-
-// names checks that every path is valid and has a parent directory.
-func (c *checker) names() {
-	inDirectory := func(path string) {
-		if err := checkPath(path); err != nil {
-			c.fail("name: %w", err)
-		} else if _, err := c.parent(path); err != nil {
-			c.fail("%s has no parent directory: %w", path, err)
-		}
-	}
+func (c *checker) directories() {
 	for _, d := range all[Directory](c.State) {
-		inDirectory(d.Path)
+		c.checkName(d.Path)
 		if uint64(d.ID) > c.last(counterFile) {
 			c.fail("directory %d is beyond the counter", d.ID)
 		}
 	}
-	for _, v := range all[Volume](c.State) {
-		if !v.Purging && !v.IsTarget() {
-			inDirectory(v.Path)
-		}
-		if dir, _ := split("/" + v.Path); (dir == "/"+RecycleBin) != (v.Trash != nil) {
-			c.fail("volume %d at %q has the inconsistent trash record %v", v.ID, v.Path, v.Trash)
-		}
-	}
 }
 
-func (c *checker) accounts() {
+// volumes checks each volume, and the sums over all. snapshots is the result of the method of that name.
+func (c *checker) volumes(index *expectedIndex, snapshots map[chunk.VolumeID]snapshotCounts) {
+	purges := c.Purges(0, math.MaxInt)
+	if _, n := c.Jobs(); n != len(purges) {
+		c.fail("Jobs counts %d volumes to purge, but Purges returns %d", n, len(purges))
+	}
+
+	var sum uint64
+	sizes := make(map[string]uint64)
+	for v := range entered[Volume](c, index) {
+		c.run(func() { // a broken reference ends only the checks of this volume, because a later one may show its cause
+			c.volumeName(v)
+			c.volumeRecord(v)
+			c.volumePool(v)
+			c.purge(v, snapshots[v.ID], purges)
+			c.move(v, snapshots[v.ID])
+		})
+
+		if size := provisioned(v); size > 0 {
+			sum += size
+			sizes[v.User] += size
+		}
+	}
+
+	if c.Format() >= 3 && c.Provisioned() != sum {
+		c.fail("volumes have %d provisioned bytes, but the recorded total is %d", sum, c.Provisioned())
+	}
+	c.accounts(sizes)
+}
+
+// accounts compares the accounts with the provisioned bytes of each user.
+func (c *checker) accounts(sizes map[string]uint64) {
 	if c.Format() < 5 {
 		return
 	}
-	sizes := c.sizes()
 	for _, a := range c.Accounts() {
 		if a.Size != sizes[a.User] || a == (Account{User: a.User}) {
 			c.fail("%s has provisioned %d bytes, but the account is %+v", a.User, sizes[a.User], a)
@@ -187,61 +148,75 @@ func (c *checker) accounts() {
 	}
 }
 
-func (c *checker) volumes() {
-	if sum := c.sumProvisioned(); c.Format() >= 3 && c.Provisioned() != sum {
-		c.fail("volumes have %d provisioned bytes, but the recorded total is %d", sum, c.Provisioned())
+func (c *checker) volumeName(v Volume) {
+	if !v.Purging && !v.IsTarget() {
+		c.checkName(v.Path)
 	}
-	for _, v := range all[Volume](c.State) {
-		if uint64(v.ID) > c.last(counterFile) {
-			c.fail("volume %d is beyond the counter", v.ID)
-		}
-		if n := len(v.Lineage); !v.IsTarget() && (n == 0 || v.Lineage[n-1].To != chunk.MaxSeq || !v.Lineage.Sees(v.Seq)) {
-			c.fail("volume %d is written at %d, which its head does not see: %v", v.ID, v.Seq, v.Lineage)
-		}
-		c.ancestry(v)
-		if v.Flattening && v.Parent == uuid.Nil || v.Flattening && v.Trash != nil {
-			c.fail("volume %d is being flattened, but is deleted or has no parent", v.ID)
-		}
+	if dir, _ := split("/" + v.Path); (dir == "/"+RecycleBin) != (v.Trash != nil) {
+		c.fail("volume %d at %q has the inconsistent trash record %v", v.ID, v.Path, v.Trash)
+	}
+}
 
-		snapshots := c.count(bySeq, visible(v.ID)) // condemnations checks the hidden ones in /RecycleBin
-		writers, readers := c.count(byHead, heads(v.ID, writer)), c.count(byHead, heads(v.ID, reader))
-		if v.Purging {
-			snapshots = c.snapshotRecords(v.ID)
+func (c *checker) volumePool(v Volume) {
+	if p, err := c.pool(v.Pool); err != nil || v.Range != (chunk.CopysetRange{}) && !slices.Contains(p.Added, v.Range) {
+		c.fail("volume %d has copysets that poolset %s does not have", v.ID, v.Pool)
+	}
+}
+
+func (c *checker) volumeRecord(v Volume) {
+	if uint64(v.ID) > c.last(counterFile) {
+		c.fail("volume %d is beyond the counter", v.ID)
+	}
+	if n := len(v.Lineage); !v.IsTarget() && (n == 0 || v.Lineage[n-1].To != chunk.MaxSeq || !v.Lineage.Sees(v.Seq)) {
+		c.fail("volume %d is written at %d, which its head does not see: %v", v.ID, v.Seq, v.Lineage)
+	}
+
+	c.ancestry(v)
+	if v.Flattening && v.Parent == uuid.Nil || v.Flattening && v.Trash != nil {
+		c.fail("volume %d is being flattened, but is deleted or has no parent", v.ID)
+	}
+
+	snapshots := c.count(bySeq, visible(v.ID)) // condemnations checks the hidden ones in /RecycleBin
+	writers, readers := c.count(byHead, heads(v.ID, writer)), c.count(byHead, heads(v.ID, reader))
+	if v.Purging {
+		snapshots = c.snapshotRecords(v.ID)
+	}
+	if (v.Trash != nil || v.Purging) && snapshots+writers+readers > 0 {
+		c.fail("volume %d is deleted but has %d snapshots and %d attachments", v.ID, snapshots, writers+readers)
+	}
+	if t := v.Trash; t != nil {
+		unfinished := v.Parent != uuid.Nil
+		if unfinished != (t.Task != nil) || unfinished && (t.Task.Volume != v.ID || t.Task.Destination != t.Path) {
+			c.fail("volume %d is deleted with the wrong task: %+v", v.ID, t.Task)
 		}
-		if (v.Trash != nil || v.Purging) && snapshots+writers+readers > 0 {
-			c.fail("volume %d is deleted but has %d snapshots and %d attachments", v.ID, snapshots, writers+readers)
-		}
-		if t := v.Trash; t != nil {
-			unfinished := v.Parent != uuid.Nil
-			if unfinished != (t.Task != nil) || unfinished && (t.Task.Volume != v.ID || t.Task.Destination != t.Path) {
-				c.fail("volume %d is deleted with the wrong task: %+v", v.ID, t.Task)
-			}
-		}
-		if v.Purging && (v.Parent != uuid.Nil || v.Path != "" || v.Garbage == 0) {
-			c.fail("volume %d is being purged, but still has a parent or path, or no garbage mark: %+v", v.ID, v)
-		}
-		if eroding := writers > 0 && c.erodible(v); eroding != v.Eroding {
-			c.fail("volume %d is eroding: %v, but its record says otherwise", v.ID, eroding)
-		}
-		if v.Left > c.last(counterAttachment) {
-			c.fail("volume %d was left by attachment %d, which is beyond the counter", v.ID, v.Left)
-		}
-		if writers > 1 || writers == 1 && (readers > 0 || v.ReadOnly) {
-			c.fail("volume %d has %d writers and %d readers", v.ID, writers, readers)
-		}
-		doomed := v.Trash != nil || v.Purging || v.Deleting
-		if v.protected() && (doomed || v.Expiry.At != 0) {
-			c.fail("volume %d is protected, but is deleted or expires", v.ID)
-		}
-		if v.Image.On {
-			c.imageVolume(v)
-		}
-		if v.Expiry.LocalWrites {
-			c.localCopy(v)
-		}
-		if v.grouped() {
-			c.membership(v)
-		}
+	}
+	if v.Purging && (v.Parent != uuid.Nil || v.Path != "" || v.Garbage == 0) {
+		c.fail("volume %d is being purged, but still has a parent or path, or no garbage mark: %+v", v.ID, v)
+	}
+
+	if eroding := writers > 0 && c.erodible(v); eroding != v.Eroding {
+		c.fail("volume %d is eroding: %v, but its record says otherwise", v.ID, eroding)
+	}
+	if v.Left > c.last(counterAttachment) {
+		c.fail("volume %d was left by attachment %d, which is beyond the counter", v.ID, v.Left)
+	}
+	if writers > 1 || writers == 1 && (readers > 0 || v.ReadOnly) {
+		c.fail("volume %d has %d writers and %d readers", v.ID, writers, readers)
+	}
+
+	doomed := v.Trash != nil || v.Purging || v.Deleting
+	if v.protected() && (doomed || v.Expiry.At != 0) {
+		c.fail("volume %d is protected, but is deleted or expires", v.ID)
+	}
+
+	if v.Image.On {
+		c.imageVolume(v)
+	}
+	if v.Expiry.LocalWrites {
+		c.localCopy(v)
+	}
+	if v.grouped() {
+		c.membership(v)
 	}
 }
 
@@ -280,8 +255,16 @@ func (c *checker) ancestry(v Volume) {
 	}
 }
 
-func (c *checker) snapshots() {
-	for _, n := range all[Snapshot](c.State) {
+// snapshotCounts counts the snapshots of one volume.
+type snapshotCounts struct {
+	kept, purgeable int
+	ofMover         int // that only a move would delete
+}
+
+// snapshots checks each snapshot, and counts those of each volume.
+func (c *checker) snapshots(index *expectedIndex) map[chunk.VolumeID]snapshotCounts {
+	counts := make(map[chunk.VolumeID]snapshotCounts)
+	for n := range entered[Snapshot](c, index) {
 		v, err := c.VolumeByID(n.Volume)
 		if err != nil {
 			c.fail("snapshot %s: %w", n.UUID, err)
@@ -299,7 +282,19 @@ func (c *checker) snapshots() {
 		if n.Hidden {
 			c.hiddenSnapshot(n)
 		}
+
+		count := counts[n.Volume]
+		if c.purgeable(n) {
+			count.purgeable++
+		} else {
+			count.kept++
+		}
+		if n.MadeBy == ByMove && n.Status == SnapshotDone && n.Until == 0 {
+			count.ofMover++
+		}
+		counts[n.Volume] = count
 	}
+	return counts
 }
 
 func (c *checker) hiddenSnapshot(n Snapshot) {
@@ -313,36 +308,22 @@ func (c *checker) hiddenSnapshot(n Snapshot) {
 	}
 }
 
-// purges checks that Purges finds exactly the volumes that have garbage.
-func (c *checker) purges() {
-	kept, deleted := map[chunk.VolumeID]int{}, map[chunk.VolumeID]int{} // snapshots
-	for _, n := range all[Snapshot](c.State) {
-		if c.purgeable(n) {
-			deleted[n.Volume]++
-		} else {
-			kept[n.Volume]++
-		}
+// purge checks that Purges, whose result is purges, finds a volume exactly if it has garbage.
+func (c *checker) purge(v Volume, snapshots snapshotCounts, purges []chunk.VolumeID) {
+	needed := v.Garbage != 0 || snapshots.purgeable > 0
+	if _, found := slices.BinarySearch(purges, v.ID); found != needed {
+		c.fail("volume %d needs a purge: %v, but Purges returns it: %v", v.ID, needed, found)
 	}
-	purges := c.Purges(0, math.MaxInt)
-	if _, n := c.Jobs(); n != len(purges) {
-		c.fail("Jobs counts %d volumes to purge, but Purges returns %d", n, len(purges))
+	views := 1 + snapshots.kept
+	if v.Purging {
+		views = 0
 	}
-	for _, v := range all[Volume](c.State) {
-		needed := v.Garbage != 0 || deleted[v.ID] > 0
-		if _, found := slices.BinarySearch(purges, v.ID); found != needed {
-			c.fail("volume %d needs a purge: %v, but Purges returns it: %v", v.ID, needed, found)
-		}
-		views := 1 + kept[v.ID]
-		if v.Purging {
-			views = 0
-		}
-		if p, err := c.Purge(v.ID); err != nil || len(p.Views) != views || len(p.Snapshots) != deleted[v.ID] {
-			c.fail("a purge of volume %d keeps %d views and ends %d snapshots, want %d and %d: %v",
-				v.ID, len(p.Views), len(p.Snapshots), views, deleted[v.ID], err)
-		}
-		if v.Garbage > c.meta(metaApplied) {
-			c.fail("volume %d has garbage of entry %d, which was not applied", v.ID, v.Garbage)
-		}
+	if p, err := c.Purge(v.ID); err != nil || len(p.Views) != views || len(p.Snapshots) != snapshots.purgeable {
+		c.fail("a purge of volume %d keeps %d views and ends %d snapshots, want %d and %d: %v",
+			v.ID, len(p.Views), len(p.Snapshots), views, snapshots.purgeable, err)
+	}
+	if v.Garbage > c.meta(metaApplied) {
+		c.fail("volume %d has garbage of entry %d, which was not applied", v.ID, v.Garbage)
 	}
 }
 
@@ -399,13 +380,13 @@ func (c *checker) reservations() {
 	}
 }
 
-func (c *checker) tasks() {
+func (c *checker) tasks(index *expectedIndex) {
 	type taskKey struct {
 		path string
 		kind TaskType
 	}
 	held := map[taskKey]uuid.UUID{}
-	for _, t := range all[Task](c.State) {
+	for t := range entered[Task](c, index) {
 		if t.Number == 0 || t.Number > c.last(counterTask) {
 			c.fail("task %s has the number %d", t.UUID, t.Number)
 		}
@@ -441,11 +422,6 @@ func (c *checker) copysets() {
 			c.fail("copysets %v follow a range that ends before %d", r, end)
 		}
 		end = r.End()
-	}
-	for _, v := range all[Volume](c.State) {
-		if p, err := c.pool(v.Pool); err != nil || v.Range != (chunk.CopysetRange{}) && !slices.Contains(p.Added, v.Range) {
-			c.fail("volume %d has copysets that poolset %s does not have", v.ID, v.Pool)
-		}
 	}
 }
 

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/google/uuid"
 
@@ -292,24 +291,21 @@ func (s *State) purgeAbandoned(id chunk.VolumeID) {
 	}
 }
 
-// moves checks the invariants of this file.
-func (c *checker) moves() {
-	for _, v := range all[Volume](c.State) {
-		if v.Move != nil && (v.Purging || c.volume(v.Move.Target).TargetOf != v.ID) {
-			c.fail("volume %d has a move, but is being purged or has no target", v.ID)
-		}
-		leaked := func(n Snapshot) bool { return n.MadeBy == ByMove && n.Status == SnapshotDone && n.Until == 0 }
-		if v.Move == nil && slices.ContainsFunc(c.snapshotsOf(v), leaked) {
-			c.fail("volume %d has a mover's snapshot, but no move", v.ID)
-		}
-		if !v.IsTarget() {
-			continue
-		}
-		if _, wanted := c.sourceOf(v); !wanted && len(c.Holders(v.ID)) == 0 {
-			c.fail("volume %d is the target of no move", v.ID)
-		}
-		if v.Path != "" || v.Garbage != 0 || len(c.snapshotsOf(v)) > 0 {
-			c.fail("volume %d is a target, but has a path, garbage or snapshots", v.ID)
-		}
+// move checks the invariants of this file for one volume.
+func (c *checker) move(v Volume, snapshots snapshotCounts) {
+	if v.Move != nil && (v.Purging || c.volume(v.Move.Target).TargetOf != v.ID) {
+		c.fail("volume %d has a move, but is being purged or has no target", v.ID)
+	}
+	if v.Move == nil && snapshots.ofMover > 0 {
+		c.fail("volume %d has a mover's snapshot, but no move", v.ID)
+	}
+	if !v.IsTarget() {
+		return
+	}
+	if _, wanted := c.sourceOf(v); !wanted && len(c.Holders(v.ID)) == 0 {
+		c.fail("volume %d is the target of no move", v.ID)
+	}
+	if v.Path != "" || v.Garbage != 0 || len(c.snapshotsOf(v)) > 0 {
+		c.fail("volume %d is a target, but has a path, garbage or snapshots", v.ID)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"iter"
 	"maps"
 	"math/bits"
 	"slices"
@@ -115,10 +116,20 @@ func (s *State) countOut(e indexEntry) {
 // countAll computes the counts of all spans from scratch. index must contain complete groups, keyed
 // by fullKey.
 func (s *State) countAll(index map[string]indexEntry) map[string]int {
+	return s.countSorted(func(yield func(indexEntry) bool) {
+		for _, k := range slices.Sorted(maps.Keys(index)) {
+			if !yield(index[k]) {
+				return
+			}
+		}
+	})
+}
+
+// countSorted is countAll for entries in the order of their full keys.
+func (s *State) countSorted(entries iter.Seq[indexEntry]) map[string]int {
 	counts := map[string]int{}
 	spans := map[string]string{} // the current span of each level and group
-	for _, k := range slices.Sorted(maps.Keys(index)) {
-		e := index[k]
+	for e := range entries {
 		for level := s.lowest(e); level <= wholeGroup; level++ {
 			group := string(span(level, e.index, e.group, ""))
 			if _, begun := spans[group]; !begun {
