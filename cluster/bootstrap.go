@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/flock"
+	"github.com/localsnap/localsnap/internal/gunzip"
 )
 
 // restoreDir is where Bootstrap builds a member's files. It is inside the member's directory, which
@@ -132,7 +134,7 @@ func Found(c Config, from string, revival fsm.Revive) error { return Bootstrap(c
 // that.
 func begin(c Config, from string, revival fsm.Revive) error {
 	path := filepath.Join(c.Dir, "saved")
-	save := copyFile
+	save := copyBackup
 	if info, err := os.Stat(from); err != nil {
 		return err
 	} else if info.IsDir() {
@@ -145,8 +147,11 @@ func begin(c Config, from string, revival fsm.Revive) error {
 	if err != nil {
 		return err
 	}
-	err = revive(c, state, revival)
-	if err := errors.Join(err, state.Close(), os.Remove(path)); err != nil {
+	err = revive(state, revival)
+	if err == nil {
+		err = moveToSnapshot(c, state)
+	}
+	if err := errors.Join(err, state.Discard(), os.Remove(path)); err != nil {
 		return err
 	}
 	f, err := openFiles(c)
@@ -156,10 +161,12 @@ func begin(c Config, from string, revival fsm.Revive) error {
 	return f.Close()
 }
 
-func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
+func revive(state *fsm.FSM, revival fsm.Revive) error {
 	if err := state.Check(); err != nil {
 		return fmt.Errorf("the state is inconsistent: %w", err)
 	}
+	debug.FreeOSMemory() // the check and the revival each need a heap as large as the state
+
 	err := state.View(func(s *fsm.State) error {
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
 		revival.Now = uint64(time.Now().UnixMicro())
@@ -174,7 +181,14 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 			return r.Err
 		}
 	}
-	store, err := openSnapshots(c)
+	debug.FreeOSMemory()
+	return nil
+}
+
+// moveToSnapshot stores a state as the member's first Raft snapshot. It discards the state before that snapshot is
+// verified, so that only one of them is in memory.
+func moveToSnapshot(c Config, state *fsm.FSM) error {
+	store, err := openSnapshots(c, newCopyRoom())
 	if err != nil {
 		return err
 	}
@@ -184,7 +198,8 @@ func revive(c Config, state *fsm.FSM, revival fsm.Revive) error {
 	if err != nil {
 		return err
 	}
-	if _, err := state.WriteTo(sink); err != nil {
+	_, err = state.WriteTo(sink)
+	if err := errors.Join(err, state.Discard()); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()
@@ -258,27 +273,37 @@ func (f *files) replayAll(state *fsm.FSM) error {
 	return f.replay(state, max(first, state.Applied()+1), last)
 }
 
+// copyBackup copies a backup. It unpacks one that is compressed, as those of the API and the web UI are.
+func copyBackup(to, from string) error {
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	content, err := gunzip.IfCompressed(source)
+	if err != nil {
+		return fmt.Errorf("unpack %s: %w", from, err)
+	}
+	return writeNew(to, content)
+}
+
 func copyFile(to, from string) error {
 	source, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	target, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	return writeNew(to, source)
+}
+
+// writeNew creates and syncs a file.
+func writeNew(path string, content io.Reader) error {
+	target, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(target, source)
+	_, err = io.Copy(target, content)
 	return errors.Join(err, target.Sync(), target.Close())
-}
-
-// Backup writes a copy of the state that includes every command acknowledged before the call, but
-// no idempotency keys. Its other errors are those of Read.
-func (n *Node) Backup(ctx context.Context, w io.Writer) error {
-	if err := n.barrier(ctx); err != nil {
-		return fmt.Errorf("back up: %w", err)
-	}
-	return n.stateError(n.state.CompactBackup(w))
 }
 
 // revived returns the Time of the last revival in this member's state; see [fsm.State.Revived].

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"compress/gzip"
 	"errors"
 	"fmt"
 	"os"
@@ -194,6 +195,28 @@ func TestFoundRefuses(t *testing.T) {
 		}
 		if entries, _ := os.ReadDir(filepath.Dir(c.Dir)); len(entries) > 0 {
 			t.Errorf("something was left behind: %v", entries)
+		}
+	})
+}
+
+// The API and the web UI hand out a compressed backup.
+func TestRestoreFromCompressedBackup(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := startTrio(t)
+		c.pooled()
+		var saved bytes.Buffer
+		compressed := gzip.NewWriter(&saved)
+		if err := errors.Join(c.node[c.leader()].Backup(t.Context(), compressed), compressed.Close()); err != nil {
+			t.Fatal(err)
+		}
+
+		for size, valid := range map[int]bool{saved.Len(): true, saved.Len() - 1: false} {
+			backup, alone := filepath.Join(t.TempDir(), "backup"), c.config[1]
+			alone.Dir, alone.Servers = t.TempDir(), alone.Servers[1:2]
+			err := errors.Join(os.WriteFile(backup, saved.Bytes()[:size], 0o600), Bootstrap(alone, backup, revival))
+			if (err == nil) != valid {
+				t.Errorf("a restore from %d of %d bytes: %v", size, saved.Len(), err)
+			}
 		}
 	})
 }

@@ -24,6 +24,7 @@ type files struct {
 	disk      *guard // raft.db
 	snapshots *snapstore.Store
 	state     *fsm.FSM // fsm.db
+	room      copyRoom
 	logger    *slog.Logger
 
 	directory uuid.UUID // permanent ID of the directory
@@ -45,7 +46,8 @@ func openFiles(c Config) (_ *files, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the log: %w", fileError(logPath(c), err))
 	}
-	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), logger: c.Log}
+
+	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), room: newCopyRoom(), logger: c.Log}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, f.Close())
@@ -55,14 +57,14 @@ func openFiles(c Config) (_ *files, err error) {
 	if err := f.checkOwner(c); err != nil {
 		return nil, err
 	}
-	if f.snapshots, err = openSnapshots(c); err != nil {
+	if f.snapshots, err = openSnapshots(c, f.room); err != nil {
 		return nil, fileError(snapshotsPath(c), err)
 	}
 	return f, f.reconcile(c)
 }
 
-func openSnapshots(c Config) (*snapstore.Store, error) {
-	return snapstore.Open(snapshotsPath(c), fsm.Verify)
+func openSnapshots(c Config, room copyRoom) (*snapstore.Store, error) {
+	return snapstore.Open(snapshotsPath(c), room.verify)
 }
 
 func snapshotsPath(c Config) string { return filepath.Join(c.Dir, "snapshots") }

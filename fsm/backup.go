@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"io"
 
@@ -12,21 +13,32 @@ import (
 func (f *FSM) Backup(w io.Writer) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return f.db.writeSealed(w)
+
+	return f.db.writeSealed(context.Background(), w)
 }
 
 // CompactBackup is like Backup, but leaves out the receipts, and the free pages, which hold remains of old records.
 // So the size of the copy does not depend on the requests that the cluster has served. The log cannot be replayed
 // on the copy, because without its receipt a late [Once] would take effect again.
 func (f *FSM) CompactBackup(w io.Writer) error {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
+	return f.CompactBackupContext(context.Background(), w)
+}
 
-	compact, err := f.db.withoutReceipts()
+// CompactBackupContext is like CompactBackup, but gives up once ctx has ended. It copies the state in memory first,
+// so neither a lock nor a view of the state waits for w.
+func (f *FSM) CompactBackupContext(ctx context.Context, w io.Writer) error {
+	compact, err := f.compactCopy(ctx)
 	if err != nil {
 		return err
 	}
-	return errors.Join(compact.writeSealed(w), compact.Close())
+	return errors.Join(compact.writeSealed(ctx, w), compact.Close())
+}
+
+func (f *FSM) compactCopy(ctx context.Context) (database, error) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+
+	return f.db.withoutReceipts(ctx)
 }
 
 // Verify checks the pages and records of a copy that WriteTo has written. It returns chunk.ErrDamaged

@@ -2,9 +2,12 @@ package fsm
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
+
+	"go.etcd.io/bbolt"
 )
 
 // The checks accept every tree that bbolt builds: deep ones, with overflow pages, and after the deletion of long ranges.
@@ -40,6 +43,6 @@ func TestSoundTreesPass(t *testing.T) {
 				changeRange(s.bucket(bucketTerms))
 			}
 		}))
-		v.check(v.db.View(v.db.verify))
+		v.check(v.db.View(func(tx *bbolt.Tx) error { return v.db.verify(context.Background(), tx) }))
 	}
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 
 	"go.etcd.io/bbolt"
@@ -62,7 +63,7 @@ func (db database) copyTo(target database) error {
 }
 
 // withoutReceipts verifies db, and copies all its records but the receipts into a new database.
-func (db database) withoutReceipts() (database, error) {
+func (db database) withoutReceipts(ctx context.Context) (database, error) {
 	file, err := memfile.New(db.file.Name())
 	if err != nil {
 		return database{}, err
@@ -73,14 +74,14 @@ func (db database) withoutReceipts() (database, error) {
 	}
 
 	err = db.View(func(source *bbolt.Tx) error {
-		if err := db.verify(source); err != nil {
+		if err := db.verify(ctx, source); err != nil {
 			return err
 		}
 		return source.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) == bucketReceipts {
 				return nil
 			}
-			return target.copyBucket(name, b)
+			return target.copyBucket(ctx, name, b)
 		})
 	})
 	if err == nil {
@@ -93,7 +94,7 @@ func (db database) withoutReceipts() (database, error) {
 }
 
 // copyBucket adds a bucket of another database, with its records and the sum of their checksums.
-func (db database) copyBucket(name []byte, source *bbolt.Bucket) error {
+func (db database) copyBucket(ctx context.Context, name []byte, source *bbolt.Bucket) error {
 	c := source.Cursor()
 	key, value := c.First()
 	copyBatch := func(tx *bbolt.Tx) error {
@@ -110,11 +111,12 @@ func (db database) copyBucket(name []byte, source *bbolt.Bucket) error {
 		return target.SetSequence(source.Sequence())
 	}
 
-	for {
+	for ctx.Err() == nil {
 		if err := db.Update(copyBatch); err != nil || key == nil {
 			return err
 		}
 	}
+	return ctx.Err()
 }
 
 // startWithoutReceipts gives a copy that lacks the bucket of the receipts an empty one, if its format needs that.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -194,7 +195,7 @@ func mappingSize() int {
 
 // verify checks all pages and records that a read transaction sees. Like any query, it panics with
 // chunk.ErrDamaged at a corrupt record.
-func (db database) verify(tx *bbolt.Tx) error {
+func (db database) verify(ctx context.Context, tx *bbolt.Tx) error {
 	pageSize := db.Info().PageSize
 	tree := bolt.Tree{
 		Path:     db.file.Name(),
@@ -210,6 +211,8 @@ func (db database) verify(tx *bbolt.Tx) error {
 	if err := checkFormat(db.file.Name(), tx); err != nil { // the format was valid when the state was opened
 		return fmt.Errorf("%w: %v", chunk.ErrDamaged, err)
 	}
-	(&State{tx: tx}).verify()
-	return nil
+	return (&State{tx: tx}).until(ctx, func(s *State) error {
+		s.verify()
+		return nil
+	})
 }

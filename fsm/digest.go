@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -51,7 +52,7 @@ func (f *FSM) startDigest() error {
 		defer f.taking.Unlock()
 		err := bolt.Try(f.path, func() error {
 			defer tx.Rollback()
-			if err := db.verify(tx); err != nil {
+			if err := db.verify(context.Background(), tx); err != nil {
 				return err
 			}
 			d := (&State{tx: tx}).digest()

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -69,7 +70,7 @@ func build(path string, fill func(*FSM) error) (*FSM, error) {
 	}
 
 	if err := fill(f); err != nil {
-		return nil, errors.Join(err, f.db.Close())
+		return nil, errors.Join(err, f.Discard())
 	}
 	return f, nil
 }
@@ -101,7 +102,15 @@ func (f *FSM) use(db database) error {
 //
 // Close does not save a corrupt state. It breaks the file's seal instead, because the corruption may
 // have come from that file.
-func (f *FSM) Close() error {
+func (f *FSM) Close() error { return f.closeAfter(f.saveUnlessDamaged) }
+
+// Discard is like Close, but leaves the file as it is.
+func (f *FSM) Discard() error {
+	return f.closeAfter(func() error { return nil })
+}
+
+// closeAfter waits for open views, calls last, and frees the state. It does nothing if the state is closed.
+func (f *FSM) closeAfter(last func() error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.taking.Lock()
@@ -112,6 +121,11 @@ func (f *FSM) Close() error {
 	}
 	f.closed = true
 
+	err := last()
+	return errors.Join(err, f.db.Close())
+}
+
+func (f *FSM) saveUnlessDamaged() error {
 	err := f.digestError()
 	if err == nil && !f.db.Damaged() {
 		err = f.save()
@@ -119,7 +133,7 @@ func (f *FSM) Close() error {
 	if f.db.Damaged() || errors.Is(err, chunk.ErrDamaged) {
 		err = breakSeal(f.path)
 	}
-	return errors.Join(err, f.db.Close())
+	return err
 }
 
 // save replaces the file with a sealed copy of the state. The rename is the commit point.
@@ -129,7 +143,7 @@ func (f *FSM) save() error {
 		return err
 	}
 
-	err = f.db.writeSealed(tmp)
+	err = f.db.writeSealed(context.Background(), tmp)
 	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return errors.Join(err, os.Remove(tmp.Name()))
 	}

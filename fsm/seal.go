@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -31,13 +32,13 @@ func seal(hash []byte) []byte { return append([]byte(sealMark), hash...) }
 
 // writeSealed writes a sealed copy of the state. It verifies the state first, because the seal would
 // also vouch for corruption.
-func (db database) writeSealed(w io.Writer) error {
+func (db database) writeSealed(ctx context.Context, w io.Writer) error {
 	hash := sha256.New()
 	err := db.View(func(tx *bbolt.Tx) error {
-		if err := db.verify(tx); err != nil {
+		if err := db.verify(ctx, tx); err != nil {
 			return err
 		}
-		_, err := tx.WriteTo(io.MultiWriter(w, hash))
+		_, err := tx.WriteTo(io.MultiWriter(interruptible{ctx, w}, hash))
 		return err
 	})
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/gunzip"
 )
 
 // salvage restores or describes a directory that may be damaged, by way of a temporary backup.
@@ -80,8 +81,12 @@ func endOfBackup(path string, salvaged cluster.Salvaged) (end metadataEnd, err e
 		return end, err
 	}
 	defer file.Close()
+	content, err := gunzip.IfCompressed(file)
+	if err != nil {
+		return end, fmt.Errorf("unpack %s: %w", path, err)
+	}
 
-	err = fsm.CheckBackup(file, func(s *fsm.State) error {
+	err = fsm.CheckBackup(content, func(s *fsm.State) error {
 		end = metadataEnd{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Time: s.LastTick(), Stop: salvaged.Stop}
 		return nil
 	})

@@ -1,0 +1,20 @@
+// Package gunzip reads a file that may or may not be compressed with gzip, such as a backup of the metadata.
+package gunzip
+
+import (
+	"bufio"
+	"compress/gzip"
+	"io"
+)
+
+const magic = "\x1f\x8b"
+
+// IfCompressed returns the content of r, which it unpacks if r begins like a gzip file.
+func IfCompressed(r io.Reader) (io.Reader, error) {
+	buffered := bufio.NewReader(r)
+	head, _ := buffered.Peek(len(magic)) // the caller's next read meets the same error
+	if string(head) != magic {
+		return buffered, nil
+	}
+	return gzip.NewReader(buffered)
+}
