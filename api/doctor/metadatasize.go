@@ -28,8 +28,8 @@ func checkMetadataSize(e *examination) {
 		Why: "Beyond that limit, each run of a backup job fails to save the metadata. Volumes, directories, snapshots, tasks and the guests of shares count. " +
 			"User " + english.WordSeries(users, "and") + ".",
 		Actions: steps(
-			hand("ask these users to delete what they no longer need"),
-			run("if all of it is needed, save the metadata on a schedule of your own", "localsnap cluster backup FILE"),
+			hand("upgrade all metadata servers and backup runners, because version 0.12.0 has no such limit"),
+			run("until then, save the metadata on a schedule of your own", "localsnap cluster backup FILE"),
 		),
 	})
 }

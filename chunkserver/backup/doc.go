@@ -14,7 +14,7 @@
 //	pins/VOLUME-TIME-HOLDER    protects a backup from Prune while it is read (pin.go)
 //	catalogs/CLUSTER/SCOPE     the volumes, directories and settings of a cluster (catalog.go)
 //	departed/VOLUME            the last catalog entry of a deleted volume (departure.go)
-//	metadata/CLUSTER/TIME.JOB  a copy of a cluster's metadata (metadata.go)
+//	metadata/CLUSTER/TIME.JOB  a copy of a cluster's metadata (metadata.go); a large one is TIME.JOB.index with TIME.JOB.partN
 //	deleted/VOLUME             the volume's cluster has deleted it (deletion.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
 //	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads

@@ -17,7 +17,7 @@ import (
 // metadata is the top-level folder of the copies of clusters' metadata. Earlier versions never look into it.
 const metadata = "metadata"
 
-// maxMetadata is the size of the largest copy, in bytes. It leaves room for the overhead of encryption.
+// maxMetadata is the size of the largest copy in one object, in bytes. It leaves room for the overhead of encryption.
 const maxMetadata = min(backuplimit.Metadata, maxContent-1<<20)
 
 // Metadata identifies a copy of a cluster's metadata.
@@ -26,11 +26,29 @@ type Metadata struct {
 	Time    time.Time
 	Size    int64 // as stored, in bytes
 
-	writer string // see Repository.writer
+	writer  string // see Repository.writer
+	inParts bool   // see metadataparts.go
 }
 
-func (m Metadata) object() string {
+// stem is the name of a small copy's object. The names of a large copy's objects begin with it.
+func (m Metadata) stem() string {
 	return path.Join(metadata, m.Cluster, m.Time.UTC().Format(objectLayout)+"."+m.writer)
+}
+
+// object returns the name of the object whose existence makes the copy count.
+func (m Metadata) object() string {
+	if m.inParts {
+		return m.stem() + indexSuffix
+	}
+	return m.stem()
+}
+
+// parseStem is the inverse of stem.
+func parseStem(name string) (m Metadata, ok bool) {
+	suffix := path.Ext(name)
+	t, err := time.Parse(objectLayout, strings.TrimSuffix(path.Base(name), suffix))
+	m = Metadata{Cluster: path.Base(path.Dir(name)), Time: t, writer: strings.TrimPrefix(suffix, ".")}
+	return m, err == nil && uuid.Validate(m.Cluster) == nil && isFolder(m.writer) && m.stem() == name
 }
 
 // writer returns the suffix by which a job recognizes its copies.
@@ -43,10 +61,12 @@ func (r *Repository) PutMetadata(ctx context.Context, j Job, t time.Time, conten
 	if err := uuid.Validate(j.Cluster); err != nil {
 		return fmt.Errorf("cluster ID %q: %w", j.Cluster, err)
 	}
+
+	m := Metadata{Cluster: j.Cluster, Time: t, writer: r.writer(j.Name)}
 	if len(content) > maxMetadata {
-		return fmt.Errorf("it has %d MiB, and the limit is %d: save it with localsnap cluster backup", len(content)>>20, maxMetadata>>20)
+		return r.putParts(ctx, m, content, metadataPartSize)
 	}
-	return r.put(ctx, Metadata{Cluster: j.Cluster, Time: t, writer: r.writer(j.Name)}.object(), content)
+	return r.put(ctx, m.object(), content)
 }
 
 // ListMetadata returns the copies of all clusters, oldest first.
@@ -55,13 +75,26 @@ func (r *Repository) ListMetadata(ctx context.Context) (all []Metadata, err erro
 	if err != nil {
 		return nil, err
 	}
+
+	partSizes := make(map[string]int64) // by the stem of their copy
 	for _, o := range found {
-		suffix := path.Ext(o.Name)
-		t, err := time.Parse(objectLayout, strings.TrimSuffix(path.Base(o.Name), suffix))
-		m := Metadata{Cluster: path.Base(path.Dir(o.Name)), Time: t, Size: o.Size, writer: strings.TrimPrefix(suffix, ".")}
-		if err == nil && uuid.Validate(m.Cluster) == nil && isFolder(m.writer) && m.object() == o.Name {
-			all = append(all, m)
+		if of, isPart := parsePart(o.Name); isPart {
+			partSizes[of.stem()] += o.Size
 		}
+	}
+
+	for _, o := range found {
+		stem, isIndex := strings.CutSuffix(o.Name, indexSuffix)
+		m, isCopy := parseStem(stem)
+		if !isCopy {
+			continue
+		}
+
+		m.Size, m.inParts = o.Size, isIndex
+		if isIndex {
+			m.Size += partSizes[stem]
+		}
+		all = append(all, m)
 	}
 	slices.SortFunc(all, func(a, b Metadata) int { return a.Time.Compare(b.Time) })
 	return all, nil
@@ -69,7 +102,16 @@ func (r *Repository) ListMetadata(ctx context.Context) (all []Metadata, err erro
 
 // GetMetadata returns the content of a copy that ListMetadata has found.
 func (r *Repository) GetMetadata(ctx context.Context, m Metadata) ([]byte, error) {
-	return r.get(ctx, m.object())
+	return r.readMetadata(ctx, m, r.get)
+}
+
+// readMetadata returns the content of a copy. It reads the copy's own object with get.
+func (r *Repository) readMetadata(ctx context.Context, m Metadata, get func(context.Context, string) ([]byte, error)) ([]byte, error) {
+	content, err := get(ctx, m.object())
+	if err != nil || !m.inParts {
+		return content, err
+	}
+	return r.getParts(ctx, m, content)
 }
 
 // A MetadataCheck verifies the content of a copy. It returns [ErrDamaged] if the copy is corrupt, and another error
@@ -82,7 +124,7 @@ func (r *Repository) VerifyMetadata(ctx context.Context, m Metadata, check Metad
 		if err := w.wait(ctx, int(m.Size)); err != nil {
 			return err
 		}
-		content, err := r.getConfirmed(ctx, m.object())
+		content, err := r.readMetadata(ctx, m, r.getConfirmed)
 		if err != nil {
 			return err
 		}
@@ -112,6 +154,13 @@ func (r *Repository) PruneMetadata(ctx context.Context, j Job, keep func(times [
 // A copy counts toward the policy only if verify accepts it, so an older copy stays in place of a bad one. A bad copy
 // stays at least as long as it would if it were good, and until there is a newer good one.
 func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool, verify func(Metadata) error) error {
+	if err := r.pruneCopies(ctx, j, keep, verify); err != nil {
+		return err
+	}
+	return r.pruneOrphanedParts(ctx, j)
+}
+
+func (r *Repository) pruneCopies(ctx context.Context, j Job, keep func(times []time.Time) []bool, verify func(Metadata) error) error {
 	own, err := r.metadataOf(ctx, j)
 	if err != nil {
 		return err
@@ -132,7 +181,7 @@ func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func
 		if needed || !superseded || undecided {
 			continue
 		}
-		if err := r.backend.Delete(ctx, m.object()); err != nil {
+		if err := r.deleteMetadata(ctx, m); err != nil {
 			return err
 		}
 	}
@@ -143,13 +192,18 @@ func (r *Repository) PruneVerifiedMetadata(ctx context.Context, j Job, keep func
 func (r *Repository) metadataOf(ctx context.Context, j Job) (own []Metadata, err error) {
 	all, err := r.ListMetadata(ctx)
 	for _, m := range slices.Backward(all) {
-		ownedByJob := m.writer == r.writer(j.Name) || j.Adopt == "/"
-		inFuture := m.Time.After(time.Now())
-		if m.Cluster == j.Cluster && ownedByJob && !inFuture {
+		if r.mayPrune(j, m) {
 			own = append(own, m)
 		}
 	}
 	return own, err
+}
+
+// mayPrune reports whether a copy belongs to a job, and is not dated in the future.
+func (r *Repository) mayPrune(j Job, m Metadata) bool {
+	ownedByJob := m.writer == r.writer(j.Name) || j.Adopt == "/"
+	inFuture := m.Time.After(time.Now())
+	return m.Cluster == j.Cluster && ownedByJob && !inFuture
 }
 
 // keptMetadata returns the first of the copies, which is the newest, and those that a policy keeps.

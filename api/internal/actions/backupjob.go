@@ -62,8 +62,15 @@ func listBackupJobs(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) { return BackupJobsAt(s, p.now), nil })
 }
 
+// backupPartsFormat is the metadata format of the first version whose jobs save a backup of any size.
+const backupPartsFormat = 15
+
 // largeMetadata describes the metadata if its backup has half of the size that a job can save, and is nil otherwise.
 func largeMetadata(s *fsm.State) *client.MetadataSize {
+	if s.Format() >= backupPartsFormat {
+		return nil
+	}
+
 	size := s.LargeBackup(backuplimit.Metadata / 2)
 	if size == nil {
 		return nil

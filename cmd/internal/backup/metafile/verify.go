@@ -15,8 +15,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// maxUnpacked is the size of the largest backup that Verify loads into memory, in bytes.
-const maxUnpacked = 4 << 30
+// maxUnpacked returns the size up to which Verify loads a compressed backup into memory, in bytes. A real state
+// shrinks to about a fifth, so this bound stops only a file that was made to exhaust the memory.
+func maxUnpacked(compressed []byte) int64 { return max(4<<30, 50*int64(len(compressed))) }
 
 // IsDamage reports whether an error of Save means that the backup is corrupt.
 func IsDamage(err error) bool {
@@ -30,8 +31,8 @@ func Verify(compressed []byte) error {
 	if err != nil {
 		return fmt.Errorf("the copy %w: %v", backup.ErrDamaged, err)
 	}
-	if size > maxUnpacked {
-		return fmt.Errorf("the copy unpacks to more than %d GiB: save the metadata with localsnap cluster backup", maxUnpacked>>30)
+	if limit := maxUnpacked(compressed); size > limit {
+		return fmt.Errorf("the copy unpacks to more than %d GiB: save the metadata with localsnap cluster backup", limit>>30)
 	}
 
 	content, err := gzip.NewReader(bytes.NewReader(compressed))
@@ -52,7 +53,7 @@ func unpackedSize(compressed []byte) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return io.Copy(io.Discard, io.LimitReader(content, maxUnpacked+1))
+	return io.Copy(io.Discard, io.LimitReader(content, maxUnpacked(compressed)+1))
 }
 
 // Verified is the result of VerifyAll.
