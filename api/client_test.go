@@ -160,6 +160,9 @@ func TestClientSendsZeros(t *testing.T) {
 				if name == "DeleteFile" && field.Name == "ID" {
 					text = "1-1"
 				}
+				if name == "GetBackupPart" {
+					text = exampleUUID
+				}
 				value.SetString(text)
 			case reflect.Slice:
 				list := []string{"/x@s"}

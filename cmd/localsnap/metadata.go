@@ -40,11 +40,16 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: specify the name of the backup", c.File)
 	}
-	reply, err := get(ctx, a, a.api.GetBackup, client.GetBackupRequest{})
+	file, err := client.CollectBackup(
+		func(r client.GetBackupPartRequest) (client.BackupPartReply, error) {
+			return get(ctx, a, a.api.GetBackupPart, r)
+		},
+		func() (client.BackupReply, error) { return get(ctx, a, a.api.GetBackup, client.GetBackupRequest{}) },
+	)
 	if err != nil {
 		return err
 	}
-	found, retained, err := metafile.Save(c.File, reply.File)
+	found, retained, err := metafile.Save(c.File, file)
 	if retained != "" {
 		fmt.Fprintf(a.err, "warning: the previous backup is of another cluster, or from before a restore; it is now in %s\n", quote.Word(retained))
 	}

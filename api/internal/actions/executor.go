@@ -5,6 +5,7 @@ import (
 	"reflect"
 
 	"github.com/localsnap/localsnap/api/internal/access"
+	"github.com/localsnap/localsnap/api/internal/handout"
 	"github.com/localsnap/localsnap/api/internal/history"
 	"github.com/localsnap/localsnap/api/internal/measure"
 )
@@ -24,6 +25,7 @@ type Executor struct {
 	metadata Metadata
 	history  func() *history.Store
 	health   measure.SharedHealth
+	backups  handout.Desk
 }
 
 // NewExecutor returns the executor of one server. historyOf returns that server's history, and is nil if it records none.
@@ -46,6 +48,7 @@ func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, c 
 	}
 
 	ctx = context.WithValue(ctx, historyKey{}, e.history)
+	ctx = context.WithValue(ctx, deskKey{}, &e.backups)
 	ctx = e.health.WithTicket(ctx)
 	return r.executeOnce(ctx, e.metadata, c)
 }

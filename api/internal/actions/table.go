@@ -119,6 +119,7 @@ var table = map[string]row{
 	"ListCopysets":      {handle: listCopysets, rights: access.Admins | access.Readers},
 	"ListAttachments":   {handle: listAttachments, rights: access.Admins | access.Readers},
 	"GetBackup":         {handle: getBackup, rights: access.Admins},
+	"GetBackupPart":     {handle: getBackupPart, rights: access.Admins},
 
 	"CreatePool":      {handle: createPool, rights: access.Admins},
 	"SetPool":         {handle: setPool, rights: access.Admins},

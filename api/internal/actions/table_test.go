@@ -14,7 +14,7 @@ import (
 func TestReadersMayOnlyQuery(t *testing.T) {
 	for name, action := range table {
 		changes := !idempotency.IsQuery(name) && name != "Logout"
-		returnsSecret := name == "GetBackup" || name == "GetWebhook"
+		returnsSecret := name == "GetBackup" || name == "GetBackupPart" || name == "GetWebhook"
 		if action.rights.Include(access.Readers) && (changes || returnsSecret) {
 			t.Errorf("a read-only token may call %s", name)
 		}

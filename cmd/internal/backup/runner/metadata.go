@@ -18,20 +18,26 @@ import (
 // 0.7.0 do not.
 func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
 	t.enter("it is saving the metadata in the repository")
-	reply, err := ask(ctx, t.cluster.API.GetBackup, client.GetBackupRequest{})
+	api := t.cluster.API
+	file, err := client.CollectBackup(
+		func(r client.GetBackupPartRequest) (client.BackupPartReply, error) {
+			return ask(ctx, api.GetBackupPart, r)
+		},
+		func() (client.BackupReply, error) { return ask(ctx, api.GetBackup, client.GetBackupRequest{}) },
+	)
 	if err != nil {
 		return fmt.Errorf("save the metadata: %w", err)
 	}
 
 	summary := "saved the metadata"
-	switch rejection := metafile.Verify(reply.File); {
+	switch rejection := metafile.Verify(file); {
 	case errors.Is(rejection, fsm.ErrNewerFormat): // the newer server has verified it
 		summary += ", but cannot check its newer format: upgrade this runner"
 	case rejection != nil:
 		return fmt.Errorf("the metadata was not saved: %w; check the metadata servers with localsnap doctor", rejection)
 	}
 
-	if err := t.repository.PutMetadata(ctx, job, time.Now(), reply.File); err != nil {
+	if err := t.repository.PutMetadata(ctx, job, time.Now(), file); err != nil {
 		return fmt.Errorf("save the metadata: %w", err)
 	}
 	t.done = append(t.done, summary)

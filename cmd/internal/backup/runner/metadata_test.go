@@ -88,7 +88,12 @@ func TestRunSavesNoBadMetadata(t *testing.T) {
 	t.Parallel()
 	samples := sampleCopies(t)
 	for kind, want := range map[rune]int{'g': 1, 'o': 1, 'n': 1, 'd': 0, 'i': 0, 't': 0} {
-		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.FormValue("Action") == "GetBackupPart" { // only older servers return a copy that they have not verified
+				w.WriteHeader(http.StatusBadRequest)
+				json.NewEncoder(w).Encode(client.Reply{Code: client.BadRequest, Message: client.BadRequest.Message()})
+				return
+			}
 			json.NewEncoder(w).Encode(map[string]any{"Code": "0", "Message": "ok", "Cluster": nightly.Cluster, "Pools": []client.Pool{{}}, "File": samples[kind]})
 		}))
 		defer server.Close()
