@@ -18,9 +18,9 @@ const (
 	maxContent = 64 << 20
 	// maxHeader holds the JSON of a manifest, pin, lock or deletion record, with every character escaped.
 	maxHeader = 64 << 10
-	// maxRecord holds a departure, or an object of the ledger with 400,000 entries.
+	// maxRecord holds a departure, or a page of the ledger with 400,000 entries.
 	maxRecord = 8 << 20
-	// maxRatio bounds the rest of a manifest or pin. That consists of distinct hashes, which compress to
+	// maxRatio bounds the rest of a manifest, a pin or the ledger's index. That consists of distinct hashes, which compress to
 	// a third at best. A command that holds all manifests thus needs memory in proportion to their files.
 	maxRatio = 8
 )
@@ -32,6 +32,9 @@ func contentLimit(object string, size int) int {
 		return maxPiece
 	case catalogs:
 		return maxContent
+	}
+	if object == ledgerIndex {
+		return min(maxRecord+maxRatio*size, maxContent)
 	}
 	if top, _, _ := strings.Cut(object, "/"); top == ledger || top == departures {
 		return maxRecord

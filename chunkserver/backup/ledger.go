@@ -100,6 +100,9 @@ func writeLedgerObject[E string | stamp](ctx context.Context, r *Repository, obj
 	if err != nil {
 		return err
 	}
+	if len(text) > maxContent { // no version could read it
+		return fmt.Errorf("%s would exceed its limit of %d MiB: back up further volumes to another repository", object, maxContent>>20)
+	}
 	return r.put(ctx, object, text)
 }
 
@@ -221,7 +224,7 @@ func (r *Repository) openPage(ctx context.Context, folder string) (stamps, error
 
 	folders, err := r.readIndex(ctx)
 	if !slices.Contains(folders, folder) {
-		folders, err = r.extendIndex(ctx, folder)
+		folders, err = r.extendIndex(ctx, []string{folder})
 	}
 	if err != nil {
 		return nil, err
@@ -230,8 +233,41 @@ func (r *Repository) openPage(ctx context.Context, folder string) (stamps, error
 	return r.readPage(ctx, folder)
 }
 
-// extendIndex adds a volume to the index, and returns the new index. If there is none, it adds all volumes.
-func (r *Repository) extendIndex(ctx context.Context, folder string) ([]string, error) {
+// foldersPerExtension bounds the time for which Expect holds the lock of the index.
+const foldersPerExtension = 8192
+
+// Expect prepares the repository for backups of the volumes with some IDs. The first backup of each would otherwise
+// rewrite the list of all volumes. [Repository.Prune] forgets the volumes that have got no backup.
+func (r *Repository) Expect(ctx context.Context, ids []string) error {
+	known, err := r.readIndex(ctx)
+	if err != nil && !errors.Is(err, place.ErrNotExist) {
+		return err
+	}
+
+	var wanted []string
+	for _, id := range ids {
+		wanted = append(wanted, r.folder(id))
+	}
+	for some := range slices.Chunk(missingFrom(known, wanted), foldersPerExtension) {
+		if _, err := r.extendIndex(ctx, some); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// missingFrom returns the folders that a sorted index lacks, each once.
+func missingFrom(index, folders []string) []string {
+	missing := slices.DeleteFunc(slices.Clone(folders), func(folder string) bool {
+		_, found := slices.BinarySearch(index, folder)
+		return found
+	})
+	slices.Sort(missing)
+	return slices.Compact(missing)
+}
+
+// extendIndex adds volumes to the index, and returns the new index. If there is none, it adds all volumes.
+func (r *Repository) extendIndex(ctx context.Context, wanted []string) ([]string, error) {
 	l, err := r.lock(ctx, indexing)
 	if err != nil {
 		return nil, err
@@ -243,13 +279,13 @@ func (r *Repository) extendIndex(ctx context.Context, folder string) ([]string, 
 	if errors.Is(err, place.ErrNotExist) {
 		added, err = r.listForNewLedger(ctx)
 	}
-	if err != nil || slices.Contains(folders, folder) {
+	if err != nil {
 		return folders, err
 	}
 
-	newFolders := slices.Collect(maps.Keys(added))
-	if added[folder] == nil {
-		newFolders = append(newFolders, folder)
+	newFolders := missingFrom(folders, slices.AppendSeq(slices.Clone(wanted), maps.Keys(added)))
+	if len(newFolders) == 0 {
+		return folders, nil
 	}
 	err = inParallel(ctx, newFolders, func(ctx context.Context, folder string) error { return r.createPage(ctx, folder, added[folder]) })
 	if err != nil {

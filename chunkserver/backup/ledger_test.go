@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -414,5 +415,57 @@ func TestFirstPruneCannotWriteLedger(t *testing.T) {
 		if done, err := w.r.Prune(t.Context(), keepLast(1)); !errors.Is(err, want) || done.Freed == 0 {
 			t.Errorf("with %v: Prune = %+v, %v", failure, done, err)
 		}
+	}
+}
+
+// The first backups of expected volumes neither write the index, nor read it more than once.
+func TestExpectedVolumesShareOneIndexUpdate(t *testing.T) {
+	t.Parallel()
+	w := newTwoVolumes(t)
+	var volumes []*volume
+	ids := []string{w.latest.ID, "never backed up"}
+	for i := range 10 {
+		volumes = append(volumes, spread(fmt.Sprint("new", i), 1))
+		ids = append(ids, volumes[i].snapshot().ID)
+	}
+
+	var requests atomic.Int32
+	w.at.On = func(_, name string, _ func()) error {
+		if name == ledgerIndex {
+			requests.Add(1)
+		}
+		return nil
+	}
+	check(t, w.r.Expect(t.Context(), ids))
+	for _, v := range volumes {
+		create(t, w.r, v)
+	}
+	if n := requests.Load(); n > 4 {
+		t.Errorf("%d requests for the index", n)
+	}
+
+	w.wantRefusal(omitting(w.r, backups+"/"+w.r.folder(ids[5]), ledger), errListing)
+	w.prune(PruneOptions{})
+	if got, want := len(objectsUnder(w.at, ledger)), ledgerSize(12, 13); got != want {
+		t.Errorf("the ledger has %d objects after a prune, want %d", got, want)
+	}
+}
+
+// An index stays readable up to its limit, and a larger one does not replace it.
+func TestLimitOfTheIndex(t *testing.T) {
+	t.Parallel()
+	const entry = folderLength + len(`"",`)
+	r := open(t, new(placetest.Memory), nil)
+	folders := make([]string, maxRecord/entry+1)
+	for i := range folders {
+		folders[i] = r.folder(fmt.Sprint(i))
+	}
+	check(t, writeLedgerObject(t.Context(), r, ledgerIndex, folders))
+
+	if writeLedgerObject(t.Context(), r, ledgerIndex, slices.Repeat(folders[:1], maxContent/entry+1)) == nil {
+		t.Error("an index beyond the limit was written")
+	}
+	if got, err := r.readIndex(t.Context()); len(got) != len(folders) {
+		t.Errorf("the index has %d of %d folders: %v", len(got), len(folders), err)
 	}
 }

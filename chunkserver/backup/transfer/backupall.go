@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -66,6 +67,9 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 		if err := fitted.write(ctx, job.to); err != nil {
 			return err
 		}
+	}
+	if err := job.to.Expect(ctx, slices.Collect(maps.Keys(job.files))); err != nil && ctx.Err() == nil {
+		job.Log.Warn("cannot record the new volumes in advance; each backup records its own", "err", err)
 	}
 	if err := runInOrder(ctx, job.schedule(ctx), job.backUp); err != nil {
 		return err
