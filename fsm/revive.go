@@ -62,7 +62,7 @@ func (s *State) Renewal(now, random uint64) uint64 {
 	for _, c := range []counter{counterFile, counterTask, counterAttachment} {
 		latest = max(latest, s.last(c))
 	}
-	for _, v := range all[Volume](s) {
+	for v := range s.Volumes() {
 		latest = max(latest, uint64(v.Seq))
 	}
 	for _, set := range all[copyset](s) {
@@ -107,25 +107,7 @@ func (c Revive) apply(s *State) (any, error) {
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}
-	for _, v := range all[Volume](s) {
-		next := max(v.Seq+1, chunk.Seq(c.Time))
-		if s.Format() >= 12 {
-			v.Skipped += next - v.Seq
-		}
-		v.Seq, v.Recovered, v.Saved = next, uuid.Nil, uuid.Nil
-		if v.Trash != nil {
-			v.Trash.Time = s.Time(c.Time, s.Clock())
-			v.Trash.Lingers = s.Format() >= 10 && s.lingers(v.Trash)
-		}
-		s.markChanged(&v)
-		s.doubtImages(&v)
-		s.addDirty(&v, allLayers) // the lost history may have left garbage anywhere
-		put(s, v)
-		if v.Trash == nil && !v.Purging && !v.ReadOnly {
-			s.addUnknownWriter(v.ID)
-		}
-		s.erode(v.ID)
-	}
+	s.reviveVolumes(c.Time)
 	for _, r := range all[Reservation](s) {
 		r.Doubtful = true
 		put(s, r)
@@ -148,6 +130,54 @@ func (c Revive) apply(s *State) (any, error) {
 	return nil, nil
 }
 
+// reviveVolumes continues all volumes from a revival's time, and gives the idle ones placeholders.
+func (s *State) reviveVolumes(time uint64) {
+	var placeholders []Attachment
+	for _, id := range s.volumeIDs() {
+		v := s.volume(id)
+		s.reviveVolume(&v, time)
+
+		_, written := s.Writer(id)
+		writable := v.Trash == nil && !v.Purging && !v.ReadOnly
+		if writable && s.vacateForPlaceholder(id) {
+			placeholders = append(placeholders, s.newPlaceholder(id))
+			written = true
+		}
+		s.updateErosion(&v, written)
+		put(s, v)
+	}
+
+	// bbolt splits a page only at the commit, and an insertion moves all later keys of its page. The entries of eroding
+	// volumes can share a page with those of the placeholders, which follow them. Inserting both in turns would be quadratic.
+	for _, a := range placeholders {
+		put(s, a)
+	}
+}
+
+// volumeIDs returns the IDs of all volumes, without decoding their records.
+func (s *State) volumeIDs() (ids []chunk.VolumeID) {
+	keys := s.bucket(Volume{}.table()).cursor()
+	for key, _ := keys.First(); key != nil; key, _ = keys.Next() {
+		ids = append(ids, chunk.VolumeID(fromNumber(key)))
+	}
+	return ids
+}
+
+func (s *State) reviveVolume(v *Volume, time uint64) {
+	next := max(v.Seq+1, chunk.Seq(time))
+	if s.Format() >= 12 {
+		v.Skipped += next - v.Seq
+	}
+	v.Seq, v.Recovered, v.Saved = next, uuid.Nil, uuid.Nil
+	if v.Trash != nil {
+		v.Trash.Time = s.Time(time, s.Clock())
+		v.Trash.Lingers = s.Format() >= 10 && s.lingers(v.Trash)
+	}
+	s.markChanged(v)
+	s.doubtImages(v)
+	s.addDirty(v, allLayers) // the lost history may have left garbage anywhere
+}
+
 // withMembers returns the sorted union of ids and the members of copysets.
 func withMembers(ids []chunk.ChunkserverID, copysets []chunk.Copyset) []chunk.ChunkserverID {
 	ids = slices.Clone(ids)
@@ -163,12 +193,17 @@ func withMembers(ids []chunk.ChunkserverID, copysets []chunk.Copyset) []chunk.Ch
 // unknownGateway is the gateway name of the placeholder attachments that Revive creates.
 const unknownGateway = "unknown"
 
-// addUnknownWriter gives a volume a new placeholder writer, unless it has a known writer.
-func (s *State) addUnknownWriter(id chunk.VolumeID) {
+func (s *State) newPlaceholder(id chunk.VolumeID) Attachment {
+	return Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: unknownGateway}
+}
+
+// vacateForPlaceholder removes the readers and the earlier placeholder of a volume. It changes nothing, and returns
+// false, if the volume has a known writer.
+func (s *State) vacateForPlaceholder(id chunk.VolumeID) bool {
 	a, ok := s.Writer(id)
 	switch {
 	case ok && a.Gateway != unknownGateway:
-		return
+		return false
 	case ok:
 		remove(s, a)
 	}
@@ -180,7 +215,7 @@ func (s *State) addUnknownWriter(id chunk.VolumeID) {
 	for _, a := range readers {
 		remove(s, Attachment{ID: a}) // the client may keep reading, but a reader's record cannot coexist with a writer's
 	}
-	put(s, Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: unknownGateway})
+	return true
 }
 
 // awaitChunkservers marks every known chunkserver as a possible holder of replicas.

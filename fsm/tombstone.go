@@ -219,8 +219,9 @@ func (s *State) reviveSuccessor(v Volume) {
 		s.markLoss(v, fence, s.reaches(v, size, func(id chunk.CopysetID) bool { return v.ID <= lossOf(id).Volume }))
 		s.endReservations(fence)
 	}
-	if v.Trash == nil && !v.ReadOnly {
-		s.addUnknownWriter(v.ID)
+	writable := v.Trash == nil && !v.ReadOnly
+	if writable && s.vacateForPlaceholder(v.ID) {
+		put(s, s.newPlaceholder(v.ID))
 	}
 	s.erode(v.ID)
 }

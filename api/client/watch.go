@@ -21,6 +21,8 @@ type WatchReply struct {
 
 	// FailingDuties has the leader's background work whose last pass has failed, unless a drive that is down is the cause.
 	FailingDuties []FailingDuty `json:",omitempty"`
+	// UnfencedVolumes counts the volumes that still wait for their fence after a restore of the metadata.
+	UnfencedVolumes int `json:",omitempty"`
 
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`

@@ -72,6 +72,7 @@ var checks = []check{
 	{"moves", checkMoves},
 	{"volume-jobs", checkVolumeJobs},
 	{"duties", checkDuties},
+	{"unfenced", checkUnfenced},
 	{"volume-moves", checkVolumeMoves},
 	{"copies", checkCopies},
 	{"disks", checkDisks},

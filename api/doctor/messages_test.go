@@ -20,6 +20,7 @@ var silentChecks = map[string]string{
 	"copies":         onlyNotes,
 	"trash":          onlyNotes,
 	"quotas":         onlyNotes,
+	"unfenced":       onlyNotes,
 
 	"dialed-addresses": "only the caller knows its addresses",
 	"journal-recovery": onlyNotes,

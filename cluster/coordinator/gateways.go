@@ -54,8 +54,11 @@ type attachmentScan struct {
 }
 
 func newGateways(t *term, cs *chunkservers) *gateways {
+	lessor := lease.New()
+	lessor.SkipPlaceholders = true // fenceRestored ends them
+
 	return &gateways{
-		term: t, chunkservers: cs, lessor: lease.New(), runs: make(map[uuid.UUID]*gateway),
+		term: t, chunkservers: cs, lessor: lessor, runs: make(map[uuid.UUID]*gateway),
 		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle), mapSeries: uuid.New(),
 	}
 }
@@ -206,6 +209,21 @@ func (gs *gateways) hurry(attachment fsm.Attachment) {
 	})
 }
 
+// Unfenced returns the number of volumes that still wait for their fence after a restore of the metadata.
+func (c *Coordinator) Unfenced() (int, error) {
+	l, err := c.current()
+	if err != nil {
+		return 0, err
+	}
+	return l.gateways.unfenced(), nil
+}
+
+func (gs *gateways) unfenced() int {
+	gs.mu.Lock()
+	defer gs.mu.Unlock()
+	return gs.lessor.Unfenced()
+}
+
 // expire disconnects silent gateways and starts ending expired or revoked attachments.
 func (gs *gateways) expire(ctx context.Context) error {
 	var overdue []*wire.Conn
@@ -277,11 +295,7 @@ func (gs *gateways) execute(e *lease.Errand) error {
 		}
 		return err
 	case lease.Fence:
-		err := gs.chunkservers.submit(ctx, e.Copyset, e.Op())
-		if errors.Is(err, chunk.ErrFenced) { // by a later attachment from another leader
-			return nil
-		}
-		return err
+		return gs.chunkservers.fence(ctx, e.Copyset, e.Op())
 	}
 	_, err := gs.node.Apply(ctx, fsm.Detach{Attachment: a.ID, Clock: gs.chunkservers.clock()})
 	if err == nil {

@@ -29,19 +29,36 @@ func (cs *chunkservers) submit(ctx context.Context, copyset chunk.CopysetID, op 
 				return errors.Join(wire.ErrUnavailable, err)
 			}
 		}
-		request := wire.Submit{Copyset: copyset, Epoch: epoch, Op: op}
-		_, err := primary.Call(ctx, wire.KindSubmit, request.AppendHead(nil), op.Data)
-		return err
+		return submitTo(ctx, primary, wire.Submit{Copyset: copyset, Epoch: epoch, Op: op})
 	})
+}
+
+func submitTo(ctx context.Context, primary *wire.Conn, request wire.Submit) error {
+	_, err := primary.Call(ctx, wire.KindSubmit, request.AppendHead(nil), request.Op.Data)
+	return err
+}
+
+// fence commits the fence of one volume in a copyset.
+func (cs *chunkservers) fence(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
+	err := cs.submit(ctx, copyset, op)
+	if errors.Is(err, chunk.ErrFenced) { // by a later attachment from another leader
+		return nil
+	}
+	return err
+}
+
+// mayBeProvisional reports whether a copyset has current members, or has left an epoch in which it may have had some.
+func (cs *chunkservers) mayBeProvisional(copyset chunk.CopysetID, epoch chunk.Epoch) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	config := cs.fleet.Copysets()[copyset]
+	return config.Epoch != epoch || config.HasCurrent()
 }
 
 // recordFence records a fence in the metadata, if the copyset has current members that would miss it.
 // It fails if epoch has ended.
 func (cs *chunkservers) recordFence(ctx context.Context, copyset chunk.CopysetID, epoch chunk.Epoch, fence chunk.Fence) error {
-	cs.mu.Lock()
-	config := cs.fleet.Copysets()[copyset]
-	cs.mu.Unlock()
-	if config.Epoch == epoch && !config.HasCurrent() {
+	if !cs.mayBeProvisional(copyset, epoch) {
 		return nil
 	}
 	command, recorded := fsm.RecordFence{Copyset: copyset, Epoch: epoch, Fence: fence}, false

@@ -64,6 +64,10 @@ type Gateway struct {
 // Lessor is a leader's view of the gateways and of the attachments being ended.
 type Lessor struct {
 	awake.Process
+
+	// SkipPlaceholders makes Review leave the placeholders of a restore to the caller, which can end many at once.
+	SkipPlaceholders bool
+
 	runs    map[uuid.UUID]*run // all gateway processes seen in this term
 	orphans map[uint64]bool    // attachments unknown to their gateways
 
@@ -75,6 +79,9 @@ type Lessor struct {
 	failed  []*Errand             // to be retried
 
 	claims map[chunk.VolumeID][]*Claim // pending, in the order of arrival
+
+	placeholders     int // found by the last complete review
+	seenPlaceholders int // found so far by the current review
 }
 
 // run is the state of one gateway process.
@@ -205,6 +212,7 @@ func revoked(state *fsm.State, a fsm.Attachment) bool {
 func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint64) (tasks []*Errand, next uint64) {
 	if from == 0 {
 		l.idle = maps.Clone(l.lost)
+		l.seenPlaceholders = 0
 		failed := l.failed
 		l.failed = nil
 		for _, e := range failed {
@@ -218,6 +226,12 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 			return tasks, a.ID
 		}
 		delete(l.idle, a.Session)
+		if a.IsPlaceholder() {
+			l.seenPlaceholders++
+			if l.SkipPlaceholders {
+				continue
+			}
+		}
 		if l.endings[a.ID] != nil {
 			continue
 		}
@@ -233,6 +247,7 @@ func (l *Lessor) Review(now time.Time, state *fsm.State, copysets int, from uint
 			delete(l.lost, id)
 		}
 	}
+	l.placeholders = l.seenPlaceholders
 	return tasks, 0
 }
 
@@ -272,3 +287,6 @@ func (l *Lessor) fenceNow(state *fsm.State, copysets int, a fsm.Attachment) []*E
 	e.wanted = true
 	return l.end(e)
 }
+
+// Unfenced returns the number of volumes that still wait for their fence after a restore of the metadata.
+func (l *Lessor) Unfenced() int { return l.placeholders }

@@ -115,6 +115,11 @@ func failingDuties(m Metadata) (failing []client.FailingDuty, err error) {
 	return failing, err
 }
 
+// fencer is a Metadata that fences the volumes after a restore.
+type fencer interface {
+	Unfenced() (volumes int, err error)
+}
+
 func getWatch(p *params) operation {
 	now := p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -132,6 +137,11 @@ func getWatch(p *params) operation {
 		}
 		if answer.FailingDuties, err = failingDuties(m); err != nil {
 			return nil, err
+		}
+		if leader, ok := m.(fencer); ok {
+			if answer.UnfencedVolumes, err = leader.Unfenced(); err != nil {
+				return nil, err
+			}
 		}
 		for _, j := range failing {
 			answer.FailingJobs = append(answer.FailingJobs, client.FailingJob{Job: j.Kind, File: j.Volume, Error: j.Err.Error(), Age: uint64(time.Since(j.Since).Microseconds())})

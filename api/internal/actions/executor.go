@@ -13,6 +13,7 @@ import (
 // OptionalInterfaces lists the interfaces that the handlers find in a [Metadata] by type assertion.
 var OptionalInterfaces = []reflect.Type{
 	reflect.TypeFor[dutyLister](),
+	reflect.TypeFor[fencer](),
 	reflect.TypeFor[moveHost](),
 	reflect.TypeFor[nodeKeeper](),
 	reflect.TypeFor[serverLister](),

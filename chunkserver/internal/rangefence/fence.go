@@ -18,7 +18,8 @@
 //   - The largest attachment among a copyset's tokens does not change. It reveals outdated metadata.
 //   - Tombstones, gaps, losses and marks are never deleted, because their IDs exceed those of all volumes.
 //
-// After a restore, ranges can overlap. The largest floor then applies.
+// After a restore, the leader also submits range fences for live volumes, which reject the writers from before that
+// restore. So ranges can overlap. The largest floor then applies.
 package rangefence
 
 import (
@@ -53,7 +54,7 @@ func (f fence) id() chunk.VolumeID { return tokenid.FenceTag | f.first }
 
 // op returns the operation that stores f.
 func (f fence) op() chunk.Op {
-	return chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: f.id()}, Token: chunk.Token{Attachment: f.floor, Seq: chunk.Seq(f.last)}}
+	return chunk.VolumeRange{First: f.first, Last: f.last}.Fence(f.floor)
 }
 
 // covers reports whether f rejects all that other rejects.

@@ -22,7 +22,7 @@ const (
 	// MarkTag begins the ID of the mark with which a primary has begun its term. See package ancestry.
 	MarkTag = 0xa << 60
 
-	// FenceTag begins the ID of a fence for a range of deleted volumes. See package rangefence.
+	// FenceTag begins the ID of a fence for a range of volumes. See package rangefence.
 	FenceTag = 0xb << 60
 )
 
