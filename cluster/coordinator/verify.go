@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"crypto/subtle"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +22,8 @@ const (
 	verifyTime = 5 * time.Second
 	// verifyPause is the interval between comparisons.
 	verifyPause = 100 * time.Millisecond
+	// volumesPerDigest keeps a request for digests within the size of a message.
+	volumesPerDigest = 16 << 10
 )
 
 // Verify compares the in-sync replicas of every copyset, and starts the repair of those that differ.
@@ -58,15 +61,24 @@ func (cs *chunkservers) requestComparisons(ctx context.Context, verdicts map[chu
 
 // verify repeats the comparison until all replicas are identical, or verifyTime has passed.
 func (cs *chunkservers) verify(parent context.Context) (map[chunk.CopysetID]cluster.Verdict, error) {
+	var requests []wire.Digest
+	err := cs.node.Read(parent, func(state *fsm.State) error {
+		requests = digestRequests(state, volumesPerDigest)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := context.WithTimeout(parent, verifyTime)
 	defer cancel()
 	verdicts := make(map[chunk.CopysetID]cluster.Verdict)
 	for {
-		configs, request, err := cs.toVerify(parent) // the end of verifyTime must not discard the verdicts
+		configs, err := cs.toVerify(parent) // the end of verifyTime must not discard the verdicts
 		if err != nil {
 			return nil, err
 		}
-		copies := cs.digests(ctx, request)
+		copies := cs.digests(ctx, requests)
 		if ctx.Err() != nil && len(verdicts) > 0 {
 			return verdicts, nil // this round timed out
 		}
@@ -83,14 +95,37 @@ func (cs *chunkservers) verify(parent context.Context) (map[chunk.CopysetID]clus
 	}
 }
 
-// toVerify returns the copysets that have members, and the request for their digests.
-func (cs *chunkservers) toVerify(ctx context.Context) (configs []chunk.Copyset, request wire.Digest, err error) {
+// toVerify returns the copysets that have members.
+func (cs *chunkservers) toVerify(ctx context.Context) (configs []chunk.Copyset, err error) {
 	err = cs.node.Read(ctx, func(state *fsm.State) error {
 		configs = slices.DeleteFunc(state.AllCopysets(), func(c chunk.Copyset) bool { return len(c.Members) == 0 })
-		request = wire.Digest{Copysets: state.FirstRange().Count, Roots: state.Roots(), Ranges: state.RootRanges()}
 		return nil
 	})
-	return configs, request, err
+	return configs, err
+}
+
+// digestRequests returns one or more requests, which cover each volume once.
+func digestRequests(state *fsm.State, volumesEach int) (requests []wire.Digest) {
+	begin := func() wire.Digest {
+		requests = append(requests, wire.Digest{
+			Copysets: state.FirstRange().Count,
+			Roots:    make(map[chunk.VolumeID]chunk.VolumeID),
+			Ranges:   make(map[chunk.VolumeID]chunk.CopysetRange),
+		})
+		return requests[len(requests)-1]
+	}
+
+	request := begin()
+	for v := range state.Volumes() {
+		if len(request.Roots) == volumesEach {
+			request = begin()
+		}
+		request.Roots[v.ID] = v.Root
+		if v.Range != (chunk.CopysetRange{}) {
+			request.Ranges[v.Root] = v.Range
+		}
+	}
+	return requests
 }
 
 // copyID identifies one replica.
@@ -100,7 +135,7 @@ type copyID struct {
 }
 
 // digests fetches the replica digests from every connected chunkserver.
-func (cs *chunkservers) digests(ctx context.Context, request wire.Digest) map[copyID]wire.Digested {
+func (cs *chunkservers) digests(ctx context.Context, requests []wire.Digest) map[copyID]wire.Digested {
 	cs.mu.Lock()
 	sessions := cs.connected()
 	cs.mu.Unlock()
@@ -109,8 +144,8 @@ func (cs *chunkservers) digests(ctx context.Context, request wire.Digest) map[co
 	var asking sync.WaitGroup
 	for id, s := range sessions {
 		asking.Go(func() {
-			var sums []wire.Digested
-			if err := wire.Ask(ctx, s.conn, wire.KindDigest, request, &sums); err != nil {
+			sums, err := askDigests(ctx, s.conn, requests)
+			if err != nil {
 				cs.log.Debug("cannot fetch replica digests", "chunkserver", id, "err", err)
 				return
 			}
@@ -123,6 +158,37 @@ func (cs *chunkservers) digests(ctx context.Context, request wire.Digest) map[co
 	}
 	asking.Wait()
 	return copies
+}
+
+// askDigests returns the digests of one chunkserver's replicas, over the volumes of all requests.
+func askDigests(ctx context.Context, conn *wire.Conn, requests []wire.Digest) (sums []wire.Digested, err error) {
+	for i, request := range requests {
+		var parts []wire.Digested
+		if err := wire.Ask(ctx, conn, wire.KindDigest, request, &parts); err != nil {
+			return nil, err
+		}
+		if i == 0 {
+			sums = parts
+		} else {
+			addDigests(sums, parts)
+		}
+	}
+	return sums, nil
+}
+
+// addDigests adds the digests of further volumes to sums. A sum stays settled only if its replica has not changed.
+func addDigests(sums, parts []wire.Digested) {
+	byCopyset := make(map[chunk.CopysetID]wire.Digested)
+	for _, part := range parts {
+		byCopyset[part.Copyset] = part
+	}
+
+	for i := range sums {
+		sum, part := &sums[i], byCopyset[sums[i].Copyset]
+		sum.Settled = sum.Settled && part.Settled && part.LSN == sum.LSN
+		sum.Layers += part.Layers
+		subtle.XORBytes(sum.Sum[:], sum.Sum[:], part.Sum[:])
+	}
 }
 
 // judge compares the in-sync replicas of one copyset.

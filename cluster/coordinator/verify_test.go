@@ -1,11 +1,14 @@
 package coordinator
 
 import (
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 func TestJudge(t *testing.T) {
@@ -48,4 +51,45 @@ func TestJudge(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDigestsOfPagesAddUp(t *testing.T) {
+	sums := []wire.Digested{
+		{Copyset: 0, LSN: 5, Settled: true, Layers: 1, Sum: [16]byte{1}},
+		{Copyset: 1, LSN: 5, Settled: true},
+		{Copyset: 2, Settled: true},
+	}
+	addDigests(sums, []wire.Digested{
+		{Copyset: 1, LSN: 6, Settled: true},
+		{Copyset: 0, LSN: 5, Settled: true, Layers: 2, Sum: [16]byte{3}},
+	})
+
+	// Copyset 1 was written between the pages, and the replica of copyset 2 was dropped.
+	want := []wire.Digested{{Copyset: 0, LSN: 5, Settled: true, Layers: 3, Sum: [16]byte{2}}, {Copyset: 1, LSN: 5}, {Copyset: 2}}
+	if !slices.Equal(sums, want) {
+		t.Errorf("the sums are %v, want %v", sums, want)
+	}
+}
+
+func TestDigestRequestsCoverEachVolume(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		var want, got []chunk.VolumeID
+		for _, path := range []string{"/a", "/b", "/c", "/d", "/e"} {
+			want = append(want, r.makeVolume(c, path, 0))
+		}
+
+		var requests []wire.Digest
+		r.node.ReadLocal(func(s *fsm.State) error {
+			requests = digestRequests(s, 2)
+			return nil
+		})
+		for _, request := range requests {
+			got = append(got, slices.Sorted(maps.Keys(request.Roots))...)
+		}
+		if len(requests) != 3 || !slices.Equal(got, want) {
+			t.Errorf("%d requests cover the volumes %v, want 3 for %v", len(requests), got, want)
+		}
+	})
 }
