@@ -49,7 +49,8 @@ type Config struct {
 	// 10 s. A leader resigns after five times Timeout, if the others can continue without it.
 	DiskTimeout time.Duration
 	// SnapshotAfter is the number of log entries between Raft snapshots, and also the number
-	// retained before a snapshot for lagging members. The default is 8192.
+	// retained before a snapshot for lagging members. The default is 8192. Snapshots of a state
+	// above 128 MiB are up to 16 times rarer.
 	SnapshotAfter uint64
 
 	// Listener accepts connections from the other members. Open takes ownership of it, even on

@@ -101,6 +101,7 @@ func (n *Node) start() (err error) {
 	n.running.Go(n.watchStalls)
 	n.running.Go(n.watchRemoval)
 	n.running.Go(n.compare)
+	n.running.Go(n.paceSnapshots)
 	n.running.Go(func() { n.Lead(context.Background(), n.maintain) })
 	return nil
 }
@@ -162,9 +163,19 @@ func (n *Node) closeOnce() error {
 	select {
 	case err := <-closed:
 		return err
-	case <-time.After(n.config.DiskTimeout):
+	case <-time.After(n.closeTimeout()):
 		return fmt.Errorf("close cluster member %s: a disk write is hanging", n.config.ID)
 	}
+}
+
+// closeTimeout returns how long Close waits for the files. Saving a large state takes a while on a sound disk too.
+func (n *Node) closeTimeout() time.Duration {
+	if n.disk.err() != nil {
+		return n.config.DiskTimeout
+	}
+
+	const bytesPerTimeout = 128 << 20
+	return n.config.DiskTimeout * time.Duration(1+n.state.UsedBytes()/bytesPerTimeout)
 }
 
 // awaitGoroutines waits for all goroutines that use the member's files. Raft and the stream must have stopped.

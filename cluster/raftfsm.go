@@ -26,6 +26,8 @@ type machine struct {
 	times   commandTimes
 
 	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
+
+	bytesSinceSnapshot atomic.Uint64 // of the commands that this process has applied
 }
 
 // Apply implements raft.FSM.
@@ -48,6 +50,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		m.reached = l.Index
 		if l.Type == raft.LogCommand {
 			entries = append(entries, fsm.LogEntry{Index: l.Index, Data: l.Data, Term: l.Term})
+			m.bytesSinceSnapshot.Add(uint64(len(l.Data)))
 		}
 	}
 	if len(entries) == 0 {
@@ -156,6 +159,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 	c, err := newCapture(m.state)
 	if err == nil {
 		m.capture = c
+		m.bytesSinceSnapshot.Store(0)
 	}
 	return c, m.disk.checkState(err)
 }

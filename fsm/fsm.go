@@ -16,6 +16,7 @@ import (
 type FSM struct {
 	path       string
 	applied    atomic.Uint64
+	used       atomic.Uint64          // see UsedBytes
 	taken      atomic.Pointer[Digest] // see Taken
 	taking     sync.Mutex             // held while a digest is computed
 	corrupt    atomic.Pointer[error]  // see digestError
@@ -113,10 +114,20 @@ func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error
 		return 0, err
 	}
 	f.applied.Store(applied)
+	f.noteSize()
 	if compare {
 		err = f.startDigest()
 	}
 	return n, err
+}
+
+// noteSize updates UsedBytes after a commit. Only the commit allocates pages, so the size needs a transaction of its own.
+func (f *FSM) noteSize() {
+	_ = f.db.View(func(tx *bbolt.Tx) error { // a damaged state fails its next access too
+		free := int64(f.db.Stats().FreeAlloc)
+		f.used.Store(uint64(max(0, tx.Size()-free)))
+		return nil
+	})
 }
 
 // Applied returns the index of the last applied entry.
