@@ -29,6 +29,7 @@ type Config struct {
 	Dir     string   // data directory; created if missing
 	Servers []Server // initial members, including this one and identical on all; later only address hints
 	Version string   // program version, reported in Health
+	Memory  uint64   // bytes that the process may use, reported in Health; 0 if unknown
 	Log     *slog.Logger
 
 	// Join, if set, is called when the directory is empty, and returns the ID of the cluster to

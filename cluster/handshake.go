@@ -77,6 +77,8 @@ type Health struct {
 
 	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
+
+	Memory uint64 `json:",omitempty"` // see Config
 }
 
 // handshakeLayer is the raft.StreamLayer: a stream whose connections start with a handshake.
@@ -314,7 +316,7 @@ func (n *Node) baseReply() reply {
 
 // health returns this member's status.
 func (n *Node) health() Health {
-	h := Health{Applied: n.raft.AppliedIndex(), Version: n.config.Version, Format: n.config.format, Digest: n.state.Taken()}
+	h := Health{Applied: n.raft.AppliedIndex(), Version: n.config.Version, Format: n.config.format, Digest: n.state.Taken(), Memory: n.config.Memory}
 	if !n.guards.Leads() {
 		h.Silent = min(time.Since(n.raft.LastContact()), time.Since(n.began))
 	}

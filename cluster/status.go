@@ -23,6 +23,9 @@ type Status struct {
 	Accesses uint64                 // the records that commands and queries have read
 }
 
+// StateBytes returns the memory that this member's state uses.
+func (n *Node) StateBytes() uint64 { return n.state.UsedBytes() }
+
 var states = map[raft.RaftState]string{
 	raft.Leader: "leader", raft.Follower: "follower", raft.Candidate: "candidate", raft.Shutdown: "shutdown",
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/retention"
 )
@@ -154,6 +155,13 @@ func (s *State) Due(wall, clock uint64) []chunk.VolumeID {
 	}
 	slices.Sort(due)
 	return slices.Compact(due)
+}
+
+// IsDue reports whether [State.Due] would return a volume.
+func (s *State) IsDue(id chunk.VolumeID, wall, clock uint64) bool {
+	v, _ := load[Volume](s, Volume{ID: id}.key())
+	indexed := slices.ContainsFunc(v.scheduleEntries(), func(e indexEntry) bool { return e.index == byDue })
+	return indexed && (v.Schedule.Next <= wall || v.Schedule.Late <= clock)
 }
 
 // Late returns the volumes whose run is more than ten minutes overdue, or whose last run was

@@ -50,6 +50,11 @@ type ServersReply struct {
 	Cluster string // UUID of the cluster
 	MayFail int    // number of further servers that can fail without loss of quorum
 	Servers []Server
+
+	// MetadataBytes is the memory that the leader's metadata uses. From MetadataLimit on, the leader refuses new
+	// volumes, snapshots and clones. Both are 0 before version 0.12.0.
+	MetadataBytes uint64 `json:",omitempty"`
+	MetadataLimit uint64 `json:",omitempty"`
 }
 
 // Server is the state of a metadata server, as the leader sees it.
@@ -73,6 +78,8 @@ type Server struct {
 	Stranger string `json:",omitempty"`
 	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
+	// Memory is the memory of its machine or its cgroup in bytes, if it is Connected and knows that.
+	Memory uint64 `json:",omitempty"`
 }
 
 // ServerDamage is the reason why a metadata server cannot use its directory.

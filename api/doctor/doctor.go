@@ -90,6 +90,8 @@ var checks = []check{
 	{"quotas", checkQuotas},
 	{"backup-jobs", checkBackupJobs},
 	{"metadata-size", checkMetadataSize},
+	{"metadata-limit", checkMetadataLimit},
+	{"metadata-memory", checkMetadataMemory},
 	{"backup-runs", checkBackupRuns},
 	{"backups", checkBackups},
 	{"doubtful-backups", checkDoubtfulBackups},

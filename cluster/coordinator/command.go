@@ -30,6 +30,10 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		}
 	}
 
+	if err := l.checkRoom(command); err != nil {
+		return nil, err
+	}
+
 	bound, err := l.awaitObstacles(ctx, command, keyed)
 	if err != nil {
 		return nil, err

@@ -72,6 +72,10 @@ type Config struct {
 	// Gather is how long a new cluster waits after the latest registration before placing its
 	// replicas on fewer than three machines. Waiting avoids moving them later.
 	Gather time.Duration
+
+	// StateLimit is the size of the state, in bytes, from which the leader refuses new volumes, snapshots and clones.
+	// The default is MaxStateLimit.
+	StateLimit uint64
 }
 
 // DefaultReplaceAfter is longer than a machine takes to reboot.
@@ -100,6 +104,7 @@ type Coordinator struct {
 func New(cfg Config) *Coordinator {
 	cfg.Patience = cmp.Or(cfg.Patience, DefaultPatience)
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, DefaultReplaceAfter)
+	cfg.StateLimit = cmp.Or(cfg.StateLimit, MaxStateLimit)
 	return &Coordinator{Membership: cfg.Node, cfg: cfg, node: cfg.Node, log: cfg.Log, copyLedger: copyspace.NewLedger()}
 }
 

@@ -39,7 +39,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 		return nil, fmt.Errorf("initialize the cluster ID: %w", err)
 	}
 	t := &term{
-		ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster,
+		ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster, stateLimit: cfg.StateLimit,
 		wakeWanted: make(chan struct{}, 1), conns: make(map[*wire.Conn]struct{}),
 	}
 	l := &leader{term: t, undo: cfg.Undo}

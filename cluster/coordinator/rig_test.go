@@ -42,6 +42,8 @@ type rig struct {
 	pool    *fakePool
 	control string // address of the latest coordinator
 	format  uint64 // of the metadata
+
+	stateLimit uint64 // of the next coordinator
 }
 
 func newRig(t *testing.T) *rig { return newRigWithLog(t, slog.DiscardHandler) }
@@ -77,7 +79,7 @@ func (r *rig) lead() (c *Coordinator, depose func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	control := memnet.Listen()
 	r.control = control.Addr().String()
-	c = New(Config{Node: r.node, Log: slog.New(slog.DiscardHandler), Patience: time.Hour})
+	c = New(Config{Node: r.node, Log: slog.New(slog.DiscardHandler), Patience: time.Hour, StateLimit: r.stateLimit})
 	var running sync.WaitGroup
 	running.Go(func() {
 		if err := c.Run(ctx, control); err != nil {

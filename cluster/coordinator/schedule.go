@@ -19,17 +19,37 @@ const (
 	scheduledTimeout = 10 * time.Second
 )
 
-// due returns up to limit volumes whose schedules are due, starting at from. One member stands for
-// its group.
+// due returns up to limit volumes whose schedules are due, starting at from. After an outage all schedules can be due,
+// so it lists them again only when it reaches the end of the last list. Schedules pause while the state is full.
 func (s *scheduler) due(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
-	due := state.Due(now(), s.chunkservers.clock())
-	first, _ := slices.BinarySearch(due, from)
-	isDue := func(id chunk.VolumeID) bool { _, found := slices.BinarySearch(due, id); return found }
+	if s.isFull() {
+		return nil
+	}
+	if from > 0 {
+		if runs := s.dueInBacklog(state, from, limit); len(runs) == limit {
+			return runs
+		}
+	}
+
+	s.backlog = state.Due(now(), s.chunkservers.clock())
+	return s.dueInBacklog(state, from, limit)
+}
+
+// dueInBacklog is like due for the volumes of the last list that are still due. One member stands for its group.
+func (s *scheduler) dueInBacklog(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID {
+	wall, clock := now(), s.chunkservers.clock()
+	isDue := func(id chunk.VolumeID) bool { return state.IsDue(id, wall, clock) }
+	first, _ := slices.BinarySearch(s.backlog, from)
+
 	var runs []chunk.VolumeID
-	for _, id := range due[first:] {
+	for _, id := range s.backlog[first:] {
 		if len(runs) >= limit {
 			break
 		}
+		if !isDue(id) {
+			continue
+		}
+
 		v, _ := state.VolumeByID(id) // it exists, because it is due
 		members := state.MemberIDs(v)
 		if i := slices.IndexFunc(members, isDue); i < 0 || v.Deleting || members[i] == id {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -13,6 +14,8 @@ type scheduler struct {
 	*term
 	chunkservers *chunkservers // provides the metadata clock
 	writers      *writers
+
+	backlog []chunk.VolumeID // a recent result of fsm.State.Due; owned by due
 }
 
 // sweepPeriod is the minimum interval between sweeps. It is a trade-off: a volume that stays

@@ -22,6 +22,7 @@ type term struct {
 	node       *cluster.Node
 	log        *slog.Logger
 	cluster    uuid.UUID
+	stateLimit uint64        // see Config
 	wakeWanted chan struct{} // full if wakeSoon has been called since the last wakeup
 	waits      waits         // the requests that wait for gateways and obstacles
 	record     dutyRecord

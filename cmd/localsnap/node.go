@@ -179,7 +179,7 @@ func (c *nodeServe) Validate() error {
 		}
 		dirs[filepath.Clean(s.Dir)] = true
 	}
-	return cmp.Or(c.chunkserverSettings.check(), c.gatewaySettings.check(), n.Validate(), c.guard("--address", c.api()),
+	return cmp.Or(c.serverSettings.check(), c.chunkserverSettings.check(), c.gatewaySettings.check(), n.Validate(), c.guard("--address", c.api()),
 		c.guard("--servers", hostPorts(c.Servers)...), c.guard("--nbd-host", c.gateway().NBD), exposed{c.Metrics}.allowed(c.network))
 }
 

@@ -1,14 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
 	"os"
 	"time"
 
+	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/node/memory"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
@@ -33,6 +37,19 @@ type serverSettings struct {
 	ReplaceAfter time.Duration `default:"10m" help:"How long a chunkserver may be down, or out of sync because it lags, before its replicas are rebuilt elsewhere. Use the same value on all servers. Default: ${default}."`
 
 	KeepSlowDisks bool `help:"Leave a disk in service although it is about ten times slower than the others of its class. Use the same value on all servers."`
+
+	MetadataLimit bytesize.Bytes `placeholder:"SIZE" help:"Size of the metadata from which the cluster refuses new volumes, snapshots and clones. Use the same value on all servers. Default and maximum: 8G."`
+}
+
+// minMetadataLimit is above the size of an idle cluster's metadata, so that a forgotten unit is noticed at once.
+const minMetadataLimit = 1 << 20
+
+func (c *serverSettings) check() error {
+	inRange := c.MetadataLimit >= minMetadataLimit && c.MetadataLimit <= coordinator.MaxStateLimit
+	if c.MetadataLimit != 0 && !inRange {
+		return fmt.Errorf("--metadata-limit %v is out of range: use %v to %v", c.MetadataLimit, bytesize.Bytes(minMetadataLimit), bytesize.Bytes(coordinator.MaxStateLimit))
+	}
+	return nil
 }
 
 func (*serverCmd) Help() string {
@@ -61,7 +78,7 @@ func (c *serverCmd) role() *role.Server {
 func (c *serverSettings) server() *role.Server {
 	return &role.Server{
 		Patience: c.Patience, ReplaceAfter: c.ReplaceAfter, Undo: &c.UndoTime, Gather: gather, Linger: c.Linger, Version: version,
-		KeepSlowDisks: c.KeepSlowDisks,
+		KeepSlowDisks: c.KeepSlowDisks, StateLimit: uint64(c.MetadataLimit), Memory: memory.Usable(),
 	}
 }
 
@@ -70,7 +87,7 @@ func (c *serverCmd) Validate() error {
 	if _, err := s.Self(); err != nil {
 		return fmt.Errorf("--id %s is not among the servers given with --server", c.ID)
 	}
-	if err := s.Validate(); err != nil {
+	if err := cmp.Or(s.Validate(), c.serverSettings.check()); err != nil {
 		return err
 	}
 	for _, m := range c.Server {

@@ -113,7 +113,10 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 			f.gauge("localsnap_raft_leader_silence_seconds", "Time since the last contact with the leader; 0 on the leader.", s.Silence.Seconds())
 		}
 		f.durations("localsnap_raft_write_duration_seconds", "Latency of durable writes to the Raft log or vote.", s.Writes)
+		stateFigures(f, s)
+		sizeFigures(f, c)
 		if s, err := c.Stats(); err == nil {
+			dutyFigures(f, c)
 			clusterFigures(f, s)
 			poolFigures(f, c)
 			backupJobFigures(f, c)

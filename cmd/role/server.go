@@ -52,10 +52,12 @@ type Server struct {
 	KeepSlowDisks bool           // see coordinator.Config
 	Undo          *time.Duration // see coordinator.Config
 	Gather        time.Duration  // see coordinator.Config
+	StateLimit    uint64         // see coordinator.Config
 	Linger        time.Duration  // how long to keep serving after the context has ended and leadership is handed over
 
 	Identity *identity.Identity // nil disables TLS
 	Version  string             // program version
+	Memory   uint64             // bytes that the process may use, for doctor; 0 if unknown
 	Log      *slog.Logger       // nil disables logging
 	Ready    func()             // optional; called when the server accepts requests (see finishStartup)
 
@@ -174,7 +176,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	s.machine.noteServerCluster(s.node.Cluster())
 	s.coordinator = coordinator.New(coordinator.Config{
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
-		KeepSlowDisks: s.KeepSlowDisks,
+		KeepSlowDisks: s.KeepSlowDisks, StateLimit: s.StateLimit,
 	})
 	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}), runsMoves: s.gatewaySocket != ""}
 	s.metadata.serverGateway = &serverGateway{server: s}
@@ -226,6 +228,7 @@ func (s *Server) member() cluster.Config {
 func (s *Server) membership(ctx context.Context) cluster.Config {
 	config := s.member()
 	config.Log, config.SnapshotAfter = s.log, s.snapshotAfter
+	config.Memory = s.Memory
 	if len(s.Join) == 0 {
 		if s.joinOnly {
 			config.Join = func() (uuid.UUID, error) { return uuid.Nil, errNoCluster }

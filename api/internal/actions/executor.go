@@ -17,6 +17,7 @@ var OptionalInterfaces = []reflect.Type{
 	reflect.TypeFor[moveHost](),
 	reflect.TypeFor[nodeKeeper](),
 	reflect.TypeFor[serverLister](),
+	reflect.TypeFor[stateSizer](),
 	reflect.TypeFor[watcher](),
 	reflect.TypeFor[writerControl](),
 }

@@ -14,6 +14,11 @@ import (
 // many heartbeat intervals.
 const maxSilence = 2 * time.Second
 
+// stateSizer is a Metadata that limits the size of its state.
+type stateSizer interface {
+	StateSize() (used, limit uint64)
+}
+
 // listServers reports the members of the metadata cluster and their health.
 func listServers(*params) operation {
 	return func(ctx context.Context, m Metadata) (reply, error) {
@@ -43,6 +48,9 @@ func listServers(*params) operation {
 			answer.Servers = append(answer.Servers, s)
 		}
 		answer.MayFail = max(running-(voters/2+1), 0)
+		if leader, ok := m.(stateSizer); ok {
+			answer.MetadataBytes, answer.MetadataLimit = leader.StateSize()
+		}
 		return answer, nil
 	}
 }
@@ -59,7 +67,7 @@ func renderServer(m cluster.Member, latest uint64) client.Server {
 	if h := m.Health; h != nil {
 		s.Connected, s.Healthy, s.Silent = true, h.Silent < maxSilence && !m.CatchingUp, uint64(h.Silent/time.Microsecond)
 		s.Applied, s.Behind, s.Version = h.Applied, latest-h.Applied, h.Version
-		s.MissingFile = h.MissingFile
+		s.MissingFile, s.Memory = h.MissingFile, h.Memory
 	}
 	return s
 }

@@ -21,11 +21,21 @@ func DefaultCache(stores int) int64 {
 	return cacheSize(machine, cgroup, stores)
 }
 
-func cacheSize(machine, cgroup uint64, stores int) int64 {
-	available := machine
-	if cgroup != 0 {
-		available = min(machine, cgroup)
+// Usable returns the memory of the machine or of the process's cgroup, whichever is less, in bytes. It is 0 if unknown.
+func Usable() uint64 {
+	machine, _ := memlimit.FromSystem() // 0 if unknown
+	cgroup, _ := memlimit.FromCgroup()  // 0 without a limit
+	return usable(machine, cgroup)
+}
+
+func usable(machine, cgroup uint64) uint64 {
+	if cgroup == 0 {
+		return machine
 	}
-	size := min(machine/machineShare, available/processShare/uint64(max(1, stores)))
+	return min(machine, cgroup)
+}
+
+func cacheSize(machine, cgroup uint64, stores int) int64 {
+	size := min(machine/machineShare, usable(machine, cgroup)/processShare/uint64(max(1, stores)))
 	return int64(max(size, MinCache))
 }
