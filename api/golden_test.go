@@ -72,6 +72,9 @@ func golden(t *testing.T, path string, p *play) {
 			p.event(strings.Fields(p.expand(event)))
 		}
 	}
+	if p.count != nil {
+		return
+	}
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(out.String()), 0o644); err != nil {
 			t.Fatal(err)
@@ -87,6 +90,10 @@ type play struct {
 	useREST bool                                // the well-formed requests go to /api/ as JSON
 	repeat  func(r *http.Request, reply string) // if set, each request has a balancer's ID, and this function gets it afterward
 
+	// These options change the replies, so nothing compares or checks them.
+	crowd int                               // the units of records that the cluster has at the start; see addCrowd
+	count func(action string, reads uint64) // gets the number of records that each request has read
+
 	clock   *clock
 	t       *testing.T
 	world   *world
@@ -99,6 +106,7 @@ type play struct {
 // begin starts with an empty cluster.
 func (p *play) begin(change func(*fsm.Settings)) {
 	p.world = newWorld(p.t, change)
+	p.world.addCrowd(p.t, p.crowd)
 	p.clock = &clock{now: epoch}
 	server := &Server{Metadata: p.world, Now: p.clock.Now}
 	p.handler = server.Handler()
@@ -121,10 +129,12 @@ func (p *play) ask(name, query string) string {
 		maps.Copy(first.Header, r.Header)
 	}
 
-	applied := p.world.fsm.Applied()
+	applied, reads := p.world.fsm.Applied(), p.world.reads()
 	response := do(p.handler, first)
 	text := body(p.t, response)
-	if reachedLog := p.world.fsm.Applied() > applied; reachedLog {
+	if p.count != nil {
+		p.count(r.URL.Query().Get("Action"), p.world.reads()-reads)
+	} else if reachedLog := p.world.fsm.Applied() > applied; reachedLog {
 		p.repeatAtTheEnd(r, text)
 	}
 	if p.repeat != nil {
@@ -147,6 +157,9 @@ func (p *play) ask(name, query string) string {
 		}
 	}
 
+	if p.count != nil {
+		return ""
+	}
 	status := response.StatusCode
 	if p.rest {
 		status = reply.Code.HTTPStatus() // the scripts record that of the Curve form
@@ -228,7 +241,7 @@ var placeholder = regexp.MustCompile(`\{(\w+?)(\d*)\}`)
 
 // expand puts values into the placeholders of a query.
 func (p *play) expand(query string) string {
-	return placeholder.ReplaceAllStringFunc(query, func(text string) string {
+	return placeholder.ReplaceAllStringFunc(afterCrowd(query, p.crowd), func(text string) string {
 		if id, ok := p.uuids[strings.Trim(text, "{}")]; ok {
 			return id
 		}
