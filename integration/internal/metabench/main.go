@@ -4,6 +4,8 @@
 //
 // The systems take turns in each round, so that other load on the machine affects them alike. The table has
 // the medians of the rounds.
+//
+// With -records, it measures the work that depends on the size of the state instead (large.go).
 package main
 
 import (
@@ -31,7 +33,7 @@ type settings struct {
 	flush                  time.Duration
 	only                   regexp.Regexp
 	length                 time.Duration
-	rounds                 int
+	rounds, records        int
 }
 
 func main() {
@@ -49,6 +51,7 @@ func main() {
 	flag.TextVar(&s.only, "loads", regexp.MustCompile(""), "run only the loads that match this `expression`")
 	flag.DurationVar(&s.length, "time", 2*time.Second, "length of one round of one system")
 	flag.IntVar(&s.rounds, "rounds", 3, "rounds of each load")
+	flag.IntVar(&s.records, "records", 0, "instead of the loads, measure the work on a state with this many records, at least 1000")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -67,6 +70,12 @@ func defaultSetups() string {
 }
 
 func (s *settings) run(ctx context.Context) error {
+	if s.records >= minRecords {
+		return s.measureLargeState(ctx)
+	}
+	if s.records != 0 {
+		return fmt.Errorf("-records must be at least %d", minRecords)
+	}
 	if s.rounds < 1 || s.length <= 0 || s.flush <= 0 {
 		return errors.New("-rounds, -time and -flush must be positive")
 	}
@@ -111,7 +120,7 @@ func (s *settings) measure(ctx context.Context, setup string) (err error) {
 		if b.binary == "" {
 			continue
 		}
-		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys}
+		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys, flags: []string{"--patience=10s"}}
 		defer n.stop()
 		if err := n.start(ctx, s, on, b.binary); err != nil {
 			return fmt.Errorf("start %s: %w", b.binary, err)

@@ -17,9 +17,14 @@ import (
 	"github.com/localsnap/localsnap/integration"
 )
 
+// user owns all volumes.
+const user = "bench"
+
 // nodes is a cluster of three nodes with all roles, behind HAProxy.
 type nodes struct {
 	processes
+	binary    string
+	flags     []string    // for the first start of each node
 	sendsKeys bool        // each request has a random idempotency key
 	writer    *nbd.Remote // keeps the origin open, as a database would
 }
@@ -28,17 +33,14 @@ func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary stri
 	if err := n.prepare(on); err != nil {
 		return err
 	}
+	n.binary = binary
 	n.leads = func(ctx context.Context, member int) bool {
 		_, err := get(ctx, http1, "http://"+n.address(member, 0)+"/leader")
 		return err == nil
 	}
 
 	for i := range members {
-		err := n.launch(exec.Command(binary, "node", "--data="+n.dataDir(i), fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i),
-			"--role=server,chunkserver,gateway", fmt.Sprint("--bootstrap=", i == 0), "--servers="+n.address(0, 0),
-			"--address="+host(i), fmt.Sprint("--port=", n.port), "--nbd-host="+host(i), fmt.Sprint("--nbd-port=", n.port+9),
-			"--cache-size=32M", "--patience=10s"))
-		if err != nil {
+		if err := n.launch(n.nodeCommand(i, n.flags...)); err != nil {
 			return err
 		}
 	}
@@ -53,6 +55,17 @@ func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary stri
 		return err
 	}
 	return n.fillOrigin(ctx)
+}
+
+// nodeCommand returns the command that runs a member. It has all roles, unless a flag selects some.
+func (n *nodes) nodeCommand(i int, flags ...string) *exec.Cmd {
+	args := []string{
+		"node", "--data=" + n.dataDir(i), fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i),
+		fmt.Sprint("--bootstrap=", i == 0), "--servers=" + n.address(0, 0),
+		"--address=" + host(i), fmt.Sprint("--port=", n.port), "--nbd-host=" + host(i), fmt.Sprint("--nbd-port=", n.port+9),
+		"--cache-size=32M",
+	}
+	return exec.Command(n.binary, append(args, flags...)...)
 }
 
 func (n *nodes) stop() {
@@ -113,7 +126,7 @@ func (n *nodes) write(ctx context.Context) error {
 
 // callAPI sends an action with its parameters. Like the client of etcd, it does not decode the reply.
 func (n *nodes) callAPI(ctx context.Context, address, action string) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/SnapshotCloneService?Version=1.5&User=bench&Action="+action, nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/SnapshotCloneService?Version=1.5&User="+user+"&Action="+action, nil)
 	if err != nil {
 		return err
 	}

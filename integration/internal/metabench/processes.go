@@ -66,12 +66,17 @@ func (p *processes) logFile(process int) string {
 }
 
 func (p *processes) launch(cmd *exec.Cmd) error {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	process, err := launch.Start(cmd, p.logFile(len(p.running)))
+	process, err := p.startProcess(cmd, len(p.running))
 	if err == nil {
 		p.running = append(p.running, process)
 	}
 	return err
+}
+
+// startProcess starts the process for a position in running.
+func (p *processes) startProcess(cmd *exec.Cmd, position int) (*launch.Process, error) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return launch.Start(cmd, p.logFile(position))
 }
 
 // stop kills the processes.
@@ -127,18 +132,27 @@ func (p *processes) checkLeader(ctx context.Context) error {
 // cpuTime returns the user and system time that the members have used.
 func (p *processes) cpuTime() (total time.Duration, err error) {
 	for _, process := range p.running[:members] {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process.Pid()))
+		used, err := cpuTimeOf(process)
 		if err != nil {
 			return 0, err
 		}
-		_, afterName, _ := strings.Cut(string(stat), ") ")
-		for _, field := range strings.Fields(afterName)[11:13] {
-			ticks, err := strconv.Atoi(field)
-			if err != nil {
-				return 0, err
-			}
-			total += time.Duration(ticks) * clockTick
+		total += used
+	}
+	return total, nil
+}
+
+func cpuTimeOf(process *launch.Process) (total time.Duration, err error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process.Pid()))
+	if err != nil {
+		return 0, err
+	}
+	_, afterName, _ := strings.Cut(string(stat), ") ")
+	for _, field := range strings.Fields(afterName)[11:13] {
+		ticks, err := strconv.Atoi(field)
+		if err != nil {
+			return 0, err
 		}
+		total += time.Duration(ticks) * clockTick
 	}
 	return total, nil
 }
