@@ -82,7 +82,7 @@ func (s *pageSet) dropReplaced(id uint64) {
 // A metaPage is one of bbolt's first two pages. bbolt uses 80 bytes of it. The checksum of the commit's
 // pages is stored in the same sector, so that the two change atomically:
 //
-//	256 u64 pageSet.sum
+//	256 u64 pageSet.sum, inverted while the log has a journal
 //	264 u32 CRC-32C of all preceding bytes
 //
 // Versions up to 0.7.0 ignore these fields, and zero them with each commit. So they never leave an

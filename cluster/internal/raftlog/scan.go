@@ -4,26 +4,63 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
-// Scan reads a log that Open refuses, and changes nothing. It returns the entries of each leaf page, in their order.
+// Scan reads a log that Open refuses, and changes nothing. It returns the entries of each leaf page of raft.db, and
+// of each frame of the journal, in their order. A missing file has none.
 //
-// It does not follow the tree, so it also finds free pages. Those can hold entries that a later leader has
-// overwritten. Any entry can be corrupt, so the caller must verify it.
-func Scan(path string) (leaves [][]raft.Log, err error) {
+// It does not follow the tree, so it also finds free pages. Those, and old frames, can hold entries that a later
+// leader has overwritten. Any entry can be corrupt, so the caller must verify it.
+func Scan(path string) (runs [][]raft.Log, err error) {
 	disk, err := lock(path, os.O_RDONLY)
+	if err == nil {
+		defer disk.Close() // the lock also protects the journal
+		runs, err = scanLeaves(path, disk)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+
+	frames, err := scanFrames(JournalPath(path))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return append(runs, frames...), nil
+}
+
+// scanFrames omits all but the newest generation. A truncation has ended each older one, whose frames would
+// only put the entries that have replaced theirs in doubt.
+func scanFrames(path string) (runs [][]raft.Log, err error) {
+	image, err := readJournal(path)
 	if err != nil {
 		return nil, err
 	}
-	defer disk.Close()
 
+	var newest uint64
+	for f := range image.frames() {
+		newest = max(newest, f.generation)
+	}
+	for f := range image.frames() {
+		if f.generation != newest {
+			continue
+		}
+		var run []raft.Log
+		for _, e := range f.entries {
+			run = append(run, *e)
+		}
+		runs = append(runs, run)
+	}
+	return runs, nil
+}
+
+func scanLeaves(path string, disk Device) (leaves [][]raft.Log, err error) {
 	pageSize := os.Getpagesize()
 	if tree, err := bolt.ReadTree(path, disk); err == nil {
 		pageSize = tree.PageSize
@@ -36,8 +73,7 @@ func Scan(path string) (leaves [][]raft.Log, err error) {
 	content := make([]byte, size)
 	for at := 0; at < len(content); at += pageSize {
 		_, err := disk.ReadAt(content[at:min(at+pageSize, len(content))], int64(at))
-		badSector := errors.Is(err, unix.EIO) || errors.Is(err, unix.ENODATA)
-		if err != nil && !badSector {
+		if err != nil && !isBadSector(err) {
 			return nil, err
 		}
 	}
