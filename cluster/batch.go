@@ -8,7 +8,7 @@ import (
 )
 
 // Raft writes a command as soon as its disk is free, so concurrent commands end up in many small batches. Each
-// batch costs every member two flushes. The leader therefore collects commands until the previous batch is
+// batch costs every member a flush. The leader therefore collects commands until the previous batch is
 // applied, but only briefly, so that slow disks still work in parallel. A single caller never waits.
 
 // batchesPerTimeout divides Config.Timeout into the longest time for which a batch collects commands.

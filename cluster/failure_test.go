@@ -15,7 +15,10 @@ import (
 )
 
 // logInMemory is a disk without a file.
-type logInMemory struct{ *raft.InmemStore }
+type logInMemory struct {
+	*raft.InmemStore
+	withoutJournal
+}
 
 func (logInMemory) Close() error { return nil }
 
@@ -35,7 +38,7 @@ func TestSnapshotNeedsCommandsThatAwaitReplay(t *testing.T) {
 	first, second := command(1, register(1, "one")), command(2, register(2, "two"))
 	log := []*raft.Log{first, second, {Index: 3, Type: raft.LogBarrier}}
 	restarted := func(t *testing.T) (*machine, logInMemory) {
-		m, store := newMachine(t), logInMemory{raft.NewInmemStore()}
+		m, store := newMachine(t), logInMemory{InmemStore: raft.NewInmemStore()}
 		m.disk = newGuard(store, "raft.db", time.Hour)
 		if err := m.disk.StoreLogs(log); err != nil {
 			t.Fatal(err)

@@ -21,7 +21,7 @@ import (
 
 // files holds the open files of a member's directory.
 type files struct {
-	disk      *guard // raft.db
+	disk      *guard // raft.db and its journal
 	snapshots *snapstore.Store
 	state     *fsm.FSM // fsm.db
 	room      copyRoom
@@ -46,6 +46,9 @@ func openFiles(c Config) (_ *files, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the log: %w", fileError(logPath(c), err))
 	}
+	if bad := db.BadCopies(); bad > 0 {
+		c.Log.Warn("cluster: the log's journal was damaged, but its second copy has replaced what was lost: check the disk", "file", journalPath(c), "places", bad)
+	}
 
 	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), room: newCopyRoom(), logger: c.Log}
 	defer func() {
@@ -69,6 +72,7 @@ func openSnapshots(c Config, room copyRoom) (*snapstore.Store, error) {
 
 func snapshotsPath(c Config) string { return filepath.Join(c.Dir, "snapshots") }
 func logPath(c Config) string       { return filepath.Join(c.Dir, "raft.db") }
+func journalPath(c Config) string   { return raftlog.JournalPath(logPath(c)) }
 
 // Close closes the files that are open. The log is last, because its lock protects the others.
 func (f *files) Close() error {
@@ -78,7 +82,7 @@ func (f *files) Close() error {
 
 // Keys in raft.db other than the log, the term and the vote.
 var (
-	keyMember    = []byte("localsnap member")    // the server's id
+	keyMember    = []byte("localsnap member")    // the server's id; see ownerSuffix
 	keyDirectory = []byte("localsnap directory") // see files.directory
 	keyRoster    = []byte("localsnap roster")    // JSON of a roster
 	keyExpelled  = []byte("localsnap expelled")  // present if the member was removed
@@ -88,7 +92,7 @@ var (
 )
 
 // checkOwner verifies that the directory belongs to this member and that the member was not
-// removed. It rejects a state without a log, because the votes were lost with the log.
+// removed. It rejects a state or a journal without a log, because the votes were lost with the log.
 func (f *files) checkOwner(c Config) error {
 	if _, err := f.disk.Get(keyExpelled); err == nil {
 		return ErrExpelled
@@ -99,8 +103,8 @@ func (f *files) checkOwner(c Config) error {
 	if err != nil {
 		return err
 	}
-	if string(owner) != c.ID {
-		return fmt.Errorf("the directory belongs to server %s", owner)
+	if id := ownerID(owner); id != c.ID {
+		return fmt.Errorf("the directory belongs to server %s", id)
 	}
 	name, err := f.getOrInit(keyDirectory, func() ([]byte, error) { return uuid.New().MarshalBinary() })
 	if err != nil {
@@ -123,14 +127,16 @@ func (f *files) getOrInit(key []byte, first func() ([]byte, error)) ([]byte, err
 
 // checkNew returns an error unless a directory whose log has no owner is new.
 func checkNew(c Config) error {
-	_, err := os.Stat(statePath(c))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
+	for _, path := range []string{statePath(c), journalPath(c)} {
+		_, err := os.Stat(path)
+		if err == nil {
+			return &DamageError{Path: logPath(c), Err: fmt.Errorf("%s: %w", logPath(c), errLogLost)}
+		}
+		if !errors.Is(err, os.ErrNotExist) {
+			return fileError(path, err)
+		}
 	}
-	if err != nil {
-		return fileError(statePath(c), err)
-	}
-	return &DamageError{Path: logPath(c), Err: fmt.Errorf("%s: %w", logPath(c), errLogLost)}
+	return nil
 }
 
 var errLogLost = errors.New("the directory has a state but no log: the log has been lost, and with it this server's votes")

@@ -21,6 +21,8 @@ import (
 type disk interface {
 	raft.LogStore
 	raft.StableStore
+	StartJournal() error
+	JournalIsLost() bool
 	Close() error
 }
 

@@ -72,5 +72,5 @@ func ownerIn(db *raftlog.Log) (Owner, error) {
 	}
 	_, notExpelled := db.Get(keyExpelled)
 	last, err := db.LastIndex()
-	return Owner{ID: string(id), Cluster: kept.Cluster, Admitted: last > 0, Left: notExpelled == nil}, err
+	return Owner{ID: ownerID(id), Cluster: kept.Cluster, Admitted: last > 0, Left: notExpelled == nil}, err
 }

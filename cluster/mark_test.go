@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -88,6 +89,7 @@ func TestDamagedEntryIsNotSent(t *testing.T) {
 		for range 256 { // evicts the intact copy from the log's cache
 			c.put(2, "later")
 		}
+		time.Sleep(time.Second) // an idle log moves its entries from the journal to raft.db
 		synctest.Wait()
 		check(t, damagetest.Flip(damagetest.InMemory(logPath(c.config[bad])), []byte("truth"), 0))
 		c.start(behind)
@@ -162,7 +164,11 @@ func newLog(t *testing.T) (*guard, disk) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { db.Close() })
-	return newGuard(db, path, patience), db
+	log := struct {
+		*raftboltdb.BoltStore
+		withoutJournal
+	}{BoltStore: db}
+	return newGuard(log, path, patience), log
 }
 
 func entries(from, to uint64) (entries []*raft.Log) {

@@ -35,6 +35,9 @@ func (n *Node) findMissing(log fs.FileInfo) string {
 	if replaced || errors.Is(err, fs.ErrNotExist) {
 		return absolute(logPath(n.config))
 	}
+	if n.disk.JournalIsLost() {
+		return absolute(journalPath(n.config))
+	}
 
 	first, err := n.disk.FirstIndex() // before the snapshots, because the log is compacted only after a snapshot
 	needsSnapshot := err == nil && first != 1 && n.raft.LastIndex() > 0

@@ -14,7 +14,7 @@ import (
 func TestDeletedFiles(t *testing.T) {
 	t.Parallel()
 	for pattern, want := range map[string]string{
-		"fsm.db": "", "raft.db": "raft.db", "*": "raft.db",
+		"fsm.db": "", "raft.db": "raft.db", "raft.db.journal": "raft.db.journal", "*": "raft.db",
 		"snapshots": "snapshots", "snapshots/*": "snapshots", "snapshots/*/state.bin": "snapshots",
 	} {
 		t.Run(pattern, func(t *testing.T) {
@@ -32,6 +32,7 @@ func TestDeletedFiles(t *testing.T) {
 				}
 				fill(0)
 				c.snapshots()
+				c.awaitJournal(0)
 
 				paths, err := filepath.Glob(filepath.Join(c.config[0].Dir, pattern))
 				for _, path := range paths {

@@ -8,6 +8,7 @@
 // context that ends with the leadership. A member's directory contains:
 //
 //	raft.db     the log, the term and the vote (locked while open)
+//	raft.db.journal  the log's last entries; a clean stop removes it (journal.go)
 //	snapshots/  the last two Raft snapshots
 //	fsm.db      the state as of the last clean stop
 //

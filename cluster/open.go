@@ -102,6 +102,7 @@ func (n *Node) start() (err error) {
 	n.running.Go(n.watchRemoval)
 	n.running.Go(n.compare)
 	n.running.Go(n.paceSnapshots)
+	n.running.Go(n.startJournal)
 	n.running.Go(func() { n.Lead(context.Background(), n.maintain) })
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 // mark must come from an entry that was in the same log. By Raft's log matching, that is certain in three cases:
 //
 //   - Both entries have the same term, because a leader never overwrites its own entries.
-//   - They are neighbors on one page, because bbolt writes a page from one version of the log.
+//   - They are neighbors on one page or in one frame of the journal, because each is written from one version of the log.
 //   - The second is the first entry of the very next term, and the first one's term has a committed entry.
 
 // remnants are the entries with valid marks that a damaged log still has.
@@ -25,14 +25,14 @@ type remnants struct {
 type remnant struct {
 	raft.Log
 	ambiguous bool // an entry of another term has the same index
-	linked    bool // it follows its predecessor on one page
+	linked    bool // it follows its predecessor on one page or in one frame
 }
 
-func collectRemnants(leaves [][]raft.Log) remnants {
+func collectRemnants(runs [][]raft.Log) remnants {
 	r := remnants{byIndex: map[uint64]*remnant{}, committed: map[uint64]uint64{}}
-	for _, leaf := range leaves {
+	for _, run := range runs {
 		var previous uint64
-		for _, entry := range leaf {
+		for _, entry := range run {
 			committed, marked, intact := checkMark(&entry)
 			if !marked || !intact {
 				continue

@@ -105,7 +105,7 @@ func sourceChecksum(source string) string {
 	case info.IsDir():
 		c := Config{Dir: source}
 		snapshots, _ := fs.Glob(os.DirFS(snapshotsPath(c)), "*/*") // fails only for an invalid pattern
-		paths = []string{logPath(c), statePath(c)}
+		paths = []string{logPath(c), journalPath(c), statePath(c)}
 		for _, name := range snapshots {
 			paths = append(paths, filepath.Join(snapshotsPath(c), name))
 		}

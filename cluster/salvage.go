@@ -32,11 +32,11 @@ func (s Salvaged) CheckLost(c Config) error { return c.withDefaults().checkUnrea
 // may lack acknowledged changes. Salvage changes nothing in the directory.
 func Salvage(dir, file string) (result Salvaged, err error) {
 	source := Config{Dir: dir}
-	leaves, err := raftlog.Scan(logPath(source))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	runs, err := raftlog.Scan(logPath(source))
+	if err != nil {
 		return result, fmt.Errorf("read %s: %w", logPath(source), err)
 	}
-	log := collectRemnants(leaves)
+	log := collectRemnants(runs)
 
 	state, err := openStateCopy(source, file)
 	if err != nil {

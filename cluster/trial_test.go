@@ -62,7 +62,8 @@ var expectedEvents = map[int][]string{
 	longSeries: {
 		"writes", "reads", "elections", "lost requests", "lost replies", "duplicates", "pauses", "crashes", "restarts",
 		"truncations", "installed snapshots", "transfers", "joins", "removals", "moves", "rebuilds", "refused files",
-		"blackouts", "vanished entries that a follower has", "surviving entries",
+		"blackouts", "vanished entries that a follower has", "surviving entries", "resignations", "fatal hangs",
+		"bad copies in a journal",
 	},
 }
 

@@ -46,6 +46,9 @@ func (m *trialMember) planDamage(r *rand.Rand) {
 
 func (m *trialMember) damageFile(r *rand.Rand) {
 	paths, _ := filepath.Glob(filepath.Join(m.dir, pick(r, "raft.db", "fsm.db", "snapshots/*/*")))
+	if source := (Config{Dir: m.dir}); hasJournal(source) && r.IntN(2) == 0 { // only a power failure leaves it
+		paths = []string{journalPath(source)}
+	}
 	if len(paths) == 0 {
 		return
 	}

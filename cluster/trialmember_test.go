@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
@@ -35,8 +36,8 @@ type trialMember struct {
 	flip    atomic.Pointer[rand.Rand] // set while a flip is planned
 	flipped atomic.Bool               // the open state has a flipped bit
 
-	device      atomic.Pointer[volatileDevice] // of the latest start
-	interrupted atomic.Pointer[entryID]        // the first pending entry at a power failure, until the next start
+	power       atomic.Pointer[powerSupply] // of the latest start
+	interrupted atomic.Pointer[entryID]     // the first pending entry at a power failure, until the next start
 
 	mu         sync.Mutex
 	random     *rand.Rand
@@ -166,7 +167,7 @@ func (m *trialMember) run() {
 		case errors.Is(err, errPlannedCrash):
 			tr.count("crashes")
 		case errors.Is(err, errPowerFailure):
-			next = plannedRestart{down: m.device.Load().outage}
+			next = plannedRestart{down: m.power.Load().outage}
 		case flipped && errors.As(err, new(corruptState)):
 			tr.count("rebuilds")
 			continue
@@ -201,6 +202,7 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 		return next, err
 	}
 	delete(m.damage.intact, logPath(n.config)) // the start has rewritten a bad meta page
+	delete(m.damage.intact, journalPath(n.config))
 	tr.event("%s starts at %s", m.id, n.self.Raft)
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, m.observe))
 	m.node.Store(n)
@@ -222,13 +224,18 @@ func (m *trialMember) runOnce() (next plannedRestart, err error) {
 	if !next.clean {
 		n.leave()
 	}
+	// Without a journal, a bad meta page after a power failure may lose an entry.
+	damagesAfterOutage := next.damage != nil && !next.clean && m.power.Load().journaled.Load()
+	if damagesAfterOutage {
+		m.power.Load().turnOff()
+	}
 	closable := m.endOfHang().Add(-n.config.DiskTimeout / 2) // an earlier Close would give up, and leave the files locked
 	_ = sleep.For(tr.faults, time.Until(closable))
 	closeErr := n.Close()
 	if closeErr != nil && !errors.Is(closeErr, errPowerFailure) {
 		tr.violated("%s does not close: %v", m.id, closeErr)
 	}
-	if err == nil && m.device.Load().isOff() { // the power has failed during a planned restart
+	if err == nil && m.power.Load().isOff() && !damagesAfterOutage { // the power has failed during a planned restart
 		err = errPowerFailure
 	}
 	return next, err
@@ -318,6 +325,22 @@ func (d trialDisk) Set(key, value []byte) error {
 		if err == nil && string(key) == "CurrentTerm" { // a power failure may undo a write that has not returned
 			d.member.trial.storedTerm(d.member.id, binary.BigEndian.Uint64(value))
 		}
+		return err
+	})
+}
+
+// StartJournal sometimes finds no space, so that the faults also strike members without a journal.
+func (d trialDisk) StartJournal() error {
+	d.member.mu.Lock()
+	full := d.member.random.IntN(3) == 0
+	d.member.mu.Unlock()
+	if full {
+		return raftlog.ErrNoJournal
+	}
+
+	return d.write("a journal", func() error {
+		err := d.disk.StartJournal()
+		d.member.power.Load().journaled.Store(err == nil)
 		return err
 	})
 }

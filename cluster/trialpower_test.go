@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -15,8 +16,8 @@ import (
 	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 )
 
-// A power failure strikes below package raftlog, at one of the writes or flushes of raft.db. Unlike after a
-// crash, the log gets no further write, and each sector that is not flushed keeps its old or its new content.
+// A power failure strikes below package raftlog, at one of the writes or flushes of raft.db or its journal. Unlike
+// after a crash, the log gets no further write, and each sector that is not flushed keeps its old or its new content.
 
 var errPowerFailure = errors.New("power failure")
 
@@ -38,8 +39,8 @@ func (tr *trial) planPowerFailure(r *rand.Rand) {
 	if r.IntN(4) == 0 {
 		strike = tr.blackOut
 	}
-	if d := m.device.Load(); d != nil {
-		d.plan(1+r.IntN(10), strike)
+	if p := m.power.Load(); p != nil {
+		p.plan(1+r.IntN(10), strike)
 	}
 }
 
@@ -51,10 +52,10 @@ func (tr *trial) blackOut() {
 	}
 }
 
-// losePower turns the member's device off, and stops the member.
+// losePower turns the member's devices off, and stops the member.
 func (m *trialMember) losePower() {
-	if d := m.device.Load(); d != nil {
-		d.turnOff()
+	if p := m.power.Load(); p != nil {
+		p.turnOff()
 	}
 	if n := m.node.Load(); n != nil {
 		m.trial.event("%s loses its power", m.id)
@@ -74,16 +75,20 @@ func (m *trialMember) recordIfPending(l *raft.Log) {
 	}
 }
 
-// powerOn puts a log that has just been opened on a volatileDevice, and reports its entries to the referee.
+// powerOn puts a log that has just been opened on volatileDevices, and reports its entries to the referee.
 func (m *trialMember) powerOn(log disk) disk {
 	m.mu.Lock()
 	r := rand.New(rand.NewPCG(m.trial.seed, m.random.Uint64()))
 	m.mu.Unlock()
+	power := &powerSupply{trial: m.trial, outage: atMost(r, 2*time.Second), random: r}
+	m.power.Store(power)
 	log.(*raftlog.Log).WrapDevice(func(file raftlog.Device) raftlog.Device {
-		d := &volatileDevice{Device: file, trial: m.trial, outage: atMost(r, 2*time.Second), random: r, flushed: make(map[int64][]byte)}
-		m.device.Store(d)
-		return d
+		return &volatileDevice{Device: file, powerSupply: power, flushed: make(map[int64][]byte)}
 	})
+
+	if log.(*raftlog.Log).BadCopies() > 0 {
+		m.trial.count("bad copies in a journal")
+	}
 
 	first, _ := log.FirstIndex() // the member finds a corrupt log itself
 	last, _ := log.LastIndex()
@@ -114,55 +119,63 @@ func (m *trialMember) countFate(entry entryID) {
 	}
 }
 
-// A volatileDevice is a raft.db whose writes are safe from a power failure only after a flush. It takes no time,
-// because raftlog holds a mutex during a write, and a wait for a mutex would stop the virtual clock.
-type volatileDevice struct {
-	raftlog.Device
+// A powerSupply feeds the devices of one start of a member.
+type powerSupply struct {
 	trial  *trial
 	outage time.Duration // for which the member stays down after a power failure
 
+	journaled atomic.Bool // the log has started its journal
+
 	mu      sync.Mutex
 	random  *rand.Rand
-	flushed map[int64][]byte // by offset, the durable content of the sectors that were written since the last flush
-	failsIn int              // writes and flushes until strike is called; 0 for never
+	failsIn int // writes and flushes until strike is called; 0 for never
 	strike  func()
 	off     bool
 }
 
-func (d *volatileDevice) plan(operations int, strike func()) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.failsIn, d.strike = operations, strike
+func (p *powerSupply) plan(operations int, strike func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.failsIn, p.strike = operations, strike
 }
 
-func (d *volatileDevice) turnOff() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.off = true
+func (p *powerSupply) turnOff() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.off = true
 }
 
-func (d *volatileDevice) isOff() bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.off
+func (p *powerSupply) isOff() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.off
 }
 
 // operate runs a write or a flush, unless the power fails before it.
-func (d *volatileDevice) operate(operation func() error) error {
-	d.mu.Lock()
-	due, strike := d.failsIn == 1, d.strike
-	d.failsIn = max(0, d.failsIn-1)
-	d.mu.Unlock()
-	if due && d.trial.faults.Err() == nil {
+func (p *powerSupply) operate(operation func() error) error {
+	p.mu.Lock()
+	due, strike := p.failsIn == 1, p.strike
+	p.failsIn = max(0, p.failsIn-1)
+	p.mu.Unlock()
+	if due && p.trial.faults.Err() == nil {
 		strike()
 	}
 
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.off {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.off {
 		return errPowerFailure
 	}
 	return operation()
+}
+
+// A volatileDevice is a file of the log whose writes are safe from a power failure only after a flush. It takes no
+// time, because raftlog holds a mutex during a write, and a wait for a mutex would stop the virtual clock.
+type volatileDevice struct {
+	raftlog.Device
+	*powerSupply // its mutex also guards flushed
+
+	flushed map[int64][]byte // by offset, the durable content of the sectors that were written since the last flush
 }
 
 // WriteAt gets whole pages.

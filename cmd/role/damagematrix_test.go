@@ -32,7 +32,7 @@ import (
 
 var (
 	damageSeed   = testseed.Flag("damage-seed", "seed of TestDamageMatrix")
-	damageTrials = flag.Int("damage-trials", trialsPerCluster, "number of trials of TestDamageMatrix; 122 cover each cell once")
+	damageTrials = flag.Int("damage-trials", trialsPerCluster, "number of trials of TestDamageMatrix; 146 cover each cell once")
 )
 
 // trialsPerCluster is the number of trials that one cluster survives in a row.
@@ -41,6 +41,7 @@ const trialsPerCluster = 8
 // The targets of damage, as patterns in a server's directory.
 const (
 	logTarget         = "raft.db"
+	journalTarget     = "raft.db.journal"
 	stateTarget       = "fsm.db"
 	snapshotTarget    = "snapshots/*/state.bin"
 	descriptionTarget = "snapshots/*/meta.json"
@@ -65,7 +66,7 @@ func (c damageCell) ofSnapshot() bool { return strings.HasPrefix(c.target, "snap
 func damageCells() (cells []damageCell) {
 	for _, leader := range []bool{true, false} {
 		cells = append(cells, damageCell{memoryTarget, damagetest.FlippedBit, leader, true})
-		for _, target := range []string{logTarget, stateTarget, snapshotTarget, descriptionTarget, historyFile} {
+		for _, target := range []string{logTarget, journalTarget, stateTarget, snapshotTarget, descriptionTarget, historyFile} {
 			for _, kind := range append([]damagetest.Kind{readError, writeError}, damagetest.Kinds...) {
 				cells = append(cells, damageCell{target, kind, leader, true}, damageCell{target, kind, leader, false})
 			}
@@ -188,9 +189,12 @@ func (s *damageSite) try(cell damageCell) (outcome string) {
 		s.awaitSnapshot(victim)
 	}
 
-	if cell.running {
+	switch {
+	case cell.running:
 		s.strike(victim, cell, older)
-	} else {
+	case cell.target == journalTarget, cell.target == logTarget && s.random.IntN(2) == 0:
+		s.restartWithJournal(victim, func() { s.strike(victim, cell, older) })
+	default:
 		s.restart(victim, func() { s.strike(victim, cell, older) })
 	}
 	if sendsSnapshot {
@@ -311,6 +315,19 @@ func (s *damageSite) restart(server int, meanwhile func()) {
 	meanwhile()
 	s.launch(server, nil)
 	s.await("the server to catch up or exit", func() bool { return s.runs[server].exited.Load() || s.status(server).Healthy })
+}
+
+// restartWithJournal is like restart, but leaves the last entries in the journal, as a crash does.
+func (s *damageSite) restartWithJournal(server int, meanwhile func()) {
+	s.must(s.users.CreateDir(s.ctx, client.CreateDirRequest{User: "bob", File: fmt.Sprint("/", s.rounds)}), "create a directory")
+	synctest.Wait()
+
+	log := filepath.Join(filepath.Base(s.serverDir(server)), logTarget)
+	s.disk.writes.Store(&log)
+	s.restart(server, func() {
+		s.disk.repair()
+		meanwhile()
+	})
 }
 
 // followDoctor executes the steps of the finding about a server that has exited.

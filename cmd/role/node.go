@@ -307,7 +307,7 @@ func (n *Node) runServer(ctx context.Context, a attempt) error {
 // closed meanwhile: otherwise cluster restore would take it for a surviving member, and clients would
 // wait for it.
 func (n *Node) awaitCluster(ctx context.Context, s *Server) error {
-	for _, name := range []string{"raft.db", "fsm.db"} { // a state without a log is damage, which the server reports
+	for _, name := range []string{"raft.db", "raft.db.journal", "fsm.db"} { // a state or a journal without a log is damage, which the server reports
 		err := s.damage.watch(s, func() error { return syscall.Stat(filepath.Join(s.Dir, name), new(syscall.Stat_t)) })
 		if !errors.Is(err, fs.ErrNotExist) {
 			return nil
