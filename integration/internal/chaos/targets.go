@@ -108,7 +108,7 @@ func targets(releases []string) []target {
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
-		fixed("nemesis", 38, goTest(nemesis, "", "-long -skip ^(TestSoak|TestRemote.*|TestJobGenerations|TestRunInFullPool|TestLeaderIsUnpluggedBehindABalancer|TestForgetfulDrives|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
+		fixed("nemesis", 38, goTest(nemesis, "", "-long -skip ^(TestSoak|TestRemote.*|TestJobGenerations|TestRunInFullPool|TestLeaderIsUnpluggedBehindABalancer|TestForgetfulDrives|TestMetadataLosesPower|TestLinkFaults|TestDiagnoses|TestGuestSurvivesMigrations|TestMetadataUnderPacketFaults|%s)$", strings.ReplaceAll(pathTests+" "+journalTests, " ", "|"))),
 
 		// From 200 runs on, TestRandomFaults also checks that each kind of event has occurred.
 		repeated("raft", 4, 3*time.Minute, func(seed uint64) []step {
@@ -147,6 +147,9 @@ func targets(releases []string) []target {
 		// Each round has 40 power failures.
 		repeated("forgetful-nodes", 8, 6*time.Minute, func(seed uint64) []step {
 			return []step{goTest(nemesis, "TestForgetfulDrives", "-long -parallel 4 -seed %d", seed)}
+		}),
+		repeated("metadata-power", 1, 90*time.Second, func(seed uint64) []step {
+			return []step{goTest(nemesis, "TestMetadataLosesPower", "-long -seed %d", seed)}
 		}),
 		repeated("stories", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",

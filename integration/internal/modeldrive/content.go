@@ -17,6 +17,7 @@ type content struct {
 	// See forget.go.
 	recording bool
 	recent    []pageWrite
+	flushes   []pastFlush
 	formatted []bool // by page
 }
 

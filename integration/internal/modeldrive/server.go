@@ -194,6 +194,8 @@ func (d *device) Write(_ context.Context, _ fs.FileHandle, p []byte, off int64) 
 
 // Fsync implements fs.NodeFsyncer.
 func (d *device) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
+	done := d.content.beginFlush()
 	d.await(flush, 0, 0)
+	done()
 	return 0
 }
