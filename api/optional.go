@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/admission"
 	"github.com/localsnap/localsnap/api/internal/measure"
@@ -25,7 +26,8 @@ var optionalInterfaces = []reflect.Type{
 // MissingInterfaces returns the names of the optional interfaces that m does not implement. A [Server] works
 // without them, but omits their features. Later versions may have more such interfaces.
 func MissingInterfaces(m Metadata) (names []string) {
-	all := slices.Concat(optionalInterfaces, actions.OptionalInterfaces, admission.OptionalInterfaces, measure.OptionalInterfaces, recorder.OptionalInterfaces)
+	all := slices.Concat(optionalInterfaces, access.OptionalInterfaces, actions.OptionalInterfaces, admission.OptionalInterfaces,
+		measure.OptionalInterfaces, recorder.OptionalInterfaces)
 	for _, optional := range all {
 		if !reflect.TypeOf(m).Implements(optional) {
 			names = append(names, optional.Name())

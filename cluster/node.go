@@ -218,6 +218,11 @@ func (n *Node) ReadLocal(fn func(*fsm.State) error) error {
 	return n.stateError(n.state.View(fn))
 }
 
+// Peek is like ReadLocal, for a few lookups. [fsm.FSM.Peek] says what fn must not do.
+func (n *Node) Peek(fn func(*fsm.State) error) error {
+	return n.stateError(n.state.Peek(fn))
+}
+
 // stateError returns the error of an access to the state. Corruption stops this member, so the error
 // then also tells the caller to ask the next leader.
 func (n *Node) stateError(err error) error {

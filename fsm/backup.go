@@ -14,6 +14,9 @@ func (f *FSM) Backup(w io.Writer) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 
+	if err := f.publish(); err != nil {
+		return err
+	}
 	return f.db.writeSealed(context.Background(), w)
 }
 
@@ -38,6 +41,9 @@ func (f *FSM) compactCopy(ctx context.Context) (database, error) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 
+	if err := f.publish(); err != nil {
+		return database{}, err
+	}
 	return f.db.withoutReceipts(ctx)
 }
 

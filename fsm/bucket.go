@@ -48,6 +48,12 @@ func (t *transaction) countAccess() {
 	}
 }
 
+// reportTo makes the further accesses count toward another progress.
+func (t *transaction) reportTo(progress *atomic.Uint64) {
+	t.reportAccesses()
+	t.progress = progress
+}
+
 func (t *transaction) reportAccesses() {
 	t.progress.Add(t.accesses - t.reported)
 	t.reported = t.accesses

@@ -43,6 +43,6 @@ func TestSoundTreesPass(t *testing.T) {
 				changeRange(s.bucket(bucketTerms))
 			}
 		}))
-		v.check(v.db.View(func(tx *bbolt.Tx) error { return v.db.verify(context.Background(), tx) }))
+		v.check(v.committed().View(func(tx *bbolt.Tx) error { return v.committed().verify(context.Background(), tx) }))
 	}
 }

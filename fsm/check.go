@@ -17,6 +17,13 @@ import (
 func (f *FSM) Check() error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+
+	f.applying.Lock()
+	defer f.applying.Unlock()
+	if err := f.publish(); err != nil {
+		return fmt.Errorf("check metadata: %w", err)
+	}
+
 	// The transaction is writable only to exclude writers: bbolt's check compares the tree with the
 	// freelist, which must not change meanwhile.
 	tx, err := f.db.Begin(true)

@@ -109,7 +109,7 @@ func TestCheckSeesDamage(t *testing.T) {
 		if err := f.Check(); err != nil {
 			t.Fatalf("before any damage: %v", err)
 		}
-		f.db.Update(func(tx *bbolt.Tx) error { c.breakIt(&State{tx: tx}); return nil })
+		f.committed().Update(func(tx *bbolt.Tx) error { c.breakIt(&State{tx: tx}); return nil })
 		if err := f.Check(); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: Check = %v, want %q", name, err, c.want)
 		}

@@ -64,6 +64,6 @@ func benchmarkAccess(b *testing.B, f *FSM, volumes int) {
 	})
 	run("digest", func(string) error { _, err := f.Digest(); return err })
 	run("verify", func(string) error {
-		return f.db.View(func(tx *bbolt.Tx) error { (&State{tx: tx}).verify(); return nil })
+		return f.committed().View(func(tx *bbolt.Tx) error { (&State{tx: tx}).verify(); return nil })
 	})
 }

@@ -33,7 +33,7 @@ func newVictim(t *testing.T, format uint64) victim {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { f.db.Close() })
+	t.Cleanup(func() { f.committed().Close() })
 
 	commands := []Command{Upgrade{Format: format}}
 	for i := range uint64(40) {
@@ -58,18 +58,18 @@ func (v victim) check(err error) {
 // image returns the bytes of the file, without any check.
 func (v victim) image() []byte {
 	var image bytes.Buffer
-	v.check(v.db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&image); return err }))
+	v.check(v.committed().View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&image); return err }))
 	return image.Bytes()
 }
 
 func (v victim) poke(offset int, data ...byte) {
-	_, err := v.db.file.WriteAt(data, int64(offset))
+	_, err := v.committed().file.WriteAt(data, int64(offset))
 	v.check(err)
 }
 
 // replace overwrites each occurrence of a text in the file.
 func (v victim) replace(old, new string) {
-	metaPages := 2 * v.db.Info().PageSize
+	metaPages := 2 * v.committed().Info().PageSize
 	pages := v.image()[metaPages:]
 	if !bytes.Contains(pages, []byte(old)) {
 		v.t.Fatalf("the file does not contain %q", old)
@@ -79,12 +79,17 @@ func (v victim) replace(old, new string) {
 
 // edit changes a bucket without updating any checksum.
 func (v victim) edit(name string, fn func(*bbolt.Bucket) error) {
-	v.check(v.db.Update(func(tx *bbolt.Tx) error { return fn(tx.Bucket([]byte(name))) }))
+	v.check(v.committed().Update(func(tx *bbolt.Tx) error { return fn(tx.Bucket([]byte(name))) }))
 }
 
 // update runs fn like a command.
 func (v victim) update(fn func(*State)) error {
-	return v.db.Update(func(tx *bbolt.Tx) error { fn(&State{tx: tx}); return nil })
+	return v.committed().Update(func(tx *bbolt.Tx) error { fn(&State{tx: tx}); return nil })
+}
+
+// view runs fn like a query.
+func (v victim) view(fn func(*State)) error {
+	return v.committed().View(func(tx *bbolt.Tx) error { fn(&State{tx: tx}); return nil })
 }
 
 func (v victim) verify() error { return Verify(bytes.NewReader(v.image())) }
@@ -160,7 +165,7 @@ func TestDamagedBranch(t *testing.T) {
 		v := newVictim(t, 10) // these checks need no checksums
 		var root uint64
 		v.edit("volumes", func(b *bbolt.Bucket) error { root = uint64(b.RootPage()); return nil })
-		page, image := int(root)*v.db.Info().PageSize, v.image()
+		page, image := int(root)*v.committed().Info().PageSize, v.image()
 		key := page + second + int(binary.LittleEndian.Uint32(image[page+second:]))
 		switch fault {
 		case "cycle":
@@ -187,7 +192,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 	}{
 		"lost record": {Format, lose},
 		"lost bucket": {Format, func(v victim) {
-			v.check(v.db.Update(func(tx *bbolt.Tx) error { return tx.DeleteBucket([]byte("snapshots")) }))
+			v.check(v.committed().Update(func(tx *bbolt.Tx) error { return tx.DeleteBucket([]byte("snapshots")) }))
 		}},
 		"outdated record": {Format, func(v victim) {
 			var old []byte
@@ -328,7 +333,7 @@ func TestRandomFlips(t *testing.T) {
 
 // flipUsedBit flips a bit outside the meta pages and the runs of zeros.
 func (v victim) flipUsedBit(rng *rand.Rand) (offset, bit int) {
-	image, first := v.image(), 2*v.db.Info().PageSize
+	image, first := v.image(), 2*v.committed().Info().PageSize
 	for {
 		offset, bit = first+rng.IntN(len(image)-first), rng.IntN(8)
 		if [16]byte(image[offset&^15:]) != [16]byte{} {

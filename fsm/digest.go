@@ -60,18 +60,9 @@ func (f *FSM) startDigest() error {
 			return nil
 		})
 		if err != nil {
-			f.corrupt.Store(&err)
+			f.failed.Store(&err)
 		}
 	}()
-	return nil
-}
-
-// digestError returns the corruption that a digest has found in the background, or nil. Such a digest
-// has no caller, so every later View and Apply reports its error.
-func (f *FSM) digestError() error {
-	if err := f.corrupt.Load(); err != nil {
-		return *err
-	}
 	return nil
 }
 

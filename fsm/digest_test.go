@@ -48,7 +48,7 @@ func TestOneDigestIsTakenAtATime(t *testing.T) {
 	for period := range uint64(5) {
 		do(t, f, Tick{Clock: (period + 1) * comparePeriod})
 	}
-	if n := f.db.Stats().OpenTxN; n != 0 {
+	if n := f.committed().Stats().OpenTxN; n != 0 {
 		t.Errorf("%d more states are looked at", n)
 	}
 	f.taking.Unlock()

@@ -123,11 +123,11 @@ func (f *FSM) closeAfter(last func() error) error {
 	f.closed = true
 
 	err := last()
-	return errors.Join(err, f.db.Close())
+	return errors.Join(err, f.pending.close(), f.db.Close())
 }
 
 func (f *FSM) saveUnlessDamaged() error {
-	err := f.digestError()
+	err := f.publish()
 	if err == nil && !f.db.Damaged() {
 		err = f.save()
 	}
@@ -139,6 +139,10 @@ func (f *FSM) saveUnlessDamaged() error {
 
 // save replaces the file with a sealed copy of the state. The rename is the commit point.
 func (f *FSM) save() error {
+	if err := f.publish(); err != nil {
+		return err
+	}
+
 	tmp, err := os.OpenFile(f.path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -168,5 +172,5 @@ func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	replaced := f.db
-	return errors.Join(replaced.Close(), f.use(db))
+	return errors.Join(f.pending.close(), replaced.Close(), f.use(db))
 }

@@ -19,7 +19,7 @@ type FSM struct {
 	used       atomic.Uint64          // see UsedBytes
 	taken      atomic.Pointer[Digest] // see Taken
 	taking     sync.Mutex             // held while a digest is computed
-	corrupt    atomic.Pointer[error]  // see digestError
+	failed     atomic.Pointer[error]  // see failure
 	decoded    *copysetCache
 	backupSize *backupSizeCache
 
@@ -27,8 +27,10 @@ type FSM struct {
 	commandAccesses, viewAccesses atomic.Uint64                             // see Accesses
 
 	mu       sync.RWMutex // held for writing while db is replaced
+	applying sync.Mutex   // held by Apply and Check; acquired after mu
 	db       database
 	receipts *receiptIndex // of db
+	pending  pending       // of db
 	closed   bool
 }
 
@@ -58,67 +60,86 @@ func (s *State) bootstrap() {
 //
 // Apply stops at corruption or an unknown command, because the state would diverge from that of
 // other servers. Every entry that it did not apply, which always includes the last, has the cause
-// in its Result.
+// in its Result. If the failure has also undone entries of earlier calls, all later calls fail.
 func (f *FSM) Apply(entries []LogEntry) []Result {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+	f.applying.Lock()
+	defer f.applying.Unlock()
+
 	results := make([]Result, len(entries))
-	for next := 0; next < len(entries); {
-		n, err := f.applyBatch(entries[next:], results[next:])
-		if err != nil {
-			for i := next; i < len(results); i++ {
-				results[i] = Result{Err: fmt.Errorf("cannot apply the log to %s: %w", f.path, err)}
-			}
-			break
+	err := f.applyAll(entries, results)
+	if err == nil {
+		return results
+	}
+
+	kept := f.Applied()
+	for i, e := range entries {
+		if e.Index > kept || i == len(entries)-1 {
+			results[i] = Result{Err: fmt.Errorf("cannot apply the log to %s: %w", f.path, err)}
 		}
-		next += n
 	}
 	return results
 }
 
-// applyBatch applies entries in one transaction and returns how many it consumed. It stops early
-// after an entry at which servers compare digests.
-func (f *FSM) applyBatch(entries []LogEntry, results []Result) (n int, err error) {
-	if err := f.digestError(); err != nil {
-		return 0, err
+// applyAll implements Apply. After an error, the entries beyond Applied have had no effect.
+func (f *FSM) applyAll(entries []LogEntry, results []Result) (err error) {
+	previous := f.Applied()
+	commands := make([]Command, len(entries))
+	for i, e := range entries {
+		if e.Index <= previous {
+			continue
+		}
+		if commands[i], err = decode(e.Data); err != nil {
+			return fmt.Errorf("entry %d: %w", e.Index, err)
+		}
 	}
 
 	defer f.recoverDamage(&err)
-	applied, compare := f.applied.Load(), false
-	err = f.db.Update(func(tx *bbolt.Tx) error {
-		checked := newTransaction(tx)
-		checked.progress = &f.commandAccesses
-		defer checked.reportAccesses()
-		for ; n < len(entries) && !compare; n++ {
-			e := entries[n]
-			if e.Index <= applied {
-				continue
-			}
-			c, err := decode(e.Data)
-			if err != nil {
-				return fmt.Errorf("entry %d: %w", e.Index, err)
-			}
-			s := &State{tx: tx, checked: checked, receipts: f.receipts, index: e.Index}
-			results[n].Value, err = f.applyTimed(c, s)
-			if refusal := (*Error)(nil); err != nil && !errors.As(err, &refusal) {
-				return fmt.Errorf("entry %d: %w", e.Index, err)
-			}
-			results[n].Err = err
-			s.recordTerm(e.Term, applied)
-			applied, compare = e.Index, s.compare
+	for i, e := range entries {
+		if e.Index <= previous {
+			continue
 		}
-		(&State{tx: tx, checked: checked}).setMeta(metaApplied, applied)
+		if results[i], err = f.applyEntry(e, commands[i], previous); err != nil {
+			return err
+		}
+		previous = e.Index
+	}
+	return f.finishApply()
+}
+
+// applyEntry applies e, whose command is c. previous is the index of the last applied entry.
+func (f *FSM) applyEntry(e LogEntry, c Command, previous uint64) (result Result, err error) {
+	if !isBrief(c) {
+		if err := f.publish(); err != nil {
+			return result, err
+		}
+	}
+	if f.pending.acquireIfOwed() {
+		defer f.pending.mu.Unlock()
+	}
+
+	compare := false
+	err = f.change(func(s *State) error {
+		s.index = e.Index
+		result.Value, result.Err = f.applyTimed(c, s)
+		if _, refused := errors.AsType[*Error](result.Err); result.Err != nil && !refused {
+			return fmt.Errorf("entry %d: %w", e.Index, result.Err)
+		}
+
+		s.recordTerm(e.Term, previous)
+		s.setMeta(metaApplied, e.Index)
+		f.pending.last, compare = e.Index, s.compare
 		return nil
 	})
-	if err != nil {
-		return 0, err
+	if err != nil || !compare {
+		return result, err
 	}
-	f.applied.Store(applied)
-	f.noteSize()
-	if compare {
-		err = f.startDigest()
+
+	if err := f.commit(); err != nil {
+		return result, err
 	}
-	return n, err
+	return result, f.startDigest()
 }
 
 // noteSize updates UsedBytes after a commit. Only the commit allocates pages, so the size needs a transaction of its own.
@@ -136,13 +157,23 @@ func (f *FSM) Applied() uint64 { return f.applied.Load() }
 // View calls fn with a consistent read-only state and returns fn's error. The state is valid only
 // until fn returns.
 func (f *FSM) View(fn func(*State) error) (err error) {
-	if err := f.digestError(); err != nil {
-		return err
-	}
-
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	defer f.recoverDamage(&err)
+
+	f.pending.viewed.Store(true)
+	if err := f.publish(); err != nil {
+		return err
+	}
+	return f.viewCommitted(fn)
+}
+
+// viewCommitted calls fn with the last commit. The caller must hold f.mu.
+func (f *FSM) viewCommitted(fn func(*State) error) error {
+	if err := f.failure(); err != nil {
+		return err
+	}
+
 	return f.db.View(func(tx *bbolt.Tx) error {
 		s := &State{tx: tx, decoded: f.decoded, backupSize: f.backupSize, receipts: f.receipts}
 		err := fn(s)
@@ -153,8 +184,17 @@ func (f *FSM) View(fn func(*State) error) (err error) {
 	})
 }
 
+// failure returns the error that every View and Apply must report, or nil. It is the corruption that a digest has found
+// in the background, or the failure that has undone applied entries.
+func (f *FSM) failure() error {
+	if err := f.failed.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 // WriteTo writes a consistent copy of the state that includes every entry applied before the call.
-// It does not block Apply.
+// Apply does not wait for w.
 func (f *FSM) WriteTo(w io.Writer) (n int64, err error) {
 	err = f.View(func(s *State) error {
 		n, err = s.tx.WriteTo(w)

@@ -266,7 +266,7 @@ func TestOpenRefusesForeignFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Apply(nil)
-	err = f.db.Update(func(tx *bbolt.Tx) error {
+	err = f.committed().Update(func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(bucketMeta)).Put(keyFormat, []byte(number(Format+1)))
 	})
 	newer := sealUnverified(t, f)
@@ -282,7 +282,7 @@ func TestOpenRefusesForeignFiles(t *testing.T) {
 func sealUnverified(t *testing.T, f *FSM) []byte {
 	t.Helper()
 	var content bytes.Buffer
-	if err := f.db.View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&content); return err }); err != nil {
+	if err := f.committed().View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&content); return err }); err != nil {
 		t.Fatal(err)
 	}
 	sum := sha256.Sum256(content.Bytes())

@@ -106,7 +106,7 @@ func TestInvalidProfiles(t *testing.T) {
 func TestJoinTokensAreLimited(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	if err := f.db.Update(func(tx *bbolt.Tx) error {
+	if err := f.committed().Update(func(tx *bbolt.Tx) error {
 		for i := range maxJoinTokens {
 			put(&State{tx: tx}, JoinToken{Hash: TokenHash{0, byte(i >> 8), byte(i)}, Profile: profile(fmt.Sprint("m", i)), Expires: 10})
 		}

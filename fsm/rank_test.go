@@ -24,7 +24,7 @@ func newRanks(t *testing.T) *ranks {
 // change gives or takes entries.
 func (r *ranks) change(t *testing.T, entries map[indexEntry]bool) {
 	t.Helper()
-	err := r.f.db.Update(func(tx *bbolt.Tx) error {
+	err := r.f.committed().Update(func(tx *bbolt.Tx) error {
 		s := &State{tx: tx}
 		for e, there := range entries {
 			if r.groups[e.group] == nil {

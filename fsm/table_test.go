@@ -12,7 +12,7 @@ import (
 func TestMemory(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(testSeed(t), 0))
-	open(t).db.Update(func(tx *bbolt.Tx) error {
+	open(t).committed().Update(func(tx *bbolt.Tx) error {
 		file, memory := (&State{tx: tx}).bucket(bucketTerms), table{memory: new(memory)}
 		at, in := file.cursor(), memory.cursor()
 		for range 10000 {

@@ -116,7 +116,7 @@ func TestInterruptedUpgrade(t *testing.T) {
 		interrupted.Apply(log)
 		undisturbed.Apply(log)
 		crash := errors.New("crash before the commit")
-		err := interrupted.db.Update(func(tx *bbolt.Tx) error {
+		err := interrupted.committed().Update(func(tx *bbolt.Tx) error {
 			if _, err := (Upgrade{Format: Format}).apply(&State{tx: tx, index: interrupted.Applied() + 1}); err != nil {
 				return err
 			}

@@ -14,7 +14,7 @@ import (
 func reword(t *testing.T, f *FSM, old, replacement string) {
 	t.Helper()
 	found := false
-	must(f.db.Update(func(tx *bbolt.Tx) error {
+	must(f.committed().Update(func(tx *bbolt.Tx) error {
 		s := &State{tx: tx}
 		for name, value := range contents(s) {
 			bucket, key, _ := strings.Cut(name, " ")

@@ -190,6 +190,9 @@ func (c *Coordinator) Backup(ctx context.Context, w io.Writer) error { return c.
 // ReadLocal calls fn with this server's state, which may be stale. It does not require leadership.
 func (c *Coordinator) ReadLocal(fn func(*fsm.State) error) error { return c.node.ReadLocal(fn) }
 
+// Peek is like ReadLocal, for a few lookups. [fsm.FSM.Peek] says what fn must not do.
+func (c *Coordinator) Peek(fn func(*fsm.State) error) error { return c.node.Peek(fn) }
+
 // Leader returns the leader's API address, if known, and whether this server is the leader. A
 // server whose term has not started yet is reported as unknown.
 func (c *Coordinator) Leader() (apiAddress string, self, known bool) {

@@ -65,7 +65,7 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 
 // isObstructed is a cheaper form of obstructionOf, for the usual command that has no obstacle.
 func (l *leader) isObstructed(command fsm.Command, keyed keying) (obstructed bool, err error) {
-	err = l.node.ReadLocal(func(s *fsm.State) error {
+	err = l.node.Peek(func(s *fsm.State) error {
 		if err := s.CheckKey(keyed(command)); err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -26,6 +27,8 @@ type term struct {
 	wakeWanted chan struct{} // full if wakeSoon has been called since the last wakeup
 	waits      waits         // the requests that wait for gateways and obstacles
 	record     dutyRecord
+
+	neverRestored atomic.Bool // set by checkIDsKnown; a restore happens only before a cluster starts
 
 	guard   sync.Mutex              // guards the fields below
 	conns   map[*wire.Conn]struct{} // of all sessions
@@ -131,7 +134,11 @@ func (t *term) within(ctx context.Context) (context.Context, context.CancelFunc)
 // checkIDsKnown returns an error while restored metadata does not yet know which IDs are unused. Commands
 // that allocate IDs must check it.
 func (t *term) checkIDsKnown() error {
+	if t.neverRestored.Load() {
+		return nil
+	}
 	return t.node.ReadLocal(func(s *fsm.State) error {
+		t.neverRestored.Store(s.Revived() == 0)
 		if s.Settled() {
 			return nil
 		}

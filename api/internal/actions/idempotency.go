@@ -106,7 +106,7 @@ var (
 // If the state may have dropped that reply, firstReply returns the refusal of an outdated request.
 // The leader's own state suffices for that: a receipt never changes, and fsm.Once looks for it again.
 func firstReply(m Metadata, once fsm.Once) (first reply, err error) {
-	err = m.ReadLocal(func(s *fsm.State) error {
+	err = access.Peek(m, func(s *fsm.State) error {
 		receipt, err := s.Receipt(once.RequestKey)
 		switch refusal, refused := errors.AsType[*fsm.Error](err); {
 		case refused && refusal.Kind == fsm.Unsupported:
