@@ -39,8 +39,17 @@ func gateOf(field reflect.StructField) gate {
 // than the state's format. It returns an Unsupported error if the command itself is newer, or if it
 // depends on such a field.
 func (f *FSM) Admit(c Command) (Command, error) {
+	if f.upgraded.Load() { // no command or field is newer
+		return c, nil
+	}
+
 	var format uint64
-	if err := f.View(func(s *State) error { format = s.Format(); return nil }); err != nil {
+	err := f.View(func(s *State) error {
+		format = s.Format()
+		f.upgraded.Store(format == Format)
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	return admit(c, format)

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"reflect"
 	"testing"
 )
@@ -36,4 +37,26 @@ func TestTagMustNameItsOutcome(t *testing.T) {
 		}
 	}()
 	gateOf(reflect.StructField{Name: "New", Tag: `since:"11"`})
+}
+
+// Admit remembers that the state has the newest format, but only for as long as it is that state.
+func TestAdmitAfterRestoreOfOlderFormat(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	var older bytes.Buffer
+	_, err := f.WriteTo(&older)
+	must(err)
+
+	do(t, f, Upgrade{Format: Format})
+	for range 2 {
+		if _, err := f.Admit(Tick{Clock: 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(f.Restore(&older, nil))
+	for range 2 {
+		if _, err := f.Admit(Tick{Clock: 1}); err != errNotUpgraded {
+			t.Fatalf("the older state admits a newer command: %v", err)
+		}
+	}
 }

@@ -10,6 +10,7 @@ import (
 
 func BenchmarkApply(b *testing.B) {
 	f := open(b)
+	do(b, f, Upgrade{Format: Format})
 	b.ReportAllocs()
 	for b.Loop() {
 		do100(b, f)

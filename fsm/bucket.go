@@ -65,6 +65,10 @@ func newTransaction(tx *bbolt.Tx) *transaction {
 	return t
 }
 
+// ascendingFill is how far a split fills a page in a bucket whose new keys come last. With bbolt's default, those pages
+// would stay half empty, in memory and in each Raft snapshot.
+const ascendingFill = 0.9
+
 // bucket returns a bucket that must exist.
 func (t *transaction) bucket(name string) *bucket {
 	for _, b := range t.opened {
@@ -79,6 +83,9 @@ func (t *transaction) bucket(name string) *bucket {
 	if b.raw == nil {
 		panic(damagef("bucket %q is missing", name))
 	}
+	if keysAscend := name == (Volume{}).table() || name == bucketReceipts; keysAscend {
+		b.raw.FillPercent = ascendingFill
+	}
 	b.finder = b.cursor()
 	t.opened = append(t.opened, b)
 	return b
@@ -90,18 +97,57 @@ type bucket struct {
 	name   string
 	raw    *bbolt.Bucket
 	seed   uint32       // of the checksums
-	finder bucketCursor // reused by verifyGap, to save allocations
+	finder bucketCursor // reused by searches, to save allocations
+
+	counters counterCache // nil unless the bucket's records are cached
 }
 
 // get returns the value under a key and its checksum, or nil and 0.
 func (b *bucket) get(key []byte) (value []byte, sum uint32) {
 	b.tx.countAccess()
-	b.tx.guard.Path(b.name, key, false)
-	if stored := b.raw.Get(key); stored != nil {
-		return b.unpack(key, stored)
+	var stored []byte
+	if b.counters != nil {
+		stored = b.counter(key).stored
+	} else {
+		stored = b.search(key)
 	}
-	b.verifyGap(key)
-	return nil, 0
+
+	if stored == nil {
+		return nil, 0
+	}
+	return b.unpack(key, stored)
+}
+
+// search returns the stored form of a record in bbolt's tree, or nil.
+func (b *bucket) search(key []byte) (stored []byte) {
+	if b.tx.raw.Writable() { // commands often look for a key that they are about to insert
+		return b.seek(key)
+	}
+
+	b.tx.guard.Path(b.name, key, false)
+	if stored = b.raw.Get(key); stored == nil {
+		b.verifyGap(key)
+	}
+	return stored
+}
+
+// seek is like search. A miss takes one descent instead of two, but a hit checks more pages.
+func (b *bucket) seek(key []byte) (stored []byte) {
+	found, stored := b.finder.rawSeek(key)
+	if bytes.Equal(found, key) {
+		return stored
+	}
+
+	b.finder.verified(found, stored)
+	b.finder.verified(b.finder.rawPrev())
+	return nil
+}
+
+// before returns the last key that is less than key, or nil. It verifies the records on both sides.
+func (b *bucket) before(key []byte) []byte {
+	b.finder.verified(b.finder.rawSeek(key))
+	previous, _ := b.finder.Prev()
+	return previous
 }
 
 // verifyGap verifies the records on both sides of a key that a search has not found.
@@ -114,6 +160,9 @@ func (b *bucket) put(key, value []byte) error {
 	_, replaced := b.get(key)
 	stored, sum := b.pack(key, value)
 	b.addToSum(sum - replaced)
+	if b.counters != nil && b.counter(key).replace(stored) {
+		return nil
+	}
 	return b.raw.Put(key, stored)
 }
 
@@ -121,6 +170,7 @@ func (b *bucket) delete(key []byte) error {
 	b.tx.guard.Path(b.name, key, true) // the commit may merge the page with its neighbors
 	_, deleted := b.get(key)
 	b.addToSum(-deleted)
+	delete(b.counters, string(key))
 	return b.raw.Delete(key)
 }
 
@@ -211,5 +261,5 @@ func (c *bucketCursor) moved(key, stored []byte) (_, _ []byte) {
 	if key != nil {
 		c.at = key
 	}
-	return key, stored
+	return key, c.bucket.counters.current(key, stored)
 }

@@ -141,6 +141,7 @@ func TestHiddenRecord(t *testing.T) {
 		"get":           func(b table) { b.Get(key) },
 		"put":           func(b table) { b.Put(key, key) },
 		"delete":        func(b table) { b.Delete(key) },
+		"before":        func(b table) { b.before(key) },
 		"seek":          func(b table) { b.cursor().Seek(key) },
 		"end of a scan": func(b table) { c := b.cursor(); c.First(); c.Next() },
 	} {
@@ -153,6 +154,7 @@ func TestHiddenRecord(t *testing.T) {
 			}))
 			v.replace("key-5", flipped)
 			expectDamage(t, name+" beside "+flipped, v.update(func(s *State) { use(s.bucket(bucketTerms)) }))
+			expectDamage(t, name+" in a view beside "+flipped, v.view(func(s *State) { use(s.bucket(bucketTerms)) }))
 		}
 	}
 }
@@ -172,6 +174,7 @@ func TestDamagedBranch(t *testing.T) {
 			v.poke(page+second+child, binary.LittleEndian.AppendUint64(nil, root)...)
 		case "count":
 			v.poke(page+count, 1)
+			expectDamage(t, "count, hit in a view", v.view(func(s *State) { s.volume(3) }))
 			expectDamage(t, "count, hit", v.update(func(s *State) { s.volume(3) }))
 		case "key":
 			v.poke(key+7, image[key+7]+2)
@@ -390,10 +393,17 @@ func TestChecksumMutants(t *testing.T) {
 	edit("TestHiddenRecord", "bucket.go", "b.unpack(b.finder.rawSeek(key))", "b.finder.rawSeek(key)")
 	edit("TestHiddenRecord", "bucket.go", "b.unpack(b.finder.rawPrev())", "")
 	edit("TestHiddenRecord", "bucket.go", "b.verifyGap(key)", "")
+	edit("TestHiddenRecord", "bucket.go", "b.finder.verified(found, stored)", "")
+	edit("TestHiddenRecord", "bucket.go", "b.finder.verified(b.finder.rawPrev())", "")
+	edit("TestHiddenRecord", "bucket.go", "b.finder.verified(b.finder.rawSeek(key))", "b.finder.rawSeek(key)")
 	edit("TestHiddenRecord", "bucket.go", "c.verified(c.rawNext())", "c.rawNext()")
 	skip("TestHiddenRecord", "bucket.go", "!bytes.Equal(key, from)")
 	edit("TestDamagedBranch", "bucket.go", "b.tx.guard.Path(b.name, key, false)", "")
 	edit("TestDamagedBranch", "bucket.go", "c.bucket.tx.guard.Path(c.bucket.name, c.at, true)", "")
+	edit("TestCounterCacheChangesNothing", "bucket.go", "c.bucket.counters.current(key, stored)", "stored")
+	edit("TestCounterCacheChangesNothing", "bucket.go", "delete(b.counters, string(key))", "")
+	edit("TestCounterCacheChangesNothing", "counters.go", "c.dirty = c.stored != nil", "c.dirty = true")
+	edit("TestEqualLogsGiveEqualStates", "pending.go", "s.checked.writeBackCounters()", "")
 	skip("TestPrevSkipsEmptiedPages", "bucket.go", "c.hasPredecessor()")
 	skip("TestVerifyFindsDamage", "bucket.go", "total != b.sum()")
 	skip("TestVerifyFindsDamage", "checksum.go", "end < 0")

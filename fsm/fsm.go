@@ -20,6 +20,7 @@ type FSM struct {
 	taken      atomic.Pointer[Digest] // see Taken
 	taking     sync.Mutex             // held while a digest is computed
 	failed     atomic.Pointer[error]  // see failure
+	upgraded   atomic.Bool            // Admit has seen that db has the newest format, which no command lowers
 	decoded    *copysetCache
 	backupSize *backupSizeCache
 

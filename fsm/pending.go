@@ -126,6 +126,7 @@ func (f *FSM) finishApply() error {
 // commit ends the open transaction. The caller must have the turn with it.
 func (f *FSM) commit() error {
 	err := f.change(func(s *State) error {
+		s.checked.writeBackCounters()
 		s.checked.reportAccesses()
 		return s.tx.Commit()
 	})
@@ -163,6 +164,7 @@ func (f *FSM) change(fn func(*State) error) (err error) {
 		if p.checked == nil {
 			p.checked = newTransaction(tx)
 			p.checked.progress = &f.commandAccesses
+			p.checked.cacheCounters()
 		}
 		return fn(&State{tx: tx, checked: p.checked, receipts: f.receipts})
 	})

@@ -182,11 +182,7 @@ func (s *State) enclosingSpan(level int, e indexEntry) []byte {
 	if level == wholeGroup {
 		return whole
 	}
-	c := s.bucket(bucketCounts).cursor()
-	if k, _ := c.Seek(own); k == nil {
-		return whole // the bucket has no top-level spans, which sort last, so it is empty
-	}
-	if before, _ := c.Prev(); bytes.HasPrefix(before, whole) {
+	if before := s.bucket(bucketCounts).before(own); bytes.HasPrefix(before, whole) {
 		return slices.Clone(before)
 	}
 	return whole

@@ -43,6 +43,17 @@ func (t table) Delete(key []byte) error {
 	return nil
 }
 
+// before returns the last key that is less than key, or nil.
+func (t table) before(key []byte) []byte {
+	if t.memory == nil {
+		return t.bucket.before(key)
+	}
+	if i, _ := t.memory.find(key); i > 0 {
+		return t.memory.entries[i-1].key
+	}
+	return nil
+}
+
 func (t table) ForEach(fn func(key, value []byte) error) error {
 	c := t.cursor()
 	for key, value := c.First(); key != nil; key, value = c.Next() {
