@@ -224,7 +224,7 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	}
 	limited, cancel := context.WithTimeoutCause(ctx, a.Timeout, fmt.Errorf("no answer within %v", a.Timeout))
 	defer cancel()
-	finishDiagnosis := a.diagnoseTimeout(limited)
+	finishDiagnosis := a.diagnoseWait(limited)
 	err := request(limited)
 	leaderless := finishDiagnosis()
 	if err == nil {

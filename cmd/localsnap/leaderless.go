@@ -7,10 +7,16 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/sleep"
 )
 
-// diagnosisTime is how long before the timeout of a request the servers are asked whether they have a leader.
-const diagnosisTime = time.Second
+const (
+	// diagnosisTime is how long the servers get to say whether they have a leader.
+	diagnosisTime = time.Second
+	// noticePeriod is how long a request waits before the servers are asked that, and the pause until they are asked
+	// again. An ordinary election ends sooner.
+	noticePeriod = 3 * time.Second
+)
 
 // leaderlessError is the diagnosis of a cluster without a leader. It has the exit code of an unreachable cluster.
 type leaderlessError struct{ doctor.Finding }
@@ -21,25 +27,49 @@ func (e leaderlessError) Error() string {
 
 func (leaderlessError) Is(target error) bool { return target == errUnreachable }
 
-// diagnoseTimeout queries the servers during the last moment of a request, so that the diagnosis does not extend
-// --timeout. The caller must call finish once, when the request has ended. That returns a leaderlessError or nil.
-func (a *access) diagnoseTimeout(ctx context.Context) (finish func() error) {
+// diagnoseWait finds out whether a request that begins now waits for a leader. It warns the user of that early, and
+// asks again during the request's last moment, so that the diagnosis does not extend --timeout. The caller must call
+// finish once, when the request has ended. That returns the last moment's leaderlessError, or nil.
+func (a *access) diagnoseWait(ctx context.Context) (finish func() error) {
 	ctx, cancel := context.WithCancel(ctx)
-	replies := make(chan client.QuorumReply, 1)
-	timer := time.AfterFunc(a.Timeout-min(diagnosisTime, a.Timeout/2), func() {
-		reply, _ := a.api.GetQuorum(ctx) // without a reply, the request's own error is right
-		replies <- reply
-	})
+	beforeLastMoment, cancelNotice := context.WithTimeout(ctx, a.Timeout-min(diagnosisTime, a.Timeout/2))
+	diagnosis := make(chan error, 1)
+	go func() {
+		defer cancelNotice()
+		a.warnIfLeaderless(beforeLastMoment)
+		<-beforeLastMoment.Done()
+		diagnosis <- a.findLeaderless(ctx)
+	}()
 
 	return func() error {
 		cancel()
-		if timer.Stop() {
-			return nil
-		}
-		reply := <-replies
-		if reply.Leadership != client.LeaderMissing {
-			return nil
-		}
-		return leaderlessError{(&doctor.NoLeader{QuorumReply: reply}).Finding(time.Now())}
+		return <-diagnosis
 	}
+}
+
+// warnIfLeaderless asks the servers periodically, until ctx ends or it has printed the diagnosis.
+func (a *access) warnIfLeaderless(ctx context.Context) {
+	for sleep.For(ctx, noticePeriod) == nil {
+		asking, done := context.WithTimeout(ctx, diagnosisTime)
+		err := a.findLeaderless(asking)
+		done()
+
+		if err != nil && ctx.Err() == nil {
+			a.warn(fmt.Sprintf("%v. This command waits up to %v for a leader.", err, a.Timeout))
+			return
+		}
+	}
+}
+
+// findLeaderless returns a leaderlessError if the servers report that they have no leader, and otherwise nil.
+func (a *access) findLeaderless(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return nil
+	}
+
+	reply, _ := a.api.GetQuorum(ctx) // without a reply, the request's own error is right
+	if reply.Leadership != client.LeaderMissing {
+		return nil
+	}
+	return leaderlessError{(&doctor.NoLeader{QuorumReply: reply}).Finding(time.Now())}
 }
