@@ -7,10 +7,10 @@
 // and serves linearizable reads ([Node.Read]). Leader-only work runs under [Node.Lead], with a
 // context that ends with the leadership. A member's directory contains:
 //
-//	raft.db     the log, the term and the vote (locked while open)
+//	raft.db          the log, the term and the vote (locked while open)
 //	raft.db.journal  the log's last entries; a clean stop removes it (journal.go)
-//	snapshots/  the last two Raft snapshots
-//	fsm.db      the state as of the last clean stop
+//	snapshots/       the last two Raft snapshots
+//	fsm.db           the state as of the last clean stop
 //
 // A running member maps none of them. Its log and its state are in memory files, so a bad disk can only
 // fail a system call (see packages raftlog and snapstore).
@@ -156,9 +156,11 @@ type Node struct {
 
 	missingFile atomic.Pointer[string] // see Health
 
-	mu      sync.Mutex
-	term    *term         // nil unless this member is the leader
-	changed chan struct{} // closed, and replaced, when term changes
+	mu         sync.Mutex
+	term       *term         // nil unless this member is the leader
+	changed    chan struct{} // closed, and replaced, when term changes
+	ledUntil   time.Time     // the end of this member's last term
+	succession Succession    // of its latest term
 }
 
 // maxInFlight is the maximum number of concurrent requests that a Node passes to Raft.

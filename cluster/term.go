@@ -86,6 +86,7 @@ func (n *Node) beginTerm() {
 	if n.refusing() != nil {
 		return
 	}
+	n.succession = n.successionLocked()
 	ctx, end := context.WithCancelCause(context.Background())
 	n.setTermLocked(&term{ctx, end})
 }
@@ -96,6 +97,7 @@ func (n *Node) endTerm(cause error) {
 	defer n.mu.Unlock()
 	if n.term != nil {
 		n.term.end(cause)
+		n.ledUntil = time.Now()
 		n.setTermLocked(nil)
 	}
 }

@@ -29,12 +29,14 @@ type leader struct {
 	schedules, moves *jobs         // scheduled snapshots, and the last step of moves
 	spaces           *spaces       // space usage
 	nodes            *machines     // nodes, drives and their jobs
+	election         *election     // the note about this term's start
 }
 
 // newLeader starts a term. A cluster's first term assigns the cluster ID.
 func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	unrecorded := cfg.Node.QuietBeforeTerm()
-	value, err := cfg.Node.Apply(ctx, fsm.InitCluster{Time: now(), Settings: fsm.DefaultSettings(uuid.New())})
+	proposed := uuid.New()
+	value, err := cfg.Node.Apply(ctx, fsm.InitCluster{Time: now(), Settings: fsm.DefaultSettings(proposed)})
 	if err != nil {
 		return nil, fmt.Errorf("initialize the cluster ID: %w", err)
 	}
@@ -59,6 +61,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.moves = newJobs(t, "move", maxPurges, (*fsm.State).Swapped, l.finishMove)
 	l.spaces = newSpaces(t, l.chunkservers)
 	l.nodes = newMachines(l.chunkservers, l.gateways)
+	l.election = newElection(cfg.Node, t.cluster == proposed)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.
 	if err := l.reconciler.reload(); err != nil {
 		return nil, fmt.Errorf("read the copysets: %w", err)

@@ -256,7 +256,7 @@ func (r *reconciler) tick(ctx context.Context) error {
 	if !due {
 		return nil
 	}
-	next.Time, next.First, next.Fresh = now(), !r.ticked, !r.node.HasFollowed()
+	next.Time, next.First, next.Fresh = now(), !r.ticked, r.node.Succession().Previous == ""
 	if _, err := r.node.Apply(ctx, next); err != nil {
 		return fmt.Errorf("advance the metadata clock: %w", err)
 	}

@@ -18,6 +18,8 @@ import (
 type eventsCmd struct {
 	access `embed:""`
 	Limit  uint64 `default:"50" placeholder:"N" help:"Number of events to print; 0 prints all. Default: ${default}."`
+
+	NoVolumeNotes bool `help:"Omit the notes about changes of volumes, such as deletions. They then do not count toward --limit."`
 }
 
 func (*eventsCmd) Help() string {
@@ -33,6 +35,9 @@ func (c *eventsCmd) Run(ctx context.Context, a *access) error {
 	})
 	if err != nil {
 		return err
+	}
+	if c.NoVolumeNotes {
+		events = slices.DeleteFunc(events, func(e client.Event) bool { return e.VolumeNote })
 	}
 	if c.Limit > 0 && c.Limit < uint64(len(events)) {
 		older := slices.DeleteFunc(events[c.Limit:], func(e client.Event) bool { return !e.NeedsAttention() })

@@ -101,9 +101,13 @@ type serverLister interface {
 	Servers() []cluster.Server
 }
 
-func probeServers(m Metadata, _ *fsm.State, _ *params) string {
-	if member, ok := m.(serverLister); ok {
-		return fingerprint(member.Servers())
+// probeMember looks only at the request's server, because several servers may join at once.
+func probeMember(m Metadata, _ *fsm.State, p *params) string {
+	lister, ok := m.(serverLister)
+	if !ok {
+		return ""
 	}
-	return ""
+
+	id := usedParameter(p, "ID")
+	return fmt.Sprint(slices.ContainsFunc(lister.Servers(), func(s cluster.Server) bool { return s.ID == id }))
 }

@@ -202,7 +202,7 @@ var table = map[string]row{
 	"SetCluster":         {handle: setCluster, rights: access.Admins, audit: notes("the cluster's settings were changed"), probe: probeSettings},
 	"GetCluster":         {handle: getCluster, rights: access.Admins | access.Readers},
 	"ListServers":        {handle: listServers, rights: access.Admins | access.Readers},
-	"JoinServer":         {handle: joinServer, rights: access.Admins},
-	"RemoveServer":       {handle: removeServer, rights: access.Admins, deposes: true, audit: notes("server %s was removed", "ID"), probe: probeServers},
+	"JoinServer":         {handle: joinServer, rights: access.Admins, audit: notes("server %s has joined", "ID"), probe: probeMember},
+	"RemoveServer":       {handle: removeServer, rights: access.Admins, deposes: true, audit: notes("server %s was removed", "ID"), probe: probeMember},
 	"TransferLeadership": {handle: transferLeadership, rights: access.Admins, deposes: true},
 }

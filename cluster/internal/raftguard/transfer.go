@@ -3,6 +3,7 @@ package raftguard
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -109,5 +110,21 @@ func (g *Guards) receiveTimeoutNow(req *raft.TimeoutNowRequest) raft.RPCResponse
 	if _, leader := g.Raft.LeaderWithID(); string(leader) != string(req.ID) {
 		return raft.RPCResponse{Error: errNotFollowed}
 	}
+
+	request := heartbeat{raft.ServerID(req.ID), g.Raft.CurrentTerm(), time.Now()}
+	g.leadership.mu.Lock()
+	g.leadership.handOver = request
+	g.leadership.mu.Unlock()
 	return g.deliver(req, nil)
+}
+
+// TransferredBy returns the leader at whose request the member has begun its current term, or "" if there is none.
+func (g *Guards) TransferredBy() raft.ServerID {
+	term := g.Raft.CurrentTerm()
+	g.leadership.mu.Lock()
+	defer g.leadership.mu.Unlock()
+	if request := g.leadership.handOver; request.term+1 == term {
+		return request.sender
+	}
+	return ""
 }
