@@ -19,6 +19,9 @@ type Status struct {
 	Requests int                // requests in flight
 	Writes   meter.Distribution // latency of writes to the log and the vote
 
+	Voters  int // in this member's configuration
+	MayFail int // further voters that may fail without the loss of the quorum; only the leader knows that
+
 	Commands map[string]CommandTime // the applied commands, by the name of their type
 	Accesses uint64                 // the records that commands and queries have read
 }
@@ -49,6 +52,8 @@ func (n *Node) Status() Status {
 		s.State = "follower"
 	}
 
+	s.Voters, s.MayFail = n.tolerance()
+
 	switch contact := n.raft.LastContact(); {
 	case s.State == "leader":
 	case contact.IsZero():
@@ -57,4 +62,21 @@ func (n *Node) Status() Status {
 		s.Silence = time.Since(contact)
 	}
 	return s
+}
+
+// tolerance returns the number of voters, and how many more of them may fail. It asks no other member: a voter counts
+// as working while it accepts this member's entries.
+func (n *Node) tolerance() (voters, mayFail int) {
+	working := 0
+	for _, s := range n.raftMembers() {
+		if !s.votes() {
+			continue
+		}
+
+		voters++
+		if string(s.ID) == n.self.ID || n.guards.CaughtUp(s.ID) {
+			working++
+		}
+	}
+	return voters, max(0, working-majority(voters))
 }

@@ -86,3 +86,13 @@ func TestPrometheusConfig(t *testing.T) {
 		}
 	}
 }
+
+func TestDashboardShowsElectionsAndTheQuorum(t *testing.T) {
+	t.Parallel()
+	shown := metricsIn(t, "../deploy/grafana/localsnap.json")
+	for _, name := range []string{"localsnap_raft_term", "localsnap_raft_voters", "localsnap_raft_failure_tolerance"} {
+		if !slices.Contains(shown, name) {
+			t.Errorf("the dashboard does not show %s", name)
+		}
+	}
+}

@@ -63,3 +63,24 @@ func TestChangesOfTheLeaderLeaveNotes(t *testing.T) {
 		}
 	})
 }
+
+// The metrics follow the loss and the return of a voter.
+func TestFailureTolerance(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		f := startFleet(t, nil)
+		tolerates := func(failures int) {
+			t.Helper()
+			f.await(fmt.Sprint("a tolerance of ", failures), func() bool {
+				s := f.servers[f.leader()].server.node.Status()
+				return s.Voters == 3 && s.MayFail == failures
+			})
+		}
+
+		tolerates(1)
+		follower := (f.leader() + 1) % 3
+		f.stop(&f.servers[follower])
+		tolerates(0)
+		f.startServer(follower)
+		tolerates(1)
+	})
+}

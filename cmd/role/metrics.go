@@ -109,6 +109,10 @@ func serverFigures(node *cluster.Node, c *coordinator.Coordinator) collector {
 		f.gauge("localsnap_raft_commit_index", "Highest index that this server knows to be committed.", float64(s.Commit))
 		f.gauge("localsnap_raft_applied_index", "Index of the last entry that this server has applied.", float64(s.Applied))
 		f.gauge("localsnap_raft_requests", "Commands and queries in flight in Raft.", float64(s.Requests))
+		f.gauge("localsnap_raft_voters", "Metadata servers that vote, in this server's configuration.", float64(s.Voters))
+		if s.State == "leader" {
+			f.gauge("localsnap_raft_failure_tolerance", "Further voters that may fail without the loss of the quorum.", float64(s.MayFail))
+		}
 		if s.Silence >= 0 {
 			f.gauge("localsnap_raft_leader_silence_seconds", "Time since the last contact with the leader; 0 on the leader.", s.Silence.Seconds())
 		}

@@ -125,6 +125,8 @@ func metricsAreRight(t *testing.T) (steady bool) {
 		{leader, 1, "localsnap_api_requests_total", []string{"action", "Flatten", "code", "0"}},
 		{leader, 1, "localsnap_api_requests_total", []string{"action", "Flatten", "code", "-8"}},
 		{leader, 2, "localsnap_api_request_duration_seconds", []string{"action", "Flatten"}},
+		{leader, 3, "localsnap_raft_voters", nil},
+		{leader, 1, "localsnap_raft_failure_tolerance", nil},
 		{leader, 3, "localsnap_chunkservers", []string{"state", "present"}},
 		{leader, 64, "localsnap_copysets", nil},
 		{leader, 0, "localsnap_copysets_degraded", nil},
