@@ -30,6 +30,7 @@ type QuorumReply struct {
 	Address     string              `json:",omitempty"` // host:port of its API
 	Dir         string              `json:",omitempty"` // absolute path of its directory
 	OnNode      bool                `json:",omitempty"` // it is part of a node
+	ByHand      bool                `json:",omitempty"` // the cluster has nodes, and no service manager runs any of them
 	Time        uint64              `json:",omitempty"` // its clock, in microseconds since 1970
 	Leaderless  uint64              `json:",omitempty"` // microseconds since it knew a leader, or started
 	Isolated    bool                `json:",omitempty"` // it does not reach a majority of the voters

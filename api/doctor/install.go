@@ -30,6 +30,8 @@ type install struct {
 	role    string   // as in Action
 	ids     []string // as in Action
 	device  string   // of a drive, if known
+
+	mayBeSeparate bool // it runs by hand, and perhaps not in a node
 }
 
 func installOf(n client.Node) install {
@@ -58,17 +60,27 @@ func (e *examination) atServer(s client.Server) install {
 }
 
 // unreported returns the install of a role that no node has reported. A machine that has joined with a token runs
-// a node, which has not reached the leader yet. Any other one presumably runs separate roles.
+// a node, which has not reached the leader yet. Any other one presumably runs separate roles, and does so by hand if all
+// nodes do.
 func (e *examination) unreported(address string) install {
 	host := machine(address)
 	m := e.enrolled(address)
 	switch {
+	case m == nil && e.runsByHand():
+		return install{manager: byHand, name: host, mayBeSeparate: true}
 	case m == nil:
 		return install{manager: separate, name: host}
 	case podHost.MatchString(host):
 		return install{manager: kubernetes, name: m.Name, host: host}
 	}
 	return install{manager: systemd, name: m.Name, host: host}
+}
+
+// runsByHand reports whether the cluster has nodes, and no service manager runs any of them.
+func (e *examination) runsByHand() bool {
+	_, reports := e.findNode(func(n client.Node) bool { return n.Reports })
+	_, managed := e.findNode(func(n client.Node) bool { return n.Manager != byHand })
+	return reports && !managed
 }
 
 // atAddress returns the install of a role that the leader does not list.
@@ -142,12 +154,23 @@ func (i install) unit() string {
 	return "localsnap-node"
 }
 
+// process names what the operator has started by hand.
+func (i install) process() string {
+	if i.mayBeSeparate {
+		return "its process"
+	}
+	return "its node process"
+}
+
 // logs returns the step that reads the log.
 func (i install) logs(hint string) Action {
 	switch i.manager {
 	case kubernetes:
 		return i.kubectl(Mend, hint, "logs")
 	case byHand:
+		if i.mayBeSeparate {
+			return i.hand(hint + ", in its log")
+		}
 		return i.hand(hint + ", in the node's log")
 	}
 	return i.run(hint, "journalctl -u "+i.unit())
@@ -173,7 +196,7 @@ func (i install) start() []Action {
 	case kubernetes:
 		return steps(i.kubectl(Start, "find why its pod does not run", "describe pod"))
 	case byHand:
-		return steps(i.step(Start, "start its node process", ""))
+		return steps(i.step(Start, "start "+i.process(), ""))
 	}
 	start := i.step(Start, "", "systemctl start "+i.unit())
 	i.role, i.ids = start.Role, nil
@@ -185,7 +208,7 @@ func (i install) restart() Action {
 	case kubernetes:
 		return i.kubectl(Restart, "", "delete pod")
 	case byHand:
-		return i.step(Restart, "restart its node process", "")
+		return i.step(Restart, "restart "+i.process(), "")
 	}
 	return i.step(Restart, "", "systemctl restart "+i.unit())
 }
@@ -196,7 +219,7 @@ func (i install) stop() Action {
 	case kubernetes:
 		return i.step(Stop, "exclude it from the chart's nodes", "")
 	case byHand:
-		return i.step(Stop, "stop its node process", "")
+		return i.step(Stop, "stop "+i.process(), "")
 	}
 	return i.step(Stop, "", "systemctl disable --now "+i.unit())
 }

@@ -175,6 +175,8 @@ func serverInstall(q client.QuorumReply, id, address string) install {
 	switch {
 	case podHost.MatchString(at.host):
 		at.manager = kubernetes
+	case q.ByHand:
+		at.manager, at.mayBeSeparate = byHand, true
 	case q.OnNode:
 		at.manager = systemd
 	default:

@@ -17,8 +17,8 @@ func TestNoLeader(t *testing.T) {
 		{ID: "m3", Address: "10.0.0.3:5555", Silent: 3600e6, Fault: "the disk is full"},
 	}
 	isolated := client.QuorumReply{Server: "m1", Address: "10.0.0.1:5555", OnNode: true, Leaderless: 6e6, Isolated: true, Unreachable: down}
-	separate, electing := isolated, isolated
-	separate.OnNode = false
+	separate, electing, trial := isolated, isolated, isolated
+	separate.OnNode, trial.ByHand = false, true
 	electing.Isolated, electing.Unreachable = false, nil
 	const year = 365 * 24 * time.Hour
 	// withClocks returns the reply of m1 if it reads the clock of m2, and m3 is down. The arguments are the clocks' errors.
@@ -48,6 +48,7 @@ func TestNoLeader(t *testing.T) {
 		"its own clock is wrong":              {withClocks(3*year, 0), []string{"no leader: the clock of m1 (10.0.0.1) is 3 years ahead"}, []string{"m2"}},
 		"a clock is off, but rejects nothing": {withClocks(0, time.Hour), []string{"m1 has not reached m2"}, []string{"clock"}},
 		"two servers are down":                {separate, []string{"-> on 10.0.0.2: systemctl start localsnap-server"}, nil},
+		"the nodes run by hand":               {trial, []string{"-> on m2: start its process"}, []string{"systemctl", "journalctl"}},
 		"elections fail":                      {electing, []string{"since Jan 2 03:03:59 UTC, although server m1 reaches a majority"}, []string{"cut off", "lost-metadata"}},
 		"a user asks":                         {client.QuorumReply{}, []string{"the cluster has no leader", "ask an administrator"}, []string{"server m"}},
 	} {

@@ -88,6 +88,8 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		{"", plants{down, fourth, func(e *Evidence) { e.Nodes.Nodes[2].Server, e.Servers.Servers = "", e.Servers.Servers[:2] }},
 			"problem: node m3 (10.0.0.3) is down, with drive m3:2 -> on m3: start its node process   (if it is permanently lost: localsnap node retire m3 --dead; " +
 				"or localsnap node token m3 --replace --address ADDRESS --role chunkserver,gateway; on its successor: localsnap node join --drive DEVICE)"},
+		{"", plants{func(e *Evidence) { e.Nodes.Nodes[2].Server, e.Servers.Servers[2].Connected = "", false }}, "problem: server s3 (10.0.0.3:5555) is unreachable from the leader -> " +
+			"on 10.0.0.3: start its process   (if it is permanently lost: localsnap cluster remove-dead s3)"},
 		{kubernetes, plants{down}, "problem: node m3 (storage-m3-0.localsnap-storage.space.svc) is down, with drive m3:2 and a metadata server -> find why its pod does not run: kubectl -n space describe pod storage-m3-0" +
 			`   (if it is permanently lost: see "Add and remove nodes" in docs/install/kubernetes.md)`},
 		{systemd, plants{maintained}, "note: node m3 (10.0.0.3) is in maintenance for another 1m0s -> wait; or localsnap node maintenance m3 --end"},

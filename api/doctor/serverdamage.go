@@ -288,7 +288,11 @@ func (i install) rejoin(addresses []string) []Action {
 	others := strings.Join(addresses, ",")
 	switch i.manager {
 	case byHand:
-		return steps(i.step(Start, "start its node process without --bootstrap, and with --servers "+quote.Argument(others), ""))
+		hint := "start its node process without --bootstrap, and with --servers " + quote.Argument(others)
+		if i.mayBeSeparate {
+			hint += "; a separate server takes that list as --join"
+		}
+		return steps(i.step(Start, hint, ""))
 	case separate:
 		script := "/^[^#]/s/--id/--join=" + sedText.Replace(others) + " &/"
 		return steps(i.run("add --join to its flags", "sed -i "+quote.Argument(script)+" /etc/localsnap/server.conf"), i.start()[0])

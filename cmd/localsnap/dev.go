@@ -13,10 +13,13 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 )
 
-const defaultAPIPort = 5555
+const (
+	defaultAPIPort = 5555
+	defaultDevDir  = "./data"
+)
 
 type devCmd struct {
-	Data      string     `default:"./data" placeholder:"DIR" help:"Data directory of the cluster. Default: ${default}."`
+	Data      string     `default:"${devDir}" placeholder:"DIR" help:"Data directory of the cluster. Default: ${default}."`
 	APIPort   uint16     `default:"${apiPort}" help:"API port of the first server. The next 32 ports are used too."`
 	NbdPort   uint16     `default:"10809" help:"Port to listen on for NBD."`
 	NbdSocket string     `placeholder:"PATH" help:"Unix socket to listen on for NBD. Default: nbd.sock in the data directory."`

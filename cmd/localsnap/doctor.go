@@ -28,7 +28,7 @@ import (
 type doctorCmd struct {
 	access `embed:""`
 
-	Data   []string `default:"/var/lib/localsnap,./data" placeholder:"DIR" help:"Data directories of local roles, or their parent directories. Default: ${default}."`
+	Data   []string `default:"/var/lib/localsnap,${devDir}" placeholder:"DIR" help:"Data directories of local roles, or their parent directories. A dev cluster in ${devDir} is skipped if another cluster replies. Default: ${default}."`
 	Bundle string   `placeholder:"FILE" help:"Write a tar.gz archive for a bug report instead of printing the findings. FILE must not exist."`
 }
 
@@ -111,6 +111,7 @@ const (
 // Failures are recorded in the evidence.
 func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	e, addresses := a.askCluster(ctx)
+	dirs = withoutOtherDev(ctx, dirs, e)
 	phase := examineTime
 	leaderless := errors.As(e.Refusal, new(*doctor.NoLeader))
 	if leaderless {
@@ -291,8 +292,7 @@ func inEachDir[T any](ctx context.Context, dirs []string, examine func(path stri
 func examineRole(ctx context.Context, r *doctor.Role) {
 	metrics, err := scrape.Role(ctx, role.AdminClient(r.Dir), "http://admin")
 	r.Err, r.Figures = err, figures(metrics)
-	// localsnap dev locks the parent of its roles' directories.
-	if _, err := os.Stat(filepath.Join(filepath.Dir(r.Dir), role.LockFile)); err == nil {
+	if isDevDir(filepath.Dir(r.Dir)) {
 		r.Dev = filepath.Dir(r.Dir)
 	}
 	var st unix.Statfs_t

@@ -195,7 +195,7 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 		kong.Name("localsnap"),
 		kong.Description("Replicated block volumes with snapshots, clones and backups.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster. run exits with the status of its command, or with 125."),
-		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort)},
+		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort), "devDir": defaultDevDir},
 		kong.PostBuild(func(k *kong.Kong) error { addAliases(k.Model.Node); return nil }),
 		kong.PostBuild(func(k *kong.Kong) error { nameRunFlags(k.Model.Node); return nil }),
 		kong.PostBuild(func(k *kong.Kong) error { addExamples(k.Model.Node); return nil }),

@@ -142,7 +142,7 @@ func (w *Watcher) Quorum() client.QuorumReply {
 		return client.QuorumReply{Leadership: client.LeaderAwaited}
 	}
 	reply := client.QuorumReply{
-		Leadership: client.LeaderMissing, Server: w.Server, Address: last.self.API, Dir: w.Dir, OnNode: w.OnNode,
+		Leadership: client.LeaderMissing, Server: w.Server, Address: last.self.API, Dir: w.Dir, OnNode: w.OnNode, ByHand: w.runsByHand(),
 		Time: uint64(time.Now().UnixMicro()), Leaderless: micros(time.Since(last.since)), Isolated: last.minority, Reached: last.reached,
 	}
 	for _, m := range last.unreachable {
@@ -152,6 +152,18 @@ func (w *Watcher) Quorum() client.QuorumReply {
 		})
 	}
 	return reply
+}
+
+// runsByHand reports whether the cluster has nodes, and no service manager runs any of them.
+func (w *Watcher) runsByHand() (byHand bool) {
+	_ = w.Metadata.ReadLocal(func(s *fsm.State) error { // the server exits if its state stays unreadable
+		nodes := s.NodeRecords()
+		reports := func(n fsm.NodeRecord) bool { return n.Reports }
+		managed := func(n fsm.NodeRecord) bool { return n.Manager != "" }
+		byHand = slices.ContainsFunc(nodes, reports) && !slices.ContainsFunc(nodes, managed)
+		return nil
+	})
+	return byHand
 }
 
 // reportQuorum sends a message when this server has known no leader for a while, and another when it knows
