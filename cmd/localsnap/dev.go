@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -16,6 +17,9 @@ import (
 const (
 	defaultAPIPort = 5555
 	defaultDevDir  = "./data"
+
+	// bannerVolume is the volume of the banner's example. No example of the manual may use that name.
+	bannerVolume = "/welcome"
 )
 
 type devCmd struct {
@@ -51,7 +55,7 @@ func (c *devCmd) Run(ctx context.Context) error {
 	d := c.role()
 	d.Log = newLog(os.Stderr, c.LogLevel)
 	defer guardMemory(ctx, d.Log)()
-	d.Ready = func() { fmt.Print(banner(time.Since(began), d.Present(), d.NBDPort, d.Socket)) }
+	d.Ready = func() { fmt.Print(banner(time.Since(began), ownCommand(os.Args[0]), d.Present(), d.NBDPort, d.Socket)) }
 	fmt.Printf("localsnap %s is starting, with its data under %s\n", version, c.Data)
 	return choose(d.Run(ctx), address.Loopback(d.NBDPort), "--nbd-port", "--api-port")
 }
@@ -69,12 +73,22 @@ func choose(err error, at address.HostPort, flag, others string) error {
 	return fmt.Errorf("%w %s", err, flag)
 }
 
+// ownCommand returns the shell word that starts this program from any directory. invoked is the word that has started
+// it. A word without a slash was found in PATH.
+func ownCommand(invoked string) string {
+	if path, err := filepath.Abs(invoked); err == nil && strings.Contains(invoked, "/") {
+		invoked = path
+	}
+	return argument(invoked)
+}
+
 // banner returns the startup message with the addresses and first steps.
-func banner(took time.Duration, servers []address.Server, nbd int, socket string) string {
+func banner(took time.Duration, command string, servers []address.Server, nbd int, socket string) string {
 	var urls []string
 	for _, s := range servers {
 		urls = append(urls, "http://"+s.String())
 	}
+	export := fmt.Sprintf("nbd://127.0.0.1:%d/%s", nbd, bannerVolume)
 	return fmt.Sprintf(`ready after %v
 
   API   %s
@@ -83,10 +97,10 @@ func banner(took time.Duration, servers []address.Server, nbd int, socket string
 
 Next, in another terminal, create a 1 GiB volume and write to it:
 
-  localsnap volume create /test1 1G --servers %s
-  head -c 64M /dev/urandom | nbdcopy --flush - nbd://127.0.0.1:%d//test1
-  nbdinfo nbd://127.0.0.1:%d//test1
+  %s volume create %s 1G --servers %s
+  head -c 64M /dev/urandom | nbdcopy --flush - %s
+  nbdinfo %s
 
 Ctrl-C stops everything.
-`, took.Round(time.Millisecond), strings.Join(urls, " "), nbd, socket, urls[0], servers[0], nbd, nbd)
+`, took.Round(time.Millisecond), strings.Join(urls, " "), nbd, socket, urls[0], command, bannerVolume, servers[0], export, export)
 }

@@ -118,10 +118,44 @@ func TestGuard(t *testing.T) {
 func TestBanner(t *testing.T) {
 	t.Parallel()
 	servers := []address.Server{{HostPort: address.Loopback(6000)}, {HostPort: address.Loopback(6002)}}
-	text := banner(1234567*time.Microsecond, servers, 7000, "d/nbd.sock")
-	for _, want := range []string{"1.235s", "http://127.0.0.1:6002", "--servers 127.0.0.1:6000", "nbd://127.0.0.1:7000//test1", "d/nbd.sock"} {
+	text := banner(1234567*time.Microsecond, "/opt/localsnap", servers, 7000, "d/nbd.sock")
+	for _, want := range []string{"1.235s", "http://127.0.0.1:6002", "--servers 127.0.0.1:6000", "  /opt/localsnap volume create /welcome", "nbd://127.0.0.1:7000//welcome", "d/nbd.sock"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the banner lacks %q:\n%s", want, text)
+		}
+	}
+}
+
+// The banner's command works in another terminal, also if the program is not in PATH.
+func TestOwnCommand(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "my projects")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(dir)
+
+	for invoked, want := range map[string]string{"localsnap": "localsnap", "bin/localsnap": "'" + dir + "/bin/localsnap'"} {
+		if got := ownCommand(invoked); got != want {
+			t.Errorf("%s becomes %s, want %s", invoked, got, want)
+		}
+	}
+}
+
+// A user who has followed the banner can still follow the manual.
+func TestManualLeavesTheBannerItsVolume(t *testing.T) {
+	t.Parallel()
+	pages, err := filepath.Glob("../../docs/*/*.md")
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("pages: %v, %v", pages, err)
+	}
+
+	for _, page := range append(pages, "../../README.md") {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(string(text), bannerVolume) {
+			t.Errorf("%s uses %s too", page, bannerVolume)
 		}
 	}
 }
