@@ -409,5 +409,6 @@ bin/etcd:
 bench-io: build deps ## as root: run fio against clusters on unshaped and 1 GbE links, and on model drives; BASELINE=/path/binary adds another build, CEPH=/path/ceph.conf RBD, VITASTOR="fio's options" Vitastor
 	$(GO) run ./integration/bench --binary $(BIN) $(if $(BASELINE),--baseline $(BASELINE)) $(if $(CEPH),--ceph $(CEPH)) $(if $(VITASTOR),--vitastor "$(VITASTOR)") $(BENCHFLAGS)
 
-clean: ## remove build outputs and the data of make run and make cluster
+clean: ## end the cluster of make cluster, and remove its data, that of make run, and the build outputs
+	deploy/cluster stop
 	rm -rf bin dist $(DATA) cluster-data

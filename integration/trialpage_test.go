@@ -33,7 +33,7 @@ func newTrialCheckout(t *testing.T) *trialCheckout {
 	}
 
 	c := &trialCheckout{t: t, ctx: testContext(t, 4*time.Minute), dir: t.TempDir(), port: port}
-	const populate = `mkdir bin deploy; cp "$1" bin/localsnap; cp "$2"/cluster "$2"/haproxy* deploy`
+	const populate = `mkdir bin deploy; cp "$1" bin/localsnap; cp "$2"/cluster "$2"/haproxy* deploy; cp "$2"/../Makefile .`
 	if _, err := run(c.ctx, c.dir, "sh", "-ec", populate, "-", binary, absolute(t, "../deploy")); err != nil {
 		t.Fatal(err)
 	}
@@ -96,6 +96,59 @@ func TestMakeCluster(t *testing.T) {
 	c.start()
 	c.follow(pages.Example{Script: `curl 'http://127.0.0.1:6600/api/ListFile?User=ann&File=/vol'
 		test "$(deploy/cluster admin cluster status --json | jq -j '.Servers[].ID')" = n2n3n4`})
+}
+
+// TestTrialSaysWhatHappens checks the reports of the trial cluster about a join, elections and a lost quorum. It then
+// deletes the data under the running cluster, which must not strand its processes.
+func TestTrialSaysWhatHappens(t *testing.T) {
+	need(t, "make")
+	c := newTrialCheckout(t)
+	c.start()
+	c.follow(pages.Example{Script: `
+		says() { grep -qE "$1" said || { echo "want $1:"; cat said; exit 1; }; }
+		noted() { for _ in {1..100}; do deploy/cluster admin events >said; grep -qE "$1" said && break; sleep 0.2; done; says "$1"; }
+
+		deploy/cluster join >said; says 'n4 has joined'
+		deploy/cluster join >said; says 'n4 is already a member'
+		noted 'note +- +1 +server n4 has joined'
+		deploy/cluster kill-leader
+		noted 'note .* a leader was elected +Server n. leads now, after .* without a leader'
+
+		deploy/cluster kill-leader
+		for _ in {1..100}; do curl http://127.0.0.1:6600/quorum >said || true; grep -q missing said && break; sleep 0.2; done
+		status=0
+		deploy/cluster admin cluster status --timeout 8s 2>said || status=$?
+		says 'warning: the cluster has no leader'
+		test $status = 3
+		command curl -s http://127.0.0.1:6600/ >said
+		says 'start its process'
+		if grep systemctl said; then exit 1; fi
+
+		if deploy/cluster stauts 2>said; then exit 1; fi
+		says 'unknown command: stauts'
+
+		until rm -r cluster-data; do sleep 0.1; done
+		make clean`})
+
+	if !free(c.port) {
+		t.Error("a process of the cluster has survived make clean")
+	}
+}
+
+// TestTrialWithoutNodes checks that a command does not wait for a server while only the balancer runs.
+func TestTrialWithoutNodes(t *testing.T) {
+	c := newTrialCheckout(t)
+	c.start()
+	c.follow(pages.Example{Script: `
+		for log in $(find /proc/[0-9]*/fd/2 -maxdepth 0 -lname "$(pwd -P)/cluster-data/n?.log" 2>/dev/null); do
+			process=${log%/fd/2}
+			kill -KILL "${process#/proc/}"
+			while grep -qsE '^State:\s+[RSD]' "$process"/task/*/status; do sleep 0.1; done
+		done
+
+		if deploy/cluster status 2>said; then exit 1; fi
+		grep 'all nodes are down' said
+		deploy/cluster restart`})
 }
 
 // interrupt returns the signal of Ctrl-C. A test that runs in the background of a shell passes that signal on as
