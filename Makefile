@@ -73,7 +73,7 @@ test-changed: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-changed: lint-text ## lint and test only the packages that differ from BASE=HEAD, and their importers
 	@set -e; packages=$$(GO='$(GO)' .ci/changed '$(BASE)'); \
 	if [ -z "$$packages" ]; then echo "no package differs from $(BASE)"; exit; fi; \
-	unformatted=$$(gofmt -l $$($(GO) list -f '{{.Dir}}/*.go' $$packages)); \
+	unformatted=$$($(GO) list -f '{{.Dir}}' $$packages | while read -r dir; do gofmt -l "$$dir"/*.go; done); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi; \
 	$(GO) vet $$packages; \
 	$(GO) tool staticcheck $$packages; \
@@ -230,7 +230,7 @@ vulncheck: ## look for known vulnerabilities in the code that the binary can rea
 lint: lint-text lint-perl lint-go ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
 
 lint-go:
-	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
+	@unformatted=$$(.ci/files | grep -z '\.go$$' | xargs -0r gofmt -l); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
 	GOOS=darwin GOARCH=arm64 $(GO) test -c -vet=off -o /dev/null ./api/volumeio
@@ -251,13 +251,13 @@ else
 	perlcritic --quiet --profile .ci/perlcriticrc deploy/proxmox/LocalsnapPlugin.pm
 endif
 
-TEXT := ':!.ci/phrases' ':!*.sum' ':!LICENSE'
+# TEXT prints the text files that people write, separated by NUL.
+TEXT := .ci/files | grep -zvE '^(\.ci/phrases|LICENSE|.*\.sum)$$' | xargs -0r grep -IlZ ''
 
 # The spell checker ignores Neighbours, which is an exported name.
 lint-text:
-	@git grep -InwE -f .ci/phrases -- $(TEXT); \
-	if [ $$? != 1 ]; then echo "reword the lines above: see CONTRIBUTING.md"; exit 1; fi
-	@git grep -Ilz '' -- $(TEXT) | xargs -0 $(GO) tool misspell -error -source text -locale US -i neighbours
+	@if $(TEXT) | xargs -0r grep -HnwE -f .ci/phrases | grep ''; then echo "reword the lines above: see CONTRIBUTING.md"; exit 1; fi
+	@$(TEXT) | xargs -0r $(GO) tool misspell -error -source text -locale US -i neighbours
 
 # COMMAND:PACKAGE for each outside program that the tests run, or FILE:PACKAGE.
 PACKAGES := \
