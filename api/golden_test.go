@@ -350,6 +350,8 @@ func (p *play) event(words []string) {
 		p.world.must(p.t, fsm.NoteSpace{Users: []fsm.Taken{{User: words[1], Space: uint64(number(2)) << 30}}})
 	case "measured": // it is known what volumes take
 		p.world.measured = true
+	case "movers": // a node can run moves
+		p.world.movers = true
 	case "clock": // clock <microseconds>: it goes on to that
 		p.world.must(p.t, fsm.Tick{Clock: uint64(number(1))})
 	default:

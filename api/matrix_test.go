@@ -32,6 +32,9 @@ func TestMatrix(t *testing.T) {
 			if row.reached[code] == "" {
 				t.Errorf("%s: no script reaches code %s", row.name, code)
 			}
+			if slices.Contains(m.exceptions[row.action], code) {
+				t.Errorf("%s: a script reaches code %s, so it needs no exception", row.name, code)
+			}
 			cells = append(cells, code+" "+row.reached[code])
 		}
 		for code, where := range row.reached {
@@ -46,6 +49,11 @@ func TestMatrix(t *testing.T) {
 			t.Errorf("action %s is not in the table", name)
 		}
 	}
+	for name := range m.exceptions {
+		if !actionsInTable[name] {
+			t.Errorf("the table has an exception for the unknown action %s", name)
+		}
+	}
 	m.checkCodes(t)
 }
 
@@ -54,6 +62,29 @@ type matrix struct {
 	rows   []*matrixRow
 	tested map[string]string // codes that a Go test reaches, to its name
 	never  map[string]bool
+
+	exceptions map[string][]string // by action, the codes that no script can reach
+	reachedBy  []string            // the Go tests that reach some of those
+}
+
+// commonCodes are those that any action can return, so the reference lists them only once.
+var commonCodes = []string{"0", "-5", "-7", "-24"}
+
+// codesOf returns the codes of an action other than the common ones, sorted as text.
+func (m *matrix) codesOf(action string) []string {
+	codes := slices.Clone(m.exceptions[action])
+	for _, row := range m.rows {
+		if row.action == action {
+			codes = append(codes, row.codes...)
+		}
+	}
+	return withoutCommonCodes(codes)
+}
+
+func withoutCommonCodes(codes []string) []string {
+	codes = slices.DeleteFunc(codes, func(code string) bool { return slices.Contains(commonCodes, code) })
+	slices.Sort(codes)
+	return slices.Compact(codes)
 }
 
 // matrixRow is one action, or one way to ask for it.
@@ -70,7 +101,7 @@ const noAction = "(none)"
 
 func readMatrix(t *testing.T) *matrix {
 	t.Helper()
-	m := &matrix{tested: map[string]string{}, never: map[string]bool{}}
+	m := &matrix{exceptions: map[string][]string{}, tested: map[string]string{}, never: map[string]bool{}}
 	for _, line := range lines(t, "testdata/codes") {
 		words := strings.Fields(line)
 		name, codes, isRow := strings.Cut(line, ":")
@@ -78,6 +109,11 @@ func readMatrix(t *testing.T) *matrix {
 		case line == "" || line[0] == '#':
 		case words[0] == "any":
 			m.tested[words[1]] = words[2]
+		case words[0] == "fault" && len(words) > 3: // the rest names the fault
+			m.exceptions[words[1]] = append(m.exceptions[words[1]], words[2])
+		case words[0] == "test" && len(words) > 3:
+			m.exceptions[words[1]] = append(m.exceptions[words[1]], words[2])
+			m.reachedBy = append(m.reachedBy, words[3])
 		case words[0] == "never":
 			m.never[words[1]] = true
 		case isRow:
@@ -134,6 +170,11 @@ func (m *matrix) checkCodes(t *testing.T) {
 	var tests strings.Builder
 	for _, path := range glob(t, "*_test.go") {
 		tests.WriteString(strings.Join(lines(t, path), "\n"))
+	}
+	for _, test := range m.reachedBy {
+		if !strings.Contains(tests.String(), "\nfunc "+test+"(") {
+			t.Errorf("there is no %s", test)
+		}
 	}
 	for code := client.OK; code.Message() != ""; code-- {
 		text := fmt.Sprint(int(code))

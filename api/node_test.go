@@ -42,10 +42,13 @@ func (w *world) NoteNode(from inventory.Sender, _ inventory.Notice) error {
 	return &fsm.Error{Kind: fsm.BadStatus, Detail: "a notice from " + from.Name}
 }
 
+// missingStore is the store of no drive.
+const missingStore = "46ffe85b-55e8-46c4-8823-0104fcf9b362"
+
 // StartJob refuses some names, and describes the job if its name is "echo". Package nodes has the real rules.
 func (w *world) StartJob(_ context.Context, job inventory.Job) error {
 	switch {
-	case job.Name == "nowhere":
+	case job.Name == "nowhere", job.Name == missingStore:
 		return &fsm.Error{Kind: fsm.NotExist, Detail: "refused by package nodes"}
 	case job.Name == "echo", job.Name == exampleUUID, job.Kind == inventory.Restart && job.AllowPause:
 		return &fsm.Error{Kind: fsm.BadStatus, Detail: fmt.Sprintf("%+v", job)}

@@ -13,7 +13,7 @@ import (
 )
 
 // TestReference fails if docs/api/*.md omits an action, or its example, parameters, reply fields or
-// codes, or if it describes an action that does not exist.
+// codes, or if it describes an action or lists a code that does not exist.
 func TestReference(t *testing.T) {
 	t.Parallel()
 	text := "\n" // so that the first title is not taken for a heading
@@ -80,12 +80,22 @@ func TestReference(t *testing.T) {
 			t.Errorf("the table of codes is missing %s", row)
 		}
 	}
-	common := []string{"0", "-5", "-7", "-24"}
-	for _, row := range matrix.rows {
-		for _, code := range row.codes {
-			if !slices.Contains(common, code) && !regexp.MustCompile(`(?s)Codes:.* `+code+`\b`).MatchString(sections[row.action]) {
-				t.Errorf("%s: code %s is not documented", row.action, code)
-			}
+	for name, section := range sections {
+		if listed, want := listedCodes(section), matrix.codesOf(name); !slices.Equal(listed, want) {
+			t.Errorf("%s: the reference lists the codes %v, but testdata/codes has %v", name, listed, want)
 		}
 	}
+}
+
+var (
+	codeList   = regexp.MustCompile(`(?s)Codes:.*?(\n\n|$)`)
+	listedCode = regexp.MustCompile(` (-\d+)\b`)
+)
+
+// listedCodes returns the codes that an action's section lists, other than the common ones.
+func listedCodes(section string) (codes []string) {
+	for _, match := range listedCode.FindAllStringSubmatch(codeList.FindString(section), -1) {
+		codes = append(codes, match[1])
+	}
+	return withoutCommonCodes(codes)
 }

@@ -47,6 +47,7 @@ type world struct {
 	recorder *Recorder
 	diffed   func() // is called before a Diff answers, if set
 	measured bool   // it is known what volumes take
+	movers   bool   // a node can run moves
 }
 
 // newWorld returns a cluster with some settings, and checks it at the end.
@@ -86,6 +87,18 @@ func (w *world) Presences() (map[chunk.ChunkserverID]cluster.Presence, error) {
 }
 
 func (w *world) Recorder() *Recorder { return w.recorder }
+
+func (w *world) RunsMoves() bool { return w.movers }
+
+// PauseMove finds the move, which has no writer.
+func (w *world) PauseMove(_ context.Context, run fsm.MoveRun, _ bool) error {
+	return w.ReadLocal(func(s *fsm.State) error {
+		_, err := s.MoveSource(run)
+		return err
+	})
+}
+
+func (w *world) ThrottleMove(fsm.MoveRun, uint64) error { return nil }
 
 func (w *world) Strangers() ([]cluster.Stranger, error) { return nil, nil }
 
