@@ -65,6 +65,7 @@ type Error struct {
 	Detail string // one sentence for the user that names the value and the fault
 
 	replaced string // the path, if the command expected another volume there
+	mustWait bool   // see MustWait
 }
 
 func (e *Error) Error() string { return e.Detail }

@@ -129,3 +129,25 @@ func TestSnapshotAtTheLimitAwaitsAPurge(t *testing.T) {
 		t.Errorf("below the limit: %+v", got)
 	}
 }
+
+func TestPatientRequestRecordsOnlyALastingRefusal(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, Attach{Path: "/a", Gateway: "g"})
+
+	deletion := once("ann", "k", Delete{User: "ann", Path: "/a"})
+	deletion.Patient = true
+	if _, err := apply(t, f, deletion); !MustWait(err) || kind(t, err) != Occupied {
+		t.Errorf("the deletion of an attached volume: %v", err)
+	}
+	if receiptOf(t, f, deletion) != nil {
+		t.Error("the refusal for an obstacle is recorded")
+	}
+
+	creation := once("ann", "l", CreateDir{User: "ann", Path: "/a"})
+	creation.Patient = true
+	result := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(creation)}})[0]
+	if result.Err == nil || MustWait(result.Err) || receiptOf(t, f, creation) == nil {
+		t.Errorf("a refusal without an obstacle is not final: %v", result.Err)
+	}
+}

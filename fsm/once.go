@@ -17,7 +17,7 @@ type RequestKey struct {
 //
 // The result of the first Once is that of its command. The state records it as a [Receipt], also if it is a refusal.
 // So Once is the only command that changes the state although it returns an *Error. It records no Stale refusal,
-// because the leader retries the command after that.
+// and none that [MustWait] reports, because the leader retries the command after those.
 //
 // A later Once changes nothing, and fails with Exists. Its caller finds the first result with [State.Receipt].
 // If the state may have dropped that result, a Once with a Birth fails with Outdated, which is not recorded.
@@ -33,6 +33,16 @@ type Once struct {
 	// Birth is the next number of [State.ReceiptNumbers] at some time before the request has arrived, or 0 if that
 	// is unknown. See birth.go.
 	Birth uint64 `json:",omitempty" since:"15,drop"`
+
+	// Patient means that the leader would wait for an [Obstacle] to the command. If the command has one, its refusal
+	// is not recorded, and [MustWait] reports it.
+	Patient bool `json:",omitempty" since:"15,drop"`
+}
+
+// MustWait reports whether err is the refusal of a patient [Once] whose command has an obstacle.
+func MustWait(err error) bool {
+	refusal, refused := errors.AsType[*Error](err)
+	return refused && refusal.mustWait
 }
 
 // With returns c with the form that the leader has given to its command.
@@ -77,6 +87,8 @@ func (c Once) apply(s *State) (any, error) {
 	case err == nil:
 		result = s.receiptOf(c.Command, value)
 		result.Warning = WarningOf(value)
+	case refused && c.awaitsObstacle(s):
+		return nil, &Error{Kind: refusal.Kind, Detail: refusal.Detail, mustWait: true}
 	case refused && refusal.Kind != Stale:
 		result.Refusal = refusal
 	default:
@@ -84,4 +96,12 @@ func (c Once) apply(s *State) (any, error) {
 	}
 	s.storeReceipt(c.RequestKey, max(c.Clock, s.Clock()), s.encodeReceipt(result, c.Digest))
 	return value, err
+}
+
+func (c Once) awaitsObstacle(s *State) bool {
+	if !c.Patient {
+		return false
+	}
+	_, obstructed := s.Obstructed(c.Command)
+	return obstructed
 }

@@ -34,12 +34,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		return nil, err
 	}
 
-	bound, err := l.awaitObstacles(ctx, command, keyed)
-	if err != nil {
-		return nil, err
-	}
-
-	value, err := l.execute(ctx, bound, keyed)
+	value, err := l.executeAfterObstacles(ctx, command, keyed)
 	return value, fsm.UnboundError(command, err)
 }
 

@@ -24,15 +24,48 @@ type obstruction struct {
 	attached bool        // a client is known to be attached
 }
 
-// awaitObstacles waits until a command has no obstacle, or one that is known to last. It returns the command to execute.
-func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed keying) (fsm.Command, error) {
+// executeAfterObstacles executes a command once it has no obstacle, or one that is known to last.
+//
+// An obstacle can also arise after the leader's check. For example, a gateway may still wait to attach the volume for a
+// client that has given up. The state then leaves a keyed command undecided, and the command waits again.
+func (l *leader) executeAfterObstacles(ctx context.Context, command fsm.Command, keyed keying) (any, error) {
+	for {
+		bound, lasts, err := l.awaitObstacles(ctx, command, keyed)
+		if err != nil {
+			return nil, err
+		}
+		if lasts {
+			return l.execute(ctx, bound, keyed)
+		}
+
+		value, err := l.execute(ctx, bound, keyed.patiently)
+		if !fsm.MustWait(err) {
+			return value, err
+		}
+		command = bound
+	}
+}
+
+// patiently is a keying that also sets [fsm.Once.Patient].
+func (keyed keying) patiently(command fsm.Command) fsm.Command {
+	once, hasKey := keyed(command).(fsm.Once)
+	if !hasKey {
+		return command
+	}
+	once.Patient = true
+	return once
+}
+
+// awaitObstacles waits until a command has no obstacle, or one that is known to last. It returns the command to
+// execute, and whether that still has an obstacle.
+func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed keying) (_ fsm.Command, lasts bool, _ error) {
 	if obstructed, err := l.isObstructed(command, keyed); err != nil || !obstructed {
-		return command, err
+		return command, false, err
 	}
 
 	found, err := l.obstructionOf(command, keyed)
 	if err != nil || !found.Exists() {
-		return command, err
+		return command, false, err
 	}
 	command = found.bound
 
@@ -50,17 +83,17 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 		}
 		left := timebudget.Disconnect - time.Since(attachedSince)
 		if left <= 0 {
-			break
+			return command, true, nil
 		}
 
 		if sleep.For(waiting, min(left, delays.Next())) != nil {
-			return nil, context.Cause(waiting)
+			return nil, false, context.Cause(waiting)
 		}
 		if found, err = l.obstructionOf(command, keyed); err != nil {
-			return nil, err
+			return nil, false, err
 		}
 	}
-	return command, nil
+	return command, false, nil
 }
 
 // isObstructed is a cheaper form of obstructionOf, for the usual command that has no obstacle.

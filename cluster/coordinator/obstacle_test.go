@@ -196,6 +196,54 @@ func TestCommandsWaitForADeadGateway(t *testing.T) {
 	}
 }
 
+// A gateway may attach a volume for a client that has given up, and then releases it at once. Some of these
+// attachments enter the log between the leader's check and its command.
+func TestCommandWaitsForAnAttachmentThatOvertakesIt(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/v", 0)
+		r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: "/v", Name: "s", UUID: uuid.New()})
+
+		for round := range 20 {
+			rollback := fsm.Once{
+				RequestKey: fsm.RequestKey{User: fsm.Root, Key: fmt.Sprint(round)},
+				Command:    fsm.Recover{User: fsm.Root, Path: "/v", Name: "s", UUID: uuid.New()},
+			}
+			result := make(chan error, 1)
+			go func() {
+				_, err := request(t, c, rollback)
+				result <- err
+			}()
+
+			grant := r.do(c, fsm.Attach{Path: "/v", Gateway: "g", Session: uuid.Max}).(fsm.Grant)
+			time.Sleep(timebudget.Disconnect / 10)
+			r.do(c, fsm.Detach{Attachment: grant.Attachment.ID})
+			if err := <-result; err != nil {
+				t.Fatalf("round %d: %v", round, err)
+			}
+		}
+	})
+}
+
+// A client that stays attached gets a keyed command refused, and the receipt makes that final.
+func TestLastingObstacleDecidesAKeyedCommand(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/v", 0)
+		r.gateway("g").write(t, "/v")
+
+		deletion := fsm.Once{RequestKey: fsm.RequestKey{User: fsm.Root, Key: "k"}, Command: fsm.Delete{User: fsm.Root, Path: "/v"}}
+		if took, err := request(t, c, deletion); !refused(err, fsm.Occupied) || took != timebudget.Disconnect {
+			t.Errorf("%v after %v", err, took)
+		}
+		if _, err := request(t, c, deletion); !refused(err, fsm.Exists) {
+			t.Errorf("the repeat finds no receipt: %v", err)
+		}
+	})
+}
+
 // A gateway releases a volume only after its last writes, and those wait for a drive that has failed.
 func TestWriterIsNotKnownAttachedDuringAFailover(t *testing.T) {
 	virtual(t, func(t *testing.T) {
