@@ -21,7 +21,7 @@ type UnfencedRun struct {
 // UnfencedRuns returns the placeholders among the next limit writers, starting at the volume from. The caller
 // continues at next, unless that is 0.
 func (s *State) UnfencedRuns(from chunk.VolumeID, limit int) (runs []UnfencedRun, next chunk.VolumeID) {
-	open := make(map[chunk.CopysetRange]int) // positions in runs
+	open := make(map[chunk.CopysetRange]int) // for each range of copysets, the position of its open run in runs
 
 	s.scan(byHead, "", number(from), func(key, _ []byte) bool {
 		volume, mode, id := key[:8], key[8:9], key[9:]

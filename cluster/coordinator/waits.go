@@ -18,7 +18,7 @@ const maxQueued = timebudget.MaxLongWaits
 // that bound, so a slow gateway delays only its own volumes.
 type waits struct {
 	mu     sync.Mutex
-	queues map[uuid.UUID]*queue // those that are not empty
+	queues map[uuid.UUID]*queue // the queues that have a waiting request
 	long   int                  // the sum of the queues' long waits
 }
 

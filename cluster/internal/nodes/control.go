@@ -14,9 +14,9 @@ const controlGrace = 3 * time.Second
 
 // controlState says whether a node's roles reach the leader.
 type controlState struct {
-	process string    // of the node
-	first   time.Time // of that process's reports in this term
-	last    time.Time // of those
+	process string    // identifies the node's process
+	first   time.Time // when that process has sent its first report in this term
+	last    time.Time // when it has sent its latest report
 	heard   bool      // a drive or the gateway had a current session then
 }
 
