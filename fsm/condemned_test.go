@@ -210,7 +210,8 @@ func TestRandomDeletionsWithTinyBudgets(t *testing.T) {
 		}
 
 		for left := 1000; view.TrashIsBehind(); left-- {
-			if must(run(ExpireTrash{})); left == 0 {
+			must(run(ExpireTrash{}))
+			if left == 0 {
 				t.Fatalf("seed %d: the deletions never end", seed)
 			}
 		}

@@ -138,7 +138,8 @@ func TestOnlyLargeMetadataIsStoredInParts(t *testing.T) {
 		for _, o := range found {
 			suffixes = append(suffixes, strings.TrimPrefix(o.Name, all[0].stem()))
 		}
-		if slices.Sort(suffixes); !slices.Equal(suffixes, want) {
+		slices.Sort(suffixes)
+		if !slices.Equal(suffixes, want) {
 			t.Errorf("a copy of %d bytes has the objects %q, want %q", size, suffixes, want)
 		}
 	}
