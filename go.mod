@@ -100,6 +100,5 @@ require (
 
 tool (
 	github.com/client9/misspell/cmd/misspell
-	golang.org/x/exp/cmd/apidiff
 	honnef.co/go/tools/cmd/staticcheck
 )

@@ -1,12 +1,11 @@
-// Apicheck fails if the module in the current directory breaks the Go API of a release. Each argument is a file
-// that "apidiff -m -w" wrote at a release. Unlike that command, apicheck loads the module once for all releases.
+// Apicheck fails if the stable packages of the module in the current directory break the Go API of a release. Its
+// argument is the record of that API. With -write, it creates the record instead.
 package main
 
 import (
-	"errors"
+	"flag"
 	"fmt"
 	"log"
-	"os"
 	"strings"
 
 	"golang.org/x/exp/apidiff"
@@ -14,45 +13,51 @@ import (
 
 func main() {
 	log.SetFlags(0)
-	if err := check(os.Args[1:]); err != nil {
+	write := flag.Bool("write", false, "record the current API")
+	flag.Parse()
+	if flag.NArg() != 1 {
+		log.Fatal("usage: apicheck [-write] RECORD")
+	}
+
+	run := check
+	if *write {
+		run = record
+	}
+	if err := run(flag.Arg(0)); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func check(files []string) error {
-	if len(files) == 0 {
-		return errors.New("name the file of at least one release")
-	}
-	current, err := loadModule()
+func record(file string) error {
+	current, err := loadStable()
 	if err != nil {
-		return fmt.Errorf("load the module: %w", err)
+		return err
+	}
+	return writeRecord(file, current)
+}
+
+func check(file string) error {
+	current, err := loadStable()
+	if err != nil {
+		return err
+	}
+	release, err := readRecord(file)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", file, err)
 	}
 
-	var failures []error
-	for _, file := range files {
-		release, err := readRelease(file)
-		if err != nil {
-			return fmt.Errorf("read %s: %w", file, err)
-		}
-		if broken := breakingChanges(release, current); len(broken) > 0 {
-			failures = append(failures, fmt.Errorf("these changes are incompatible with %s:\n%s", file, strings.Join(broken, "\n")))
-		}
+	if broken := breakingChanges(release, current); len(broken) > 0 {
+		return fmt.Errorf("these changes are incompatible with %s:\n%s", file, strings.Join(broken, "\n"))
 	}
-	return errors.Join(failures...)
+	return nil
 }
 
 // breakingChanges describes the changes that can break a program written against a release.
 func breakingChanges(release, current *apidiff.Module) (messages []string) {
 	for _, change := range apidiff.ModuleChanges(release, current).Changes {
-		if !change.Compatible && !isNewFormat(change) {
+		if !change.Compatible {
 			messages = append(messages, change.Message)
 		}
 	}
 	return messages
-}
-
-// isNewFormat reports whether a change concerns a constant that names the newest format, whose value is meant to change.
-func isNewFormat(change apidiff.Change) bool {
-	return strings.Contains(change.Message, "/fsm.Format: value changed") ||
-		strings.Contains(change.Message, "/store.Newest: value changed")
 }

@@ -2,37 +2,31 @@ package main
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-// The real apidiff writes the release, so this test also notices a change of its file format.
 func TestCheck(t *testing.T) {
-	tool, err := exec.Command("go", "tool", "-n", "apidiff").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
 	t.Chdir(t.TempDir())
 	write(t, "go.mod", "module example.com/m\ngo 1.24")
-	write(t, "fsm/fsm.go", "package fsm; const Format, Limit = 1, 1; func Open() {}")
-	write(t, "internal/hidden.go", "package internal; func Hidden() {}")
-	record := exec.Command(strings.TrimSpace(string(tool)), "-m", "-w", "release.api", "example.com/m")
-	if out, err := record.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	write(t, "api/client/client.go", "package client; const Limit = 1; func Open() {}")
+	write(t, "api/volumeio/volumeio.go", "package volumeio; type Volume struct{ Size int64 }")
+	write(t, "fsm/fsm.go", "package fsm; func Open() {}")
+	if err := record("release.api"); err != nil {
+		t.Fatal(err)
 	}
-	releases := []string{"release.api"}
 
-	write(t, "fsm/fsm.go", "package fsm; const Format, Limit = 2, 1; func Open() {}; func Added() {}")
-	write(t, "internal/hidden.go", "package internal")
-	if err := check(releases); err != nil {
+	write(t, "api/client/client.go", "package client; const Limit = 1; func Open() {}; func Added() {}")
+	write(t, "fsm/fsm.go", "package fsm")
+	if err := check("release.api"); err != nil {
 		t.Errorf("compatible changes: %v", err)
 	}
 
-	write(t, "fsm/fsm.go", "package fsm; const Format, Limit = 2, 2")
-	err = check(releases)
-	for _, want := range []string{"Open: removed", "Limit: value changed"} {
+	write(t, "api/client/client.go", "package client; const Limit = 2")
+	write(t, "api/volumeio/volumeio.go", "package volumeio; type Volume struct{}")
+	err := check("release.api")
+	for _, want := range []string{"Open: removed", "Limit: value changed", "Size: removed"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
