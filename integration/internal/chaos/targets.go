@@ -29,7 +29,7 @@ const (
 const seedsPerRound = 1_000_000
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "99f9306c"
+const lastRelease = "8bdc0088"
 
 // failovers returns the step that strikes nodes behind a balancer with each fault once.
 func failovers(flags string) step {
@@ -58,7 +58,7 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		if release == lastRelease {
-			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion TestMetadataPartsWithPreviousVersion"
+			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion"
 		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
