@@ -12,11 +12,18 @@ import (
 	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
-// releasedFiles unpacks a Raft log and a snapshot. Version 0.8.0 wrote them, with their checksums.
-func releasedFiles(t *testing.T) Config {
+// The archives of a server's files, as releases wrote them.
+const (
+	// Version 0.8.0 wrote a Raft log and a snapshot, with their checksums.
+	withChecksums = "testdata/a2dcd794.tar.gz"
+	// Version 0.12.0 wrote a Raft log, and was killed. The entries from 13 on are only in its journal.
+	withJournal = "testdata/8bdc0088.tar.gz"
+)
+
+func releasedFiles(t *testing.T, archive string) Config {
 	t.Helper()
 	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", "testdata/a2dcd794.tar.gz", "-C", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("tar", "-xzf", archive, "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return Config{Dir: dir}
@@ -24,7 +31,17 @@ func releasedFiles(t *testing.T) Config {
 
 func TestReleasedRaftLog(t *testing.T) {
 	t.Parallel()
-	log, err := raftlog.Open(logPath(releasedFiles(t)))
+	for _, archive := range []string{withChecksums, withJournal} {
+		t.Run(archive, func(t *testing.T) {
+			path := logPath(releasedFiles(t, archive))
+			checkReleasedLog(t, path)
+			checkReleasedLog(t, path) // after this version has closed it
+		})
+	}
+}
+
+func checkReleasedLog(t *testing.T, path string) {
+	log, err := raftlog.Open(path)
 	check(t, err)
 	defer log.Close()
 
@@ -46,7 +63,7 @@ func TestReleasedRaftSnapshot(t *testing.T) {
 		_, err := io.Copy(io.Discard, state)
 		return err
 	}
-	snapshots, err := snapstore.Open(snapshotsPath(releasedFiles(t)), acceptAny)
+	snapshots, err := snapstore.Open(snapshotsPath(releasedFiles(t, withChecksums)), acceptAny)
 	check(t, err)
 	all, err := snapshots.List()
 	if err != nil || len(all) != 1 {

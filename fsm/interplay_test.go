@@ -157,7 +157,7 @@ func (s *scene) setUp(lifetime, condition act) bool {
 }
 
 var kindNames = strings.Fields(`none InvalidArgument NotExist NotOwner Exists BadStatus Unsupported NameMismatch InvalidSnapshot
-	CancelFinished SnapshotInUse SnapshotLimit UnderSnapshot Occupied TaskRunning Stale Reserved OverQuota`)
+	CancelFinished SnapshotInUse SnapshotLimit UnderSnapshot Occupied TaskRunning Stale Reserved OverQuota Outdated`)
 
 // observe calls play, and describes its outcome.
 func (s *scene) observe(play func()) string {

@@ -44,6 +44,12 @@ func TestKeyedCommandsOfFormat14KeepTheirResults(t *testing.T) {
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/99f9306c/keyed.gob.gz"), 14)
 }
 
+// The same holds for format 15 and version 0.12.0, which wrote this fixture. Its requests have births.
+func TestKeyedCommandsOfFormat15KeepTheirResults(t *testing.T) {
+	t.Parallel()
+	replayKeyedLogs(t, readKeyedLogs(t, "testdata/8bdc0088/keyed.gob.gz"), 15)
+}
+
 func readKeyedLogs(t *testing.T, path string) (logs [][]keyedStep) {
 	must(gob.NewDecoder(bytes.NewReader(gunzip(t, path))).Decode(&logs))
 	return logs

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math/rand/v2"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -39,6 +40,17 @@ func intactCopies(t *testing.T, r *Repository) (copies, objects int) {
 	found, err := r.backend.List(t.Context(), metadata)
 	check(t, err)
 	return len(all), len(found)
+}
+
+// Version 0.12.0 has stored contentInParts in this repository.
+func TestReleasedMetadataInParts(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	check(t, os.CopyFS(dir, os.DirFS("testdata/v0.12.0/parts")))
+
+	if copies, objects := intactCopies(t, openDir(t, dir, nil)); copies != 1 || objects != 4 {
+		t.Errorf("%d copies in %d objects, want 1 in 4", copies, objects)
+	}
 }
 
 // TestMetadataInPartsIsKilledAtEachStep interrupts a run that saves a copy and prunes an older one.

@@ -44,16 +44,16 @@ await upgraded
 round "$new"
 if grep -E 'damaged|differs' /srv/s?.log; then fail "a server has taken the other version's files for damaged"; fi
 
-# Now the servers have journals. The previous version must refuse a directory after a crash and after a
-# stop, even if no fsm.db shows the new format, and must leave its log usable.
+# The previous version must now refuse a directory after a crash and after a stop, even if no
+# fsm.db shows the new format, and must leave its log usable.
 for signal in -KILL -TERM; do
   await test -e /srv/s2/raft.db.journal
   await healthy
   halt 2 $signal
   rm /srv/s2/fsm.db
   serve 2 "$old"
-  await grep -Eq 'damaged|0\.12\.0 or later' /srv/s2.log
-  if wait "${servers[2]}"; then fail "the previous version has run on a directory with a journal"; fi
+  await grep -q "format $FORMAT" /srv/s2.log
+  if wait "${servers[2]}"; then fail "the previous version has run on a directory of the new format"; fi
   : >/srv/s2.log
   serve 2 "$new"
   await healthy
