@@ -287,7 +287,8 @@ func TestWokenServerEndsItsConnections(t *testing.T) {
 // A number that stuck would refuse every change, but only once the first receipts have expired.
 func TestNewRequestsPassAfterReceiptsAreDropped(t *testing.T) {
 	t.Parallel()
-	for _, format := range []uint64{fsm.Format - 1, fsm.Format} {
+	const beforeBirths = 14
+	for _, format := range []uint64{beforeBirths, fsm.Format} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newTrio(t, format)
 			conns := []net.Conn{c.connect(0), c.connect(1), c.connect(2)}
