@@ -186,7 +186,8 @@ func (d *Disk) awaitEarlier() error {
 				return errSuperseded
 			}
 			abandoned := other.options.connection < d.options.connection
-			grown := other.client == d.client && other.found.Size < d.found.Size // growing needs a new connection
+			sameClient := other.client.Name == d.client.Name && other.client.User == d.client.User
+			grown := sameClient && other.found.Size < d.found.Size // growing needs a new connection
 			if abandoned || other.gone() || grown {
 				other.end(errSuperseded)
 			}

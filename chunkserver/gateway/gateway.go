@@ -6,6 +6,7 @@
 //
 //   - All clients of a volume share one attachment, whichever name they opened. Names can be
 //     reassigned, so open volumes are tracked by ID.
+//   - All clients of a writable volume are on one machine (machine.go).
 //   - A client never gets another user's volume. The gateway resolves the name, checks the
 //     owner, and then opens exactly that volume. A volume's owner never changes.
 //   - A client loses a volume when the cluster ends the attachment. The client may still have
@@ -17,6 +18,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"sync"
 	"time"
@@ -87,6 +89,7 @@ func (session) Diff(of, base attached) (extents, error) {
 type Gateway struct {
 	volumes   volumes
 	reconnect time.Duration
+	deadAfter time.Duration // see machine.go
 
 	mu    sync.Mutex
 	open  map[object]*attachment // guarded by mu
@@ -119,7 +122,7 @@ func New(s *volume.Session, reconnectTime time.Duration) *Gateway {
 
 func newGateway(v volumes, reconnect time.Duration) *Gateway {
 	return &Gateway{
-		volumes: v, reconnect: reconnect,
+		volumes: v, reconnect: reconnect, deadAfter: defaultDeadAfter,
 		open: make(map[object]*attachment), lost: make(map[clientKey]loss), disks: make(map[string][]*Disk),
 	}
 }
@@ -128,6 +131,8 @@ func newGateway(v volumes, reconnect time.Duration) *Gateway {
 type Client struct {
 	Name string // recognizes the client when it reconnects
 	User string // whose volumes it may use; fsm.Root may use all
+
+	Machine netip.Addr // see machineOf; zero if unknown
 }
 
 func (c Client) mayUse(v wire.Volume) bool { return c.User == v.User || c.User == fsm.Root }
@@ -185,7 +190,7 @@ func (g *Gateway) stat(ctx context.Context, c Client, n name) (wire.Volume, erro
 
 // Open attaches a volume or snapshot, or joins its existing attachment. It waits while another
 // client is opening or closing it. A client that has lost the volume gets wire.ErrChanged unless
-// the volume is unchanged.
+// the volume is unchanged. It gets wire.ErrOccupied if another machine can write to the volume.
 func (g *Gateway) Open(ctx context.Context, c Client, called string) (*Device, error) {
 	return g.openName(ctx, c, parseName(called))
 }
@@ -200,10 +205,11 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 	if n.snapshot != "" && found.UUID == "" {
 		what.snapshot = n.snapshot
 	}
-	d := &Device{gateway: g, what: what, key: clientKey{c.Name, n}}
+	d := &Device{gateway: g, what: what, key: clientKey{c.Name, n}, machine: c.Machine}
+	giveUp := time.Now().Add(departureTime)
 	for {
 		g.mu.Lock()
-		lost := g.lossOf(d.key)
+		lost := g.lossOf(d)
 		a, ok := g.open[what]
 		if err := lost.checkReopen(what, a); err != nil {
 			g.mu.Unlock()
@@ -217,14 +223,24 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 				Path: n.path, Snapshot: n.snapshot, ReadOnly: found.ReadOnly, Volume: found.FirstID(), UUID: found.UUID,
 			})
 		}
-		if a.busy == nil {
+		occupied := a.checkMachine(d)
+		if a.busy == nil && occupied == nil {
 			defer g.mu.Unlock()
 			return g.join(d, a), nil
 		}
 		busy := a.busy
 		g.mu.Unlock()
+
+		var retry <-chan time.Time
+		if occupied != nil {
+			if time.Now().After(giveUp) {
+				return nil, occupied
+			}
+			retry = time.After(departurePoll)
+		}
 		select {
 		case <-busy:
+		case <-retry:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -259,6 +275,7 @@ func (g *Gateway) join(d *Device, a *attachment) *Device {
 	d.attached, d.attachment = a.volume, a
 	a.devices[d] = struct{}{}
 	delete(g.lost, d.key)
+	delete(g.lost, d.machineKey())
 	return d
 }
 
@@ -269,6 +286,7 @@ type Device struct {
 	gateway    *Gateway
 	what       object
 	key        clientKey
+	machine    netip.Addr
 	attachment *attachment
 }
 

@@ -20,7 +20,9 @@ import (
 
 // ExportsOf returns the exports that a connection's client may use.
 func (g *Gateway) ExportsOf(conn net.Conn) nbd.Exports {
-	return exports{gateway: g, client: clientOf(conn), conn: conn, holder: holderOf(conn)}
+	client := clientOf(conn)
+	client.Machine = machineOf(conn)
+	return exports{gateway: g, client: client, conn: conn, holder: holderOf(conn)}
 }
 
 // SharedExportsOf is ExportsOf for a Unix socket that other users can open, such as the one
@@ -140,7 +142,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	}
 	_, isBackup := uuidAfter(backupPrefix, name)
 	unlimited := isBackup && e.client.User == fsm.Root
-	return e.watch(ctx, device{use: d, unlimited: unlimited, close: d.close}, wire.Client{Volume: d.what.volume, Snapshot: d.what.snapshot})
+	return e.watch(ctx, device{use: d, unlimited: unlimited, close: e.gateway.watchMachine(d, e.conn)}, wire.Client{Volume: d.what.volume, Snapshot: d.what.snapshot})
 }
 
 // use is the methods that Device and Disk share with the underlying volume.

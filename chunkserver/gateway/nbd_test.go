@@ -90,6 +90,8 @@ type securedConn struct {
 	subject pkix.Name
 }
 
+func (securedConn) RemoteAddr() net.Addr { return &net.UnixAddr{} }
+
 func (c securedConn) ConnectionState() tls.ConnectionState {
 	return tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: c.subject, SerialNumber: big.NewInt(31)}}}
 }

@@ -25,6 +25,11 @@ type clientKey struct {
 	name   name
 }
 
+// machineKey is the key under which a dead machine loses a volume. Its successor may have the same certificate.
+func (d *Device) machineKey() clientKey {
+	return clientKey{"machine " + d.machine.String(), d.key.name}
+}
+
 // loss records the volume that a client has lost.
 type loss struct {
 	what  object
@@ -52,11 +57,21 @@ func (g *Gateway) recordLosses() {
 	}
 }
 
+// recordLoss records that the gateway is taking a volume from a client whose machine no longer answers. That machine may
+// only be cut off, and reconnect after another one has written.
+func (g *Gateway) recordLoss(d *Device) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.lost[d.machineKey()] = loss{d.what, d.Line(), time.Now().Add(g.reconnect)}
+}
+
 // lossOf returns a client's recorded loss, or nil. mu must be held.
-func (g *Gateway) lossOf(c clientKey) *loss {
+func (g *Gateway) lossOf(d *Device) *loss {
 	g.recordLosses()
-	if l, ok := g.lost[c]; ok {
-		return &l
+	for _, key := range []clientKey{d.machineKey(), d.key} {
+		if l, ok := g.lost[key]; ok {
+			return &l
+		}
 	}
 	return nil
 }

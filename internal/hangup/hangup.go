@@ -1,4 +1,4 @@
-// Package hangup detects that a peer has closed a connection, without reading from it.
+// Package hangup detects that a peer has closed a connection or has fallen silent, without reading from it.
 package hangup
 
 import (
