@@ -105,3 +105,12 @@ func TestCopiesZeroNoInodeTables(t *testing.T) {
 		}
 	}
 }
+
+// Writes to a snapshot's copy would vanish with it. Those of a job are meant to.
+func TestOnlySnapshotsAreMountedReadOnly(t *testing.T) {
+	for d, want := range map[Disk]bool{{Copy: "/copy"}: true, {Copy: "/copy", Private: true}: true, {Job: true}: false, {Disposable: true}: false, {}: false} {
+		if options := d.mountOptions("ext4", []string{"rw"}); strings.HasSuffix(options, ",ro") != want {
+			t.Errorf("%+v has the options %s", d, options)
+		}
+	}
+}

@@ -106,7 +106,7 @@ type attachCmd struct {
 	disks  `embed:""`
 
 	Volume     string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	Mount      string        `placeholder:"DIR" help:"Also mount the file system at DIR. For a snapshot, mount a writable copy that is deleted on detach."`
+	Mount      string        `placeholder:"DIR" help:"Also mount the file system at DIR. A snapshot is mounted read-only."`
 	FS         string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
 	KeyFile    string        `placeholder:"FILE" help:"Key of an encrypted volume. An empty volume becomes encrypted. Default for an encrypted volume: its file in /etc/localsnap/keys."`
 	ReadOnly   bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`

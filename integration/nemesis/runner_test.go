@@ -94,7 +94,8 @@ func TestRunnerStaysClean(t *testing.T) {
 		"unprivileged localsnap snapshot create /golden@idle 2>notes && ! grep . notes",
 		"localsnap clone create /kept@unflushed /dirty --read-only",
 		"fails 'cannot replay the log.*mount a snapshot' localsnap attach $driver --read-only --mount /srv/dirty /dirty",
-		"localsnap attach $driver --mount /srv/dirty /kept@unflushed && localsnap detach /srv/dirty",
+		"localsnap attach $driver --mount /srv/dirty /kept@unflushed && ! touch /srv/dirty/new && localsnap detach /srv/dirty",
+		"localsnap attach $driver --read-only --mount /srv/dirty /kept@unflushed && localsnap detach /srv/dirty",
 	)
 
 	t.Log("== a forced detach has neither a cluster nor a credential")

@@ -46,12 +46,11 @@ rewrite() (
   done
 )
 
-# check_snapshot NAME reads and writes a disk of a new snapshot. Unlike the disks of volumes, it has a cache.
+# check_snapshot NAME reads a disk of a new snapshot. Unlike the disks of volumes, it has a cache.
 check_snapshot() {
   head -c 8M /dev/urandom >fixed && dd if=fixed of=/srv/$1/fixed conv=fsync status=none || return
   localsnap snapshot create /$1@fixed && localsnap attach $driver --mount /srv/snapshot /$1@fixed || return
-  cmp fixed /srv/snapshot/fixed && dd if=/dev/zero of=/srv/snapshot/fixed bs=1M count=8 oflag=direct conv=notrunc,fsync status=none || return
-  dd if=/srv/snapshot/fixed bs=1M iflag=direct status=none | cmp -n 8M - /dev/zero && localsnap detach /srv/snapshot
+  cmp fixed /srv/snapshot/fixed && localsnap detach /srv/snapshot
 }
 
 has_rounds() { [ -e failed ] || [ "$(wc -l <rounds.$1)" -ge "$2" ]; }
