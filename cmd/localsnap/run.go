@@ -20,7 +20,7 @@ type runCmd struct {
 	disks  `embed:""`
 
 	Volume  source   `arg:"" help:"VOLUME for its newest image, or VOLUME@NAME for another."`
-	Command []string `arg:"" optional:"" help:"The command and its arguments, after --."`
+	Command []string `arg:"" optional:"" passthrough:"partial" help:"The command and its arguments, after --."`
 
 	Mount     string `placeholder:"DIR" xor:"place" help:"Mount the disk at DIR."`
 	NBDSocket string `name:"nbd-socket" placeholder:"PATH" xor:"place" help:"Serve a private copy by NBD at this Unix socket, instead of mounting it. This needs no root."`
@@ -110,8 +110,12 @@ func (c *runCmd) Validate() error {
 	saves := c.saving() != job.Discard
 	describesDraft := c.Size != 0 || c.Pool != "" || c.Fresh || c.Keep != nil || len(c.With) > 0
 	needsMount := saves || c.Background || c.KeyFile != ""
+	flag := slices.IndexFunc(c.Command, looksLikeFlag)
 
 	switch {
+	case flag >= 0:
+		return fmt.Errorf("%s follows %s, so it could be meant for that command or for localsnap: put the flags of localsnap first, then --, and then the command",
+			c.Command[flag], c.Command[0])
 	case c.Mount == "" && c.NBDSocket == "":
 		return errors.New("name the disk's directory with --mount, or its socket with --socket")
 	case c.Mount == "" && needsMount:
@@ -141,9 +145,11 @@ func (c *runCmd) Validate() error {
 // worksWithoutLeader leaves all requests to the holder, which can do without the cluster.
 func (*runCmd) worksWithoutLeader() {}
 
-func (c *runCmd) Run(ctx context.Context, a *access, k *kong.Context, rest jobCommand) error {
+func (c *runCmd) Run(ctx context.Context, a *access, rest jobCommand) error {
 	command := append(c.Command, rest...)
 	switch {
+	case len(c.Command) > 0 && rest != nil:
+		return usage("localsnap run", c.Command[0]+" would not get the -- that follows it: put another -- before the command")
 	case c.Background && len(command) > 0:
 		return usage("localsnap run", "--background takes no command")
 	case !c.Background && len(command) == 0:
@@ -152,7 +158,7 @@ func (c *runCmd) Run(ctx context.Context, a *access, k *kong.Context, rest jobCo
 		return a.noServer
 	}
 
-	for _, mistake := range c.likelyMistakes(k, rest) {
+	for _, mistake := range c.likelyMistakes() {
 		a.warn(mistake)
 	}
 

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/localsnap/localsnap/api/bytesize"
 )
 
@@ -23,8 +21,10 @@ func (p *percentage) UnmarshalText(text []byte) error {
 	return nil
 }
 
+func looksLikeFlag(word string) bool { return strings.HasPrefix(word, "-") && word != "-" }
+
 // likelyMistakes describes the arguments that are valid, but that the user has probably meant otherwise.
-func (c *runCmd) likelyMistakes(k *kong.Context, rest jobCommand) (mistakes []string) {
+func (c *runCmd) likelyMistakes() (mistakes []string) {
 	for _, guest := range c.With {
 		if strings.ContainsFunc(guest, unicode.IsSpace) {
 			mistakes = append(mistakes, fmt.Sprintf("--with names one user %q: separate users by commas, without spaces", guest))
@@ -32,19 +32,6 @@ func (c *runCmd) likelyMistakes(k *kong.Context, rest jobCommand) (mistakes []st
 	}
 	if first, _, _ := strings.Cut(c.Mount, "/"); strings.HasPrefix(first, "~") {
 		mistakes = append(mistakes, fmt.Sprintf("--mount creates a directory named %s, because the shell has not expanded it: write $HOME instead", first))
-	}
-
-	inCommand := false
-	for _, parsed := range k.Path {
-		switch {
-		case parsed.Positional != nil && parsed.Positional.Name == "command":
-			inCommand = true
-		case inCommand && parsed.Flag != nil && !parsed.Resolved:
-			mistakes = append(mistakes, fmt.Sprintf("--%s applies to localsnap, although it follows %s: put -- before the command", parsed.Flag.Name, c.Command[0]))
-		}
-	}
-	if inCommand && rest != nil {
-		mistakes = append(mistakes, fmt.Sprintf("%s does not get the -- that follows it: put another -- before the command", c.Command[0]))
 	}
 	return mistakes
 }
