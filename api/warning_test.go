@@ -14,14 +14,9 @@ func TestWarningsAboutWrongInput(t *testing.T) {
 	for _, c := range []struct{ token, action, body, want string }{
 		{"ann", "UnshareSnapshot", snapshot, ""},
 		{"ann", "UnshareSnapshot", snapshot + `,"With":["web"]`, ""},
-		{"ann", "UnshareSnapshot", snapshot + `,"With":[]`, "With is empty, so the request ends the share for all users"},
-		{"ann", "UnshareSnapshot", snapshot + `,"With":null`, "With is empty"},
 		{"ann", "UnshareSnapshot", snapshot + `,"With":["Web"]`, `/gold@v1: it was not shared with "Web", and is still shared with "web"`},
 		{"ann", "UnshareSnapshot", snapshot + `,"With":["db,web"]`, `; a comma or a space is part of the user's name in "db,web"`},
 		{"ann", "DeleteFile", `"File":"/other"`, ""},
-		{"ann", "DeleteFile", `"File":"/other","ID":""`, "ID is empty, so the request deletes whichever volume has the path"},
-		{"ann", "DeleteFile", `"File":"/other","ID":null`, "ID is empty"},
-		{"ann", "DeleteSnapshot", snapshot + `,"UUID":""`, "UUID is empty"},
 
 		{"ann", "ShareSnapshot", snapshot + `,"With":["db,web"]`, `/gold@v1: a comma or a space is part of the user's name in "db,web"`},
 		{"ann", "ShareSnapshot", snapshot + `,"With":["db web"]`, `name in "db web"`},

@@ -30,6 +30,7 @@ func ParseCurve(values arguments.Values, now time.Time) (Request, error) {
 	}
 
 	p.required("Version")
+	p.refuseWrongCase(action) // at /api/, package arguments refuses each unknown name
 	return newRequest(action, p)
 }
 
@@ -46,6 +47,8 @@ func ParseREST(action Action, values arguments.Values, now time.Time) (Request, 
 func newRequest(action Action, p *params) (Request, error) {
 	name := p.required("Action")
 	do := table[name].handle(p)
+	p.refuseEmptyLimits(action)
+	p.refuseUnreadLimits(action)
 	do = concealing(audited(name, p, do))
 	user := p.optional("User")
 

@@ -1,0 +1,97 @@
+package actions
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/localsnap/localsnap/api/internal/arguments"
+)
+
+// A request that loses an optional parameter still runs, and can then do more than its sender has meant. This file
+// refuses the usual ways to lose one: a name in the wrong case, an empty value from an unset variable, and a form of
+// the action that does not read it.
+
+// alwaysLimiting has the parameters that restrain each action that takes them.
+var alwaysLimiting = []string{"Readonly", "DryRun", "Cancel", "Encrypted"}
+
+// limiting has the other optional parameters without which an action affects more or other objects, grants more, or
+// drops a setting. Handlers that read a parameter with [params.filled] need no entry.
+var limiting = map[string][]string{
+	"DeleteFile":        {"ID", "Deferred"},
+	"DeleteSnapshot":    {"UUID", "File"},
+	"UnshareSnapshot":   {"With"},
+	"Clone":             {"Private", "Image"},
+	"EnableImages":      {"AtActivation"},
+	"BeginDraft":        {"Name", "Fresh", "Keep", "With"},
+	"CreateReservation": {"Name", "Exclusive", "Mark"},
+	"DeleteReservation": {"Park"},
+	"Recover":           {"Undo"},
+	"RecoverGroup":      {"Undo"},
+	"CommitUpdate":      {"Stage"},
+	"LimitFile":         {"IOPS", "Bandwidth"},
+	"LowerLimit":        {"IOPS", "Bandwidth"},
+	"LimitRebuild":      {"Rebuild", "Rebalance"},
+	"SetQuota":          {"Size", "Used"},
+	"SetCluster":        {"RecycleTime"},
+	"CreateToken":       {"Seconds"},
+	"CreateJoinToken":   {"Seconds"},
+	"SetBackupJob":      {"Directory", "RepositoryID", "From", "Follow", "Limit"},
+	"MaintainNode":      {"End"},
+	"RemoveChunkserver": {"Pool"},
+	"AcceptLoss":        {"File"},
+
+	// A script may delete or restore whatever a query returns.
+	"GetFileSnapshotInfo": {"UUID", "File", "Name"},
+	"GetFileSnapshotList": {"User", "UUID", "File", "Status"},
+	"GetCloneTasks":       {"UUID", "File"},
+	"GetCloneTaskList":    {"User", "UUID", "Source", "Destination", "Status", "Type"},
+	"GetReservations":     {"UUID", "Key", "File", "Machine"},
+	"GetGroups":           {"File"},
+	"Children":            {"Name"},
+}
+
+// refuseEmptyLimits fails if the request names a parameter that limits the action, but gives it no value.
+func (p *params) refuseEmptyLimits(a Action) {
+	if a.Query && p.selectsOne(a) {
+		return // the other filters cannot matter
+	}
+
+	for _, name := range slices.Concat(alwaysLimiting, limiting[a.Name]) {
+		if _, takes := a.Shapes[name]; takes && p.values.Blank(name) {
+			p.fail("parameter %s is empty, and the request would do more without it: give it a value, or omit it", name)
+		}
+	}
+}
+
+// refuseUnreadLimits fails if the request sets a flag of alwaysLimiting that the handler has not read.
+func (p *params) refuseUnreadLimits(a Action) {
+	for _, name := range alwaysLimiting {
+		if _, takes := a.Shapes[name]; takes && !p.read[name] && p.flag(name) {
+			p.fail("parameter %s has no effect together with the other parameters of this request: see the reference of %s", name, a.Name)
+		}
+	}
+}
+
+// selectsOne reports whether a query names a single object.
+func (p *params) selectsOne(a Action) bool {
+	byName := a.Name == "GetFileSnapshotInfo" && p.has("File") && p.has("Name")
+	return byName || p.has("UUID")
+}
+
+// refuseWrongCase fails if the name of a parameter differs from one of the action's only in case.
+func (p *params) refuseWrongCase(a Action) {
+	for _, given := range slices.Sorted(maps.Keys(p.values)) {
+		spelling, _, _ := strings.Cut(given, ".") // an element of a list has its number there
+		if _, known := a.Shapes[spelling]; known {
+			continue
+		}
+
+		for name, shape := range a.Shapes {
+			isElement := spelling != given
+			if strings.EqualFold(spelling, name) && (!isElement || shape == arguments.Numbered) {
+				p.fail("parameter %.64q: names are case-sensitive, so write %s", given, name)
+			}
+		}
+	}
+}
