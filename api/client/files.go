@@ -8,7 +8,7 @@ import (
 // afterFormat is the first metadata format with ListFileRequest.After.
 const afterFormat = 11
 
-// Files returns an iterator over the entries of a directory. Unlike with [All], the caller may delete entries
+// Files returns an iterator over the entries of a directory. The caller may delete entries
 // meanwhile: each entry that exists until its turn is returned exactly once. After an error, the iterator stops.
 func (c *Client) Files(ctx context.Context, user, dir string) iter.Seq2[FileInfo, error] {
 	list := func(after string, p Page) ([]FileInfo, error) {
@@ -24,7 +24,7 @@ func (c *Client) Files(ctx context.Context, user, dir string) iter.Seq2[FileInfo
 		case supported:
 			byPath(list)(yield)
 		default:
-			entries(func(p Page) ([]FileInfo, error) { return list("", p) })(yield)
+			All(func(p Page) ([]FileInfo, error) { return list("", p) })(yield)
 		}
 	}
 }

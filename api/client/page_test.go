@@ -3,46 +3,111 @@ package client
 import (
 	"errors"
 	"slices"
+	"strconv"
 	"testing"
+
+	"github.com/localsnap/localsnap/internal/testseed"
 )
+
+func snapshotsUpTo(count int) (list []Snapshot) {
+	for i := range count {
+		list = append(list, Snapshot{UUID: strconv.Itoa(i), SeqNum: uint64(i)})
+	}
+	return list
+}
+
+func pageOf[E any](list []E, p Page) []E {
+	end := uint64(len(list))
+	return slices.Clone(list[min(p.Offset, end):min(p.Offset+p.Limit, end)])
+}
 
 // All stops at the end of the list, at the first error, or when the caller breaks.
 func TestAll(t *testing.T) {
 	t.Parallel()
 	failure := errors.New("failure")
-	for _, tt := range []struct{ has, fails, wanted int }{
-		{0, -1, 9999}, {999, -1, 9999}, {1000, -1, 9999}, {2500, -1, 9999}, {2500, 1000, 9999}, {2500, 0, 9999}, {2500, 2000, 1500},
+	for _, tt := range []struct {
+		has, failingRequest, breakAt, want int
+	}{
+		{0, 0, 0, 0}, {999, 0, 0, 999}, {1000, 0, 0, 1000}, {1900, 0, 0, 1900}, {2500, 0, 0, 2500},
+		{2500, 1, 0, 0}, {2500, 2, 0, 1000}, {2500, 0, 1500, 1500},
 	} {
-		var got []int
-		for element, err := range All(func(p Page) ([]int, error) {
-			if int(p.Offset) == tt.fails {
+		list, requests := snapshotsUpTo(tt.has), 0
+		got, failed := 0, false
+		for s, err := range All(func(p Page) ([]Snapshot, error) {
+			if requests++; requests == tt.failingRequest {
 				return nil, failure
 			}
-			var page []int
-			for i := int(p.Offset); i < min(tt.has, int(p.Offset+p.Limit)); i++ {
-				page = append(page, i)
-			}
-			return page, nil
+			return pageOf(list, p), nil
 		}) {
-			if err != nil {
-				got = append(got, -1)
+			if failed = err != nil; failed {
 				continue
 			}
-			got = append(got, element)
-			if len(got) == tt.wanted {
+			if s.UUID != list[got].UUID {
+				t.Fatalf("%+v: element %d is %s", tt, got, s.UUID)
+			}
+			if got++; got == tt.breakAt {
 				break
 			}
 		}
-		var want []int
-		for i := range min(tt.has, tt.wanted) {
-			if i == tt.fails {
-				want = append(want, -1)
-				break
+		if got != tt.want || failed != (tt.failingRequest > 0) {
+			t.Errorf("%+v: %d elements, failed: %v", tt, got, failed)
+		}
+	}
+}
+
+// Before each request, others create, change and delete snapshots all over the list.
+func TestAllWhileChanging(t *testing.T) {
+	t.Parallel()
+	for _, changes := range []int{1, pageOverlap, 5 * pageOverlap, 3 * pageSize} {
+		random := testseed.Rand(t, uint64(changes))
+		all := snapshotsUpTo(30 * pageSize)
+		absent, touched := make([]bool, len(all)), make([]bool, len(all))
+		for i := range absent {
+			absent[i] = random.IntN(10) == 0
+		}
+
+		returned, requests := make([]int, len(all)), 0
+		for s := range All(func(p Page) (list []Snapshot, _ error) {
+			requests++
+			for range changes {
+				if i := random.IntN(len(all)); i%3 != 0 {
+					absent[i], touched[i] = random.IntN(10) != 0, true
+				}
 			}
-			want = append(want, i)
+			for i, s := range all {
+				if s.Name = strconv.Itoa(requests); !absent[i] {
+					list = append(list, s)
+				}
+			}
+			return pageOf(list, p), nil
+		}) {
+			returned[s.SeqNum]++
 		}
-		if !slices.Equal(got, want) {
-			t.Errorf("%+v: %d elements, want %d", tt, len(got), len(want))
+
+		for i, times := range returned {
+			if stable := !absent[i] && !touched[i]; times > 1 || stable && times == 0 {
+				t.Fatalf("with %d changes for each page, snapshot %d is returned %d times", changes, i, times)
+			}
 		}
+		if most := 3 * len(all) / pageSize; requests > most {
+			t.Errorf("with %d changes for each page: %d requests, want at most %d", changes, requests, most)
+		}
+	}
+}
+
+// Equal elements cannot be told apart, so their list must come in one piece.
+func TestAllOfOtherElements(t *testing.T) {
+	t.Parallel()
+	list := make([]int, 2500)
+	got := 0
+	for range All(func(p Page) ([]int, error) {
+		page := pageOf(list, p)
+		list = list[1:]
+		return page, nil
+	}) {
+		got++
+	}
+	if got != 2500 {
+		t.Errorf("%d elements, want 2500", got)
 	}
 }

@@ -14,7 +14,7 @@ func Walk(dir string, list func(dir string, p Page) ([]FileInfo, error)) iter.Se
 	return func(yield func(FileInfo, error) bool) {
 		var walk func(at string) (more bool)
 		walk = func(at string) bool {
-			for f, err := range entries(func(p Page) ([]FileInfo, error) { return list(at, p) }) {
+			for f, err := range All(func(p Page) ([]FileInfo, error) { return list(at, p) }) {
 				switch {
 				case at != dir && Refused(err, NotExist):
 					return true
@@ -27,35 +27,5 @@ func Walk(dir string, list func(dir string, p Page) ([]FileInfo, error)) iter.Se
 			return true
 		}
 		walk(dir)
-	}
-}
-
-// entries is like All, but makes the pages of a directory overlap. If deletions have shifted the list,
-// a page does not begin with a known entry, and entries goes back until one does.
-func entries(fetch func(Page) ([]FileInfo, error)) iter.Seq2[FileInfo, error] {
-	return func(yield func(FileInfo, error) bool) {
-		const step = pageSize - 1
-		seen := make(map[string]bool)
-		for offset := uint64(0); ; {
-			found, err := fetch(Page{Limit: pageSize, Offset: offset})
-			if err != nil {
-				yield(FileInfo{}, err)
-				return
-			}
-			if offset > 0 && (len(found) == 0 || !seen[found[0].File]) {
-				offset -= step
-				continue
-			}
-			for _, f := range found {
-				if !seen[f.File] && !yield(f, nil) {
-					return
-				}
-				seen[f.File] = true
-			}
-			if len(found) < pageSize {
-				return
-			}
-			offset += step
-		}
 	}
 }

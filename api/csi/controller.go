@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -232,54 +231,5 @@ func (c controller) ControllerUnpublishVolume(ctx context.Context, r *csi.Contro
 	return &csi.ControllerUnpublishVolumeResponse{}, d.deleteRecords(ctx, records)
 }
 
-func (c controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
-	page, err := pageOf(r.MaxEntries, r.StartingToken)
-	if err != nil {
-		return nil, err
-	}
-	d := c.driver
-	found, err := d.API.ListFile(ctx, client.ListFileRequest{User: d.User, Dir: d.Dir, Page: page})
-	if client.Refused(err, client.NotExist) { // the driver creates the directory on first use
-		return &csi.ListVolumesResponse{}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	reply := &csi.ListVolumesResponse{NextToken: next(page, len(found.FileInfos))}
-	for _, f := range found.FileInfos {
-		if f.Type != client.Directory && !f.Deleting {
-			reply.Entries = append(reply.Entries, &csi.ListVolumesResponse_Entry{Volume: &csi.Volume{VolumeId: f.File, CapacityBytes: int64(f.Usable())}})
-		}
-	}
-	return reply, nil
-}
-
 // deletionPoll is the interval at which DeleteSnapshot checks whether the purge has finished.
 const deletionPoll = 50 * time.Millisecond
-
-// pageOf converts max_entries and starting_token to a page. A token is a decimal offset.
-func pageOf(maxEntries int32, token string) (client.Page, error) {
-	page := client.Page{Limit: 1000}
-	if maxEntries < 0 {
-		return page, refuse(codes.InvalidArgument, "max_entries must not be negative")
-	}
-	if maxEntries > 0 {
-		page.Limit = min(page.Limit, uint64(maxEntries))
-	}
-	if token != "" {
-		offset, err := strconv.ParseUint(token, 10, 32)
-		if err != nil {
-			return page, refuse(codes.Aborted, fmt.Sprintf("invalid starting_token %q: restart the listing", token))
-		}
-		page.Offset = offset
-	}
-	return page, nil
-}
-
-// next returns the token of the page after p, or "" if p was not full.
-func next(p client.Page, found int) string {
-	if uint64(found) < p.Limit {
-		return ""
-	}
-	return strconv.FormatUint(p.Offset+p.Limit, 10)
-}

@@ -131,35 +131,3 @@ func (c controller) deleteSnapshot(ctx context.Context, id string) error {
 	}
 	return nil
 }
-
-func (c controller) ListSnapshots(ctx context.Context, r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
-	page, err := pageOf(r.MaxEntries, r.StartingToken)
-	if err != nil {
-		return nil, err
-	}
-	if r.SnapshotId != "" {
-		found, err := c.snapshot(ctx, r.SnapshotId)
-		if codeOf(err) == codes.NotFound {
-			return &csi.ListSnapshotsResponse{}, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		return &csi.ListSnapshotsResponse{Entries: []*csi.ListSnapshotsResponse_Entry{{Snapshot: render(found)}}}, nil
-	}
-	if r.SourceVolumeId != "" && !strings.HasPrefix(r.SourceVolumeId, "/") {
-		return &csi.ListSnapshotsResponse{}, nil
-	}
-	found, err := c.driver.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: c.driver.User, File: r.SourceVolumeId, Page: page})
-	if client.Refused(err, client.NotExist) {
-		return &csi.ListSnapshotsResponse{}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	reply := &csi.ListSnapshotsResponse{NextToken: next(page, len(found.Snapshots))}
-	for _, s := range found.Snapshots {
-		reply.Entries = append(reply.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: render(s)})
-	}
-	return reply, nil
-}

@@ -27,7 +27,7 @@ const (
 
 // listing is the state of a table that can be searched, sorted and paged. The URL holds all of it:
 // q is the search text, sort a column's key with a leading "-" for descending order, and from the
-// index of the first row. Each filter has a parameter of its own.
+// index of the first row, which seam corrects (seam.go). Each filter has a parameter of its own.
 type listing struct {
 	At    string   // path of the page
 	Fixed []string // the name and value of the parameter that selects the page's object, if any
@@ -36,17 +36,18 @@ type listing struct {
 
 	Filters []*filter
 
-	from, shown int
-	others      int  // entries that were read for other parts of the page
-	Total       int  // rows that match Query
-	Scanned     int  // entries that were read
-	Partial     bool // there are more entries than were read
-	Unsorted    bool // the listing is too long to sort, and was read only up to its visible rows
+	from, shown    int
+	seam, nextSeam string // at the beginning and at the end of the visible rows; may be empty
+	others         int    // entries that were read for other parts of the page
+	Total          int    // rows that match Query
+	Scanned        int    // entries that were read
+	Partial        bool   // there are more entries than were read
+	Unsorted       bool   // the listing is too long to sort, and was read only up to its visible rows
 }
 
 func newListing(r *http.Request, fixed ...string) *listing {
 	from, _ := strconv.ParseUint(r.FormValue("from"), 10, 31)
-	return &listing{At: r.URL.Path, Fixed: fixed, Query: strings.TrimSpace(r.FormValue("q")), Sort: r.FormValue("sort"), from: int(from)}
+	return &listing{At: r.URL.Path, Fixed: fixed, Query: strings.TrimSpace(r.FormValue("q")), Sort: r.FormValue("sort"), from: int(from), seam: r.FormValue("seam")}
 }
 
 // columns describes how the rows of a listing are searched and sorted.
@@ -115,9 +116,7 @@ func (c columns[T]) selectRows(l *listing, entries []T) []T {
 		slices.SortStableFunc(rows, c.order(l.Sort))
 	}
 	l.Total = len(rows)
-	rows = rows[min(l.from, len(rows)):min(l.from+pageRows, len(rows))]
-	l.shown = len(rows)
-	return rows
+	return c.visibleRows(l, rows, 0)
 }
 
 // order returns the order that the parameter sort selects. Rows with equal keys are sorted by name. Rows without any
@@ -161,7 +160,7 @@ func (l *listing) Narrowed() bool {
 // Here returns the URL of the visible rows.
 func (l *listing) Here() string { return l.link(l.Sort, l.from) }
 
-func (l *listing) link(sort string, from int) string {
+func (l *listing) link(sort string, from int, more ...string) string {
 	pairs := append(slices.Clone(l.Fixed), "q", l.Query, "sort", sort)
 	for _, f := range l.Filters {
 		pairs = append(pairs, f.Name, f.Value)
@@ -169,7 +168,7 @@ func (l *listing) link(sort string, from int) string {
 	if from > 0 {
 		pairs = append(pairs, "from", strconv.Itoa(from))
 	}
-	return link(l.At, pairs...)
+	return link(l.At, append(pairs, more...)...)
 }
 
 // heading is the header of a column that can be sorted.
@@ -219,7 +218,7 @@ func (l *listing) Pager() pager {
 		p.Previous = l.link(l.Sort, min(l.from, l.Total)-pageRows)
 	}
 	if p.Last < l.Total {
-		p.Next = l.link(l.Sort, p.Last)
+		p.Next = l.link(l.Sort, p.Last, "seam", l.nextSeam)
 	}
 	return p
 }

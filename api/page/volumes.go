@@ -169,13 +169,15 @@ func (v *visitor) directory(ctx context.Context, dir string, l *listing) ([]clie
 		return columns.arrange(l, client.Walk(dir, list))
 	}
 
-	reply, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), Dir: dir, Page: client.Page{Limit: pageRows, Offset: uint64(l.from)}})
+	first := max(0, l.from-seamReach)
+	around := client.Page{Offset: uint64(first), Limit: uint64(l.from - first + pageRows + 1)}
+	reply, err := v.api.ListFile(ctx, client.ListFileRequest{User: v.user(), Dir: dir, Page: around})
 	if err != nil {
 		return nil, err
 	}
 	if l.Sort == "" && reply.TotalCount > maxSorted { // one query suffices, so no bound of a scan hides the last pages
-		l.shown, l.Total = len(reply.FileInfos), reply.TotalCount
-		return slices.DeleteFunc(reply.FileInfos, columns.hidden), nil
+		l.Total = reply.TotalCount
+		return slices.DeleteFunc(columns.visibleRows(l, reply.FileInfos, first), columns.hidden), nil
 	}
 	return columns.arrange(l, client.All(func(p client.Page) ([]client.FileInfo, error) { return list(dir, p) }))
 }
