@@ -6,12 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
+	"iter"
 	"os/user"
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -133,13 +132,8 @@ func (a *access) connect() (name string, err error) {
 		for _, m := range (&role.Dev{APIPort: defaultAPIPort}).Members() {
 			dev = append(dev, m.At)
 		}
-		here := setup.Installed()
-		if a.Socket, a.Servers, a.noServer = nearest(here.ServerSocket(), dev); a.noServer != nil {
-			a.Servers = dev // not yet an error: doctor and run --try-save work without a server
-			a.useJoined(here)
-		}
-		if a.noServer != nil {
-			a.useSavedLogin(here)
+		if err := a.selectDefault(setup.Installed(), dev); err != nil {
+			return "", err
 		}
 	}
 	a.proxy = a.proxyRule()
@@ -172,25 +166,6 @@ func (a *access) urlOf(address string) string {
 		return transport.URL(address)
 	}
 	return "http://" + address
-}
-
-// nearest selects the default servers: the local admin socket if it accepts a
-// connection, or else the servers of localsnap dev unless all refuse connections.
-func nearest(socket string, dev []address.Server) (string, []address.Server, error) {
-	if conn, err := net.Dial("unix", socket); err == nil {
-		conn.Close()
-		return socket, nil, nil
-	}
-	for _, s := range dev {
-		conn, err := net.DialTimeout("tcp", s.String(), time.Second)
-		if err == nil {
-			conn.Close()
-		}
-		if !errors.Is(err, syscall.ECONNREFUSED) {
-			return "", dev, nil
-		}
-	}
-	return "", nil, fmt.Errorf("%w: none is running on this machine, or its socket requires root; run localsnap login, or specify --servers", errUnreachable)
 }
 
 // errUnreachable means that no server replied. The request may have taken effect.
@@ -294,23 +269,34 @@ type window struct {
 	Offset uint64 `placeholder:"N" help:"Number of entries to skip."`
 }
 
-// collect fetches pages until the window is full or the list ends.
+// collect returns the entries of a list that are in the window. It omits none, even if the list changes meanwhile.
 func collect[E any](w window, page func(client.Page) ([]E, error)) ([]E, error) {
-	all := []E{}
-	for {
-		p := client.Page{Limit: pageSize, Offset: w.Offset + uint64(len(all))}
-		if w.Limit > 0 {
-			p.Limit = min(p.Limit, w.Limit-uint64(len(all)))
-		}
-		next, err := page(p)
+	if w.Limit == 0 || w.Limit > pageSize {
+		return within(w, client.All(page))
+	}
+
+	found, err := page(client.Page{Limit: w.Limit, Offset: w.Offset})
+	return append([]E{}, found...), err
+}
+
+// within returns the entries that are in the window.
+func within[E any](w window, entries iter.Seq2[E, error]) ([]E, error) {
+	found, skip := []E{}, w.Offset
+	for entry, err := range entries {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, next...)
-		if uint64(len(next)) < p.Limit || uint64(len(all)) == w.Limit {
-			return all, nil
+		if skip > 0 {
+			skip--
+			continue
+		}
+
+		found = append(found, entry)
+		if uint64(len(found)) == w.Limit {
+			break
 		}
 	}
+	return found, nil
 }
 
 // show prints value as JSON if --json is set, and calls text otherwise.

@@ -92,42 +92,40 @@ func TestUserFromToken(t *testing.T) {
 	}
 }
 
-// collect fetches only the pages that the window needs.
+// collect returns its window, although the first entry is deleted after each page.
 func TestCollect(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		window window
-		total  uint64
-		want   []client.Page
+		window               window
+		total, want, fetches int
 	}{
-		{window{}, 0, []client.Page{{Limit: 1000}}},
-		{window{}, 999, []client.Page{{Limit: 1000}}},
-		{window{}, 1000, []client.Page{{Limit: 1000}, {Limit: 1000, Offset: 1000}}},
-		{window{Offset: 5}, 1001, []client.Page{{Limit: 1000, Offset: 5}}},
-		{window{Limit: 1500}, 4000, []client.Page{{Limit: 1000}, {Limit: 500, Offset: 1000}}},
-		{window{Limit: 1000, Offset: 1}, 4000, []client.Page{{Limit: 1000, Offset: 1}}},
+		{window{}, 0, 0, 1},
+		{window{}, 999, 999, 1},
+		{window{}, 2500, 2500, 3},
+		{window{Offset: 5}, 1001, 996, 2},
+		{window{Limit: 1500}, 4000, 1500, 2},
+		{window{Limit: 1000, Offset: 2001}, 4000, 1000, 1},
 	} {
-		var asked []client.Page
-		got, err := collect(tt.window, func(p client.Page) ([]uint64, error) {
-			asked = append(asked, p)
-			var page []uint64
-			for i := p.Offset; i < min(p.Offset+p.Limit, tt.total); i++ {
-				page = append(page, i)
+		fetches := 0
+		got, err := collect(tt.window, func(p client.Page) (page []client.Snapshot, _ error) {
+			first := fetches + int(p.Offset)
+			fetches++
+			for i := first; i < min(first+int(p.Limit), tt.total); i++ {
+				page = append(page, client.Snapshot{UUID: fmt.Sprint(i), SeqNum: uint64(i)})
 			}
 			return page, nil
 		})
-		if err != nil {
-			t.Fatal(err)
+		if err != nil || got == nil || len(got) != tt.want || fetches != tt.fetches {
+			t.Errorf("%+v: %d entries in %d fetches, %v", tt, len(got), fetches, err)
 		}
-		if diff := cmp.Diff(tt.want, asked); diff != "" {
-			t.Errorf("%+v of %d: %s", tt.window, tt.total, diff)
-		}
-		for i, v := range got {
-			if v != tt.window.Offset+uint64(i) {
-				t.Fatalf("%+v of %d: element %d is %d", tt.window, tt.total, i, v)
+
+		for i, s := range got {
+			if s.SeqNum != tt.window.Offset+uint64(i) {
+				t.Fatalf("%+v: entry %d is %d", tt, i, s.SeqNum)
 			}
 		}
 	}
+
 	if _, err := collect(window{}, func(client.Page) ([]int, error) { return nil, errUnreachable }); !errors.Is(err, errUnreachable) {
 		t.Errorf("failing list: %v", err)
 	}

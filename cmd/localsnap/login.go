@@ -165,7 +165,10 @@ func (c *loginCmd) warnIfOverridden() {
 		}
 	}
 	a := &access{err: io.Discard}
-	if _, err := a.connect(); err == nil && a.TokenFile == "" {
+	switch _, err := a.connect(); {
+	case errors.Is(err, errTwoClusters):
+		fmt.Fprintln(c.err, "warning: commands cannot use this login while a trial cluster runs on this machine")
+	case err == nil && a.TokenFile == "":
 		fmt.Fprintln(c.err, "warning: commands ignore this login, because this machine has a cluster of its own")
 	}
 }

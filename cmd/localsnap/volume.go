@@ -167,39 +167,19 @@ func (a *access) directory(ctx context.Context, path string, w window) ([]client
 	})
 }
 
-// labeled continues each page after the last path, because other programs may be deleting such volumes.
 func (a *access) labeled(ctx context.Context, label string, w window) ([]client.FileInfo, error) {
-	request := client.ListLabeledRequest{User: a.User, Label: label, Page: client.Page{Offset: w.Offset}}
 	return collect(w, func(p client.Page) ([]client.FileInfo, error) {
-		request.Limit = p.Limit
-		reply, err := get(ctx, a, a.api.ListLabeled, request)
-		if n := len(reply.FileInfos); n > 0 {
-			request.After, request.Offset = reply.FileInfos[n-1].File, 0
-		}
+		reply, err := get(ctx, a, a.api.ListLabeled, client.ListLabeledRequest{User: a.User, Label: label, Page: p})
 		return reply.FileInfos, err
 	})
 }
 
 // tree is like directory, but includes the entries of subdirectories.
 func (a *access) tree(ctx context.Context, path string, w window) ([]client.FileInfo, error) {
-	files, skip := []client.FileInfo{}, w.Offset
-	for f, err := range client.Walk(path, func(dir string, p client.Page) ([]client.FileInfo, error) {
+	return within(w, client.Walk(path, func(dir string, p client.Page) ([]client.FileInfo, error) {
 		reply, err := get(ctx, a, a.api.ListFile, client.ListFileRequest{User: a.User, Dir: dir, Page: p})
 		return reply.FileInfos, err
-	}) {
-		if err != nil {
-			return nil, err
-		}
-		if skip > 0 {
-			skip--
-			continue
-		}
-		files = append(files, f)
-		if uint64(len(files)) == w.Limit {
-			break
-		}
-	}
-	return files, nil
+	}))
 }
 
 type volumeExtend struct {
