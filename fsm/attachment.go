@@ -291,6 +291,7 @@ func (s *State) use(v Volume, readOnly, formats bool) {
 		return
 	}
 	v.Recovered, v.Saved = uuid.Nil, uuid.Nil
+	s.recordChange(&v)
 	if v.Mark == Formatting && !formats {
 		v.Mark = ""
 	}
@@ -305,6 +306,12 @@ func (v Volume) unchangedSince(line uint64, readers bool) bool {
 
 // markChanged records that the head of v differs from what any earlier client saw.
 func (s *State) markChanged(v *Volume) {
+	s.recordChange(v)
+	s.endLines(v)
+}
+
+// endLines makes each Reattach of v's earlier clients Stale.
+func (s *State) endLines(v *Volume) {
 	if s.Format() >= 3 {
 		v.Left, v.Line = s.next(counterAttachment), 0
 	}

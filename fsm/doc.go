@@ -37,8 +37,8 @@
 //
 // A command validates its arguments, then existence, then ownership, then state. It returns an
 // [*Error] only before it has changed anything, and that error names another user's object only as
-// the command did. Commands are idempotent: repeating one that took effect returns the same result.
-// A copy that arrives after other commands needs [Once].
+// the command did. Commands are idempotent: repeating one that took effect returns the same result,
+// unless that would pass old data for new (repeat.go). A copy that arrives after other commands needs [Once].
 // Paths and names are only keys, and are never used as file names.
 //
 // Servers of different versions may apply the same log, so a new command, field or effect requires
@@ -53,7 +53,7 @@
 //   - The log: fsm.go, command.go, admit.go, format.go, errors.go, history.go, trial.go, observe.go, interrupt.go
 //   - Storage: database.go, pending.go, compact.go, file.go, backup.go, backupsize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
 //   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, recordcache.go, copysetcache.go
-//   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go
+//   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
 //   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go

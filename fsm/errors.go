@@ -46,6 +46,8 @@ const (
 	// Outdated: the request is so old that the state may have dropped the receipt of another copy of it. That copy
 	// may have taken effect.
 	Outdated
+	// Used: an equal command has created the object, whose content may differ from that of a new one; see repeat.go.
+	Used
 
 	kindsEnd
 )

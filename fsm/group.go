@@ -102,8 +102,14 @@ func (c CreateSnapshots) apply(s *State) (any, error) {
 		return nil, err
 	}
 	volumes, snapshots, err := s.members(c)
-	if err != nil || snapshots != nil {
-		return snapshots, err
+	if err != nil {
+		return nil, err
+	}
+	if repeated := snapshots != nil; repeated {
+		if snapshots[0].Warning, err = s.admitRepeatedSet(snapshots, c.Time); err != nil {
+			return nil, err
+		}
+		return snapshots, nil
 	}
 	if err := s.checkWriters(c, volumes); err != nil {
 		return nil, err

@@ -1,6 +1,10 @@
 package fsm
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/localsnap/localsnap/internal/idempotency"
+)
 
 // MaxRequestKey is the maximum length of [RequestKey.Key], in bytes.
 const MaxRequestKey = 128
@@ -77,7 +81,9 @@ func (c Once) apply(s *State) (any, error) {
 		return nil, err
 	}
 
+	s.hasClientKey = !idempotency.IsAutomaticKey(c.Key)
 	value, err := c.Command.apply(s)
+	s.hasClientKey = false
 	if c.ByPath {
 		err = errorByPath(c.Command, err)
 	}

@@ -45,8 +45,16 @@ func WarningOf(value any) string {
 		return string(value)
 	case Adoption:
 		return value.Warning
+	case repeatWarning:
+		return string(value)
 	case Task:
 		return value.Warning
+	case Snapshot:
+		return value.Warning
+	case []Snapshot:
+		if len(value) > 0 {
+			return value[0].Warning
+		}
 	}
 	return ""
 }

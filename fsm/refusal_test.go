@@ -421,6 +421,8 @@ func TestRefusals(t *testing.T) {
 	do(t, f, late, Tick{Clock: 2 * receiptLife})
 	_, err := apply(t, f, late)
 	reached[kind(t, err)] = true
+	_, err = apply(t, f, CreateVolume{User: "ann", Time: 2 * retryWindow, Path: "/written", Size: gib})
+	reached[kind(t, err)] = true
 
 	for _, k := range Kinds() {
 		if !reached[k] && k != CancelFinished { // CancelSnapshot is a query

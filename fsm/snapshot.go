@@ -43,6 +43,8 @@ type Snapshot struct {
 
 	// Condemned is not 0 while clones in /RecycleBin, up to this ID, wait for their purge. See condemned.go.
 	Condemned chunk.VolumeID `json:",omitempty"`
+
+	Warning string `json:"-"` // only in the value of a repeated command; see repeat.go
 }
 
 // Number returns the sequence number that clients see. It grows with each snapshot of a volume, as Seq does. But it
@@ -358,6 +360,9 @@ func (c CreateSnapshot) apply(s *State) (any, error) {
 		if n.MadeBy != c.MadeBy {
 			return nil, refuse(Exists, "%s already has a snapshot %s with a different MadeBy", c.Path, c.Name)
 		}
+		if n.Warning, err = s.admitRepeat(s.repeatOfSnapshot(n), c.Time); err != nil {
+			return nil, err
+		}
 		return n, nil
 	}
 	if err := cmp.Or(s.canSnapshot(v, c.UUID, c.MadeBy, c.ByAdmin), s.checkWriter(v, c.Writer)); err != nil {
@@ -435,7 +440,9 @@ func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	n.Status, n.Progress = SnapshotDone, 100
 	put(s, n)
 	v.Seq++
-	if _, written := s.Writer(v.ID); !written && !n.Hidden && s.Format() >= 5 {
+	if _, written := s.Writer(v.ID); written {
+		s.recordChange(&v)
+	} else if !n.Hidden && s.Format() >= 5 {
 		v.Saved = n.UUID
 	}
 	put(s, v)

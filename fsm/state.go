@@ -19,6 +19,8 @@ type State struct {
 	index      uint64           // log index of the command being applied
 	trash      *recordBudget    // see trashBudget
 	compare    bool             // set by a command after which servers compare digests
+
+	hasClientKey bool // the command being applied has an idempotency key that is not automatic; see repeat.go
 }
 
 // transaction returns the checked form of s.tx.

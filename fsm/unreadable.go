@@ -29,6 +29,7 @@ func (c AcceptOlderBlocks) apply(s *State) (any, error) {
 	for _, v := range changed {
 		v.Loss.Seq = v.Seq
 		v.Recovered, v.Saved = uuid.Nil, uuid.Nil
+		s.recordChange(&v)
 		put(s, v)
 	}
 	return nil, nil

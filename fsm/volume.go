@@ -37,6 +37,10 @@ type Volume struct {
 	Merged  chunk.Seq      `json:",omitempty"` // Seq after the last rollback that has merged gaps (lineage.go) or emptied the head
 	Skipped chunk.Seq      `json:",omitempty"` // sequence numbers that revivals have jumped over; see Snapshot.Number
 
+	// Changed is the highest Seq at which the head has had a writer or a rollback, or may have lost data. It is 0 if the
+	// volume still has its first content. See repeat.go.
+	Changed chunk.Seq `json:",omitempty"`
+
 	Origin     *Origin   // how a clone was created; kept after flattening
 	Parent     uuid.UUID // snapshot that reads fall through to; uuid.Nil unless this is an unflattened clone
 	Flattening bool
@@ -158,7 +162,7 @@ func (v Volume) Status() VolumeStatus {
 	return VolumeDone
 }
 
-// CreateVolume creates a volume that reads as zeros. Its value is the Volume.
+// CreateVolume creates a volume that reads as zeros. Its value is the Volume, or the warning of a repeat.
 type CreateVolume struct {
 	User   string
 	Time   uint64
@@ -283,10 +287,7 @@ func (c CreateVolume) create(s *State, checkQuota quotaCheck) (any, error) {
 		return nil, err
 	}
 	if f, ok := s.lookup(c.Path); ok {
-		if c.made(f) {
-			return *f.Volume, nil
-		}
-		return nil, refuse(Exists, "%s already exists", c.Path)
+		return c.repeat(s, f)
 	}
 	if err := checkQuota(c.User, c.Size); err != nil {
 		return nil, err
@@ -298,6 +299,22 @@ func (c CreateVolume) create(s *State, checkQuota quotaCheck) (any, error) {
 	}
 	put(s, v)
 	return v, nil
+}
+
+// repeat returns the result of c if f already has its path.
+func (c CreateVolume) repeat(s *State, f File) (any, error) {
+	if !c.made(f) {
+		return nil, refuse(Exists, "%s already exists", c.Path)
+	}
+
+	warning, err := s.admitRepeat(repeatOfVolume(*f.Volume), c.Time)
+	switch {
+	case err != nil:
+		return nil, err
+	case warning != "":
+		return repeatWarning(warning), nil
+	}
+	return *f.Volume, nil
 }
 
 func (c CreateVolume) checkLayout() error {
@@ -404,7 +421,7 @@ func (c Extend) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v.Size, v.Recovered, v.Saved = c.Size, uuid.Nil, uuid.Nil
-	s.markChanged(&v)
+	s.endLines(&v)
 	put(s, v)
 	return v, nil
 }

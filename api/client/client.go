@@ -32,6 +32,9 @@
 // Other requests can be repeated with the same result, except that [Client.TransferLeadership] without an ID moves
 // the leadership again.
 //
+// Each call has a new key. If it repeats an earlier call that has created a volume, snapshot or clone, it succeeds only
+// while that object has the content that a new one would have. See [IsRepeat].
+//
 // If a change fails although one of its attempts may have taken effect, the error wraps [ErrUnknownOutcome].
 package client
 
@@ -424,7 +427,7 @@ func (c *Client) parse(server string, status int, body []byte, reply headed) err
 	if head.Code == OK {
 		return nil
 	}
-	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID}
+	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID, head.Repeated}
 	if head.Code == Stopped {
 		return &retryable{refused}
 	}

@@ -130,7 +130,7 @@ func TestRefusalsAreTyped(t *testing.T) {
 	if !errors.As(err, &e) {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(&Error{NotExist, "File not exist.", "no /v", "r"}, e); diff != "" {
+	if diff := cmp.Diff(&Error{Code: NotExist, Message: "File not exist.", Detail: "no /v", RequestID: "r"}, e); diff != "" {
 		t.Error(diff)
 	}
 	if want := "CreateSnapshot: File not exist. (-8): no /v"; err.Error() != want {

@@ -108,6 +108,7 @@ type Error struct {
 	Message   string // fixed text for Code
 	Detail    string // one sentence naming the value and the fault; may be empty
 	RequestID string // identifies the request in the servers' logs
+	Repeated  bool   // see [IsRepeat]
 }
 
 func (e *Error) Error() string {
@@ -122,6 +123,14 @@ func (e *Error) Error() string {
 func Refused(err error, code Code) bool {
 	var refused *Error
 	return errors.As(err, &refused) && refused.Code == code
+}
+
+// IsRepeat reports whether err is or wraps the code [Exists] for a volume, snapshot or clone that an earlier request with
+// the same parameters has created. Its content may differ from that of a new one. A caller that never reuses a name
+// can treat this as success.
+func IsRepeat(err error) bool {
+	refusal, refused := errors.AsType[*Error](err)
+	return refused && refusal.Repeated
 }
 
 // IsFinalRefusal reports whether err is or wraps the cluster's decision against a request, which therefore had no effect.

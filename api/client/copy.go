@@ -15,15 +15,23 @@ type CopyRequest struct {
 	Bytes       uint64 // instead of Size; see CreateFileRequest
 	Lazy        bool   // leave the copy dependent on its source instead of flattening it
 	PoolSet     string // must be empty or the pool of the source
+
+	// Resume accepts the clone of an earlier Copy even if it or its source has had a writer since. Set it only
+	// if Destination is never reused for newer data.
+	Resume bool
 }
 
 // Copy clones a volume or snapshot, extends the clone to the given size and, unless r.Lazy is set, starts
-// to flatten it. The new volume is usable immediately. Repeating an interrupted Copy resumes it.
+// to flatten it. The new volume is usable immediately. Repeating an interrupted Copy resumes it, unless
+// a new clone would have other content (see [IsRepeat]).
 func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 	// A volume cannot be extended while it is being flattened, so flattening starts last.
-	if _, err := c.Clone(ctx, CloneRequest{User: r.User, Source: r.Source, Lazy: true, Destination: r.Destination, Poolset: r.PoolSet}); err != nil {
+	_, err := c.Clone(ctx, CloneRequest{User: r.User, Source: r.Source, Lazy: true, Destination: r.Destination, Poolset: r.PoolSet})
+	resumed := r.Resume && IsRepeat(err)
+	if err != nil && !resumed {
 		return FileInfo{}, err
 	}
+
 	found, err := c.ListFile(ctx, ListFileRequest{User: r.User, File: r.Destination})
 	if err != nil {
 		return FileInfo{}, err

@@ -7,6 +7,7 @@ type Reply struct {
 	RequestID string `json:"RequestId"`
 	Detail    string `json:",omitempty"` // explains a failure
 	Warnings  string `json:",omitempty"` // about ignored parameters, and then about the volume
+	Repeated  bool   `json:",omitempty"` // see [IsRepeat]
 }
 
 // Head returns r. Through embedding, it gives access to the common fields of any reply.

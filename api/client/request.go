@@ -178,7 +178,7 @@ type CloneRequest struct {
 	Disposable bool `query:"omitzero" since:"12"`
 
 	// Newest replaces Name. It selects the newest snapshot of File that is shared by or with User.
-	// A repeated request returns the first clone, even if a newer snapshot has been shared since.
+	// A later call with the same Destination fails with [Exists] if a newer snapshot has been shared since.
 	Newest bool `query:"omitzero" since:"12"`
 
 	// Image replaces Name too. For the owner, it selects the newest snapshot that a user or a save has made. For a

@@ -86,7 +86,7 @@ func (c controller) createVolume(ctx context.Context, r *csi.CreateVolumeRequest
 		size, err = c.cloneImage(ctx, r, want)
 	default:
 		request := client.CreateFileRequest{User: d.User, File: file, Bytes: client.WithHeader(size, class.encrypted), PoolSet: class.pool, Encrypted: class.encrypted}
-		err = c.sizeError(ctx, d.API.CreateFile(ctx, request), request.Bytes)
+		err = c.sizeError(ctx, acceptRepeat(d.API.CreateFile(ctx, request)), request.Bytes)
 	}
 	if err == nil {
 		err = c.configure(ctx, file, class)
@@ -103,6 +103,15 @@ func (c controller) createVolume(ctx context.Context, r *csi.CreateVolumeRequest
 	return &csi.CreateVolumeResponse{Volume: &csi.Volume{
 		VolumeId: file, CapacityBytes: int64(size), ContentSource: r.VolumeContentSource, VolumeContext: class.volumeContext(r),
 	}}, nil
+}
+
+// acceptRepeat returns err, unless it only says that an earlier call has created the object. In CSI, the name
+// identifies a request. A repeat must therefore get the first object, even if that or its source has been written since.
+func acceptRepeat(err error) error {
+	if client.IsRepeat(err) {
+		return nil
+	}
+	return err
 }
 
 // fits reports whether a length in bytes is within a capacity range.
@@ -158,7 +167,7 @@ func (c controller) clone(ctx context.Context, r *csi.CreateVolumeRequest, want 
 	}
 	var created client.FileInfo
 	err = d.frozen(ctx, r.VolumeContentSource.GetVolume().GetVolumeId(), func() (err error) {
-		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size})
+		created, err = d.API.Copy(ctx, client.CopyRequest{User: d.User, Source: source, Destination: file, Bytes: size, Resume: true})
 		return err
 	})
 	switch {

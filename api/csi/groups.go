@@ -58,6 +58,9 @@ func (g groups) CreateVolumeGroupSnapshot(ctx context.Context, r *csi.CreateVolu
 		return nil, err
 	}
 	created, err := d.API.CreateSnapshots(ctx, request)
+	if client.IsRepeat(err) { // see acceptRepeat
+		created.Snapshots, err = c.snapshots(ctx, request.Snapshot)
+	}
 	if err != nil {
 		return nil, c.quotaError(ctx, err, 0)
 	}
@@ -73,6 +76,17 @@ func renderGroup(id string, snapshots []client.Snapshot) *csi.VolumeGroupSnapsho
 	group.CreationTime = group.Snapshots[0].CreationTime
 	group.ReadyToUse = !slices.ContainsFunc(group.Snapshots, func(s *csi.Snapshot) bool { return !s.ReadyToUse })
 	return group
+}
+
+// snapshots returns the snapshots with the given IDs.
+func (c controller) snapshots(ctx context.Context, ids []string) (found []client.Snapshot, err error) {
+	found = make([]client.Snapshot, len(ids))
+	for i, id := range ids {
+		if found[i], err = c.snapshot(ctx, id); err != nil {
+			return nil, err
+		}
+	}
+	return found, nil
 }
 
 // checkMembers rejects a list of snapshot IDs that is not part of the group.
@@ -98,12 +112,9 @@ func (g groups) GetVolumeGroupSnapshot(ctx context.Context, r *csi.GetVolumeGrou
 	if err := checkMembers(r.GroupSnapshotId, r.SnapshotIds); err != nil {
 		return nil, err
 	}
-	snapshots := make([]client.Snapshot, len(r.SnapshotIds))
-	for i, id := range r.SnapshotIds {
-		var err error
-		if snapshots[i], err = g.controller.snapshot(ctx, id); err != nil {
-			return nil, err
-		}
+	snapshots, err := g.controller.snapshots(ctx, r.SnapshotIds)
+	if err != nil {
+		return nil, err
 	}
 	return &csi.GetVolumeGroupSnapshotResponse{GroupSnapshot: renderGroup(r.GroupSnapshotId, snapshots)}, nil
 }

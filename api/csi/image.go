@@ -18,7 +18,7 @@ import (
 func (c controller) cloneImage(ctx context.Context, r *csi.CreateVolumeRequest, want wantedClone) (uint64, error) {
 	d := c.driver
 	_, err := d.API.Clone(ctx, client.CloneRequest{User: d.User, File: want.class.image, Image: true, Destination: want.file})
-	switch {
+	switch err := acceptRepeat(err); {
 	case err != nil && !client.IsFinalRefusal(err):
 		return 0, refuse(codes.Unavailable, err.Error())
 	case err != nil:

@@ -35,7 +35,7 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 		if err = c.checkUnique(ctx, r.Name); err == nil {
 			err = c.quotaError(ctx, d.frozen(ctx, r.SourceVolumeId, func() error {
 				_, err := d.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: d.User, File: r.SourceVolumeId, Name: r.Name})
-				return err
+				return acceptRepeat(err) // a late attempt of an earlier call may have arrived since the lookup
 			}), 0)
 		}
 		if err == nil {

@@ -17,13 +17,7 @@ const imageLabel = "docker image"
 // guest of that image, so it learns the size and the encryption only from the clone.
 func (p *Plugin) cloneImage(ctx context.Context, wanted options, draft string) error {
 	request := client.CloneRequest{User: p.User, File: wanted.image, Image: true, Destination: draft, Poolset: wanted.pool, Label: imageLabel}
-	_, err := p.API.Clone(ctx, request)
-	if client.Refused(err, client.Exists) { // an interrupted request left a different draft
-		if err = p.discard(ctx, draft); err == nil {
-			_, err = p.API.Clone(ctx, request)
-		}
-	}
-	if err != nil {
+	if _, err := p.API.Clone(ctx, request); err != nil {
 		return err
 	}
 

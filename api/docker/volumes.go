@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/internal/poll"
 )
 
 // validName matches the volume names that Docker allows.
@@ -24,6 +25,10 @@ var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
 const (
 	defaultSize       = 10 << 30 // thinly provisioned
 	defaultFileSystem = "ext4"
+
+	// draftGrace is how long another machine gets to finish its draft. After that, the draft counts as left over
+	// from an interrupted request.
+	draftGrace = 2 * time.Second
 )
 
 // options holds the -o options of "docker volume create".
@@ -121,13 +126,14 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 		return none, err
 	}
 	draft := p.draft(r.Name)
-	switch {
-	case wanted.from != "":
-		err = p.copy(ctx, wanted, draft)
-	case wanted.image != "":
-		err = p.cloneImage(ctx, wanted, draft)
-	default:
-		err = p.format(ctx, wanted, draft, key)
+	err = p.fill(ctx, wanted, draft, key)
+	if isOtherDraft(err) {
+		if p.awaitOtherMachine(ctx, r.Name) {
+			return none, nil
+		}
+		if err = p.discard(ctx, draft); err == nil {
+			err = p.fill(ctx, wanted, draft, key)
+		}
 	}
 	if err != nil {
 		// The engine cannot see a draft, which would count against the quota and pin
@@ -149,6 +155,35 @@ func (p *Plugin) create(ctx context.Context, r request) (none response, err erro
 	return none, nil
 }
 
+// fill creates a draft with the wanted content.
+func (p *Plugin) fill(ctx context.Context, wanted options, draft, key string) error {
+	switch {
+	case wanted.from != "":
+		return p.copy(ctx, wanted, draft)
+	case wanted.image != "":
+		return p.cloneImage(ctx, wanted, draft)
+	}
+	return p.format(ctx, wanted, draft, key)
+}
+
+// isOtherDraft reports whether fill has found a draft with other options, or with content that may be outdated.
+func isOtherDraft(err error) bool {
+	return client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) || errors.Is(err, disk.ErrWrongKey)
+}
+
+// awaitOtherMachine reports whether a volume appears within draftGrace. Its draft may belong to another machine
+// that is creating the same volume, and deleting the draft would make that request fail.
+func (p *Plugin) awaitOtherMachine(ctx context.Context, name string) bool {
+	ctx, cancel := context.WithTimeout(ctx, draftGrace)
+	defer cancel()
+
+	err := poll.Until(ctx, draftGrace/20, func() (bool, error) {
+		_, err := p.lookup(ctx, name, requestTimeout)
+		return err == nil, nil
+	})
+	return err == nil
+}
+
 // flatten starts to make a clone independent of its source. It must be the last
 // step, because a volume cannot be renamed or extended during a flatten.
 func (p *Plugin) flatten(ctx context.Context, file string) error {
@@ -159,16 +194,11 @@ func (p *Plugin) flatten(ctx context.Context, file string) error {
 func (p *Plugin) format(ctx context.Context, wanted options, draft, key string) error {
 	size := client.WithHeader(uint64(cmp.Or(wanted.size, defaultSize)), wanted.encrypted)
 	err := p.API.CreateFile(ctx, client.CreateFileRequest{User: p.User, File: draft, Bytes: size, PoolSet: wanted.pool, Encrypted: wanted.encrypted})
-	var d disk.Disk
-	if err == nil {
-		d, err = p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Key: key, Purpose: "docker volume create", Fuse: p.Fuse})
+	if err != nil {
+		return err
 	}
-	// An interrupted request left a draft with another size, pool, file system or key.
-	if client.Refused(err, client.Exists) || errors.Is(err, disk.ErrOtherFileSystem) || errors.Is(err, disk.ErrWrongKey) {
-		if err = p.discard(ctx, draft); err == nil {
-			return p.format(ctx, wanted, draft, key)
-		}
-	}
+
+	d, err := p.Disks.Attach(ctx, disk.Wish{Volume: draft, FileSystem: cmp.Or(wanted.fs, defaultFileSystem), Key: key, Purpose: "docker volume create", Fuse: p.Fuse})
 	if err != nil {
 		return err
 	}
@@ -188,17 +218,10 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 	if wanted.size > 0 {
 		request.Bytes = client.WithHeader(uint64(wanted.size), content.Encrypted)
 	}
-	clone := func() error {
+	return p.frozen(ctx, wanted.from, func() error {
 		_, err := p.API.Copy(ctx, request)
 		return err
-	}
-	err = p.frozen(ctx, wanted.from, clone)
-	if client.Refused(err, client.Exists) { // an interrupted request left a different draft
-		if err = p.discard(ctx, draft); err == nil {
-			err = p.frozen(ctx, wanted.from, clone)
-		}
-	}
-	return err
+	})
 }
 
 // frozen calls do. If source is a volume that is mounted on this machine, its

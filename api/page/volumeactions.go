@@ -160,7 +160,7 @@ var volumeActions = map[string]action{
 	"expect-backup":   expectBackupAction,
 }
 
-// takeSnapshot creates a snapshot. It rejects an existing name, which the API would treat as a retry.
+// takeSnapshot creates a snapshot. It rejects an existing name, which the API accepts while the volume is unchanged.
 // If a deleted snapshot still has the name, the leader waits for its purge.
 func (v *visitor) takeSnapshot(ctx context.Context, file, name string) error {
 	found, err := v.api.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: v.user(), File: file, Name: name})

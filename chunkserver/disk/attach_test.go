@@ -85,3 +85,25 @@ func TestDetachWithoutTheClusterChangesNothing(t *testing.T) {
 		t.Error("detach has disconnected the mounted device")
 	}
 }
+
+// A disk that has lost its device, as in a reboot, finds the copy to which it has written.
+func TestDiskKeepsItsWrittenCopy(t *testing.T) {
+	t.Parallel()
+	cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		reply := client.ReservationReply{Reply: client.Reply{Message: "ok"}, Reservation: client.Reservation{UUID: "mine"}}
+		if r.FormValue("Action") == "Clone" {
+			reply.Code, reply.Repeated = client.Exists, true
+		}
+		json.NewEncoder(w).Encode(reply)
+	}))
+	defer cluster.Close()
+
+	m := &Machine{API: client.New(cluster.URL), Dir: t.TempDir()}
+	r, err := m.open(t.Context(), "db", true)
+	must(t, err)
+	defer r.close()
+
+	r.disk = Disk{Name: "db", Volume: "/db@s", ID: "disk", Copy: "/copy-disk"}
+	_, err = m.reserve(t.Context(), r, Wish{Volume: "/db@s", Copy: true})
+	must(t, err)
+}

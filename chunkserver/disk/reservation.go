@@ -31,7 +31,8 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 		if r.disk.kind().isPrivate() {
 			clone.ExpiresIn, clone.Disposable, clone.Private = uint64(r.disk.copyLifetime()/time.Second), true, true
 		}
-		if _, err := call(ctx, m, m.API.Clone, clone); err != nil {
+		// The name of the copy belongs to this disk, so an existing one has only this disk's writes.
+		if _, err := call(ctx, m, m.API.Clone, clone); err != nil && !client.IsRepeat(err) {
 			return reserved, err
 		}
 		volume, snapshot = r.disk.Copy, ""

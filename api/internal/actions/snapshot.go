@@ -54,6 +54,7 @@ func takeSnapshots(c fsm.Command) operation {
 		var answer reply
 		err = m.ReadLocal(func(s *fsm.State) error {
 			answer = renderSnapshots(s, snapshots, len(snapshots))
+			answer.Head().Warnings = fsm.WarningOf(value)
 			return nil
 		})
 		return answer, err

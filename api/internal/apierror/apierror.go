@@ -32,6 +32,7 @@ var codes = map[fsm.Kind]client.Code{
 	fsm.Reserved:        client.Occupied,
 	fsm.OverQuota:       client.InvalidStatus,
 	fsm.Outdated:        client.Stopped,
+	fsm.Used:            client.Exists,
 }
 
 // New returns an error that the API layer detects by itself.
@@ -68,7 +69,7 @@ func From(err error) *client.Error {
 		return New(client.Stopped, "%v: retry, and run localsnap doctor if this lasts; %s", waited, noEffectText)
 	case errors.As(err, &refused):
 		if code, ok := codes[refused.Kind]; ok {
-			return &client.Error{Code: code, Detail: refused.Detail}
+			return &client.Error{Code: code, Detail: refused.Detail, Repeated: refused.Kind == fsm.Used}
 		}
 	case errors.Is(err, cluster.ErrBusy):
 		return New(client.Stopped, "%v; %s", cluster.ErrBusy, noEffectText)

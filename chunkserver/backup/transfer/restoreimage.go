@@ -217,8 +217,13 @@ func (c *Cluster) keepWritesAsImage(ctx context.Context, f client.FileInfo) erro
 	}
 
 	name := "written-after-" + micros(f.Restored.Time).Format("20060102-150405.000")
-	_, err := get(ctx, c, c.API.CreateSnapshot, client.CreateSnapshotRequest{User: c.User, File: f.File, Name: name})
-	if err != nil && !client.Refused(err, client.Exists) {
+	request := client.CreateSnapshotRequest{User: c.User, File: f.File, Name: name}
+	_, err := get(ctx, c, c.API.CreateSnapshot, request)
+	if client.Refused(err, client.Exists) { // an interrupted failover has taken it, and it may lack later writes
+		request.Name = "written-until-" + time.Now().UTC().Format("20060102-150405.000")
+		_, err = get(ctx, c, c.API.CreateSnapshot, request)
+	}
+	if err != nil {
 		return fmt.Errorf("save the writes since its last update: %w; to activate it as an ordinary volume, run localsnap image disable %s", err, quote.Argument(f.File))
 	}
 	return nil

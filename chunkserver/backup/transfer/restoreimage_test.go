@@ -201,6 +201,8 @@ func testFailoverKeepsWritesAsImage(t *testing.T, a, b *site) {
 	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
 	a.backUp(dir)
 	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
+	b.write(db, 0, 1, 3)
+	b.must(b.keepWritesAsImage(t.Context(), b.info(db))) // a failover was interrupted after this step
 	b.write(db, 0, 1, 2)
 
 	failOver := func(ctx context.Context) error { return failed(b.Failover(ctx, dir)) }
