@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -14,9 +13,6 @@ import (
 // A draft is the reservation with which one job writes to an image volume (image.go). SaveDraft turns its content into
 // an image. Every other end, such as an Unreserve or its expiry, fences the writer, and then resets the head.
 
-// DefaultKeep is the number of saved images that a save keeps, unless its draft has another.
-const DefaultKeep = 3
-
 // maxEndedDrafts is the maximum number of drafts that one Tick ends.
 const maxEndedDrafts = 1000
 
@@ -24,7 +20,7 @@ const maxEndedDrafts = 1000
 type Draft struct {
 	Until uint64 // the expiry, on the cluster clock
 	Base  string `json:",omitempty"` // the name of the image from which it has begun; empty if it has begun empty
-	Keep  int    // the number of saved images that its save keeps
+	Keep  int    // the number of saved images that its save keeps; 0 for the volume's number
 	With  string `json:",omitempty"` // one guest on each line, because a slice would make a Reservation incomparable
 }
 
@@ -53,7 +49,7 @@ type BeginDraft struct {
 	LocalWrites bool `json:",omitempty" since:"14,refuse"` // see localwrites.go
 
 	// These apply to the save.
-	Keep int      // the number of saved images to keep, including the new one; 0 for DefaultKeep
+	Keep int      // the number of saved images to keep, including the new one; 0 for the volume's number (imagekeep.go)
 	With []string // the guests of the new image; empty for those of the previous one
 }
 
@@ -240,7 +236,7 @@ func (c BeginDraft) reserve(s *State, v Volume, base string) Reservation {
 	r := Reservation{
 		UUID: c.UUID, Volume: v.ID, User: c.User, Owner: v.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time,
 		Exclusive: true, Formats: v.Mark == Formatting, LocalWrites: c.LocalWrites,
-		Draft: Draft{Until: s.expiryTime(c.Clock, c.ExpiresIn), Base: base, Keep: cmp.Or(c.Keep, DefaultKeep), With: strings.Join(c.With, "\n")},
+		Draft: Draft{Until: s.expiryTime(c.Clock, c.ExpiresIn), Base: base, Keep: s.draftKeep(c.Keep), With: strings.Join(c.With, "\n")},
 	}
 	put(s, r)
 	return s.complete(r)
@@ -285,10 +281,11 @@ func (c SaveDraft) apply(s *State) (any, error) {
 		share = ShareSnapshot{With: strings.Split(r.Draft.With, "\n")}.addTo(Snapshot{User: v.User})
 	}
 	v.Image.Doubtful = false
+	keep := s.decideKeep(&v, r.Draft)
 	image := s.addImage(v, Snapshot{UUID: id, Time: c.Time, FromDraft: true, Share: share})
 
 	s.unreserve(r)
-	s.pruneImages(v, r.Draft.Keep)
+	s.pruneImages(v, keep)
 	return []Snapshot{image}, nil
 }
 
@@ -302,30 +299,6 @@ func (s *State) previousImage(v Volume) Snapshot {
 		return doubtful[len(doubtful)-1]
 	}
 	return Snapshot{}
-}
-
-// pruneImages deletes the saved images of v, except the newest keep. Doubtful images do not count toward that number.
-// An image with clones loses only its name, and goes with its last clone. An image that is held or open stays,
-// until a later save finds it free.
-func (s *State) pruneImages(v Volume, keep int) {
-	saved := slices.DeleteFunc(s.userSnapshots(v), func(n Snapshot) bool { return !n.FromDraft })
-	for ; keep > 0 && len(saved) > 0; saved = saved[:len(saved)-1] {
-		if !saved[len(saved)-1].Doubtful {
-			keep--
-		}
-	}
-
-	for _, n := range saved {
-		_, reserved := s.snapshotReserved(n)
-		open := reserved || s.count(byReader, string(n.UUID[:])) > 0
-		switch {
-		case open || len(s.held(n)) > 0:
-		case s.hasClones(n.UUID):
-			s.hide(n)
-		default:
-			s.deleteSnapshot(n)
-		}
-	}
 }
 
 func (c RenewReservation) apply(s *State) (any, error) {

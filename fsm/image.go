@@ -31,6 +31,8 @@ type ImageState struct {
 	// From format 14 on.
 	Kept bool   `json:",omitempty"` // the last image was deleted, and the head has its content until the next draft
 	Used uint64 `json:",omitempty"` // when a clone or a draft last began from an image, in microseconds since the epoch
+
+	Keep int `json:",omitempty"` // the number of saved images that the last save has kept; see imagekeep.go
 }
 
 // ConvertToImages makes an idle volume an image volume. It takes a snapshot, which is the first image, and which no

@@ -15,6 +15,7 @@ type ImageVolume struct {
 	DraftExpires uint64 `json:",omitempty"` // when Draft ends, unless its job renews it
 
 	Kept bool `json:",omitempty"` // the last image was deleted, and the volume has its content until the next draft
+	Keep int  `json:",omitempty"` // the number of saved images that a save keeps by default; 0 until a save has set it
 }
 
 // EnableImages makes an idle volume an image volume. The reply has its first image, unless it already was one.
@@ -72,7 +73,7 @@ type BeginDraftRequest struct {
 	LocalWrites bool `query:"omitzero" since:"14"`
 
 	// These apply to the save.
-	Keep int      `query:"omitzero"` // the number of saved images to keep; by default 3
+	Keep int      `query:"omitzero"` // the number of saved images to keep; by default the volume's ImageVolume.Keep
 	With []string // the guests of the new image; by default those of the previous one
 }
 

@@ -112,7 +112,7 @@ func renderImageVolume(s *fsm.State, v fsm.Volume, now uint64) *client.ImageVolu
 	}
 
 	newest, _ := s.NewestImage(v)
-	image := &client.ImageVolume{Newest: newest.Name, Doubtful: v.Image.Doubtful, LastSave: newest.Time, LastUse: v.Image.Used, Kept: v.Image.Kept}
+	image := &client.ImageVolume{Newest: newest.Name, Doubtful: v.Image.Doubtful, LastSave: newest.Time, LastUse: v.Image.Used, Kept: v.Image.Kept, Keep: v.Image.Keep}
 	if draft, exists := s.WritingDisk(v.ID); exists {
 		image.Draft = new(renderReservation(draft))
 		image.DraftExpires = s.WallTime(draft.Draft.Until, now)

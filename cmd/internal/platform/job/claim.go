@@ -46,8 +46,7 @@ type claim struct {
 	client.Reservation
 	name string // unique; of the disk, and of a private copy
 
-	image    client.Snapshot // with which the disk begins, as far as that is known
-	prunable int             // see SavePlan
+	image client.Snapshot // with which the disk begins, as far as that is known
 }
 
 func (c claim) kind() Kind {

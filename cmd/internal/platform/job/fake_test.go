@@ -226,7 +226,7 @@ func (w *fakeWorld) Attach(ctx context.Context, wish disk.Wish) (disk.Disk, erro
 
 func (w *fakeWorld) SaveWith(ctx context.Context, _ string, options disk.SaveOptions) (client.Snapshot, error) {
 	w.mu.Lock()
-	w.saveOptions, w.images = options, min(w.images+1, defaultKeep)
+	w.saveOptions, w.images = options, w.images+1
 	w.mu.Unlock()
 
 	if w.beforeSave != nil {

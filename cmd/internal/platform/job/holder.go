@@ -258,7 +258,7 @@ func checkVacant(disks Disks, dir string) error {
 func (h *Holder) finish(ctx context.Context, d *mountedDisk, held hold, v verdict) error {
 	plan := SavePlan{
 		Volume: h.spec.Volume, Mount: h.spec.Mount, Saving: h.spec.Saving,
-		Wait: h.spec.Draft.Wait, Timeout: h.Machine.Timeout, Prunable: d.prunable,
+		Wait: h.spec.Draft.Wait, Timeout: h.Machine.Timeout,
 	}
 	if v == keepDisk {
 		return h.leave(v, held, backgroundTerms{Save: plan})

@@ -278,31 +278,6 @@ func TestSaveHasTheLimitsOfItsJob(t *testing.T) {
 	}
 }
 
-func TestSaveWarnsWhenItDeletesAHistory(t *testing.T) {
-	for _, c := range []struct {
-		images, keep int
-		warning      string
-	}{{3, 0, ""}, {4, 0, "has deleted 2 images"}, {30, 0, "has deleted 28 images"}, {30, 3, ""}} {
-		w, spec := &fakeWorld{images: c.images}, newSpec(t, Save)
-		spec.Draft.Keep = c.keep
-		_, err := w.play(t, spec, 0, saveDisk)
-		must(t, err)
-		checkText(t, fmt.Sprint(c), strings.TrimSuffix(strings.Join(w.notes, ""), "saved new"), c.warning)
-	}
-}
-
-// The cluster keeps images that have clones or holds.
-func TestSaveThatDeletesOneImageDoesNotWarn(t *testing.T) {
-	w := &fakeWorld{images: 5}
-	w.beforeSave = func(context.Context) { w.images = 5 }
-	_, err := w.play(t, newSpec(t, Save), 0, saveDisk)
-	must(t, err)
-
-	if !slices.Equal(w.notes, []string{"saved new"}) {
-		t.Errorf("the notes are %q", w.notes)
-	}
-}
-
 func TestDirectoriesOfABranchAreCreated(t *testing.T) {
 	for name, c := range map[string]struct {
 		top     client.FileInfo // the entry /ci

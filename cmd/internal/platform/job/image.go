@@ -31,22 +31,9 @@ func listImages(ctx context.Context, m *disk.Machine, volume string) (images []c
 	return images, nil
 }
 
-func countSaved(images []client.Snapshot) (count int) {
-	for _, image := range images {
-		if image.Saved {
-			count++
-		}
-	}
-	return count
-}
-
 // identifyDraft finds the image with which a draft has begun. That serves only messages, so a failure is no error.
 func (h *Holder) identifyDraft(ctx context.Context, c *claim) {
 	images, _ := listImages(ctx, h.Machine, h.spec.Volume)
-	if h.spec.Draft.Keep == 0 {
-		c.prunable = countSaved(images)
-	}
-
 	c.image.Name = c.Base
 	for _, image := range images {
 		if image.Name == c.Base {

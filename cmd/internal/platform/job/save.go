@@ -2,7 +2,6 @@ package job
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -15,8 +14,6 @@ type SavePlan struct {
 	Saving        Saving
 	Wait          time.Duration // see DraftSpec
 	Timeout       time.Duration // of the run that has begun the job; a detach without its own uses it
-	// Prunable is the number of saved images before the job, or 0 if the job says how many to keep.
-	Prunable int
 }
 
 // PlanOf returns the plan of the background job that has a disk. An older version has recorded none.
@@ -44,7 +41,6 @@ func (p SavePlan) Save(ctx context.Context, m *disk.Machine, disks Disks, name s
 	}
 
 	used.warnIfFull(p.Volume, warn)
-	p.warnOfPruning(ctx, m, warn)
 	return image, nil
 }
 
@@ -64,24 +60,5 @@ func (p SavePlan) leaveToNextJob(ctx context.Context, m *disk.Machine, name stri
 	end, err := intents.begin(intent{Servers: m.API.URLs(), User: m.User, Volume: p.Volume, Name: name})
 	if err == nil { // otherwise the draft expires
 		end(false)
-	}
-}
-
-// defaultKeep is the number of saved images that the cluster keeps, unless a job says otherwise.
-const defaultKeep = 3
-
-// warnOfPruning reports a save that has deleted the history which other jobs keep with --keep.
-func (p SavePlan) warnOfPruning(ctx context.Context, m *disk.Machine, warn func(string)) {
-	if p.Prunable <= defaultKeep {
-		return
-	}
-	images, err := listImages(ctx, m, p.Volume)
-	if err != nil {
-		return
-	}
-
-	if deleted := p.Prunable + 1 - countSaved(images); deleted > 1 {
-		warn(fmt.Sprintf("this save has deleted %d images of %s, because a save without --keep keeps %d: give all jobs of this volume the same --keep",
-			deleted, p.Volume, defaultKeep))
 	}
 }
