@@ -104,8 +104,11 @@ func TestPageBulkActions(t *testing.T) {
 func TestPageSparesReplacements(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(*fsm.Settings) {})
-	w.createVolumes(t, "/bulk-renamed", "/bulk-replaced", "/bulk-source", "/single", "/snapshots")
+	w.createVolumes(t, "/bulk-renamed", "/bulk-replaced", "/single", "/snapshots")
 	w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/snapshots", Name: "s", UUID: uuid.New()})
+	w.must(t, fsm.Clone{ // a private copy bypasses the recycle bin, so its deletion destroys its deleted clones
+		User: "ann", Path: "/snapshots", Name: "s", Destination: "/bulk-source", Lazy: true, UUID: uuid.New(), ExpiresIn: 1 << 40, Disposable: true, Private: true,
+	})
 	b := browse(t, w)
 	_, bulk := b.confirm("/volumes?q=bulk", "delete")
 	forms := make(map[string]url.Values)

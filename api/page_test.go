@@ -315,7 +315,7 @@ func TestPageDeletesPermanently(t *testing.T) {
 // was loaded before they were deleted.
 func TestPageNamesPurgedClones(t *testing.T) {
 	t.Parallel()
-	for form, name := range map[string]string{"/do/delete-snapshot?File=%2Fv&Name=s": "s", "/do/delete?File=%2Fv": ""} {
+	for form, name := range map[string]string{"/do/delete-snapshot?File=%2Fv&Name=s": "s", "/do/purge?File=%2FRecycleBin%2Fv-3": ""} {
 		w := newWorld(t, func(*fsm.Settings) {})
 		w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
 		if name != "" {
@@ -325,6 +325,13 @@ func TestPageNamesPurgedClones(t *testing.T) {
 		trash := fsm.RecycleBin + "/" + fsm.TrashName("c", w.volume(t, "/c").ID)
 		w.must(t, fsm.Delete{User: "ann", Path: "/c"})
 		b := browse(t, w)
+		if name == "" { // a deletion that can be undone destroys nothing
+			const deletion = "/do/delete?File=%2Fv"
+			if _, text, _ := b.get(deletion); strings.Contains(text, trash+"</bdi>") {
+				t.Errorf("%s names %s:\n%s", deletion, trash, text)
+			}
+			b.submit(deletion)
+		}
 		if _, text, _ := b.get(form); !strings.Contains(text, trash+"</bdi>") {
 			t.Errorf("%s does not name %s:\n%s", form, trash, text)
 		}

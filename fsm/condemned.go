@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The deletion of a snapshot purges its clones in /RecycleBin, and so does the deletion of a volume for its system and
+// The deletion of a snapshot purges its clones in /RecycleBin, and so does the purge of a volume for its system and
 // hidden snapshots. There may be too many clones for one command. From format 15 on, the command therefore purges as many
 // as its budget allows, and condemns the others:
 //
@@ -133,9 +133,14 @@ func (c *checker) condemnations() {
 		if c.volume(id).Trash.Condemned && !c.awaitsCondemned(id) {
 			c.fail("volume %d waits for its purge, but has no condemned clone", id)
 		}
-		for _, hidden := range c.uuids(bySeq, hidden(id)) {
-			if c.snapshot(hidden).Condemned == 0 {
-				c.fail("volume %d is deleted, but has the hidden snapshot %s without condemned clones", id, hidden)
+
+		keepsClones := c.Format() >= trashedSourceFormat && !c.volume(id).Trash.Condemned
+		for _, snapshot := range c.unlisted(c.volume(id)) {
+			if c.count(byParent, children(snapshot, true)) > 0 {
+				c.fail("volume %d is deleted, but its snapshot %s has a live clone", id, snapshot)
+			}
+			if n := c.snapshot(snapshot); !keepsClones && c.keepsHidden(snapshot) && n.Condemned == 0 {
+				c.fail("volume %d is deleted, but has the snapshot %s whose clones are not condemned", id, snapshot)
 			}
 		}
 	}

@@ -124,9 +124,9 @@ func TestFormat14DeletesAllAtOnce(t *testing.T) {
 
 func TestLaterCloneIsNotCondemned(t *testing.T) {
 	t.Parallel()
-	f, _ := withDeletedClones(t, Format, ByBackup)
+	f, _ := withDeletedClones(t, trashedSourceFormat-1, ByBackup) // later formats condemn no clones of a source that can return
 	gold := volume(t, f, "/gold").ID
-	mustApplyAll(t, f, Delete{User: "ann", Path: "/gold"}, RestoreFile{User: "ann", Path: join(RecycleBin, TrashName("gold", gold))},
+	mustApplyAll(t, f, Delete{User: "ann", Path: "/gold"}, Upgrade{Format: Format}, RestoreFile{User: "ann", Path: join(RecycleBin, TrashName("gold", gold))},
 		Clone{User: "ann", Snapshot: id(1), Destination: "/later", Lazy: true, UUID: uuid.New()})
 	later := join(RecycleBin, TrashName("later", volume(t, f, "/later").ID))
 
@@ -174,7 +174,11 @@ func TestRandomDeletionsWithTinyBudgets(t *testing.T) {
 			case 1, 2:
 				for i := range uint64(4) {
 					path := fmt.Sprint("/", step, "-", i)
-					run(Clone{User: "ann", Snapshot: n.UUID, Destination: path, Lazy: true, UUID: fresh(1 + i)})
+					clone := Clone{User: "ann", Snapshot: n.UUID, Destination: path, Lazy: true, UUID: fresh(1 + i)}
+					if i%2 == 1 {
+						clone.Snapshot, clone.Path, clone.Hidden = uuid.Nil, v.Path, fresh(10+i)
+					}
+					run(clone)
 					if random.IntN(8) > 0 {
 						run(Delete{User: "ann", Path: path})
 					}

@@ -23,7 +23,7 @@
 //   - A clone's parent snapshot exists and is not being deleted.
 //   - A view spans at most chunk.MaxDepth volumes.
 //   - A volume has one writer or any number of readers. The same holds for its reservations.
-//   - A volume in the recycle bin has no attachments, no reservations, and only system snapshots. A
+//   - A volume in the recycle bin has no attachments, no reservations, no user snapshots and no live clones. A
 //     volume that is being purged has no snapshots at all.
 //   - The only reservation of an image volume's head is its draft.
 //   - A hidden snapshot has at least one clone or reader.
@@ -59,7 +59,7 @@
 //   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go
 //   - Clones: clone.go, flattenlayer.go, children.go, dependents.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
 //   - Image volumes: image.go, imagehead.go, imagedelete.go, imagekeep.go, draft.go, localwrites.go, doubt.go
-//   - Deletion: trash.go, condemned.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go, budget.go
+//   - Deletion: trash.go, trashedsource.go, condemned.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go, budget.go
 //   - Freeing data: garbage.go, erosion.go, purge.go, purgeorder.go, dead.go
 //   - Clients of volumes: attachment.go, attached.go, reservation.go, connection.go, download.go, pair.go, key.go
 //   - Space: quota.go, provisioned.go, space.go, growth.go, use.go, copy.go

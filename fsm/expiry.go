@@ -146,7 +146,7 @@ func (s *State) checkExpiry(v Volume) error {
 	return cmp.Or(s.checkNoClones(v), s.checkNoUserHolds(v))
 }
 
-// checkNoClones returns an error if a clone reads from v. A clone in /RecycleBin counts, because the deletion of v
+// checkNoClones returns an error if a clone reads from v. A clone in /RecycleBin counts, because the purge of v
 // would purge it.
 func (s *State) checkNoClones(v Volume) error {
 	var err error

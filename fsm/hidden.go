@@ -37,7 +37,7 @@ func (s *State) attachableHidden(c Attach) (chunk.VolumeID, error) {
 	}
 
 	v := s.volume(n.Volume)
-	if v.Trash != nil { // only condemned clones keep the snapshot, and a reader must not keep it for longer
+	if v.Trash != nil { // only deleted clones keep the snapshot, and a reader must not keep it for longer
 		return 0, refuse(NotExist, "hidden snapshot %s is being deleted", c.Hidden)
 	}
 	return v.ID, cmp.Or(v.checkCurrent(), v.checkNotFencing())

@@ -109,6 +109,8 @@ func (s *State) discardImages(v Volume) {
 		case n.UUID == newest.UUID || v.Image.Doubtful:
 			n.MadeBy, n.Share, n.Holds = ByExpiry, Share{}, nil
 			put(s, n)
+		case s.hasClones(id) && s.Format() >= trashedSourceFormat: // they are deleted, but can be restored
+			s.hide(n)
 		default:
 			s.deleteSnapshot(n)
 			if !s.hasClones(id) {

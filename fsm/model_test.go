@@ -22,6 +22,8 @@ type model struct {
 	accounts  map[string]Account // quotas and used space; the Size is not kept
 	clock     uint64
 	made      int // snapshots so far
+
+	keepsDeletedClones bool // when their source is deleted
 }
 
 const blocks = 3
@@ -251,8 +253,9 @@ func (m *model) idle(v *mVolume) Kind {
 	return firstOf(when(v.flattening, Occupied), m.barred(v, false), m.vacant(v, false))
 }
 
-// drop makes a volume disappear, with the hidden snapshot that it used last.
+// drop makes a volume disappear, with its deleted clones and the hidden snapshot that it used last.
 func (m *model) drop(v *mVolume) {
+	m.dropClones(v)
 	delete(m.volumes, v.path)
 	for id, n := range m.snapshots {
 		if n.of == v {
@@ -260,6 +263,14 @@ func (m *model) drop(v *mVolume) {
 		}
 	}
 	m.unhide(v.parent)
+}
+
+func (m *model) dropClones(v *mVolume) {
+	for _, clone := range m.volumes {
+		if clone.parent != nil && clone.parent.of == v {
+			m.drop(clone)
+		}
+	}
 }
 
 func (m *model) unhide(n *mSnapshot) {
@@ -326,10 +337,8 @@ func (m *model) delete(c Delete) (Kind, func(any)) {
 			when(len(visible) > 0 || used, UnderSnapshot), m.idle(v),
 			when(slices.ContainsFunc(others, m.kept), Reserved), when(slices.ContainsFunc(others, m.pinned), Occupied),
 		), func(any) {
-			for _, n := range others {
-				for _, clone := range m.clones(n, true) {
-					m.drop(clone)
-				}
+			if !m.keepsDeletedClones {
+				m.dropClones(v)
 			}
 			if v.parent != nil {
 				delete(m.tasks, v.task.id)
@@ -377,7 +386,8 @@ func (m *model) restoreFile(c RestoreFile) (Kind, func(any)) {
 	}
 	v := m.volumes[c.Path]
 	exists, admits := m.inside(v.trash)
-	return firstOf(exists(c.User), admits(c.User), when(m.exists(v.trash), Exists), m.fits(v.user, v.size)), func(any) {
+	sourceDeleted := v.parent != nil && v.parent.of.trash != ""
+	return firstOf(when(sourceDeleted, BadStatus), exists(c.User), admits(c.User), when(m.exists(v.trash), Exists), m.fits(v.user, v.size)), func(any) {
 		path := v.trash
 		v.trash = ""
 		m.move(v, path)

@@ -65,6 +65,7 @@ func newPlayer(t failer, intn func(int) int, f *FSM) *player {
 	p.upgraded = intn(2) == 0
 	if p.upgraded {
 		p.apply(Upgrade{Format: Format})
+		p.m.keepsDeletedClones = true
 	}
 
 	// Something to begin with.

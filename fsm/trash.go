@@ -216,12 +216,13 @@ func (s *State) discard(v Volume, time uint64) error {
 	if err := s.checkDiscard(v); err != nil {
 		return err
 	}
-	for _, id := range s.unlisted(v) {
-		s.purgeTrashed(id)
-	}
-	v = s.volume(v.ID) // reload: removing hidden snapshots changed its Garbage
-	v.Deleting = false
+
 	settings := s.Settings()
+	if settings.TimeInTrash() == 0 || s.Format() < trashedSourceFormat {
+		s.purgeDependents(v)
+	}
+	v = s.volume(v.ID)
+	v.Deleting = false
 	trash := &Trash{Time: time, Path: v.Path, Task: s.takeUnfinished(v), Extra: settings.TimeInTrash() - settings.Retention}
 	trash.Condemned = settings.TimeInTrash() == 0
 	if trash.Condemned && !s.awaitsCondemned(v.ID) {
@@ -282,8 +283,14 @@ func TrashName(name string, id chunk.VolumeID) string {
 }
 
 // startPurge marks a volume for purging. It removes the volume's path, schedule and system
-// snapshots, and releases its parent. A volume with condemned clones is in /RecycleBin, and only becomes condemned itself.
+// snapshots, and releases its parent. Its deleted clones come first. If some of those must wait for a later command,
+// the volume stays in /RecycleBin, and only becomes condemned itself.
 func (s *State) startPurge(v Volume) {
+	undecided := v.Trash != nil && !v.Trash.Condemned
+	if undecided && s.Format() >= trashedSourceFormat {
+		s.purgeDependents(v)
+		v = s.volume(v.ID)
+	}
 	if s.awaitsCondemned(v.ID) {
 		v.Trash.Condemned = true
 		put(s, v)
@@ -324,6 +331,9 @@ func (c RestoreFile) apply(s *State) (any, error) {
 	}
 	if s.condemned(v) {
 		return nil, refuse(NotExist, "%s is being purged, so it cannot be restored", c.Path)
+	}
+	if err := s.checkSourceRestored(c.User, v); err != nil {
+		return nil, err
 	}
 	dir, err := s.parent(v.Trash.Path)
 	if err != nil {

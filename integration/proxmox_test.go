@@ -225,11 +225,26 @@ func pveTemplates(p *pveCluster, a, b, _ *pveNode) {
 	a.call("vdisk_free", clone)
 	a.call("vdisk_free", base)
 	a.wantList(next)
-	polltest.Await(p.T, "a later deletion to finish that of the template", func() bool {
-		a.call("vdisk_free", next)
-		found, err := p.api.ListFile(p.Context(), client.ListFileRequest{User: "root", Dir: p.dir + "/deleted"})
-		return err == nil && found.TotalCount == 0
+
+	// The deleted clone stays restorable, so it keeps the template's data until its own purge.
+	var deleted client.FileInfo
+	polltest.Await(p.T, "only the template to be left", func() bool {
+		left, err := p.api.ListFile(p.Context(), client.ListFileRequest{User: "root", Dir: p.dir + "/deleted"})
+		if err != nil || len(left.FileInfos) != 1 {
+			return false
+		}
+		clones, _ := p.api.Children(p.Context(), client.ChildrenRequest{User: "root", File: left.FileInfos[0].File})
+		if len(clones.Deleted) == 1 {
+			deleted = clones.Deleted[0]
+		}
+		return deleted.File != ""
 	})
+	a.call("vdisk_free", next) // it sweeps again
+	a.must(p.api.RestoreFile(p.Context(), client.RestoreFileRequest{User: "root", File: deleted.File}))
+	restored, err := p.api.ListFile(p.Context(), client.ListFileRequest{User: "root", ID: deleted.ID})
+	a.must(err)
+	a.must(p.api.DeleteFile(p.Context(), client.DeleteFileRequest{User: "root", File: restored.FileInfos[0].File, ID: deleted.ID, Permanent: true}))
+	p.awaitPurge()
 }
 
 func pveStreams(p *pveCluster, a, b, _ *pveNode) {

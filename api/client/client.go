@@ -130,7 +130,7 @@ func (c *Client) CreateDir(ctx context.Context, r CreateDirRequest) error {
 }
 
 // DeleteFile moves a volume to /RecycleBin or removes an empty directory. A volume that is already
-// in /RecycleBin is deleted permanently. Deleting a path that does not exist succeeds.
+// in /RecycleBin is deleted permanently, with its deleted clones. Deleting a path that does not exist succeeds.
 func (c *Client) DeleteFile(ctx context.Context, r DeleteFileRequest) error {
 	return c.do(ctx, "DeleteFile", r, new(Reply))
 }

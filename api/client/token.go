@@ -97,6 +97,12 @@ type CallerReply struct {
 	RecycleTime *uint64 `json:",omitempty"`
 }
 
+// KeepsDeletedClones reports whether a volume that moves to /RecycleBin leaves its clones there restorable.
+func (r CallerReply) KeepsDeletedClones() bool {
+	hasRecycleBin := r.RecycleTime == nil || *r.RecycleTime > 0
+	return r.Format >= 16 && hasRecycleBin
+}
+
 // CreateTokenRequest is the request of [Client.CreateToken] and [Client.CreateLogin].
 type CreateTokenRequest struct {
 	Hash  string // SHA-256 of the secret, in hexadecimal; see NewToken

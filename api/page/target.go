@@ -94,9 +94,6 @@ type deletion struct {
 
 // previewDeletion returns the effects of deleting t, except for the obstacles that deletionObstacle adds.
 func (v *visitor) previewDeletion(ctx context.Context, t target) (d deletion, err error) {
-	if inTrash(t.File) { // its clones were destroyed when it was deleted
-		return d, nil
-	}
 	clones, err := v.api.Children(ctx, client.ChildrenRequest{User: v.user(), File: t.File, Name: t.Name})
 	if err != nil {
 		return d, err
@@ -114,15 +111,29 @@ func (v *visitor) previewDeletion(ctx context.Context, t target) (d deletion, er
 		d.Obstacle = "other users have " + english.Plural(blocking, "clone", "") + " through shares, which they or an administrator must flatten or permanently delete first"
 	}
 
-	if len(clones.Deleted) > 0 && guests.Total() == 0 {
-		hash := sha256.New()
-		for _, clone := range clones.Deleted {
-			fmt.Fprintln(hash, clone.ID)
-		}
-		d.Digest = hex.EncodeToString(hash.Sum(nil))
-		d.MorePurged, d.Purged = cut(clones.Deleted)
+	if len(clones.Deleted) == 0 || guests.Total() > 0 {
+		return d, nil
 	}
+	if purges, err := v.purgesClones(ctx, t); !purges || err != nil {
+		return d, err
+	}
+
+	hash := sha256.New()
+	for _, clone := range clones.Deleted {
+		fmt.Fprintln(hash, clone.ID)
+	}
+	d.Digest = hex.EncodeToString(hash.Sum(nil))
+	d.MorePurged, d.Purged = cut(clones.Deleted)
 	return d, nil
+}
+
+// purgesClones reports whether the deletion of t destroys its clones in /RecycleBin.
+func (v *visitor) purgesClones(ctx context.Context, t target) (bool, error) {
+	if t.Name != "" || inTrash(t.File) || !v.keepsDeletedClones {
+		return true, nil
+	}
+	volume, err := v.volume(ctx, t.File)
+	return volume.Private, err
 }
 
 // describeDeletion returns the effects of deleting t, and its first obstacle.

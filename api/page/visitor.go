@@ -44,6 +44,8 @@ type visitor struct {
 
 	cluster     string  // its name
 	recycleTime *uint64 // seconds; nil if the leader does not report it
+
+	keepsDeletedClones bool // see client.CallerReply
 }
 
 // user returns the User parameter for the visitor's API requests.
@@ -79,6 +81,7 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	v.Name, v.Admin = who.User, who.Admin || who.User == ""
 	v.ReadOnly, v.Data, v.expires = who.ReadOnly, who.Data, who.Expires
 	v.cluster, v.recycleTime = who.ClusterName, who.RecycleTime
+	v.keepsDeletedClones = who.KeepsDeletedClones()
 	return v, nil
 }
 

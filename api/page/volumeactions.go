@@ -137,7 +137,7 @@ var volumeActions = map[string]action{
 		},
 	},
 	"purge": {
-		Title: "Delete permanently", Says: "The volume's data is destroyed. This cannot be undone.", Danger: true, done: "Volume permanently deleted.", pinned: true,
+		Title: "Delete permanently", Says: "The volume's data is destroyed. This cannot be undone.", Danger: true, done: "Volume permanently deleted.", pinned: true, deletes: true,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 			return link("/volumes", "dir", client.RecycleBin), v.delete(ctx, postedTarget(form))
 		},

@@ -229,7 +229,7 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 type volumeDelete struct {
 	Path   string  `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
 	Now    bool    `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
-	Force  bool    `help:"Do not ask before destroying its clones in /RecycleBin."`
+	Force  bool    `help:"Do not ask before a permanent deletion destroys its clones in /RecycleBin."`
 	Images bool    `help:"Also delete the images of an image volume. A restore from /RecycleBin brings the newest one back."`
 	ID     *string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
 }
@@ -249,10 +249,8 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	if c.ID != nil && (*c.ID == "" || *c.ID != info.ID) {
 		return fmt.Errorf("%s does not have the ID %.64q, so nothing was deleted", c.Path, *c.ID)
 	}
-	if info.Type == client.Volume {
-		if err := a.confirmPurge(ctx, c.Path, "", c.Force); err != nil {
-			return err
-		}
+	if err := c.confirm(ctx, a, info); err != nil {
+		return err
 	}
 	kept, err := c.remove(ctx, a, info)
 	keepsImages := info.Image != nil && !c.Images
@@ -283,6 +281,22 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	}
 	return a.say(deleted{c.Path, kept}, "deleted %s; to undo: localsnap volume restore %s%s\nits space returns %s; to free it now: localsnap volume delete %[2]s",
 		c.Path, argument(kept), undoLimits, a.purgeTime(ctx, kept))
+}
+
+// confirm calls confirmPurge for a volume, unless the deletion leaves its clones in /RecycleBin restorable.
+func (c *volumeDelete) confirm(ctx context.Context, a *access, info client.FileInfo) error {
+	if info.Type != client.Volume {
+		return nil
+	}
+
+	permanent := c.Now || info.Private || path.Dir(info.File) == fsm.RecycleBin
+	if !permanent {
+		caller, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+		if err == nil && caller.KeepsDeletedClones() {
+			return nil
+		}
+	}
+	return a.confirmPurge(ctx, c.Path, "", c.Force)
 }
 
 // remove deletes a volume or directory, and returns its path in the recycle bin if it is there now.

@@ -18,7 +18,8 @@ import (
 //
 //  1. A deferred deletion marks it. Without snapshots it goes to /RecycleBin, and that is all.
 //  2. It moves to the subdirectory deletedDir.
-//  3. A sweep deletes its snapshots. The cluster then completes the deletion.
+//  3. A sweep deletes its snapshots. The cluster completes the deletion once the volume's clones have left
+//     /RecycleBin, so those stay restorable.
 //
 // Every allocation and deletion sweeps, so a snapshot that was still in use is deleted later. A sweep
 // touches only marked volumes, and so spares one that the operator has restored.
@@ -120,7 +121,7 @@ func (s *Storage) deleteSnapshots(ctx context.Context, file string) error {
 	found, err := s.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: s.User, File: file, Page: everything})
 	for _, n := range found.Snapshots {
 		if n.Status == client.SnapshotDone {
-			err = cmp.Or(err, s.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: s.User, UUID: n.UUID}))
+			err = cmp.Or(err, s.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: s.User, UUID: n.UUID, Deferred: true}))
 		}
 	}
 	return err
