@@ -140,7 +140,9 @@ func attachmentName(volume, node string) string {
 // stage attaches a claim to a node, and returns the reservation. No gateway holds it yet.
 func (w *world) stage(node, claim string, readOnly bool) string {
 	w.Helper()
-	w.must(w.api.CreateFile(w.Context(), client.CreateFileRequest{User: w.user, File: w.path(claim), Size: 1}))
+	if err := w.api.CreateFile(w.Context(), client.CreateFileRequest{User: w.user, File: w.path(claim), Size: 1}); !client.IsRepeat(err) {
+		w.must(err)
+	}
 	r, err := w.api.CreateReservation(w.Context(), client.CreateReservationRequest{
 		User: w.user, File: w.path(claim), Readonly: readOnly, Machine: hostOf(node), Device: uuid.NewString(), Purpose: csi.Purpose,
 	})
