@@ -32,7 +32,7 @@ type runCmd struct {
 	FS      string        `name:"fs" default:"ext4" placeholder:"KIND" help:"File system of an empty draft: ext4, xfs or btrfs. Default: ${default}."`
 	Fresh   bool          `help:"When saving, begin with an empty file system instead of an image."`
 	FreshAt percentage    `placeholder:"PERCENT" help:"With --try-save, do without the image if it uses more of its blocks or inodes than this, such as 80%. A draft then begins empty."`
-	Keep    *int          `placeholder:"N" help:"Number of saved images to keep, including the new one. Default: 3."`
+	Keep    *int          `placeholder:"N" help:"Number of saved images to keep, including the new one. The volume remembers it. Default: the remembered number; at first 3, or the present count if that is larger."`
 	With    []string      `nonempty:"" placeholder:"USER" help:"Users with whom to share the new image. Default: those of the previous image."`
 	Wait    time.Duration `default:"15m" help:"How long --save waits for the draft of another job, and for other sandboxes to release its mount. Default: ${default}."`
 
