@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"hash/fnv"
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
@@ -24,6 +26,23 @@ const DefaultCheckPeriod = 30 * 24 * time.Hour
 
 // errMismatch means that a backup must start over, and compare the entire volume.
 var errMismatch = errors.New("blocks that were reported as unchanged differ from the previous backup, so the entire volume is compared")
+
+// errDamageFound means that a backup must start over, because the regions outside its share may use a damaged piece too.
+var errDamageFound = errors.New("a file of the previous backup is damaged, so its blocks are read from the volume")
+
+// previous returns the backup at whose time the share of b begins. That is base, if it is a backup of the same volume.
+// Otherwise it is the volume's latest earlier backup, whose pieces b will reuse wherever the content is the same.
+func previous(base, b Backup, listed []place.Object) Backup {
+	if base.ID == b.ID {
+		return base
+	}
+	for _, e := range slices.Backward(entriesOf(listed)) {
+		if e.Time.Before(b.Time) {
+			return Backup{ID: b.ID, Time: e.Time, Size: b.Size}
+		}
+	}
+	return Backup{}
+}
 
 // share returns the ranges of b that the cursor has passed since base.
 func share(base, b Backup, period time.Duration) []Range {
@@ -53,6 +72,11 @@ func (c *creation) compared(region int) []span {
 	return spansByRegion(c.share, int64(region)*regionSize, regionSize)[0]
 }
 
+// isDue reports whether a block of a region belongs to the backup's share.
+func (c *creation) isDue(region, block int) bool {
+	return slices.ContainsFunc(c.compared(region), func(s span) bool { return s.at <= block && block < s.at+s.count })
+}
+
 // compare returns the blocks of a region that differ from the base's pieces old, although they are
 // not in changed. It compares the pieces whose first unchanged block is in the share. That block can
 // only move forward, so the cursor misses no piece. Of the base's holes in the share, it reads only
@@ -70,8 +94,7 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 	parts := p.holes(allocated)
 	for _, piece := range p.keep() {
 		first := slices.MinFunc(piece.runs, func(a, b run) int { return a.at - b.at }).at
-		due := slices.ContainsFunc(compared, func(s span) bool { return s.at <= first && first < s.at+s.count })
-		if due && !c.isDamaged(piece.name) {
+		if c.isDue(region, first) && !c.isDamaged(piece.name) {
 			parts = append(parts, piece)
 		}
 	}
@@ -134,7 +157,7 @@ func (p *planner) holes(among []span) (parts []stored) {
 }
 
 // comparePiece returns the blocks in which the volume differs from the runs of a piece. A piece
-// without a name is zeros. It downloads the piece only if the hash cannot prove that they are equal.
+// without a name is zeros. A damaged piece has no differences, because the backup replaces all its blocks.
 func (c *creation) comparePiece(ctx context.Context, region int, piece stored) ([]span, error) {
 	slices.SortFunc(piece.runs, func(a, b run) int { return a.from - b.from })
 	blocks := make([]span, len(piece.runs))
@@ -152,34 +175,45 @@ func (c *creation) comparePiece(ctx context.Context, region int, piece stored) (
 	}
 	c.work.did(n, 0)
 	if piece.name == "" {
-		return differences(piece.runs, got, func(int) []byte { return zeros[:] }), nil
+		return differences(piece.runs, got, func(block []byte, _ int) bool { return bytes.Equal(block, zeros[:]) }), nil
 	}
-	if n == piece.total*blockSize && c.r.key.name(got) == piece.name {
-		return nil, nil
-	}
-	if err := c.work.wait(ctx, piece.total*blockSize); err != nil {
-		return nil, err
-	}
-	want, err := c.r.piece(ctx, piece.name)
-	if err == nil {
-		err = piece.checkLength(want)
-	}
+
+	wrong, err := c.compareStored(ctx, piece, got)
 	if isDamage(err) {
 		c.foundDamage(ctx, piece.name, err)
 		return nil, nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	return differences(piece.runs, got, func(from int) []byte { return want[from*blockSize:][:blockSize] }), nil
+	return wrong, err
 }
 
-// differences returns the blocks of the runs whose content in got is not that of their block of the piece.
-func differences(runs []run, got []byte, block func(from int) []byte) []span {
+// compareStored returns the blocks in which got, the volume's content at the runs of a piece, differs from the stored piece.
+func (c *creation) compareStored(ctx context.Context, piece stored, got []byte) ([]span, error) {
+	size := piece.total * blockSize
+	whole := len(got) == size
+	if whole && c.r.key.name(got) == piece.name {
+		return nil, c.verifyStored(ctx, piece.name, size)
+	}
+
+	sums, err := c.blockSums(ctx, piece.name, size)
+	switch {
+	case !whole && c.skipsArchived(err): // the name of a whole piece has already proved a difference
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case len(sums) != piece.total:
+		return nil, fmt.Errorf("%s %w: its length is not that in the block list", pieceObject(piece.name), ErrDamaged)
+	}
+
+	known := c.work.readBack()
+	return differences(piece.runs, got, func(block []byte, from int) bool { return known.sum(block) == sums[from] }), nil
+}
+
+// differences returns the blocks of the runs whose content in got does not match their block of the piece.
+func differences(runs []run, got []byte, matches func(block []byte, from int) bool) []span {
 	var wrong []int
 	for _, r := range runs {
 		for i := range r.count {
-			if !bytes.Equal(got[:blockSize], block(r.from+i)) {
+			if !matches(got[:blockSize], r.from+i) {
 				wrong = append(wrong, r.at+i)
 			}
 			got = got[blockSize:]
@@ -196,7 +230,7 @@ func (c *creation) foundDamage(ctx context.Context, piece string, cause error) {
 	c.r.recordDamage(ctx, []Backup{c.base}, func(Backup) []string { return []string{piece} })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.damaged[piece] = true
+	c.damaged[piece], c.foundNewDamage = true, true
 }
 
 // noteHealing sets the new backup's Healed. Later backups repeat it, so that it outlives a pruned one.

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 )
 
@@ -64,7 +63,8 @@ func (r *Repository) createWithRestarts(ctx context.Context, b Backup, holder st
 	check, full := false, w.Full
 	for left := attempts; ; {
 		made, err := r.create(ctx, &creation{r: r, from: from, work: w, made: b, checks: check, full: full}, holder)
-		restart := errors.Is(err, errLost) || errors.Is(err, errBaseDeleted) || errors.Is(err, errUnrecorded)
+		metDamage := errors.Is(err, errUnrecorded) || errors.Is(err, errDamageFound)
+		restart := errors.Is(err, errLost) || errors.Is(err, errBaseDeleted) || metDamage
 		switch {
 		case errors.Is(err, errMismatch):
 			full = true
@@ -125,8 +125,8 @@ func (r *Repository) createLocked(ctx context.Context, l *lock, c *creation) (Ba
 		c.made.kind, c.made.catalog = c.base.kind, c.base.catalog
 	}
 	// The shares of a volume's ordinary backups cover it. A base or a new clone would only read the same blocks again.
-	if continues := c.base.ID == b.ID && !b.IsBase(); continues {
-		c.share = share(c.base, b, c.work.CheckPeriod)
+	if !b.IsBase() {
+		c.share = share(previous(c.base, b, listed), b, c.work.CheckPeriod)
 	}
 	if c.full {
 		c.share = []Range{{0, int64(b.Size)}}
@@ -136,6 +136,9 @@ func (r *Repository) createLocked(ctx context.Context, l *lock, c *creation) (Ba
 			err = fmt.Errorf("%w: %w", errBaseDeleted, err)
 		}
 		return b, err
+	}
+	if c.mayInheritDamage() {
+		return b, errDamageFound
 	}
 	if exists && len(c.damaged) == 0 && c.wrongBlocks == 0 {
 		return c.base, nil
@@ -204,6 +207,21 @@ type creation struct {
 	damaged     map[string]bool // pieces of base that are missing or corrupt
 	repaired    map[string]bool // damaged pieces that were uploaded again or found intact
 	wrongBlocks int             // number of blocks that differed although they were reported as unchanged
+
+	foundNewDamage bool // the comparison has added to damaged
+}
+
+// mayInheritDamage reports whether a region that run has not compared may still reference a damaged piece.
+func (c *creation) mayInheritDamage() bool {
+	if c.full || !c.foundNewDamage {
+		return false
+	}
+	for piece := range c.damaged {
+		if !c.repaired[piece] {
+			return true
+		}
+	}
+	return false
 }
 
 func (c *creation) isDamaged(piece string) bool {
@@ -307,7 +325,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	slices.SortStableFunc(now, func(a, b stored) int { return a.runs[0].at - b.runs[0].at })
 	l, more := list{blocks: blocksIn(now)}, 0
 	if len(now) > 0 {
-		if l.name, more, err = c.store(ctx, formatList(region, now)); err != nil {
+		if l.name, more, err = c.store(ctx, formatList(region, now), len(c.compared(region)) > 0); err != nil {
 			return err
 		}
 	}
@@ -376,7 +394,7 @@ func (c *creation) piece(ctx context.Context, region int, spans []span) (made st
 		}
 	}
 	if made.total > 0 {
-		made.name, sent, err = c.store(ctx, full)
+		made.name, sent, err = c.store(ctx, full, c.isDue(region, made.runs[0].at))
 	}
 	if err == nil {
 		c.work.did(n*blockSize, sent)
@@ -386,8 +404,8 @@ func (c *creation) piece(ctx context.Context, region int, spans []span) (made st
 
 // store uploads content as a piece, and returns its name and the number of bytes uploaded. It skips the
 // upload if the piece exists, unless it is known to be damaged or has the wrong size, as it can after a
-// power failure.
-func (c *creation) store(ctx context.Context, content []byte) (name string, sent int, err error) {
+// power failure. If verify is set, it first downloads an existing piece to find damage.
+func (c *creation) store(ctx context.Context, content []byte, verify bool) (name string, sent int, err error) {
 	name = c.r.key.name(content)
 	data, err := c.r.seal(content)
 	if err != nil {
@@ -396,15 +414,24 @@ func (c *creation) store(ctx context.Context, content []byte) (name string, sent
 	damaged := c.isDamaged(name) || c.records[name] != nil
 	if !damaged {
 		found, err := c.r.backend.Stat(ctx, pieceObject(name))
-		if err == nil && found.Size == int64(len(data)) {
-			return name, 0, nil
+		exists := err == nil && found.Size == int64(len(data))
+		if exists && verify {
+			err = c.verifyStored(ctx, name, len(content))
 		}
-		if err != nil && !errors.Is(err, place.ErrNotExist) {
+		switch {
+		case err != nil && !isDamage(err):
 			return "", 0, err
+		case exists && err == nil:
+			return name, 0, nil
+		case exists:
+			c.r.log.Warn("replacing a corrupt file of an earlier backup", "volume", c.made.Volume, "err", err)
 		}
 	}
 	if err := c.r.backend.Put(ctx, pieceObject(name), data); err != nil {
 		return "", 0, err
+	}
+	if verify {
+		c.work.readBack().setIntact(name)
 	}
 	if damaged {
 		c.mu.Lock()

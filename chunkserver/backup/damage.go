@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// A backup trusts any stored piece of the right size, so it would keep referencing a corrupt one.
-// Verify, Prune and Restore therefore record the damage that they find, as an empty object named
-// after the piece. A backup that needs a recorded piece uploads it again, and then deletes the
+// Outside the share that it compares, a backup trusts any stored piece of the right size, so it would keep
+// referencing a corrupt one. Comparisons, Verify, Prune and Restore therefore record the damage that they find, as an
+// empty object named after the piece. A backup that needs a recorded piece uploads it again, and then deletes the
 // record. The piece itself is left in place, so a wrong record costs an upload and never data.
 //
 // Each record is written twice. The copy under damaged/pieces/ applies to all volumes, and version

@@ -1,7 +1,7 @@
 // Package backup stores volumes outside the cluster, in a repository on a storage backend
 // (package place). Every backup is logically full: it can be restored on its own, and any other
 // backup can be deleted. Only blocks that changed since the previous backup are uploaded.
-// A share of the others is compared with the repository (compare.go).
+// A share of the others is compared with the stored pieces (compare.go, readback.go).
 //
 // # Repository layout
 //

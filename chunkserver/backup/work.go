@@ -15,7 +15,8 @@ type Work struct {
 	Limit uint64 // in bytes per second; 0 means unlimited
 
 	// CheckPeriod is the time within which successive backups of a volume compare all its unchanged
-	// blocks with the repository; 0 turns that off. With Full, each backup compares all of them.
+	// blocks with the stored pieces; 0 turns that off. With Full, each backup compares all of them.
+	// The backups that share a Work must go to one repository, because they do not download a piece again.
 	CheckPeriod time.Duration
 	Full        bool
 
@@ -26,6 +27,7 @@ type Work struct {
 	next  time.Time // when the rate limit admits the next piece
 
 	volumes *[]string // see Volumes; a pointer keeps Work comparable
+	stored  *readBack // nil until a backup needs it
 }
 
 // Volumes returns the paths of the volumes that are being transferred, in the order in which they began.
