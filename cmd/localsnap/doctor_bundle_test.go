@@ -100,7 +100,7 @@ func TestBundleHoldsNoSecrets(t *testing.T) {
 	write("token", token)
 	write("user-token", userToken)
 	write("image", strings.Repeat("planted-data\n", 1000))
-	admin("volume", "import", in("image"), "/visible", "--gateway", d.Socket)
+	admin("volume", "import", in("image"), "/visible", "--format=raw", "--gateway", d.Socket)
 	export := admin("reservation", "create", "/visible", "--for", "planted-purpose")
 	_, reserved := localsnap(t, 1, "volume", "delete", "/visible", servers, "--tls", in("admin"))
 	write("node.conf", "# planted-comment\nLOCALSNAP_ARGS=--zone=rack1 --token=planted-flag\nOTHER=planted-variable\n")

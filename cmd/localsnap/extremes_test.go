@@ -44,7 +44,7 @@ func TestExtremeValues(t *testing.T) {
 	u.storeAll()
 	a.run("volume", "create", "/db", "1G", "--user=ann")
 
-	repository, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
+	repository, image := t.TempDir(), filepath.Join(t.TempDir(), "image.raw")
 	a.run("backup", "create", "--all", repository, "--init")
 	a.run("volume", "create", u.dir+"/g", "1G")
 	a.run("image", "enable", u.dir+"/g")

@@ -59,7 +59,7 @@ type volumeImport struct {
 	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
 
-	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, the file is not unpacked. Default: detected from the content."`
+	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, any file is copied unchanged, and is not unpacked. Default: detected from the content."`
 	AllowExternal bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
 	Pool          string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
 	Exact         bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
@@ -68,7 +68,8 @@ type volumeImport struct {
 
 func (*volumeImport) Help() string {
 	return `The volume has the size of the image, rounded up to whole GiB, and zeros take no space. It cannot be opened until it is complete. Formats other than raw need
-qemu-img. If such an image is compressed or comes from a pipe, it is first stored in $TMPDIR, or /var/tmp. For example:
+qemu-img. If such an image is compressed or comes from a pipe, it is first stored in $TMPDIR, or /var/tmp. A file that is incomplete, or does not
+look like a disk, is refused. For example:
 
   localsnap volume import debian.qcow2.xz /golden
   localsnap volume import appliance.ova /appliance
@@ -116,6 +117,9 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	})
 	if err != nil {
 		return unmade(advise(commandError{a.command, err}, c.Path), c.Path)
+	}
+	for _, note := range in.Notes() {
+		fmt.Fprintln(a.err, "note:", plain(note))
 	}
 	if c.Size == 0 && in.Size != 0 && in.Size != int64(size) {
 		fmt.Fprintf(a.err, "note: the image has %s, which is rounded up to %v\n", bytesize.About(uint64(in.Size)), size)
@@ -197,7 +201,9 @@ type imageOutput struct {
 // createImage starts an image in a file or, for "-", on standard output. The caller must call close.
 func createImage(name string, format image.Format, a *access) (o *imageOutput, err error) {
 	o = &imageOutput{printer: printer{JSON: a.JSON, out: a.out, err: a.err}, format: format}
-	switch {
+	switch misnamed := image.CheckOutputName(name); {
+	case misnamed != nil:
+		err = usage("localsnap "+a.command, misnamed.Error())
 	case name != "-":
 		o.file, err = image.Create(name, format)
 	case format != image.Raw:

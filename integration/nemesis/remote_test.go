@@ -108,7 +108,7 @@ func TestRemoteDiskMishaps(t *testing.T) {
 	t.Log("== the machine has the gateway of another cluster")
 	o.sh(
 		"export LOCALSNAP_GATEWAY="+socket(other.gateways[0]),
-		"head -c 1M /dev/urandom >image && localsnap volume import --exact image /image",
+		"head -c 1M /dev/urandom >image && localsnap volume import --exact --format raw image /image",
 		"localsnap volume export /image - | cmp - image",
 		attach+"/-db && ! no_relay && grep unflushed /srv/db/file",
 		"localsnap snapshot create /-db@v1 && localsnap detach /-db",
@@ -165,7 +165,7 @@ func TestRemoteStreamsCauseNoElection(t *testing.T) {
 
 	o.sh(
 		"head -c 256M /dev/urandom >image",
-		"seq 6 | xargs -P 6 -I N sh -c 'localsnap volume import --exact image /N && localsnap volume export /N - | cmp - image'",
+		"seq 6 | xargs -P 6 -I N sh -c 'localsnap volume import --exact --format raw image /N && localsnap volume export /N - | cmp - image'",
 	)
 	if after := term(); before == "" || after != before {
 		t.Errorf("the leader reports %q before the streams, and %q after them", before, after)

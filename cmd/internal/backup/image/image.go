@@ -1,7 +1,8 @@
 // Package image copies disk images between files and volumes. It reads and writes raw images itself,
 // and runs qemu-img for the other formats. Zero blocks are never written, so copies are sparse.
 //
-// An import also unpacks compressed files and tar archives, such as OVA (unpack.go).
+// An import also unpacks compressed files and tar archives, such as OVA (unpack.go). It refuses input
+// that is no disk, or only a part of one (admit.go).
 //
 // An image is untrusted input. Its header can name other files, which qemu-img would read on its
 // behalf, so [Open] rejects such an image unless the caller allows it.
@@ -51,6 +52,14 @@ func FormatOf(name string) (f Format) {
 		return Raw
 	}
 	return f
+}
+
+// CheckOutputName fails if a file's extension claims a format that an export does not write.
+func CheckOutputName(name string) error {
+	if ext := extension(name); isContainer(ext) {
+		return fmt.Errorf("cannot write the format that %s names: use .raw, .qcow2, .vmdk, .vhd or .vhdx, or pipe a raw image from - into the program for %[1]s", ext)
+	}
+	return nil
 }
 
 // Progress counts the bytes of a copy. It may be read while the copy runs.

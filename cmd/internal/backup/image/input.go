@@ -11,6 +11,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
@@ -20,14 +22,37 @@ type Input struct {
 	// Size is the size of the disk in bytes. For a stream or a packed file it is 0 until CopyTo has returned.
 	Size int64
 
-	name   string // for messages
-	file   *os.File
+	name     string // for messages
+	inner    string // the name of the image within the packed file, or name
+	file     *os.File
+	isDevice bool
+	isPipe   bool // or standard input from a file, whose name is unknown
+	packed   bool
+
+	given  Format // by the caller; empty if it is detected
 	format Format
-	limit  int64              // of Size
-	header []byte             // of the unpacked image
+	limit  int64  // of Size
+	header []byte // the first probeSize bytes of the unpacked image
+
 	stream io.Reader          // set if the file is packed or not seekable
 	qemu   *qemuImage         // set if the file is not a stream, and its format is not Raw
 	stop   context.CancelFunc // ends the unpackers
+
+	mu    sync.Mutex // guards notes, because xz reads its input in another goroutine
+	notes []string
+}
+
+func (in *Input) note(text string) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.notes = append(in.notes, text)
+}
+
+// Notes returns the facts about the image that the user should know. They are complete once CopyTo has returned.
+func (in *Input) Notes() []string {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return slices.Clone(in.notes)
 }
 
 // Destination is a disk that reads as zeros and receives an image.
@@ -52,7 +77,7 @@ const useRaw = "; to copy it unchanged, use --format raw"
 //
 // Open checks an image file. A stream is checked by CopyTo.
 func Open(ctx context.Context, name string, format Format, allowExternal bool, limit int64) (_ *Input, err error) {
-	in := &Input{name: name, file: os.Stdin, format: format, limit: limit}
+	in := &Input{name: name, file: os.Stdin, given: format, format: format, limit: limit}
 	if name == "-" {
 		in.name = "standard input"
 	} else if in.file, err = os.Open(name); err != nil {
@@ -68,83 +93,107 @@ func Open(ctx context.Context, name string, format Format, allowExternal bool, l
 	if err != nil {
 		return nil, err
 	}
-	inner, packed, err := in.unpack(ctx)
-	if err != nil {
+	in.isDevice = info.Mode()&fs.ModeDevice != 0
+	in.isPipe = !in.isDevice && (in.file == os.Stdin || !info.Mode().IsRegular())
+
+	if err := in.unpack(ctx); err != nil {
 		return nil, err
 	}
 	if err := checkSize(in.name, declaredSize(in.format, in.header), limit); err != nil {
 		return nil, err
 	}
-	mayHaveFooter := format != Raw && in.format == Raw
-	needsFooter := format == VHD || FormatOf(inner) == VHD
-	if seekable := in.file != os.Stdin && (info.Mode().IsRegular() || info.Mode().Type() == fs.ModeDevice); packed || !seekable {
-		if mayHaveFooter {
-			in.stream = &withoutFooter{name: in.name, from: bufio.NewReaderSize(in.stream, chunkSize), required: needsFooter}
-		}
-		return in, nil
+
+	seekable := in.file != os.Stdin && (info.Mode().IsRegular() || info.Mode().Type() == fs.ModeDevice)
+	if in.packed || !seekable {
+		return in, in.openStream()
 	}
 	in.stream = nil
 	if in.format != Raw {
 		return in, in.inspect(ctx, name, allowExternal)
 	}
-	if in.Size, err = in.file.Seek(0, io.SeekEnd); err != nil || !mayHaveFooter {
-		return in, err
-	}
-	return in, in.cutFooter(needsFooter)
+	return in, in.openRawFile()
 }
 
-// unpack removes the layers of compression and archives, and sets in.stream, in.header and in.format.
-// It returns the name of the image within them. The format of a fixed VHD is Raw.
-func (in *Input) unpack(ctx context.Context) (inner string, packed bool, err error) {
-	in.stream, inner = in.file, in.name
+// needsFooter reports whether the image should be a fixed VHD.
+func (in *Input) needsFooter() bool { return in.given == VHD || FormatOf(in.inner) == VHD }
+
+// openStream prepares an image that can be read only once.
+func (in *Input) openStream() error {
+	if in.format != Raw || in.given == Raw {
+		return nil
+	}
+	in.stream = &withoutFooter{name: in.name, from: bufio.NewReaderSize(in.stream, chunkSize), required: in.needsFooter()}
+	return in.checkStart()
+}
+
+// openRawFile checks a raw image or a fixed VHD in a seekable file, and sets in.Size.
+func (in *Input) openRawFile() (err error) {
+	if in.Size, err = in.file.Seek(0, io.SeekEnd); err != nil {
+		return err
+	}
+	if in.given == Raw {
+		return in.checkEnd(false)
+	}
+
+	hasFooter, err := in.cutFooter()
+	if !hasFooter {
+		err = cmp.Or(in.checkStart(), err)
+	}
+	return cmp.Or(err, in.checkEnd(hasFooter))
+}
+
+// unpack removes the layers of compression and archives, and sets in.stream, in.inner, in.header and in.format.
+// The format of a fixed VHD is Raw.
+func (in *Input) unpack(ctx context.Context) (err error) {
+	in.stream, in.inner = in.file, in.name
 	for layer := range maxLayers + 1 {
-		in.header, err = readChunk(ctx, io.LimitReader(in.stream, headerSize))
+		in.header, err = readChunk(ctx, io.LimitReader(in.stream, probeSize))
 		if err != io.EOF {
-			return "", false, err
+			return err
 		}
 		if len(in.header) == 0 {
-			return "", false, fmt.Errorf("%s is empty", in.name)
+			return fmt.Errorf("%s is empty", in.name)
 		}
 		in.stream = io.MultiReader(bytes.NewReader(in.header), in.stream)
 		if in.format == Raw {
-			return inner, false, nil
+			return nil
 		}
-		found, err := detect(inner, in.header)
+		found, err := detect(in.inner, in.header)
+		if err == nil && found.format != Raw && in.presumedRaw() {
+			err = ambiguity(found)
+		}
 		if err != nil && in.format == "" {
-			if layer > 0 {
-				return "", false, fmt.Errorf("the content of %s %w", in.name, err)
-			}
-			return "", false, fmt.Errorf("%s %w%s", in.name, err, useRaw)
+			return in.refuse(err)
 		}
 		if found.unpack == nil {
 			if in.format == "" || in.format == VHD && found.format == Raw {
 				in.format = found.format
 			}
-			return inner, layer > 0, nil
+			return nil
 		}
 		guard := &skipGuard{packed: in.stream}
 		guard.credit.Store(maxSkipped)
 		if layer > 0 { // the file's own size bounds the outermost layer
 			in.stream = guard
 		}
-		content, name, err := found.unpack(ctx, inner, in.stream)
+		content, name, err := found.unpack(ctx, in.inner, in.stream, in.note)
 		if err != nil {
-			return "", false, unpackError(in.name, err)
+			return unpackError(in.name, err)
 		}
-		in.stream, inner = &unpacked{name: in.name, content: io.TeeReader(content, guard)}, name
+		in.stream, in.inner, in.packed = &unpacked{name: in.name, content: io.TeeReader(content, guard)}, name, true
 	}
-	return "", false, fmt.Errorf("%s is packed more than %d times: unpack it", in.name, maxLayers)
+	return fmt.Errorf("%s is packed more than %d times: unpack it", in.name, maxLayers)
 }
 
 // cutFooter excludes the footer of a fixed VHD from in.Size.
-func (in *Input) cutFooter(required bool) error {
+func (in *Input) cutFooter() (found bool, err error) {
 	tail := make([]byte, min(in.Size, footerSize))
 	if _, err := in.file.ReadAt(tail, in.Size-int64(len(tail))); err != nil {
-		return err
+		return false, err
 	}
-	n, err := footerLength(in.name, tail, in.Size, required)
+	n, err := footerLength(in.name, tail, in.Size, in.needsFooter())
 	in.Size -= n
-	return err
+	return n > 0, err
 }
 
 // inspect checks the image in a file whose format is not Raw, and sets in.qemu and in.Size.
@@ -158,6 +207,12 @@ func (in *Input) inspect(ctx context.Context, file string, allowExternal bool) e
 	}
 	in.qemu = &qemuImage{title: in.name, path: path, driver: in.format.driver(), external: allowExternal}
 	in.Size, err = in.qemu.inspect(ctx, in.limit)
+	switch {
+	case errors.Is(err, errVHDXLog) && in.stream != nil:
+		return fmt.Errorf("%w: store it unpacked in a file, run qemu-img check -r all on that file, and import it", err)
+	case errors.Is(err, errVHDXLog):
+		return fmt.Errorf("%w: run qemu-img check -r all on it, which changes the file, and import it again", err)
+	}
 	return err
 }
 
@@ -179,8 +234,11 @@ func (in *Input) CopyTo(ctx context.Context, to Destination, p *Progress) (err e
 	case in.format != Raw:
 		return in.copySpooled(ctx, to, p)
 	}
-	in.Size, err = CopyStream(ctx, in.stream, to, p)
-	return err
+	if in.Size, err = CopyStream(ctx, in.stream, to, p); err != nil {
+		return err
+	}
+	trimmed, isTrimmed := in.stream.(*withoutFooter)
+	return in.checkEnd(isTrimmed && trimmed.found)
 }
 
 // copySpooled copies a stream whose format is not Raw, by way of a temporary file.

@@ -77,11 +77,14 @@ func TestCompleteAndTruncated(t *testing.T) {
 		{name: "a.vhd", script: "to vpc a.vhd -o subformat=fixed,force_size=on"},
 		{name: "a.vhd.gz", script: "to vpc a.vhd -o subformat=fixed,force_size=on; gzip a.vhd"},
 		{name: "a.img.gz", script: "gzip <disk.raw >a.img.gz"},
-		{name: "a.zst", script: "zstd -q disk.raw -o a.zst"},
-		{name: "skippable", script: `{ printf 'P*M\x18\0\0\0\0'; zstd <disk.raw; } >skippable`},
-		{name: "lzma", script: "xz -0 --format=lzma <disk.raw >lzma"},
+		{name: "a.raw.zst", script: "zstd -q disk.raw -o a.raw.zst"},
+		{name: "skippable.img", script: `{ printf 'P*M\x18\0\0\0\0'; zstd <disk.raw; } >skippable.img`},
+		{name: "lzma.img", script: "xz -0 --format=lzma <disk.raw >lzma.img"},
 		{name: "a.qcow2.xz", script: "to qcow2 a.qcow2; xz -0 a.qcow2"},
 		{name: "a.ova", script: "to vmdk a.vmdk -o subformat=streamOptimized; echo '<?xml' | tee a.ovf >a.mf; tar -cf a.ova a.ovf a.vmdk a.mf"},
+		{name: "a.raw.tgz", script: "tar --format=v7 -czf a.raw.tgz disk.raw"},
+		{name: "qcow2.img", script: "to qcow2 qcow2.img"},
+		{name: "fixed", script: "to vpc fixed -o subformat=fixed,force_size=on"},
 		{name: "a.tar.gz", script: "tar -Sczf a.tar.gz disk.raw"},
 	} {
 		t.Run(c.name+" "+c.cut, func(t *testing.T) {

@@ -1,11 +1,9 @@
 package image
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -35,7 +33,8 @@ type layer struct {
 // extent is a file that holds the data of consecutive bytes of a disk.
 type extent struct {
 	Filename string
-	Size     int64 `json:"virtual-size"`
+	Format   string // of a VMDK's extent
+	Size     int64  `json:"virtual-size"`
 }
 
 // inspect checks the image and its backing files, and returns the size of its disk.
@@ -103,16 +102,30 @@ func (q *qemuImage) check(ctx context.Context, l layer) error {
 			return err
 		}
 	}
-	if q.driver == Qcow2.driver() {
-		if err := checkTables(q.path); err != nil {
-			return err
-		}
+	if err := q.checkTables(l); err != nil {
+		return err
 	}
 	extents := l.Specific.Data.Extents
 	if len(extents) == 0 {
-		extents = []extent{{cmp.Or(l.Specific.Data.DataFile, q.path), l.Size}}
+		extents = []extent{{Filename: cmp.Or(l.Specific.Data.DataFile, q.path), Size: l.Size}}
 	}
 	return q.checkData(ctx, extents)
+}
+
+// checkTables verifies that the files of a layer contain their tables.
+func (q *qemuImage) checkTables(l layer) error {
+	if len(l.Specific.Data.Extents) == 0 {
+		return checkTables(q.path, q.driver)
+	}
+	for _, e := range l.Specific.Data.Extents {
+		if e.Format == "FLAT" || e.Format == "VMFS" { // these have only data
+			continue
+		}
+		if err := checkTables(e.Filename, q.driver); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkData verifies that the extents contain all data that is mapped to them.
@@ -140,40 +153,4 @@ func fileSize(path string) (int64, error) {
 	}
 	defer f.Close()
 	return f.Seek(0, io.SeekEnd)
-}
-
-// checkTables verifies that a qcow2 file, which qemu-img has opened, contains its L1 and L2 tables. The
-// ranges of a missing table would count as unallocated.
-func checkTables(path string) error {
-	size, err := fileSize(path)
-	if err != nil {
-		return err
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	var header struct {
-		_           [20]byte
-		ClusterBits uint32
-		_           [12]byte
-		L1Entries   uint32
-		L1Offset    int64
-	}
-	if err := binary.Read(f, binary.BigEndian, &header); err != nil {
-		return err
-	}
-	l1 := bufio.NewReader(io.NewSectionReader(f, header.L1Offset, 8*int64(header.L1Entries)))
-	for range header.L1Entries {
-		var entry [8]byte
-		if _, err := io.ReadFull(l1, entry[:]); err != nil {
-			return fmt.Errorf("read its L1 table: %w", err)
-		}
-		const offsetMask = 1<<56 - 1<<9
-		if l2 := int64(binary.BigEndian.Uint64(entry[:]) & offsetMask); l2 != 0 && l2+1<<header.ClusterBits > size {
-			return fmt.Errorf("the table at offset %d lies past the end of the file, which has %d bytes", l2, size)
-		}
-	}
-	return nil
 }

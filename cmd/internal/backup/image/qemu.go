@@ -141,8 +141,12 @@ func findQemuImg() (string, error) {
 	return path, nil
 }
 
-// maxMessage bounds the error output of qemu-img that is reported. It prints a line per bad cluster.
-const maxMessage = 400
+// maxMessage bounds the error output of qemu-img that is read. It prints a line per bad cluster, and its first line may
+// have a path twice.
+const maxMessage = 10 << 10
+
+// errVHDXLog means that qemu-img would have to write to an image before it can read it.
+var errVHDXLog = errors.New("it was not closed, and has a log that must be replayed")
 
 // head is a writer that retains only the first maxMessage bytes.
 type head []byte
@@ -163,6 +167,9 @@ func qemuImg(ctx context.Context, stdout io.Writer, args ...string) error {
 	if err = cmd.Run(); err == nil || ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if bytes.Contains(message, []byte("contains a log that needs to be replayed")) {
+		return errVHDXLog
+	}
 	first, _, _ := bytes.Cut(bytes.TrimPrefix(message, []byte("qemu-img: ")), []byte("\n"))
-	return fmt.Errorf("qemu-img %s: %w: %s", args[0], err, first)
+	return fmt.Errorf("qemu-img %s: %w: %.400s", args[0], err, first)
 }

@@ -18,6 +18,9 @@ const (
 	footerDiskType = 60
 
 	differencingVHD = 4 // the disk type of an image that holds only the changes to its parent
+
+	// dmgTrailer starts the last sector of a DMG, which is the only other format that is known by its end.
+	dmgTrailer = "koly\x00\x00\x00\x04"
 )
 
 // footerLength returns how many bytes at the end of an image are the footer of a fixed VHD. Tail holds
@@ -25,6 +28,8 @@ const (
 func footerLength(name string, tail []byte, size int64, required bool) (int64, error) {
 	found := len(tail) == footerSize && bytes.HasPrefix(tail, []byte("conectix"))
 	switch {
+	case hasMagic(tail, 0, dmgTrailer):
+		return 0, fmt.Errorf("%s is a DMG%s%s", name, convertIt, useRaw)
 	case !found && required:
 		return 0, fmt.Errorf("%s is incomplete: it lacks the footer of a VHD%s", name, useRaw)
 	case !found:
@@ -42,6 +47,7 @@ type withoutFooter struct {
 	from     *bufio.Reader
 	required bool
 	read     int64
+	found    bool // the stream has ended with a footer
 }
 
 func (w *withoutFooter) Read(p []byte) (int, error) {
@@ -49,6 +55,7 @@ func (w *withoutFooter) Read(p []byte) (int, error) {
 	keep := int64(footerSize) // the bytes that may be the footer
 	if err == io.EOF {
 		keep, err = footerLength(w.name, ahead[max(len(ahead)-footerSize, 0):], w.read+int64(len(ahead)), w.required)
+		w.found = keep > 0
 		if err == nil && keep == int64(len(ahead)) {
 			err = io.EOF
 		}
