@@ -59,6 +59,8 @@ func TestPageJobs(t *testing.T) {
 	_, text, _ = b.submit("/do/add-job", append(settings, "Name", "nightly")...)
 	shows("a second job of that name", text, "already exists")
 	shows("the form", page("/do/change-job?Name=nightly"), `value="7d,12mo"`, `value="1.5 MiB"`, `value="604800" selected`)
+	_, text, _ = b.submit("/do/change-job?Name=nightly", append(settings, "Keep", "90m")...)
+	shows("a policy with a bare m", text, "90min for minutes")
 	_, text, _ = b.submit("/do/change-job?Name=nightly", append(settings, "Keep", "3d", "Limit", "1.5 MiB")...)
 	shows("the changed job", text, "Job changed", "3 days", "1.5 MiB/s")
 

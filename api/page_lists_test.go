@@ -85,6 +85,7 @@ func TestPageSettingsForms(t *testing.T) {
 	}{
 		{"/do/create", []string{"File", "/v", "Size", "2.2G", "Owner", "ann"}, "Volume created. 2.2G is rounded up to 3 GiB."},
 		{"/do/schedule?File=/v", []string{"Every", "5400", "Keep", "all"}, "invalid retention policy"},
+		{"/do/schedule?File=/v", []string{"Every", "300", "Keep", "90m"}, "90min for minutes"},
 		{"/do/schedule?File=/v", []string{"Every", "5400", "Keep", "7d,6mo"}, "every 90 minutes, keeping the newest of each of the last 7 days and 6 months"},
 		{"/do/schedule?File=/v", nil, `value="5400" selected`},
 		{"/do/schedule?File=/v", nil, `value="7d,6mo"`},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/retention"
 )
 
 // jobPage returns the URL of a backup job's page.
@@ -73,7 +74,7 @@ var planFields = []field{
 	{Name: "Keep", Label: "Keep", Optional: true, Hint: "7d,4w,12mo keeps one backup of each of the last 7 days, 4 weeks and 12 months. Leave it empty to keep all. " +
 		"The machines keep at least the minimum that root has set."},
 	{Name: "ExpireDeleted", Label: "Delete the backups of a deleted volume after"},
-	{Name: "Check", Label: "Compare all unchanged blocks within"},
+	{Name: "Check", Label: "Compare all unchanged blocks within", Hint: "The runs download the latest backups once in this time, and replace damaged data."},
 }
 
 // backupOnly names the fields that a follow job lacks.
@@ -94,7 +95,7 @@ func offerPlan(form *actionView, plan client.BackupPlan, runners []client.Runner
 		}
 	}
 	for name, value := range map[string]string{
-		"Repository": plan.Repository, "Directory": plan.Directory, "At": plan.At, "Zone": plan.Zone, "Keep": months.ReplaceAllString(plan.Keep, "mo"),
+		"Repository": plan.Repository, "Directory": plan.Directory, "At": plan.At, "Zone": plan.Zone, "Keep": retention.Display(plan.Keep),
 	} {
 		form.field(name).Value = value
 	}
@@ -115,13 +116,16 @@ func setJob(ctx context.Context, v *visitor, form url.Values, plan client.Backup
 		plan.Repository, plan.RepositoryID = form.Get("Repository"), ""
 	}
 	plan.Directory, plan.At, plan.Zone = form.Get("Directory"), form.Get("At"), form.Get("Zone")
-	var errs [4]error
+	var errs [5]error
 	plan.Limit, errs[0] = optionalRate(form, "Limit")
 	plan.Every, errs[1] = chosenPeriod(form, "Every")
 	if !plan.Follow {
 		plan.Keep, plan.Check = form.Get("Keep"), new(uint64)
 		plan.ExpireDeleted, errs[2] = chosenPeriod(form, "ExpireDeleted")
 		*plan.Check, errs[3] = chosenPeriod(form, "Check")
+		if plan.Keep != "" {
+			_, errs[4] = retention.ParseTyped(plan.Keep)
+		}
 	}
 	if err := errors.Join(errs[:]...); err != nil {
 		return "", err
@@ -135,10 +139,13 @@ var addJobAction = action{
 	Fields: slices.Concat([]field{{Name: "Name", Label: "Name", Value: "nightly"}}, planFields),
 	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
 		all, err := v.api.ListBackupJobs(ctx, client.ListBackupJobsRequest{})
-		offerPlan(form, client.BackupPlan{Directory: "/", At: "02:00", Zone: "UTC", Every: day, Keep: "7d,4w,12m"}, all.Runners)
+		offerPlan(form, client.BackupPlan{Directory: "/", At: "02:00", Zone: "UTC", Every: day, Keep: "7d,4w,12mo"}, all.Runners)
 		if err == nil && len(form.field("Repository").Options) == 0 {
-			form.Says = "No machine has a repository yet. Only root can add one, because its credentials stay on the machines. Run this on a node:"
-			form.Fields, form.Copy = nil, []instruction{{Command: "sudo localsnap backup job set nightly REPOSITORY --at 02:00 --keep 7d,4w,12mo"}}
+			form.Says = "No machine has a repository yet. Only root can add one, because its credentials stay on the machines. Run these commands on a node:"
+			form.Fields, form.Copy = nil, []instruction{
+				{Command: "sudo localsnap backup key backup.key"},
+				{Command: "sudo localsnap backup job set nightly REPOSITORY --at 02:00 --keep 7d,4w,12mo --key backup.key"},
+			}
 		}
 		return err
 	},

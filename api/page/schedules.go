@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 
@@ -57,14 +56,14 @@ var scheduleAction = action{
 		every := uint64(hour)
 		if s := info.Schedule; s != nil {
 			every = s.Every
-			form.field("Keep").Value = months.ReplaceAllString(s.Keep, "mo")
+			form.field("Keep").Value = retention.Display(s.Keep)
 		}
 		form.field("Every").offerPeriods(every, 5*minute, 15*minute, 30*minute, hour, 4*hour, 12*hour, day, week)
 		return err
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		every, _ := strconv.ParseUint(form.Get("Every"), 10, 64) // the API rejects 0
-		keep, err := retention.Parse(form.Get("Keep"))
+		keep, err := retention.ParseTyped(form.Get("Keep"))
 		if err != nil {
 			return "", err
 		}
@@ -72,9 +71,6 @@ var scheduleAction = action{
 		return volumePage(file), v.api.SetSchedule(ctx, client.SetScheduleRequest{User: v.user(), File: file, Every: every, Keep: keep.String()})
 	},
 }
-
-// months matches the stored unit for months, which reads as minutes.
-var months = regexp.MustCompile(`m\b`)
 
 var removeScheduleAction = action{
 	Title: "Remove the schedule", Says: "No more snapshots are taken or deleted automatically.", Danger: true, done: "Schedule removed.",

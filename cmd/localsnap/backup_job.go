@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 
@@ -159,7 +160,7 @@ func describeJob(j client.BackupJob) (f form) {
 		f.add("Limit", bytesize.About(j.Limit)+"/s")
 	}
 	if !j.Follow {
-		f.add("Keep", cmp.Or(j.Keep, "all"))
+		f.add("Keep", cmp.Or(retention.Display(j.Keep), "all"))
 	}
 	if j.ExpireDeleted > 0 {
 		f.add("Expire deleted", interval(j.ExpireDeleted).String())

@@ -179,7 +179,6 @@ func (c *backupJobSet) plan(existing *client.BackupJob) (p client.BackupPlan, er
 }
 
 func (c *backupJobSet) Run(ctx context.Context, a *access) error {
-	c.Keep.warn(a.err)
 	jobs, err := listJobs(ctx, a)
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ type backupPrune struct {
 	AcceptVanished bool `help:"Give up the backups whose manifests have vanished from the repository, and free their data. This cannot be undone."`
 }
 
-// expiryFlag is an optional duration. It rejects a value such as 6m, which --keep reads as months.
+// expiryFlag is an optional duration. It rejects a value such as 6m, which could mean months.
 type expiryFlag struct{ after *time.Duration }
 
 func (e *expiryFlag) UnmarshalText(text []byte) error {
@@ -67,7 +67,6 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	c.Keep.warn(c.err)
 	options := backup.PruneOptions{Volume: c.Volume, ExpireDeleted: c.ExpireDeleted.after, AcceptVanished: c.AcceptVanished, DryRun: c.DryRun}
 	if c.Keep.Policy != nil {
 		options.Keep = c.Keep.Keep

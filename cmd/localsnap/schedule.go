@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -43,7 +42,6 @@ The schedule deletes only its own snapshots, and none that is cloned, open or he
 var defaultSchedule = client.SnapshotSchedule{Every: 3600, Keep: "24h,7d,4w"}
 
 func (c *scheduleSet) Run(ctx context.Context, a *access) error {
-	c.Keep.warn(a.err)
 	f, err := a.volume(ctx, c.Volume)
 	if err != nil {
 		return err
@@ -109,25 +107,11 @@ func countSurplus(snapshots []client.Snapshot, policy retention.Policy, now time
 }
 
 // keepFlag is the value of a --keep flag.
-type keepFlag struct {
-	retention.Policy
-	ambiguous string // the count of a rule with the unit "m", which reads as minutes but means months
-}
+type keepFlag struct{ retention.Policy }
 
-var bareMonths = regexp.MustCompile(`([0-9]+)m\b`)
-
-func (k *keepFlag) UnmarshalText(text []byte) error {
-	if m := bareMonths.FindSubmatch(text); m != nil {
-		k.ambiguous = string(m[1])
-	}
-	return k.Policy.UnmarshalText(text)
-}
-
-// warn prints a warning if the flag uses the unit "m".
-func (k keepFlag) warn(w io.Writer) {
-	if k.ambiguous != "" {
-		fmt.Fprintf(w, "warning: m in --keep means months: write %[1]smo for months or %[1]smin for minutes\n", k.ambiguous)
-	}
+func (k *keepFlag) UnmarshalText(text []byte) (err error) {
+	k.Policy, err = retention.ParseTyped(string(text))
+	return err
 }
 
 type scheduleList struct {
@@ -158,7 +142,7 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 			if s.Trouble != "" {
 				state += ": " + s.Trouble
 			}
-			return row{s.File, interval(s.Every), s.Keep, last, timeText(s.Next), state}
+			return row{s.File, interval(s.Every), retention.Display(s.Keep), last, timeText(s.Next), state}
 		})
 	})
 }
@@ -185,7 +169,7 @@ func scheduleText(s *client.SnapshotSchedule) string {
 	if s == nil {
 		return "-"
 	}
-	return fmt.Sprintf("%v:%s", interval(s.Every), s.Keep)
+	return fmt.Sprintf("%v:%s", interval(s.Every), retention.Display(s.Keep))
 }
 
 // scheduleWords describes a schedule in a sentence.
