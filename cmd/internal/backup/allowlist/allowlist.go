@@ -11,11 +11,14 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/retention"
@@ -49,7 +52,8 @@ type Entry struct {
 
 	Settings map[string]string // the key and the credentials
 
-	shared map[string]string
+	shared    map[string]string
+	keyOrigin string // "FILE, line N: " for the line that sets the key, if the section has one
 }
 
 // The variables of a section that are not credentials.
@@ -91,15 +95,18 @@ func Read(path string) (*List, error) {
 		return nil, err
 	}
 	setOn := make(map[string]int) // the line of each variable of the current section
-	for i, line := range strings.Split(text, "\n") {
-		line = strings.TrimSpace(line)
+	for i, line := range envfile.Lines(text) {
+		line = strings.TrimPrefix(line, "export ") // as copied from a shell
 		if err := l.parse(line); err != nil {
 			return nil, fmt.Errorf("%s, line %d: %w", path, i+1, err)
 		}
 		switch name, _, assigns := envfile.Cut(line); {
 		case strings.HasPrefix(line, "["):
 			clear(setOn)
-		case assigns && line[0] != '#':
+		case assigns:
+			if name == varKey || name == VarKeyFile {
+				l.Repositories[len(l.Repositories)-1].keyOrigin = fmt.Sprintf("%s, line %d: ", path, i+1)
+			}
 			if earlier := setOn[name]; earlier > 0 {
 				l.Warnings = append(l.Warnings, fmt.Sprintf("%s, line %d: %s is set again, so line %d has no effect", path, i+1, name, earlier))
 			}
@@ -136,13 +143,17 @@ func readProtected(path string) (string, error) {
 
 // parse adds one line. Its errors quote nothing that may be a secret.
 func (l *List) parse(line string) (err error) {
-	if line == "" || line[0] == '#' {
+	if line == "" {
 		return nil
 	}
+	if err := checkCharacters(line); err != nil {
+		return err
+	}
 	if line[0] == '[' && line[len(line)-1] == ']' {
-		location, err := Location(line[1 : len(line)-1])
-		if err != nil {
-			return fmt.Errorf("want a directory or s3://BUCKET/FOLDER, of at most %d bytes and without credentials", fsm.MaxLocation)
+		where := strings.TrimSpace(line[1 : len(line)-1])
+		location, err := Location(where)
+		if absolute := filepath.IsAbs(where) || strings.HasPrefix(where, "s3://"); err != nil || !absolute {
+			return fmt.Errorf("want the absolute path of a directory or s3://BUCKET/FOLDER, of at most %d bytes and without credentials", fsm.MaxLocation)
 		}
 		a, listed := l.Find(location)
 		if listed {
@@ -153,6 +164,9 @@ func (l *List) parse(line string) (err error) {
 	name, value, ok := envfile.Cut(line)
 	if !ok || len(l.Repositories) == 0 {
 		return errors.New("want [REPOSITORY], followed by lines of NAME=VALUE")
+	}
+	if err := checkQuotes(line, value); err != nil {
+		return err
 	}
 	switch a := &l.Repositories[len(l.Repositories)-1]; {
 	case name == VarMinKeep:
@@ -166,13 +180,37 @@ func (l *List) parse(line string) (err error) {
 		}
 		a.MinExpiry = time.Duration(days) * day
 	case name == varAdopt:
-		a.Adopt = strings.Split(value, ",")
-	case name == varKey, name == VarKeyFile, name == "SSL_CERT_FILE", strings.HasPrefix(name, "AWS_"):
+		a.Adopt = strings.FieldsFunc(value, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	case name == varKey, name == VarKeyFile, name == "SSL_CERT_FILE", awsVariable.MatchString(name):
 		a.Settings[name] = value
 	default:
-		return errors.New("unknown variable")
+		return fmt.Errorf("unknown variable: use %s, %s, %s, %s, %s, SSL_CERT_FILE or AWS_*, in capitals", VarMinKeep, varMinExpiry, varAdopt, varKey, VarKeyFile)
 	}
 	return err
+}
+
+var awsVariable = regexp.MustCompile(`^AWS_[A-Z0-9_]+$`)
+
+// checkCharacters rejects the invisible characters that pasting or a wrong encoding leaves in a line.
+func checkCharacters(line string) error {
+	for _, r := range line {
+		if r == utf8.RuneError {
+			return errors.New("the text is not UTF-8: save the file as UTF-8")
+		}
+		if !unicode.IsGraphic(r) && r != '\t' {
+			return fmt.Errorf("it has the invisible character %U: type the line again, and save the file as UTF-8", r)
+		}
+	}
+	return nil
+}
+
+// checkQuotes rejects a value that starts with a quote which envfile.Cut has not removed.
+func checkQuotes(line, value string) error {
+	first, _ := utf8.DecodeRuneInString(value)
+	if wasQuoted := !strings.HasSuffix(line, value); !wasQuoted && unicode.Is(unicode.Quotation_Mark, first) {
+		return errors.New("the value's quote is typographic or not closed: use two straight quotes, or none")
+	}
+	return nil
 }
 
 // ByTime returns the rules of p that count periods. The others count runs, which any administrator can
@@ -235,11 +273,12 @@ func (l *List) Write() error {
 			values[varMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
 		}
 		for _, name := range slices.Sorted(maps.Keys(values)) {
-			if strings.ContainsAny(values[name], "\r\n") {
-				return fmt.Errorf("%s contains a line break", name)
+			line, ok := envfile.Assignment(name, values[name])
+			if !ok || checkCharacters(line) != nil {
+				return fmt.Errorf("%s contains a line break, or other characters that the file cannot hold", name)
 			}
 			if values[name] != "" {
-				text = fmt.Appendf(text, "%s=%s\n", name, values[name])
+				text = fmt.Appendln(text, line)
 			}
 		}
 	}
@@ -251,5 +290,5 @@ func (l *List) Write() error {
 
 // PolicyText returns a policy with months as "mo", which no reader takes for minutes.
 func PolicyText(p retention.Policy) string {
-	return strings.TrimSuffix(strings.ReplaceAll(p.String()+",", "m,", "mo,"), ",")
+	return retention.Display(p.String())
 }

@@ -3,6 +3,7 @@ package allowlist
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -31,6 +32,12 @@ func TestAllowListRejectsMistakes(t *testing.T) {
 		"[/a]\nMINKEEP=7d":            "unknown variable",
 		"[/a]\nMIN_KEEP=10":           "unit of time",
 		"[/a]\nMIN_EXPIRE_DELETED=1h": "from 1d",
+		"[/a]\r\rKEY=“secret”":        "line 3: the value's quote",
+		"[/a]\r\nKEY=\"secret":        "line 2: the value's quote",
+		"[/a]\nKEY=secret\u200b":      "U+200B",
+		"[/caf\xe9]":                  "not UTF-8",
+		"[mnt/backup]":                "absolute path",
+		"[/a]\nAWS_REGION: a=secret":  "unknown variable",
 		"[/a]\nsecret":                "line 2",
 	} {
 		if _, err := readText(t, text, 0o600); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
@@ -39,6 +46,59 @@ func TestAllowListRejectsMistakes(t *testing.T) {
 	}
 	if _, err := readText(t, "[/a]", 0o660); err == nil {
 		t.Error("a list that a group can change was accepted")
+	}
+}
+
+// Each way to save or type the file gives the entries of the clean one.
+func TestAllowListAsPeopleTypeIt(t *testing.T) {
+	t.Parallel()
+	const clean = "# header\n[s3://b/x]\nMIN_KEEP=7d,12mo\nADOPT=a,b\nAWS_SECRET_ACCESS_KEY=a#b;c\n"
+	want, err := readText(t, clean, 0o600)
+	if err != nil || len(want.Repositories) != 1 || want.Repositories[0].Settings["AWS_SECRET_ACCESS_KEY"] != "a#b;c" {
+		t.Fatalf("%+v, %v", want, err)
+	}
+
+	for name, text := range map[string]string{
+		"CR":       strings.ReplaceAll(clean, "\n", "\r"),
+		"CRLF":     strings.ReplaceAll(clean, "\n", "\r\n"),
+		"BOM":      "\ufeff" + clean,
+		"UTF-16":   "\xff\xfe" + strings.Join(strings.Split(clean, ""), "\x00") + "\x00",
+		"comments": "; caf\xe9\n" + strings.ReplaceAll(clean, "\n", " # it's [1]\n"),
+		"spaces":   strings.NewReplacer("=", " =\u00a0", ",", ", ", "[", "\t[ ", "]", " ]").Replace(clean),
+		"shell":    strings.NewReplacer("AWS", "export AWS", "a#b;c", `"a#b;c" ; note`).Replace(clean),
+		"months":   strings.Replace(clean, "12mo", "12m", 1),
+	} {
+		if got, err := readText(t, text, 0o600); err != nil || !reflect.DeepEqual(got.Repositories, want.Repositories) {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+}
+
+func TestWrittenSecretsReadBack(t *testing.T) {
+	t.Parallel()
+	for _, secret := range []string{"a #b", " a ", `"a"`, `"a`, `a" ;b`, "“a", "#a"} {
+		list, err := readText(t, "[/a]", 0o600)
+		if err == nil {
+			list.Repositories[0].Settings["AWS_SECRET_ACCESS_KEY"] = secret
+			err = list.Write()
+		}
+		if err == nil {
+			list, err = Read(list.Path)
+		}
+		if err != nil || list.Repositories[0].Settings["AWS_SECRET_ACCESS_KEY"] != secret {
+			t.Errorf("%q: %+v, %v", secret, list, err)
+		}
+	}
+}
+
+func TestMistypedKeyNamesItsLine(t *testing.T) {
+	t.Parallel()
+	list, err := readText(t, "[/a]\n\nKEY=AGE-SECRET-KEY-1", 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := list.Repositories[0].Key(); err == nil || !strings.Contains(err.Error(), "line 3") {
+		t.Error(err)
 	}
 }
 

@@ -126,7 +126,7 @@ func settings(dir string, secrets *Secrets) (content, error) {
 // assignments returns the settings of a configuration file, each as NAME=VALUE.
 func assignments(path, text string) (lines []string) {
 	if filepath.Base(path) == "repositories.conf" { // the only one that systemd does not read
-		return strings.Split(text, "\n")
+		return envfile.Lines(text)
 	}
 	for name, v := range envfile.Parse(path, text).Variables {
 		if !flagVariables[name] { // a quote that is not closed would reveal the following lines
