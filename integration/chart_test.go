@@ -31,6 +31,7 @@ var chartCases = []struct {
 }{
 	{"defaults", "{}", nil},
 	{"standby", "backup: {repository: s3://bucket/a, follow: true, encrypted: false}", nil},
+	{"unencrypted", "backup: {repository: s3://bucket/a, encrypted: false}", nil},
 	{"everything", `
 image: registry.example/localsnap:1
 imagePullSecrets: [{name: registry}]

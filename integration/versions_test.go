@@ -142,5 +142,5 @@ func TestVersionedBucket(t *testing.T) {
 	admin := s.client("admin")
 	s.must(admin.MakeBucket(ctx, "locked", minio.MakeBucketOptions{ObjectLocking: true}))
 	s.must(admin.SetObjectLockConfig(ctx, "locked", new(minio.Governance), new(uint(1)), new(minio.Days)))
-	m.on(ctx, yours, s.login("admin")+"localsnap backup create /db s3://locked --init 2>&1 | grep 'warning: .*Object Lock'")
+	m.on(ctx, yours, s.login("admin")+"localsnap backup create /db s3://locked --init --unencrypted 2>&1 | grep 'warning: .*Object Lock'")
 }

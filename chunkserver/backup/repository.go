@@ -64,6 +64,8 @@ var (
 	ErrNone = errors.New("no backup repository found")
 	// ErrKey means that the key, or its absence, does not match the repository.
 	ErrKey = errors.New("wrong key")
+	// ErrNeedsKey means that a new repository would store the volumes in a bucket as plain text.
+	ErrNeedsKey = errors.New("a new repository in S3 needs a key")
 	// ErrDamaged means that an object is corrupt or unreadable. Its text follows the object's name.
 	ErrDamaged = errors.New("is damaged")
 	// ErrDeleted means that a backup was deleted after it was found. Its text follows the backup's name.
@@ -103,6 +105,19 @@ func Init(ctx context.Context, backend place.Backend, key *Key) error {
 		return err
 	}
 	return backend.Put(ctx, marker, []byte(formatFor(c.backups())+uuid.NewString()+"\n"+key.markerLine()))
+}
+
+// InitPrivate is like Init, but returns ErrNeedsKey instead of creating a repository in S3 without a key.
+func InitPrivate(ctx context.Context, backend place.Backend, key *Key) error {
+	if key != nil || !strings.HasPrefix(backend.String(), "s3://") {
+		return Init(ctx, backend, key)
+	}
+
+	_, err := backend.Get(ctx, marker)
+	if errors.Is(err, place.ErrNotExist) {
+		return fmt.Errorf("%v: %w", backend, ErrNeedsKey)
+	}
+	return err
 }
 
 // markerLine returns the marker's third line, which is empty for a nil key.

@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 	"github.com/localsnap/localsnap/internal/advice"
@@ -81,9 +82,43 @@ func (f *repository) applyTimeout(k *kong.Context) {
 	f.explicit = given["timeout"] != nil || given["patience"] != nil
 }
 
-// open opens a repository. If create is set, it first creates one if there is none. If the caller
+// encryption holds the flag of the commands that can create a repository.
+type encryption struct {
+	Unencrypted bool `help:"Create a repository in S3 without a key. Everyone who can read the bucket can then read the volumes."`
+}
+
+// check fails if the flag contradicts a key file.
+func (e encryption) check(keyFile string) error {
+	if e.Unencrypted && keyFile != "" {
+		return errors.New("--unencrypted excludes --key and LOCALSNAP_BACKUP_KEY")
+	}
+	return nil
+}
+
+// adviseKey adds the next step to backup.ErrNeedsKey.
+func adviseKey(err error) error {
+	if errors.Is(err, backup.ErrNeedsKey) {
+		return fmt.Errorf("%w: create one with localsnap backup key backup.key, and add --key backup.key. To store the volumes in plain text, add --unencrypted", err)
+	}
+	return err
+}
+
+// init creates a repository if there is none. Without a key, it uses that of the repository's entry in the allow-list.
+func (e encryption) init(ctx context.Context, at place.Backend, key *backup.Key, allowed allowlist.Entry, listed bool) (err error) {
+	if e.Unencrypted {
+		return backup.Init(ctx, at, nil)
+	}
+	if key == nil && listed {
+		if key, err = allowed.Key(); err != nil {
+			return err
+		}
+	}
+	return adviseKey(backup.InitPrivate(ctx, at, key))
+}
+
+// open opens a repository. Unless create is nil, it first creates one if there is none. If the caller
 // gives no key or no S3 settings, it uses those of this machine's allow-list.
-func (f repository) open(ctx context.Context, where string, create bool, log *slog.Logger) (*backup.Repository, error) {
+func (f repository) open(ctx context.Context, where string, create *encryption, log *slog.Logger) (*backup.Repository, error) {
 	var key *backup.Key
 	if f.Key != "" {
 		text, err := identity.ReadSecret(f.Key)
@@ -104,8 +139,8 @@ func (f repository) open(ctx context.Context, where string, create bool, log *sl
 		return nil, err
 	}
 	at = place.Patient(at, f.Waiting, log)
-	if create {
-		if err := backup.Init(ctx, at, key); err != nil {
+	if create != nil {
+		if err := create.init(ctx, at, key, allowed, listed); err != nil {
 			return nil, err
 		}
 	}
@@ -155,13 +190,14 @@ type backupCreate struct {
 	diskState  `embed:""`
 	repository `embed:""`
 
-	Volume string `arg:"" optional:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
-	Place  string `arg:"" optional:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	All    bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
-	Init   bool   `help:"Create the repository if there is none. Its directory or bucket must exist. Without this flag, an unmounted backup disk is an error."`
+	Volume     string `arg:"" optional:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
+	Place      string `arg:"" optional:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	All        bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
+	Init       bool   `help:"Create the repository if there is none. Its directory or bucket must exist. Without this flag, an unmounted backup disk is an error."`
+	encryption `embed:""`
 
-	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups compare all unchanged blocks with the repository, or never. Default: ${default}."`
-	Full  bool      `help:"Compare all blocks with the repository now, and store those that differ."`
+	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups download all unchanged blocks from the repository and compare them, or never. Default: ${default}."`
+	Full  bool      `help:"Download all blocks from the repository now, and replace those that are damaged or differ from the volume."`
 
 	source source // Volume, parsed
 }
@@ -185,6 +221,9 @@ To save the cluster's metadata, use localsnap cluster backup.`
 const maxCheck = 366 * 24 * 3600
 
 func (c *backupCreate) Validate() error {
+	if err := c.encryption.check(c.Key); err != nil {
+		return err
+	}
 	switch {
 	case c.Check > maxCheck:
 		return errors.New("--check must be at most 366d, or never")
@@ -210,7 +249,11 @@ func (c *backupCreate) connect(ctx context.Context, a *access) (*transfer.Cluste
 		return nil, nil, err
 	}
 	cluster.Frozen = c.local(a).Frozen
-	to, err := c.open(ctx, c.Place, c.Init, cluster.Log)
+	var create *encryption
+	if c.Init {
+		create = &c.encryption
+	}
+	to, err := c.open(ctx, c.Place, create, cluster.Log)
 	return cluster, to, err
 }
 
@@ -331,7 +374,7 @@ type existing struct {
 
 func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Repository, error) {
 	e.applyTimeout(k)
-	return e.open(ctx, e.Place, false, e.log())
+	return e.open(ctx, e.Place, nil, e.log())
 }
 
 type backupList struct {
@@ -456,7 +499,7 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 		return err
 	}
 	cluster.Fill = c.Fill
-	from, err := c.open(ctx, c.Place, false, cluster.Log)
+	from, err := c.open(ctx, c.Place, nil, cluster.Log)
 	if err != nil {
 		return err
 	}

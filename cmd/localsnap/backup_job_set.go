@@ -46,17 +46,19 @@ type backupJobSet struct {
 
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume. Default: 7d,4w,12mo."`
 	ExpireDeleted *jobExpiry `placeholder:"DURATION" help:"Delete the backups of a volume this long after its deletion, such as 30d, or never. Default: never."`
-	Check         *backupAge `placeholder:"DURATION" help:"Time within which the runs compare all unchanged blocks with the repository, or never. Default: 30d."`
+	Check         *backupAge `placeholder:"DURATION" help:"Time within which the runs download all unchanged blocks from the repository and compare them, or never. Default: 30d."`
 
 	Follow bool     `help:"Keep standby volumes up to date with the repository, instead of backing up to it."`
 	From   string   `placeholder:"CLUSTER" help:"With --follow: the UUID of the cluster to follow, if the repository has several."`
 	Pool   []string `placeholder:"NAME" help:"With --follow: the pool of new volumes. OLD=NEW maps one pool, and may be repeated."`
 
 	Key              string     `env:"LOCALSNAP_BACKUP_KEY" placeholder:"FILE" help:"Key file of an encrypted repository (env ${env})."`
-	Init             bool       `help:"Create the repository even in a directory of the root file system, or accept another one than the job has used."`
+	Init             bool       `help:"Use a directory even on the root file system or on a volume of this cluster, or accept another one than the job has used."`
 	MinKeep          keepFlag   `placeholder:"POLICY" help:"Retention that no job can go below in this repository. Default: the recorded one, or at first --keep."`
 	MinExpireDeleted *jobExpiry `placeholder:"DURATION" help:"The same for --expire-deleted, in whole days."`
 	Adopt            bool       `help:"Also prune the backups that commands, timers or other jobs of this cluster have made."`
+	encryption       `embed:""`
+	diskState        `embed:""`
 	allowListFlag    `embed:""`
 	NoAllow          bool `help:"Do not write the file of --repositories, which must already list the repository."`
 }
@@ -116,7 +118,7 @@ func (c *backupJobSet) Validate() error {
 	case c.Place == "" && (changesList || c.Init), c.NoAllow && changesList:
 		return errors.New("--min-keep, --min-expire-deleted, --adopt and --init need the repository argument, and the first three exclude --no-allow")
 	}
-	return nil
+	return c.encryption.check(c.Key)
 }
 
 // localZone returns the name of this machine's time zone.
@@ -235,6 +237,9 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 			return nil, err
 		}
 	}
+	if err := c.checkOutside(ctx, a, *p); err != nil {
+		return nil, err
+	}
 	if p.RepositoryID, err = c.identify(ctx, a, allowed, *p); err != nil {
 		return nil, err
 	}
@@ -284,14 +289,14 @@ func (c *backupJobSet) minimum(follow bool) allowlist.Minimum {
 // not in what may be an empty mount point.
 func (c *backupJobSet) identify(ctx context.Context, a *access, allowed allowlist.Entry, p client.BackupPlan) (string, error) {
 	create := !p.Follow && (c.Init || p.RepositoryID == "" && !onRootFileSystem(p.Repository))
-	r, release, err := allowed.Open(ctx, allowlist.OpenOptions{Create: create, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
+	r, release, err := allowed.Open(ctx, allowlist.OpenOptions{Create: create, Unencrypted: c.Unencrypted, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
 	switch {
 	case errors.Is(err, backup.ErrNone) && p.Follow:
 		return "", fmt.Errorf("%w: check the location and that it is mounted", err)
 	case errors.Is(err, backup.ErrNone):
 		return "", fmt.Errorf("%w: check the location and that it is mounted, or create one with --init", err)
 	case err != nil:
-		return "", err
+		return "", adviseKey(err)
 	}
 	defer release()
 	if p.RepositoryID != "" && r.ID() != p.RepositoryID && !c.Init {

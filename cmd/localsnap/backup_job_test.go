@@ -35,28 +35,71 @@ func commandsOnDev(t *testing.T) (expect func(code int, text string, args ...str
 	}
 }
 
-// Only a job that prunes needs the right to delete.
-func TestJobSetWarnsIfItCannotDelete(t *testing.T) {
-	var denies atomic.Bool
-	bucket := new(placetest.Memory).S3()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodDelete && denies.Load() {
-			http.Error(w, "<Error><Code>AccessDenied</Code></Error>", http.StatusForbidden)
-			return
-		}
-		bucket.ServeHTTP(w, r)
-	}))
-	defer server.Close()
+// useBucket makes the commands of a test use an S3 server, and an allow-list of their own.
+func useBucket(t *testing.T, bucket http.Handler) {
+	server := httptest.NewServer(bucket)
+	t.Cleanup(server.Close)
 	for name, value := range map[string]string{
 		"AWS_ENDPOINT_URL": server.URL, "AWS_ENDPOINT_URL_S3": server.URL, "AWS_REGION": "us-east-1", "AWS_EC2_METADATA_DISABLED": "true",
 		"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret", "LOCALSNAP_REPOSITORIES": filepath.Join(t.TempDir(), "repositories.conf"),
 	} {
 		t.Setenv(name, value)
 	}
+}
+
+func TestNewBucketNeedsAKey(t *testing.T) {
+	bucket, key := new(placetest.Memory), filepath.Join(t.TempDir(), "key")
+	useBucket(t, bucket.S3())
+	if err := run(t.Context(), []string{"backup", "key", key}, io.Discard, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+	expect := commandsOnDev(t)
+	expect(0, "", "copyset", "list", "--wait")
+	expect(0, "", "volume", "create", "/v", "1G")
+	for _, command := range [][]string{{"backup", "job", "set", "nightly"}, {"backup", "create", "--init", "/v"}, {"backup", "create", "--init", "--all"}} {
+		expect(1, "add --unencrypted", append(command, "s3://bucket/plain")...)
+		expect(2, "excludes --key", append(command, "s3://bucket/plain", "--unencrypted", "--key", key)...)
+	}
+	if objects := bucket.Objects(); len(objects) > 0 {
+		t.Fatalf("the refused commands have stored %d objects", len(objects))
+	}
+
+	// Only the creation needs the flag.
+	if _, err := (repository{}).open(t.Context(), "s3://bucket/plain", &encryption{Unencrypted: true}, nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := (repository{}).open(t.Context(), "s3://bucket/plain", new(encryption), nil); err != nil {
+		t.Fatal(err)
+	}
+	expect(0, "", "backup", "job", "set", "nightly", "s3://bucket/plain")
+
+	// A repository gets the key that the allow-list has for it.
+	if err := os.WriteFile(os.Getenv("LOCALSNAP_REPOSITORIES"), []byte("[s3://bucket/listed]\nLOCALSNAP_BACKUP_KEY="+key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := (repository{}).open(t.Context(), "s3://bucket/listed", new(encryption), nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := (repository{Key: key}).open(t.Context(), "s3://bucket/listed", nil, nil); err != nil {
+		t.Error(err)
+	}
+}
+
+// Only a job that prunes needs the right to delete.
+func TestJobSetWarnsIfItCannotDelete(t *testing.T) {
+	var denies atomic.Bool
+	bucket := new(placetest.Memory).S3()
+	useBucket(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodDelete && denies.Load() {
+			http.Error(w, "<Error><Code>AccessDenied</Code></Error>", http.StatusForbidden)
+			return
+		}
+		bucket.ServeHTTP(w, r)
+	}))
 	expect := commandsOnDev(t)
 	const warning = "warning: these credentials cannot delete"
 	set := []string{"backup", "job", "set", "nightly", "s3://bucket/site"}
-	if out := expect(0, "", set...); strings.Contains(out, warning) {
+	if out := expect(0, "", append(set, "--unencrypted")...); strings.Contains(out, warning) {
 		t.Errorf("with the right to delete: %s", out)
 	}
 	denies.Store(true)
@@ -111,7 +154,7 @@ func TestAllowListSuppliesTheKey(t *testing.T) {
 	if err := run(t.Context(), []string{"backup", "key", key}, io.Discard, io.Discard); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (repository{Key: key}).open(t.Context(), dir, true, nil); err != nil {
+	if _, err := (repository{Key: key}).open(t.Context(), dir, new(encryption), nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := run(t.Context(), []string{"backup", "list", dir}, io.Discard, io.Discard); err == nil {

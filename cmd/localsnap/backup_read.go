@@ -153,7 +153,7 @@ func (c *backupRestore) toFile(ctx context.Context, a *access) error {
 		return err
 	}
 	defer to.close()
-	r, err := c.open(ctx, c.Place, false, to.log())
+	r, err := c.open(ctx, c.Place, nil, to.log())
 	if err != nil {
 		return err
 	}

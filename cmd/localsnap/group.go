@@ -283,7 +283,7 @@ func (c *groupRestore) Run(ctx context.Context, k *kong.Context, a *access) erro
 		return err
 	}
 	cluster.Fill = c.Fill
-	from, err := c.open(ctx, c.Place, false, cluster.Log)
+	from, err := c.open(ctx, c.Place, nil, cluster.Log)
 	if err != nil {
 		return err
 	}

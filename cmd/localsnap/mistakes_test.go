@@ -76,7 +76,7 @@ func TestTypoInAllowListIsNamed(t *testing.T) {
 	}
 
 	var stderr strings.Builder
-	_, err := repository{}.open(t.Context(), t.TempDir(), true, newLog(&stderr, slog.LevelWarn))
+	_, err := repository{}.open(t.Context(), t.TempDir(), new(encryption), newLog(&stderr, slog.LevelWarn))
 	if err != nil || !strings.Contains(stderr.String(), "repositories.conf, line 1") {
 		t.Errorf("open returned %v, and printed %q", err, stderr.String())
 	}

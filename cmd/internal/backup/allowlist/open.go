@@ -54,16 +54,17 @@ func (a Entry) Key() (key *backup.Key, err error) {
 		key, err = backup.ParseKey(text)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the key of %s: %w", a.Location, err)
+		return nil, fmt.Errorf("%sthe key of %s: %w", a.keyOrigin, a.Location, err)
 	}
 	return key, nil
 }
 
 // OpenOptions controls [Entry.Open].
 type OpenOptions struct {
-	Create   bool          // create the repository if there is none
-	Patience time.Duration // how long each request is retried
-	Log      *slog.Logger
+	Create      bool          // create the repository if there is none
+	Unencrypted bool          // Create may do so in S3 without a key
+	Patience    time.Duration // how long each request is retried
+	Log         *slog.Logger
 }
 
 // Open opens the repository. The caller must call release, or its disk cannot be unmounted.
@@ -82,8 +83,11 @@ func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, r
 	}
 	log := cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	backend = place.Patient(backend, o.Patience, log)
-	if o.Create {
+	switch {
+	case o.Create && o.Unencrypted:
 		err = backup.Init(ctx, backend, key)
+	case o.Create:
+		err = backup.InitPrivate(ctx, backend, key)
 	}
 	if err == nil {
 		r, err = backup.Open(ctx, backend, key, lockTimeout, log)

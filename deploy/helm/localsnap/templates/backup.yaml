@@ -110,6 +110,9 @@ spec:
         - {{ print "--zone=" .Values.backup.zone | quote }}
         - {{ print "--keep=" .Values.backup.keep | quote }}
         - {{ print "--expire-deleted=" .Values.backup.expireDeleted | quote }}
+        {{- if not .Values.backup.encrypted }}
+        - --unencrypted
+        {{- end }}
         {{- end }}
         {{- range .Values.backup.args }}
         - {{ quote . }}
