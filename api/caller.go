@@ -110,6 +110,7 @@ type connection struct {
 	peer     identity.Holder
 	err      error       // why the certificate is invalid
 	rejected atomic.Bool // err is set
+	accepted atomic.Bool // peer is set
 }
 
 // connectionKey is the context key of the *connection.
@@ -136,18 +137,32 @@ func (s *service) peerOf(r *http.Request) (identity.Holder, error) {
 	c.once.Do(func() {
 		c.peer, c.err = s.identity.Caller(*r.TLS, identity.Server, identity.Chunkserver, identity.Gateway, identity.User, identity.Admin)
 		c.rejected.Store(c.err != nil)
+		c.accepted.Store(c.err == nil)
 	})
 	return c.peer, c.err
 }
 
-// reconsiderRejected keeps a rejection from lasting as long as its connection. This machine's clock may have
-// been corrected since, so the next request verifies the certificate again. The client may have renewed its
-// certificate, which takes effect only in a new handshake, so that request is also the connection's last.
-func reconsiderRejected(h http.Handler) http.Handler {
+// reconsiderCertificate keeps the verdict on a certificate from lasting as long as its connection. An accepted
+// certificate may have been revoked since. After a rejection, this machine's clock may have been corrected.
+//
+// Such a request verifies the certificate again. The client may have renewed its certificate, which takes effect only
+// in a new handshake, so that request is also the connection's last.
+func (s *service) reconsiderCertificate(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c, ok := r.Context().Value(connectionKey{}).(*connection); ok && c.rejected.Load() {
+		c, known := r.Context().Value(connectionKey{}).(*connection)
+		if !known {
+			h.ServeHTTP(w, r)
+			return
+		}
+
+		revoked := c.accepted.Load() && s.identity.CheckRevoked(*r.TLS) != nil
+		if revoked || c.rejected.Load() {
 			w.Header().Set("Connection", "close")
 			r = r.WithContext(withConnection(r.Context(), c.socket))
+		}
+		if revoked && c.peer.Is(identity.Server) { // it forwards the user's request again, on a new connection
+			s.misdirected(w, requestID(r))
+			return
 		}
 		h.ServeHTTP(w, r)
 	})

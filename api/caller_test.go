@@ -271,7 +271,9 @@ func TestRejectionEndsWithItsCause(t *testing.T) {
 	revoke("")
 	expect(true, "after the server was corrected")
 
+	expect(true, "on a connection that stays open")
 	revoke(serial)
+	expect(false, "on the connection that was open")
 	expect(false, "while it is revoked again")
 	renewed := ca.issue(t, identity.Admin, "eve")
 	if err := errors.Join(os.RemoveAll(adminDir), os.Symlink(renewed, adminDir)); err != nil {

@@ -199,7 +199,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	})
 
 	server := &http.Server{
-		Handler:           abortStale(reconsiderRejected(service.routes())),
+		Handler:           abortStale(service.reconsiderCertificate(service.routes())),
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       service.timeout + slack,
 		WriteTimeout:      service.timeout + 2*slack,

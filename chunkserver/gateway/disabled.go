@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
@@ -12,28 +13,36 @@ import (
 )
 
 // The gateway asks the leader about a client's user at each step of the negotiation, and afterward with each
-// heartbeat. A client without TLS names no user, so disabling a user does not affect it.
+// heartbeat. A client without TLS names no user, so disabling a user does not affect it. The revocation of its
+// certificate takes effect at the same points.
 
 // holderOf returns the name in the certificate of a connection's client, or "".
 func holderOf(conn net.Conn) string {
-	secured, ok := conn.(*tls.Conn)
-	if !ok {
-		return ""
-	}
-	peer, _ := identity.PeerOf(secured.ConnectionState())
+	peer, _ := identity.PeerOf(tlsStateOf(conn))
 	return peer.Name
 }
 
-// checkEnabled returns an error if the client's user is disabled.
+// tlsStateOf returns the zero state for a connection without TLS.
+func tlsStateOf(conn net.Conn) tls.ConnectionState {
+	if secured, ok := conn.(*tls.Conn); ok {
+		return secured.ConnectionState()
+	}
+	return tls.ConnectionState{}
+}
+
+// checkEnabled returns an error if the client's user is disabled, or if its certificate is revoked.
 func (e exports) checkEnabled(ctx context.Context) error {
 	if e.holder == "" {
 		return nil
 	}
+	if err := e.gateway.Identity.CheckRevoked(tlsStateOf(e.conn)); err != nil {
+		return fmt.Errorf("%w: %v", nbd.ErrForbidden, err)
+	}
 	return nbdError(e.gateway.volumes.Admit(ctx, wire.Client{User: e.holder}))
 }
 
-// watch returns a form of d whose connection ends when the client's user is disabled. c names the export.
-// If watch fails, it closes d.
+// watch returns a form of d whose connection ends when the client's user is disabled, or its certificate is revoked.
+// c names the export. If watch fails, it closes d.
 func (e exports) watch(ctx context.Context, d device, c wire.Client) (nbd.Device, error) {
 	if e.holder == "" {
 		return d, nil
@@ -41,8 +50,10 @@ func (e exports) watch(ctx context.Context, d device, c wire.Client) (nbd.Device
 
 	c.User = e.holder
 	stop, closeDevice := e.gateway.volumes.Watch(c, e.disconnect), d.close
+	stopRevocation := e.gateway.Identity.AfterRevocation(tlsStateOf(e.conn), e.disconnect)
 	d.close = func(done bool) error {
 		stop()
+		stopRevocation()
 		return closeDevice(done)
 	}
 

@@ -29,6 +29,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -87,6 +88,9 @@ func (session) Diff(of, base attached) (extents, error) {
 // Gateway holds the volumes that the clients of one process have open. Its methods may be
 // called concurrently.
 type Gateway struct {
+	// Identity has the revocation list for clients with certificates. It is nil without TLS. Set it before the first use.
+	Identity *identity.Identity
+
 	volumes   volumes
 	reconnect time.Duration
 	deadAfter time.Duration // see machine.go

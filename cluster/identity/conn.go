@@ -24,11 +24,12 @@ func (i *Identity) Listen(l net.Listener, roles ...Role) net.Listener {
 	if i == nil {
 		return l
 	}
-	return &listener{l, i.Accept(roles...), make(chan struct{}, maxHandshakes)}
+	return &listener{l, i, i.Accept(roles...), make(chan struct{}, maxHandshakes)}
 }
 
 type listener struct {
 	net.Listener
+	identity   *Identity
 	config     *tls.Config
 	handshakes chan struct{} // semaphore of unauthenticated connections
 }
@@ -41,7 +42,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 		select {
 		case l.handshakes <- struct{}{}:
-			secured := newConn(c, l.config, tls.Server)
+			secured := l.identity.newConn(c, l.config, tls.Server)
 			secured.known = sync.OnceFunc(func() { <-l.handshakes })
 			return secured, nil
 		default:
@@ -54,14 +55,16 @@ func (l *listener) Accept() (net.Conn, error) {
 // would block all others.
 type conn struct {
 	*turn.TLSConn
+	identity *Identity
 	greeting sync.Once
 	refused  error
 	known    func() // called when the handshake has ended or the connection is closed
+	unwatch  func() // greeting sets it; see Identity.AfterRevocation
 }
 
 // newConn wraps c with TLS. end is tls.Server or tls.Client.
-func newConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *conn {
-	return &conn{TLSConn: turn.NewTLSConn(c, config, end), known: func() {}}
+func (i *Identity) newConn(c net.Conn, config *tls.Config, end func(net.Conn, *tls.Config) *tls.Conn) *conn {
+	return &conn{TLSConn: turn.NewTLSConn(c, config, end), identity: i, known: func() {}, unwatch: func() {}}
 }
 
 func (c *conn) handshake(ctx context.Context) error {
@@ -70,6 +73,10 @@ func (c *conn) handshake(ctx context.Context) error {
 		defer cancel()
 		c.refused = c.HandshakeContext(ctx)
 		c.known()
+
+		if c.refused == nil { // closing TLS itself can wait for the peer
+			c.unwatch = c.identity.AfterRevocation(c.ConnectionState(), func() { c.NetConn().Close() })
+		}
 	})
 	return c.refused
 }
@@ -91,5 +98,9 @@ func (c *conn) Write(p []byte) (int, error) {
 // Close interrupts any operation in progress.
 func (c *conn) Close() error {
 	defer c.known()
-	return c.TLSConn.Close()
+	err := c.TLSConn.Close()
+
+	c.greeting.Do(func() { c.refused = net.ErrClosed }) // or waits for the handshake that was just interrupted
+	c.unwatch()
+	return err
 }

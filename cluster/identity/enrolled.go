@@ -162,7 +162,7 @@ func (i *Identity) Revoked() bool {
 	p := i.current()
 	return p.own != nil && slices.ContainsFunc(p.own.Certificate, func(der []byte) bool {
 		cert, err := x509.ParseCertificate(der)
-		return err == nil && p.isRevoked(cert)
+		return err == nil && p.revoked.has(cert)
 	})
 }
 

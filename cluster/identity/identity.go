@@ -16,17 +16,19 @@
 //	ca-cert.pem                       the CA certificate; two during a CA rotation
 //	server-cert.pem, server-key.pem   for a machine
 //	client-cert.pem, client-key.pem   for a user; not needed with a token
-//	revoked                           optional: revoked serial numbers, one per line; # starts
-//	                                  a comment
+//	revoked                           optional: revoked serial numbers, alone or in their line
+//	                                  of localsnap cert show; # starts a comment
 //	revoked-keys                      optional: the same for key IDs; see [Identity.RevokeKeys]
 //	issuer.pem                        optional, on a metadata server: the Issuer
 //	pending-key.pem                   during an Enrollment
 //
 // # Invariants
 //
-//   - The files are reloaded for each handshake, so a renewal or revocation applies to the next
-//     connection. If the certificates are unusable, for example half replaced, the previous ones
-//     stay in effect.
+//   - The files are reloaded for each handshake, so a renewal applies to the next connection. If
+//     the certificates are unusable, for example half replaced, the previous ones stay in effect.
+//   - A revocation also applies to open connections. [Identity.Watch] closes those of
+//     [Identity.Listen] and [Identity.Dialer]. A server that uses a TLS configuration directly must
+//     call [Identity.CheckRevoked] or [Identity.AfterRevocation].
 //   - A malformed line in the revocation list does not affect the other lines.
 //   - A problem with the files is logged when it is found and daily after that, and is reported by
 //     [Identity.Troubles].
@@ -35,7 +37,7 @@
 //
 // # Limits
 //
-//   - A connection stays open after its certificates expire or are revoked.
+//   - A connection stays open after its certificates expire.
 //   - A role is not bound to an instance: any chunkserver's certificate is valid for any
 //     chunkserver on the hosts that it names.
 package identity
@@ -53,7 +55,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -81,13 +82,16 @@ type Identity struct {
 	mu          sync.Mutex
 	credentials *credentials
 	problems    []problem
+	sessions    map[*session]struct{}
+	swept       *revocationList // it revokes none of sessions; nil if that is unknown
 }
 
 // credentials is the parsed content of a certificate directory.
 type credentials struct {
-	own     *tls.Certificate // nil if there is none
-	trusted *x509.CertPool
-	revoked map[string]bool // by serial number or key ID, in hexadecimal without leading zeros
+	own         *tls.Certificate // nil if there is none
+	authorities []*x509.Certificate
+	trusted     *x509.CertPool // of authorities
+	revoked     *revocationList
 }
 
 // Open loads the certificate directory of this process. It accepts an expired certificate, which
@@ -95,15 +99,12 @@ type credentials struct {
 func Open(dir string, log *slog.Logger) (*Identity, error) {
 	credentials, err := read(dir)
 	if err == nil {
-		var unreadable []error
-		if credentials.revoked, unreadable = readRevoked(dir); credentials.revoked == nil {
-			err = unreadable[0]
-		}
+		credentials.revoked, err = readRevoked(dir, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("certificates in %s: %w", dir, err)
 	}
-	i := &Identity{dir: dir, log: log, credentials: credentials}
+	i := &Identity{dir: dir, log: log, credentials: credentials, sessions: make(map[*session]struct{})}
 	i.current()
 	return i, nil
 }
@@ -115,7 +116,13 @@ func read(dir string) (*credentials, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !p.trusted.AppendCertsFromPEM(text) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if ca, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			p.authorities = append(p.authorities, ca)
+			p.trusted.AddCert(ca)
+		}
+	}
+	if len(p.authorities) == 0 {
 		return nil, fmt.Errorf("%s holds no certificate", authorityCert)
 	}
 	p.own, err = readPair(dir, serverCert, serverKey)
@@ -216,10 +223,17 @@ func decodeText(text []byte) ([]byte, error) {
 	return text, err
 }
 
+// loaded returns the credentials in effect, without reloading the files.
+func (i *Identity) loaded() *credentials {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.credentials
+}
+
 // current reloads the files and returns the credentials in effect.
 func (i *Identity) current() *credentials {
 	fresh, err := read(i.dir)
-	revoked, unreadable := readRevoked(i.dir)
+	revoked, unreadable := readRevoked(i.dir, i.loaded().revoked)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	var found []problem
@@ -229,13 +243,12 @@ func (i *Identity) current() *credentials {
 		fresh = &kept
 	}
 	fresh.revoked = revoked
-	if revoked == nil {
+	if unreadable != nil {
 		fresh.revoked = i.credentials.revoked
+		found = append(found, fault("a revocation is not in effect: %v", unreadable))
 	}
 	i.credentials = fresh
-	for _, err := range unreadable {
-		found = append(found, fault("a revocation is not in effect: %v", err))
-	}
+	found = append(found, fresh.revoked.problems(fresh.authorities)...)
 	i.setProblems(append(found, fresh.age(time.Now())...))
 	return fresh
 }
@@ -373,19 +386,13 @@ func (p *credentials) admit(state tls.ConnectionState, roles []Role) error {
 	if !known { // no certificate was required
 		return nil
 	}
-	for _, cert := range state.PeerCertificates { // revoking an issuer revokes its certificates
-		if p.isRevoked(cert) {
-			return fmt.Errorf("certificate %x of %q is revoked", cert.SerialNumber, HolderOf(cert))
-		}
+	if err := p.revoked.check(state.PeerCertificates); err != nil {
+		return err
 	}
 	if !peer.Is(roles...) {
 		return fmt.Errorf("the certificate of %q has none of the roles %s", peer, join(roles))
 	}
 	return nil
-}
-
-func (p *credentials) isRevoked(cert *x509.Certificate) bool {
-	return p.revoked[cert.SerialNumber.Text(16)] || p.revoked[strings.TrimLeft(KeyID(cert), "0")]
 }
 
 // Reach returns a client TLS configuration. The server's certificate must name host and have one of
@@ -409,7 +416,7 @@ func (i *Identity) Dialer(roles ...Role) func(ctx context.Context, address strin
 		if err != nil {
 			return nil, errors.Join(err, conn.Close())
 		}
-		secured := newConn(conn, i.Reach(host, roles...), tls.Client)
+		secured := i.newConn(conn, i.Reach(host, roles...), tls.Client)
 		if err := secured.handshake(ctx); err != nil {
 			conn.Close()
 			return nil, &net.OpError{Op: "dial", Net: conn.RemoteAddr().Network(), Addr: conn.RemoteAddr(), Err: err}

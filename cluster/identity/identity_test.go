@@ -198,7 +198,7 @@ func TestTroubles(t *testing.T) {
 		t.Errorf("at first: %q", found)
 	}
 	revoked := filepath.Join(i.dir, revokedFile)
-	if err := os.WriteFile(revoked, []byte("ab\nann's\n12 34\n"), 0o644); err != nil {
+	if err := os.WriteFile(revoked, []byte("serial=ab\nann's\n12 34\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Remove(filepath.Join(i.dir, serverCert)); err != nil {
@@ -293,7 +293,7 @@ func TestEditedFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if i := open(t, dir); i.Certificate() == nil || !i.credentials.revoked[serial] {
+		if i := open(t, dir); i.Certificate() == nil || i.credentials.revoked.lines[serial] == "" {
 			t.Errorf("%s: the certificate is %v, revoked are %v", encoding, i.Certificate(), i.credentials.revoked)
 		}
 	}

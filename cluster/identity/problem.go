@@ -2,14 +2,9 @@ package identity
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"path/filepath"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -20,6 +15,8 @@ const (
 	remindPeriod = 24 * time.Hour
 	// watchPeriod is how often the files are checked without a connection attempt.
 	watchPeriod = time.Minute
+	// revocationPeriod is how long a connection stays open after the revocation of its peer, at most.
+	revocationPeriod = time.Second
 )
 
 // problem is a problem with the certificate files that needs an operator.
@@ -65,17 +62,21 @@ func (i *Identity) Troubles() (texts []string) {
 }
 
 // Watch checks the files periodically until ctx ends, so that problems and an approaching expiry
-// are logged even without connections.
+// are logged even without connections. It also ends the connections of revoked peers.
 func (i *Identity) Watch(ctx context.Context) error {
 	if i == nil {
 		return nil
 	}
 	tick := time.NewTicker(watchPeriod)
 	defer tick.Stop()
+	sweep := time.NewTicker(revocationPeriod)
+	defer sweep.Stop()
 	for {
 		select {
 		case <-tick.C:
 			i.current()
+		case <-sweep.C:
+			i.endRevokedSessions()
 		case <-ctx.Done():
 			return nil
 		}
@@ -101,33 +102,4 @@ func (p *credentials) age(now time.Time) []problem {
 		return nil
 	}
 	return []problem{t}
-}
-
-// serialLine matches a lowercase line of the revocation list and captures the serial number, if any.
-// It accepts what localsnap cert show, openssl x509 -serial and openssl x509 -text print. The last
-// prints a small number as "4096 (0x1000)", and a large one on the line after its label.
-var serialLine = regexp.MustCompile(`^(?:serial\s*=|serial number:)?\s*(?:[0-9]+ \(0x([0-9a-f]+)\)|(?:0x)?([0-9a-f]+(?::[0-9a-f]+)*:?))$|^(?:serial number:)?$`)
-
-var lineEnd = regexp.MustCompile(`\r\n?|\n`)
-
-// readRevoked returns the revoked serial numbers and key IDs. Each malformed line yields an error and does not
-// affect the others. The map is nil if the file cannot be read.
-func readRevoked(dir string) (revoked map[string]bool, unreadable []error) {
-	revoked = make(map[string]bool)
-	for _, file := range []string{revokedFile, revokedKeysFile} {
-		text, err := readText(filepath.Join(dir, file))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, []error{err}
-		}
-		for n, line := range lineEnd.Split(string(text), -1) {
-			line, _, _ = strings.Cut(line, "#")
-			found := serialLine.FindStringSubmatch(strings.ToLower(strings.TrimSpace(line)))
-			if found == nil {
-				unreadable = append(unreadable, fmt.Errorf("line %d of the file %s: %.64q is not a valid serial number: localsnap cert show prints serial numbers", n+1, file, line))
-			} else if serial := strings.ReplaceAll(found[1]+found[2], ":", ""); serial != "" {
-				revoked[strings.TrimLeft(serial, "0")] = true
-			}
-		}
-	}
-	return revoked, unreadable
 }

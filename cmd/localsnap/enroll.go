@@ -159,8 +159,8 @@ type nodeRevoke struct {
 }
 
 func (*nodeRevoke) Help() string {
-	return `The machine's certificate is no longer renewed, and enrolled nodes reject its new connections within a minute. Open
-connections remain until the nodes restart. localsnap node retire also removes its drives and its server.
+	return `The machine's certificate is no longer renewed, and enrolled nodes reject it within a minute, also on open
+connections. localsnap node retire also removes its drives and its server.
 If a server was stolen, also replace the issuer: see docs/install/security.md.`
 }
 
@@ -184,7 +184,7 @@ func (c *nodeRevoke) Run(ctx context.Context, a *access) error {
 }
 
 // revokingCostsQuorum reports whether the named machine is a working voter that the others depend on.
-// A server that is already revoked does not count, although it works until its connections close.
+// A server that is already revoked does not count, although it works for up to a minute.
 func revokingCostsQuorum(name string, machines []client.Machine, servers []client.Server) bool {
 	has := func(id string, state client.MachineState) bool {
 		return slices.ContainsFunc(machines, func(m client.Machine) bool { return m.Name == id && m.State == state })

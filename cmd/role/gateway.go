@@ -126,6 +126,7 @@ func (g *Gateway) open() (err error) {
 // serve serves until ctx ends, then releases all volumes and closes everything.
 func (g *Gateway) serve(ctx context.Context) error {
 	volumes := gateway.New(g.session, g.ReconnectTime)
+	volumes.Identity = g.Identity
 	local := nbd.Server{ExportsOf: volumes.ExportsOf, Log: g.log, DrainTimeout: drainTimeout}
 	if g.Memory > 0 {
 		local.Memory = nbd.NewMemory(g.Memory)

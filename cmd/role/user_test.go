@@ -2,6 +2,9 @@ package role
 
 import (
 	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -88,4 +91,33 @@ func TestDisablingAUserEndsItsConnections(t *testing.T) {
 	refused()
 	succeed(t, c.admin.EnableUser(ctx, ann))
 	open(user, "/v@s")
+}
+
+func TestRevokedCertificateLosesItsNBDConnection(t *testing.T) {
+	t.Parallel()
+	c := startDataCluster(t)
+	dir := t.TempDir()
+	succeed(t, identity.Issue(c.ca, dir, identity.Holder{Name: "g", Roles: []identity.Role{identity.Gateway}}, []string{"127.0.0.1"}, testDay))
+	own, err := identity.Open(dir, slog.New(slog.DiscardHandler))
+	succeed(t, err)
+	g := &Gateway{Dir: t.TempDir(), Servers: []address.Server{c.at}, NBD: address.Loopback(freePorts(t)), Identity: own}
+	launch.Ready(t, &g.Ready, g.Run)
+
+	open := func(user *identity.Identity) (works func() bool) {
+		through := nbd.Client{Address: g.NBD.String(), TLS: user.Reach("127.0.0.1", identity.Gateway)}
+		remote, err := through.Open(c.ctx, "/v@s")
+		succeed(t, err)
+		t.Cleanup(func() { remote.Close(true) })
+		works = func() bool { _, err := remote.Read(c.ctx, 0, 4096); return err == nil }
+		polltest.Await(t, "a read", works)
+		return works
+	}
+	stolen := issueFor(t, c.ca, testDay, identity.User)
+	thiefReads, ownerReads := open(stolen), open(issueFor(t, c.ca, testDay, identity.User))
+
+	succeed(t, os.WriteFile(filepath.Join(dir, "revoked"), []byte(stolen.Certificate().SerialNumber.Text(16)), 0o644))
+	polltest.Await(t, "the connection to end", func() bool { return !thiefReads() })
+	if !ownerReads() {
+		t.Error("the user's other certificate has lost its connection")
+	}
 }
