@@ -59,8 +59,7 @@ func TestOnlyARequestWithAnEffectLeavesANote(t *testing.T) {
 	}
 
 	for _, request := range []string{
-		"CreateToken&For=eve&Hash=" + hashOfSecret("token"), "RevokeToken&Hash=" + hashOfSecret("token"),
-		"CreateLogin&For=eve&Hash=" + hashOfSecret("link"), "RevokeToken&Hash=" + hashOfSecret("link"),
+		"CreateToken&For=eve&Hash=" + hashOfSecret("token"), "CreateLogin&For=eve&Hash=" + hashOfSecret("link"),
 		"DisableUser&For=eve", "EnableUser&For=eve", "ProtectFile&File=/gold", "UnprotectFile&File=/gold",
 		"ChangeOwner&File=/gold&Owner=bob", "ChangeOwner&File=/common&Owner=bob", "Recover&File=/gold&Name=v1",
 		"DeleteFile&File=/gold&Deferred=1", "DeleteSnapshot&File=/gold&Name=v1",

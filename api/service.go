@@ -180,8 +180,34 @@ func (s *service) recordRequest(ctx context.Context, action actions.Action, quer
 	if action.Secret || strings.Contains(query, "URL=") { // the second catches a mistyped action
 		query = "Action=" + action.Name
 	}
+	query = shortenSecrets(action, query)
 	s.log.Log(ctx, level, "api: answered", "code", int(code), "took", took, "query", fmt.Sprintf("%.512s", query), slog.Any("", from))
 }
+
+// shortenSecrets cuts the parameters of a query that can be a token. A caller may send a token in place of its hash,
+// and may misname the parameter of RevokeToken.
+func shortenSecrets(action actions.Action, query string) string {
+	revokes := action.Name == "RevokeToken"
+	if !revokes && !strings.Contains(strings.ToLower(query), "hash=") {
+		return query
+	}
+
+	fields := strings.Split(query, "&")
+	for i, field := range fields {
+		name, value, _ := strings.Cut(field, "=")
+		switch {
+		case name == "Action", name == "Version":
+		case revokes && value == "":
+			fields[i] = secretPrefix(name)
+		case revokes, strings.EqualFold(name, "Hash"):
+			fields[i] = name + "=" + secretPrefix(value)
+		}
+	}
+	return strings.Join(fields, "&")
+}
+
+// secretPrefix returns at most a quarter of a secret. Of a hash, that is the part that localsnap token list shows.
+func secretPrefix(secret string) string { return secret[:min(16, len(secret)/4)] + "..." }
 
 // validRequestID matches the request IDs that a client may supply, up to maxRequestID bytes.
 var validRequestID = regexp.MustCompile(`^[0-9A-Za-z._:-]+$`)

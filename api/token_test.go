@@ -3,6 +3,7 @@ package api
 import (
 	"crypto/sha256"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -122,5 +123,43 @@ func TestRemovalsNameTheirUser(t *testing.T) {
 	} {
 		w.expect("ann", things.Replace(query)+"&User=ann", succeeds)
 		w.expect("boss", "ListEvents", note+`","Why":"requested by ann"`)
+	}
+}
+
+func TestRevokeTokenTakesTheSecret(t *testing.T) {
+	w := newTokenWorld(t)
+	var log strings.Builder
+	w.service.log = slog.New(slog.NewTextHandler(&log, nil))
+	generated, _ := client.NewToken()
+
+	for _, secret := range []string{generated, "a-secret-from-another-tool"} {
+		w.expect("boss", "CreateToken&For=eve&Hash="+hashOfSecret(secret), succeeds)
+		w.expect("boss", "RevokeToken&Token="+secret, `"-5"`)
+		w.expect("boss", "RevokeToken&"+secret, `"-5"`)
+		w.expect("boss", "RevokeTokens&Hash="+secret, `"-5"`)
+		w.expect("boss", "RevokeToken&Hash="+secret+"0", `"-8"`)
+		w.expect(secret, "GetCaller", succeeds)
+
+		w.expect("boss", "RevokeToken&Hash="+secret, succeeds)
+		w.expect(secret, "GetCaller", "revoked")
+		w.expect("boss", "RevokeToken&Hash="+secret, `"-8"`)
+		events := w.expect("boss", "ListEvents", fmt.Sprintf("token %.16s was revoked", hashOfSecret(secret)))
+		if strings.Contains(log.String()+events, secret[:len(secret)/2]) {
+			t.Errorf("the log or the events have the token %s:\n%s%s", secret, &log, events)
+		}
+	}
+}
+
+func TestRevokeTokenTakesAKey(t *testing.T) {
+	w := newTokenWorld(t)
+	w.expect("boss", "CreateToken&For=eve&Hash="+hashOfSecret("eve"), succeeds)
+
+	for attempt := range 2 {
+		r := httptest.NewRequest(http.MethodPost, restPath+"RevokeToken?Hash="+hashOfSecret("eve"), nil)
+		r.Header.Set("Authorization", bearer+"boss")
+		r.Header.Set(headerIdempotencyKey, "key")
+		if reply := body(t, do(w.service.routes(), r)); !strings.Contains(reply, succeeds) {
+			t.Errorf("attempt %d: %s", attempt, reply)
+		}
 	}
 }

@@ -57,7 +57,8 @@ func (c *Client) RedeemLogin(ctx context.Context, r RedeemLoginRequest) error {
 	return c.do(ctx, "RedeemLogin", r, &Reply{})
 }
 
-// RevokeToken invalidates a token or a login link immediately. Only administrators may call it.
+// RevokeToken invalidates a token or a login link immediately. It fails with [NotExist] for an unknown one.
+// Only administrators may call it.
 func (c *Client) RevokeToken(ctx context.Context, r RevokeTokenRequest) error {
 	return c.do(ctx, "RevokeToken", r, &Reply{})
 }
@@ -130,7 +131,7 @@ type RedeemLoginRequest struct {
 
 // RevokeTokenRequest is the request of [Client.RevokeToken].
 type RevokeTokenRequest struct {
-	Hash string
+	Hash string // or the token itself
 }
 
 // ListTokensRequest is the request of [Client.ListTokens]. It has no parameters.

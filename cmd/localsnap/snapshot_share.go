@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 type snapshotShare struct {
@@ -50,11 +51,38 @@ type snapshotUnshare struct {
 }
 
 func (c *snapshotUnshare) Run(ctx context.Context, a *access) error {
+	if err := c.checkGuests(ctx, a); err != nil {
+		return err
+	}
+
 	request := client.UnshareSnapshotRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name, With: c.With}
 	if err := tell(ctx, a, a.api.UnshareSnapshot, request); err != nil {
 		return advise(err, c.Snapshot.String())
 	}
 	return a.sayShare(ctx, c.Snapshot)
+}
+
+// checkGuests returns an error if --with names a user that is no guest. That name is probably misspelled, and the
+// meant user would keep the share.
+func (c *snapshotUnshare) checkGuests(ctx context.Context, a *access) error {
+	if len(c.With) == 0 {
+		return nil
+	}
+	s, err := a.snapshot(ctx, c.Snapshot)
+	if err != nil {
+		return err
+	}
+
+	isOwner := a.User == s.User || a.User == fsm.Root
+	if !isOwner || s.SharedWithAll { // the server explains its refusal
+		return nil
+	}
+	for _, user := range c.With {
+		if !slices.Contains(s.SharedWith, user) {
+			return fmt.Errorf("%v has no guest %s, so nothing was changed: it is %s", c.Snapshot, word(user), plain(shareText(s, len(s.SharedWith))))
+		}
+	}
+	return nil
 }
 
 // sayShare prints all users that can clone a snapshot now.

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -203,7 +204,7 @@ func tokenKind(t client.Token) string {
 }
 
 type tokenRevoke struct {
-	Hash string `arg:"" help:"Hash of the token, or a unique prefix of it."`
+	Hash string `arg:"" help:"Hash of the token, a unique prefix of that, or the token itself."`
 }
 
 func (c *tokenRevoke) Validate() error {
@@ -225,13 +226,14 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 			reply.Tokens = append(reply.Tokens, t)
 		}
 	}
+	hashOfSecret := fmt.Sprintf("%x", sha256.Sum256([]byte(c.Hash)))
 	var found []client.Token
 	var ofUser []string // the commands for a user whose name was given instead of a hash
 	for _, t := range reply.Tokens {
 		if t.User == c.Hash {
 			ofUser = append(ofUser, fmt.Sprintf("\n  localsnap token revoke %.16s", argument(t.Hash)))
 		}
-		if strings.HasPrefix(t.Hash, c.Hash) {
+		if strings.HasPrefix(t.Hash, c.Hash) || t.Hash == hashOfSecret {
 			found = append(found, t)
 		}
 	}
@@ -239,7 +241,7 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 		return fmt.Errorf("%s is a user, and this command takes a hash. To revoke that user's tokens:%s", word(c.Hash), strings.Join(ofUser, ""))
 	}
 	if len(found) != 1 {
-		return fmt.Errorf("hash prefix %q matches %d tokens; see localsnap token list", c.Hash, len(found))
+		return fmt.Errorf("hash prefix %.16q matches %d tokens; see localsnap token list", c.Hash, len(found))
 	}
 	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash}); err != nil {
 		return err

@@ -49,6 +49,8 @@ func (a *access) findUser(ctx context.Context, name string) (u client.UserSummar
 type userDisable struct {
 	Name string `arg:"" help:"The user."`
 	Yes  bool   `help:"Do not ask if the user has disks."`
+
+	CertificateOnly bool `help:"Accept a name that localsnap user list does not show, because the user has only a certificate."`
 }
 
 func (*userDisable) Help() string {
@@ -68,9 +70,11 @@ func (c *userDisable) Run(ctx context.Context, a *access) error {
 		return err
 	}
 
-	if !known {
-		fmt.Fprintf(a.err, "warning: %s has neither volumes nor tokens, so this affects only certificates with that name\n", word(c.Name))
+	if !known && !c.CertificateOnly {
+		return fmt.Errorf("no user %s has a token, volume, directory or quota, so nothing was disabled: check the spelling with localsnap user list, "+
+			"or add --certificate-only if the user has only a certificate", word(c.Name))
 	}
+
 	printDisableEffects(a.err, effects)
 	interactive := isTerminal(os.Stdin) && isTerminal(a.err)
 	if len(effects.Disks) > 0 && interactive && !c.Yes {

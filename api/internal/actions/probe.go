@@ -67,6 +67,11 @@ func probeToken(_ Metadata, s *fsm.State, p *params) string {
 	return fingerprint(s.KnowsSecret(p.hash()))
 }
 
+func probeRevokedToken(_ Metadata, s *fsm.State, p *params) string {
+	_, known := findSecret(s, usedParameter(p, "Hash"))
+	return fingerprint(known)
+}
+
 func probeBackupJob(_ Metadata, s *fsm.State, p *params) string {
 	job, _ := s.BackupJob(usedParameter(p, "Name"))
 	return fingerprint(job.BackupPlan)

@@ -141,7 +141,7 @@ var table = map[string]row{
 	"AdoptMove":     {handle: adoptMove, rights: access.Admins},
 
 	"CreateToken": {handle: createToken, rights: access.Admins, audit: notesNewToken, probe: probeToken},
-	"RevokeToken": {handle: revokeToken, rights: access.Admins, audit: notes("token %.16s was revoked", "Hash"), probe: probeToken},
+	"RevokeToken": {handle: revokeToken, rights: access.Admins, keyed: true, audit: notesRevokedToken, probe: probeRevokedToken},
 	"ListTokens":  {handle: listTokens, rights: access.Admins | access.Readers},
 	"CreateLogin": {handle: createLogin, rights: access.Admins, audit: notes("login link %.16s was created for %s", "Hash", "For"), probe: probeToken},
 

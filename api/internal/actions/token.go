@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -110,10 +111,16 @@ func namingUser(t fsm.Token, do operation) operation {
 	return naming(fsm.CheckNewUser(t.User), taken, do)
 }
 
+// revokeToken takes the hash of a token, or the token itself. No error may quote the parameter.
 func revokeToken(p *params) operation {
-	c := fsm.RevokeToken{Hash: p.hash()}
+	given := p.required("Hash")
 	return func(ctx context.Context, m Metadata) (reply, error) {
+		var c fsm.RevokeToken
 		err := m.Read(ctx, func(s *fsm.State) error {
+			var known bool
+			if c.Hash, known = findSecret(s, given); !known {
+				return apierror.New(client.NotExist, "parameter Hash is neither a token nor the whole hash of one, so nothing was revoked: ListTokens has the hashes of the valid tokens")
+			}
 			if s.Format() < 8 && slices.ContainsFunc(s.Logins(p.now), func(link fsm.Token) bool { return link.Hash == c.Hash }) {
 				return apierror.New(client.NotSupported, "a login link can be revoked only once all metadata servers are upgraded; it expires within an hour")
 			}
@@ -123,6 +130,26 @@ func revokeToken(p *params) operation {
 			return nil, err
 		}
 		return just(c)(ctx, m)
+	}
+}
+
+// findSecret returns the hash of the token or login link whose hash or secret is given.
+func findSecret(s *fsm.State, given string) (hash fsm.TokenHash, known bool) {
+	given = strings.TrimSpace(given)
+	if hash.UnmarshalText([]byte(given)) == nil && s.KnowsSecret(hash) {
+		return hash, true
+	}
+
+	hash = sha256.Sum256([]byte(given))
+	return hash, s.KnowsSecret(hash)
+}
+
+// notesRevokedToken names the token by its hash, also if the request has its secret.
+func notesRevokedToken(p *params) describer {
+	given := usedParameter(p, "Hash")
+	return func(s *fsm.State) string {
+		hash, _ := findSecret(s, given) // if there is none, the request fails
+		return fmt.Sprintf("token %.16s was revoked", hash)
 	}
 }
 
