@@ -249,6 +249,10 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		wire.Answer(r, h.s.acceptOlder)
 	case wire.KindFenceRanges:
 		wire.Answer(r, h.s.fenceRanges)
+	case wire.KindStoreLiveness:
+		wire.Answer(r, h.s.storeLiveness)
+	case wire.KindReadLiveness:
+		wire.Answer(r, h.s.readLiveness)
 	case wire.KindSpace:
 		wire.Answer(r, h.s.space)
 	case wire.KindSubmit:

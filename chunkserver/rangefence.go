@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// rangeFencesPerBatch is the number of range fences ordered before client operations can interleave.
-	rangeFencesPerBatch = 32
+	// fencesPerBatch is the number of operations on tokens that are ordered before client operations can interleave.
+	fencesPerBatch = 32
 	// maxReplacedTokens is the number of tokens after which a request leaves the other copysets to the next one. An aged
 	// store has millions, and a checkpoint that deleted them all would stall its writes.
 	maxReplacedTokens = 50_000
@@ -30,6 +30,10 @@ func (s *Server) fenceRanges(ctx context.Context, req wire.FenceRanges) (_ struc
 
 		replaced, err := c.fenceRanges(ctx, req)
 		total += replaced
+		if err == nil && req.Compact {
+			replaced, err = c.compactLiveness(ctx, req.Epochs[id], req.Dead)
+			total += replaced
+		}
 		failure = cmp.Or(failure, err)
 	}
 	return struct{}{}, failure
@@ -45,10 +49,15 @@ func (c *copyset) fenceRanges(ctx context.Context, req wire.FenceRanges) (replac
 		return 0, err
 	}
 
-	for batch := range slices.Chunk(ops, rangeFencesPerBatch) {
+	return replaced, c.orderFences(ctx, epoch, ops)
+}
+
+// orderFences orders operations on tokens in batches, and waits until all are committed.
+func (c *copyset) orderFences(ctx context.Context, epoch chunk.Epoch, ops []chunk.Op) error {
+	for batch := range slices.Chunk(ops, fencesPerBatch) {
 		if err := c.order(ctx, epoch, batch); err != nil {
-			return replaced, err
+			return err
 		}
 	}
-	return replaced, nil
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
+	"github.com/localsnap/localsnap/chunkserver/liveness"
 )
 
 // maxIdle is the number of ticks for which a member may stall operations without progress before it
@@ -203,7 +204,7 @@ func (c *Core) checkSubmit(e *Submit) error {
 	if c.primary.inSync < c.required(e.Op.Kind) || c.primary.stuck() {
 		return chunk.ErrNotReady
 	}
-	if !c.primary.canSend(&e.Op) || c.backlogged(e.Op.Kind) {
+	if !c.primary.canSend(&e.Op) || c.backlogged(backlogKind(&e.Op)) {
 		return chunk.ErrNotReady
 	}
 	if !e.Own && c.fenced(&e.Op) {
@@ -293,6 +294,10 @@ func (c *Core) inherit(e *chunk.Entry) {
 
 // fenced reports whether a newer writer's token has been ordered for op's volume.
 func (c *Core) fenced(op *chunk.Op) bool {
+	if _, erases := liveness.Erased(op); erases { // its token names another record, so it has no order
+		return false
+	}
+
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero, chunk.OpFence:
 		return c.outdated(op.Ref.Volume, op.Token) || rangefence.Weakens(op, c.tokens)

@@ -74,6 +74,9 @@ const (
 	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued; older chunkservers don't know it
 	KindFenceRanges Kind = 96 // FenceRanges -> empty; only to chunkservers that report Register.RangeFences
 
+	KindStoreLiveness Kind = 99  // StoreLiveness -> empty; unknown to version 0.12.0
+	KindReadLiveness  Kind = 100 // ReadLiveness -> LivenessPage; unknown to version 0.12.0
+
 	// KindCheckedFlatten is KindFlatten for views that a flatten could change; see chunk.View.MissesFlatten.
 	// Older chunkservers, which would not check those views, don't know it.
 	KindCheckedFlatten Kind = 98

@@ -12,6 +12,14 @@ const TagMask = 0xf << 60
 
 // The tags. The IDs of volumes have tag 0, also when a restore continues them from the time.
 const (
+	// The tags from DeletedTag to DeadEndTag begin the IDs of the parts of a liveness record. See package liveness.
+	DeletedTag   = 0x1 << 60
+	RollbackTag  = 0x2 << 60
+	SizeTag      = 0x3 << 60
+	FlattenedTag = 0x4 << 60
+	DeadOwnerTag = 0x5 << 60
+	DeadEndTag   = 0x6 << 60
+
 	// SuccessorTag begins the ID of a tombstone, which names the volume that has the data after a move.
 	// See chunk.Tombstone.
 	SuccessorTag = 0x8 << 60
@@ -40,4 +48,7 @@ const (
 	// Presumed records the former commit point of a distrusted replica. It exists only in checkpoints, so a
 	// resync does not copy it. See ancestry.Trust.
 	Presumed = 0xffff_ffff_ffff_fffb
+
+	// Erase is the ID of the operation that deletes a part of a liveness record. See liveness.Erased.
+	Erase = 0xffff_ffff_ffff_fffa
 )

@@ -8,6 +8,7 @@ package tokenmap
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
 )
 
@@ -20,12 +21,17 @@ type Updater struct {
 type Change struct {
 	Raised      bool             // the operation's token is now that of its ID
 	PrunedMarks bool             // the oldest marks were deleted
-	Covered     []chunk.VolumeID // the IDs that were deleted because the operation's range fence covers them
+	Covered     []chunk.VolumeID // the IDs that were deleted because a range fence or another liveness record covers them
 }
 
 // Take stores the token of op if it is newer than the one that its ID has. It then deletes the records that op makes
 // obsolete. As with append, tokens may be nil, and the caller must continue with the returned map.
 func (u *Updater) Take(tokens map[chunk.VolumeID]chunk.Token, op *chunk.Op) (map[chunk.VolumeID]chunk.Token, Change) {
+	if erased, erases := liveness.Erased(op); erases {
+		delete(tokens, erased)
+		return tokens, Change{Covered: []chunk.VolumeID{erased}}
+	}
+
 	id := op.Ref.Volume
 	change := Change{Raised: op.Token.Compare(tokens[id]) > 0}
 	if change.Raised {
