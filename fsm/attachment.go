@@ -237,13 +237,13 @@ func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 		return 0, uuid.Nil, err
 	case !c.ReadOnly:
 		return 0, uuid.Nil, refuse(Unsupported, "snapshot %s of %s is read-only", c.Snapshot, c.Path)
-	case n.Status != SnapshotDone:
-		return 0, uuid.Nil, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", c.Snapshot, c.Path)
+	case n.Status == SnapshotDeleting:
+		return 0, uuid.Nil, n.checkDone()
 	case s.volume(n.Volume).Trash != nil:
 		return 0, uuid.Nil, refuse(BadStatus, "%s is deleted", c.Path)
 	}
 	v := s.volume(n.Volume)
-	return v.ID, n.UUID, cmp.Or(v.checkCurrent(), v.checkNotFencing(), n.checkConfirmed())
+	return v.ID, n.UUID, cmp.Or(v.checkCurrent(), v.checkNotFencing(), n.checkOpenable())
 }
 
 // attachableHead validates an attachment to a volume's head, records its use, and returns the
@@ -259,7 +259,7 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if err := v.checkWritable(); err != nil && !c.ReadOnly {
 		return 0, err
 	}
-	if err := cmp.Or(v.checkNotFencing(), v.checkInPlace(), s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
+	if err := cmp.Or(v.checkNotFencing(), v.checkInPlace(), v.checkOpenable(c.ReadOnly), s.checkUnreserved(v, c.ReadOnly), s.checkVacant(v, c.ReadOnly)); err != nil {
 		return 0, err
 	}
 	if v.Mark == Restoring {

@@ -179,6 +179,9 @@ func (c *checker) volumeRecord(v Volume) {
 	}
 
 	c.ancestry(v)
+	if v.Rescued && v.Mismatch == "" {
+		c.fail("volume %d is open for a rescue, but has no mismatch", v.ID)
+	}
 	if v.Flattening && v.Parent == uuid.Nil || v.Flattening && v.Trash != nil {
 		c.fail("volume %d is being flattened, but is deleted or has no parent", v.ID)
 	}
@@ -248,7 +251,7 @@ func (c *checker) ancestry(v Volume) {
 		c.fail("volume %d has the parent %s, which does not exist", v.ID, v.Parent)
 		return
 	}
-	if n.Status != SnapshotDone {
+	if n.Status == SnapshotDeleting {
 		c.fail("volume %d has the parent %s, which is being deleted", v.ID, v.Parent)
 	}
 	if source := c.volume(n.Volume); source.Root != v.Root || source.Layout != v.Layout || source.Pool != v.Pool || source.Range != v.Range {
@@ -308,7 +311,7 @@ func (c *checker) hiddenSnapshot(n Snapshot) {
 	switch {
 	case !c.keepsHidden(n.UUID):
 		c.fail("hidden snapshot %s has no clones and no readers", n.UUID)
-	case n.Status != SnapshotDone:
+	case n.Status == SnapshotDeleting:
 		c.fail("hidden snapshot %s is being deleted", n.UUID)
 	case n.Name != "":
 		c.fail("hidden snapshot %s has the name %s", n.UUID, n.Name)
@@ -317,7 +320,7 @@ func (c *checker) hiddenSnapshot(n Snapshot) {
 
 // purge checks that Purges, whose result is purges, finds a volume exactly if it has garbage.
 func (c *checker) purge(v Volume, snapshots snapshotCounts, purges []chunk.VolumeID) {
-	needed := v.Garbage != 0 || snapshots.purgeable > 0
+	needed := !v.Unverified && (v.Garbage != 0 || snapshots.purgeable > 0)
 	if _, found := slices.BinarySearch(purges, v.ID); found != needed {
 		c.fail("volume %d needs a purge: %v, but Purges returns it: %v", v.ID, needed, found)
 	}
@@ -359,7 +362,7 @@ func (c *checker) reservations() {
 			continue
 		}
 		if r.Snapshot != uuid.Nil {
-			if n, ok := load[Snapshot](c.State, r.Snapshot[:]); !ok || n.Volume != r.Volume || n.Status != SnapshotDone || !r.ReadOnly {
+			if n, ok := load[Snapshot](c.State, r.Snapshot[:]); !ok || n.Volume != r.Volume || n.Status == SnapshotDeleting || !r.ReadOnly {
 				c.fail("reservation %s is not a read-only reservation of a live snapshot %s of its volume", r.UUID, r.Snapshot)
 			}
 		}

@@ -158,6 +158,8 @@ var commands = [...]struct {
 	130: {RenewReservation{}, 13, 1, neverApplies},
 	131: {RecordTokenUse{}, 13, 1, notByOwner},
 	132: {CancelFlatten{}, 14, 1, notByOwner},
+	133: {VerifyVolumes{}, 16, 1, notByOwner},
+	134: {Rescue{}, 16, 1, ownerMay},
 }
 
 // types is the inverse of commands.

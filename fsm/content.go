@@ -38,7 +38,7 @@ func (s *State) ContentOf(user, path, name string) (Content, error) {
 	if err != nil {
 		return Content{}, err
 	}
-	return Content{Volume: v, View: s.headView(v)}, cmp.Or(v.checkReadable(), v.checkOrdinary("show its current content"))
+	return Content{Volume: v, View: s.headView(v)}, cmp.Or(v.checkReadable(), v.checkHead(), v.checkOrdinary("show its current content"))
 }
 
 // ContentByUUID returns the content of a snapshot. It must belong to user and, if path is not
@@ -52,8 +52,8 @@ func (s *State) ContentByUUID(user string, id uuid.UUID, path string) (Content, 
 }
 
 func (s *State) contentOf(n Snapshot) (Content, error) {
-	if n.Status != SnapshotDone {
-		return Content{}, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, n.Path)
+	if err := n.checkDone(); err != nil {
+		return Content{}, err
 	}
 	v := s.volume(n.Volume)
 	v.Size = n.Size

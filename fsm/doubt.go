@@ -8,8 +8,8 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// Saves delete old images without asking. So restored metadata may list images whose data the lost history has purged,
-// and the newest content may exist only in the head. The cluster cannot tell which is the case.
+// Saves delete old images without asking. So restored metadata may list images that the lost history has purged or withdrawn,
+// and the newest content may exist only in the head. The drives reveal only the purges (liveness.go).
 //
 // Revive therefore puts each image volume and each of its snapshots in doubt, and ends its draft. Nothing reads a
 // doubtful snapshot, and nothing resets the head of a doubtful volume. The owner ends the volume's doubt in one of
@@ -66,10 +66,13 @@ func (n Snapshot) checkConfirmed() error {
 		n.Name, n.Path, quote.Argument(n.Path+"@"+n.Name))
 }
 
-// checkSnapshotsConfirmed returns an error if a new move of v would have to read a snapshot that is in doubt.
+// checkSnapshotsConfirmed returns an error if a new move of v would have to read a snapshot that is in doubt or in error.
 // That can also be the case after v has become an ordinary volume.
 func (s *State) checkSnapshotsConfirmed(v Volume) error {
 	for _, n := range s.snapshotsOf(v) {
+		if n.Status == SnapshotError && !n.Hidden {
+			return refuse(BadStatus, "%s cannot move, because its snapshot %s has lost its content: delete that snapshot", v.Path, n.Name)
+		}
 		if !n.Doubtful || n.Status != SnapshotDone {
 			continue
 		}
@@ -96,11 +99,8 @@ func (c ConfirmImage) apply(s *State) (any, error) {
 	}
 
 	n, err := s.Snapshot(c.User, c.Path, c.Name)
-	switch {
-	case err != nil:
+	if err := cmp.Or(err, v.checkVerified(), n.checkDone()); err != nil {
 		return nil, err
-	case n.Status != SnapshotDone:
-		return nil, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
 	}
 
 	n.Doubtful = false

@@ -184,13 +184,7 @@ func (c BeginDraft) base(s *State, v Volume) (Snapshot, error) {
 	}
 
 	n, err := s.Snapshot(c.User, c.Path, c.Name)
-	switch {
-	case err != nil:
-		return n, err
-	case n.Status != SnapshotDone:
-		return n, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
-	}
-	return n, n.checkConfirmed()
+	return n, cmp.Or(err, n.checkDone(), n.checkConfirmed())
 }
 
 // canSave returns an error if a draft of some size could not be saved. No other command adds a snapshot to an image
@@ -290,15 +284,19 @@ func (c SaveDraft) apply(s *State) (any, error) {
 }
 
 // previousImage returns the image of v whose guests the next one inherits, or the zero Snapshot. If all images are in
-// doubt, those count too, so that a restore of the metadata does not end the share.
+// doubt or in error, those count too, so that a restore of the metadata does not end the share.
 func (s *State) previousImage(v Volume) Snapshot {
 	if previous, found := s.NewestImage(v); found {
 		return previous
 	}
-	if doubtful := s.userSnapshots(v); len(doubtful) > 0 {
-		return doubtful[len(doubtful)-1]
+
+	var newest Snapshot
+	for _, id := range s.uuids(bySeq, visible(v.ID)) {
+		if n := s.snapshot(id); n.Status != SnapshotDeleting && n.Time >= newest.Time {
+			newest = n
+		}
 	}
-	return Snapshot{}
+	return newest
 }
 
 func (c RenewReservation) apply(s *State) (any, error) {

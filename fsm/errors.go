@@ -48,6 +48,9 @@ const (
 	Outdated
 	// Used: an equal command has created the object, whose content may differ from that of a new one; see repeat.go.
 	Used
+	// Unverified: the metadata was restored, and the drives have not yet confirmed the volume's content. The caller
+	// should wait, and retry.
+	Unverified
 
 	kindsEnd
 )

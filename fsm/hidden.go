@@ -40,7 +40,8 @@ func (s *State) attachableHidden(c Attach) (chunk.VolumeID, error) {
 	if v.Trash != nil { // only deleted clones keep the snapshot, and a reader must not keep it for longer
 		return 0, refuse(NotExist, "hidden snapshot %s is being deleted", c.Hidden)
 	}
-	return v.ID, cmp.Or(v.checkCurrent(), v.checkNotFencing())
+	n.Path = v.Path
+	return v.ID, cmp.Or(v.checkCurrent(), v.checkNotFencing(), n.checkDone())
 }
 
 // keepsHidden reports whether a hidden snapshot has a clone or a reader.

@@ -96,8 +96,8 @@ func (c HoldSnapshot) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.Status != SnapshotDone {
-		return nil, refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, n.Path)
+	if err := n.checkDone(); err != nil {
+		return nil, err
 	}
 	n.Holds = slices.DeleteFunc(s.held(n), func(h Hold) bool { return h.Owner == c.Owner })
 	if len(n.Holds) >= maxHolds {

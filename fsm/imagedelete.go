@@ -104,7 +104,7 @@ func (s *State) discardImages(v Volume) {
 	for _, id := range s.uuids(bySeq, visible(v.ID)) {
 		n := s.snapshot(id)
 		switch {
-		case n.Status != SnapshotDone:
+		case n.Status == SnapshotDeleting:
 			remove(s, n)
 		case n.UUID == newest.UUID || v.Image.Doubtful:
 			n.MadeBy, n.Share, n.Holds = ByExpiry, Share{}, nil

@@ -23,7 +23,7 @@ func (s *State) mayCleanHead(v Volume) bool {
 	switch {
 	case s.Format() < cleanHeadFormat, !v.Image.On, v.Purging:
 		return false
-	case v.Image.Revived, v.Superseded(): // the head may hold saves that the metadata has lost
+	case v.Image.Revived, v.Superseded(), v.Unverified: // the head may hold saves that the metadata has lost
 		return false
 	}
 

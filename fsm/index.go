@@ -46,14 +46,14 @@ const (
 	byPossession  index = 'p' // directories and volumes; group: owner, path of the directory; key: name; value: a fileRef
 	byParent      index = 'c' // unflattened clones; group: parent snapshot, live or trashed; key: id
 	byGuest       index = 'q' // unflattened clones from shares; group: as in byParent, then owner or allUsers; key: id; value: id
-	byFlattening  index = 'f' // clones being flattened; key: id
+	byFlattening  index = 'f' // clones being flattened, unless they are unverified; key: id
 	byTrash       index = 'x' // volumes in the recycle bin; key: time, id
 	byGrace       index = 'y' // deleted volumes that will linger; key: time of the deletion, id
 	byLingering   index = 'L' // lingering volumes; group: owner; key: complement of the size, id
 	byDeferred    index = 'X' // volumes whose deletion is deferred; key: id
 	byExpiry      index = 'Z' // clones that expire; key: time of the next attempt, id
 	byLabel       index = 'b' // live volumes with a label; group: owner or Root, label; key: path; value: a fileRef
-	byGarbage     index = 'g' // volumes with garbage; key: id
+	byGarbage     index = 'g' // volumes with garbage, unless they are unverified; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
 	bySeq         index = 's' // snapshots; group: visible, hidden or system, volume; key: sequence number; value: UUID
 	bySnapshot    index = 'm' // visible snapshots; group: volume; key: name; value: UUID
@@ -92,6 +92,7 @@ const (
 	byDraft       index = 'J' // drafts; key: expiry, UUID; value: UUID
 	byCondemned   index = 'z' // snapshots with condemned clones; group: volume; key: UUID; value: UUID
 	byPool        index = 'j' // volumes outside the default pool; group: pool; key: whether it is being purged, id
+	byRestore     index = 'U' // the objects that a restore of the metadata has affected; groups and keys: see mismatch.go
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 )
 

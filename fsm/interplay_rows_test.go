@@ -69,6 +69,34 @@ var (
 	saveSubject    = SaveDraft{User: "ann", Draft: sceneDisk}
 )
 
+var restoreSubject = Revive{Time: 1 << 40, Chunkservers: 2, Restore: true}
+
+// verified returns the condition after a restore of the metadata in which the drives have a record of /v.
+func verified(name string, record func(Volume) chunk.Liveness) act {
+	return act{name, func(s *scene) {
+		found := record(s.v)
+		s.do(restoreSubject)
+		s.verify(found)
+		for _, a := range s.State().Attachments() {
+			s.do(Detach{Attachment: a.ID})
+		}
+	}}
+}
+
+// verify verifies all restored volumes. Only /v has a record.
+func (s *scene) verify(ofSubject chunk.Liveness) {
+	var c VerifyVolumes
+	for _, id := range s.State().Unverified(s.State().RangeOf(s.v)) {
+		var record chunk.Liveness
+		if id == s.v.ID {
+			record = ofSubject
+		}
+		record.Volume = id
+		c.Records = append(c.Records, record)
+	}
+	s.do(c)
+}
+
 // conditions are the rows of the table. Each begins with /v and its system snapshot /v@s.
 var conditions = []act{
 	fixed("idle"),
@@ -104,6 +132,10 @@ var conditions = []act{
 	fixed("drafting", convertSubject, draftSubject),
 	fixed("draft-discarded", convertSubject, draftSubject, Unreserve{User: "ann", UUID: sceneDisk}),
 	fixed("image-doubtful", convertSubject, Revive{Time: 1 << 40, Chunkservers: 2}),
+	fixed("unverified", restoreSubject),
+	verified("lost-snapshot", func(v Volume) chunk.Liveness { return chunk.Liveness{Dead: []chunk.Range{{From: 1, To: v.Seq - 1}}} }),
+	verified("lost-rollback", func(v Volume) chunk.Liveness { return chunk.Liveness{Rollback: v.Seq + 1} }),
+	verified("lost-volume", func(Volume) chunk.Liveness { return chunk.Liveness{Deleted: true} }),
 	fixed("owner-disabled", DisableUser{User: "ann", Disable: true}),
 	fixed("recycled", Delete{User: "ann", Path: "/v"}),
 }
@@ -175,6 +207,7 @@ func operations(v Volume) []act {
 		one(ConfirmImage{User: ann, Path: path, Name: "mine", UUID: sceneNew}),
 		fixed("Clone of the newest image", Clone{User: ann, Path: path, Image: true, Destination: "/new", Lazy: true, UUID: sceneNew}),
 
+		one(Rescue{User: ann, Path: path}),
 		one(ExpectBackup{User: ann, Path: path, MaxAge: sceneHour}),
 		one(RecordBackup{User: ann, Snapshot: sceneSnapshot}),
 		one(CreateStandby{Reserve: Reserve{User: ann, Path: "/new", Machine: "m", Device: "new", UUID: sceneNew}, Owner: ann, Cluster: "c", Source: "s", Parent: sceneSnapshot}),
@@ -197,6 +230,7 @@ var automaticSteps = []act{
 	}},
 	{"the end of a flatten", func(s *scene) { s.do(FlattenDone{Volume: s.v.ID}) }},
 	{"the end of a move", (*scene).finishMove},
+	{"the verification of a restore", func(s *scene) { s.verify(chunk.Liveness{}) }},
 	{"purges", func(s *scene) {
 		s.do(Sweep{Clock: s.State().Clock()})
 		s.purge()
@@ -246,6 +280,8 @@ func (s *scene) traits() map[string]bool {
 		"protection-pending": v.Protection == ProtectionPending,
 		"image":              v.Image.On,
 		"doubtful":           v.Image.Doubtful,
+		"mismatch":           v.Mismatch != "",
+		"rescued":            v.Rescued,
 		"grouped":            v.Group != "",
 		"flattening":         v.Flattening,
 		"moving":             v.Move != nil,

@@ -157,7 +157,7 @@ func (s *scene) setUp(lifetime, condition act) bool {
 }
 
 var kindNames = strings.Fields(`none InvalidArgument NotExist NotOwner Exists BadStatus Unsupported NameMismatch InvalidSnapshot
-	CancelFinished SnapshotInUse SnapshotLimit UnderSnapshot Occupied TaskRunning Stale Reserved OverQuota Outdated`)
+	CancelFinished SnapshotInUse SnapshotLimit UnderSnapshot Occupied TaskRunning Stale Reserved OverQuota Outdated Used Unverified`)
 
 // observe calls play, and describes its outcome.
 func (s *scene) observe(play func()) string {
@@ -258,7 +258,7 @@ func (s *scene) playHarmless(step act) {
 		case before.Expiry.Private && mayBeRecycled: // it bypasses the recycle bin
 		case !exists:
 			harm = "destroys"
-		case after.Parent != uuid.Nil && state.snapshot(after.Parent).Status != SnapshotDone:
+		case after.Parent != uuid.Nil && state.snapshot(after.Parent).Status == SnapshotDeleting:
 			harm = "deletes the base of"
 		case before.Trash == nil && after.Trash != nil && !mayBeRecycled:
 			harm = "deletes"

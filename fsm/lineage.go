@@ -43,6 +43,8 @@ func (s *State) purgesAreFinal(v Volume) bool {
 	switch {
 	case s.Format() < 11:
 		return false
+	case !v.Purgeable():
+		return false
 	case v.Move != nil: // the target keeps the copies of deleted snapshots until the move ends
 		return false
 	case s.count(byCurrent, "") > 0: // a member that misses purges can take over; see current.go

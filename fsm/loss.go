@@ -284,6 +284,9 @@ func (v Volume) checkReadable() error {
 	if err := v.checkCurrent(); err != nil {
 		return err
 	}
+	if v.Mismatch.losesSnapshots() {
+		return v.checkHead()
+	}
 	if v.Loss.Unreadable {
 		return refuse(BadStatus, "part of %s was lost with a disk: delete the volume, and restore it from a backup", v.Path)
 	}

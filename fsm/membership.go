@@ -256,7 +256,7 @@ func common(names []string) string {
 // its name. The rollback of each member then finds the content saved, and takes no snapshot of its own.
 func (s *State) keepGroupUndo(c RecoverGroup, members []Volume) (name string) {
 	last := undoTime(c.Undo)
-	if last == 0 || slices.ContainsFunc(members, func(v Volume) bool { return s.canFreeze(v, derive(c.UUID, "undo", v), ByRollback) != nil }) {
+	if last == 0 || slices.ContainsFunc(members, func(v Volume) bool { return s.canKeepUndo(v, derive(c.UUID, "undo", v)) != nil }) {
 		return ""
 	}
 	n := Snapshot{Name: s.timestampName(c.Time, members...), Time: c.Time, Until: max(s.Clock(), c.Clock) + last, Group: c.UUID}

@@ -132,7 +132,7 @@ func (c BeginMove) Check(s *State) (v Volume, creates bool, err error) {
 	if err := cmp.Or(checkUUID(c.Mover), err, s.checkPool(c.Pool)); err != nil {
 		return v, false, err
 	}
-	if err := cmp.Or(v.checkReadable(), s.checkReported(v)); err != nil {
+	if err := cmp.Or(s.checkReported(v), v.checkReadable(), v.checkHead()); err != nil {
 		return v, false, err
 	}
 	if v.Move == nil {

@@ -240,6 +240,8 @@ func TestRestoredMoveWaits(t *testing.T) {
 		t.Errorf("adopted: %+v", v)
 	}
 	m.do(TakeOver{User: "ann", UUID: movedDisk})
+	refused(t, m.f, Claim{Reservation: movedDisk}, Unverified) // the records of the new ID are still unread
+	m.do(VerifyVolumes{Records: []chunk.Liveness{{Volume: m.Target}}})
 	refused(t, m.f, Claim{Reservation: movedDisk}, Occupied) // until the writers of the lost history are fenced
 }
 

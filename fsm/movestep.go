@@ -95,7 +95,7 @@ func (m *Move) needs(seq chunk.Seq) bool {
 // backup deletes the snapshot of the previous one, so a long copy would otherwise start over again and again.
 func (s *State) keepForMove(n Snapshot) {
 	v := s.volume(n.Volume)
-	if n.MadeBy == ByMove || !v.Move.needs(n.Seq) {
+	if n.MadeBy == ByMove || n.Status == SnapshotError || !v.Move.needs(n.Seq) {
 		return
 	}
 	id := uuid.NewSHA1(v.Move.Mover, n.UUID[:])

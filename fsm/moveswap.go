@@ -100,7 +100,7 @@ func (c SwapMove) apply(s *State) (any, error) {
 func (s *State) replace(v, to Volume) {
 	for _, n := range s.snapshotsOf(v) {
 		n.Volume = to.ID
-		if n.Status == SnapshotDone {
+		if n.Status != SnapshotDeleting {
 			put(s, n)
 		} else {
 			remove(s, n)

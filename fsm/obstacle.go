@@ -250,7 +250,7 @@ func (s *State) obstacleToDeletion(c Delete, v Volume) Obstacle {
 	}
 
 	if snapshots := s.count(bySeq, visible(v.ID)); snapshots > 0 {
-		live := func(id uuid.UUID) bool { return indexed[Snapshot](s, id[:]).Status == SnapshotDone }
+		live := func(id uuid.UUID) bool { return indexed[Snapshot](s, id[:]).Status != SnapshotDeleting }
 		if slices.ContainsFunc(s.uuids(bySeq, visible(v.ID)), live) {
 			return Obstacle{}
 		}

@@ -20,7 +20,7 @@ type RequestKey struct {
 // arrive after its retry. Without a key, that late copy would act on the objects that have its names by then.
 //
 // The result of the first Once is that of its command. The state records it as a [Receipt], also if it is a refusal.
-// So Once is the only command that changes the state although it returns an *Error. It records no Stale refusal,
+// So Once is the only command that changes the state although it returns an *Error. It records no Stale or Unverified refusal,
 // and none that [MustWait] reports, because the leader retries the command after those.
 //
 // A later Once changes nothing, and fails with Exists. Its caller finds the first result with [State.Receipt].
@@ -95,7 +95,7 @@ func (c Once) apply(s *State) (any, error) {
 		result.Warning = WarningOf(value)
 	case refused && c.awaitsObstacle(s):
 		return nil, &Error{Kind: refusal.Kind, Detail: refusal.Detail, mustWait: true}
-	case refused && refusal.Kind != Stale:
+	case refused && refusal.Kind != Stale && refusal.Kind != Unverified:
 		result.Refusal = refusal
 	default:
 		return nil, err

@@ -32,6 +32,7 @@ func attempts(subject chunk.VolumeID) []attempt {
 	reserved := []Command{reserveSubject}
 	unschedule := RemoveSchedule{User: ann, Path: path}
 	converted := []Command{unschedule, ConvertToImages{User: ann, Path: path, UUID: id(32)}}
+	lostRollback := VerifyVolumes{Records: []chunk.Liveness{{Volume: subject, Rollback: 1 << 50}}}
 	return []attempt{
 		{command: CreateVolume{User: ann, Path: "/new", Size: gib}},
 		{command: Delete{User: ann, Path: path, Deferred: true}},
@@ -70,6 +71,7 @@ func attempts(subject chunk.VolumeID) []attempt {
 		{PlanCopy{User: ann, Reservation: sceneDisk, Bytes: gib}, reserved},
 
 		{ConvertToImages{User: ann, Path: path, UUID: sceneNew}, []Command{unschedule}},
+		{Rescue{User: ann, Path: path}, []Command{restoreSubject, lostRollback}},
 		{command: ConvertFromImages{User: ann, Path: path}},
 		{command: ConfirmImage{User: ann, Path: path, Name: takeImage.Name, UUID: sceneNew}},
 		{draftSubject, converted},

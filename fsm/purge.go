@@ -17,6 +17,8 @@ type Purge struct {
 	UpTo      chunk.Seq     // highest sequence number for which Views is complete
 	Ranges    []chunk.Range // only chunks that have a layer in one of these can hold garbage
 	Snapshots []uuid.UUID   // snapshots whose deletion the job completes
+
+	Liveness chunk.Liveness // each copyset must store it before it frees blocks
 }
 
 // Done returns the command that records the job's completion.
@@ -88,7 +90,7 @@ func (s *State) Purge(id chunk.VolumeID) (Purge, error) {
 	if err != nil {
 		return Purge{}, err
 	}
-	p := Purge{Volume: v, Views: []*chunk.View{}, UpTo: chunk.MaxSeq, Ranges: v.dirtyRanges(), Snapshots: []uuid.UUID{}}
+	p := Purge{Volume: v, Views: []*chunk.View{}, UpTo: chunk.MaxSeq, Ranges: v.dirtyRanges(), Snapshots: []uuid.UUID{}, Liveness: s.Liveness(v)}
 	if v.Purging {
 		return p, nil
 	}

@@ -102,6 +102,7 @@ func (s *State) rewind(v *Volume, n Snapshot, base chunk.Lineage) {
 	v.Recovered, v.Mark = uuid.Nil, ""
 	s.addGarbage(v, difference(abandoned, n.Lineage)...)
 	s.markChanged(v)
+	s.noteRewind(v)
 	if s.Format() >= 5 {
 		v.Saved = n.UUID
 	}
@@ -125,12 +126,19 @@ func (s *State) keepUndo(c Recover, v Volume, to Snapshot) (name string) {
 		return saved.Name
 	}
 	id := uuid.NewSHA1(c.UUID, []byte("undo"))
-	if s.canFreeze(v, id, ByRollback) != nil {
+	if s.canKeepUndo(v, id) != nil {
 		return ""
 	}
 	name = s.timestampName(c.Time, v)
 	s.freezeUndo(v, Snapshot{UUID: id, Name: name, Time: c.Time, Until: until})
 	return name
+}
+
+// canKeepUndo is canFreeze for an undo snapshot. That is also taken of a head with a mismatch, because it may have the
+// only copy of the newest writes.
+func (s *State) canKeepUndo(v Volume, id uuid.UUID) error {
+	v.Mismatch = ""
+	return s.canFreeze(v, id, ByRollback)
 }
 
 // undoTime returns the value of Recover.Undo, or its default.
@@ -217,8 +225,8 @@ func (s *State) CheckRecover(user, path, name string) error {
 // canRecover returns an error if the state of the volume or snapshot, or a quota, forbids the
 // rollback.
 func (s *State) canRecover(c Recover, v Volume, n Snapshot, checkIdle func(Volume) error) error {
-	if n.Status != SnapshotDone {
-		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
+	if err := n.checkDone(); err != nil {
+		return err
 	}
 	if v.Trash != nil {
 		return refuse(BadStatus, "%s is deleted", v.Path)

@@ -423,6 +423,9 @@ func TestRefusals(t *testing.T) {
 	reached[kind(t, err)] = true
 	_, err = apply(t, f, CreateVolume{User: "ann", Time: 2 * retryWindow, Path: "/written", Size: gib})
 	reached[kind(t, err)] = true
+	do(t, f, Revive{Time: 1 << 50, Chunkservers: 1, Restore: true})
+	_, err = apply(t, f, Attach{Path: "/written", ReadOnly: true})
+	reached[kind(t, err)] = true
 
 	for _, k := range Kinds() {
 		if !reached[k] && k != CancelFinished { // CancelSnapshot is a query

@@ -280,9 +280,9 @@ func (s *State) Claimable(id uuid.UUID) (Reservation, error) {
 		return r, err
 	}
 	if r.Snapshot != uuid.Nil {
-		return r, s.snapshot(r.Snapshot).checkConfirmed()
+		return r, s.snapshot(r.Snapshot).checkOpenable()
 	}
-	return r, s.checkVacant(v, r.ReadOnly)
+	return r, cmp.Or(v.checkOpenable(r.ReadOnly), s.checkVacant(v, r.ReadOnly))
 }
 
 // String describes the holder and age of a reservation to users.
@@ -445,15 +445,12 @@ func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 		return s.canWait(c, r)
 	}
 	if r.Snapshot != uuid.Nil {
-		if s.snapshot(r.Snapshot).Status != SnapshotDone {
-			return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", c.Snapshot, c.Path)
-		}
-		return s.snapshot(r.Snapshot).checkConfirmed()
+		return cmp.Or(v.checkVerified(), s.snapshot(r.Snapshot).checkOpenable())
 	}
 	if err := v.checkWritable(); err != nil && !r.ReadOnly {
 		return err
 	}
-	return cmp.Or(s.checkUnreserved(v, r.ReadOnly), s.checkVacant(v, r.ReadOnly))
+	return cmp.Or(v.checkOpenable(r.ReadOnly), s.checkUnreserved(v, r.ReadOnly), s.checkVacant(v, r.ReadOnly))
 }
 
 // canWait returns an error if r cannot wait for r.After. Both must have the same target and mode,

@@ -27,7 +27,8 @@ import (
 //     writer is unknown too, so [Reattach] fails for all earlier clients.
 //   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
 //     [Reservation]).
-//   - A volume in the recycle bin may have been restored, so its retention period restarts.
+//   - Snapshots and volumes may have been purged or rolled back, so each volume is unverified (see liveness.go).
+//   - A volume in the recycle bin may have been restored, so it no longer expires, unless the drives have purged it.
 //   - The expiry of a clone may have been renewed or removed, so only local copies still expire (see localwrites.go).
 //   - Saves may have deleted the images of an image volume, so its owner must confirm one (see doubt.go).
 //   - A join token may have been used or revoked, so all are deleted.
@@ -47,6 +48,10 @@ type Revive struct {
 	Chunkservers int
 
 	Now uint64 `json:",omitempty" since:"11,drop"` // the wall clock in microseconds since the epoch, for events
+
+	// Restore is set by the restore itself. A later revival by the leader only changes the numbers, so it neither
+	// makes the volumes unverified nor keeps those in the recycle bin.
+	Restore bool `json:",omitempty" since:"16,drop"`
 }
 
 // Beyond returns a revival Time that exceeds every number of the same generation as number. random
@@ -107,7 +112,7 @@ func (c Revive) apply(s *State) (any, error) {
 	for _, counter := range []counter{counterFile, counterTask, counterAttachment} {
 		s.setMeta(string(counter), max(s.last(counter), c.Time))
 	}
-	s.reviveVolumes(c.Time)
+	s.reviveVolumes(c)
 	for _, r := range all[Reservation](s) {
 		r.Doubtful = true
 		put(s, r)
@@ -131,11 +136,15 @@ func (c Revive) apply(s *State) (any, error) {
 }
 
 // reviveVolumes continues all volumes from a revival's time, and gives the idle ones placeholders.
-func (s *State) reviveVolumes(time uint64) {
+func (s *State) reviveVolumes(c Revive) {
 	var placeholders []Attachment
 	for _, id := range s.volumeIDs() {
 		v := s.volume(id)
-		s.reviveVolume(&v, time)
+		s.reviveVolume(&v, c.Time)
+		v.Unverified = v.Unverified || c.Restore
+		if v.Trash != nil && c.Restore {
+			v.Trash.Kept = !s.condemned(v)
+		}
 
 		_, written := s.Writer(id)
 		writable := v.Trash == nil && !v.Purging && !v.ReadOnly

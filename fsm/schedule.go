@@ -250,7 +250,7 @@ func (c RunSchedule) apply(s *State) (any, error) {
 	if !ok || v.grouped() {
 		return nil, nil
 	}
-	if err := s.checkWriter(v, c.Writer); err != nil {
+	if err := cmp.Or(v.checkVerified(), s.checkWriter(v, c.Writer)); err != nil {
 		return nil, err
 	}
 	next := v.Schedule.after(v.FirstID(), c.Time, max(s.Clock(), c.Clock))
@@ -303,6 +303,9 @@ func (c RunGroupSchedule) apply(s *State) (any, error) {
 		return nil, nil
 	}
 	volumes, _, refusal := s.members(c.Set)
+	if e, refused := refusal.(*Error); refused && e.Kind == Unverified { // the run stays due
+		return nil, refusal
+	}
 	if err := s.checkWriters(c.Set, volumes); err != nil {
 		return nil, err
 	}

@@ -211,7 +211,7 @@ func (n Snapshot) seenBy(user string) Snapshot {
 	}
 	return Snapshot{
 		UUID: n.UUID, Path: n.Path, Name: n.Name, User: n.User, Time: n.Time, Size: n.Size,
-		Progress: n.Progress, Encrypted: n.Encrypted, Share: share, Doubtful: n.Doubtful,
+		Status: n.Status, Progress: n.Progress, Encrypted: n.Encrypted, Share: share, Doubtful: n.Doubtful,
 	}
 }
 
@@ -306,7 +306,7 @@ func (c ShareSnapshot) addTo(n Snapshot) Share {
 // checkShareable returns an error if n, a snapshot of v, cannot be shared.
 func (n Snapshot) checkShareable(v Volume) error {
 	switch {
-	case n.Status != SnapshotDone:
+	case n.Status == SnapshotDeleting:
 		return refuse(InvalidSnapshot, "snapshot %s of %s is being deleted", n.Name, v.Path)
 	case v.Deleting || v.Trash != nil:
 		return refuse(BadStatus, "%s is deleted: restore it first", v.Path)

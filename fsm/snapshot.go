@@ -40,6 +40,7 @@ type Snapshot struct {
 
 	FromDraft bool `json:",omitempty"` // a save has made it, so later saves may delete it; see draft.go
 	Doubtful  bool `json:",omitempty"` // see doubt.go
+	Rescued   bool `json:",omitempty"` // clients may read it despite the status SnapshotError
 
 	// Condemned is not 0 while clones in /RecycleBin, up to this ID, wait for their purge. See condemned.go.
 	Condemned chunk.VolumeID `json:",omitempty"`
@@ -95,6 +96,9 @@ func (n Snapshot) entries() []indexEntry {
 	if n.Status == SnapshotDeleting {
 		entries = append(entries, indexEntry{byDeletion, number(n.Volume), seq, id})
 	}
+	if n.Status == SnapshotError {
+		entries = append(entries, indexEntry{byRestore, inError, number(n.Volume) + number(n.Seq) + id, id})
+	}
 	if n.Until != 0 && n.Status == SnapshotDone {
 		entries = append(entries, indexEntry{byEnd, "", number(n.Until) + id, id})
 	}
@@ -114,6 +118,7 @@ type SnapshotStatus uint8
 const (
 	SnapshotDone     SnapshotStatus = 0
 	SnapshotDeleting SnapshotStatus = 2
+	SnapshotError    SnapshotStatus = 5 // see mismatch.go
 )
 
 // CreateSnapshot creates a snapshot. Its value is the Snapshot.
@@ -254,34 +259,40 @@ func (s *State) snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total
 }
 
 // pageByStatus returns one page of the snapshots with a status in a group of byVolume or byOwner, and their total number.
-// All snapshots are done, except those in byDeletion. So its cost follows those, and not the whole group.
+// Most snapshots are done, and the others have indexes of their own. So its cost follows those, and not the whole group.
 func (s *State) pageByStatus(i index, group string, status SnapshotStatus, p Page) (ids []uuid.UUID, total int) {
-	var deleting []string // their keys in the group, sorted
-	s.scan(byDeletion, "", "", func(key, id []byte) bool {
-		if bytes.Equal(s.find(i, group, string(key)), id) {
-			deleting = append(deleting, string(key))
-		}
-		return true
-	})
+	keysIn := func(other index, otherGroup string) (keys []string) { // the sorted keys in the group of another index's snapshots
+		s.scan(other, otherGroup, "", func(key, id []byte) bool {
+			volumeAndSeq := string(key[:16])
+			if bytes.Equal(s.find(i, group, volumeAndSeq), id) {
+				keys = append(keys, volumeAndSeq)
+			}
+			return true
+		})
+		return keys
+	}
+	byStatus := map[SnapshotStatus][]string{SnapshotDeleting: keysIn(byDeletion, ""), SnapshotError: keysIn(byRestore, inError)}
 
-	switch status {
-	case SnapshotDeleting:
-		rest := deleting[min(p.Offset, len(deleting)):]
+	if status != SnapshotDone {
+		keys := byStatus[status]
+		rest := keys[min(p.Offset, len(keys)):]
 		for _, key := range rest[:min(max(0, p.Limit), len(rest))] {
 			ids = append(ids, uuid.UUID(s.find(i, group, key)))
 		}
-		return ids, len(deleting)
-	case SnapshotDone:
-		total = s.count(i, group) - len(deleting)
+		return ids, len(keys)
 	}
+
+	others := slices.Concat(byStatus[SnapshotDeleting], byStatus[SnapshotError])
+	slices.Sort(others)
+	total = s.count(i, group) - len(others)
 	if p.Limit <= 0 || p.Offset >= total {
 		return nil, total
 	}
 
-	// Each deleted snapshot up to the page's first one moves that one back by one place.
-	skipped := sort.Search(len(deleting), func(n int) bool { return deleting[n] > s.seek(i, group, p.Offset+n) })
+	// Each snapshot of another status up to the page's first one moves that one back by one place.
+	skipped := sort.Search(len(others), func(n int) bool { return others[n] > s.seek(i, group, p.Offset+n) })
 	s.scan(i, group, s.seek(i, group, p.Offset+skipped), func(key, id []byte) bool {
-		if _, deleted := slices.BinarySearch(deleting, string(key)); !deleted {
+		if _, isOther := slices.BinarySearch(others, string(key)); !isOther {
 			ids = append(ids, uuid.UUID(id))
 		}
 		return len(ids) < p.Limit
@@ -419,7 +430,7 @@ func (s *State) checkFreezable(v Volume, id uuid.UUID) error {
 	if v.Mark != "" {
 		return v.unfinished()
 	}
-	return cmp.Or(v.checkNotLocal("have a snapshot, a clone, an export or a backup"), v.checkCurrent())
+	return cmp.Or(v.checkNotLocal("have a snapshot, a clone, an export or a backup"), v.checkCurrent(), v.checkHead())
 }
 
 // checkWriter returns a Stale error unless v has no writer, or writer is its token for a later
@@ -433,11 +444,15 @@ func (s *State) checkWriter(v Volume, writer chunk.Token) error {
 	return nil
 }
 
-// freeze stores snapshot n of v and advances v to the next sequence number.
+// freeze stores snapshot n of v and advances v to the next sequence number. Only a rollback freezes a head with
+// a mismatch, and its undo snapshot is then in error.
 func (s *State) freeze(v Volume, n Snapshot) Snapshot {
 	n.Volume, n.Path, n.User, n.Size, n.Encrypted = v.ID, v.Path, v.User, v.Size, v.Encrypted
 	n.Seq, n.Skipped, n.Lineage = v.Seq, v.Skipped, v.Lineage.Freeze(v.Seq)
 	n.Status, n.Progress = SnapshotDone, 100
+	if v.Mismatch != "" {
+		n.Status, n.Until = SnapshotError, 0
+	}
 	put(s, n)
 	v.Seq++
 	if _, written := s.Writer(v.ID); written {

@@ -52,23 +52,23 @@ func (c FinishMove) apply(s *State) (any, error) {
 // Superseded reports whether the data of v is in another volume.
 func (v Volume) Superseded() bool { return v.Tombstone != chunk.Tombstone{} }
 
-// checkCurrent returns an error if v is superseded.
+// checkCurrent returns an error if v is superseded or unverified.
 func (v Volume) checkCurrent() error {
 	if !v.Superseded() {
-		return nil
+		return v.checkVerified()
 	}
 	return refuse(BadStatus, "%s was moved after the metadata backup from which the cluster was restored: run localsnap volume move %s --adopt", v.Path, quote.Argument(v.Path))
 }
 
 // checkInPlace returns an error if a move keeps clients from attaching the head of v. Disks wait for its end.
 func (v Volume) checkInPlace() error {
-	if err := v.checkCurrent(); err != nil {
-		return refuse(Reserved, "%v", err)
+	if v.Superseded() {
+		return refuse(Reserved, "%v", v.checkCurrent())
 	}
 	if v.Replaces != 0 {
 		return refuse(Reserved, "the move of %s is not yet recorded on the drives of both pools: retry, or run localsnap doctor", v.Path)
 	}
-	return nil
+	return v.checkVerified()
 }
 
 // checkReported returns an error while a chunkserver may still report a tombstone of v.
@@ -209,6 +209,7 @@ func (s *State) isolate(v Volume) {
 func (s *State) reviveSuccessor(v Volume) {
 	v.Replaces = 0            // its tombstones exist, and the old pool may not
 	v.Loss.Unreadable = false // an unreadable volume cannot move, so that loss came later, in the old range
+	v.Unverified = s.StoresLiveness()
 	put(s, v)
 	lossOf := func(id chunk.CopysetID) chunk.Loss {
 		set, _ := s.copyset(v.Pool, id)

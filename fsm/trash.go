@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -25,12 +26,19 @@ type Trash struct {
 	Lingers bool `json:",omitempty"`
 	// Condemned is set if its purge waits for that of its clones; see condemned.go.
 	Condemned bool `json:",omitempty"`
+	// Kept is set by a restore of the metadata. The lost history may have restored the volume, so it does not expire.
+	Kept bool `json:",omitempty"`
 }
 
 // expiryStart returns the time from which the volume stays for Settings.Retention.
-func (t Trash) expiryStart() uint64 { return t.Time + t.Extra }
+func (t Trash) expiryStart() uint64 {
+	if t.Kept {
+		return math.MaxInt64
+	}
+	return t.Time + t.Extra
+}
 
-// TimeLeft returns the microseconds of the cluster clock until a deleted volume is purged.
+// TimeLeft returns the microseconds of the cluster clock until a deleted volume is purged. t must not be Kept.
 func (s *State) TimeLeft(t Trash, wall uint64) uint64 {
 	end := t.expiryStart() + s.Settings().Retention
 	return end - min(end, s.Time(wall, s.Clock()))

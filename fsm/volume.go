@@ -83,6 +83,13 @@ type Volume struct {
 
 	Loss VolumeLoss `json:",omitzero"` // see AcceptLoss
 
+	// See liveness.go and mismatch.go.
+	Rewound    chunk.Seq `json:",omitempty"` // Seq after the last rollback or reset of the head
+	Resized    uint64    `json:",omitempty"` // the attachment counter at the last rollback or resize
+	Unverified bool      `json:",omitempty"` // the metadata was restored, and the volume's liveness records are not read yet
+	Mismatch   Mismatch  `json:",omitempty"`
+	Rescued    bool      `json:",omitempty"` // clients may read the head despite its mismatch
+
 	Schedule *Schedule `json:",omitempty"`
 	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
 
@@ -106,7 +113,7 @@ func (v Volume) key() []byte { return []byte(number(v.ID)) }
 
 func (v Volume) entries() []indexEntry {
 	if v.IsTarget() {
-		return v.poolEntries()
+		return append(v.poolEntries(), v.restoreEntries()...)
 	}
 	entries := append(make([]indexEntry, 0, 4), v.poolEntries()...)
 	if !v.Purging {
@@ -118,7 +125,7 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byParent, children(v.Parent, v.Trash == nil), number(v.ID), ""})
 	}
 	entries = append(entries, v.imageEntries()...)
-	if v.Flattening {
+	if v.Flattening && !v.Unverified {
 		entries = append(entries, indexEntry{byFlattening, "", number(v.ID), ""})
 	}
 	if v.Trash != nil {
@@ -127,7 +134,7 @@ func (v Volume) entries() []indexEntry {
 	if v.Deleting {
 		entries = append(entries, indexEntry{byDeferred, "", number(v.ID), ""})
 	}
-	if v.Garbage != 0 {
+	if v.Garbage != 0 && !v.Unverified {
 		entries = append(entries, indexEntry{byGarbage, "", number(v.ID), ""})
 	}
 	if v.Eroding {
@@ -139,6 +146,7 @@ func (v Volume) entries() []indexEntry {
 	entries = append(entries, v.expiryEntries()...)
 	entries = append(entries, v.lingerEntries()...)
 	entries = append(entries, v.moveEntries()...)
+	entries = append(entries, v.restoreEntries()...)
 	return append(append(entries, v.backupEntries()...), v.scheduleEntries()...)
 }
 
@@ -417,11 +425,12 @@ func (c Extend) apply(s *State) (any, error) {
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}
-	if err := cmp.Or(s.checkQuota(v.User, c.Size-v.Size), s.checkGrowth(v, c.Size)); err != nil {
+	if err := cmp.Or(v.checkHead(), s.checkQuota(v.User, c.Size-v.Size), s.checkGrowth(v, c.Size)); err != nil {
 		return nil, err
 	}
 	v.Size, v.Recovered, v.Saved = c.Size, uuid.Nil, uuid.Nil
 	s.endLines(&v)
+	s.noteResize(&v)
 	put(s, v)
 	return v, nil
 }

@@ -33,6 +33,7 @@ var codes = map[fsm.Kind]client.Code{
 	fsm.OverQuota:       client.InvalidStatus,
 	fsm.Outdated:        client.Stopped,
 	fsm.Used:            client.Exists,
+	fsm.Unverified:      client.Stopped,
 }
 
 // New returns an error that the API layer detects by itself.
