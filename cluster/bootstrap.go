@@ -59,10 +59,11 @@ func (r Restore) bootstrap(from string, revival fsm.Revive) (err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
 	}
-	if err := begin(c, from, revival); err != nil {
+	format, err := begin(c, from, revival)
+	if err != nil {
 		return errors.Join(fmt.Errorf("restore a cluster from %s: %w", from, err), os.RemoveAll(c.Dir))
 	}
-	if err := r.writeRecord(c.Dir); err != nil {
+	if err := r.writeRecord(c.Dir, format); err != nil {
 		return errors.Join(err, os.RemoveAll(c.Dir))
 	}
 	for _, name := range []string{recordFile, "snapshots", "raft.db", "fsm.db"} { // a member rebuilds a missing fsm.db
@@ -131,34 +132,40 @@ func checkRestoreComplete(dir string) error {
 func Found(c Config, from string, revival fsm.Revive) error { return Bootstrap(c, from, revival) }
 
 // begin revives the saved state, stores it as a Raft snapshot, and creates the member's files from
-// that.
-func begin(c Config, from string, revival fsm.Revive) error {
+// that. It returns the format that the saved state had.
+func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {
 	path := filepath.Join(c.Dir, "saved")
 	save := copyBackup
 	if info, err := os.Stat(from); err != nil {
-		return err
+		return 0, err
 	} else if info.IsDir() {
 		save = c.saveSurvivor
 	}
 	if err := save(path, from); err != nil {
-		return err
+		return 0, err
 	}
 	state, err := fsm.Open(path)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	err = revive(state, revival)
+	err = state.View(func(s *fsm.State) error {
+		format = s.Format()
+		return nil
+	})
+	if err == nil {
+		err = revive(state, revival)
+	}
 	if err == nil {
 		err = moveToSnapshot(c, state)
 	}
 	if err := errors.Join(err, state.Discard(), os.Remove(path)); err != nil {
-		return err
+		return 0, err
 	}
 	f, err := openFiles(c)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	return f.Close()
+	return format, f.Close()
 }
 
 func revive(state *fsm.FSM, revival fsm.Revive) error {
@@ -169,6 +176,7 @@ func revive(state *fsm.FSM, revival fsm.Revive) error {
 
 	err := state.View(func(s *fsm.State) error {
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
+		revival.Restore = true
 		revival.Now = uint64(time.Now().UnixMicro())
 		revival.Time = s.Renewal(revival.Time, rand.Uint64())
 		return nil

@@ -34,6 +34,7 @@ type restoreRecord struct {
 	restoreInput
 	Source string // an absolute path
 	Time   time.Time
+	Format uint64 // of the source's metadata
 }
 
 // A restoreInput is equal for two restores if one repeats the other.
@@ -64,6 +65,13 @@ func (r Restore) Finished() (time.Time, error) {
 	return record.Time, nil
 }
 
+// PredatesLiveness reports whether the source of a finished restore is older than the liveness records on the drives.
+// Those cannot reveal what the cluster has purged before its upgrade.
+func (r Restore) PredatesLiveness() (bool, error) {
+	record, err := readRestoreRecord(r.Member)
+	return record.Format < fsm.LivenessFormat, err
+}
+
 func (r Restore) input() restoreInput {
 	self, _ := find(r.Member.Servers, r.Member.ID)
 	return restoreInput{Server: self, Chunkservers: r.Chunkservers, Checksum: sourceChecksum(r.Source)}
@@ -71,8 +79,8 @@ func (r Restore) input() restoreInput {
 
 // writeRecord stores the record in dir. The restore must have closed its source, because opening a member's
 // directory can change its files.
-func (r Restore) writeRecord(dir string) error {
-	data, err := json.Marshal(restoreRecord{restoreInput: r.input(), Source: absolute(r.Source), Time: time.Now()})
+func (r Restore) writeRecord(dir string, format uint64) error {
+	data, err := json.Marshal(restoreRecord{restoreInput: r.input(), Source: absolute(r.Source), Time: time.Now(), Format: format})
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 		return nil, err
 	}
 
-	value, err := l.executeAfterObstacles(ctx, command, keyed)
+	value, err := l.onceVerified(ctx, func() (any, error) { return l.executeAfterObstacles(ctx, command, keyed) })
 	return value, fsm.UnboundError(command, err)
 }
 

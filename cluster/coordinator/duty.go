@@ -52,6 +52,7 @@ func (l *leader) duties() []duty {
 		{name: "finish_moves", period: time.Second, wakeup: l.onChange(), pass: l.moves.begin},
 		{name: "measure_space", period: spacePeriod, pause: l.spaces.pause, pass: l.spaces.measure},
 		{name: "fence_dead_ids", period: rangeFencePause, pause: l.maintenance.rangeFences.pause, pass: l.maintenance.fenceIfDue},
+		{name: "verify_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.maintenance.verifyRestored},
 		{name: "fence_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.gateways.fenceRestored},
 		{name: "continue_node_jobs", period: idlePeriod, wakeup: l.nodes.started, pause: l.nodes.pause, pass: l.nodes.continueJobs},
 		{name: "note_election", period: time.Second, pass: l.election.record},

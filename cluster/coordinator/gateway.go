@@ -187,7 +187,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.of.awaitUnpaused(ctx, req); err != nil {
 		return wire.Opened{}, err
 	}
-	value, err := g.acquire(ctx, req)
+	value, err := g.of.onceVerified(ctx, func() (any, error) { return g.acquire(ctx, req) })
 	if err != nil {
 		return wire.Opened{}, refusal(err)
 	}
@@ -196,6 +196,9 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	volume.PredatesLoss = held.PredatesLoss
 	if !req.Names(volume) || !routes(req, volume) {
 		return wire.Opened{}, errors.Join(errRenamed, g.drop(ctx, held))
+	}
+	if err := g.of.chunkservers.recordHead(ctx, held); err != nil {
+		return wire.Opened{}, errors.Join(err, g.drop(ctx, held))
 	}
 	g.of.log.InfoContext(ctx, "attached", "volume", held.Volume.Path, "snapshot", req.Snapshot, "disk", req.Reservation, "attachment", held.Attachment.ID, "gateway", g.Name)
 	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held), Limit: &held.Volume.Limit}, nil
@@ -438,7 +441,7 @@ func (g *gateway) copysetMap(ctx context.Context, known wire.KnownMap) (m wire.M
 
 // describe converts a volume, or its snapshot if one is given, to the wire type.
 func describe(v fsm.Volume, snapshot uuid.UUID, readOnly bool) wire.Volume {
-	d := wire.Volume{ID: v.ID, First: v.First, User: v.User, Root: v.Root, Range: v.Range, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || readOnly}
+	d := wire.Volume{ID: v.ID, First: v.First, User: v.User, Root: v.Root, Range: v.Range, Size: v.Size, Layout: v.Layout, ReadOnly: v.ReadOnly || v.Rescued || readOnly}
 	if snapshot != uuid.Nil {
 		d.UUID = snapshot.String()
 	}
@@ -472,6 +475,8 @@ func refusal(err error) error {
 			return fmt.Errorf("%w: %w", wire.ErrReadOnly, err)
 		case fsm.Stale:
 			return fmt.Errorf("%w: %w", wire.ErrChanged, err)
+		case fsm.Unverified:
+			return fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
 		}
 		return fmt.Errorf("%w: %w", chunk.ErrInvalid, err)
 	case errors.Is(err, cluster.ErrNotLeader), errors.Is(err, cluster.ErrUnknown):

@@ -93,9 +93,10 @@ func (p *progress) end() {
 func (m *maintenance) flatten(ctx context.Context, id chunk.VolumeID) error {
 	var volume fsm.Volume
 	var views []*chunk.View
+	var record chunk.Liveness
 	err := m.node.ReadLocal(func(state *fsm.State) (err error) {
 		if volume, err = state.VolumeByID(id); err == nil {
-			volume.Range = state.RangeOf(volume)
+			volume.Range, record = state.RangeOf(volume), state.FlattenedLiveness(volume)
 			views, err = state.FlattenViews(id)
 		}
 		return err
@@ -122,6 +123,9 @@ func (m *maintenance) flatten(ctx context.Context, id chunk.VolumeID) error {
 		return errors.Join(err, cancelErr)
 	}
 	if err != nil {
+		return err
+	}
+	if err := m.chunkservers.storeLivenessInAny(ctx, volume.Range, record); err != nil {
 		return err
 	}
 	_, err = m.node.Apply(ctx, fsm.FlattenDone{Volume: id})

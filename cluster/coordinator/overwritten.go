@@ -21,7 +21,7 @@ func (m *maintenance) purgeOverwritten(ctx context.Context, req wire.Overwritten
 	var copysets chunk.CopysetRange
 	err := m.node.ReadLocal(func(state *fsm.State) error {
 		v, err := state.VolumeByID(req.Volume)
-		if err != nil || !v.Eroding {
+		if err != nil || !v.Eroding || !v.Purgeable() {
 			return err
 		}
 		copysets = state.RangeOf(v)

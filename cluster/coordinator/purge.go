@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -21,6 +22,10 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	})
 	if err != nil {
+		return err
+	}
+	if keepsAllBlocks := !job.Volume.Purgeable() && !job.Volume.Unverified; keepsAllBlocks {
+		_, err = m.node.Apply(ctx, job.Done())
 		return err
 	}
 	if err := m.chunkservers.reachable(copysets); err != nil {
@@ -50,9 +55,7 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	}
 	_, err = m.node.Apply(ctx, job.Done())
-	if job.Volume.Purging {
-		m.rangeFences.due.Store(true)
-	}
+	m.rangeFences.notePurge(job)
 	if err == nil {
 		m.log.Info("purged", "volume", id, "chunks", p.chunks.Load(), "snapshots", len(job.Snapshots))
 	}
@@ -71,6 +74,10 @@ type purging struct {
 
 // beginPurging returns a job that another server has confirmed. Only a purging frees blocks, and only this function creates one.
 func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) (*purging, error) {
+	if !job.Volume.Purgeable() {
+		return nil, fmt.Errorf("%w: the views of volume %d are not confirmed since a restore of the metadata", wire.ErrUnavailable, job.Volume.ID)
+	}
+
 	order := job.Order(copysets)
 	if err := m.node.ConfirmPurge(ctx, order); err != nil {
 		return nil, err
@@ -96,6 +103,11 @@ func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID, chu
 				return errors.Join(wire.ErrUnavailable, err)
 			}
 			defer p.purgeRequests.Release(1)
+
+			// In the same epoch, because a copyset that continues from a current member can lose a record.
+			if err := storeLiveness(ctx, primary, copyset, epoch, p.job.Liveness); err != nil {
+				return err
+			}
 			req.Epoch, done = epoch, wire.Purged{}
 			return wire.Ask(ctx, primary, wire.KindPurge, req, &done)
 		})

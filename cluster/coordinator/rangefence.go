@@ -17,6 +17,7 @@ import (
 
 // The leader sends the ranges of dead IDs to all primaries, which replace their tokens there with range fences (package
 // rangefence). Each pass sends all ranges, so the leader records no progress, and a pass can end at any point.
+// The primaries also compact their liveness records then (package liveness).
 
 const (
 	// rangeFencePause is the least time between two passes. A pass orders entries in each copyset, so it serves many deletions.
@@ -26,13 +27,25 @@ const (
 	rangeFenceRefresh = time.Hour
 	// volumesPerPage bounds the ranges of one request, and the time for which a pass holds the state.
 	volumesPerPage = 16 << 10
+	// snapshotsPerPass is the number of purged snapshots that makes a pass due, because each can leave redundant records.
+	snapshotsPerPass = 256
 )
 
-// rangeFencePace is the state of the duty that replaces the tokens. Only that duty uses it, except for due.
+// rangeFencePace is the state of the duty that replaces the tokens. Only that duty uses it, except for its atomic fields.
 type rangeFencePace struct {
-	due       atomic.Bool // a volume was removed since the last pass
-	begun     bool        // the duty has had its first turn
-	completed time.Time   // of the last pass that has succeeded
+	due       atomic.Bool  // a volume, or many snapshots, were removed since the last pass
+	snapshots atomic.Int64 // the snapshots that were purged since they last made a pass due
+	begun     bool         // the duty has had its first turn
+	completed time.Time    // of the last pass that has succeeded
+}
+
+// notePurge makes a pass due if a purge has left enough to replace.
+func (pace *rangeFencePace) notePurge(job fsm.Purge) {
+	manySnapshots := pace.snapshots.Add(int64(len(job.Snapshots))) >= snapshotsPerPass
+	if job.Volume.Purging || manySnapshots {
+		pace.snapshots.Store(0)
+		pace.due.Store(true)
+	}
 }
 
 // pause limits the passes to a tenth of the time.
@@ -62,8 +75,10 @@ func (m *maintenance) fenceIfDue(ctx context.Context) error {
 func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
 	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0 && ctx.Err() == nil; {
 		var known []fsm.Chunkserver
+		var compact bool
 		err := m.node.ReadLocal(func(state *fsm.State) (err error) {
-			known = state.Chunkservers()
+			// A compaction would move records between the pages that the verification of a restore reads.
+			known, compact = state.Chunkservers(), state.StoresLiveness() && state.CountUnverified() == 0
 			page, err = state.DeadIDs(page.Next, volumesPerPage)
 			return err
 		})
@@ -71,8 +86,9 @@ func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
 			return err
 		}
 
-		if len(page.Ranges) > 0 {
-			failure = cmp.Or(failure, m.chunkservers.fenceRanges(ctx, page))
+		compactsSnapshots := compact && page.Next == 0 // those need no range, so one request serves all
+		if len(page.Ranges) > 0 || compactsSnapshots {
+			failure = cmp.Or(failure, m.chunkservers.fenceRanges(ctx, page, compact))
 		}
 	}
 	return failure
@@ -95,7 +111,7 @@ func (cs *chunkservers) checkRangeFenceSupport(known []fsm.Chunkserver) error {
 }
 
 // fenceRanges sends one page to all primaries.
-func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs) error {
+func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs, compact bool) error {
 	all, unavailable := cs.allCopysets()
 	epochs := cs.byPrimary(all)
 	primaries := slices.Collect(maps.Keys(epochs))
@@ -104,7 +120,7 @@ func (cs *chunkservers) fenceRanges(ctx context.Context, page fsm.DeadIDs) error
 	err := parallel(ctx, len(primaries), jobWidth, func(ctx context.Context, i int) error {
 		ctx, cancel := context.WithTimeout(ctx, copysetTimeout)
 		defer cancel()
-		req := wire.FenceRanges{Epochs: epochs[primaries[i]], Dead: page.Ranges, LastAttachment: page.LastAttachment}
+		req := wire.FenceRanges{Epochs: epochs[primaries[i]], Dead: page.Ranges, LastAttachment: page.LastAttachment, Compact: compact}
 		failures[i] = wire.Ask(ctx, primaries[i].conn, wire.KindFenceRanges, req, nil)
 		return nil
 	})

@@ -69,6 +69,7 @@ func newRigWithLog(t *testing.T, log slog.Handler) *rig {
 func newFakePool() *fakePool {
 	return &fakePool{
 		chunks: make(map[chunk.VolumeID]map[uint32]bool), fences: make(map[fencing]int), waits: make(map[chunk.CopysetID]bool),
+		record: func(wire.StoreLiveness) error { return nil },
 	}
 }
 
@@ -169,6 +170,9 @@ type fakePool struct {
 	// submitted, if it is set, is called for each operation before that is
 	// carried out. With an error the operation is refused instead.
 	submitted func(context.Context, chunk.Op) error
+
+	// record answers a request to store a liveness record.
+	record func(wire.StoreLiveness) error
 }
 
 // fencing is a fence against the writers of a volume, in one copyset.
@@ -314,6 +318,11 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 		wire.Answer(r, func(_ context.Context, q wire.Flatten) (wire.Flattened, error) {
 			return wire.Flattened{Chunks: len(q.Chunks)}, reply
 		})
+	case wire.KindStoreLiveness:
+		f.mu.Lock()
+		record := f.record
+		f.mu.Unlock()
+		wire.Answer(r, func(_ context.Context, q wire.StoreLiveness) (struct{}, error) { return struct{}{}, record(q) })
 	case wire.KindFenceRanges:
 		wire.Answer(r, f.fenceRanges)
 	case wire.KindFindClean:

@@ -17,18 +17,24 @@ import (
 func (l *leader) finishMove(ctx context.Context, id chunk.VolumeID) error {
 	var v fsm.Volume
 	var ranges []chunk.CopysetRange
+	var record chunk.Liveness
 	err := l.node.ReadLocal(func(state *fsm.State) (err error) {
 		v, err = state.VolumeByID(id)
 		if old, err := state.VolumeByID(v.Replaces); err == nil { // otherwise its purge has stored them
 			ranges = append(ranges, state.RangeOf(old))
 		}
-		ranges = append(ranges, state.RangeOf(v))
+		ranges, record = append(ranges, state.RangeOf(v)), state.Liveness(v)
 		return err
 	})
 	if err != nil || v.Replaces == 0 {
 		return err
 	}
 	t := chunk.Tombstone{Volume: v.First, Successor: id, Range: ranges[len(ranges)-1]}
+
+	// The target lacks the snapshots that were deleted before their copy. Restored metadata that adopts it may still list them.
+	if err := l.chunkservers.storeLivenessInAny(ctx, t.Range, record); err != nil {
+		return err
+	}
 	for _, r := range ranges {
 		if err := l.chunkservers.storeTombstoneInAny(ctx, r, t); err != nil {
 			return err
