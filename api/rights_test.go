@@ -35,7 +35,7 @@ var aboutThings = []string{
 	"CreateSnapshot&File={volume}&Name=t",
 	"Clone&File={volume}&Name=s&Destination=/another", "Clone&Source={snapshot}&Destination=/another&Lazy=1", "Clone&Source={volume}&Destination=/another&Lazy=1",
 	"Extend&File={volume}&Size=2", "LabelFile&File={volume}&Label=l", "SetPersistentVolume&File={volume}&Record=%7B%7D", "SetEncrypted&File={volume}", "LowerLimit&File={volume}&IOPS=10",
-	"Rename&File={volume}&Destination=/renamed",
+	"Rename&File={volume}&Destination=/renamed", "Rescue&File={volume}",
 	"CheckRecover&File={volume}&Name=s", "Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
 	"EnableImages&File={volume}", "BeginDraft&File={volume}&Machine=m&Device=d&ExpiresIn=60", "ConfirmImage&File={volume}&Name=s", "DisableImages&File={volume}",
 	"SaveDraft&UUID={reservation}", "RenewReservation&UUID={reservation}&ExpiresIn=60",

@@ -394,6 +394,10 @@ func (l *life) saveImage(ctx context.Context, api *client.Client) {
 	_, err = api.ConfirmImage(ctx, client.ConfirmImageRequest{User: user, File: volume, Name: "first"})
 	l.must(err)
 
+	if err := api.Rescue(ctx, client.RescueRequest{User: user, File: volume}); !client.Refused(err, client.InvalidStatus) {
+		l.must(fmt.Errorf("the rescue of an intact volume returns %v", err))
+	}
+
 	draft, err := api.BeginDraft(ctx, client.BeginDraftRequest{User: user, File: volume, Machine: "m", Device: "job", ExpiresIn: 3600})
 	l.must(err)
 	l.must(api.RenewReservation(ctx, client.RenewReservationRequest{User: user, UUID: draft.UUID, ExpiresIn: 3600}))

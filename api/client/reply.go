@@ -64,6 +64,9 @@ type FileInfo struct {
 	Group    string            `json:",omitempty"` // see Client.GroupFile
 	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
 
+	Mismatch Mismatch `json:",omitempty"` // set if the volume has changed in a way that the restored metadata lacks
+	Rescued  bool     `json:",omitempty"` // clients may read it despite its Mismatch; see Client.Rescue
+
 	// Expires is when a clone moves to /RecycleBin, in microseconds since the Unix epoch; see [Client.SetExpiry].
 	Expires uint64 `json:",omitempty"`
 	// ExpiryPostponed says why the clone cannot be deleted, although that time has passed.
@@ -84,7 +87,8 @@ type FileInfo struct {
 	FromShare bool `json:",omitempty"` // it was cloned through a share
 
 	// PurgedBy is when a volume in /RecycleBin is purged at the latest, in microseconds since the Unix epoch.
-	// Time in which the cluster is off postpones it. It is set only by ListFile.
+	// Time in which the cluster is off postpones it. It is set only by ListFile, and is 0 for a volume that a restore
+	// of the metadata keeps there.
 	PurgedBy uint64 `json:",omitempty"`
 	// DeletedFrom is the path to which such a volume is restored. It is set only by ListFile.
 	DeletedFrom string `json:",omitempty"`
@@ -156,8 +160,8 @@ type Snapshot struct {
 	Doubtful bool `json:",omitempty"` // see Client.ConfirmImage
 }
 
-// SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone and SnapshotDeleting;
-// the other values exist for compatibility.
+// SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone, SnapshotDeleting, and SnapshotError
+// for a snapshot whose content a restore of the metadata has found to be gone. The other values exist for compatibility.
 type SnapshotStatus int
 
 const (

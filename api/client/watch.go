@@ -23,6 +23,8 @@ type WatchReply struct {
 	FailingDuties []FailingDuty `json:",omitempty"`
 	// UnfencedVolumes counts the volumes that still wait for their fence after a restore of the metadata.
 	UnfencedVolumes int `json:",omitempty"`
+	// Restored lists the volumes and snapshots that such a restore has affected.
+	Restored RestoreEffects `json:",omitzero"`
 
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`

@@ -73,6 +73,7 @@ var checks = []check{
 	{"volume-jobs", checkVolumeJobs},
 	{"duties", checkDuties},
 	{"unfenced", checkUnfenced},
+	{"restored", checkRestored},
 	{"volume-moves", checkVolumeMoves},
 	{"copies", checkCopies},
 	{"disks", checkDisks},

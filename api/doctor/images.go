@@ -21,7 +21,7 @@ func checkImages(e *examination) {
 	e.add(Finding{
 		Key: key("doubtful-images", ""), Severity: Warning, Title: "image volumes await a confirmation",
 		What: english.Plural(e.Images.TotalCount, "image volume awaits", "image volumes await") + " a confirmation: " + joinFirst(volumes, e.Images.TotalCount, ", "),
-		Why: "The metadata was restored. Saves since its backup may have deleted images that it still lists, and such an image has lost its data. " +
+		Why: "The metadata was restored. Jobs may have saved or withdrawn images since its backup, so the newest listed image may be outdated. " +
 			"No job or backup uses these volumes until their owners decide.",
 		Actions: steps(
 			run("if the volume has a backup, restore that, which is always safe", "localsnap backup restore --help"),

@@ -67,6 +67,14 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a doubtful image volume": func(e *Evidence) {
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}
 	},
+	"objects that a restore has affected": func(e *Evidence) {
+		e.Watch.Restored = client.RestoreEffects{
+			Unverified: 2,
+			Volumes:    []client.MismatchedVolume{{File: "/db", Mismatch: client.MismatchRolledBack}}, VolumeCount: 1,
+			Snapshots: []string{"/db@monday"}, SnapshotCount: 3,
+			Kept: []string{"/RecycleBin/log-7"}, KeptCount: 1,
+		}
+	},
 	"clones of many deleted images": (*Evidence).crowdImages,
 	"an overdue clone":              func(e *Evidence) { e.postponeExpiry(twoYears) },
 

@@ -125,7 +125,7 @@ func (v *visitor) deletionObstacle(ctx context.Context, t target) (string, error
 	if err != nil {
 		return "", err
 	}
-	if slices.ContainsFunc(found.Snapshots, func(s client.Snapshot) bool { return s.Status == client.SnapshotDone }) {
+	if slices.ContainsFunc(found.Snapshots, func(s client.Snapshot) bool { return s.Status != client.SnapshotDeleting }) {
 		return "it has snapshots that must be deleted first", nil
 	}
 	return "", nil

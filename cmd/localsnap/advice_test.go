@@ -93,6 +93,16 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		o.run(append(o.cover("localsnap volume move"), "/v", flag)...)
 	}
 
+	// The advice for objects that a restore has affected. TestRescueCommand rescues a real one.
+	for _, command := range []string{
+		"localsnap volume rescue VOLUME --user root", "localsnap volume rescue VOLUME",
+		"localsnap snapshot rollback VOLUME", "localsnap snapshot delete VOLUME",
+		"localsnap volume delete VOLUME --user root",
+		"localsnap volume restore /RecycleBin/NAME --user root", "localsnap volume delete /RecycleBin/NAME --user root",
+	} {
+		o.run(append(o.cover(command), "--help")...)
+	}
+
 	// The advice for a full pool. TestFullPool in package integration runs the commands that need root.
 	o.follow("localsnap volume space %s", "/v")
 	o.run("snapshot", "create", "/v@s")

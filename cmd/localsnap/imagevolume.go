@@ -143,7 +143,7 @@ type imageConfirm struct {
 }
 
 func (*imageConfirm) Help() string {
-	return "Saves delete old images, so restored metadata may list images that have lost their data. Jobs use only the images that you confirm. " +
+	return "Restored metadata may lack the newest images, and may list withdrawn ones. Jobs use only the images that you confirm. " +
 		"If the volume has a backup, restoring that is safer. For example:\n\n  localsnap image confirm /db/golden@first"
 }
 

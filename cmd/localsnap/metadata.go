@@ -178,7 +178,16 @@ func (c *clusterRestore) report(a *access, repeated bool, outcome string) error 
 		AlreadyComplete bool `json:",omitempty"`
 	}{c.ID, c.Data, repeated}
 
-	err := a.say(result, `%s, then join other servers with empty directories.
+	predatesLiveness, err := c.request(a).PredatesLiveness()
+	if err != nil {
+		return err
+	}
+	if predatesLiveness {
+		fmt.Fprintln(a.err, "warning: this metadata is from before version 0.13.0 (format 16), and the drives cannot tell what earlier versions have purged or rolled back. "+
+			"A snapshot or volume that such a version has deleted since is listed without its data: delete it again, and do not use it")
+	}
+
+	err = a.say(result, `%s, then join other servers with empty directories.
 Later metadata changes are discarded. Never restart the other old servers.
 Backup jobs start paused: see localsnap backup job list.`, outcome)
 	fmt.Fprintln(a.err, "warning: shares, protection, tokens and disabled users are as of the backup: repeat any later changes to them")

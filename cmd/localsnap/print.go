@@ -53,6 +53,10 @@ func volumeState(f client.FileInfo) string {
 	switch {
 	case f.DataLost:
 		return "data lost"
+	case f.Rescued:
+		return "error: " + string(f.Mismatch) + ", read-only"
+	case f.Mismatch != "":
+		return "error: " + string(f.Mismatch)
 	case f.Mark != "":
 		return string(f.Mark)
 	case f.Restored != nil && f.Restored.State == client.Standby:

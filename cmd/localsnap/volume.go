@@ -32,6 +32,7 @@ type volumeCmd struct {
 	Unprotect volumeUnprotect `cmd:"" help:"End the protection of a volume." example:"/db"`
 	Delete    volumeDelete    `cmd:"" help:"Move a volume to /RecycleBin, or delete an empty directory."`
 	Restore   volumeRestore   `cmd:"" help:"Restore a deleted volume from /RecycleBin."`
+	Rescue    volumeRescue    `cmd:"" help:"Allow reading a volume or snapshot that a restore of the metadata has affected."`
 	Manifests volumeManifests `cmd:"" help:"Print the PersistentVolumes with which Kubernetes claims get their volumes back."`
 	Import    volumeImport    `cmd:"" help:"Create a volume from a raw, qcow2, vmdk, vhd, vhdx or OVA image."`
 	Export    volumeExport    `cmd:"" help:"Write a volume or snapshot to an image file."`

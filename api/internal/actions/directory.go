@@ -120,7 +120,10 @@ func renderFilesWith(health func(fsm.Volume) measure.Condition, m Metadata, s *f
 			infos[i].Backup, infos[i].Health, infos[i].Risk = renderBackup(s, *f.Volume, now), c.Health, c.Risk
 			infos[i].Move = renderOwnMove(s, *f.Volume, now)
 			if trash := f.Volume.Trash; trash != nil {
-				infos[i].PurgedBy, infos[i].DeletedFrom = now+s.TimeLeft(*trash, now), trash.Path
+				infos[i].DeletedFrom = trash.Path
+				if !trash.Kept {
+					infos[i].PurgedBy = now + s.TimeLeft(*trash, now)
+				}
 			}
 		}
 	}

@@ -29,6 +29,7 @@ var table = map[string]row{
 
 	"CreateFile":          {handle: createFile, rights: access.Owners, keyed: true},
 	"Extend":              {handle: extend, rights: access.Owners, keyed: true},
+	"Rescue":              {handle: rescue, rights: access.Owners, keyed: true, audit: notes("%.400s was opened for a rescue", "File"), probe: probeRescue},
 	"LabelFile":           {handle: labelFile, rights: access.Owners, keyed: true},
 	"SetPersistentVolume": {handle: setPersistentVolume, rights: access.Owners, keyed: true},
 	"SetEncrypted":        {handle: setEncrypted, rights: access.Owners, keyed: true},

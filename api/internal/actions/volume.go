@@ -69,6 +69,8 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Progress:    v.Progress,
 		Mark:        client.Mark(v.Mark),
 		DataLost:    v.Loss.Unreadable,
+		Mismatch:    client.Mismatch(v.Mismatch),
+		Rescued:     v.Rescued,
 		Label:       v.Label,
 		Encrypted:   v.Encrypted,
 		Group:       v.Group,

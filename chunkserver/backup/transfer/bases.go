@@ -159,9 +159,9 @@ func (job *clusterBackup) dropDeleted(links []link, admin bool) {
 }
 
 // addBase makes a snapshot a base of the volume with an ID, and returns its time. It returns the zero time for
-// a snapshot from the future, whose backup would hide the volume's latest, and for a doubtful one, which nothing can read.
+// a snapshot from the future, whose backup would hide the volume's latest, and for one that nothing can read after a restore of the metadata.
 func (job *clusterBackup) addBase(id string, s client.Snapshot) time.Time {
-	if micros(s.Time).After(time.Now()) || s.Doubtful {
+	if micros(s.Time).After(time.Now()) || s.Doubtful || s.Status == client.SnapshotError {
 		return time.Time{}
 	}
 

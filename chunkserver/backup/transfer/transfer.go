@@ -350,7 +350,7 @@ func (c *Cluster) deleteSnapshots(ctx context.Context, volume string, to *backup
 		if err != nil {
 			return err
 		}
-		if s.Status != client.SnapshotDone || !strings.HasPrefix(s.Name, prefix(to)) || !obsolete(s) {
+		if s.Status == client.SnapshotDeleting || !strings.HasPrefix(s.Name, prefix(to)) || !obsolete(s) {
 			continue
 		}
 		if err := send(ctx, c, c.API.DeleteSnapshot, client.DeleteSnapshotRequest{User: c.User, UUID: s.UUID, Held: true}); err != nil {

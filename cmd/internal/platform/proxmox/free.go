@@ -120,7 +120,7 @@ func (s *Storage) sweep(ctx context.Context) {
 func (s *Storage) deleteSnapshots(ctx context.Context, file string) error {
 	found, err := s.API.GetFileSnapshotInfo(ctx, client.SnapshotInfoRequest{User: s.User, File: file, Page: everything})
 	for _, n := range found.Snapshots {
-		if n.Status == client.SnapshotDone {
+		if n.Status != client.SnapshotDeleting {
 			err = cmp.Or(err, s.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: s.User, UUID: n.UUID, Deferred: true}))
 		}
 	}

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/launch"
+	"github.com/localsnap/localsnap/internal/poll/polltest"
+)
+
+// A snapshot and a volume are deleted after the backup of the metadata. After the restore, the commands refuse both
+// until they are rescued or deleted.
+func TestRescueCommand(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	dir, port := t.TempDir(), freePorts(t)
+	in := func(name string) string { return filepath.Join(dir, name) }
+	servers := []address.Server{{HostPort: address.Loopback(port)}}
+	members := []address.Member{{ID: "s1", At: servers[0]}}
+	o := &administrator{t: t, ctx: ctx, flags: []string{"--user=root", "--servers=" + servers[0].String()}}
+
+	var log syncedLog
+	stopServer := launch.Run(t, (&role.Server{ID: "s1", Members: members, Dir: in("s1"), Log: slog.New(slog.NewTextHandler(&log, nil))}).Run)
+	for id := 1; id <= 3; id++ {
+		launch.Run(t, (&role.Chunkserver{Dir: in(fmt.Sprint("c", id)), Listen: address.Loopback(port + 30 + id), Servers: servers, Store: smallStore}).Run)
+	}
+	launch.Run(t, (&role.Gateway{Dir: in("gateway"), Socket: in("nbd.sock"), Servers: servers}).Run)
+	gateway := "--gateway=" + in("nbd.sock")
+
+	if err := os.WriteFile(in("disk.raw"), bytes.Repeat([]byte{0xa5}, 1<<16), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o.run("copyset", "list", "--wait")
+	o.run("volume", "import", in("disk.raw"), "/db", gateway)
+	o.run("volume", "import", in("disk.raw"), "/gone", gateway)
+	o.run("snapshot", "create", "/db@kept")
+	o.run("snapshot", "create", "/gone@lost")
+	o.run("cluster", "backup", in("backup"))
+
+	o.run("snapshot", "delete", "/gone@lost")
+	polltest.Await(t, "the snapshot to be gone", func() bool { return !strings.Contains(o.run("snapshot", "list", "/gone"), "lost") })
+	o.run("volume", "delete", "/gone", "--now")
+	polltest.Await(t, "the purge of the chunk", func() bool { return strings.Contains(log.String(), "chunks=1 snapshots=0") })
+	stopServer()
+	o.run("cluster", "restore", in("backup"), "--data", in("restored"), "--id=s1", "--server=s1="+servers[0].String())
+	launch.Run(t, (&role.Server{ID: "s1", Members: members, Dir: in("restored")}).Run)
+
+	polltest.Await(t, "the mark of the volume", func() bool { return strings.Contains(o.run("volume", "list"), "error: deleted") })
+	for advice, command := range map[string][]string{
+		"localsnap volume rescue /gone": {"volume", "export", "/gone", in("refused.raw"), gateway},
+		"has lost its content":          {"snapshot", "rollback", "/gone@lost"},
+	} {
+		var output strings.Builder
+		code := execute(ctx, append(command, o.flags...), &output, &output)
+		if code == 0 || !strings.Contains(output.String(), advice) {
+			t.Errorf("%q: exit code %d, and the output lacks %q:\n%s", command, code, advice, &output)
+		}
+	}
+
+	o.run("volume", "export", "/db@kept", in("kept.raw"), gateway)
+	o.run("volume", "rescue", "/gone@lost")
+	o.run("volume", "rescue", "/gone")
+	if list := o.run("volume", "list"); !strings.Contains(list, "error: deleted, read-only") {
+		t.Errorf("the list does not show the rescue:\n%s", list)
+	}
+
+	o.run("snapshot", "delete", "/gone@lost")
+	o.run("volume", "delete", "/gone")
+	polltest.Await(t, "the marks to be gone", func() bool {
+		return !strings.Contains(o.run("volume", "list"), "error")
+	})
+}
