@@ -126,6 +126,7 @@ PURE = \
 	./chunkserver/internal/margin \
 	./chunkserver/internal/mesh \
 	./chunkserver/internal/tokenmap \
+	./chunkserver/liveness \
 	./chunkserver/replica \
 	./chunkserver/resync \
 	./chunkserver/space \

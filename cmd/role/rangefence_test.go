@@ -2,7 +2,6 @@ package role
 
 import (
 	"fmt"
-	"maps"
 	"testing"
 	"time"
 
@@ -57,7 +56,7 @@ func (v *views) expectTokens(chunkserver, want int) {
 }
 
 // The leader dies before it fences the ranges, and one chunkserver misses them. A restore then brings the purged
-// volumes back inside a range. They must work, also when their neighbors are purged again.
+// volumes back inside a range. They are marked, and their neighbor works, also when they are purged again.
 func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
 	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
@@ -66,7 +65,6 @@ func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
 		v.write("/v", v.places...)
 		v.createJobs(6)
 		backup := v.backup()
-		jobs := maps.Clone(v.volumes)
 
 		v.stop(&v.chunkservers[2])
 		v.purgeJobs(0, 1, 2, 3, 4)
@@ -80,14 +78,16 @@ func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
 		v.write("/job5", v.places...) // still with its first attachment
 		v.compare()
 
-		v.volumes = jobs
 		v.restore(backup)
-		for i := range 6 {
-			v.write(fmt.Sprint("/job", i), v.places...)
+		v.awaitVerified()
+		for i := range 5 {
+			v.expectUnusable(fmt.Sprint("/job", i), "")
+			v.volumes[fmt.Sprint("/job", i)] = new(modeled)
 		}
-		v.purgeJobs(1, 2, 4, 5)
-		v.expectTokens(0, 3)
-		v.write("/job3", v.places...)
+		v.write("/job5", v.places...)
+		v.purgeJobs(0, 1, 2, 3, 4)
+		v.expectTokens(0, 2)
+		v.write("/job5", v.places...)
 		v.compare()
 	})
 }

@@ -155,6 +155,9 @@ func targets(releases []string) []target {
 			return []step{goTest("cmd/role", "TestRandomStories TestJobsOutliveLeaders TestPairIsLinearizable",
 				"-story-seed %[1]d -stories 1 -story-steps 300 -depose-seed %[1]d -depositions 10 -pair-seed %[1]d -pair-rounds 40", seed)}
 		}),
+		repeated("restores", 2, time.Minute, func(seed uint64) []step {
+			return []step{goTest("cmd/role", "TestRestoreModel", "-restore-seed %d -restore-seeds 20", seed)}
+		}),
 		repeated("moves", 3, 150*time.Second, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestMoveModel TestFlipsInCluster", "-move-seed %[1]d -move-seeds 16 -flip-seed %[1]d -flip-seeds 3", seed)}
 		}),
