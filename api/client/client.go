@@ -50,7 +50,6 @@ import (
 	"net"
 	"net/http"
 	"reflect"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -90,7 +89,7 @@ type Client struct {
 	Warn func(warning string)
 
 	reloaded atomic.Pointer[string] // replaces Token
-	servers  []string               // base URLs
+	servers  []string               // as given to New; see urlOf
 	current  atomic.Uint64          // index of the server to try first, modulo len(servers)
 	format   atomic.Uint64          // of the cluster's metadata, as last seen; see hasFormat
 	foreign  transient.Rule         // judges the replies that are not the API's
@@ -98,6 +97,9 @@ type Client struct {
 
 // New returns a client for the given metadata servers, each written as host:port or as a URL. The
 // client keeps using one server, starting with the first, until that server fails.
+//
+// For host:port, the client uses TLS if the [http.Transport] of [Client.HTTP] has a setting for it. Otherwise it uses plain
+// HTTP, and refuses to send a token to any host but a loopback address. An http:// URL allows that.
 func New(servers ...string) *Client {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.DialContext = new(hosts.Dialer).DialContext
@@ -107,16 +109,10 @@ func New(servers ...string) *Client {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	for _, s := range servers {
-		if !strings.Contains(s, "://") {
-			s = "http://" + s
-		}
 		c.servers = append(c.servers, strings.TrimSuffix(s, "/"))
 	}
 	return c
 }
-
-// URLs returns the base URLs of the client's servers.
-func (c *Client) URLs() []string { return slices.Clone(c.servers) }
 
 // CreateFile creates a volume that reads as zeros.
 func (c *Client) CreateFile(ctx context.Context, r CreateFileRequest) error {
@@ -306,6 +302,10 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
+	if err := c.checkTokenIsSafe(); err != nil {
+		return fmt.Errorf("%s: %w", action, err)
+	}
+
 	query, header := encode(action, request), http.Header{"X-Request-Id": {uuid.NewString()}, "Idempotency-Key": {key}}
 	if _, ok := request.(interface{ private() }); ok { // URLs appear in errors, and in the logs of proxies
 		header.Set("Localsnap-Query", query)
@@ -316,7 +316,7 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
-		err := c.try(ctx, made, c.servers[current%uint64(len(c.servers))], path+"?"+query, header, reply)
+		err := c.try(ctx, made, c.urlOf(c.servers[current%uint64(len(c.servers))]), path+"?"+query, header, reply)
 		var again *retryable
 		if !errors.As(err, &again) {
 			if err != nil {

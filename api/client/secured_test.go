@@ -1,10 +1,12 @@
 package client
 
 import (
+	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -80,5 +82,55 @@ func TestPlainToASecuredServer(t *testing.T) {
 	_, err := c.ListFile(t.Context(), ListFileRequest{})
 	if err == nil || !strings.Contains(err.Error(), "requires TLS") {
 		t.Errorf("got error %v", err)
+	}
+}
+
+// An address without a scheme gets TLS if that is configured. Otherwise a token reaches only this machine.
+func TestAddressWithoutAScheme(t *testing.T) {
+	t.Parallel()
+	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"Code":"0","Message":"Exec success."}`) })
+	plain, secured := httptest.NewServer(answer), httptest.NewTLSServer(answer)
+	defer plain.Close()
+	defer secured.Close()
+	trusting := secured.Client().Transport.(*http.Transport).TLSClientConfig
+
+	for _, test := range []struct {
+		servers, token string
+		config         *tls.Config
+		refused        bool
+	}{
+		{servers: "example.com:5555", token: "secret", config: trusting},
+		{servers: "127.0.0.1:5555", token: "secret", config: trusting},
+		{servers: "example.com:5555", token: "secret", refused: true},
+		{servers: "localhost.example.com", token: "secret", refused: true},
+		{servers: "127.0.0.1:5555 example.com:5555", token: "secret", refused: true},
+		{servers: "http://example.com:5555", token: "secret"},
+		{servers: "example.com:5555"},
+		{servers: "127.0.0.2:5555 [::1]:5555 localhost", token: "secret"},
+	} {
+		c, server := New(strings.Fields(test.servers)...), plain
+		c.Token = test.token
+		transport := c.HTTP.Transport.(*http.Transport)
+		if test.config != nil {
+			transport.TLSClientConfig, server = test.config.Clone(), secured
+		}
+		transport.Proxy = nil
+		transport.DialContext = func(context.Context, string, string) (net.Conn, error) {
+			if test.refused {
+				t.Errorf("%s: the client has connected", test.servers)
+			}
+			return net.Dial("tcp", server.Listener.Addr().String())
+		}
+
+		for range 2 { // the first request changes the transport's configuration
+			err := c.CreateDir(t.Context(), CreateDirRequest{User: "ann", File: "/d"})
+			if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), "unencrypted") {
+				t.Errorf("%s: %v", test.servers, err)
+			}
+		}
+		if usesTLS := strings.HasPrefix(c.URLs()[0], "https://"); usesTLS != (test.config != nil) {
+			t.Errorf("%s: data streams would use %v", test.servers, c.URLs())
+		}
+		c.HTTP.CloseIdleConnections()
 	}
 }
