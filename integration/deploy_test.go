@@ -292,3 +292,14 @@ func TestShellsComplete(t *testing.T) {
 		}
 	}
 }
+
+// A damaged system disk must not reach the memory of a metadata server.
+func TestUnitsOfServersForbidSwap(t *testing.T) {
+	t.Parallel()
+	for _, unit := range []string{"localsnap-node.service", "localsnap-server.service"} {
+		text, err := os.ReadFile(filepath.Join("../deploy/systemd", unit))
+		if !bytes.Contains(text, []byte("\nMemorySwapMax=0\n")) {
+			t.Errorf("%s allows swap: %v", unit, err)
+		}
+	}
+}
