@@ -18,6 +18,7 @@ import (
 
 	"github.com/alecthomas/kong"
 	"github.com/coreos/go-systemd/v22/daemon"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/disk"
@@ -105,16 +106,17 @@ type attachCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Volume     string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
-	Mount      string        `placeholder:"DIR" help:"Also mount the file system at DIR. A snapshot is mounted read-only."`
-	FS         string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
-	KeyFile    string        `placeholder:"FILE" help:"Key of an encrypted volume. An empty volume becomes encrypted. Default for an encrypted volume: its file in /etc/localsnap/keys."`
-	ReadOnly   bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`
-	Patience   time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`
-	SectorSize int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
-	TakeOver   bool          `help:"Take the volume over from the machine that has it attached. That machine's unwritten data is lost."`
-	PairWith   string        `placeholder:"MACHINE" help:"Share the volume with the disk on MACHINE while a virtual machine migrates from there. Never mount a paired disk."`
-	Fuse       bool          `help:"Use nbdfuse and a loop device instead of the kernel's nbd driver. This is slower, and the disk fails if nbdfuse or qemu-nbd is killed."`
+	Volume      string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
+	Mount       string        `placeholder:"DIR" help:"Also mount the file system at DIR. A snapshot is mounted read-only."`
+	AllowSetuid bool          `help:"Honor the setuid programs and device files of the file system. Its author can then become root on this machine. Default: mount with nosuid and nodev."`
+	FS          string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`
+	KeyFile     string        `placeholder:"FILE" help:"Key of an encrypted volume. An empty volume becomes encrypted. Default for an encrypted volume: its file in /etc/localsnap/keys."`
+	ReadOnly    bool          `help:"Attach read-only. Other machines can then read the volume, but not write to it."`
+	Patience    time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage of the gateway or the cluster, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`
+	SectorSize  int           `placeholder:"BYTES" help:"Logical sector size, 512 or 4096. Default: 512, unless the partition table on the volume was written for 4096."`
+	TakeOver    bool          `help:"Take the volume over from the machine that has it attached. That machine's unwritten data is lost."`
+	PairWith    string        `placeholder:"MACHINE" help:"Share the volume with the disk on MACHINE while a virtual machine migrates from there. Never mount a paired disk."`
+	Fuse        bool          `help:"Use nbdfuse and a loop device instead of the kernel's nbd driver. This is slower, and the disk fails if nbdfuse or qemu-nbd is killed."`
 }
 
 func (*attachCmd) Help() string {
@@ -137,6 +139,9 @@ func (c *attachCmd) Validate() error {
 	}
 	if c.PairWith != "" && (c.Mount != "" || c.FS != "" || c.TakeOver || c.ReadOnly) {
 		return errors.New("--pair-with cannot be combined with --mount, --fs, --read-only or --take-over")
+	}
+	if c.AllowSetuid && c.Mount == "" {
+		return errors.New("--allow-setuid needs --mount")
 	}
 	if c.Patience < time.Second {
 		return errors.New("--patience must be at least 1s")
@@ -181,7 +186,7 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 		}
 	}
 	if c.Mount != "" {
-		if err := m.Mount(ctx, d.Name, c.Mount); err != nil {
+		if err := c.mount(ctx, m, d.Name); err != nil {
 			if !repeated { // roll back, so that a retry can use other options
 				err = errors.Join(err, m.Detach(context.WithoutCancel(ctx), d.Name, false))
 			}
@@ -206,6 +211,26 @@ func (c *attachCmd) Run(ctx context.Context, a *access) error {
 	}
 	a.noteExpiry(ctx, c.Volume)
 	return a.say(shownDisk(d), "attached %s as %s (%s)%s", c.Volume, d.Path(), d.Device, where)
+}
+
+// mount mounts a disk, unless an earlier attach has. Another user may have written its file system, so setuid programs
+// and device files need the caller's consent.
+func (c *attachCmd) mount(ctx context.Context, m *disk.Machine, name string) error {
+	if !c.AllowSetuid {
+		return m.Mount(ctx, name, c.Mount, "nosuid", "nodev")
+	}
+	if err := m.Mount(ctx, name, c.Mount); err != nil {
+		return err
+	}
+
+	var mounted unix.Statfs_t
+	if err := unix.Statfs(c.Mount, &mounted); err != nil {
+		return &os.PathError{Op: "statfs", Path: c.Mount, Err: err}
+	}
+	if mounted.Flags&unix.ST_NOSUID != 0 {
+		return fmt.Errorf("%s is already mounted with nosuid: detach it first", c.Volume)
+	}
+	return nil
 }
 
 // diskError adds the command's name to an error of package disk, and a hint at a flag that helps.

@@ -32,7 +32,7 @@ func (*tokenCmd) Help() string {
 authentication for all requests. Create it through the admin socket of any server, which never requires credentials:
 
   export LOCALSNAP_SOCKET=/var/lib/localsnap/server/admin.sock
-  (umask 077; localsnap token create ann >ann.token)
+  localsnap token create ann >ann.token
   sed 's/^/Authorization: Bearer /' ann.token | curl --cacert ca-cert.pem -H @- https://10.0.0.1:5555/api/GetQuota
 
 Clients that support only basic authentication can send the token as the password.`
@@ -52,7 +52,8 @@ type tokenCreate struct {
 }
 
 func (*tokenCreate) Help() string {
-	return `For example:
+	return `If you redirect the output to a file, the command makes that file private. Through ssh or a pipe it cannot, so set
+umask 077 there. For example:
 
   localsnap token create ann --invite >ann.invitation
   localsnap token create ci --data --name runner-7 >ci.token
@@ -74,6 +75,9 @@ func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
+	if err := makePrivate(a.out); err != nil {
+		return err
+	}
 	if err := c.warnFirst(ctx, a); err != nil {
 		return err
 	}
