@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // Credentials lets servers without TLS prove their identity to each other. If the [Metadata] of all
@@ -264,26 +263,4 @@ func (s *service) identify(ctx context.Context, c access.Caller, now time.Time) 
 		s.uses.Record(ctx, s.metadata, uint64(now.UnixMicro()), c.Stored)
 	}
 	return c, err
-}
-
-var errWebPage = apierror.New(client.InvalidUser, "requests from web pages are not allowed")
-
-// checkOrigin rejects requests that a browser sends on behalf of a web page. Otherwise any site
-// could control an unauthenticated cluster on a developer's machine.
-func checkOrigin(r *http.Request) error {
-	site := r.Header.Get("Sec-Fetch-Site")
-	if r.Header.Get("Origin") != "" || site != "" && site != "none" {
-		return errWebPage
-	}
-	// With DNS rebinding the browser sends neither header, so check Host on loopback connections.
-	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-	if !ok || !local.IP.IsLoopback() {
-		return nil
-	}
-	host := hosts.Of(r.Host)
-	if net.ParseIP(strings.Trim(host, "[]")) == nil && strings.Contains(host, ".") {
-		return apierror.New(client.InvalidUser, "Host %.64q is not allowed on a loopback connection, to prevent DNS rebinding: "+
-			"use localhost or 127.0.0.1; a load balancer on this machine must rewrite the header, as deploy/haproxy.cfg does", host)
-	}
-	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
@@ -189,7 +190,12 @@ func TestBrowsersAreRefused(t *testing.T) {
 		{"a program that knows names", loopback, "localhost:5555", nil, true},
 		{"a program on the network", network, "storage.example:5555", nil, true},
 		{"IPv6", loopback, "[::1]:5555", nil, true},
-		{"a typed address", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"none"}}, true},
+		{"a typed address", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"none"}}, false},
+		{"an image at an address that the browser distrusts", loopback, "0.0.0.0:5555", http.Header{"Referer": {"http://evil.example/"}}, false},
+		{"the same without a referrer", network, "10.0.0.1:5555", http.Header{"User-Agent": {"Mozilla/5.0 (X11; Linux x86_64) Chrome/131.0.0.0"}}, false},
+		{"PowerShell 5", loopback, "127.0.0.1:5555", http.Header{"User-Agent": {"Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1.19041"}}, true},
+		{"PowerShell 7", loopback, "127.0.0.1:5555", http.Header{"User-Agent": {"Mozilla/5.0 (Linux; Debian; en-US) PowerShell/7.4.6"}}, true},
+		{"the fetch of Node.js", loopback, "127.0.0.1:5555", http.Header{"User-Agent": {"node"}, "Sec-Fetch-Mode": {"cors"}}, true},
 		{"an image in a page", loopback, "127.0.0.1:5555", http.Header{"Sec-Fetch-Site": {"cross-site"}}, false},
 		{"a script", network, "10.0.0.1:5555", http.Header{"Origin": {"https://evil.example"}}, false},
 		{"a page whose name leads here", loopback, "evil.example:5555", nil, false},
@@ -288,5 +294,20 @@ func TestSpeakerUsesNoProxy(t *testing.T) {
 	t.Parallel()
 	if transport := Speak("m1", nil).(speaker).RoundTripper.(*http.Transport); transport.Proxy != nil {
 		t.Error("the transport has a proxy")
+	}
+}
+
+// A query from the address bar changes nothing, so it is served.
+func TestBrowsersMayQuery(t *testing.T) {
+	t.Parallel()
+	for _, action := range actions.All() {
+		r := httptest.NewRequest(http.MethodGet, servicePath, nil)
+		r.Header = http.Header{"Sec-Fetch-Site": {"none"}, "User-Agent": {"Mozilla/5.0"}}
+		if err := admit(r); err != nil {
+			t.Fatal(err)
+		}
+		if err := checkBrowser(r, action); (err == nil) != action.ReadOnly {
+			t.Errorf("%s: %v", action.Name, err)
+		}
 	}
 }

@@ -130,8 +130,7 @@ func (d *dataService) route(handle dataHandler) httprouter.Handle {
 // offerBasic adds a Basic challenge to the refusal of a download, because wget and Python's urllib send a password only
 // after one. A browser gets none: it would ask for the token, and then send it along with the requests of other pages.
 func offerBasic(header http.Header, r *http.Request) {
-	isBrowser := strings.HasPrefix(r.UserAgent(), "Mozilla/") || r.Header.Get("Sec-Fetch-Site") != ""
-	if strings.HasPrefix(r.URL.Path, downloadPath) && !isBrowser {
+	if strings.HasPrefix(r.URL.Path, downloadPath) && !isBrowser(r) {
 		header.Add("WWW-Authenticate", `Basic realm="localsnap"`)
 	}
 }

@@ -30,6 +30,7 @@
 // # Invariants
 //
 //   - The receiving server rejects a malformed request, with or without a leader.
+//   - The receiving server rejects a browser's change (browser.go), and limits the plain port's actions (plainport.go).
 //   - A request is forwarded at most one hop, and only to an address that Metadata names. It is
 //     repeated only if it had no effect, is read-only, or has an idempotency key that the cluster honors.
 //   - Of the copies of a change that a load balancer has sent, at most one takes effect (claim.go).

@@ -147,7 +147,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 		answer(nil, apierror.NoEffect("the server is at its limit of %d requests in flight", cap(s.slots)))
 		return
 	}
-	if err := cmp.Or(admit(r), malformed, unidentified, badKey); err != nil {
+	if err := cmp.Or(admit(r), malformed, checkBrowser(r, p.Action), checkPlainPort(r, p.Action), unidentified, badKey); err != nil {
 		answer(nil, err)
 		return
 	}

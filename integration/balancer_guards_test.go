@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -118,4 +121,54 @@ func TestBalancerCompletesNoBrokenBody(t *testing.T) {
 			_, _ = conn.Read(make([]byte, 1)) // any reply or close ends the request
 		}
 	})
+}
+
+// With TLS to the servers but none to the clients, HAProxy would receive tokens in plain text.
+func TestHAProxyNeedsItsCertificate(t *testing.T) {
+	need(t, "haproxy")
+	t.Parallel()
+	check := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", "../deploy/haproxy.cfg")
+	check.Env = []string{"LOCALSNAP_BIND=127.0.0.1:5555", "LOCALSNAP_SERVER_1=127.0.0.1:5556", "LOCALSNAP_CA=ca-cert.pem"}
+
+	output, err := check.CombinedOutput()
+	if err == nil || !strings.Contains(string(output), "LOCALSNAP_CA is set without LOCALSNAP_CERTIFICATE") {
+		t.Errorf("%v: %s", err, output)
+	}
+}
+
+// The check passes the files that HAProxy reads as meant. For any other it names the line and the cause, but no token.
+func TestCheckCurveTokens(t *testing.T) {
+	t.Parallel()
+	const token = "SECRET234567"
+	for text, want := range map[string]string{
+		"": "",
+		"# ann, bob\n\n10.0.0.20 T\n10.0.1.0/28 T\nfd00::/64 T": "",
+		" 10.0.0.20\t T \r\n10.0.0.21 T\r\n":                    "",
+		"# ann\r10.0.0.20 T\r":                                  "line 1 has a CR",
+		"\ufeff10.0.0.20 T\n":                                   "line 1 starts with a byte order mark",
+		"\n10.0.0.20 T # ann\n":                                 "line 2 has a comment",
+		" # ann\n":                                              "line 1 has a comment",
+		"10.0.0.20,T\n":                                         "line 1 has a comma",
+		"10.0.0.20 \"T\"\n":                                     "line 1 has a comma, a semicolon or a quote",
+		"10.0.0.20\u00a0T\n":                                    "line 1 has a character that is not ASCII",
+		"10.0.0.20 \n":                                          "line 1 does not have two fields",
+		"10.0.0.20 T10.0.0.21 T\n":                              "line 1 does not have two fields",
+		"T 10.0.0.20\n":                                         "line 1 does not start with an IP address",
+		"10.0.0.256 T\n":                                        "line 1 does not start with an IP address",
+		"10.0.0.020 T\n":                                        "line 1 does not start with an IP address",
+		"10.0.0.20:5556 T\n":                                    "line 1 does not start with an IP address",
+		"10.0.0.0/33 T\n":                                       "line 1 does not start with an IP address",
+		"10.0.0.20 <T>\n":                                       "line 1 has a character that no token has",
+		"10.0.0.20 T\n10.0.0.20 T\n":                            "line 2 repeats the address of line 1",
+	} {
+		file := filepath.Join(t.TempDir(), "tokens")
+		if err := os.WriteFile(file, []byte(strings.ReplaceAll(text, "T", token)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		output, err := exec.CommandContext(t.Context(), "sh", "../deploy/check-curve-tokens", file).CombinedOutput()
+		if said := string(output); (err == nil) != (want == "") || !strings.Contains(said, want) || strings.Contains(said, token) {
+			t.Errorf("%q: %v, %q, want %q", text, err, said, want)
+		}
+	}
 }

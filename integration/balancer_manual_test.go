@@ -71,7 +71,7 @@ func checkCurveExamples(ctx context.Context, m *manual) {
 	m.on(ctx, yours, script+`
 		if grep -v -e '"Code":"0"' -e '"Code":"-8"' replies; then exit 1; fi
 		curl "${CURVE/ann/bob}&Action=CreateFile&File=/bobs&Size=1" | grep '"Code":"-7"'
-		curl "$CURVE&Action=ListTokens" | grep '"Code":"-7"'`)
+		curl "$CURVE&Action=ListTokens" | grep '"Code":"-7".*plain port'`)
 }
 
 // startCurveClient sends changes to the plain port until stop is called. It never retries, and each change must succeed.
@@ -117,6 +117,7 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 		serve: func(w http.ResponseWriter, r *http.Request) {
 			log.dropFirst(w, r)
 			w.Header()["Received"] = r.Header["Authorization"]
+			w.Header()["Mark"] = r.Header["Localsnap-Plain-Port"]
 		},
 		adjust: func(s *balancer.Setup) {
 			s.Variables = map[string]string{"LOCALSNAP_CURVE_BIND": loopback(port), "LOCALSNAP_CURVE_TOKENS": tokens}
@@ -137,6 +138,9 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 		response, copies := send("127.0.0.20", loopback(port), rawRequest{line: "GET " + target, header: "Authorization: Bearer own\r\n"})
 		if received := strings.Join(response.Header["Received"], ","); received != "Bearer "+token || copies != 2 {
 			t.Errorf("%s: %s after %d copies, with the credentials %q", target, response.Status, copies, received)
+		}
+		if response.Header.Get("Mark") == "" {
+			t.Errorf("%s lacks the mark of the plain port", target)
 		}
 	}
 
@@ -159,8 +163,8 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 	response, _ := send("127.0.0.21", loopback(port), claim)
 	checkRefusal(t, claim, response, client.InvalidUser)
 
-	if response, _ := send("127.0.0.20", front.address, rawRequest{line: "GET " + curve}); response.Header.Get("Received") != "" {
-		t.Error("the main port has added the token")
+	if response, _ := send("127.0.0.20", front.address, rawRequest{line: "GET " + curve}); response.Header.Get("Received")+response.Header.Get("Mark") != "" {
+		t.Error("the main port has added the token or the mark")
 	}
 	if logged, err := os.ReadFile(front.log); err != nil || strings.Contains(string(logged), token) {
 		t.Errorf("the log has the token: %s, %v", logged, err)

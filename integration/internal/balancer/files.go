@@ -53,10 +53,16 @@ func (w writer) command() *exec.Cmd {
 	return cmd
 }
 
+// certificateGuard matches the lines of haproxy.cfg that refuse a CA without a certificate.
+var certificateGuard = regexp.MustCompile(`\.elif defined\(LOCALSNAP_CA\)\n *\.alert .*\n`)
+
 func (w writer) haproxy() {
 	text := w.read("haproxy.cfg")
 	if !strings.Contains(text, "LOCALSNAP_CA") {
 		text = w.addTLS(text)
+	}
+	if w.Certificate == "" { // the test's clients speak plain HTTP, even to servers with TLS
+		text = certificateGuard.ReplaceAllString(text, "")
 	}
 	if w.Socket != "" {
 		text = w.replace(text, `(?m)^frontend api$`, "$0\nbind unix@"+w.Socket)
