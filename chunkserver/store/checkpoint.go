@@ -319,7 +319,7 @@ func (s *Store) demandCheckpoint() {
 func (s *Store) maxBacklog() int64 { return 2 * s.checkpointBytes.Load() }
 
 // runCheckpoints takes checkpoints on request, and periodically while there is space to free or
-// much to replay. It also refills the reserve.
+// much to replay. It also refills the reserve, and measures the drive.
 func (s *Store) runCheckpoints() {
 	tick := time.NewTicker(s.opts.FreeEvery)
 	defer tick.Stop()
@@ -332,6 +332,7 @@ func (s *Store) runCheckpoints() {
 			return
 		case <-tick.C:
 			s.fillReserve() // other programs may have freed space
+			s.measureSize()
 			idle := written == s.journal.Written()
 			written = s.journal.Written()
 			if s.opts.CheckpointBytes < 0 {
@@ -343,6 +344,7 @@ func (s *Store) runCheckpoints() {
 			s.patient.Store(!idle && s.speed.Drive().Seeks() && !s.data.Tight())
 		case <-s.due:
 			tick.Reset(s.opts.FreeEvery) // or a periodic checkpoint could follow at once
+			s.measureSize()
 		}
 		ticks, began = 0, time.Now()
 		if err := s.Checkpoint(context.Background()); err != nil {

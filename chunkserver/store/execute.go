@@ -163,7 +163,7 @@ func (s *Store) flatten(op *chunk.Op, by index.Stamp) error {
 			if err := s.shareable(partOf(from.From, lack.Part), from.Blocks, &source); err != nil {
 				return err
 			}
-			err = errors.Join(err, s.index.Inherit(to(from.To), by, func(entry *index.Entry) error {
+			err = errors.Join(err, s.index.Inherit(to(from.To), by, from.Blocks, func(entry *index.Entry) error {
 				for j := range index.Each(from.Blocks & source.Data) {
 					entry.Set(j, source.Locations[j], source.Sums[j])
 				}
@@ -244,11 +244,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		}
 	}
 	s.scrubber.MarkReplaced(c.Part, c.Sent|shared.Data)
-	edit := s.index.Edit
-	if shared.Data != 0 {
-		edit = s.index.Inherit
-	}
-	return edit(c.Part, by, func(entry *index.Entry) error {
+	apply := func(entry *index.Entry) error {
 		sent, unknown := 0, unknownBlocks(c)
 		for j := range index.Each(c.Data &^ unknown) {
 			switch bit := uint64(1) << j; {
@@ -280,5 +276,9 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 			s.scrubber.MarkMissing(chunk.LayerID{Ref: c.Ref}, -1)
 		}
 		return nil
-	})
+	}
+	if shared.Data != 0 {
+		return s.index.Inherit(c.Part, by, shared.Data, apply)
+	}
+	return s.index.Edit(c.Part, by, apply)
 }

@@ -215,11 +215,8 @@ func (x *indexed) importChunk(layers *layer.Table, ref chunk.Ref) error {
 		return err
 	}
 	for i := range parts {
-		p, edit := &parts[i], x.index.Edit
-		if p.Of.Seq == 0 || p.Of.Seq == 1 && p.Slot != 0 && !layers.Sole(p.Slot) {
-			edit = x.index.Inherit
-		}
-		err := edit(p.Of, index.Stamp{Copyset: copyset, LSN: p.LSN}, func(entry *index.Entry) error {
+		p := &parts[i]
+		fill := func(entry *index.Entry) error {
 			for j := range index.Each(p.Data) {
 				at := index.InLayerFile
 				if p.Apart>>j&1 != 0 {
@@ -229,7 +226,14 @@ func (x *indexed) importChunk(layers *layer.Table, ref chunk.Ref) error {
 			}
 			entry.Zero = p.Zero
 			return nil
-		})
+		}
+
+		by := index.Stamp{Copyset: copyset, LSN: p.LSN}
+		if p.Of.Seq == 0 || p.Of.Seq == 1 && p.Slot != 0 && !layers.Sole(p.Slot) {
+			err = x.index.Inherit(p.Of, by, p.Apart, fill)
+		} else {
+			err = x.index.Edit(p.Of, by, fill)
+		}
 		if err != nil {
 			return err
 		}

@@ -136,8 +136,8 @@ func TestInspectShowsWhatOpenFinds(t *testing.T) {
 	if diff := cmp.Diff(opened, i.Copysets); diff != "" || len(opened) != 1 {
 		t.Error(diff)
 	}
-	if usage, err := s.Usage(); err != nil || usage.Used != i.Used {
-		t.Errorf("used %d, %v; shown %d", usage.Used, err, i.Used)
+	if stored := s.storedBytes(); stored != i.Used {
+		t.Errorf("the layers have %d bytes; shown %d", stored, i.Used)
 	}
 }
 

@@ -276,6 +276,7 @@ func (s *Store) start() error {
 		return err
 	}
 	s.fillReserve()
+	s.measureSize()
 	s.meta.KV().Corrupt = func(err error) error { return s.failOn(needsRebuild(err)) }
 	s.pipeline.Go(s.process)
 	s.helpers.Go(s.runCheckpoints)

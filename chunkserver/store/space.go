@@ -11,9 +11,13 @@ import (
 
 // Usage describes a store's used and free capacity.
 type Usage struct {
-	Used  uint64     // bytes of layer data, capped at the file system's used space
+	Used  uint64     // bytes of distinct layer data, capped at the file system's used space
 	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
 	Files uint64     // total inodes of the file system; 0 if it does not report them
+
+	// Size is the size of the file system in bytes, less the reserve and the files of other programs. The store's own
+	// data does not change it. It is a few seconds old, and 0 if it is unknown.
+	Size uint64
 
 	Reserve     uint64 // see Options.ReserveBytes
 	ReserveLeft uint64 // the part of Reserve that is free on the file system
@@ -43,7 +47,7 @@ func (s *Store) Usage() (Usage, error) {
 	taken := s.load()
 	taken.Bytes += uint64(s.opts.KeepFreeBytes)
 	free := space.Free.With(s.reserve.Room())
-	usage := Usage{Files: space.Files, Reserve: reserve.Bytes, Starved: s.spareBytes(space) < 0}
+	usage := Usage{Files: space.Files, Size: s.size.Load(), Reserve: reserve.Bytes, Starved: s.spareBytes(space) < 0}
 	if usage.Starved && s.index.Stats().SaveBytes > 0 {
 		s.demandCheckpoint() // the unsaved records need less space than their estimate
 	}
@@ -52,7 +56,7 @@ func (s *Store) Usage() (Usage, error) {
 	}
 	free.Bytes = s.capacity(free.Bytes)
 	usage.Room = free.Without(taken).Without(reserve)
-	usage.Used = min(uint64(max(0, s.index.Stats().Blocks-s.data.Usage().Shared))*chunk.BlockSize, space.Taken)
+	usage.Used = min(uint64(s.index.Distinct())*chunk.BlockSize, space.Taken)
 	return usage, nil
 }
 

@@ -157,7 +157,8 @@ type Store struct {
 	unsaved   atomic.Int64 // records applied since the last checkpoint
 	spares    atomic.Int32 // free slots that may stay allocated, as of the last trim
 
-	checkpointBytes atomic.Int64 // Options.CheckpointBytes, or less; see limitBacklog
+	checkpointBytes atomic.Int64  // Options.CheckpointBytes, or less; see limitBacklog
+	size            atomic.Uint64 // see Usage.Size
 
 	checkpoints   meter.Durations
 	checkpointing chan struct{} // holds a token while a checkpoint runs

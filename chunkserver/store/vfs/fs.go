@@ -41,6 +41,8 @@ type FS interface {
 	Same(a, b string) (bool, error)
 	// Links returns a file's link count.
 	Links(name string) (int, error)
+	// Allocated returns the bytes that a file takes in the file system.
+	Allocated(name string) (uint64, error)
 	// Remove unlinks a file or removes an empty directory.
 	Remove(name string) error
 	// List returns the sorted names in a directory, or none if it does not exist.

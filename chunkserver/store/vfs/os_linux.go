@@ -147,6 +147,12 @@ func (d osFS) Links(name string) (int, error) {
 	return int(st.Nlink), err
 }
 
+func (d osFS) Allocated(name string) (uint64, error) {
+	const statBlockSize = 512
+	st, err := d.stat(name)
+	return uint64(st.Blocks) * statBlockSize, err
+}
+
 func (d osFS) Remove(name string) error {
 	return d.call("remove", name, func(dirfd int, relative string) error {
 		if err := unix.Unlinkat(dirfd, relative, 0); err != unix.EISDIR {

@@ -29,30 +29,32 @@ const (
 
 // Edit lets fn change one part of a layer. If fn returns an error, it must have changed nothing.
 func (t *Table) Edit(of chunk.Part, by Stamp, fn func(*Entry) error) error {
-	return t.edit(of, by, writing, fn)
+	return t.edit(of, by, writing, 0, fn)
 }
 
-// Inherit is an Edit in which fn may take locations from a volume with a smaller ID.
-func (t *Table) Inherit(of chunk.Part, by Stamp, fn func(*Entry) error) error {
+// Inherit is an Edit in which fn takes the locations of some blocks from volumes with smaller IDs.
+func (t *Table) Inherit(of chunk.Part, by Stamp, blocks uint64, fn func(*Entry) error) error {
 	t.freeing.Store(true)
-	return t.edit(of, by, inheriting, fn)
+	return t.edit(of, by, inheriting, blocks, fn)
 }
 
 // Relocate is an Edit in which fn changes only locations. The entry keeps its LSN.
 func (t *Table) Relocate(of chunk.Part, fn func(*Entry) error) error {
-	return t.edit(of, Stamp{}, relocating, fn)
+	return t.edit(of, Stamp{}, relocating, 0, fn)
 }
 
-func (t *Table) edit(of chunk.Part, by Stamp, why cause, fn func(*Entry) error) error {
+func (t *Table) edit(of chunk.Part, by Stamp, why cause, shared uint64, fn func(*Entry) error) error {
 	p, err := t.editable(of.Ref, int(of.Part))
 	if err != nil {
 		return err
 	}
 	entries := t.open(&p, of.Seq)
+	had := entries[0].Data
 	if err := fn(&entries[0]); err != nil {
 		return err
 	}
-	return t.commit(of.Ref, int(of.Part), p.record, entries, by, why)
+	inherited := bits.OnesCount64(shared & entries[0].Data &^ had)
+	return t.commit(of.Ref, int(of.Part), p.record, entries, by, why, int64(inherited))
 }
 
 // Overwritable reports whether a writer may replace the content of a location that an entry has.
@@ -100,8 +102,8 @@ func (t *Table) open(p *part, seqs ...chunk.Seq) []Entry {
 	return t.scratch
 }
 
-// commit stores the entries that open returned for record old.
-func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Stamp, why cause) error {
+// commit stores the entries that open returned for record old. The first has inherited so many new blocks.
+func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Stamp, why cause, inherited int64) error {
 	c, err := t.lock(ref, true)
 	if err != nil {
 		return err
@@ -119,7 +121,7 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 	t.arenaBytes.Store(t.arena.allocated)
 	c.markForCompaction(i, e, why)
 	if why != relocating {
-		t.updateDirectory(c, i, entries, e.blocks, by, why)
+		t.countBlocks(c.updateDirectory(i, entries, e.blocks, by, why), inherited)
 		t.countLifetimes(c, old, now, e.positions)
 	}
 	return nil
@@ -213,8 +215,9 @@ func (c *state) markForCompaction(i int, e effect, why cause) {
 	}
 }
 
-// updateDirectory records the entries of part i in the directory of c, which gains blocks.
-func (t *Table) updateDirectory(c *state, i int, entries []Entry, blocks int64, by Stamp, why cause) {
+// updateDirectory records the entries of part i in the directory of c, which gains blocks. It returns the change of
+// c.blocks.
+func (c *state) updateDirectory(i int, entries []Entry, blocks int64, by Stamp, why cause) int64 {
 	c.copyset, c.lsn = by.Copyset, max(c.lsn, by.LSN)
 	for n := range entries {
 		c.setPart(i, &entries[n])
@@ -226,7 +229,7 @@ func (t *Table) updateDirectory(c *state, i int, entries []Entry, blocks int64, 
 	}
 	c.inherits = c.inherits || why == inheriting
 	c.blocks += blocks
-	t.blocks.Add(blocks)
+	return blocks
 }
 
 // countLifetimes updates the space counts of c for a record that has changed at some positions.
@@ -300,7 +303,7 @@ func (t *Table) Delete(ref chunk.Ref, by Stamp) error {
 	t.removalsAt(ref.Index).Add(1)
 	t.garbage = append(t.garbage, c)
 	t.dirtyBytes.Add(int64(len(c.pages)) * chunk.BlockSize) // bounds the reads of the next checkpoint
-	t.blocks.Add(-c.blocks)
+	t.countBlocks(-c.blocks, 0)
 	t.freeing.Store(true)
 	lsn := max(c.lsn, by.LSN)
 	empty := &state{version: version{ref: ref, directory: directory{copyset: by.Copyset, lsn: lsn, pruned: lsn}}, released: true}
@@ -332,7 +335,7 @@ func (t *Table) Settle(place func(entries []Entry) error) error {
 		if err := place(entries); err != nil {
 			return err
 		}
-		if err := t.commit(ref, int(i), p.record, entries, Stamp{}, relocating); err != nil {
+		if err := t.commit(ref, int(i), p.record, entries, Stamp{}, relocating, 0); err != nil {
 			return err
 		}
 	}

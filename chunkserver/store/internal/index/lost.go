@@ -123,7 +123,7 @@ func (t *Table) abandon(v *version, blocks int64, corrupt []pageUse) error {
 			t.leaks.add()
 		}
 	}
-	t.blocks.Add(blocks - c.blocks)
+	t.countBlocks(blocks-c.blocks, 0)
 	c.blocks = blocks
 	t.freeing.Store(true)
 	t.Corrupt(v.ref)

@@ -59,7 +59,7 @@ func (t *Table) Purge(op *chunk.Op, by Stamp) error {
 			}
 			e.Data, e.Zero, e.Lost = e.Data&keep, e.Zero&keep, e.Lost && !invisible(e.Seq)
 		}
-		if err := t.commit(op.Ref, i, p.record, entries, by, purging); err != nil {
+		if err := t.commit(op.Ref, i, p.record, entries, by, purging, 0); err != nil {
 			return err
 		}
 	}

@@ -81,6 +81,7 @@ func New(db *kv.DB, data, pages *blockspace.Space, probe func() error, cacheByte
 
 // Restore loads the counters that the last checkpoint saved. Everything else is read on demand.
 func (t *Table) Restore() error {
+	t.savedDuplicates()
 	return t.db.View(func(tx *bbolt.Tx) error {
 		t.measure(tx)
 		t.leaks.restore(tx)
@@ -154,6 +155,7 @@ func (t *Table) Capture() *Capture {
 		u.garbage = append(u.garbage, c.version)
 	}
 	u.counts, t.savingCounts, t.counts = t.counts, t.counts, make(deltas)
+	t.duplicates.saving, t.duplicates.unsaved = t.duplicates.unsaved, 0
 	u.losses, u.leaking = t.leaks.found.Load(), t.leaks.exist()
 	u.swept, t.leaks.swept = t.leaks.swept, false
 	t.garbage, u.horizons = nil, maps.Clone(t.horizons)
@@ -470,6 +472,7 @@ func (t *Table) Saved(u *Capture) {
 	t.tombstones = u.tombstones
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
+	t.savedDuplicates()
 	t.savingLinks.Store(false) // the space now knows which blocks are shared
 	t.leaks.saved.Store(u.losses)
 	t.savedCounts(u)

@@ -68,6 +68,7 @@ type Table struct {
 	horizons     map[chunk.CopysetID]chunk.LSN // see Changed
 	counts       deltas                        // since the last Capture
 	savingCounts deltas                        // of the Capture in progress
+	duplicates   duplicates
 	altered      map[chunk.VolumeID]uint64
 	edits        uint64 // Invariant: at least the largest value in altered
 }

@@ -188,6 +188,16 @@ func (d *Disk) Links(name string) (int, error) {
 	return d.links(node), nil
 }
 
+func (d *Disk) Allocated(name string) (uint64, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	node, err := d.find(name)
+	if err != nil {
+		return 0, err
+	}
+	return uint64(int64(len(node.pages))+node.blank) * chunk.BlockSize, nil
+}
+
 func (d *Disk) Mkdir(name string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
