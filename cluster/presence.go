@@ -22,6 +22,8 @@ type Presence struct {
 	// The remaining fields are valid only if it is Connected.
 	Silent     time.Duration // time since its last heartbeat
 	Used, Free uint64        // disk space in bytes, as of that heartbeat
+	Capacity   uint64        // the bytes by which replicas are balanced
+	Churning   int           // replicas that keep moving to it and away again
 	Full       bool          // it accepts no more writes
 	Margin     uint64        // the value of Free below which volumes grow only by small portions; 0 if it has none
 	FreeFiles  uint64        // free inodes, if Files is not 0

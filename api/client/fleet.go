@@ -199,6 +199,9 @@ type Chunkserver struct {
 	// JournalDevice names the device on its machine that holds its journal. It is empty if the journal is on the drive.
 	JournalDevice string `json:",omitempty"`
 
+	// Churning counts the replicas that the current rebalancing has moved away from it more than once.
+	Churning int `json:",omitempty"`
+
 	// Gaps counts its replicas that have lost journal records and are not resynced yet. Unscrubbed counts those that it
 	// has not read in full since it lost its journal. The cluster removes no other replica in favor of those.
 	Gaps       int `json:",omitempty"`

@@ -55,6 +55,7 @@ var checks = []check{
 	{"copysets", checkCopysets},
 	{"vetoes", checkVetoes},
 	{"rebuild", checkRebuild},
+	{"churn", checkChurn},
 	{"pool-redundancy", checkRedundancy},
 	{"placement", checkPlacement},
 	{"shared-journal", checkSharedJournals},

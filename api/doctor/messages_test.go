@@ -124,13 +124,14 @@ var faultsOfNodes = map[string]func(*Evidence){
 		e.Fleet.Chunkservers[0].Draining, e.Fleet.Chunkservers[0].LastCopies = true, []string{"/db"}
 	},
 
-	"a stalled rebuild":    func(e *Evidence) { e.Fleet.Rebuild = &client.Rebuild{Missing: true, Copysets: 1} },
-	"a stalled conversion": func(e *Evidence) { e.Fleet.Chunkservers[0].Converting = true },
-	"a stalled removal":    func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveRemoving },
-	"a stalled retirement": func(e *Evidence) { e.Nodes.Nodes[0].State = client.NodeRetiring },
-	"a stalled restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Pending: []string{"m1"}} },
-	"a stopped restart":    func(e *Evidence) { e.Nodes.Restart = &client.Restart{Failure: "m1 is not back"} },
-	"a stalled move":       func(e *Evidence) { e.Pools.Pools[0].Moving = 1 },
+	"a stalled rebuild":      func(e *Evidence) { e.Fleet.Rebuild = &client.Rebuild{Missing: true, Copysets: 1} },
+	"an endless rebalancing": func(e *Evidence) { e.Fleet.Chunkservers[0].Churning = 1 },
+	"a stalled conversion":   func(e *Evidence) { e.Fleet.Chunkservers[0].Converting = true },
+	"a stalled removal":      func(e *Evidence) { e.Nodes.Nodes[0].Drives[0].State = client.DriveRemoving },
+	"a stalled retirement":   func(e *Evidence) { e.Nodes.Nodes[0].State = client.NodeRetiring },
+	"a stalled restart":      func(e *Evidence) { e.Nodes.Restart = &client.Restart{Pending: []string{"m1"}} },
+	"a stopped restart":      func(e *Evidence) { e.Nodes.Restart = &client.Restart{Failure: "m1 is not back"} },
+	"a stalled move":         func(e *Evidence) { e.Pools.Pools[0].Moving = 1 },
 	"a failing duty": func(e *Evidence) {
 		e.Watch.FailingDuties = []client.FailingDuty{{Duty: "sweep", Error: "it fails", Age: twoDays}}
 	},

@@ -107,6 +107,24 @@ func checkRebuild(e *examination) {
 	e.checkStall(job)
 }
 
+// checkChurn reports a rebalancing that copies data, but only moves the same replicas back and forth.
+func checkChurn(e *examination) {
+	const title = "the rebalancing makes no headway"
+	k := key("churn", "")
+	drives := e.filter(func(c client.Chunkserver) bool { return c.Churning > 0 })
+	if len(drives) == 0 {
+		e.sound(k, "replicas no longer move back and forth")
+		return
+	}
+
+	e.add(Finding{
+		Key: k, Severity: Warning, Title: title, What: title + ": the same replicas keep moving to and from " + e.names(drives),
+		Why: "No data is at risk, but the copying slows other work. Replicas follow each drive's capacity, which changes when other programs " +
+			"create and delete large files on its file system.",
+		Actions: steps(hand("move the files of other programs off the drives' file systems"), listDrives),
+	})
+}
+
 var watchProgress = wait("wait, and watch the progress", "localsnap top")
 
 // checkConversion reports the chunkservers whose directories move to a newer format.

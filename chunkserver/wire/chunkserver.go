@@ -129,6 +129,8 @@ type Heartbeat struct {
 	Disk       DiskLoad          `json:",omitzero"`
 	// Positions lists the in-sync replicas that have changed since the session's last heartbeat.
 	Positions []Position `json:",omitempty"`
+	// Size is the size of its file system in bytes, less the reserve and the files of other programs; since 0.13.0.
+	Size uint64 `json:",omitempty"`
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
 
@@ -162,6 +164,15 @@ type Heartbeat struct {
 	ForgetfulJournal bool `json:",omitempty"`
 	// MissingFile names a file that was deleted while it runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
+}
+
+// Capacity returns the bytes by which replicas are balanced. Unlike Used plus Free, it does not depend on the
+// chunkserver's own data, unless that is too old to report its Size.
+func (h *Heartbeat) Capacity() uint64 {
+	if h.Size == 0 {
+		return h.Used + h.Free
+	}
+	return h.Size
 }
 
 // DiskLoad counts a chunkserver's durable writes since the process began. They are timed in rounds.

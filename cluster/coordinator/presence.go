@@ -43,7 +43,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 		corrupt, unlocated := corruptionOf(seen.Session)
 		presences[id] = cluster.Presence{
 			Connected: true, Boot: seen.Said.Boot, Build: seen.Said.Build, Silent: seen.Silent,
-			Used: sign.Used, Free: sign.Free, Full: sign.Full, Margin: sign.Margin,
+			Used: sign.Used, Free: sign.Free, Capacity: sign.Capacity(), Full: sign.Full, Margin: sign.Margin, Churning: seen.Churning,
 			FreeFiles: sign.FreeFiles, Files: sign.Files, Traffic: sign.Traffic, Stored: sign.Stored, Disk: diskTimes(sign.Disk),
 			Damaged: sign.Damage.Found, Unmended: sign.Damage.Unmended, Search: (*cluster.Search)(sign.Damage.Search),
 			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,

@@ -374,6 +374,7 @@ func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 	} else {
 		sign.Crowded, sign.Cramped = cs.room.Crowded()
 		sign.Margin, sign.NeedMargin = uint64(cs.w.margin)*blockBytes, cs.room.NeedMargin()
+		sign.Size = uint64(max(0, cs.spare()+cs.used())) * blockBytes
 		sign.Isolated = cs.isolated()
 		sign.Positions = cs.positions()
 		sign.Disk, sign.Differences = cs.load, cs.differences

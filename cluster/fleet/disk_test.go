@@ -38,7 +38,7 @@ type disk struct {
 	tail      []chunk.Entry // above commit
 	tokens    map[chunk.VolumeID]chunk.Token
 	layers    []layer // in order
-	data      int     // blocks that take room
+	data      int     // blocks that take room; a shared one counts once
 
 	incomplete bool // it has lost index records, and no resync has begun since
 
@@ -115,11 +115,28 @@ func (d *disk) put(id chunk.LayerID, i int, b block, by chunk.LSN) {
 		d.layers = slices.Insert(d.layers, at, layer{LayerID: id})
 	}
 	l := &d.layers[at]
-	d.data += count(b.data) - count(l.blocks[i].data)
+	old := l.blocks[i]
+	l.blocks[i] = block{}
+	d.data += count(d.takesRoom(id.Ref.Index, i, b)) - count(d.takesRoom(id.Ref.Index, i, old))
 	l.blocks[i], l.changed[i] = b, by
 	if l.blocks == ([blocks]block{}) {
 		d.layers = slices.Delete(d.layers, at, at+1)
 	}
+}
+
+// holder returns the first layer that has the data of a block at position i of a chunk, or nil.
+func (d *disk) holder(index uint32, i int, b block) *layer {
+	for at := range d.layers {
+		if l := &d.layers[at]; l.Ref.Index == index && l.blocks[i].data && l.blocks[i].id == b.id {
+			return l
+		}
+	}
+	return nil
+}
+
+// takesRoom reports whether a block has data that no layer has yet.
+func (d *disk) takesRoom(index uint32, i int, b block) bool {
+	return b.data && d.holder(index, i, b) == nil
 }
 
 func count(so bool) int {
@@ -170,15 +187,13 @@ func (d *disk) purge(op *chunk.Op) {
 	}
 }
 
-// flatten gives a clone what any of its views reads from its parent. It shares the parent's files,
-// so that this takes no room.
+// flatten gives a clone what any of its views reads from its parent. It shares the parent's blocks,
+// which take room for as long as either has them.
 func (d *disk) flatten(op *chunk.Op, by chunk.LSN) {
 	for i := range blocks {
 		for _, view := range op.Views {
 			if d.top(view, op.Ref.Index, i) == nil {
-				shared := d.read(view.Parent(), op.Ref.Index, i)
-				shared.data = false
-				d.put(chunk.LayerID{Ref: op.Ref}, i, shared, by)
+				d.put(chunk.LayerID{Ref: op.Ref}, i, d.read(view.Parent(), op.Ref.Index, i), by)
 			}
 		}
 	}
@@ -208,7 +223,12 @@ func (d *disk) survey(what resync.Survey) (chunks []chunk.Survey) {
 			if l.changed[i] > what.Trusted {
 				found.Fresh |= 1 << i
 				found.Sizes = append(found.Sizes, byte(chunk.PartBlocks*count(b.data)))
+				inherited := b.data && d.holder(l.Ref.Index, i, b).LayerID != l.LayerID
+				found.Shared = append(found.Shared, byte(chunk.PartBlocks*count(inherited)))
 			}
+		}
+		if !slices.Contains(found.Shared, chunk.PartBlocks) {
+			found.Shared = nil
 		}
 		if n := len(chunks); n == 0 || chunks[n-1].Ref != l.Ref {
 			chunks = append(chunks, chunk.Survey{Ref: l.Ref})

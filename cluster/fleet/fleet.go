@@ -178,6 +178,7 @@ type Fleet struct {
 
 	refusals map[copyID]refusal            // replicas that did not fit (reports.go)
 	pauses   map[chunk.CopysetID]time.Time // when each copyset may start optional moves again (pause.go)
+	churn    churn
 
 	// The input for balancing (load.go).
 	space    map[chunk.ChunkserverID]diskSpace
@@ -232,7 +233,7 @@ func set[K comparable, V any](m *map[K]V, key K, value V) {
 func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	known := state.Chunkservers()
 	f.learnClock(now, state)
-	changed, f.format6, f.positions.supported = f.learnPools(state), state.Format() >= 6, state.Format() >= 7
+	changed, f.format6, f.positions.supported = f.learnPools(now, state), state.Format() >= 6, state.Format() >= 7
 	f.format8, f.format9 = state.Format() >= 8, state.Format() >= 9
 	if !slices.Equal(f.known, known) {
 		f.known = known

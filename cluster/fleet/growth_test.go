@@ -32,6 +32,9 @@ type site struct {
 	copied   float64                        // bytes that moves have copied
 	down     map[chunk.ChunkserverID]bool
 	system   chunk.ChunkserverID // the disk that is a system's own file system, if any
+
+	// alter, if set, changes each heartbeat before the leader gets it.
+	alter func(chunk.ChunkserverID, *wire.Heartbeat)
 }
 
 func newSite(t *testing.T) *site {
@@ -113,7 +116,13 @@ func (s *site) beat() {
 	for _, session := range s.sessions {
 		if id := session.Chunkserver.ID; !s.down[id] {
 			s.fleet.Hear(s.now, session)
-			s.fleet.Heartbeat(session, wire.Heartbeat{Used: uint64(used[id]), Free: uint64(max(0, s.sizes[id]-used[id])), Reports: reports[id], System: id == s.system})
+			sign := wire.Heartbeat{
+				Used: uint64(used[id]), Free: uint64(max(0, s.sizes[id]-used[id])), Size: uint64(s.sizes[id]), Reports: reports[id], System: id == s.system,
+			}
+			if s.alter != nil {
+				s.alter(id, &sign)
+			}
+			s.fleet.Heartbeat(session, sign)
 		}
 	}
 	measured := make(map[chunk.CopysetRange]uint64)

@@ -51,7 +51,7 @@ type diskSpace struct {
 func (f *Fleet) watchSpace(s *Session) {
 	before := f.space[s.Chunkserver.ID]
 	d := before
-	d.capacity = settle(d.capacity, float64(s.Sign.Used+s.Sign.Free), capacityTolerance)
+	d.capacity = settle(d.capacity, float64(s.Sign.Capacity()), capacityTolerance)
 	d.system = s.Sign.System
 	if spaceOf(&s.Sign) >= marginal || len(s.Sign.Crowded)+len(s.Sign.NeedMargin) > 0 {
 		d.ranOut = s.lastContact

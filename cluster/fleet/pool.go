@@ -3,6 +3,7 @@ package fleet
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
@@ -73,7 +74,7 @@ func (o *outlook) misplaced(config chunk.Copyset, id chunk.ChunkserverID) bool {
 }
 
 // learnPools reads the pools and their copysets, and reports whether any copyset has changed.
-func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
+func (f *Fleet) learnPools(now time.Time, state *fsm.State) (changed bool) {
 	version := state.PlacementVersion()
 	if version != 0 && version <= f.version { // concurrent readers may deliver states out of order
 		return false
@@ -83,6 +84,7 @@ func (f *Fleet) learnPools(state *fsm.State) (changed bool) {
 	if changed {
 		f.changes++
 		f.recordMembers(copysets)
+		f.recordDepartures(now, copysets)
 		f.positions.learn(state, f.copysets, copysets)
 	}
 	f.version, f.copysets, f.pools = version, copysets, state.AllPools()

@@ -223,11 +223,12 @@ func (s *shell) copy(c *chunk.Copy) {
 	if c.Data > 0 { // else it is to be empty
 		content = s.cs.w.copied[c.Data-1]
 	}
-	if content.data && s.cs.full() {
+	takesRoom := s.disk.takesRoom(part.Ref.Index, int(part.Part), content)
+	if takesRoom && s.cs.full() {
 		pull.stored(part, chunk.ErrNoSpace)
 		return
 	}
-	if content.data {
+	if takesRoom {
 		s.cs.room.Came(s.id, chunk.PartSize)
 	}
 	if content.damaged { // no reachable member has it
@@ -343,7 +344,7 @@ func (p *pull) run(pause time.Duration) {
 
 // try makes an attempt, and tells what became of it unless the stream has ended.
 func (p *pull) try(out bool, done func(error)) {
-	attempt, tasks := resync.Begin(p.shell.disk.trustedTo(), out)
+	attempt, tasks := resync.Start(resync.Options{Trusted: p.shell.disk.trustedTo(), Out: out, Sharing: true})
 	p.attempt = attempt
 	underWay := 0
 	var carryOut func([]resync.Task)
@@ -372,6 +373,8 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 	s, room := p.shell, p.shell.cs.room
 	result := func(err error) { answer(nil, err) }
 	switch t := task.(type) {
+	case resync.Changes: // the attempt then copies single parts
+		s.cs.later(0, func() { result(chunk.ErrInvalid) })
 	case resync.Survey:
 		var found []chunk.Survey
 		if t.Here {

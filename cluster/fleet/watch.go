@@ -324,6 +324,8 @@ type Presence struct {
 	ResyncDelay string
 	ResyncIn    time.Duration
 
+	Churning int // replicas that keep moving to it and away again (churn.go)
+
 	// Behind lists the copysets in which it is listed as in sync, but has less than it once reported.
 	Behind []chunk.CopysetID
 }
@@ -333,6 +335,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 	presences := make(map[chunk.ChunkserverID]Presence, len(f.addresses))
 	o := outlook{chunkservers: f.statuses(now)}
 	partitions, delays := o.partitions(), f.delays(now, o.chunkservers)
+	churning := f.churning(now)
 	behind := make(map[chunk.ChunkserverID][]chunk.CopysetID)
 	for c := range f.allBehind() {
 		behind[c.id] = append(behind[c.id], c.copyset)
@@ -341,7 +344,7 @@ func (f *Fleet) Presences(now time.Time) map[chunk.ChunkserverID]Presence {
 		p := Presence{
 			Session: f.sessions[id], Present: seen.standing == present, Full: seen.space == full, Draining: seen.draining,
 			Silent: now.Sub(f.lastContact[id]), Slow: f.backoffs[id].slow(now), Forgetful: f.everSuspect[id], Unreachable: partitions[id], Behind: behind[id],
-			ResyncDelay: delays[id].reason, ResyncIn: delays[id].left,
+			ResyncDelay: delays[id].reason, ResyncIn: delays[id].left, Churning: churning[id],
 		}
 		slices.Sort(p.Behind)
 		if seen.speed >= demoted {

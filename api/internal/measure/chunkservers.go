@@ -56,7 +56,7 @@ func (c Cluster) Chunkservers(strangers []cluster.Stranger) client.ChunkserversR
 			Away: uint64(p.Away / time.Microsecond), ReplacedIn: uint64(p.Replaced / time.Microsecond),
 			Draining: cs.Draining, Awaited: cs.Awaited && seeking || cs.Unreported, Copysets: members[cs.ID], Primaries: primaries[cs.ID], Used: p.Used, Free: p.Free,
 			Full: p.Full, Margin: p.Margin, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
-			Crowded: p.Crowded, Slow: p.Slow, Forgetful: p.Forgetful || p.ForgetfulDrive || p.ForgetfulJournal,
+			Crowded: p.Crowded, Churning: p.Churning, Slow: p.Slow, Forgetful: p.Forgetful || p.ForgetfulDrive || p.ForgetfulJournal,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
 			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(c.state, p.LastCopies),

@@ -93,7 +93,7 @@ func movesToFill(filling map[chunk.ChunkserverID]bool, copysets []plannedCopyset
 			held[m.Chunkserver]++
 		}
 	}
-	size := func(id chunk.ChunkserverID) float64 { return float64(presences[id].Used + presences[id].Free) }
+	size := func(id chunk.ChunkserverID) float64 { return float64(presences[id].Capacity) }
 	capacity := make(map[string]float64)
 	for _, cs := range chunkservers {
 		if !cs.Draining {
