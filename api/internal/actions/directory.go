@@ -67,7 +67,6 @@ func deleteFile(p *params) operation {
 
 	id := p.optional("ID")
 	if id == "" {
-		p.warnIfEmpty("ID", "deletes whichever volume has the path")
 		return just(c)
 	}
 	if _, err := fmt.Sscanf(id, "%d-", &c.Volume); err != nil || c.Volume == 0 {

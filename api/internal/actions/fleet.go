@@ -73,11 +73,7 @@ func drainChunkserver(p *params) operation {
 // removeChunkserver unregisters an empty or lost chunkserver. The coordinator checks that it is
 // not connected.
 func removeChunkserver(p *params) operation {
-	c := fsm.RemoveChunkserver{Chunkserver: p.chunkserver(), Lost: p.flag("Lost"), Pool: p.optional("Pool")}
-	if c.Lost && c.Chunkserver == 0 {
-		p.warnIfEmpty("Pool", "applies to all pools")
-	}
-	return just(c)
+	return just(fsm.RemoveChunkserver{Chunkserver: p.chunkserver(), Lost: p.flag("Lost"), Pool: p.optional("Pool")})
 }
 
 // listCopysets reports the members of each copyset and, with Verify, compares their replicas.

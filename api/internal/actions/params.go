@@ -29,8 +29,6 @@ type params struct {
 	read    map[string]bool // names whose values the action has read
 	missing []string        // required names that are not given
 
-	widened []string // warnings about empty parameters; see warnIfEmpty
-
 	userDefaults bool // a required User may be omitted, and then means the caller
 	needsUser    bool // the action has required such an omitted User
 }
@@ -58,15 +56,7 @@ func (p *params) warnings() string {
 	if len(repeated) > 0 {
 		warnings = append(warnings, "only the last value is used for: "+arguments.ListNames(repeated))
 	}
-	return strings.Join(append(warnings, p.widened...), "; ")
-}
-
-// warnIfEmpty adds a warning if the request has an empty value for a parameter that limits what it destroys. Such a
-// value counts as missing, but usually comes from an unset variable. effect says what the request does instead.
-func (p *params) warnIfEmpty(name, effect string) {
-	if p.values.Blank(name) {
-		p.widened = append(p.widened, name+" is empty, so the request "+effect)
-	}
+	return strings.Join(warnings, "; ")
 }
 
 func (p *params) fail(format string, args ...any) {

@@ -46,9 +46,6 @@ func checkDataRight(ctx context.Context, action string) error {
 func unshareSnapshot(p *params) operation {
 	c := fsm.UnshareSnapshot{User: p.required("User"), With: p.optionalList("With")}
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
-	if len(c.With) == 0 {
-		p.warnIfEmpty("With", "ends the share for all users")
-	}
 	return just(c)
 }
 

@@ -65,12 +65,6 @@ func takeSnapshots(c fsm.Command) operation {
 func deleteSnapshot(p *params) operation {
 	c := fsm.DeleteSnapshot{User: p.required("User"), Held: p.flag("Held"), Deferred: p.flag("Deferred")}
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
-
-	if c.Name != "" {
-		p.warnIfEmpty("UUID", "deletes whichever snapshot has the name")
-	} else {
-		p.warnIfEmpty("File", "deletes the snapshot whichever volume it belongs to")
-	}
 	return just(c)
 }
 
