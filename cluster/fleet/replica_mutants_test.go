@@ -40,7 +40,7 @@ var replicaMutants = []mutants.Mutant{
 	{Name: "forget a loss in a restore", File: "adopt.go",
 		Old: "max(a.Volume, b.Volume)", New: "a.Volume", By: "TestRestoreOlderThanRecreate"},
 	{Name: "clone a volume before its losses are known", File: "../../fsm/clone.go",
-		Old: ", s.checkLocated(source))", New: ")", By: "TestRestoreOlderThanRecreate"},
+		Old: "cmp.Or(s.checkLocated(source), source.checkReadable())", New: "source.checkReadable()", By: "TestRestoreOlderThanRecreate"},
 	{Name: "keep an empty replica after leaving", File: "../../chunkserver/replica/core.go",
 		Old: " && !c.trusted && ", New: " && ", By: "TestRestoreIgnoresFormerMember"},
 

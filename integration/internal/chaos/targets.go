@@ -58,7 +58,7 @@ func targets(releases []string) []target {
 			tests += " TestUpgradeOnFullDrive"
 		}
 		if release == lastRelease {
-			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion"
+			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion TestClaimBindsAfterDriverUpgrade"
 		}
 		onMachines := "TestPackageUpgrade"
 		underLoad := "TestRollingUpgrade TestConversion"
