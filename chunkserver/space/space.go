@@ -27,6 +27,7 @@ type Life struct {
 	From   chunk.Seq
 	Until  string // ascending sequence numbers, 8 big-endian bytes each
 	Owners uint32 // number of layers, in this and related volumes, that share the blocks' file; 0 means 1
+	Rank   Rank
 }
 
 const seqLen = 8
@@ -169,9 +170,8 @@ func (l Lives) Blocks() (all, shared, part uint64) {
 		all += n
 		if life.Owners > 1 {
 			shared += n
-			n /= uint64(life.Owners)
 		}
-		part += n
+		part += life.part(n)
 	}
 	return all, shared, part
 }
@@ -275,14 +275,14 @@ func compare(a, b chunk.Lineage) int {
 }
 
 // Encode returns the canonical encoding of l. Each lifetime, in sorted order, is a series of
-// varints: From, Owners, the length of Until, the elements of Until, and the block count.
+// varints: From, [Life.Sharing], the length of Until, the elements of Until, and the block count.
 func (l Lives) Encode() (b []byte) {
 	sorted := slices.SortedFunc(maps.Keys(l), func(a, b Life) int {
-		return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.Until, b.Until), cmp.Compare(a.Owners, b.Owners))
+		return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.Until, b.Until), cmp.Compare(a.Sharing(), b.Sharing()))
 	})
 	for _, life := range sorted {
 		b = binary.AppendUvarint(b, uint64(life.From))
-		b = binary.AppendUvarint(b, uint64(life.Owners))
+		b = binary.AppendUvarint(b, uint64(life.Sharing()))
 		b = binary.AppendUvarint(b, uint64(len(life.Until)/seqLen))
 		for until := []byte(life.Until); len(until) > 0; until = until[seqLen:] {
 			b = binary.AppendUvarint(b, binary.BigEndian.Uint64(until))
@@ -306,7 +306,8 @@ func Parse(b []byte) (Lives, error) {
 		return v
 	}
 	for len(b) > 0 {
-		life := Life{From: chunk.Seq(next()), Owners: uint32(next())}
+		life := Life{From: chunk.Seq(next())}
+		life.SetSharing(uint32(next()))
 		var until []byte
 		for n := next(); n > 0 && valid; n-- {
 			until = binary.BigEndian.AppendUint64(until, next())

@@ -51,10 +51,11 @@ func (s *Store) SurveyChunks(refs []chunk.Ref, trusted chunk.LSN) ([]chunk.Surve
 // survey summarizes the layers of a chunk, with the number of shared blocks in each fresh part.
 func (s *Store) survey(ref chunk.Ref, trusted chunk.LSN) ([]chunk.LayerSurvey, error) {
 	layers, _, err := s.index.Survey(ref, trusted)
+	kin := s.index.Kin(ref)
 	for n := 0; n < len(layers) && layers[n].Seq <= 1; n++ {
 		l := &layers[n]
 		for i := range index.Each(l.Fresh) {
-			shares, _ := s.index.Shares(chunk.Part{Ref: ref, Seq: l.Seq, Part: uint8(i)}) // only an estimate needs them
+			shares, _ := kin.Shares(l.Seq, i) // only an estimate needs them
 			if len(shares) > 0 && l.Shared == nil {
 				l.Shared = make([]byte, len(l.Sizes))
 			}

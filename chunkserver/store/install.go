@@ -21,7 +21,7 @@ func (s *Store) Shared(of chunk.Part) ([]chunk.Share, error) {
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	return s.index.Shares(of)
+	return s.index.Kin(of.Ref).Shares(of.Seq, int(of.Part))
 }
 
 // Install is like [Store.Copy] for several parts, which it applies in order. It calls done once,

@@ -189,7 +189,7 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 	r.reopen()
 	shared := space.Lives{{From: 1}: 98, {From: 1, Owners: 2}: 1, {From: 1, Until: until(2, 3), Owners: 2}: 1, {From: 2}: 1, {From: 3}: 1}
 	expect(parent, 1, shared)
-	expect(Whole{ID: 2}, 1, space.Lives{{Owners: 2}: 2})
+	expect(Whole{ID: 2}, 2, space.Lives{{Owners: 2}: 2}) // it also reads the first owner
 	r.reopen()
 	expect(parent, 0, shared)
 

@@ -1,9 +1,18 @@
 package store
 
 import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"iter"
+	"maps"
 	"testing"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 )
 
 // lastClone is the highest ID in the family that newFamily creates.
@@ -77,5 +86,84 @@ func TestSizeFollowsOnlyOtherFiles(t *testing.T) {
 	r.disk.Leave(int64(space.Free.Bytes) - 8<<20)
 	if got := size(); got != empty-8<<20 {
 		t.Errorf("the size was %d, and is %d after another program has taken 8 MiB", empty, got)
+	}
+}
+
+// storedBy returns the blocks that count for a volume in the total of its family.
+func (r *rig) storedBy(volume chunk.VolumeID) uint64 {
+	r.t.Helper()
+	lives, err := livesOf(r.Store, Whole{ID: volume, Ranks: true}, everyChunk)
+	must(r.t, err)
+	decoded, err := space.Parse(lives.Encode())
+	must(r.t, err)
+
+	_, _, part := decoded.Blocks()
+	divided, first := decoded.SharedParts()
+	return part - divided + first
+}
+
+// The leader adds up counts from different times, so each must be right before, during and after a checkpoint.
+func TestFlattenChangesNoTotal(t *testing.T) {
+	t.Parallel()
+	expect := func(r *rig, want map[chunk.VolumeID]uint64) {
+		t.Helper()
+		for volume := chunk.VolumeID(1); volume <= lastClone+1; volume++ {
+			if got := r.storedBy(volume); got != want[volume] {
+				t.Fatalf("%d blocks count for volume %d, want %d", got, volume, want[volume])
+			}
+		}
+	}
+	r := newFamily(t, func(r *rig) { expect(r, map[chunk.VolumeID]uint64{1: mib}) })
+
+	// The last clone's first writes are in the layer that also receives inherited blocks.
+	r.apply(writeOp(ref10, 2, 0, stamped(7, 5)))
+	r.apply(writeOp(chunk.Ref{Volume: lastClone + 1}, 1, 3, stamped(8, 4)))
+	r.flatten(lastClone+1, frozen(1, 2, nil))
+	expect(r, map[chunk.VolumeID]uint64{1: mib + 5, lastClone + 1: 4})
+	r.losePower(1)
+	expect(r, map[chunk.VolumeID]uint64{1: mib + 5, lastClone + 1: 4})
+	r.save()
+	expect(r, map[chunk.VolumeID]uint64{1: mib + 5, lastClone + 1: 4})
+
+	r.apply(deletion(ref10))
+	r.save()
+	expect(r, map[chunk.VolumeID]uint64{2: mib, lastClone + 1: 4 + 3})
+}
+
+// Version 0.12.0 has saved the owners of shared blocks without their ranks.
+func TestUnrankedBlocksAreCountedAgain(t *testing.T) {
+	t.Parallel()
+	r := newFamily(t, func(*rig) {})
+	r.storedBy(1)
+	must(t, r.update(func(tx *bbolt.Tx) error {
+		const counts, corrections, rankAt = kv.Bucket("lives"), kv.Bucket("corrections"), 12
+		volume := binary.BigEndian.AppendUint64(nil, 1)
+		ranked, correction := maps.Collect(keyed(counts, tx, volume)), maps.Collect(keyed(corrections, tx, volume))
+		for key, value := range ranked {
+			plain := []byte(key)
+			plain[rankAt] = 0
+			must(t, errors.Join(counts.Delete(tx, []byte(key)), counts.Put(tx, plain, value)))
+		}
+		for key, value := range correction {
+			lives, err := space.Parse(value)
+			must(t, errors.Join(err, corrections.Put(tx, []byte(key), lives.WithoutRanks().Encode())))
+		}
+		return nil
+	}))
+
+	r.reopen()
+	if got := r.storedBy(1); got != mib {
+		t.Errorf("%d blocks count for the image, want %d", got, mib)
+	}
+}
+
+// keyed iterates over copies of the rows with a prefix.
+func keyed(bucket kv.Bucket, tx *bbolt.Tx, prefix []byte) iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for key, value := range bucket.All(tx, prefix, prefix) {
+			if !yield(string(key), bytes.Clone(value)) {
+				return
+			}
+		}
 	}
 }

@@ -219,12 +219,13 @@ func (s *spaces) measureSome(ctx context.Context) (more bool, err error) {
 	defer s.mu.Unlock()
 	for i, v := range volumes {
 		blocks, shared, part := all[i].Blocks()
+		divided, first := all[i].SharedParts()
 		current := all[i].Shares([]chunk.Lineage{v.Lineage})[0].Shown
 		if v.IsTarget() || v.Superseded() {
 			v.User = "" // a second copy counts toward no quota
 		}
 		s.ledger.Store(v.ID, usage.Volume{
-			User: v.User, Root: v.Root, Copysets: v.Range.OrFirst(pool), Lives: all[i], Shared: shared, Part: part,
+			User: v.User, Root: v.Root, Copysets: v.Range.OrFirst(pool), Lives: all[i], Shared: shared, Part: part, Divided: divided, First: first,
 			Replaced: min(part, blocks-current), Class: classes[v.Pool], Created: time.UnixMicro(int64(v.Time)),
 		})
 	}
@@ -344,7 +345,7 @@ func (s *spaces) pollChanges(ctx context.Context, pool int) error {
 func (s *source) query(ctx context.Context, q wire.Space) (answer wire.Spaced, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	q.Since, q.Copysets = s.as, s.copysets
+	q.Since, q.Copysets, q.Ranks = s.as, s.copysets, true
 	err = wire.Ask(ctx, s.conn, wire.KindSpace, q, &answer)
 	return answer, err
 }

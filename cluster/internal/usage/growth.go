@@ -184,7 +184,11 @@ func (l *Ledger) Footprints(class string) (volumes iter.Seq[Footprint], since ti
 	g := l.growthOn(class)
 	volumes = func(yield func(Footprint) bool) {
 		for id, v := range l.found {
-			if v.Class == class && !yield(Footprint{id, v.Bytes(), v.Replaced * chunk.BlockSize, g.of(id, v.Bytes())}) {
+			if v.Class != class {
+				continue
+			}
+			bytes := v.ownBytes() + l.shared.of(v)
+			if !yield(Footprint{id, bytes, min(bytes, v.Replaced*chunk.BlockSize), g.of(id, bytes)}) {
 				return
 			}
 		}

@@ -11,6 +11,7 @@ package usage
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -25,6 +26,8 @@ type Volume struct {
 	Lives    space.Lives
 	Shared   uint64 // blocks
 	Part     uint64 // blocks; see space.Lives.Blocks
+	Divided  uint64 // the blocks of Part that are shared; see space.Lives.SharedParts
+	First    uint64 // the shared blocks that count for it in a total; see there
 	Replaced uint64 // the blocks of Part that its current content does not include
 	Class    string // of its pool
 	Created  time.Time
@@ -32,6 +35,12 @@ type Volume struct {
 
 // Bytes returns the volume's part of the space, counting one replica.
 func (v Volume) Bytes() uint64 { return v.Part * chunk.BlockSize }
+
+// ownBytes returns the space of the blocks that the volume shares with no other.
+func (v Volume) ownBytes() uint64 { return (v.Part - v.Divided) * chunk.BlockSize }
+
+// storedBytes returns what the volume adds to the space of its family. No flatten changes it.
+func (v Volume) storedBytes() uint64 { return v.ownBytes() + v.First*chunk.BlockSize }
 
 // A backlog holds volumes that wait for their measurement. Each has the time at which its result was last correct, or
 // the zero time if it has had no result in this term.
@@ -52,7 +61,8 @@ type Ledger struct {
 
 	found   map[chunk.VolumeID]Volume                  // the volumes that have data
 	clones  map[chunk.VolumeID]map[chunk.VolumeID]bool // by root: the other volumes in found that have this root
-	byUser  sums[string]                               // of found
+	byUser  sums[string]                               // of the unshared blocks in found
+	shared  sharedSpace                                // of the others
 	byRange sums[chunk.CopysetRange]                   // of found
 	growth  map[string]*growth                         // by class; see growth.go
 
@@ -71,7 +81,7 @@ func New(began time.Time) *Ledger {
 		found: make(map[chunk.VolumeID]Volume), clones: make(map[chunk.VolumeID]map[chunk.VolumeID]bool),
 		byUser: make(sums[string]), byRange: make(sums[chunk.CopysetRange]), growth: make(map[string]*growth),
 		altered: make(backlog), stale: make(backlog), families: make(backlog), deferred: make(backlog),
-		pending: make(map[chunk.CopysetRange]bool),
+		pending: make(map[chunk.CopysetRange]bool), shared: newSharedSpace(),
 	}
 }
 
@@ -103,9 +113,10 @@ func (l *Ledger) ByUser() (bytes map[string]uint64, known bool) {
 		return nil, false
 	}
 
+	shared := l.shared.byUser()
 	bytes = make(map[string]uint64, len(l.byUser))
 	for user, sum := range l.byUser {
-		bytes[user] = sum.bytes
+		bytes[user] = sum.bytes + shared[user].bytes
 	}
 	return bytes, true
 }
@@ -157,8 +168,8 @@ func (l *Ledger) Polled(began time.Time) { l.lastPoll = began }
 // Busy reports whether volumes wait for their measurement, other than deferred ones.
 func (l *Ledger) Busy() bool { return len(l.altered)+len(l.stale)+len(l.families) > 0 }
 
-// Next returns up to limit volumes to measure. The caller passes each to Store, Forget or Defer. online has the ranges
-// that the caller can measure.
+// Next returns up to limit volumes to measure, and some of their roots. The caller passes each to Store, Forget or Defer.
+// online has the ranges that the caller can measure.
 func (l *Ledger) Next(online map[chunk.CopysetRange]bool, limit int) (ids []chunk.VolumeID) {
 	if len(l.stale) == 0 {
 		l.complete = true
@@ -168,7 +179,7 @@ func (l *Ledger) Next(online map[chunk.CopysetRange]bool, limit int) (ids []chun
 
 	for id := range l.altered {
 		if len(ids) == limit {
-			return ids
+			return l.withRoots(ids)
 		}
 		ids = append(ids, id)
 	}
@@ -178,6 +189,18 @@ func (l *Ledger) Next(online map[chunk.CopysetRange]bool, limit int) (ids []chun
 		}
 		if _, chosen := l.altered[id]; !chosen {
 			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// withRoots adds the altered roots of some volumes. When an image is purged, a clone becomes the first owner of its
+// blocks. They would count twice if the image had to wait for a later batch.
+func (l *Ledger) withRoots(ids []chunk.VolumeID) []chunk.VolumeID {
+	for _, id := range ids {
+		v, hasData := l.found[id]
+		if _, waits := l.altered[v.Root]; hasData && waits && !slices.Contains(ids, v.Root) {
+			ids = append(ids, v.Root)
 		}
 	}
 	return ids
@@ -229,8 +252,9 @@ func (l *Ledger) Store(id chunk.VolumeID, now Volume) {
 
 func (l *Ledger) insert(id chunk.VolumeID, v Volume) {
 	l.found[id] = v
-	l.byUser.add(v.User, v.Bytes())
-	l.byRange.add(v.Copysets, v.Bytes())
+	l.byUser.add(v.User, v.ownBytes())
+	l.shared.add(v)
+	l.byRange.add(v.Copysets, v.storedBytes())
 	if id == v.Root {
 		return
 	}
@@ -248,8 +272,9 @@ func (l *Ledger) remove(id chunk.VolumeID) {
 	}
 
 	delete(l.found, id)
-	l.byUser.subtract(v.User, v.Bytes())
-	l.byRange.subtract(v.Copysets, v.Bytes())
+	l.byUser.subtract(v.User, v.ownBytes())
+	l.shared.subtract(v)
+	l.byRange.subtract(v.Copysets, v.storedBytes())
 	delete(l.clones[v.Root], id)
 	if len(l.clones[v.Root]) == 0 {
 		delete(l.clones, v.Root)

@@ -24,6 +24,9 @@ func (s *Space) Counter() *Counter {
 	return &Counter{space: s, epoch: s.Epoch(), regions: make(map[int]*counts)}
 }
 
+// Outdated reports whether a checkpoint has completed since c was created.
+func (c *Counter) Outdated() bool { return c.epoch != c.space.Epoch() }
+
 // Count returns the number of references to a block as of a recent checkpoint.
 func (c *Counter) Count(a Addr) int {
 	s, n := c.space, int(a.Slot()/regionSlots)

@@ -65,6 +65,33 @@ func setTurns(tx *bbolt.Tx, volume chunk.VolumeID, turns []space.Turn) error {
 	return b.apply(tx)
 }
 
+// hasUnranked reports whether a version before 0.13.0 has counted shared blocks in a shard that q wants.
+func hasUnranked(tx *bbolt.Tx, q Query) bool {
+	for copyset, index := range shardsOf(tx, q.Volume) {
+		if !q.Wanted(index) {
+			continue
+		}
+		prefix := shard{q.Volume, copyset}.key()
+		for key := range bucketLives.All(tx, prefix, prefix) {
+			var life space.Life
+			life.SetSharing(be.Uint32(key[shardKeyLen:]))
+			if life.Owners > 1 && life.Rank == space.Unranked {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// markVolume marks all corrections of a volume as stale.
+func markVolume(tx *bbolt.Tx, volume chunk.VolumeID) error {
+	var b batch
+	for key := range bucketCorrections.All(tx, volumeKey(volume), volumeKey(volume)) {
+		b.mark(bucketStale, bytes.Clone(key), true)
+	}
+	return b.apply(tx)
+}
+
 // markStale marks the corrections that the captured changes may have outdated. The chunks and the
 // reference counts must be saved in tx already.
 func (u *Capture) markStale(tx *bbolt.Tx) error {
@@ -121,33 +148,33 @@ func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace
 		c.linked = true
 	}
 	t.mu.Unlock()
-	// Each number of owners has its own layers, in which the other blocks only hide older ones.
+	// Each kind of sharing has its own layers, in which the other blocks only hide older ones.
 	own := make([]space.Layer, len(s.layers))
-	byOwners := map[uint32][]space.Layer{0: own}
-	counted := delta{blocks: make(map[lifetime]int64)}
+	bySharing := map[space.Life][]space.Layer{{}: own}
+	counted, kin := delta{blocks: make(map[lifetime]int64)}, t.Kin(ref)
+	var entry Entry
 	for i, r := range s.parts {
 		counted.count(r, all, 1)
 		for e := (rawEntry{}); r.next(&e); {
 			n, _ := s.find(e.seq)
 			own[n].Data[i], own[n].Zero[i] = e.data, e.zero
-			e.each(all, func(j int, at Location, _ uint32) {
-				a, stored := at.Addr()
-				if !stored {
-					return
+			e.decode(&entry)
+			groups, err := kin.groupShared(&s.directory, &entry, i, owners)
+			if err != nil {
+				return nil, err
+			}
+			for _, g := range groups {
+				if bySharing[g.sharing] == nil {
+					bySharing[g.sharing] = make([]space.Layer, len(own))
 				}
-				if count := uint32(owners.Count(a)); count > 1 {
-					if byOwners[count] == nil {
-						byOwners[count] = make([]space.Layer, len(own))
-					}
-					byOwners[count][n].Data[i] |= 1 << j
-					own[n].Data[i], own[n].Zero[i] = own[n].Data[i]&^(1<<j), own[n].Zero[i]|1<<j
-				}
-			})
+				bySharing[g.sharing][n].Data[i] |= g.blocks
+				own[n].Data[i], own[n].Zero[i] = own[n].Data[i]&^g.blocks, own[n].Zero[i]|g.blocks
+			}
 		}
 	}
 	lives := make(space.Lives)
 	counted.addTo(lives, -1)
-	for count, layers := range byOwners {
+	for sharing, layers := range bySharing {
 		for n := range layers {
 			layers[n].Seq = s.layers[n].seq
 			for i := range chunk.Parts {
@@ -155,11 +182,55 @@ func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace
 			}
 		}
 		for life, blocks := range space.Of(layers, turns) {
-			life.Owners = count
+			life.Owners, life.Rank = sharing.Owners, sharing.Rank
 			addLife(lives, life, blocks)
 		}
 	}
 	return lives, nil
+}
+
+// A sharedGroup is a set of blocks in one entry that are shared alike.
+type sharedGroup struct {
+	sharing space.Life // only Owners and Rank are set
+	blocks  uint64
+}
+
+// groupShared returns the shared blocks of an entry in part i of k's chunk, which has the directory d.
+func (k *Kin) groupShared(d *directory, e *Entry, i int, owners *blockspace.Counter) (groups []sharedGroup, err error) {
+	var (
+		counts        [chunk.PartBlocks]uint32
+		shared, later uint64
+	)
+	for j := range Each(e.Data) {
+		if a, stored := e.Locations[j].Addr(); stored {
+			counts[j] = uint32(owners.Count(a))
+		}
+		if counts[j] > 1 {
+			shared |= 1 << j
+		}
+	}
+
+	if d.inherits && e.Seq <= chunk.FlattenSeq {
+		shares, err := k.find(d.copyset, e, i, shared)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range shares {
+			later |= s.Blocks
+		}
+	}
+
+	for j := range Each(shared) {
+		sharing := space.Life{Owners: counts[j], Rank: space.First}
+		if later>>j&1 != 0 {
+			sharing.Rank = space.Later
+		}
+		if len(groups) == 0 || groups[len(groups)-1].sharing != sharing {
+			groups = append(groups, sharedGroup{sharing: sharing})
+		}
+		groups[len(groups)-1].blocks |= 1 << j
+	}
+	return groups, nil
 }
 
 // A recount holds recomputed corrections that are not saved yet.

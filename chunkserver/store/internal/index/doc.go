@@ -11,7 +11,7 @@
 //
 // Secondary keys list the chunks of a copyset with their last LSN, deleted ones as tombstones, and
 // the chunks that have a layer with a given sequence number (list.go, written.go). Saved counts answer
-// space queries (tally.go, correction.go, lives.go).
+// space queries (tally.go, correction.go, lives.go). A [Kin] finds the volumes with which a chunk shares blocks.
 //
 // Invariants:
 //

@@ -124,6 +124,9 @@ func (t *Table) commit(ref chunk.Ref, i int, old record, entries []Entry, by Sta
 		t.countBlocks(c.updateDirectory(i, entries, e.blocks, by, why), inherited)
 		t.countLifetimes(c, old, now, e.positions)
 	}
+	if inherited > 0 && entries[0].Seq <= chunk.FlattenSeq {
+		t.counts.of(&c.version).inherited[entries[0].Seq] += uint64(inherited)
+	}
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -57,7 +58,8 @@ func (s *sum) answers(q Query) bool {
 // must run first. If stale is set, Recount would refine the result.
 //
 // The counts include deleted chunks until the next checkpoint. Changes of sharing, and writes to a
-// chunk with a correction, are attributed to their lifetimes after the next checkpoint.
+// chunk with a correction, are attributed to their lifetimes after the next checkpoint. Until then, inherited
+// blocks are [space.Recent]. They never count as the volume's own.
 func (t *Table) Lives(q Query) (lives space.Lives, stale bool) {
 	t.counting.Lock()
 	defer t.counting.Unlock()
@@ -70,11 +72,15 @@ func (t *Table) Lives(q Query) (lives space.Lives, stale bool) {
 	for life := range lives {
 		corrected = corrected || life.Owners > 0
 	}
+	var inherited inheritance
 	t.mu.Lock()
 	for _, unsaved := range []deltas{t.savingCounts, t.counts} {
 		for _, d := range unsaved[q.Volume] {
 			if q.Wanted(d.index) {
 				d.addTo(lives, 1)
+				for seq, n := range d.inherited {
+					inherited[seq] += n
+				}
 			}
 		}
 	}
@@ -86,7 +92,26 @@ func (t *Table) Lives(q Query) (lives space.Lives, stale bool) {
 	}
 	t.mu.Unlock()
 	removeDeficits(lives)
+	markRecent(lives, inherited)
 	return lives, len(s.stale) > 0
+}
+
+// markRecent marks inherited blocks, which their writer has counted as unshared.
+func markRecent(lives space.Lives, inherited inheritance) {
+	if inherited == (inheritance{}) {
+		return
+	}
+
+	byEnd := func(a, b space.Life) int { return cmp.Compare(a.Until, b.Until) }
+	for _, life := range slices.SortedFunc(maps.Keys(lives), byEnd) {
+		if life.From > chunk.FlattenSeq || life.Owners > 1 {
+			continue
+		}
+		n := min(lives[life], inherited[life.From])
+		inherited[life.From] -= n
+		addLife(lives, life, -n)
+		addLife(lives, space.Life{From: life.From, Until: life.Until, Owners: 2, Rank: space.Recent}, n)
+	}
 }
 
 // removeDeficits removes negative counts, which mean that a writer has subtracted blocks that a
@@ -162,13 +187,17 @@ func (t *Table) Recount(q Query, deadline time.Time, update func(func(*bbolt.Tx)
 // loadSum returns a new sum for q.
 func (t *Table) loadSum(q Query, update func(func(*bbolt.Tx) error) error) (*sum, error) {
 	s := &sum{turns: slices.Clone(q.Turns), shards: make(map[chunk.CopysetID]sample), lives: make(space.Lives)}
-	turned := false
+	var turned, unranked bool
 	err := t.db.View(func(tx *bbolt.Tx) error {
+		unranked = hasUnranked(tx, q)
 		turned = hasLayers(tx, volumeKey(q.Volume)) && !slices.Equal(savedTurns(tx, q.Volume), q.Turns)
 		return nil
 	})
 	if err == nil && turned {
 		err = update(func(tx *bbolt.Tx) error { return setTurns(tx, q.Volume, q.Turns) })
+	}
+	if err == nil && unranked {
+		err = update(func(tx *bbolt.Tx) error { return markVolume(tx, q.Volume) })
 	}
 	if err != nil {
 		return nil, err
@@ -219,8 +248,8 @@ func (t *Table) savedCounts(u *Capture) {
 		for copyset, d := range of {
 			if s == nil {
 				break
-			} else if sample, known := s.shards[copyset]; !known {
-				s = nil
+			} else if sample, known := s.shards[copyset]; !known || *d.inherited != (inheritance{}) {
+				s = nil // the next query then waits for the corrections
 			} else if sample.wanted {
 				d.addTo(s.lives, 1)
 			}

@@ -1,12 +1,8 @@
 package index
 
 import (
-	"cmp"
 	"math"
 	"math/bits"
-	"slices"
-
-	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/digest"
@@ -101,68 +97,4 @@ func (t *Table) LayerParts(id chunk.LayerID) (parts uint64, err error) {
 		parts = c.layers[n].parts
 	}
 	return parts, nil
-}
-
-// Shares returns the blocks of a part whose location a volume with a smaller ID also references.
-func (t *Table) Shares(of chunk.Part) (shares []chunk.Share, err error) {
-	c, err := t.lock(of.Ref, true)
-	if err != nil {
-		return nil, err
-	}
-	inherits, copyset := c.inherits, c.copyset
-	t.unlock()
-	if !inherits || of.Seq > 1 {
-		return nil, nil
-	}
-	own, err := t.Entry(of)
-	if err != nil || own.Data == 0 {
-		return nil, err
-	}
-	volumes, err := t.Relatives(copyset, of.Ref)
-	left := own.Data
-	for _, volume := range volumes {
-		ref := chunk.Ref{Volume: volume, Index: of.Ref.Index}
-		p, _ := t.lookup(ref, int(of.Part), true) // an unreadable record only costs space
-		for e := (rawEntry{}); left != 0 && p.next(&e); {
-			s := chunk.Share{From: chunk.LayerID{Ref: ref, Seq: e.seq}}
-			e.each(left, func(j int, at Location, sum uint32) {
-				if _, stored := at.Addr(); at == own.Locations[j] && sum == own.Sums[j] && (stored || at >= Buffered) {
-					s.Blocks, s.Sums = s.Blocks|1<<j, append(s.Sums, sum)
-				}
-			})
-			if s.Blocks != 0 {
-				shares, left = append(shares, s), left&^s.Blocks
-			}
-		}
-		if left == 0 {
-			break
-		}
-	}
-	return shares, err
-}
-
-// Relatives returns the volumes before ref's that may have a chunk with its index in the copyset.
-func (t *Table) Relatives(copyset chunk.CopysetID, ref chunk.Ref) (volumes []chunk.VolumeID, err error) {
-	t.mu.Lock()
-	for volume, of := range t.unsaved {
-		if c := of[ref.Index]; c != nil && c.copyset == copyset && volume < ref.Volume {
-			volumes = append(volumes, volume)
-		}
-	}
-	t.mu.Unlock()
-	prefix := be.AppendUint32(nil, ref.Index)
-	err = t.db.View(func(tx *bbolt.Tx) error {
-		for key, value := range bucketRelatives.All(tx, prefix, prefix) {
-			volume := chunk.VolumeID(be.Uint64(key[4:]))
-			if volume >= ref.Volume {
-				break
-			}
-			if chunk.CopysetID(le.Uint32(value)) == copyset {
-				volumes = append(volumes, volume)
-			}
-		}
-		return nil
-	})
-	slices.SortFunc(volumes, cmp.Compare)
-	return slices.Compact(volumes), err
 }

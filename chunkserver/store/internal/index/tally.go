@@ -20,7 +20,7 @@ import (
 //
 // Counts are sums of signed terms, so a uint64 count may hold a negative number.
 
-// bucketLives maps a shard, u32 owners and [space.Life.Until] to ascending pairs of a uvarint From
+// bucketLives maps a shard, u32 [space.Life.Sharing] and Until to ascending pairs of a uvarint From
 // and a varint count. New writes change only the rows without an Until or with the head's.
 const bucketLives kv.Bucket = "lives"
 
@@ -51,7 +51,12 @@ type lifetime struct{ from, until chunk.Seq }
 type delta struct {
 	index  uint32 // of any chunk in the shard
 	blocks map[lifetime]int64
+
+	inherited *inheritance // subset of the new blocks
 }
+
+// An inheritance counts, by layer, the blocks that a volume has taken from other volumes.
+type inheritance [chunk.FlattenSeq + 1]uint64
 
 // deltaCellBytes estimates the memory of one element of delta.blocks.
 const deltaCellBytes = 48
@@ -65,7 +70,7 @@ func (ds deltas) of(v *version) delta {
 		if ds[v.ref.Volume] == nil {
 			ds[v.ref.Volume] = make(map[chunk.CopysetID]delta)
 		}
-		d = delta{v.ref.Index, make(map[lifetime]int64)}
+		d = delta{v.ref.Index, make(map[lifetime]int64), new(inheritance)}
 		ds[v.ref.Volume][v.copyset] = d
 	}
 	return d
@@ -122,7 +127,8 @@ func addLives(lives, other space.Lives, sign int64) {
 
 // decodeRow adds a row of bucketLives to lives.
 func decodeRow(lives space.Lives, key, value []byte) {
-	life := space.Life{Owners: be.Uint32(key[shardKeyLen:]), Until: string(key[shardKeyLen+4:])}
+	life := space.Life{Until: string(key[shardKeyLen+4:])}
+	life.SetSharing(be.Uint32(key[shardKeyLen:]))
 	for len(value) > 0 {
 		from, rest := uvarint(value)
 		n, length := binary.Varint(rest)
@@ -136,14 +142,14 @@ func decodeRow(lives space.Lives, key, value []byte) {
 func (b *batch) addCounts(tx *bbolt.Tx, s shard, change space.Lives) {
 	rows := make(map[space.Life]space.Lives)
 	for life, n := range change {
-		id := space.Life{Until: life.Until, Owners: life.Owners}
+		id := space.Life{Until: life.Until, Owners: life.Owners, Rank: life.Rank}
 		if rows[id] == nil {
 			rows[id] = make(space.Lives)
 		}
 		rows[id][life] = n
 	}
 	for id, row := range rows {
-		key := append(be.AppendUint32(s.key(), id.Owners), id.Until...)
+		key := append(be.AppendUint32(s.key(), id.Sharing()), id.Until...)
 		decodeRow(row, key, bucketLives.Get(tx, key))
 		var value []byte
 		for _, life := range slices.SortedFunc(maps.Keys(row), func(a, b space.Life) int { return cmp.Compare(a.From, b.From) }) {
