@@ -302,10 +302,6 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 	if len(c.servers) == 0 {
 		return fmt.Errorf("%s: the client has no server address", action)
 	}
-	if err := c.checkTokenIsSafe(); err != nil {
-		return fmt.Errorf("%s: %w", action, err)
-	}
-
 	query, header := encode(action, request), http.Header{"X-Request-Id": {uuid.NewString()}, "Idempotency-Key": {key}}
 	if _, ok := request.(interface{ private() }); ok { // URLs appear in errors, and in the logs of proxies
 		header.Set("Localsnap-Query", query)
@@ -316,7 +312,7 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 	tlsFailures := 0 // consecutive servers with which certificate verification failed
 	for tries := 1; ; tries++ {
 		current := c.current.Load()
-		err := c.try(ctx, made, c.urlOf(c.servers[current%uint64(len(c.servers))]), path+"?"+query, header, reply)
+		err := c.try(ctx, made, c.servers[current%uint64(len(c.servers))], path+"?"+query, header, reply)
 		var again *retryable
 		if !errors.As(err, &again) {
 			if err != nil {
@@ -368,7 +364,12 @@ func (e *retryable) Error() string { return e.err.Error() }
 func (e *retryable) Unwrap() error { return e.err }
 
 // try sends a request to one server. target is the path and the query of its URL.
-func (c *Client) try(ctx context.Context, made *attempts, server, target string, header http.Header, reply headed) error {
+func (c *Client) try(ctx context.Context, made *attempts, address, target string, header http.Header, reply headed) error {
+	if err := c.checkTokenIsSafe(); err != nil {
+		return err
+	}
+
+	server := c.urlOf(address)
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(made.begin(ctx), http.MethodGet, server+target, nil)

@@ -88,7 +88,7 @@ func TestPlainToASecuredServer(t *testing.T) {
 // An address without a scheme gets TLS if that is configured. Otherwise a token reaches only this machine.
 func TestAddressWithoutAScheme(t *testing.T) {
 	t.Parallel()
-	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"Code":"0","Message":"Exec success."}`) })
+	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"Code":"0","Message":"Exec success.","Leadership":"any"}`) })
 	plain, secured := httptest.NewServer(answer), httptest.NewTLSServer(answer)
 	defer plain.Close()
 	defer secured.Close()
@@ -127,6 +127,9 @@ func TestAddressWithoutAScheme(t *testing.T) {
 			if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), "unencrypted") {
 				t.Errorf("%s: %v", test.servers, err)
 			}
+		}
+		if _, err := c.GetQuorum(t.Context()); (err != nil) != test.refused {
+			t.Errorf("%s: GetQuorum: %v", test.servers, err)
 		}
 		if usesTLS := strings.HasPrefix(c.URLs()[0], "https://"); usesTLS != (test.config != nil) {
 			t.Errorf("%s: data streams would use %v", test.servers, c.URLs())
