@@ -233,6 +233,10 @@ func (h leaderCalls) Handle(r *wire.Request) {
 		wire.Answer(r, func(_ context.Context, req wire.Chunks) ([]uint32, error) {
 			return h.s.store.Chunks(req.Volumes)
 		})
+	case wire.KindRead:
+		if q := h.s.newReadRequest(r, chunk.BlockSize); q != nil {
+			q.readAsync(q.blocks)
+		}
 	case wire.KindDiff:
 		h.s.diff(r)
 	case wire.KindDigest:

@@ -65,6 +65,9 @@ type Reservation struct {
 	// other writer clears the Formatting mark, because the volume then holds that writer's data.
 	Formats bool `json:",omitempty"`
 
+	// Restores is set if the disk was reserved with the mark Restoring, from format 16 on. See encryption.go.
+	Restores bool `json:",omitempty"`
+
 	// Owner is the owner of the volume, from format 5 on.
 	Owner string `json:",omitempty"`
 
@@ -378,6 +381,12 @@ func (s *State) CheckReserve(c Reserve) error {
 	return err
 }
 
+// PlanReserve returns the reservation that c would create. ok is false if the state would refuse c, or has it already.
+func (s *State) PlanReserve(c Reserve) (r Reservation, ok bool) {
+	r, exists, err := c.plan(s)
+	return r, err == nil && !exists
+}
+
 // plan returns the reservation that c would create, or the one that an earlier copy of c has created.
 func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 	if err := c.check(); err != nil {
@@ -391,7 +400,7 @@ func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 		UUID: c.UUID, Volume: v.ID, ReadOnly: c.ReadOnly || c.Snapshot != "",
 		User: c.User, Machine: c.Machine, Device: c.Device, Purpose: c.Purpose, Time: c.Time, After: cmp.Or(c.After, c.With),
 		Formats: c.Mark == Formatting, Key: c.Key, Parked: c.Key != uuid.Nil && s.count(byKey, string(c.Key[:])) == 0,
-		Exclusive: c.Exclusive, LocalWrites: v.Expiry.LocalWrites,
+		Exclusive: c.Exclusive, LocalWrites: v.Expiry.LocalWrites, Restores: c.Mark == Restoring && s.Format() >= 16,
 	}
 	if s.Format() >= 5 {
 		r.Owner = v.User

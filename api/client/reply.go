@@ -96,6 +96,7 @@ type FileInfo struct {
 	PersistentVolume *PersistentVolume `json:",omitempty"` // see Client.SetPersistentVolume
 
 	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
+	PlainText bool `json:",omitempty"` // it is Encrypted and has data, but the leader has found no LUKS header
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
 	// BindingLimit accompanies Limit. The owner can raise an adjustable rate up to it, where 0 means unlimited.

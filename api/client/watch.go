@@ -21,6 +21,9 @@ type WatchReply struct {
 
 	// FailingDuties has the leader's background work whose last pass has failed, unless a drive that is down is the cause.
 	FailingDuties []FailingDuty `json:",omitempty"`
+	// PlainText has the paths of up to 100 volumes with [FileInfo.PlainText], and PlainTextCount counts all of them.
+	PlainText      []string `json:",omitempty"`
+	PlainTextCount int      `json:",omitempty"`
 	// UnfencedVolumes counts the volumes that still wait for their fence after a restore of the metadata.
 	UnfencedVolumes int `json:",omitempty"`
 	// Restored lists the volumes and snapshots that such a restore has affected.

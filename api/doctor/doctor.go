@@ -89,6 +89,7 @@ var checks = []check{
 	{"overdue-clones", checkOverdueClones},
 	{"doubtful-images", checkImages},
 	{"crowded-images", checkCrowdedImages},
+	{"plain-text", checkPlainText},
 	{"quotas", checkQuotas},
 	{"backup-jobs", checkBackupJobs},
 	{"metadata-size", checkMetadataSize},

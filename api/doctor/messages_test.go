@@ -64,6 +64,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"large metadata": func(e *Evidence) {
 		e.BackupJobs.LargeMetadata = &client.MetadataSize{Bytes: 40 << 20, Users: []client.UserRecords{{User: "ann", Records: 200_000}}}
 	},
+	"plain text in encrypted volumes": func(e *Evidence) { e.Watch.PlainText, e.Watch.PlainTextCount = []string{"/vm"}, 2 },
 	"a doubtful image volume": func(e *Evidence) {
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}
 	},

@@ -9,7 +9,7 @@ const (
 
 	// From clients to the primary of a copyset.
 	KindSubmit  Kind = 2  // Submit; the reply is as in ParseCommitted
-	KindRead    Kind = 3  // Read; the reply is the data
+	KindRead    Kind = 3  // Read; the reply is the data; from version 0.13.0 on, the metadata leader may read a block too
 	KindExtents Kind = 4  // Read; the reply is as in AppendExtents
 	KindBarrier Kind = 80 // Read -> empty, unless a write to the range is pending; older chunkservers don't know it
 

@@ -83,6 +83,9 @@ func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying)
 		if err := l.gateways.vacateFor(ctx, c); err != nil {
 			return nil, err
 		}
+		if err := l.chunkservers.checkHeaderForReserve(ctx, c); err != nil {
+			return nil, err
+		}
 	case fsm.BeginMove:
 		return l.beginMove(ctx, c)
 	case fsm.SnapshotMove:

@@ -33,18 +33,22 @@ func (c *Coordinator) Diff(ctx context.Context, root chunk.VolumeID, view, base 
 	if err != nil {
 		return chunk.Diff{}, err
 	}
-	question := wire.Diff{Root: root, View: view, Base: base, From: from, Until: until}
+	return l.chunkservers.diff(ctx, r, wire.Diff{Root: root, View: view, Base: base, From: from, Until: until})
+}
+
+// diff is [Coordinator.Diff] for volumes in the range r.
+func (cs *chunkservers) diff(ctx context.Context, r chunk.CopysetRange, question wire.Diff) (chunk.Diff, error) {
 	for {
-		copysets := r.OrFirst(l.chunkservers.firstRange())
-		found, err := l.chunkservers.tryDiff(ctx, copysets, question)
+		copysets := r.OrFirst(cs.firstRange())
+		found, err := cs.tryDiff(ctx, copysets, question)
 		if errors.Is(err, wire.ErrNoDiff) {
-			found, err = l.chunkservers.guessDiff(ctx, copysets, question)
+			found, err = cs.guessDiff(ctx, copysets, question)
 		}
 		if err == nil || !retryable(err) {
 			return found, err
 		}
 		if sleep.For(ctx, 50*time.Millisecond) != nil {
-			return found, fmt.Errorf("compare two views of volume %d: %w", view.Volume(), errors.Join(context.Cause(ctx), err))
+			return found, fmt.Errorf("compare two views of volume %d: %w", question.View.Volume(), errors.Join(context.Cause(ctx), err))
 		}
 	}
 }

@@ -55,6 +55,7 @@ func (l *leader) duties() []duty {
 		{name: "verify_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.maintenance.verifyRestored},
 		{name: "fence_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.gateways.fenceRestored},
 		{name: "continue_node_jobs", period: idlePeriod, wakeup: l.nodes.started, pause: l.nodes.pause, pass: l.nodes.continueJobs},
+		{name: "find_plain_text", period: plainTextPeriod, pause: l.plainTexts.pause, pass: l.plainTexts.search},
 		{name: "note_election", period: time.Second, pass: l.election.record},
 	}
 }

@@ -187,6 +187,9 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.of.awaitUnpaused(ctx, req); err != nil {
 		return wire.Opened{}, err
 	}
+	if err := g.of.chunkservers.checkHeaderForOpen(ctx, req); err != nil {
+		return wire.Opened{}, refusal(err)
+	}
 	value, err := g.of.onceVerified(ctx, func() (any, error) { return g.acquire(ctx, req) })
 	if err != nil {
 		return wire.Opened{}, refusal(err)

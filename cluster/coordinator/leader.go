@@ -28,6 +28,7 @@ type leader struct {
 	flattens, purges *jobs         // their schedulers
 	schedules, moves *jobs         // scheduled snapshots, and the last step of moves
 	spaces           *spaces       // space usage
+	plainTexts       *plainTexts   // encrypted volumes without a LUKS header
 	nodes            *machines     // nodes, drives and their jobs
 	election         *election     // the note about this term's start
 }
@@ -60,6 +61,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.schedules = newJobs(t, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule)
 	l.moves = newJobs(t, "move", maxPurges, (*fsm.State).Swapped, l.finishMove)
 	l.spaces = newSpaces(t, l.chunkservers)
+	l.plainTexts = newPlainTexts(t, l.chunkservers)
 	l.nodes = newMachines(l.chunkservers, l.gateways)
 	l.election = newElection(cfg.Node, t.cluster == proposed)
 	// Load the copysets now, so that requests to all of them do not see an empty pool.

@@ -14,8 +14,9 @@ import (
 
 // scanningDuties lists the duties whose passes may grow with the whole state, each with its reason.
 var scanningDuties = map[string]string{
-	"measure_space":  "a new leader must learn of all volumes once; it reads them in pages, and stops with its term",
-	"fence_dead_ids": "it finds the gaps between the IDs of all volumes; it reads their keys in pages, for at most a tenth of the time",
+	"measure_space":   "a new leader must learn of all volumes once; it reads them in pages, and stops with its term",
+	"find_plain_text": "no index has the encrypted volumes; it reads all in pages, for about a hundredth of the time",
+	"fence_dead_ids":  "it finds the gaps between the IDs of all volumes; it reads their keys in pages, for at most a tenth of the time",
 }
 
 // readsOfDuties returns the records that the first two passes of each duty read in an idle cluster. A unit is a volume,

@@ -79,7 +79,10 @@ func volumeState(f client.FileInfo) string {
 func poolOf(f client.FileInfo) string { return cmp.Or(f.Poolset, fsm.DefaultPool) }
 
 func encryptedText(f client.FileInfo) string {
-	if f.Encrypted {
+	switch {
+	case f.PlainText:
+		return "no header"
+	case f.Encrypted:
 		return "yes"
 	}
 	return "-"

@@ -147,6 +147,7 @@ func getWatch(p *params) operation {
 			answer.FailingJobs = append(answer.FailingJobs, client.FailingJob{Job: j.Kind, File: j.Volume, Error: j.Err.Error(), Age: uint64(time.Since(j.Since).Microseconds())})
 		}
 		return &answer, m.ReadLocal(func(s *fsm.State) error {
+			answer.PlainText, answer.PlainTextCount = listPlainText(m, s)
 			answer.Tokens, answer.Restored = expiringTokens(s, now), restoreEffects(s)
 			return nil
 		})

@@ -16,6 +16,7 @@ var OptionalInterfaces = []reflect.Type{
 	reflect.TypeFor[fencer](),
 	reflect.TypeFor[moveHost](),
 	reflect.TypeFor[nodeKeeper](),
+	reflect.TypeFor[plainTextFinder](),
 	reflect.TypeFor[serverLister](),
 	reflect.TypeFor[stateSizer](),
 	reflect.TypeFor[watcher](),

@@ -73,6 +73,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Rescued:     v.Rescued,
 		Label:       v.Label,
 		Encrypted:   v.Encrypted,
+		PlainText:   hasPlainText(m, v),
 		Group:       v.Group,
 		Protection:  client.Protection(v.Protection),
 		Deleting:    v.Deleting,

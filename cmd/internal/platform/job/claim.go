@@ -92,9 +92,11 @@ func (h *Holder) claimCopy(ctx context.Context, name string) (c claim, err error
 		return c, err
 	}
 
-	c.Reservation, err = call(ctx, h, api.CreateReservation, client.CreateReservationRequest{
-		User: user, File: path, Machine: host, Device: c.name, Purpose: purpose, Exclusive: true,
-	})
+	request := client.CreateReservationRequest{User: user, File: path, Machine: host, Device: c.name, Purpose: purpose, Exclusive: true}
+	if spec.Socket == "" { // the job's disk formats an empty copy, which the client of a socket might not encrypt
+		request.Mark = client.Formatting
+	}
+	c.Reservation, err = call(ctx, h, api.CreateReservation, request)
 	if err != nil {
 		_ = tell(ctx, h, api.DeleteFile, client.DeleteFileRequest{User: user, File: path, ID: created.ID, Permanent: true}) // it expires too
 		return c, err
