@@ -146,6 +146,7 @@ func TestCheckCurveTokens(t *testing.T) {
 		" 10.0.0.20\t T \r\n10.0.0.21 T\r\n":                    "",
 		"# ann\r10.0.0.20 T\r":                                  "line 1 has a CR",
 		"\ufeff10.0.0.20 T\n":                                   "line 1 starts with a byte order mark",
+		"\xff\xfe1\x000\x00":                                    "line 1 is in UTF-16",
 		"\n10.0.0.20 T # ann\n":                                 "line 2 has a comment",
 		" # ann\n":                                              "line 1 has a comment",
 		"10.0.0.20,T\n":                                         "line 1 has a comma",
