@@ -23,8 +23,8 @@ func TestRebuildEstimate(t *testing.T) {
 	const in, syncing, out = chunk.InSync, chunk.Syncing, chunk.Out
 	// One resync of 100 bytes has finished, and the second is half done.
 	presences := map[chunk.ChunkserverID]cluster.Presence{
-		1: {Free: 1000}, 2: {Free: 1000}, 3: {Free: 1000},
-		4: {Free: 1000, Rebuild: cluster.Rebuild{Finished: 1, Running: 1, Received: 150, Left: 50, Rate: 25}},
+		1: {Capacity: 1000}, 2: {Capacity: 1000}, 3: {Capacity: 1000},
+		4: {Capacity: 1000, Rebuild: cluster.Rebuild{Finished: 1, Running: 1, Received: 150, Left: 50, Rate: 25}},
 	}
 	staying := fsm.Chunkserver{ID: 1}
 	for name, test := range map[string]struct {
