@@ -88,7 +88,9 @@ func TestPlainToASecuredServer(t *testing.T) {
 // An address without a scheme gets TLS if that is configured. Otherwise a token reaches only this machine.
 func TestAddressWithoutAScheme(t *testing.T) {
 	t.Parallel()
-	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"Code":"0","Message":"Exec success.","Leadership":"any"}`) })
+	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"Code":"0","Message":"Exec success.","Leadership":"any"}`)
+	})
 	plain, secured := httptest.NewServer(answer), httptest.NewTLSServer(answer)
 	defer plain.Close()
 	defer secured.Close()
