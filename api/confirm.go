@@ -32,6 +32,8 @@ type holder struct {
 	Refusal string `json:",omitempty"` // why the token is invalid
 	Format  uint64 // of the metadata
 
+	Suspended bool `json:",omitempty"` // the refusal lasts only until an administrator accepts the token
+
 	User                  string
 	Admin, ReadOnly, Data bool
 }
@@ -48,7 +50,7 @@ func (d *dataService) lookUpHolders(ctx context.Context, hashes []fsm.TokenHash)
 			used[i] = who.Stored
 			holders[i] = holder{Format: state.Format(), User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data}
 			if err := who.Authorize("GetCaller", access.AnyUser|access.Readers, ""); err != nil {
-				holders[i].Refusal = apierror.From(err).Detail
+				holders[i].Refusal, holders[i].Suspended = apierror.From(err).Detail, client.IsSuspended(err)
 			}
 		}
 		return nil
@@ -126,6 +128,8 @@ func unconfirmed(cause error) streams.Verdict {
 // judge returns the rights that the holder of a token has on the data routes.
 func (d *dataService) judge(token string, h holder) streams.Verdict {
 	switch {
+	case h.Suspended:
+		return streams.Verdict{Err: access.ErrSuspended}
 	case h.Refusal != "" && token == "":
 		return streams.Verdict{Err: errNoToken}
 	case h.Refusal != "":

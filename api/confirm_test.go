@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"crypto/sha256"
 	"io"
 	"net/http"
@@ -76,6 +77,38 @@ func TestOlderLeaderConfirmsEachToken(t *testing.T) {
 		r.must(t, fsm.RevokeToken{Hash: sha256.Sum256([]byte(revoked))})
 		r.expectOpenAfter(2*time.Second, 2)
 		r.expect("the revoked token", 401, 401, revoked)
+	})
+}
+
+// A disk must wait for the acceptance, so the refusal is not final.
+func TestSuspendedTokenMayRetry(t *testing.T) {
+	withDataRig(t, fsm.Format, false, func(t *testing.T, r *dataRig) {
+		admin := r.token(fsm.Token{User: "ops", Admin: true, Data: true, Suspended: true})
+		disabled := r.token(fsm.Token{User: "eve", Data: true, Suspended: true})
+		r.must(t, fsm.DisableUser{User: "eve", Disable: true})
+		r.expect("the suspended token", 503, 503, admin)
+		r.expect("the token of a disabled user", 401, 401, disabled)
+
+		for _, route := range [][2]string{{"GET", imagePath}, {"POST", restPath + "AcceptRestoredAccess"}, {"GET", restPath + "GetCaller"}} {
+			reply := r.send(route[0], route[1], admin)
+			if text := body(t, reply); reply.StatusCode != 503 || !strings.Contains(text, fsm.AcceptCommand) {
+				t.Errorf("%s: status %d, %s", route[1], reply.StatusCode, text)
+			}
+		}
+
+		c := client.New(r.url)
+		c.HTTP, c.Token, c.FailIfSuspended = r.http, admin, true
+		if _, err := c.GetCaller(t.Context(), client.CallerRequest{}); !client.IsSuspended(err) {
+			t.Errorf("a client that does not wait gets %v", err)
+		}
+
+		fresh := r.token(fsm.Token{User: "ann"})
+		c.FailIfSuspended, c.ReloadToken = false, func() (string, error) { return fresh, nil }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if who, err := c.GetCaller(ctx, client.CallerRequest{}); who.User != "ann" {
+			t.Errorf("a client whose token was replaced gets %+v, %v", who, err)
+		}
 	})
 }
 

@@ -50,7 +50,7 @@ func (r leaderReply) failure() error {
 	}
 
 	var head client.Reply
-	if json.Unmarshal(r.held, &head) != nil || head.Code != client.Stopped {
+	if json.Unmarshal(r.held, &head) != nil || head.Code != client.Stopped || head.Suspended {
 		return nil
 	}
 	stopped := apierror.New(client.Stopped, "%s", head.Detail)

@@ -236,7 +236,7 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 			s.metrics.outdated.Inc()
 			w.Header().Set(headerOutdated, "true")
 		}
-		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail, Repeated: failure.Repeated}
+		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail, Repeated: failure.Repeated, Suspended: failure.Suspended}
 	}
 	reply.Head().Warnings = joinWarnings(warnings, reply.Head().Warnings)
 	s.write(w, status, id, reply)

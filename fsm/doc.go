@@ -68,7 +68,7 @@
 //   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
 //   - Disasters: revive.go, unfenced.go, liveness.go, mismatch.go, loss.go, unreadable.go
 //   - The cluster: settings.go, clock.go, server.go, node.go, nodejob.go
-//   - Credentials: token.go, user.go, username.go, login.go, machine.go
+//   - Credentials: token.go, suspension.go, user.go, username.go, login.go, machine.go
 //   - Events: event.go, eventrepeats.go, activity.go
 //   - Deprecated names: v01.go
 package fsm

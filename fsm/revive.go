@@ -32,6 +32,7 @@ import (
 //   - The expiry of a clone may have been renewed or removed, so only local copies still expire (see localwrites.go).
 //   - Saves may have deleted the images of an image volume, so its owner must confirm one (see doubt.go).
 //   - A join token may have been used or revoked, so all are deleted.
+//   - Tokens may have been revoked, and shares ended, so all are suspended (see suspension.go).
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
 //
@@ -50,7 +51,7 @@ type Revive struct {
 	Now uint64 `json:",omitempty" since:"11,drop"` // the wall clock in microseconds since the epoch, for events
 
 	// Restore is set by the restore itself. A later revival by the leader only changes the numbers, so it neither
-	// makes the volumes unverified nor keeps those in the recycle bin.
+	// makes the volumes unverified, nor keeps those in the recycle bin, nor suspends tokens and shares.
 	Restore bool `json:",omitempty" since:"16,drop"`
 }
 
@@ -105,6 +106,9 @@ func (c Revive) apply(s *State) (any, error) {
 	must(s.bucket(bucketMeta).Delete([]byte(metaTicked))) // the time since a backup is no outage
 	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
+	if c.Restore {
+		s.suspendAccess()
+	}
 	s.dropNodeJobs()
 	s.pauseAllJobs()
 	s.dropExpiries(c.Now)

@@ -22,12 +22,21 @@ const maxGuests = 256
 type Share struct {
 	All   bool     `json:",omitempty"`
 	Users []string `json:",omitempty"` // sorted, and without the owner; empty if All is set
+
+	// Since format 16; see suspension.go.
+	Suspended bool     `json:",omitempty"` // only the guests in Exempt can clone the snapshot
+	Exempt    []string `json:",omitempty"` // the guests that were named since the restore; sorted
 }
 
 // IsZero reports whether the share has no guests.
 func (h Share) IsZero() bool { return !h.All && len(h.Users) == 0 }
 
 func (h Share) includes(user string) bool { return h.All || slices.Contains(h.Users, user) }
+
+func (h Share) equal(other Share) bool {
+	sameGuests := h.All == other.All && slices.Equal(h.Users, other.Users)
+	return sameGuests && h.Suspended == other.Suspended && slices.Equal(h.Exempt, other.Exempt)
+}
 
 // beyond describes the guests of h that other does not include. It returns "" if there are none.
 func (h Share) beyond(other Share) string {
@@ -205,7 +214,7 @@ func (n Snapshot) seenBy(user string) Snapshot {
 		return n
 	}
 
-	share := Share{All: n.Share.All}
+	share := Share{All: n.Share.All, Suspended: n.Share.suspends(user)}
 	if !share.All {
 		share.Users = []string{user}
 	}
@@ -257,7 +266,7 @@ func (c ShareSnapshot) apply(s *State) (any, error) {
 	}
 
 	v, share := s.volume(n.Volume), c.addTo(n)
-	if err := cmp.Or(n.checkShareable(v), checkGuests(share.Users)); err != nil {
+	if err := cmp.Or(n.checkShareable(v), checkGuests(share.Users), checkGuests(share.Exempt)); err != nil {
 		return nil, err
 	}
 	if share.IsZero() {
@@ -293,14 +302,17 @@ func (c ShareSnapshot) warnOfNames(s *State, n Snapshot) string {
 
 // addTo returns the share of n after the command.
 func (c ShareSnapshot) addTo(n Snapshot) Share {
-	if c.All || n.Share.All {
+	switch {
+	case c.All:
 		return Share{All: true}
+	case n.Share.All:
+		return Share{All: true}.continuing(n.Share, c.With)
 	}
 
 	users := slices.Concat(n.Share.Users, c.With)
 	users = slices.DeleteFunc(users, func(user string) bool { return user == n.User })
 	slices.Sort(users)
-	return Share{Users: slices.Compact(users)}
+	return Share{Users: slices.Compact(users)}.continuing(n.Share, c.With)
 }
 
 // checkShareable returns an error if n, a snapshot of v, cannot be shared.
@@ -332,7 +344,7 @@ func (c UnshareSnapshot) apply(s *State) (any, error) {
 		}
 		rest.Users = slices.DeleteFunc(slices.Clone(n.Share.Users), func(user string) bool { return slices.Contains(c.With, user) })
 	}
-	s.setShare(n, rest, c.Note)
+	s.setShare(n, rest.continuing(n.Share, nil), c.Note)
 
 	if s.Format() < nameWarningFormat {
 		return nil, nil
@@ -342,7 +354,7 @@ func (c UnshareSnapshot) apply(s *State) (any, error) {
 
 // setShare replaces the share of n. If that is a change, it records note, which may be nil.
 func (s *State) setShare(n Snapshot, share Share, note *RecordEvents) {
-	if share.All == n.Share.All && slices.Equal(share.Users, n.Share.Users) {
+	if share.equal(n.Share) {
 		return
 	}
 

@@ -24,6 +24,9 @@ type Token struct {
 	// Since format 13.
 	Name     string `json:",omitempty"` // tells people what the token is for; need not be unique
 	LastUsed uint64 `json:",omitempty"` // the start of the hour of its last use, like Time; 0 if none is recorded
+
+	// Since format 16.
+	Suspended bool `json:",omitempty"` // see suspension.go
 }
 
 // Expired reports whether the token is no longer valid at a time of the wall clock.
@@ -32,6 +35,8 @@ func (t Token) Expired(now uint64) bool { return t.Expires != 0 && now >= t.Expi
 // format returns the oldest format whose servers know all of the token's rights and restrictions.
 func (t Token) format() uint64 {
 	switch {
+	case t.Suspended:
+		return 16
 	case t.Name != "", t.LastUsed != 0:
 		return 13
 	case t.Data:
@@ -116,6 +121,9 @@ func (c CreateToken) apply(s *State) (any, error) {
 	if held := s.Token(c.Token.Hash); held.User != "" {
 		if !c.Token.sameRights(held) {
 			return nil, refuse(Exists, "the token already exists for user %s", held.User)
+		}
+		if held.Suspended { // an administrator has registered it again since the restore
+			put(s, c.Token)
 		}
 		return nil, nil
 	}

@@ -68,6 +68,9 @@ func TestDisaster(t *testing.T) {
 	m.check(ctx, "protect/lost-metadata-servers.md", "One server is left")
 	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
 	compare()
+	m.on(ctx, yours, commander+"! localsnap cluster accept-access </dev/null 2>suspended && grep ' bob ' suspended")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Tokens and shares")
+	m.on(ctx, yours, "XDG_CONFIG_HOME=$PWD/bob localsnap volume show /bobs")
 	fill()
 
 	m.on(ctx, "10.0.0.2", "(localsnap node join --config-dir early --no-start </mnt/backup/token 2>&1 || true) | grep 'before a cluster restore'")

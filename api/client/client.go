@@ -82,9 +82,11 @@ type Client struct {
 	HTTP *http.Client
 	// Token is the secret that authenticates the caller, if the cluster requires one. See [NewToken].
 	Token string
-	// ReloadToken, if set, is called when a request is refused with [InvalidUser]. If it returns another
+	// ReloadToken, if set, is called when a request is refused with [InvalidUser], or [IsSuspended]. If it returns another
 	// token, the client repeats the request, and uses that token from then on.
 	ReloadToken func() (string, error)
+	// FailIfSuspended makes a request fail at once if [IsSuspended]. Otherwise it waits for the token's acceptance.
+	FailIfSuspended bool
 	// Warn, if set, receives each warning about a volume, such as that a clone is no longer disposable.
 	Warn func(warning string)
 
@@ -279,15 +281,24 @@ func (c *Client) sendWithToken(ctx context.Context, made *attempts, action strin
 	key := uuid.NewString()
 	used := c.token()
 	err := c.send(ctx, made, action, key, request, reply)
-	if c.ReloadToken == nil || !Refused(err, InvalidUser) {
+	if !Refused(err, InvalidUser) || !c.replaceToken(used) {
 		return err
+	}
+	return c.send(ctx, made, action, key, request, reply)
+}
+
+// replaceToken calls ReloadToken, and reports whether that has returned another token than the refused one.
+func (c *Client) replaceToken(refused string) bool {
+	if c.ReloadToken == nil {
+		return false
 	}
 	token, unreadable := c.ReloadToken()
-	if unreadable != nil || token == "" || token == used {
-		return err
+	if unreadable != nil || token == "" || token == refused {
+		return false
 	}
+
 	c.reloaded.Store(&token)
-	return c.send(ctx, made, action, key, request, reply)
+	return true
 }
 
 func (c *Client) token() string {
@@ -320,6 +331,9 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 			}
 			c.warn(reply.Head().Warnings)
 			return nil
+		}
+		if IsSuspended(err) {
+			c.replaceToken(c.token())
 		}
 		if last == nil || ctx.Err() == nil {
 			last = again.err
@@ -428,8 +442,8 @@ func (c *Client) parse(server string, status int, body []byte, reply headed) err
 	if head.Code == OK {
 		return nil
 	}
-	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID, head.Repeated}
-	if head.Code == Stopped {
+	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID, head.Repeated, head.Suspended}
+	if givesUp := head.Suspended && c.FailIfSuspended; head.Code == Stopped && !givesUp {
 		return &retryable{refused}
 	}
 	return refused

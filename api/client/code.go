@@ -109,6 +109,7 @@ type Error struct {
 	Detail    string // one sentence naming the value and the fault; may be empty
 	RequestID string // identifies the request in the servers' logs
 	Repeated  bool   // see [IsRepeat]
+	Suspended bool   // see [IsSuspended]
 }
 
 func (e *Error) Error() string {

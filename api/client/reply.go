@@ -8,6 +8,7 @@ type Reply struct {
 	Detail    string `json:",omitempty"` // explains a failure
 	Warnings  string `json:",omitempty"` // about ignored parameters, and then about the volume
 	Repeated  bool   `json:",omitempty"` // see [IsRepeat]
+	Suspended bool   `json:",omitempty"` // see [IsSuspended]
 }
 
 // Head returns r. Through embedding, it gives access to the common fields of any reply.
@@ -156,6 +157,8 @@ type Snapshot struct {
 	// See Client.ShareSnapshot. A user other than the owner sees no further users, no Holds and no SeqNum.
 	SharedWith    []string `json:",omitempty"`
 	SharedWithAll bool     `json:",omitempty"`
+	// ShareSuspended means that some guests, or the guest that asks, must wait for [Client.AcceptRestoredAccess].
+	ShareSuspended bool `json:",omitempty"`
 
 	Saved    bool `json:",omitempty"` // a save has made it, so later saves delete it
 	Doubtful bool `json:",omitempty"` // see Client.ConfirmImage

@@ -158,4 +158,6 @@ type Token struct {
 
 	Name     string `json:",omitempty"`
 	LastUsed uint64 `json:",omitempty"` // the start of the hour of its last use, like Time; 0 if none is recorded
+
+	Suspended bool `json:",omitempty"` // see [Client.AcceptRestoredAccess]
 }

@@ -32,6 +32,10 @@ type WatchReply struct {
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`
 
+	// SuspendedTokens and SuspendedShares count the entries of [Client.ListRestoredAccess].
+	SuspendedTokens int `json:",omitempty"`
+	SuspendedShares int `json:",omitempty"`
+
 	// Streams has the servers whose data routes have a fault, sorted by ID.
 	Streams []ServerStreams `json:",omitempty"`
 

@@ -84,6 +84,7 @@ var checks = []check{
 	{"local-settings", checkSettings},
 	{"secrets", checkSecrets},
 	{"tokens", checkTokens},
+	{"restored access", checkSuspendedAccess},
 	{"stream-limits", checkStreamLimits},
 	{"schedules", checkSchedules},
 	{"overdue-clones", checkOverdueClones},

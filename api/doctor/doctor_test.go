@@ -82,6 +82,9 @@ func faults() []fault {
 		{"no right to ask", func(e *Evidence) {
 			*e = Evidence{Refusal: &client.Error{Code: client.InvalidUser, Message: "Invalid user.", Detail: "ann is not an administrator"}}
 		}, []string{"problem: the cluster denied the status request: ann is not an administrator"}},
+		{"a suspended token asks", func(e *Evidence) {
+			*e = Evidence{Refusal: &client.Error{Code: client.Stopped, Suspended: true}}
+		}, []string{"problem: the cluster replies, but your token is suspended since a restore of the metadata"}},
 		{"a member asks", func(e *Evidence) {
 			*e = Evidence{Member: "ann", Refusal: &client.Error{Code: client.InvalidUser}}
 		}, []string{"note: the cluster replies, but ann may not check its health"}},

@@ -49,6 +49,13 @@ func checkLeader(e *examination) {
 	if e.clockRejects { // checkClocks has named the cause
 		return
 	}
+	if client.IsSuspended(e.Refusal) {
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Problem, What: "the cluster replies, but your token is suspended since a restore of the metadata",
+			Why: "Only this machine was checked.", Actions: acceptAccess,
+		})
+		return
+	}
 	if e.Member != "" {
 		e.add(Finding{
 			Key: key("leader", ""), Severity: Note, What: "the cluster replies, but " + e.Member + " may not check its health",

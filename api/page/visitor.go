@@ -59,7 +59,7 @@ func (v *visitor) user() string {
 // client returns an API client that acts as the sender of r.
 func (p *page) client(r *http.Request, token string) *client.Client {
 	c := client.New("localhost")
-	c.Token = token
+	c.Token, c.FailIfSuspended = token, true
 	c.HTTP.Transport = inprocess.Transport{Handler: p.api, From: r}
 	return c
 }
@@ -92,8 +92,9 @@ func (p *page) authenticated(serve func(http.ResponseWriter, *http.Request, *vis
 		defer cancel()
 		r = r.WithContext(ctx)
 		v, err := p.recognize(r, cookie(r, tokenCookie))
+		needsLogin := client.Refused(err, client.InvalidUser) || client.IsSuspended(err)
 		switch {
-		case client.Refused(err, client.InvalidUser) && r.Method == http.MethodGet:
+		case needsLogin && r.Method == http.MethodGet:
 			http.Redirect(w, r, link("/login", "to", r.URL.RequestURI()), http.StatusSeeOther)
 		case err != nil:
 			p.fail(w, r, nil, err)

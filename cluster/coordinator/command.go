@@ -23,7 +23,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	switch command.(type) {
 	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken, fsm.RecordTokenUse, fsm.DisableUser,
 		fsm.CreateLogin, fsm.RedeemLogin, fsm.RecordEvents, fsm.SetWebhook, fsm.SetHeartbeat, fsm.RecordDelivery, fsm.ReportRunner,
-		fsm.CreateJoinToken, fsm.EnrollMachine, fsm.RecordCertificate, fsm.RevokeMachine:
+		fsm.CreateJoinToken, fsm.EnrollMachine, fsm.RecordCertificate, fsm.RevokeMachine, fsm.UnshareSnapshot, fsm.AcceptRestoredAccess:
 	default:
 		if err := l.checkIDsKnown(); err != nil {
 			return nil, err

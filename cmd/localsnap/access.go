@@ -192,6 +192,14 @@ type credentialsError struct{ error }
 
 func (e credentialsError) Unwrap() error { return e.error }
 
+// suspendedError is the refusal of a suspended token. A later attempt can succeed, so it has the exit code of an
+// unreachable cluster.
+type suspendedError struct{ error }
+
+func (e suspendedError) Unwrap() error { return e.error }
+
+func (suspendedError) Is(target error) bool { return target == errUnreachable }
+
 // ask runs one API request, limited by --timeout.
 func (a *access) ask(ctx context.Context, request func(context.Context) error) error {
 	if a.noServer != nil {
@@ -214,6 +222,9 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	}
 	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
 		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
+	}
+	if client.IsSuspended(err) {
+		return suspendedError{err}
 	}
 	if limited.Err() != nil && ctx.Err() == nil {
 		return cmp.Or(leaderless, fmt.Errorf("%w: %w", errUnreachable, err))

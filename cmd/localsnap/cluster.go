@@ -16,16 +16,17 @@ import (
 type clusterCmd struct {
 	access `embed:""`
 
-	Status     clusterStatus     `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
-	Set        clusterSet        `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
-	Join       clusterJoin       `cmd:"" help:"Admit a metadata server that is waiting to join."`
-	Leave      clusterLeave      `cmd:"" help:"Remove a running metadata server."`
-	Transfer   clusterTransfer   `cmd:"" help:"Transfer leadership to another server."`
-	RemoveDead clusterRemoveDead `cmd:"" help:"Remove a permanently lost metadata server." advanced:""`
-	Restart    clusterRestart    `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
-	Backup     clusterBackup     `cmd:"" help:"Back up the cluster metadata to a file."`
-	Restore    clusterRestore    `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
-	Prometheus clusterPrometheus `cmd:"" help:"Write the configuration with which Prometheus monitors the cluster."`
+	Status       clusterStatus       `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
+	Set          clusterSet          `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
+	Join         clusterJoin         `cmd:"" help:"Admit a metadata server that is waiting to join."`
+	Leave        clusterLeave        `cmd:"" help:"Remove a running metadata server."`
+	Transfer     clusterTransfer     `cmd:"" help:"Transfer leadership to another server."`
+	RemoveDead   clusterRemoveDead   `cmd:"" help:"Remove a permanently lost metadata server." advanced:""`
+	Restart      clusterRestart      `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
+	Backup       clusterBackup       `cmd:"" help:"Back up the cluster metadata to a file."`
+	Restore      clusterRestore      `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
+	AcceptAccess clusterAcceptAccess `cmd:"" help:"Accept the tokens and shares that a restore has suspended."`
+	Prometheus   clusterPrometheus   `cmd:"" help:"Write the configuration with which Prometheus monitors the cluster."`
 }
 
 type clusterStatus struct{}

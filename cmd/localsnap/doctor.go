@@ -168,6 +168,7 @@ func (a *access) askCluster(ctx context.Context) (e *doctor.Evidence, servers []
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, examineTime, errors.New("no answer"))
 	defer cancel()
+	a.api.FailIfSuspended = true
 	e = overview.Ask(ctx, a.api)
 	if client.Refused(e.Refusal, client.InvalidUser) {
 		if caller, err := a.api.GetCaller(ctx, client.CallerRequest{}); err == nil && !caller.Admin {

@@ -80,7 +80,8 @@ restored cluster. Use the more recent of these sources:
   - A backup. Snapshots, clones and volumes created since are lost.
     Those deleted since reappear without their data.
 
-Data written to volumes is preserved. Never restart the lost servers with their old data directories.
+Data written to volumes is preserved. Tokens and shares are suspended until localsnap cluster accept-access.
+Never restart the lost servers with their old data directories.
 docs/protect/lost-metadata-servers.md describes the full procedure. For example:
 
   localsnap cluster restore /mnt/backup/localsnap-07 --data ./new --id s1 --server s1=127.0.0.1:5555
@@ -190,6 +191,9 @@ func (c *clusterRestore) report(a *access, repeated bool, outcome string) error 
 	err = a.say(result, `%s, then join other servers with empty directories.
 Later metadata changes are discarded. Never restart the other old servers.
 Backup jobs start paused: see localsnap backup job list.`, outcome)
-	fmt.Fprintln(a.err, "warning: shares, protection, tokens and disabled users are as of the backup: repeat any later changes to them")
+	fmt.Fprintf(a.err, `Old tokens and shares are suspended. Once the server runs, repeat the later changes to tokens, shares, protection and
+disabled users, including users with certificates. Then run:
+  localsnap cluster accept-access --socket %s
+`, argument(filepath.Join(c.Data, role.AdminSocket)))
 	return err
 }

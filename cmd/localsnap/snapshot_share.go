@@ -96,6 +96,14 @@ func (a *access) sayShare(ctx context.Context, name snapshotName) error {
 
 // shareText describes the share of a snapshot. It only counts the users if they are more than maxNames.
 func shareText(s client.Snapshot, maxNames int) string {
+	if s.ShareSuspended {
+		return guestsText(s, maxNames) + " (suspended)"
+	}
+	return guestsText(s, maxNames)
+}
+
+// guestsText is shareText without the suspension.
+func guestsText(s client.Snapshot, maxNames int) string {
 	switch {
 	case !s.Shared():
 		return "not shared"

@@ -186,14 +186,19 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.show(reply.Tokens, func(w io.Writer) error {
-		return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND\tDATA\tNAME\tLAST USED", len(reply.Tokens), func(i int) row {
-			t := reply.Tokens[i]
-			return row{
-				fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t), t.Data,
-				cmp.Or(t.Name, "-"), optionalTime(t.LastUsed),
-			}
-		})
+	if slices.ContainsFunc(reply.Tokens, func(t client.Token) bool { return t.Suspended }) {
+		fmt.Fprintln(a.err, "note: the tokens from before the restore of the metadata are suspended: see", fsm.AcceptCommand)
+	}
+	return a.show(reply.Tokens, func(w io.Writer) error { return printTokens(w, reply.Tokens) })
+}
+
+func printTokens(w io.Writer, tokens []client.Token) error {
+	return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND\tDATA\tNAME\tLAST USED", len(tokens), func(i int) row {
+		t := tokens[i]
+		return row{
+			fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t), t.Data,
+			cmp.Or(t.Name, "-"), optionalTime(t.LastUsed),
+		}
 	})
 }
 

@@ -37,10 +37,12 @@ type Caller struct {
 	Open bool
 	// TLS reports that the cluster uses TLS.
 	TLS bool
-	// Stored is the state's record of Token. It is zero if there is none, or if its user is disabled.
+	// Stored is the state's record of Token. It is zero if there is none, if it is suspended, or if its user is disabled.
 	Stored fsm.Token
 	// disabled replaces User and all rights if that user is disabled.
 	disabled string
+	// suspended replaces User and all rights if a restore of the metadata has suspended the token.
+	suspended bool
 }
 
 // IsServer reports whether a server or its admin socket is the caller. A server's name may also be that of a user.
@@ -102,6 +104,9 @@ func (c Caller) resolve(state *fsm.State, hash fsm.TokenHash, usesTLS bool, now 
 	}
 	if !c.IsServer() && state.Disabled(c.User) {
 		c = Caller{Token: c.Token, disabled: c.User}
+	}
+	if c.User != "" && c.Stored.Suspended {
+		c = Caller{Token: c.Token, suspended: true}
 	}
 
 	c.Open, c.TLS = !usesTLS && !state.TokensNeeded(), usesTLS

@@ -5,6 +5,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // Rights is the set of callers that may use an action. It always includes the administrators.
@@ -64,10 +65,20 @@ func (c Caller) Authorize(action string, rights Rights, user string) error {
 	return nil
 }
 
-// CheckEnabled returns an error if a resolved caller is a disabled user.
+// CheckEnabled returns an error if a resolved caller is a disabled user, or has a suspended token. The caller
+// may retry after the second.
 func (c Caller) CheckEnabled() error {
-	if c.disabled == "" {
-		return nil
+	switch {
+	case c.disabled != "":
+		return apierror.Unauthenticated("user %s is disabled: ask an administrator", c.disabled)
+	case c.suspended:
+		return ErrSuspended
 	}
-	return apierror.Unauthenticated("user %s is disabled: ask an administrator", c.disabled)
+	return nil
 }
+
+// ErrSuspended is the refusal of a suspended token.
+var ErrSuspended = apierror.MarkNoEffect(&client.Error{
+	Code: client.Stopped, Suspended: true,
+	Detail: "the token is suspended since a restore of the metadata: an administrator must run " + fsm.AcceptCommand + ", with a certificate or at a server's admin socket",
+})

@@ -149,6 +149,9 @@ func getWatch(p *params) operation {
 		return &answer, m.ReadLocal(func(s *fsm.State) error {
 			answer.PlainText, answer.PlainTextCount = listPlainText(m, s)
 			answer.Tokens, answer.Restored = expiringTokens(s, now), restoreEffects(s)
+
+			tokens, shared := suspendedAccess(s, now)
+			answer.SuspendedTokens, answer.SuspendedShares = len(tokens), len(shared)
 			return nil
 		})
 	}

@@ -143,8 +143,9 @@ func renderSnapshot(s *fsm.State, n fsm.Snapshot) client.Snapshot {
 		Holds:      renderHolds(n.Holds, s.Clock()),
 		MadeBy:     client.Maker(n.MadeBy),
 
-		SharedWith:    n.Share.Users,
-		SharedWithAll: n.Share.All,
+		SharedWith:     n.Share.Users,
+		SharedWithAll:  n.Share.All,
+		ShareSuspended: n.Share.Suspended,
 
 		Saved:    n.FromDraft,
 		Doubtful: n.Doubtful,

@@ -146,6 +146,9 @@ var table = map[string]row{
 	"ListTokens":  {handle: listTokens, rights: access.Admins | access.Readers},
 	"CreateLogin": {handle: createLogin, rights: access.Admins, audit: notes("login link %.16s was created for %s", "Hash", "For"), probe: probeToken},
 
+	"ListRestoredAccess":   {handle: listRestoredAccess, rights: access.Admins | access.Readers},
+	"AcceptRestoredAccess": {handle: acceptRestoredAccess, rights: access.Admins, keyed: true, audit: notes("the restored tokens and shares were accepted"), probe: probeSuspension},
+
 	"ListUsers":        {handle: listUsers, rights: access.Admins | access.Readers},
 	"CheckDisableUser": {handle: checkDisableUser, rights: access.Admins | access.Readers},
 	"DisableUser":      {handle: disableUser, rights: access.Admins, keyed: true, audit: notes("user %s was disabled", "For"), carriesNote: true},

@@ -187,7 +187,7 @@ func expiringTokens(s *fsm.State, now uint64) (tokens []client.Token) {
 func renderToken(t fsm.Token) client.Token {
 	return client.Token{
 		Hash: t.Hash.String(), Name: t.Name, User: t.User, Time: t.Time, Expires: t.Expires, LastUsed: t.LastUsed,
-		Admin: t.Admin, ReadOnly: t.ReadOnly, Data: t.Data, Session: t.Session,
+		Admin: t.Admin, ReadOnly: t.ReadOnly, Data: t.Data, Session: t.Session, Suspended: t.Suspended,
 	}
 }
 

@@ -43,7 +43,7 @@ func IsInterruption(err error) bool {
 // AfterUnknownOutcome returns the failure of a request whose last attempt has ended with err, which may be nil, and
 // whose earlier attempts may have taken effect.
 func AfterUnknownOutcome(err error) error {
-	if !HadNoEffect(err) {
+	if !HadNoEffect(err) || client.IsSuspended(err) { // the suspension has refused the earlier attempts too
 		return err
 	}
 	return New(client.Stopped, "%s, but an earlier one may have taken effect", From(err).Detail)
