@@ -96,11 +96,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	// The advice for objects that a restore has affected. TestRescueCommand rescues a real one.
 	for _, command := range []string{
 		"localsnap volume rescue VOLUME --user root", "localsnap volume rescue VOLUME",
-		"localsnap snapshot rollback VOLUME", "localsnap snapshot delete VOLUME",
 		"localsnap volume delete VOLUME --user root",
 		"localsnap volume restore /RecycleBin/NAME --user root", "localsnap volume delete /RecycleBin/NAME --user root",
 	} {
 		o.run(append(o.cover(command), "--help")...)
+	}
+	for _, command := range []string{"localsnap snapshot rollback VOLUME", "localsnap snapshot delete VOLUME"} {
+		o.run(append(o.cover(command)[:2], "/v@s", "--help")...)
 	}
 
 	// The advice for a full pool. TestFullPool in package integration runs the commands that need root.
