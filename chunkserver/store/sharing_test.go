@@ -167,3 +167,24 @@ func keyed(bucket kv.Bucket, tx *bbolt.Tx, prefix []byte) iter.Seq2[string, []by
 		}
 	}
 }
+
+// A clone's first writes are in the layer that also has inherited blocks, and may replace those after the flatten.
+func TestDiffOmitsOnlySharedBlocks(t *testing.T) {
+	t.Parallel()
+	r, clone := newFamily(t, func(*rig) {}), chunk.Ref{Volume: lastClone + 1}
+	r.apply(writeOp(ref10, 2, 0, stamped(7, 4)))
+	r.apply(writeOp(clone, 1, 8, stamped(8, 1)))
+	r.flatten(clone.Volume, frozen(1, 2, nil))
+	r.apply(writeOp(clone, 1, 1, stamped(9, 1)))
+	r.apply(zeroOp(clone, 1, 9, 1))
+
+	for range 2 {
+		for base, want := range map[*chunk.View]uint64{head(1): 0b11_0000_0010, head(2): 0b11_0000_1111} {
+			got, err := r.index.Diff(head(clone.Volume), base, 0, allBlocks)
+			if got != (chunk.BlockSet{want}) || err != nil {
+				t.Errorf("the clone differs from volume %d in %b, want %b: %v", base.Volume(), got[:4], want, err)
+			}
+		}
+		r.reopen()
+	}
+}

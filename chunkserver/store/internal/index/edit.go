@@ -343,5 +343,6 @@ func (t *Table) Settle(place func(entries []Entry) error) error {
 		}
 	}
 	t.buffered = t.buffered[:0]
+	t.settles.Add(1)
 	return nil
 }

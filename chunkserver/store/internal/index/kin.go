@@ -78,7 +78,7 @@ func (k *Kin) find(copyset chunk.CopysetID, own *Entry, part int, wanted uint64)
 		for e := (rawEntry{}); wanted != 0 && p.next(&e); {
 			s := chunk.Share{From: chunk.LayerID{Ref: ref, Seq: e.seq}}
 			e.each(wanted, func(j int, at Location, sum uint32) {
-				if _, stored := at.Addr(); at == own.Locations[j] && sum == own.Sums[j] && (stored || at >= Buffered) {
+				if at == own.Locations[j] && sum == own.Sums[j] && at.isShareable() {
 					s.Blocks, s.Sums = s.Blocks|1<<j, append(s.Sums, sum)
 				}
 			})

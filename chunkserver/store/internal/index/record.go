@@ -27,6 +27,9 @@ const (
 // Addr returns the address in the data space, if l is one.
 func (l Location) Addr() (blockspace.Addr, bool) { return blockspace.Addr(l), l < Missing }
 
+// isShareable reports whether two entries with this location have the same block.
+func (l Location) isShareable() bool { return l < Missing || l >= Buffered }
+
 // Unmoved reports whether the block is in a layer file.
 func (l Location) Unmoved() bool { return l >= InLayerFile && l < Buffered }
 

@@ -42,6 +42,7 @@ type Table struct {
 	blocks               atomic.Int64       // with data, in all layers
 	unmoved              atomic.Int64       // of these, in layer files
 	removals             [256]atomic.Uint64 // see removalsAt
+	settles              atomic.Uint64      // completed calls of Settle
 	dirtyBytes           atomic.Int64       // memory of the changes since the last Capture
 	arenaBytes           atomic.Int64       // allocated since then, including replaced records
 	dirtyCount           atomic.Int64       // chunks changed since the last Capture

@@ -14,6 +14,15 @@ type Block struct {
 	Sum      uint32
 }
 
+// isSame reports whether two blocks at one position are in the same layer, or are stored only once.
+func (b Block) isSame(other Block) bool {
+	if b.Volume == other.Volume && b.Seq == other.Seq {
+		return true
+	}
+
+	return b.Location.isShareable() && b.Location == other.Location && b.Sum == other.Sum
+}
+
 // Mask returns the bitmap of n blocks of a part, starting at first.
 func Mask(first, n int) uint64 { return (1<<n - 1) << first }
 
@@ -127,16 +136,21 @@ func (t *Table) hasData(view *chunk.View, index, off, n uint32) (found bool, err
 }
 
 // Diff returns the blocks among some parts of a chunk that view and base read from different
-// layers, if either reads data. With a nil base it returns the blocks that hold data. It reads only
+// layers and locations, if either reads data. With a nil base it returns the blocks that hold data. It reads only
 // the parts of layers that exactly one of the views sees.
 func (t *Table) Diff(view, base *chunk.View, index uint32, parts uint64) (differ chunk.BlockSet, err error) {
 	for {
-		removals := t.removalsAt(index).Load()
-		if differ, err = t.diff(view, base, index, parts); err != nil || t.removalsAt(index).Load() == removals {
+		removals, epoch := t.removalsAt(index).Load(), t.locationEpoch()
+		differ, err = t.diff(view, base, index, parts)
+		reused := base != nil && t.locationEpoch() != epoch // a location may have held two blocks
+		if err != nil || t.removalsAt(index).Load() == removals && !reused {
 			return differ, err
 		}
 	}
 }
+
+// locationEpoch returns a number that changes before a location is reused, on the drive or in the buffer.
+func (t *Table) locationEpoch() uint64 { return t.data.Epoch() + t.settles.Load() }
 
 func (t *Table) diff(view, base *chunk.View, index uint32, parts uint64) (differ chunk.BlockSet, err error) {
 	only := make(map[chunk.LayerID]uint64)
@@ -162,10 +176,10 @@ func (t *Table) diff(view, base *chunk.View, index uint32, parts uint64) (differ
 			data    uint64
 		)
 		err := t.resolve(view, index, i, all, true, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
-			for j := range Each(shown) {
-				sources[j].Volume, sources[j].Seq = volume, e.seq
-			}
 			data |= shown
+			if base != nil {
+				e.each(shown, func(j int, at Location, sum uint32) { sources[j] = Block{volume, e.seq, at, sum} })
+			}
 		})
 		if err != nil {
 			return differ, err
@@ -173,11 +187,11 @@ func (t *Table) diff(view, base *chunk.View, index uint32, parts uint64) (differ
 		differ[i] = data
 		err = t.resolve(base, index, i, all, true, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
 			differ[i] |= shown
-			for j := range Each(shown & data) {
-				if sources[j].Volume == volume && sources[j].Seq == e.seq {
+			e.each(shown&data, func(j int, at Location, sum uint32) {
+				if sources[j].isSame(Block{volume, e.seq, at, sum}) {
 					differ[i] &^= 1 << j
 				}
-			}
+			})
 		})
 		if err != nil {
 			return differ, err
