@@ -76,7 +76,7 @@ func TestClientAgainstServer(t *testing.T) {
 	must(err)
 	same(client.FilesReply{TotalCount: 2, FileInfos: []client.FileInfo{
 		{File: "/lazy", User: ann, Time: micros + 11e6, FileLength: 2 * gib, StripeUnit: 4096, StripeCount: 2, Status: client.Unflattened, Readonly: true, ID: "5-1700000011000000"},
-		{File: "/full", User: ann, Time: micros + 12e6, FileLength: 2 * gib, StripeUnit: 4096, StripeCount: 2, Status: client.Flattening, ID: "6-1700000012000000"},
+		{File: "/full", User: ann, Time: micros + 12e6, FileLength: 2 * gib, StripeUnit: 4096, StripeCount: 2, Status: client.Flattening, ID: "6-1700000012000000", Origin: "4-1700000002000000"},
 	}}, children)
 	references, err := c.GetCloneRefStatus(ctx, client.CloneRefStatusRequest{User: ann, Source: "/d/v"})
 	must(err)

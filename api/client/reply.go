@@ -106,6 +106,11 @@ type FileInfo struct {
 	Space        *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
 	ID           string `json:",omitempty"` // identifies the volume across renames; unique across clusters
 
+	// Origin is set once a clone's flatten has begun. The clone may then share blocks with its oldest ancestor, and with that
+	// one's other descendants. It is the ID of that ancestor. Once that is purged or moved, it is another
+	// text that those clones have in common.
+	Origin string `json:",omitempty"`
+
 	Backup   *BackupState `json:",omitempty"` // only from ListFile and ListOverdueBackups; nil while no volume has a backup
 	Move     *VolumeMove  `json:",omitempty"` // its unfinished move, without Node, Note and Failure; only from ListFile
 	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog

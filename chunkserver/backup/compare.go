@@ -98,7 +98,7 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 			parts = append(parts, piece)
 		}
 	}
-	c.work.plan(blocksIn(parts) * blockSize)
+	c.work.planVolume(c.made.ID, blocksIn(parts)*blockSize)
 	wrong := make([][]span, len(parts))
 	err = c.r.eachInSlot(ctx, len(parts), func(ctx context.Context, i int) (err error) {
 		wrong[i], err = c.comparePiece(ctx, region, parts[i])
@@ -111,7 +111,7 @@ func (c *creation) compare(ctx context.Context, region int, old []stored, change
 	case !c.full:
 		return nil, errMismatch
 	}
-	c.work.plan(blocksInSpans(all) * blockSize)
+	c.work.planVolume(c.made.ID, blocksInSpans(all)*blockSize)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.wrongBlocks += blocksInSpans(all)

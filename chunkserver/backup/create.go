@@ -270,7 +270,7 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 	}
 	all := spansByRegion(ranges, off, n)
 	for _, spans := range all {
-		c.work.plan(blocksInSpans(spans) * blockSize)
+		c.work.planVolume(c.made.ID, blocksInSpans(spans)*blockSize)
 	}
 	return all, nil
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"math"
 	"path"
 	"slices"
 	"time"
@@ -23,8 +24,8 @@ type Relative struct {
 // A Clone is a [Source] that knows more about its relatives than Origins reports.
 type Clone interface {
 	// Relatives returns the volumes of Origins, each with the time of the snapshot that was cloned. It may also return a
-	// sibling, which is another clone of the same parent; otherwise the sibling's ID is empty.
-	Relatives(ctx context.Context) (origins []Relative, sibling Relative, err error)
+	// few siblings, which are other volumes of its family, the most promising first.
+	Relatives(ctx context.Context) (origins, siblings []Relative, err error)
 }
 
 // reference returns the backup to which b is incremental: b itself if it exists, the volume's usable backup that is
@@ -44,35 +45,46 @@ func (r *Repository) reference(ctx context.Context, b Backup, listed []place.Obj
 	return found, false, err
 }
 
-// referenceOfClone returns the backup of the closest ancestor that is nearest to the time of the cloning, or the
+// closeShare is the inverse of the fraction of a reference's data by which a backup may differ from it, without a
+// search for a better one.
+const closeShare = 256
+
+// referenceOfClone returns the backup of the closest ancestor that is nearest to the time of the cloning, or a
 // sibling's backup if that differs less from b.
 func (r *Repository) referenceOfClone(ctx context.Context, b Backup, from Source) (Backup, error) {
-	origins, sibling, err := relatives(ctx, b, from)
+	origins, siblings, err := relatives(ctx, b, from)
 	if err != nil {
 		return Backup{}, err
 	}
-	ofOrigin, err := r.firstUsable(ctx, origins, from)
-	if err != nil || sibling.ID == "" {
-		return ofOrigin, err
-	}
-	ofSibling, err := r.firstUsable(ctx, []Relative{sibling}, from)
-	if err != nil || ofSibling.ID == "" {
-		return ofOrigin, err
+	best, err := r.firstUsable(ctx, origins, from)
+	if err != nil || len(siblings) == 0 {
+		return best, err
 	}
 
-	// If a snapshot was deleted meanwhile, its distance is unknown, and the other backup serves.
-	toSibling, err := distance(ctx, b, ofSibling, from)
+	// If a snapshot was deleted meanwhile, its distance is unknown, and another backup serves.
+	least, err := distance(ctx, b, best, from)
 	if err != nil {
-		return ofOrigin, ctx.Err()
+		least = math.MaxInt64
 	}
-	toOrigin, err := distance(ctx, b, ofOrigin, from)
-	if err != nil || toSibling < toOrigin {
-		return ofSibling, ctx.Err()
+	for _, sibling := range siblings {
+		if uint64(least) <= best.Data()/closeShare {
+			break
+		}
+		other, err := r.firstUsable(ctx, []Relative{sibling}, from)
+		if err != nil {
+			return Backup{}, err
+		}
+		if other.ID == "" {
+			continue
+		}
+		if bytes, err := distance(ctx, b, other, from); err == nil && bytes < least {
+			best, least = other, bytes
+		}
 	}
-	return ofOrigin, nil
+	return best, ctx.Err()
 }
 
-func relatives(ctx context.Context, b Backup, from Source) (origins []Relative, sibling Relative, err error) {
+func relatives(ctx context.Context, b Backup, from Source) (origins, siblings []Relative, err error) {
 	if clone, ok := from.(Clone); ok {
 		return clone.Relatives(ctx)
 	}
@@ -81,7 +93,7 @@ func relatives(ctx context.Context, b Backup, from Source) (origins []Relative, 
 	for _, id := range ids {
 		origins = append(origins, Relative{ID: id, Time: b.Time})
 	}
-	return origins, Relative{}, err
+	return origins, nil, err
 }
 
 // firstUsable returns the nearest usable backup of the first relative that has one.
@@ -111,6 +123,12 @@ func distance(ctx context.Context, b, reference Backup, from Source) (bytes int6
 		}
 	}
 	return bytes, nil
+}
+
+// Has reports whether the repository lists a backup of the volume with an ID. It reads no manifest.
+func (r *Repository) Has(ctx context.Context, id string) (bool, error) {
+	listed, err := r.listVolume(ctx, id)
+	return len(entriesOf(listed)) > 0, err
 }
 
 // listVolume lists the folder of a volume's manifests.

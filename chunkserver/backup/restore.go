@@ -54,7 +54,7 @@ func (e *DamageError) Unwrap() []error { return []error{ErrDamaged, e.Err} }
 // [DamageError] at the end.
 func (r *Repository) Restore(ctx context.Context, b Backup, to Target, w *Work) error {
 	defer w.begin(b.Volume)()
-	w.plan(int(b.Data()))
+	w.planVolume(b.ID, int(b.Data()))
 	job := &restoration{r: r, to: to, size: int64(b.Size), work: w, damaged: make(map[string]error)}
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(regionsAtOnce)

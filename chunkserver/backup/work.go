@@ -28,6 +28,7 @@ type Work struct {
 
 	volumes *[]string // see Volumes; a pointer keeps Work comparable
 	stored  *readBack // nil until a backup needs it
+	ahead   *forecast // nil until Expect is called
 }
 
 // Volumes returns the paths of the volumes that are being transferred, in the order in which they began.
@@ -56,11 +57,15 @@ func (w *Work) begin(volume string) (end func()) {
 	}
 }
 
-// Progress returns the bytes to process as far as known, the bytes processed, and the bytes uploaded.
+// Progress returns the bytes to process as far as known, the bytes processed, and the bytes uploaded. After
+// [Work.Expect], total is an estimate, and the ratio of done to total never falls.
 func (w *Work) Progress() (total, done, sent uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.total, w.done, w.sent
+	if w.ahead == nil {
+		return w.total, w.done, w.sent
+	}
+	return w.ahead.estimate(w.total, w.done), w.done, w.sent
 }
 
 // plan adds n bytes to the total.
@@ -68,6 +73,16 @@ func (w *Work) plan(n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.total += uint64(n)
+}
+
+// planVolume is plan for bytes of the volume with an ID.
+func (w *Work) planVolume(id string, n int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.total += uint64(n)
+	if w.ahead != nil {
+		w.ahead.plan(id, uint64(n))
+	}
 }
 
 // did records that n bytes were processed, for which sent bytes were uploaded.

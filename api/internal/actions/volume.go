@@ -81,6 +81,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		Limit:       renderLimit(v.Limit),
 		Space:       measure.SpaceOf(m, v.ID),
 		ID:          measure.FileID(v),
+		Origin:      measure.OriginOf(s, v),
 		Restored:    renderRestored(v.Restored),
 	}
 	info.Expires, info.ExpiryPostponed = s.ExpiryOf(v, now)

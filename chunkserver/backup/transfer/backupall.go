@@ -28,6 +28,7 @@ import (
 func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Repository, w *backup.Work) ([]Result, error) {
 	patient := *c
 	patient.readTimeout = c.Patience // or a volume whose replicas are down would block the others
+	patient.siblings, patient.parents = make(siblings), make(map[string]backup.Relative)
 	job := &clusterBackup{Cluster: &patient, to: to, work: w, files: make(map[string]client.FileInfo), vanished: make(map[string]bool)}
 	return job.results.end(job.run(ctx, dir))
 }
@@ -227,6 +228,12 @@ func (job *clusterBackup) describeQuotas(ctx context.Context) error {
 
 // backUp backs up one volume, or the members of one group, and records the results.
 func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) error {
+	defer func() {
+		for _, v := range entries {
+			job.work.Finish(v.ID)
+		}
+	}()
+
 	var attempts []attempt
 	for _, v := range entries {
 		f := job.files[v.ID]

@@ -55,10 +55,17 @@ func (c *Cluster) backUpHead(ctx context.Context, v client.FileInfo, to *backup.
 	if err != nil {
 		return c.backUpApart(ctx, members, fmt.Errorf("snapshot group %s: %w", v.Group, err), to, w)
 	}
+	var set []client.FileInfo
+	for _, s := range taken {
+		f := members[slices.IndexFunc(members, func(f client.FileInfo) bool { return f.File == s.File })]
+		set = append(set, f)
+	}
+
 	var attempts []attempt
+	comparing := c.comparingMembers(set)
 	for i, s := range taken {
-		a := attempt{volume: members[slices.IndexFunc(members, func(f client.FileInfo) bool { return f.File == s.File })]}
-		a.made, a.err = c.backUpSnapshot(ctx, a.volume, s.Name, reason{own: true, set: ids}, to, w)
+		a := attempt{volume: set[i]}
+		a.made, a.err = comparing.backUpSnapshot(ctx, a.volume, s.Name, reason{own: true, set: ids}, to, w)
 		if stopsAll(ctx, a.err) {
 			c.discardSnapshots(ctx, taken[i:])
 			return nil, a.err
@@ -141,6 +148,7 @@ func (c *Cluster) discardSnapshots(ctx context.Context, snapshots []client.Snaps
 
 // backUpWithGroup implements [Cluster.Backup] for a new snapshot.
 func (c *Cluster) backUpWithGroup(ctx context.Context, v client.FileInfo, to *backup.Repository, w *backup.Work) (backup.Backup, error) {
+	defer c.expect(ctx, v, to, w)()
 	attempts, err := c.backUpHead(ctx, v, to, w)
 	if err != nil {
 		return backup.Backup{}, err
@@ -155,6 +163,24 @@ func (c *Cluster) backUpWithGroup(ctx context.Context, v client.FileInfo, to *ba
 		}
 	}
 	return own.made, err
+}
+
+// expect announces the backup of a volume and its group to w, and returns the function that ends it.
+func (c *Cluster) expect(ctx context.Context, v client.FileInfo, to *backup.Repository, w *backup.Work) (finish func()) {
+	files := []client.FileInfo{v}
+	if inSets(v) {
+		members, _ := c.members(ctx, v.File) // the backup itself reports what is wrong
+		files = append(members, v)
+	}
+
+	for _, f := range files {
+		w.Expect(f.ID, c.estimate(ctx, f, to, w))
+	}
+	return func() {
+		for _, f := range files {
+			w.Finish(f.ID)
+		}
+	}
 }
 
 // attemptOf returns the attempt for v.

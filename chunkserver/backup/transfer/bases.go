@@ -55,6 +55,7 @@ func (job *clusterBackup) describeClones(ctx context.Context, disposable []clien
 		if parent == nil {
 			continue
 		}
+		job.parents[l.clone] = backup.Relative{ID: l.parent, Time: at}
 		named := l.snapshot.Name != ""
 		if !named && !slices.ContainsFunc(parent.Hidden, at.Equal) {
 			parent.Hidden = append(parent.Hidden, at)
@@ -79,13 +80,13 @@ func (job *clusterBackup) describeClones(ctx context.Context, disposable []clien
 		}
 	}
 	job.chainSiblings(links, volumes)
+	job.chainFlattened(ctx, volumes)
 	return nil
 }
 
 // chainSiblings orders a volume's new clones whose snapshots the run does not save, newest first. The first backup of
 // each can then be incremental to that of the previous clone in the chain, instead of repeating the parent's changes.
 func (job *clusterBackup) chainSiblings(links []link, volumes map[string]*volumeEntry) {
-	job.siblings = make(map[string]string)
 	previous := make(map[string]*volumeEntry) // by parent
 	for _, l := range slices.Backward(links) {
 		clone, last := volumes[l.clone], job.files[l.clone].Backup
@@ -95,7 +96,7 @@ func (job *clusterBackup) chainSiblings(links []link, volumes map[string]*volume
 		}
 		if sibling := previous[l.parent]; sibling != nil {
 			clone.sibling, clone.rank = sibling.ID, sibling.rank+1
-			job.siblings[clone.ID] = sibling.ID
+			job.siblings[clone.ID] = []backup.Relative{{ID: sibling.ID, Time: time.Now()}}
 		}
 		previous[l.parent] = clone
 	}

@@ -157,7 +157,7 @@ type volumeEntry struct {
 	listed      time.Time // the Time of the catalog that has this entry; set by mergeCatalogs
 	imageChosen bool      // see chooseImage
 
-	// Set by chainSiblings.
+	// Set by chainSiblings and chainFlattened.
 	sibling string // ID of the previous clone in its chain
 	rank    int    // position in that chain
 }

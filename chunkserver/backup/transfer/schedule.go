@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/backup"
 )
 
 // A unit is what one worker of BackupAll backs up: a volume, or all members of a group.
@@ -17,20 +18,26 @@ type unit struct {
 	volumes []volumeEntry
 	work    uint64 // estimated bytes to read
 
-	// after has the units of the volumes from which these were cloned, and those of their siblings (chainSiblings).
+	// after has the units of the volumes from which these were cloned, and those of their siblings.
 	// A clone waits for them, because its first backup then reads only what differs from theirs.
 	after []*unit
 	done  chan struct{} // closed when the unit has been attempted
 }
 
-// schedule returns the units of the catalog, in the order in which they should begin.
+// schedule returns the units of the catalog, in the order in which they should begin. It announces their work.
 func (job *clusterBackup) schedule(ctx context.Context) []*unit {
 	var parentsFirst []volumeEntry
 	for _, generation := range job.catalog.generations() {
 		slices.SortStableFunc(generation, func(a, b volumeEntry) int { return cmp.Compare(a.rank, b.rank) })
 		parentsFirst = append(parentsFirst, generation...)
 	}
-	return orderByWork(parentsFirst, func(v volumeEntry) uint64 { return job.estimate(ctx, job.files[v.ID]) })
+
+	estimates := make(map[string]uint64)
+	for _, v := range parentsFirst {
+		estimates[v.ID] = job.estimate(ctx, job.files[v.ID], job.to, job.work)
+		job.work.Expect(v.ID, estimates[v.ID])
+	}
+	return orderByWork(parentsFirst, func(v volumeEntry) uint64 { return estimates[v.ID] })
 }
 
 // orderByWork divides volumes into units, and sorts those by their work, so that a large volume does not
@@ -78,26 +85,29 @@ func unitsOf(volumes []volumeEntry) (units []*unit) {
 const smallVolume = 64 << 20
 
 // estimate returns roughly how many bytes the backup of a volume will read. It errs on the high side.
-func (job *clusterBackup) estimate(ctx context.Context, f client.FileInfo) uint64 {
+func (c *Cluster) estimate(ctx context.Context, f client.FileInfo, to *backup.Repository, w *backup.Work) uint64 {
 	if f.Space == nil {
 		return f.FileLength
 	}
+	if len(c.siblings[f.ID]) > 0 && !w.Full {
+		return f.Space.Free()
+	}
 	used := f.Space.Used
-	if used < smallVolume || f.Backup == nil || job.work.Full {
+	if used < smallVolume || f.Backup == nil || w.Full {
 		return used
 	}
-	found, err := get(ctx, job.Cluster, job.API.GetSpace, client.SpaceRequest{User: job.User, File: f.File})
+	found, err := get(ctx, c, c.API.GetSpace, client.SpaceRequest{User: c.User, File: f.File})
 	if err != nil || found.Now == nil { // the backup itself reports what is wrong
 		return used
 	}
 	used = found.Now.Used
 	unchecked := 1.0 // the share of the previous backup that this one will not read
-	if period := job.work.CheckPeriod; period > 0 {
+	if period := w.CheckPeriod; period > 0 {
 		elapsed := min(max(time.Since(micros(f.Backup.Time)), 0), period)
 		unchecked -= float64(elapsed) / float64(period)
 	}
 	for _, s := range slices.Backward(found.Snapshots) {
-		if strings.HasPrefix(s.Name, prefix(job.to)) {
+		if strings.HasPrefix(s.Name, prefix(to)) {
 			return used - min(used, uint64(unchecked*float64(s.Current)))
 		}
 	}

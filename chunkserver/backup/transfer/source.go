@@ -128,10 +128,10 @@ func (s *snapshot) Origins(ctx context.Context) (ids []string, err error) {
 }
 
 // Relatives stops at the first ancestor that belongs to another user. On older servers it returns nothing.
-func (s *snapshot) Relatives(ctx context.Context) (origins []backup.Relative, sibling backup.Relative, err error) {
+func (s *snapshot) Relatives(ctx context.Context) (origins, siblings []backup.Relative, err error) {
 	found, err := get(ctx, s.cluster, s.cluster.API.GetFamily, client.FamilyRequest{User: s.cluster.User, File: s.volume.File})
 	if unsupported(err) {
-		return nil, sibling, nil
+		return nil, nil, nil
 	}
 
 	// The family is ordered from the oldest ancestor, through the volume, to its clones.
@@ -143,5 +143,8 @@ func (s *snapshot) Relatives(ctx context.Context) (origins []backup.Relative, si
 		}
 		origins = append(origins, origin)
 	}
-	return origins, backup.Relative{ID: s.cluster.siblings[s.volume.ID], Time: time.Now()}, err
+	if parent, wasClone := s.cluster.parents[s.volume.ID]; wasClone && len(origins) == 0 { // it was flattened during the run
+		origins = append(origins, parent)
+	}
+	return origins, s.cluster.siblings[s.volume.ID], err
 }

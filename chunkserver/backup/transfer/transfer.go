@@ -56,9 +56,10 @@ type Cluster struct {
 	// creates the snapshot. Only Backup uses it.
 	Frozen func(ctx context.Context, volume string, take func() error) error
 
-	readTimeout time.Duration     // for each read of a backup; 0 for none
-	siblings    map[string]string // by the ID of a new clone, that of the clone to compare it with; see chainSiblings
-	reached     uint32            // 1 once the gateway has responded; accessed atomically, and copied with the Cluster
+	readTimeout time.Duration              // for each read of a backup; 0 for none
+	siblings    siblings                   // see chainSiblings and chainFlattened
+	parents     map[string]backup.Relative // by the ID of a clone, its parent when the run began
+	reached     uint32                     // 1 once the gateway has responded; accessed atomically, and copied with the Cluster
 }
 
 const (
