@@ -206,6 +206,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		WriteTimeout:      service.timeout + 2*slack,
 		IdleTimeout:       idleTimeout,
 		ConnContext:       withConnection,
+		ConnState:         listener.TrackIdle,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          log.New(httpLog{service.log}, "", 0),
 	}

@@ -365,17 +365,17 @@ func TestConnectionsAreLimited(t *testing.T) {
 		if line := get(first); !strings.Contains(line, "200 OK") {
 			t.Fatalf("first connection: %s", line)
 		}
-		if err := second.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
+		if err := second.SetReadDeadline(time.Now().Add(400 * time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
 		if line := get(second); !strings.Contains(line, "timeout") {
 			t.Errorf("second connection beside the first: %s", line)
 		}
-		if err := errors.Join(first.Close(), second.SetReadDeadline(time.Now().Add(10*time.Second))); err != nil {
+		if err := second.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		if line, err := bufio.NewReader(second).ReadString('\n'); !strings.Contains(line, "200 OK") {
-			t.Errorf("second connection after the first: %s, %v", line, err)
+			t.Errorf("second connection once the first is idle: %s, %v", line, err)
 		}
 	})
 }

@@ -1,8 +1,10 @@
 package listener
 
 import (
+	"container/list"
 	"net"
 	"sync/atomic"
+	"time"
 )
 
 // A Conn is a connection that a [Listener] has accepted. Stale and Stream accept a nil Conn.
@@ -11,6 +13,10 @@ type Conn struct {
 	of        *Listener
 	stale     atomic.Bool
 	streaming atomic.Bool
+
+	// The listener's mutex guards these.
+	idleEntry *list.Element // in Listener.idle; nil while the connection has a request
+	idleSince time.Time
 }
 
 // Below returns the Conn on which conn runs, through any layers such as TLS. It returns nil if there is none.
@@ -27,8 +33,8 @@ func Below(conn net.Conn) *Conn {
 	}
 }
 
-// Stale reports whether the connection is older than a call of [Listener.Reset]. The server must then execute none
-// of its requests, although it may have read one already.
+// Stale reports whether the connection is older than a call of [Listener.Reset], or was closed to make room. The
+// server must then execute none of its requests, although it may have read one already.
 func (c *Conn) Stale() bool { return c != nil && c.stale.Load() }
 
 // Stream keeps [Listener.Reset] from closing the connection, until the caller calls end.

@@ -2,6 +2,7 @@
 package listener
 
 import (
+	"container/list"
 	"errors"
 	"maps"
 	"net"
@@ -13,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Listener limits the number of open connections. Further ones wait to be accepted.
+// A Listener limits the number of open connections. At that limit, it closes the one that has been idle the longest.
+// If none is idle, further ones wait to be accepted.
 type Listener struct {
 	net.Listener
 	slots     chan struct{} // semaphore of open connections
@@ -25,6 +27,7 @@ type Listener struct {
 
 	mu    sync.Mutex
 	conns map[*Conn]bool // the open ones
+	idle  list.List      // of those *Conn that wait for a request, with the longest idle one first
 }
 
 // Limit returns a listener with at most limit open connections. Only one goroutine may call its Accept.
@@ -37,10 +40,8 @@ func Limit(l net.Listener, limit int) *Listener {
 
 // Accept returns a [*Conn].
 func (l *Listener) Accept() (net.Conn, error) {
-	select {
-	case l.slots <- struct{}{}:
-	case <-l.closed:
-		return nil, net.ErrClosed
+	if err := l.takeSlot(); err != nil {
+		return nil, err
 	}
 
 	for {
@@ -129,6 +130,7 @@ func (l *Listener) forget(conn *Conn) {
 	defer l.mu.Unlock()
 	if l.conns[conn] {
 		delete(l.conns, conn)
+		l.endIdleLocked(conn)
 		<-l.slots
 	}
 }
