@@ -46,7 +46,7 @@ type Config struct {
 	// long a leader keeps its role without a quorum. Failover takes two to three times this. The
 	// default is 400 ms, which suits one data center.
 	Timeout time.Duration
-	// DiskTimeout is how long a write may take before the disk is considered failed. The default is
+	// DiskTimeout is how long one flush may take before the disk is considered failed. The default is
 	// 10 s. A leader resigns after five times Timeout, if the others can continue without it.
 	DiskTimeout time.Duration
 	// SnapshotAfter is the number of log entries between Raft snapshots, and also the number

@@ -23,11 +23,12 @@ type disk interface {
 	raft.StableStore
 	StartJournal() error
 	JournalIsLost() bool
+	Steps() uint64 // see raftlog.Log.Steps
 	Close() error
 }
 
 // guard is a fail-stop wrapper around a disk. Every operation fails once a write has failed or
-// exceeded limit, corruption has been found, or Raft has tried to truncate committed entries. Raft
+// waited for one flush beyond limit, corruption has been found, or Raft has tried to truncate committed entries. Raft
 // alone would continue in these cases. The guard also adds a checksum to each log entry; see
 // markLen.
 type guard struct {
@@ -68,33 +69,48 @@ func (g *guard) err() error {
 	}
 }
 
-// watch fails the disk with the error of late, unless done is called within the limit. If late returns nil, the limit
-// begins again. watch counts the time in steps, so that a pause of the process or machine costs only one step and is
-// not blamed on the disk.
-func (g *guard) watch(late func() error) (done func()) {
-	const pieces = 8
+// watchTicks is the number of parts into which watch divides the limit.
+const watchTicks = 8
+
+// watch fails the disk with the error of late, unless done is called within the limit. The limit begins again whenever
+// advanced reports progress. watch counts the time in ticks, so that a pause of the process or machine costs only one
+// tick and is not blamed on the disk.
+func (g *guard) watch(advanced func() bool, late func() error) (done func()) {
 	var over atomic.Bool
-	var count func(piece int) *time.Timer
-	count = func(piece int) *time.Timer {
-		return time.AfterFunc(g.limit/pieces, func() {
+	var count func(tick int) *time.Timer
+	count = func(tick int) *time.Timer {
+		return time.AfterFunc(g.limit/watchTicks, func() {
 			switch {
 			case over.Load():
-			case piece < pieces:
-				count(piece + 1)
-			default:
-				if err := late(); err != nil {
-					g.fail(err)
-					return
-				}
+			case advanced():
 				count(1)
+			case tick < watchTicks:
+				count(tick + 1)
+			default:
+				g.fail(late())
 			}
 		})
 	}
+
 	first := count(1)
 	return func() {
 		over.Store(true)
 		first.Stop()
 	}
+}
+
+// watchFlushes fails the disk if one flush exceeds the limit, unless done is called first. A write can need several
+// flushes, and can wait for those of a checkpoint.
+func (g *guard) watchFlushes(what string) (done func()) {
+	seen := g.disk.Steps()
+	advanced := func() bool {
+		before := seen
+		seen = g.disk.Steps()
+		return seen != before
+	}
+	return g.watch(advanced, func() error {
+		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: %w for %s", what, inventory.StallError{Limit: g.limit}, g.path)}
+	})
 }
 
 // write runs op, and succeeds only if the disk has not failed before or during it.
@@ -103,9 +119,7 @@ func (g *guard) write(what string, op func() error) error {
 		return err
 	}
 	defer g.writes.Since(time.Now())
-	done := g.watch(func() error {
-		return &DamageError{Path: g.path, Err: fmt.Errorf("%s: %w for %s", what, inventory.StallError{Limit: g.limit}, g.path)}
-	})
+	done := g.watchFlushes(what)
 	g.begun.Add(1)
 	defer g.ended.Add(1)
 	err := bolt.Try(g.path, op)

@@ -9,8 +9,10 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -53,6 +55,7 @@ func (f *faulty) Set(key, value []byte) error {
 // nowhere is a disk of which all writes succeed.
 type nowhere struct{ disk }
 
+func (nowhere) Steps() uint64                      { return 0 }
 func (nowhere) StoreLog(*raft.Log) error           { return nil }
 func (nowhere) StoreLogs([]*raft.Log) error        { return nil }
 func (nowhere) DeleteRange(_, _ uint64) error      { return nil }
@@ -112,6 +115,34 @@ func TestGuardBoundsWrites(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// slowFlushes is a disk on which each append waits for four flushes. The last one can take longer.
+type slowFlushes struct {
+	nowhere
+	each, last time.Duration
+	steps      atomic.Uint64
+}
+
+func (d *slowFlushes) Steps() uint64 { return d.steps.Load() }
+
+func (d *slowFlushes) StoreLogs([]*raft.Log) error {
+	for _, flush := range []time.Duration{d.each, d.each, d.each, d.last} {
+		<-time.After(flush)
+		d.steps.Add(1)
+	}
+	return nil
+}
+
+func TestGuardLimitsEachFlush(t *testing.T) {
+	for last, wantFailure := range map[time.Duration]bool{9 * time.Second: false, 12 * time.Second: true} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGuard(&slowFlushes{each: 9 * time.Second, last: last}, "raft.db", 10*time.Second)
+			if err := writes["StoreLogs"](g); (err != nil) != wantFailure {
+				t.Errorf("after flushes of 9 s, and one of %v: %v", last, err)
+			}
+		})
+	}
 }
 
 // A pause of the process is not mistaken for a slow disk.

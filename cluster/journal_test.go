@@ -24,6 +24,7 @@ type withoutJournal struct{}
 
 func (withoutJournal) StartJournal() error { return raftlog.ErrNoJournal }
 func (withoutJournal) JournalIsLost() bool { return false }
+func (withoutJournal) Steps() uint64       { return 0 }
 
 func hasJournal(c Config) bool {
 	_, err := os.Stat(journalPath(c))

@@ -81,17 +81,15 @@ const maxApplyLimits = 30
 // and would stop them all. So the state has more time while it keeps reading records.
 func (m *machine) watchApply() (done func()) {
 	seen, _ := m.state.Accesses()
-	limits := 0
-	return m.disk.watch(func() error {
-		accesses, _ := m.state.Accesses()
-		advanced := accesses != seen
-		seen = accesses
-		limits++
-
-		if advanced && limits < maxApplyLimits {
-			return nil
-		}
-		return fmt.Errorf("apply commands: the state takes longer than %v", time.Duration(limits)*m.disk.limit)
+	ticks := 0
+	advanced := func() bool {
+		before := seen
+		seen, _ = m.state.Accesses()
+		ticks++
+		return seen != before && ticks <= (maxApplyLimits-1)*watchTicks
+	}
+	return m.disk.watch(advanced, func() error {
+		return fmt.Errorf("apply commands: the state takes longer than %v", time.Duration(ticks/watchTicks)*m.disk.limit)
 	})
 }
 
