@@ -64,6 +64,7 @@ func (r *Repository) PutMetadata(ctx context.Context, j Job, t time.Time, conten
 
 	m := Metadata{Cluster: j.Cluster, Time: t, writer: r.writer(j.Name)}
 	if len(content) > maxMetadata {
+		_ = r.pruneOrphanedParts(ctx, j) // they may take the room that this copy needs; the next prune reports a failure
 		return r.putParts(ctx, m, content, metadataPartSize)
 	}
 	return r.put(ctx, m.object(), content)

@@ -17,7 +17,7 @@ import (
 )
 
 // A copy of the metadata that exceeds one object is stored in parts, with an index. The index is written last and
-// deleted first, so a copy counts only while it is complete. Versions before 0.12.0 ignore these names.
+// deleted first, so a copy counts only while it is complete.
 const (
 	indexSuffix = ".index"
 	partInfix   = ".part"
@@ -25,6 +25,8 @@ const (
 	metadataPartSize = 32 << 20
 	// orphanAge is the age from which parts without an index are not expected to get one.
 	orphanAge = 24 * time.Hour
+	// discardTimeout bounds the removal of a failed copy's parts.
+	discardTimeout = 10 * time.Second
 )
 
 // A partIndex is the content of an index, in JSON.
@@ -49,11 +51,13 @@ func hexDigest(content []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
+// putParts stores a copy in parts. It keeps them after a failure only if it has sent the index, which may still arrive.
 func (r *Repository) putParts(ctx context.Context, m Metadata, content []byte, partSize int) error {
 	m.inParts = true
 	index := partIndex{SHA256: hexDigest(content)}
 	for part := range slices.Chunk(content, partSize) {
 		if err := r.put(ctx, m.part(index.Parts), part); err != nil {
+			r.discardParts(ctx, m, index.Parts)
 			return err
 		}
 		index.Parts++
@@ -64,6 +68,16 @@ func (r *Repository) putParts(ctx context.Context, m Metadata, content []byte, p
 		return err
 	}
 	return r.put(ctx, m.object(), encoded)
+}
+
+// discardParts deletes the parts of a failed copy up to last, so that they leave room for the next one. Whatever it
+// cannot delete becomes an orphan.
+func (r *Repository) discardParts(ctx context.Context, m Metadata, last int) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), discardTimeout)
+	defer cancel()
+	for number := range last + 1 {
+		_ = r.backend.Delete(ctx, m.part(number)) // the caller reports the first failure
+	}
 }
 
 // getParts joins the parts that an index lists.
@@ -106,17 +120,17 @@ func (r *Repository) deleteMetadata(ctx context.Context, m Metadata) error {
 	return r.deleteParts(ctx, m.Cluster, func(of Metadata) (bool, error) { return of.stem() == m.stem(), nil })
 }
 
-// pruneOrphanedParts deletes the parts that an interrupted run of a job has left, once a later run has saved a copy.
+// pruneOrphanedParts deletes the parts that an interrupted run of a job has left.
 func (r *Repository) pruneOrphanedParts(ctx context.Context, j Job) error {
 	own, err := r.metadataOf(ctx, j)
-	if err != nil || len(own) == 0 {
+	if err != nil {
 		return err
 	}
 
 	return r.deleteParts(ctx, j.Cluster, func(of Metadata) (bool, error) {
-		superseded := of.Time.Before(own[0].Time) && time.Since(of.Time) > orphanAge
+		recent := time.Since(of.Time) <= orphanAge
 		listed := slices.ContainsFunc(own, func(m Metadata) bool { return m.object() == of.object() })
-		if !r.mayPrune(j, of) || !superseded || listed {
+		if !r.mayPrune(j, of) || recent || listed {
 			return false, nil
 		}
 

@@ -156,3 +156,34 @@ func TestOnlyLargeMetadataIsStoredInParts(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedCopyLeavesNoParts(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		refused string // the suffix of the object that does not fit
+		left    int
+	}{{partInfix + "2", 0}, {indexSuffix, 3}} {
+		memory := new(placetest.Memory)
+		r := open(t, memory, nil)
+		full := errors.New("full")
+		memory.On = func(operation, name string, done func()) error {
+			if strings.EqualFold(operation, "put") && strings.HasSuffix(name, c.refused) {
+				return full
+			}
+			done()
+			return nil
+		}
+
+		if _, err := putInParts(t, r, partsJob, 2); !errors.Is(err, full) {
+			t.Fatalf("without room for %s: %v", c.refused, err)
+		}
+		if _, objects := intactCopies(t, r); objects != c.left {
+			t.Errorf("without room for %s, %d objects are left, want %d", c.refused, objects, c.left)
+		}
+
+		check(t, r.PruneMetadata(t.Context(), partsJob, keepLast(1)))
+		if _, objects := intactCopies(t, r); objects != 0 {
+			t.Errorf("without a later copy, a prune leaves %d old parts", objects)
+		}
+	}
+}
