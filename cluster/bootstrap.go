@@ -175,6 +175,9 @@ func revive(state *fsm.FSM, revival fsm.Revive) error {
 	debug.FreeOSMemory() // the check and the revival each need a heap as large as the state
 
 	err := state.View(func(s *fsm.State) error {
+		if len(s.Pools()) == 0 {
+			return errors.New("the cluster never had enough drives for a pool, so it has no data to recover: create a new cluster instead")
+		}
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
 		revival.Restore = true
 		revival.Now = uint64(time.Now().UnixMicro())

@@ -178,9 +178,9 @@ func TestFoundRefuses(t *testing.T) {
 			content []byte
 			why     string
 		}{
-			"a state without copysets": {whole, "no copysets"},
-			"a file cut short":         {whole[:len(whole)-1], "has been corrupted"},
-			"an empty file":            {nil, "has been corrupted"},
+			"a state without drives": {whole, "never had enough drives"},
+			"a file cut short":       {whole[:len(whole)-1], "has been corrupted"},
+			"an empty file":          {nil, "has been corrupted"},
 		} {
 			path := filepath.Join(dir, "test")
 			if err := os.WriteFile(path, test.content, 0o600); err != nil {
