@@ -32,7 +32,7 @@ func (n *Node) paceSnapshots() {
 
 	for {
 		config := n.raft.ReloadableConfig()
-		threshold := snapshotThreshold(n.config.SnapshotAfter, n.state.UsedBytes(), n.machine.bytesSinceSnapshot.Load())
+		threshold := snapshotThreshold(n.config.SnapshotAfter, n.state.Size().Pages, n.machine.bytesSinceSnapshot.Load())
 		if threshold != config.SnapshotThreshold {
 			config.SnapshotThreshold = threshold
 			_ = n.raft.ReloadConfig(config) // it fails only for invalid timeouts, and those are unchanged

@@ -6,6 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/meter"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // Status is a member's Raft status.
@@ -26,8 +27,8 @@ type Status struct {
 	Accesses uint64                 // the records that commands and queries have read
 }
 
-// StateBytes returns the memory that this member's state uses.
-func (n *Node) StateBytes() uint64 { return n.state.UsedBytes() }
+// StateSize returns the size of this member's state.
+func (n *Node) StateSize() fsm.StateSize { return n.state.Size() }
 
 var states = map[raft.RaftState]string{
 	raft.Leader: "leader", raft.Follower: "follower", raft.Candidate: "candidate", raft.Shutdown: "shutdown",

@@ -65,9 +65,12 @@ func newTransaction(tx *bbolt.Tx) *transaction {
 	return t
 }
 
-// ascendingFill is how far a split fills a page in a bucket whose new keys come last. With bbolt's default, those pages
-// would stay half empty, in memory and in each Raft snapshot.
-const ascendingFill = 0.9
+// These say how far a split fills a page. With bbolt's default, the pages before ascending keys would stay half empty, in
+// memory and in each Raft snapshot.
+const (
+	ascendingFill = 0.9 // in a bucket whose new keys come last
+	mixedFill     = 0.7 // in the others, where only some groups of keys ascend
+)
 
 // bucket returns a bucket that must exist.
 func (t *transaction) bucket(name string) *bucket {
@@ -83,6 +86,7 @@ func (t *transaction) bucket(name string) *bucket {
 	if b.raw == nil {
 		panic(damagef("bucket %q is missing", name))
 	}
+	b.raw.FillPercent = mixedFill
 	if keysAscend := name == (Volume{}).table() || name == bucketReceipts; keysAscend {
 		b.raw.FillPercent = ascendingFill
 	}
@@ -98,6 +102,7 @@ type bucket struct {
 	raw    *bbolt.Bucket
 	seed   uint32       // of the checksums
 	finder bucketCursor // reused by searches, to save allocations
+	growth int64        // the change of its size in bytes that the sizeMeter has not counted yet
 
 	counters counterCache // nil unless the bucket's records are cached
 }
@@ -157,9 +162,10 @@ func (b *bucket) verifyGap(key []byte) {
 }
 
 func (b *bucket) put(key, value []byte) error {
-	_, replaced := b.get(key)
+	old, replaced := b.get(key)
 	stored, sum := b.pack(key, value)
 	b.addToSum(sum - replaced)
+	b.growth += int64(recordHeaderLen+len(key)+len(stored)) - b.recordLen(key, old)
 	if b.counters != nil && b.counter(key).replace(stored) {
 		return nil
 	}
@@ -168,8 +174,9 @@ func (b *bucket) put(key, value []byte) error {
 
 func (b *bucket) delete(key []byte) error {
 	b.tx.guard.Path(b.name, key, true) // the commit may merge the page with its neighbors
-	_, deleted := b.get(key)
+	old, deleted := b.get(key)
 	b.addToSum(-deleted)
+	b.growth -= b.recordLen(key, old)
 	delete(b.counters, string(key))
 	return b.raw.Delete(key)
 }

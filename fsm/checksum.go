@@ -131,6 +131,7 @@ func (b *bucket) addChecksums() {
 		stored, sum := b.pack(key, value)
 		must(b.raw.Put(key, stored))
 		b.addToSum(sum)
+		b.growth += int64(len(stored) - len(value))
 		c.rawSeek(key) // a Put invalidates bbolt's cursors
 	}
 }

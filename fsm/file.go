@@ -87,8 +87,7 @@ func newFSM(path string, db database) (*FSM, error) {
 func (f *FSM) use(db database) error {
 	f.db = db
 	f.upgraded.Store(false)
-	defer f.noteSize()
-	return db.Update(func(tx *bbolt.Tx) error {
+	err := db.Update(func(tx *bbolt.Tx) error {
 		if err := createBuckets(tx); err != nil { // older versions created fewer buckets
 			return err
 		}
@@ -97,6 +96,10 @@ func (f *FSM) use(db database) error {
 		f.receipts = s.indexReceipts()
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return f.size.countAll(db)
 }
 
 // Close waits for open views, and replaces the file atomically with the current state. After an error,

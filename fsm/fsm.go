@@ -16,7 +16,7 @@ import (
 type FSM struct {
 	path       string
 	applied    atomic.Uint64
-	used       atomic.Uint64          // see UsedBytes
+	size       sizeMeter
 	taken      atomic.Pointer[Digest] // see Taken
 	taking     sync.Mutex             // held while a digest is computed
 	failed     atomic.Pointer[error]  // see failure
@@ -141,15 +141,6 @@ func (f *FSM) applyEntry(e LogEntry, c Command, previous uint64) (result Result,
 		return result, err
 	}
 	return result, f.startDigest()
-}
-
-// noteSize updates UsedBytes after a commit. Only the commit allocates pages, so the size needs a transaction of its own.
-func (f *FSM) noteSize() {
-	_ = f.db.View(func(tx *bbolt.Tx) error { // a damaged state fails its next access too
-		free := int64(f.db.Stats().FreeAlloc)
-		f.used.Store(uint64(max(0, tx.Size()-free)))
-		return nil
-	})
 }
 
 // Applied returns the index of the last applied entry.

@@ -30,7 +30,3 @@ func (f *FSM) applyTimed(c Command, s *State) (any, error) {
 	(*f.observe)(reflect.TypeOf(c).Name(), time.Since(began))
 	return value, err
 }
-
-// UsedBytes returns the size of the pages that hold the state's records. It differs a little between servers, so no
-// command may depend on it.
-func (f *FSM) UsedBytes() uint64 { return f.used.Load() }

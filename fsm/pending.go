@@ -117,6 +117,7 @@ func (f *FSM) finishApply() error {
 	}
 
 	p.checked.reportAccesses()
+	f.size.countChanges(p.checked)
 	last := p.last // once the transaction is owed, a reader can end it
 	p.owed.Store(true)
 	f.applied.Store(last)
@@ -135,7 +136,8 @@ func (f *FSM) commit() error {
 	}
 
 	f.applied.Store(f.pending.last)
-	f.noteSize()
+	f.size.countChanges(f.pending.checked)
+	f.size.countPages(f.db)
 	return f.pending.close()
 }
 

@@ -142,16 +142,27 @@ func (s *State) checkSystemQuota(v Volume, by Maker) error {
 	if by == BySchedule && s.inProtectedGroup(v) {
 		return nil
 	}
-	pinned := 0
+	pinned := s.countPinned(v, by)
+	if pinned < maxPinnedOverQuota {
+		return nil
+	}
+	return refuse(OverQuota, "%s already has %d %s snapshots in use, and %v", v.Path, pinned, by, over)
+}
+
+// countPinned returns the number of v's pinned snapshots of one kind.
+func (s *State) countPinned(v Volume, by Maker) (pinned int) {
 	for _, id := range s.uuids(bySeq, made(v.ID)) {
 		if n := s.snapshot(id); n.MadeBy == by && !s.purgeable(n) && (by == ByBackup || !s.unused(n)) {
 			pinned++
 		}
 	}
-	if pinned < maxPinnedOverQuota {
-		return nil
-	}
-	return refuse(OverQuota, "%s already has %d %s snapshots in use, and %v", v.Path, pinned, by, over)
+	return pinned
+}
+
+// HasEnoughForBackups reports whether the volume at path has all backup snapshots that it could get over quota.
+func (s *State) HasEnoughForBackups(path string) bool {
+	v, err := s.Volume(Root, path)
+	return err == nil && s.countPinned(v, ByBackup) >= maxPinnedOverQuota
 }
 
 func (c SetQuota) apply(s *State) (any, error) {

@@ -763,6 +763,7 @@ func play(t *testing.T, rt *rapid.T, steps int, step func(*player)) {
 		}
 	}
 	p.settle()
+	checkSizeCount(t, f)
 }
 
 // randomLog returns the log of a random run.

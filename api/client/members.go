@@ -51,10 +51,13 @@ type ServersReply struct {
 	MayFail int    // number of further servers that can fail without loss of quorum
 	Servers []Server
 
-	// MetadataBytes is the memory that the leader's metadata uses. From MetadataLimit on, the leader refuses new
-	// volumes, snapshots and clones. Both are 0 before version 0.12.0.
+	// MetadataBytes is the size of the leader's metadata. From MetadataLimit on, the leader refuses new volumes,
+	// snapshots and clones.
 	MetadataBytes uint64 `json:",omitempty"`
 	MetadataLimit uint64 `json:",omitempty"`
+
+	// MetadataMemory is the memory that the metadata takes. Version 0.12.0 reports that as MetadataBytes instead.
+	MetadataMemory uint64 `json:",omitempty"`
 }
 
 // Server is the state of a metadata server, as the leader sees it.

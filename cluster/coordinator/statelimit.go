@@ -12,12 +12,23 @@ import (
 // MaxStateLimit is the default and the highest value of [Config.StateLimit], in bytes.
 const MaxStateLimit = 8 << 30
 
-// StateSize returns the memory that this server's state uses, and its limit, in bytes.
-func (c *Coordinator) StateSize() (used, limit uint64) { return c.node.StateBytes(), c.cfg.StateLimit }
+// StateSize returns the size of this server's state, the limit of that size, and the memory that the state takes, in bytes.
+func (c *Coordinator) StateSize() (used, limit, memory uint64) {
+	size := c.node.StateSize()
+	return limitedSize(size), c.cfg.StateLimit, size.Pages
+}
+
+// limitedSize returns the size to which the limit applies. That is the size of the records, so each deletion lowers
+// it. But scattered deletions leave pages partly empty, and the limit must bound the memory too. So the size is at
+// least half of the pages. Receipts count in neither figure.
+func limitedSize(size fsm.StateSize) uint64 {
+	halfOfPages := size.Pages / 2
+	return max(size.Records, halfOfPages-min(halfOfPages, size.Receipts))
+}
 
 // isFull reports whether the state has reached its limit. Only the leader decides that, because the size of the state
 // differs a little between servers.
-func (t *term) isFull() bool { return t.node.StateBytes() >= t.stateLimit }
+func (t *term) isFull() bool { return limitedSize(t.node.StateSize()) >= t.stateLimit }
 
 // checkRoom refuses a new volume, directory, snapshot, clone, draft or guest if the state has reached its limit.
 func (t *term) checkRoom(command fsm.Command) error {
@@ -36,15 +47,15 @@ func (t *term) checkRoom(command fsm.Command) error {
 }
 
 // addsRecords reports whether the limit applies to a command. It does not if the command's name or volume is in use, because the
-// command is then a repeat, or fails anyway. A backup needs its snapshots, so those are exempt.
+// command is then a repeat, or fails anyway. A backup needs a few snapshots, so those are exempt.
 func addsRecords(s *fsm.State, command fsm.Command) bool {
 	isVacant := func(user, path string) bool {
 		_, err := s.File(user, path)
 		return refused(err, fsm.NotExist)
 	}
-	lacksSnapshot := func(user, path, name string) bool {
+	addsSnapshot := func(user, path, name string, by fsm.Maker) bool {
 		_, err := s.Snapshot(user, path, name)
-		return refused(err, fsm.NotExist)
+		return refused(err, fsm.NotExist) && (by != fsm.ByBackup || s.HasEnoughForBackups(path))
 	}
 
 	switch c := command.(type) {
@@ -57,10 +68,9 @@ func addsRecords(s *fsm.State, command fsm.Command) bool {
 	case fsm.Clone:
 		return isVacant(c.User, c.Destination)
 	case fsm.CreateSnapshot:
-		return c.MadeBy == fsm.ByUser && lacksSnapshot(c.User, c.Path, c.Name)
+		return addsSnapshot(c.User, c.Path, c.Name, c.MadeBy)
 	case fsm.CreateSnapshots:
-		isNew := func(m fsm.Member) bool { return lacksSnapshot(c.User, m.Path, m.Name) }
-		return c.MadeBy == fsm.ByUser && slices.ContainsFunc(c.Members, isNew)
+		return slices.ContainsFunc(c.Members, func(m fsm.Member) bool { return addsSnapshot(c.User, m.Path, m.Name, c.MadeBy) })
 	case fsm.BeginDraft:
 		_, reservations, err := s.Reservations(fsm.ReservationFilter{User: c.User, Path: c.Path}, fsm.Page{})
 		return err != nil || reservations == 0

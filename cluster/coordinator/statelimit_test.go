@@ -59,12 +59,35 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 			fsm.SaveDraft{User: "ann", Draft: begun.UUID},
 		)
 
-		for _, v := range fillers[:len(fillers)/2] {
-			r.do(c, fsm.Delete{User: "ann", Path: v.Path, Volume: v.ID, Permanent: true})
+		r.do(c, snapshot("backup 2", fsm.ByBackup), snapshot("backup 3", fsm.ByBackup), snapshot("backup 4", fsm.ByBackup))
+		for _, command := range []fsm.Command{
+			snapshot("backup 5", fsm.ByBackup),
+			fsm.CreateSnapshots{User: "ann", Group: uuid.New(), MadeBy: fsm.ByBackup, Members: []fsm.Member{{Path: "/db", Name: "backup 5", UUID: uuid.New()}}},
+		} {
+			if _, err := c.Do(t.Context(), command); !refused(err, fsm.OverQuota) {
+				t.Errorf("%T for a fifth backup in a full state: %v", command, err)
+			}
+		}
+		r.do(c, fsm.DeleteSnapshot{User: "ann", Path: "/db", Name: "backup"}, snapshot("backup 5", fsm.ByBackup))
+
+		for i := 0; i < len(fillers); i += 10 { // that empties no page
+			r.do(c, fsm.Delete{User: "ann", Path: fillers[i].Path, Volume: fillers[i].ID, Permanent: true})
 		}
 		r.await("room", func() bool {
 			_, err := c.Do(t.Context(), create("/later"))
 			return err == nil
 		})
 	})
+}
+
+func TestLimitedSize(t *testing.T) {
+	for size, want := range map[fsm.StateSize]uint64{
+		{Records: 100, Pages: 180}:                 100,
+		{Records: 100, Pages: 500}:                 250,
+		{Records: 100, Receipts: 900, Pages: 1500}: 100,
+	} {
+		if got := limitedSize(size); got != want {
+			t.Errorf("%+v counts as %d, want %d", size, got, want)
+		}
+	}
 }

@@ -19,8 +19,9 @@ func stateFigures(f figures, s cluster.Status) {
 
 // sizeFigures emits the size of a server's state.
 func sizeFigures(f figures, c *coordinator.Coordinator) {
-	used, limit := c.StateSize()
-	f.gauge("localsnap_state_used_bytes", "Memory that the records of this server's metadata use.", float64(used))
+	used, limit, memory := c.StateSize()
+	f.gauge("localsnap_state_used_bytes", "Size of this server's metadata, to which its limit applies.", float64(used))
+	f.gauge("localsnap_state_memory_bytes", "Memory that this server's metadata takes.", float64(memory))
 	f.gauge("localsnap_state_limit_bytes", "Size of the metadata from which this server, as the leader, refuses new volumes, snapshots and clones.", float64(limit))
 }
 

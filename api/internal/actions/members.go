@@ -16,7 +16,7 @@ const maxSilence = 2 * time.Second
 
 // stateSizer is a Metadata that limits the size of its state.
 type stateSizer interface {
-	StateSize() (used, limit uint64)
+	StateSize() (used, limit, memory uint64)
 }
 
 // listServers reports the members of the metadata cluster and their health.
@@ -49,7 +49,7 @@ func listServers(*params) operation {
 		}
 		answer.MayFail = max(running-(voters/2+1), 0)
 		if leader, ok := m.(stateSizer); ok {
-			answer.MetadataBytes, answer.MetadataLimit = leader.StateSize()
+			answer.MetadataBytes, answer.MetadataLimit, answer.MetadataMemory = leader.StateSize()
 		}
 		return answer, nil
 	}
