@@ -3,10 +3,13 @@ package api
 import (
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/google/uuid"
@@ -86,6 +89,64 @@ func TestReadsDoNotGrowWithTheState(t *testing.T) {
 	for action := range scanningActions {
 		if scanning[action] == "" {
 			t.Errorf("%s no longer scans the state: remove it from scanningActions", action)
+		}
+	}
+}
+
+// addGuests gives ann's image some guests. Each has a clone whose expiry is postponed by a schedule, which is late.
+// Ann's own clone comes last.
+func (w *world) addGuests(t *testing.T, guests int) {
+	image := uuid.New()
+	w.Must(t, fsm.CreateVolume{User: "ann", Path: "/image", Size: 1 << 30})
+	w.Must(t, fsm.CreateSnapshot{User: "ann", Path: "/image", Name: "v1", UUID: image})
+	w.Must(t, fsm.ShareSnapshot{User: "ann", UUID: image, All: true})
+
+	for i := range guests {
+		user, path := fmt.Sprint("guest", i), fmt.Sprint("/clone", i)
+		w.Must(t, fsm.Clone{User: user, Snapshot: image, Destination: path, Lazy: true, UUID: uuid.New()})
+		w.Must(t, fsm.SetSchedule{User: user, Path: path, Every: 60e6, Keep: "1"})
+		w.Must(t, fsm.SetExpiry{User: user, Path: path, ExpiresIn: 1})
+	}
+	w.Must(t, fsm.Clone{User: "ann", Snapshot: image, Destination: "/own", Lazy: true, UUID: uuid.New()})
+	w.Must(t, fsm.Tick{Clock: 3600e6})
+}
+
+// Each of these requests has a short reply, however many guests an image has.
+func TestReadsDoNotGrowWithGuests(t *testing.T) {
+	t.Parallel()
+	const few, many = 100, 900
+	perGuest := map[string]float64{ // the further reads that each guest may cause
+		"GetCloneTaskList&Limit=5&Source=IMAGE":    0.1,
+		"GetSpace&User=ann&File=/image":            0.1,
+		"GetSpace&User=root&File=/image":           0.1,
+		"GetFamily&User=ann&File=/image":           0.1,
+		"Children&User=ann&File=/image":            0.1,
+		"ListOverdueClones&Limit=5":                0.1,
+		"GetSchedules&User=root&Limit=5":           0.1,
+		"GetSchedules&User=root&Limit=5&Late=true": 1.1, // it counts them in an index
+	}
+
+	reads := func(guests int) map[string]uint64 {
+		w := newWorld(t, func(*fsm.Settings) {})
+		w.addGuests(t, guests)
+		own := w.volume(t, "/own")
+		handler, counts := (&Server{Metadata: w}).Handler(), make(map[string]uint64)
+		for query := range perGuest {
+			target := "http://localhost/SnapshotCloneService?Version=1.5&Action=" + strings.Replace(query, "IMAGE", own.Parent.String(), 1)
+			reply, before := httptest.NewRecorder(), w.reads()
+			handler.ServeHTTP(reply, httptest.NewRequest(http.MethodGet, target, nil))
+			counts[query] = w.reads() - before
+			if body := reply.Body.String(); reply.Code != http.StatusOK || strings.Contains(body, `"TotalCount":0`) {
+				t.Fatalf("%s: %s", query, body)
+			}
+		}
+		return counts
+	}
+
+	before, after := reads(few), reads(many)
+	for query, allowed := range perGuest {
+		if float64(after[query]) > float64(before[query])+allowed*(many-few) {
+			t.Errorf("%s reads %d records with %d guests, and %d with %d", query, before[query], few, after[query], many)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"math"
 	"testing"
 
 	"github.com/google/uuid"
@@ -49,7 +50,8 @@ func (s crowdScene) exists(path string) bool {
 
 // tried counts the clones whose expiry the last Tick has postponed.
 func (s crowdScene) tried() (n int) {
-	for _, v := range s.State().OverdueClones() {
+	overdue, _ := s.State().OverdueClones(Page{Limit: math.MaxInt})
+	for _, v := range overdue {
 		if v.Expiry.Refused == s.State().Clock() {
 			n++
 		}

@@ -47,11 +47,15 @@ func (s *State) ChildrenPage(f ChildFilter, p Page) (clones []Volume, total int,
 			continue
 		}
 
-		from := ""
-		if omitted == 0 { // otherwise the ranks of the index do not apply
-			from, offset = s.seek(byParent, group, offset), 0
+		i, from := byParent, ""
+		own, ownGroup := s.clonesOwnedBy(f.User, group)
+		if ownsAllButGuests := s.count(own, ownGroup) == count; ownsAllButGuests {
+			i, group, omitted = own, ownGroup, 0
 		}
-		s.scan(byParent, group, from, func(id, _ []byte) bool {
+		if omitted == 0 { // otherwise the ranks of the index do not apply
+			from, offset = s.seek(i, group, offset), 0
+		}
+		s.scan(i, group, from, func(id, _ []byte) bool {
 			switch {
 			case omitted > 0 && s.isGuest(group, owner, id):
 			case offset > 0:

@@ -160,6 +160,7 @@ var commands = [...]struct {
 	132: {CancelFlatten{}, 14, 1, notByOwner},
 	133: {VerifyVolumes{}, 16, 1, notByOwner},
 	134: {Rescue{}, 16, 1, ownerMay},
+	136: {PruneSets{}, 16, 1, notByOwner},
 	135: {AcceptRestoredAccess{}, 16, 1, notByOwner},
 }
 

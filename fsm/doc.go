@@ -51,12 +51,12 @@
 // verifies its checksums, and also works on the in-memory state of a [Trial].
 //
 //   - The log: fsm.go, command.go, admit.go, format.go, errors.go, history.go, trial.go, observe.go, interrupt.go
-//   - Storage: database.go, pending.go, compact.go, file.go, backup.go, backupsize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
+//   - Storage: database.go, pending.go, compact.go, file.go, backup.go, backupsize.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
 //   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, recordcache.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
-//   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, group.go, membership.go, recover.go, undo.go
+//   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, prune.go, group.go, membership.go, recover.go, undo.go
 //   - Clones: clone.go, flattenlayer.go, children.go, dependents.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
 //   - Image volumes: image.go, imagehead.go, imagedelete.go, imagekeep.go, draft.go, localwrites.go, doubt.go
 //   - Deletion: trash.go, trashedsource.go, condemned.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go, budget.go

@@ -58,8 +58,22 @@ func (v Volume) expiryEntries() []indexEntry {
 	if v.Expiry.At == 0 || v.Trash != nil || v.Purging {
 		return nil
 	}
-	return []indexEntry{{byExpiry, "", number(max(v.Expiry.At, v.Expiry.Refused)) + number(v.ID), ""}}
+
+	group := untried
+	if v.Expiry.Refused != 0 {
+		group = postponed
+	}
+	return []indexEntry{
+		{byExpiry, "", number(max(v.Expiry.At, v.Expiry.Refused)) + number(v.ID), ""},
+		{byPostponed, group, number(v.Expiry.At) + number(v.ID), ""},
+	}
 }
+
+// The groups of the index byPostponed.
+const (
+	untried   = "u"
+	postponed = "p"
+)
 
 // expiryTime returns the Expiry.At after a duration, or 0 if the duration is 0. clock is the leader's reading.
 func (s *State) expiryTime(clock, duration uint64) uint64 {
@@ -182,36 +196,56 @@ func (s *State) awaitReconnect(id chunk.VolumeID, clock uint64) {
 	}
 }
 
-// dueClones returns up to limit clones whose time had passed at the last Tick.
-func (s *State) dueClones(limit int) (due []chunk.VolumeID) {
-	clock := s.Clock()
-	s.scan(byExpiry, "", "", func(key, _ []byte) bool {
-		if fromNumber(key) > clock {
-			return false
-		}
-		due = append(due, chunk.VolumeID(fromNumber(key[8:])))
-		return len(due) < limit
-	})
-	return due
+// clonesToTry returns the clones that a Tick examines. From format 16 on, no number of postponed ones can keep it from
+// the untried ones, because the leader repeats the Tick at once while any is left.
+func (s *State) clonesToTry() []chunk.VolumeID {
+	first := s.dueBy(byPostponed, untried, s.Clock(), maxExpired)
+	taken := make(map[chunk.VolumeID]bool, len(first))
+	for _, id := range first {
+		taken[id] = true
+	}
+
+	others := slices.DeleteFunc(s.dueBy(byExpiry, "", s.Clock(), maxExpired), func(id chunk.VolumeID) bool { return taken[id] })
+	return append(first, others...)
 }
 
-// OverdueClones returns the clones whose expiry is postponed, longest overdue first.
-func (s *State) OverdueClones() (overdue []Volume) {
-	for _, id := range s.dueClones(math.MaxInt) {
+// HasUntriedClones reports whether the last Tick has left a due clone that it has not examined.
+func (s *State) HasUntriedClones() bool { return len(s.dueBy(byPostponed, untried, s.Clock(), 1)) > 0 }
+
+// OverdueClones returns one page of the clones whose expiry is postponed, longest overdue first, and their total number.
+func (s *State) OverdueClones(p Page) (overdue []Volume, total int) {
+	if !s.hasIndex(byPostponed) {
+		return s.overdueClonesWithoutIndex(p)
+	}
+
+	total = s.count(byPostponed, postponed)
+	if p.Limit == 0 || p.Offset >= total {
+		return nil, total
+	}
+	s.scan(byPostponed, postponed, s.seek(byPostponed, postponed, p.Offset), func(key, _ []byte) bool {
+		overdue = append(overdue, indexed[Volume](s, key[8:]))
+		return len(overdue) < p.Limit
+	})
+	return overdue, total
+}
+
+// overdueClonesWithoutIndex is OverdueClones until the upgrade to format 16.
+func (s *State) overdueClonesWithoutIndex(p Page) (overdue []Volume, total int) {
+	for _, id := range s.dueBy(byExpiry, "", s.Clock(), math.MaxInt) {
 		if v := s.volume(id); v.Expiry.Refused != 0 {
 			overdue = append(overdue, v)
 		}
 	}
 	slices.SortFunc(overdue, func(a, b Volume) int { return cmp.Or(cmp.Compare(a.Expiry.At, b.Expiry.At), cmp.Compare(a.ID, b.ID)) })
-	return overdue
+	return PageOf(overdue, p), len(overdue)
 }
 
-// expireClones tries to delete up to maxExpired clones whose time has passed. now is the wall clock.
+// expireClones tries to delete some clones whose time has passed. now is the wall clock.
 // Postponed clones have a budget of their own, so that they cannot use up that of the others.
 func (s *State) expireClones(now uint64) {
 	var evicted, deleted []string
 	firstTries, retries := s.newBudget(), s.newBudget()
-	for _, id := range s.dueClones(maxExpired) {
+	for _, id := range s.clonesToTry() {
 		v := s.volume(id)
 
 		// A clone that is skipped keeps its place in the index, ahead of those that this Tick postpones.

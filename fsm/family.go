@@ -79,20 +79,31 @@ func (s *State) Family(user, path string, limit int) (family []Relative, more bo
 		snapshots := s.snapshotsOf(of)
 		slices.SortFunc(snapshots, func(a, b Snapshot) int { return int(b.Seq) - int(a.Seq) })
 		for _, n := range snapshots {
-			for _, id := range s.ids(byParent, children(n.UUID, true)) {
-				clone := s.volume(id)
+			i, group := s.clonesOwnedBy(user, children(n.UUID, true))
+			s.scan(i, group, "", func(id, _ []byte) bool {
+				clone := indexed[Volume](s, id)
 				if !owns(user, clone.User) {
-					continue
+					return true
 				}
-				more = more || len(family) == limit
-				if more {
-					return
+				if more = more || len(family) == limit; !more {
+					family = append(family, s.relative(user, clone))
+					below(clone)
 				}
-				family = append(family, s.relative(user, clone))
-				below(clone)
+				return !more
+			})
+			if more {
+				return
 			}
 		}
 	}
 	below(v)
 	return family, more, nil
+}
+
+// clonesOwnedBy returns the smallest group of an index that has all of a user's clones in a group of byParent.
+func (s *State) clonesOwnedBy(user, siblings string) (i index, group string) {
+	if user == Root || !s.hasIndex(byOwnClone) {
+		return byParent, siblings
+	}
+	return byOwnClone, siblings + text(user)
 }

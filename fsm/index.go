@@ -52,6 +52,9 @@ const (
 	byLingering   index = 'L' // lingering volumes; group: owner; key: complement of the size, id
 	byDeferred    index = 'X' // volumes whose deletion is deferred; key: id
 	byExpiry      index = 'Z' // clones that expire; key: time of the next attempt, id
+	byPostponed   index = '4' // clones that expire; group: untried or postponed; key: time of the expiry, id
+	byOwnClone    index = '1' // unflattened clones; group: as in byParent, then owner; key: id
+	byUnscheduled index = '2' // volumes that still have snapshots of a removed schedule; key: Unscheduled.At, id
 	byLabel       index = 'b' // live volumes with a label; group: owner or Root, label; key: path; value: a fileRef
 	byGarbage     index = 'g' // volumes with garbage, unless they are unverified; key: id
 	byErosion     index = 'e' // volumes that are eroding; key: id
@@ -70,6 +73,7 @@ const (
 	byUser        index = 'o' // tasks; group: user; key: number; value: UUID
 	byDestination index = 'w' // tasks; group: path; key: number; value: UUID
 	byStage       index = 'S' // tasks; group: see taskfilter.go; key: number; value: UUID
+	bySourceStage index = '3' // tasks; group: see taskfilter.go; key: number; value: UUID
 	byHead        index = 'h' // attachments of heads; group: volume, writer or reader; key: id
 	byReader      index = 'r' // attachments of snapshots; group: UUID; key: id
 	byReservation index = 'R' // reservations; group: volume, mode; key: snapshot, UUID; value: UUID
@@ -279,6 +283,8 @@ func (s *State) hasIndex(i index) bool {
 		return s.Format() >= 11
 	case byPool:
 		return s.Format() >= 15
+	case byPostponed, byOwnClone, bySourceStage:
+		return s.Format() >= 16
 	}
 	return true
 }
@@ -362,6 +368,18 @@ func (s *State) idsFrom(i index, group string, from chunk.VolumeID, limit int) [
 		return len(ids) < limit
 	})
 	return ids
+}
+
+// dueBy returns up to limit volumes of a group whose keys are a time and an ID, and whose time is not after now.
+func (s *State) dueBy(i index, group string, now uint64, limit int) (due []chunk.VolumeID) {
+	s.scan(i, group, "", func(key, _ []byte) bool {
+		if fromNumber(key) > now {
+			return false
+		}
+		due = append(due, chunk.VolumeID(fromNumber(key[8:])))
+		return len(due) < limit
+	})
+	return due
 }
 
 // uuids returns the values of a group as UUIDs.

@@ -31,6 +31,7 @@ const (
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
 	bySchedule: true, byGroup: true, byLabel: true, byStage: true, byShare: true,
+	byPostponed: true, byOwnClone: true, bySourceStage: true,
 }
 
 // isRanked reports whether the state's format keeps the spans of an index.

@@ -186,6 +186,7 @@ func (s *State) reviveVolume(v *Volume, time uint64) {
 		v.Trash.Time = s.Time(time, s.Clock())
 		v.Trash.Lingers = s.Format() >= 10 && s.lingers(v.Trash)
 	}
+	v.Unscheduled = Unscheduled{} // the lost history may have kept those snapshots
 	s.markChanged(v)
 	s.doubtImages(v)
 	s.addDirty(v, allLayers) // the lost history may have left garbage anywhere

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -60,7 +61,7 @@ type SetSchedule struct {
 }
 
 // RemoveSchedule removes the schedule of a volume and its group. If Snapshots is set, it also deletes
-// the scheduled snapshots that are not in use.
+// the scheduled snapshots that are not in use. For a large group, later commands do that (prune.go).
 type RemoveSchedule struct {
 	User      string
 	Path      string
@@ -143,15 +144,9 @@ func (s *State) pageByUser(i index, user string, p Page) ([]Volume, int, error) 
 // Due returns the volumes whose schedules are due by the wall clock or the cluster clock. It reads
 // only the index entries of those volumes.
 func (s *State) Due(wall, clock uint64) []chunk.VolumeID {
-	var due []chunk.VolumeID
-	for group, now := range map[string]uint64{dueByWall: wall, dueByClock: clock} {
-		s.scan(byDue, group, "", func(key, _ []byte) bool {
-			if fromNumber(key) > now {
-				return false
-			}
-			due = append(due, chunk.VolumeID(fromNumber(key[8:])))
-			return true
-		})
+	due := s.dueBy(byDue, dueByWall, wall, math.MaxInt)
+	if len(due) < s.count(byDue, dueByWall) { // after an outage, or in a full state, all are due by both clocks
+		due = append(due, s.dueBy(byDue, dueByClock, clock, math.MaxInt)...)
 	}
 	slices.Sort(due)
 	return slices.Compact(due)
@@ -164,13 +159,47 @@ func (s *State) IsDue(id chunk.VolumeID, wall, clock uint64) bool {
 	return indexed && (v.Schedule.Next <= wall || v.Schedule.Late <= clock)
 }
 
+// lateAfter is how long a run must be overdue to count as late, in microseconds.
+const lateAfter = 10 * 60 * 1_000_000
+
+// IsLate reports whether [State.Late] would return v.
+func (v Volume) IsLate(wall, clock uint64) bool {
+	if v.Schedule == nil || v.Restored.State == Standby {
+		return false
+	}
+	overdue := v.Schedule.Next <= wall-min(wall, lateAfter) || v.Schedule.Late <= clock-min(clock, lateAfter)
+	return overdue || v.Schedule.Missed != 0
+}
+
 // Late returns the volumes whose run is more than ten minutes overdue, or whose last run was
-// missed.
+// missed. It decodes no record.
 func (s *State) Late(wall, clock uint64) []chunk.VolumeID {
-	const grace = 10 * 60 * 1_000_000
-	late := append(s.Due(wall-min(wall, grace), clock-min(clock, grace)), s.ids(byDue, missed)...)
+	late := s.Due(wall-min(wall, lateAfter), clock-min(clock, lateAfter))
+	if len(late) == s.count(byDue, dueByWall) {
+		return late
+	}
+
+	late = append(late, s.ids(byDue, missed)...)
 	slices.Sort(late)
 	return slices.Compact(late)
+}
+
+// LateSchedules returns one page of a user's late volumes, and their total number. Root sees those of all users.
+func (s *State) LateSchedules(user string, wall, clock uint64, p Page) (volumes []Volume, total int) {
+	late := s.Late(wall, clock)
+	if user != Root {
+		own := make(map[chunk.VolumeID]bool)
+		s.scan(bySchedule, text(user), "", func(_, id []byte) bool {
+			own[chunk.VolumeID(fromNumber(id))] = true
+			return true
+		})
+		late = slices.DeleteFunc(late, func(id chunk.VolumeID) bool { return !own[id] })
+	}
+
+	for _, id := range PageOf(late, p) {
+		volumes = append(volumes, s.volume(id))
+	}
+	return volumes, len(late)
 }
 
 func (c SetSchedule) apply(s *State) (any, error) {
@@ -231,13 +260,18 @@ func (c RemoveSchedule) apply(s *State) (any, error) {
 	if err := s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule"); err != nil {
 		return nil, err
 	}
+
 	members := s.Members(v)
+	deferred := c.Snapshots && s.needsPrune(members)
 	for _, m := range members {
 		m.Schedule = nil
+		if deferred {
+			m.Unscheduled = Unscheduled{At: s.index, Before: m.Seq}
+		}
 		put(s, m)
 	}
-	if c.Snapshots {
-		s.retain(members, func(times []time.Time) []bool { return make([]bool, len(times)) })
+	if c.Snapshots && !deferred {
+		s.retain(members, keepNone)
 	}
 	return nil, nil
 }
@@ -315,7 +349,9 @@ func (c RunGroupSchedule) apply(s *State) (any, error) {
 		next.Missed = refusal.(*Error).Kind
 	} else if !s.savedBySchedule(volumes) {
 		taken = s.freezeAll(c.Set, volumes)
-		s.retain(s.Members(v), next.policy().Keep)
+		if members := s.Members(v); !s.needsPrune(members) {
+			s.retain(members, next.policy().Keep)
+		}
 	}
 	for _, m := range s.Members(v) {
 		m.Schedule = new(next)
@@ -353,32 +389,6 @@ func (d Schedule) after(id chunk.VolumeID, wall, clock uint64) Schedule {
 	}
 	// Late passes without a run only if the wall clock was set back.
 	return Schedule{Every: d.Every, Keep: d.Keep, Next: next, Late: clock + d.Every + d.Every/8, Last: wall}
-}
-
-// retain applies a retention policy to the scheduled snapshots of each volume. It deletes a set only as a
-// whole, once none of its snapshots is kept or in use.
-func (s *State) retain(volumes []Volume, keep func(times []time.Time) []bool) {
-	var expired []Snapshot
-	needed := make(map[uuid.UUID]bool) // sets
-	for _, v := range volumes {
-		snapshots := s.madeBy(v, BySchedule)
-		times := make([]time.Time, len(snapshots))
-		for i, n := range snapshots {
-			times[i] = time.UnixMicro(int64(n.Time))
-		}
-		for i, stays := range keep(times) {
-			if n := snapshots[i]; !stays && s.unused(n) {
-				expired = append(expired, n)
-			} else if n.Group != uuid.Nil {
-				needed[n.Group] = true
-			}
-		}
-	}
-	for _, n := range expired {
-		if !needed[n.Group] {
-			s.deleteSnapshot(n)
-		}
-	}
 }
 
 // madeBy returns a volume's system snapshots of one kind that are not being deleted, newest first.

@@ -45,6 +45,12 @@ func (p Page) skip(n int) Page {
 	return p
 }
 
+// PageOf returns the part of a list that a page selects.
+func PageOf[T any](list []T, p Page) []T {
+	rest := list[min(p.Offset, len(list)):]
+	return rest[:min(p.Limit, len(rest))]
+}
+
 // owns reports whether user has the rights of owner.
 func owns(user, owner string) bool { return user == owner || user == Root }
 

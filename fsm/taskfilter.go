@@ -14,6 +14,10 @@ import (
 //
 // A task is in three of them: with both names, with only its user, and with neither. A filter selects a few
 // groups, and a page merges them by the tasks' numbers.
+//
+// A shared source can have thousands of users. So from format 16 on, bySourceStage has the groups without a user:
+//
+//	source | u8 type | u8 status
 
 func (t Task) stageEntries() []indexEntry {
 	stage, n, id := string([]byte{byte(t.Type), byte(t.Stage)}), number(t.Number), string(t.UUID[:])
@@ -21,6 +25,16 @@ func (t Task) stageEntries() []indexEntry {
 		{byStage, text(t.Source) + text(t.User) + stage, n, id},
 		{byStage, text("") + text(t.User) + stage, n, id},
 		{byStage, text("") + text("") + stage, n, id},
+		{bySourceStage, text(t.Source) + stage, n, id},
+	}
+}
+
+// entriesIn adds the entries of t in one index to entries, by their full keys.
+func (t Task) entriesIn(i index, entries map[string]indexEntry) {
+	for _, e := range t.stageEntries() {
+		if e.index == i {
+			entries[string(e.fullKey())] = e
+		}
 	}
 }
 
@@ -48,21 +62,31 @@ func (s *State) stageAllTasks() {
 	for _, t := range all[Task](s) {
 		t = s.staged(t)
 		must(s.bucket(t.table()).Put(t.key(), marshal(t))) // put would remove entries that do not exist yet
-		for _, e := range t.stageEntries() {
-			entries[string(e.fullKey())] = e
-		}
+		t.entriesIn(byStage, entries)
 	}
 	s.addEntries(entries)
 }
 
-// stageGroups returns the groups of byStage that together hold the tasks of a filter, and their total size.
-func (s *State) stageGroups(f TaskFilter) (groups []string, total int) {
-	names := text(f.Source) + text(f.User)
-	if f.Source != "" && f.User == "" { // each user of the source has its own groups
-		names = text(f.Source)
+// indexTaskSources builds bySourceStage during the upgrade to format 16.
+func (s *State) indexTaskSources() {
+	entries := map[string]indexEntry{}
+	for t := range recordsFrom[Task](s, nil) {
+		t.entriesIn(bySourceStage, entries)
+	}
+	s.addEntries(entries)
+}
+
+// stageGroups returns the groups of an index that together hold the tasks of a filter, and their total size.
+func (s *State) stageGroups(f TaskFilter) (i index, groups []string, total int) {
+	i, names := byStage, text(f.Source)+text(f.User)
+	if f.Source != "" && f.User == "" {
+		names = text(f.Source) // in byStage, that selects the groups of each user
+		if s.hasIndex(bySourceStage) {
+			i = bySourceStage
+		}
 	}
 
-	s.spans(wholeGroup, byStage, names, "", func(rest []byte, n int) bool {
+	s.spans(wholeGroup, i, names, "", func(rest []byte, n int) bool {
 		kind, status := TaskType(rest[len(rest)-2]), TaskStatus(rest[len(rest)-1])
 		typeMatches := f.Type == nil || *f.Type == kind
 		statusMatches := f.Status == nil || *f.Status == status
@@ -72,21 +96,25 @@ func (s *State) stageGroups(f TaskFilter) (groups []string, total int) {
 		}
 		return true
 	})
-	return groups, total
+	return i, groups, total
 }
 
 // filteredTasks is Tasks for a filter without UUID and Destination.
 func (s *State) filteredTasks(f TaskFilter, p Page) (tasks []Task, total int) {
 	tasks = []Task{}
-	groups, total := s.stageGroups(f)
+	i, groups, total := s.stageGroups(f)
 	if p.Limit == 0 || p.Offset >= total {
 		return tasks, total
 	}
 
 	first := sort.Search(int(s.last(counterTask)), func(candidate int) bool {
+		if p.Offset == 0 {
+			return true
+		}
+
 		before := 0
 		for _, group := range groups {
-			before += s.rank(byStage, group, number(uint64(candidate)))
+			before += s.rank(i, group, number(uint64(candidate)))
 		}
 		return before >= p.Offset
 	})
@@ -94,7 +122,7 @@ func (s *State) filteredTasks(f TaskFilter, p Page) (tasks []Task, total int) {
 	ids := map[uint64][]byte{} // by number; the page is among the first entries of each group
 	for _, group := range groups {
 		taken := 0
-		s.scan(byStage, group, number(uint64(first)), func(key, id []byte) bool {
+		s.scan(i, group, number(uint64(first)), func(key, id []byte) bool {
 			ids[fromNumber(key)] = bytes.Clone(id)
 			taken++
 			return taken < p.Limit

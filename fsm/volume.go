@@ -90,8 +90,9 @@ type Volume struct {
 	Mismatch   Mismatch  `json:",omitempty"`
 	Rescued    bool      `json:",omitempty"` // clients may read the head despite its mismatch
 
-	Schedule *Schedule `json:",omitempty"`
-	Saved    uuid.UUID `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
+	Schedule    *Schedule   `json:",omitempty"`
+	Unscheduled Unscheduled `json:",omitzero"`
+	Saved       uuid.UUID   `json:",omitzero"` // a snapshot identical to the head, because there has been no writer since
 
 	BackedUp  uint64   `json:",omitempty"` // time of the snapshot of the last backup; see RecordBackup
 	Healed    uint64   `json:",omitempty"` // see RecordBackup
@@ -122,7 +123,8 @@ func (v Volume) entries() []indexEntry {
 		entries = append(entries, indexEntry{byName, text(dir), name, ref}, ownerEntry(v.User, v.Path, ref))
 	}
 	if v.Parent != uuid.Nil {
-		entries = append(entries, indexEntry{byParent, children(v.Parent, v.Trash == nil), number(v.ID), ""})
+		siblings, id := children(v.Parent, v.Trash == nil), number(v.ID)
+		entries = append(entries, indexEntry{byParent, siblings, id, ""}, indexEntry{byOwnClone, siblings + text(v.User), id, ""})
 	}
 	entries = append(entries, v.imageEntries()...)
 	if v.Flattening && !v.Unverified {
@@ -144,6 +146,7 @@ func (v Volume) entries() []indexEntry {
 	entries = append(entries, v.groupEntries()...)
 	entries = append(entries, v.labelEntries()...)
 	entries = append(entries, v.expiryEntries()...)
+	entries = append(entries, v.unscheduledEntries()...)
 	entries = append(entries, v.lingerEntries()...)
 	entries = append(entries, v.moveEntries()...)
 	entries = append(entries, v.restoreEntries()...)

@@ -47,6 +47,7 @@ func (l *leader) duties() []duty {
 		{name: "expire_recycle_bin", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.expireTrash},
 		{name: "sweep", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.sweep},
 		{name: "start_scheduled_snapshots", period: time.Second, wakeup: l.onChange(), pass: l.schedules.begin},
+		{name: "prune_removed_schedules", period: time.Second, pass: l.scheduler.pruneUnscheduled},
 		{name: "start_flattens", period: time.Second, wakeup: l.onChange(), pass: l.flattens.begin},
 		{name: "start_purges", period: time.Second, wakeup: l.onChange(), pass: l.purges.begin},
 		{name: "finish_moves", period: time.Second, wakeup: l.onChange(), pass: l.moves.begin},

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -69,5 +70,37 @@ func TestNextLeaderFencesADisposableClone(t *testing.T) {
 		fencesWork.Store(true)
 		r.lead()
 		r.wantCloneAfter(25*time.Second, false)
+	})
+}
+
+func TestManyClonesExpireAtOnce(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		r.makeVolume(c, "/v", 0)
+		r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: "/v", Name: "s", UUID: uuid.New()})
+		clone := func(path string) {
+			r.do(c, fsm.Clone{User: fsm.Root, Path: "/v", Name: "s", Destination: path, Lazy: true, UUID: uuid.New(), ExpiresIn: 60e6})
+		}
+		const postponed, others = 1100, 1100
+		for i := range postponed {
+			clone(fmt.Sprint("/kept", i))
+			r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: fmt.Sprint("/kept", i), Name: "s", UUID: uuid.New()})
+		}
+		for i := range others {
+			clone(fmt.Sprint("/other", i))
+		}
+		clone("/job")
+
+		r.wantCloneAfter(72*time.Second, false)
+		applied := func() (index uint64) {
+			_ = r.node.ReadLocal(func(s *fsm.State) error { index = s.Last().Index; return nil })
+			return index
+		}
+		before := applied()
+		<-time.After(time.Minute)
+		if commands := applied() - before; commands > 20 {
+			t.Errorf("the postponed clones cause %d commands in a minute", commands)
+		}
 	})
 }

@@ -82,8 +82,11 @@ func (s *scheduler) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 		return err
 	}
 	if grouped {
-		_, err := s.writers.snapshotGroup(ctx, group.Set, func(set fsm.CreateSnapshots) fsm.Command { group.Set = set; return group })
-		return err
+		taken, err := s.writers.snapshotGroup(ctx, group.Set, func(set fsm.CreateSnapshots) fsm.Command { group.Set = set; return group })
+		if err != nil || taken == nil {
+			return err
+		}
+		return s.prune(ctx, func(state *fsm.State) []fsm.PruneSets { return state.PruneAfterRun(id) })
 	}
 	run := fsm.RunSchedule{Volume: id, Next: v.Schedule.Next, Time: now(), Clock: s.chunkservers.clock(), UUID: uuid.New()}
 	taken, err := s.writers.withCut(ctx, volume, func(writer chunk.Token) fsm.Command { run.Writer = writer; return run })
@@ -91,4 +94,28 @@ func (s *scheduler) runSchedule(ctx context.Context, id chunk.VolumeID) error {
 		s.log.Debug("took a scheduled snapshot", "volume", v.Path, "snapshot", taken.(fsm.Snapshot).Name)
 	}
 	return err
+}
+
+// pruneUnscheduled deletes the snapshots that the removal of a large group's schedule has left.
+func (s *scheduler) pruneUnscheduled(ctx context.Context) error {
+	return s.prune(ctx, (*fsm.State).PruneUnscheduled)
+}
+
+// prune applies the commands that plan returns, one at a time, so that other changes run between them.
+func (s *scheduler) prune(ctx context.Context, plan func(*fsm.State) []fsm.PruneSets) error {
+	var commands []fsm.PruneSets
+	err := s.node.ReadLocal(func(state *fsm.State) error {
+		commands = plan(state)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, command := range commands {
+		if _, err := s.node.Apply(ctx, command); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -50,5 +51,30 @@ func TestScheduledSnapshotsAreTakenOnce(t *testing.T) {
 				t.Errorf("of volume %d there are %d snapshots", i, n)
 			}
 		}
+	})
+}
+
+func TestLeaderPrunesALargeGroup(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, depose := r.lead()
+		const members, kept = 64, 17
+		for i := range members {
+			r.makeVolume(c, fmt.Sprint("/v", i), 0)
+			r.do(c, fsm.GroupVolume{User: fsm.Root, Path: fmt.Sprint("/v", i), Group: "g"})
+		}
+		last := fmt.Sprint("/v", members-1)
+
+		r.do(c, fsm.SetSchedule{User: fsm.Root, Time: now(), Path: "/v0", Every: 60e6, Keep: fmt.Sprint(kept)})
+		for minute := range uint64(kept + 3) {
+			r.do(c, fsm.Extend{User: fsm.Root, Path: "/v0", Size: (100 + minute) << 30})
+			<-time.After(time.Minute)
+		}
+		r.await("the retention", func() bool { return r.scheduled(last) == kept })
+
+		r.do(c, fsm.RemoveSchedule{User: fsm.Root, Path: "/v0", Snapshots: true})
+		depose()
+		r.lead()
+		r.await("the deletion of all sets", func() bool { return r.scheduled(last) == 0 })
 	})
 }

@@ -31,6 +31,7 @@ type activity struct {
 	earlier  uint64 // applied as of the previous call of Tick; the followers know by now that it is committed
 	idleAt   uint64 // the value of applied if the last tick is the only command since then
 	deadline uint64 // see fsm.State.TickDeadline
+	behind   bool   // see fsm.State.HasUntriedClones
 }
 
 // learnClock reads the metadata clock, and the facts that decide when the next tick is due.
@@ -42,6 +43,7 @@ func (f *Fleet) learnClock(now time.Time, state *fsm.State) {
 	}
 	f.cfg.Unrecorded = 0 // it applies only to the first reading
 	f.activity.applied, f.activity.deadline = state.Last().Index, state.TickDeadline()
+	f.activity.behind = state.HasUntriedClones()
 }
 
 // Clock returns the metadata clock in microseconds, or 0 if the metadata has none yet.
@@ -71,7 +73,7 @@ func (f *Fleet) Tick(now time.Time) (next fsm.Tick, due bool) {
 	if a.applied == a.idleAt && len(next.Away) == 0 && next.Clock < a.deadline {
 		period = idleTickPeriod
 	}
-	due = due || next.Clock >= f.kept+uint64(period.Microseconds())
+	due = due || a.behind || next.Clock >= f.kept+uint64(period.Microseconds())
 	if due {
 		a.idleAt = a.earlier + 1
 	}

@@ -50,7 +50,7 @@ func listBackupRuns(p *params) operation {
 		if number != 0 && len(runs) == 0 {
 			return nil, apierror.New(client.NotExist, "backup job %s has no run %d", name, number)
 		}
-		return &client.BackupRunsReply{TotalCount: len(runs), Runs: pageOf(runs, page)}, nil
+		return &client.BackupRunsReply{TotalCount: len(runs), Runs: fsm.PageOf(runs, page)}, nil
 	})
 }
 

@@ -25,7 +25,7 @@ func listFile(p *params) operation {
 			if err != nil {
 				return nil, err
 			}
-			return renderFiles(m, s, now, pageOf([]fsm.File{{Volume: &v}}, page), 1), nil
+			return renderFiles(m, s, now, fsm.PageOf([]fsm.File{{Volume: &v}}, page), 1), nil
 		})
 	}
 	if file == "" && dir == "" {
@@ -35,7 +35,7 @@ func listFile(p *params) operation {
 		return func(ctx context.Context, m Metadata) (reply, error) {
 			return query(func(s *fsm.State) (reply, error) {
 				f, err := s.File(user, file)
-				return renderFilesWith(measure.SingleVolumeHealth(ctx, m, s), m, s, now, pageOf([]fsm.File{f}, page), 1), err
+				return renderFilesWith(measure.SingleVolumeHealth(ctx, m, s), m, s, now, fsm.PageOf([]fsm.File{f}, page), 1), err
 			})(ctx, m)
 		}
 	}

@@ -26,7 +26,7 @@ func listEvents(p *params) operation {
 			})
 			superseded[e.Key] = true
 		}
-		return &client.EventsReply{TotalCount: len(events), Events: pageOf(events, page)}, nil
+		return &client.EventsReply{TotalCount: len(events), Events: fsm.PageOf(events, page)}, nil
 	})
 }
 

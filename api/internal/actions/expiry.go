@@ -38,7 +38,7 @@ func removeExpiry(p *params) operation {
 func listOverdueClones(p *params) operation {
 	page := p.page()
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
-		overdue := s.OverdueClones()
-		return &client.OverdueClonesReply{TotalCount: len(overdue), FileInfos: renderVolumes(m, s, p.now, pageOf(overdue, page))}, nil
+		overdue, total := s.OverdueClones(page)
+		return &client.OverdueClonesReply{TotalCount: total, FileInfos: renderVolumes(m, s, p.now, overdue)}, nil
 	})
 }

@@ -33,7 +33,7 @@ func getGroups(p *params) operation {
 				return nil, err
 			}
 			volumes, err := ownOf(s, user, s.MemberIDs(v))
-			return &client.FilesReply{TotalCount: len(volumes), FileInfos: renderVolumes(m, s, p.now, pageOf(volumes, page))}, err
+			return &client.FilesReply{TotalCount: len(volumes), FileInfos: renderVolumes(m, s, p.now, fsm.PageOf(volumes, page))}, err
 		})(ctx, m)
 	}
 }

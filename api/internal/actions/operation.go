@@ -102,9 +102,3 @@ func namingFile(path string, do operation) operation {
 		return err
 	}, do)
 }
-
-// pageOf returns the elements of list that p selects.
-func pageOf[T any](list []T, p fsm.Page) []T {
-	list = list[min(p.Offset, len(list)):]
-	return list[:min(p.Limit, len(list))]
-}

@@ -33,7 +33,7 @@ func listOverdueBackups(p *params) operation {
 		gaps := s.BackupGaps(now)
 		ids := slices.Concat(gaps.Missing, gaps.Stale)
 		answer := &client.OverdueBackupsReply{TotalCount: len(ids), FileInfos: []client.FileInfo{}, Missing: len(gaps.Missing), Pending: gaps.Pending}
-		doubtful, err := ownOf(s, fsm.Root, pageOf(gaps.Doubtful, page))
+		doubtful, err := ownOf(s, fsm.Root, fsm.PageOf(gaps.Doubtful, page))
 		if err != nil {
 			return nil, err
 		}
@@ -41,7 +41,7 @@ func listOverdueBackups(p *params) operation {
 		for _, v := range doubtful {
 			answer.Doubtful = append(answer.Doubtful, client.DoubtfulBackups{File: v.Path, Before: v.Healed})
 		}
-		volumes, err := ownOf(s, fsm.Root, pageOf(ids, page))
+		volumes, err := ownOf(s, fsm.Root, fsm.PageOf(ids, page))
 		for _, v := range volumes {
 			info := renderVolume(m, s, p.now, v)
 			info.Backup = renderBackup(s, v, now)

@@ -57,11 +57,11 @@ func getReservations(p *params) operation {
 		return query(func(s *fsm.State) (reply, error) {
 			if id != uuid.Nil {
 				r, err := s.Reservation(user, id)
-				return renderReservations(pageOf([]fsm.Reservation{r}, page), 1), err
+				return renderReservations(fsm.PageOf([]fsm.Reservation{r}, page), 1), err
 			}
 			if key != uuid.Nil {
 				found, err := s.Keyed(user, key)
-				return renderReservations(pageOf(found, page), len(found)), err
+				return renderReservations(fsm.PageOf(found, page), len(found)), err
 			}
 			if filter.Path != "" {
 				if _, err := s.Volume(user, filter.Path); err != nil {

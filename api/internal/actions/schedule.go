@@ -3,7 +3,6 @@ package actions
 import (
 	"context"
 	"math"
-	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -34,14 +33,15 @@ func getSchedules(p *params) operation {
 	user, late, page, now := p.required("User"), p.flag("Late"), p.page(), p.now
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		return query(func(s *fsm.State) (reply, error) {
-			missing := s.Late(now, s.Clock())
-			is := func(v fsm.Volume) bool { _, found := slices.BinarySearch(missing, v.ID); return found }
-			if !late {
-				volumes, total, err := s.Schedules(access.CallerOf(ctx).Sight(user), page)
-				return renderSchedules(volumes, total, is), err
+			viewer := access.CallerOf(ctx).Sight(user)
+			isLate := func(v fsm.Volume) bool { return v.IsLate(now, s.Clock()) }
+			if late {
+				volumes, total := s.LateSchedules(viewer, now, s.Clock(), page)
+				return renderSchedules(volumes, total, isLate), nil
 			}
-			volumes, err := ownOf(s, access.CallerOf(ctx).Sight(user), missing)
-			return renderSchedules(pageOf(volumes, page), len(volumes), is), err
+
+			volumes, total, err := s.Schedules(viewer, page)
+			return renderSchedules(volumes, total, isLate), err
 		})(ctx, m)
 	}
 }

@@ -87,11 +87,11 @@ func getFileSnapshotInfo(p *params) operation {
 		switch {
 		case id != uuid.Nil, name != "":
 			n, err := s.ListedSnapshot(user, id, file, name)
-			return renderSnapshots(s, pageOf([]fsm.Snapshot{n}, page), 1), err
+			return renderSnapshots(s, fsm.PageOf([]fsm.Snapshot{n}, page), 1), err
 		case file != "":
 			if _, err := s.Volume(user, file); err != nil {
 				if shared := s.SharesOf(user, file); len(shared) > 0 {
-					return renderSnapshots(s, pageOf(shared, page), len(shared)), nil
+					return renderSnapshots(s, fsm.PageOf(shared, page), len(shared)), nil
 				}
 				return nil, err
 			}

@@ -15,7 +15,7 @@ func getCloneTasks(p *params) operation {
 		switch {
 		case id != uuid.Nil:
 			t, err := s.Task(user, id)
-			return renderTasks(s, pageOf([]fsm.Task{t}, page), 1), err
+			return renderTasks(s, fsm.PageOf([]fsm.Task{t}, page), 1), err
 		case file != "":
 			return tasksOf(s, user, file, page)
 		}
