@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -175,16 +176,25 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	if err != nil {
 		return reply, err
 	}
-	ahead := s.store.ReadAhead(ctx, parts) // before the hold, so that writes do not wait for the disk
+	ahead := s.store.ReadAhead(ctx, s.partsToRead(parts, req.Share)) // before the hold, so that writes do not wait for the disk
 	defer ahead.Close()
 	ticket, err := c.hold(to, req.Parts[0].Stream, replica.Hold{Ref: first.Ref, Off: from, Len: until - from, Relatives: req.Share})
 	if err != nil {
 		return reply, err
 	}
-	var copies []chunk.Copy
+	var (
+		copies []chunk.Copy
+		shared map[chunk.Part]chunk.Copy
+	)
+	if req.Share {
+		shared = s.store.SharedCopies(parts)
+	}
 	for began := time.Now(); len(copies) < len(req.Parts); {
-		var copied chunk.Copy
-		if copied, err = s.readCopy(ctx, ahead.Differ, &req.Parts[len(copies)], req, repairs); err != nil {
+		copied, isShared := shared[parts[len(copies)]]
+		if !isShared {
+			copied, err = s.readCopy(ctx, ahead.Differ, &req.Parts[len(copies)], req, repairs)
+		}
+		if err != nil {
 			copies = nil
 			break
 		}
@@ -208,6 +218,19 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 	s.supplied.Add(uint64(reply.Bytes))
 	reply.Parts, reply.Load, reply.Pause = len(copies), s.pace.clientLoad(), c.networkPause(to, reply.Bytes, 0)
 	return reply, nil
+}
+
+// partsToRead returns the parts that a pull will probably read. If it may share blocks, it reads no part that has only those.
+func (s *Server) partsToRead(parts []chunk.Part, share bool) []chunk.Part {
+	if !share {
+		return parts
+	}
+
+	shared := s.store.SharedCopies(parts)
+	return slices.DeleteFunc(slices.Clone(parts), func(part chunk.Part) bool {
+		_, isShared := shared[part]
+		return isShared
+	})
 }
 
 // A futileRestore records that no member could supply the lost records of a chunk during a stream.

@@ -260,13 +260,14 @@ func (c *copyset) verify(ctx context.Context) error {
 // checkAll reads all blocks and records of the local replica, and repairs what it can.
 func (c *copyset) checkAll(ctx context.Context) error {
 	s := c.server
+	pass := s.store.NewPass()
 	for after := (chunk.Ref{}); ; {
 		chunks, err := s.store.Survey(c.id, after, surveyed, 0)
 		if err != nil || len(chunks) == 0 {
 			return err
 		}
 		for _, survey := range chunks {
-			bytes, err := s.store.CheckChunk(ctx, survey.Ref)
+			bytes, err := pass.CheckChunk(ctx, survey.Ref)
 			if err == nil {
 				err = s.pace.wait(ctx, bytes)
 			}

@@ -64,7 +64,7 @@ type job struct {
 
 type sizedPart struct {
 	chunk.Part
-	bytes int // of data on the primary; an estimate
+	bytes int // of data that the primary sends; an estimate
 }
 
 func (a *Attempt) beginComparison() {
@@ -160,6 +160,11 @@ func (a *Attempt) plan(their, our chunk.Survey) {
 	for i := range their.Layers {
 		l := &their.Layers[i]
 		sizes := byPart(l, l.Sizes)
+		if a.opts.Sharing && !j.unshared {
+			for part, shared := range byPart(l, l.Shared) {
+				sizes[part] -= max(0, shared)
+			}
+		}
 		blocks[l.Seq] = &sizes
 		j.shares = j.shares || len(l.Shared) > 0 && a.opts.Sharing && !j.unshared
 	}

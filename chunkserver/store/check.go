@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
@@ -56,6 +57,8 @@ type storedBlock struct {
 	sum   uint32
 	block int32
 	seq   chunk.Seq
+
+	shared bool
 }
 
 func (s *Store) check(ctx context.Context, report func(Finding), pace func(context.Context, int) error) error {
@@ -66,13 +69,14 @@ func (s *Store) check(ctx context.Context, report func(Finding), pace func(conte
 	if err != nil {
 		return err
 	}
+	verified := newVerifiedBlocks(pace)
 	for _, volume := range volumes {
 		indices, err := s.index.Chunks([]chunk.VolumeID{volume})
 		if err != nil {
 			return err
 		}
 		for _, i := range indices {
-			if err := s.checkChunk(ctx, chunk.Ref{Volume: volume, Index: i}, report, pace); err != nil {
+			if err := s.checkInPass(ctx, chunk.Ref{Volume: volume, Index: i}, verified, report, pace); err != nil {
 				return err
 			}
 		}
@@ -80,8 +84,9 @@ func (s *Store) check(ctx context.Context, report func(Finding), pace func(conte
 	return nil
 }
 
-// checkChunk also confirms that the allocator counts each block, and that the index lists each layer.
-func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
+// checkInPass verifies the blocks of a chunk that its pass has not verified yet. It also confirms that the allocator
+// counts each block, and that the index lists each layer.
+func (s *Store) checkInPass(ctx context.Context, ref chunk.Ref, verified *verifiedBlocks, report func(Finding), pace func(context.Context, int) error) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
@@ -90,25 +95,37 @@ func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Findi
 	}
 
 	var batch []storedBlock
-	counter := s.data.Counter()
+	counter, skipped := s.data.Counter(), 0
 	unreadable := s.index.Walk(ref, func(i int, entry *index.Entry) (err error) {
 		for j := range index.Each(entry.Data) {
-			batch = append(batch, storedBlock{entry.Locations[j], entry.Sums[j], int32(i*chunk.PartBlocks + j), entry.Seq})
-			if a, stored := entry.Locations[j].Addr(); stored {
+			a, stored := entry.Locations[j].Addr()
+			shared := stored && counter.Count(a) > 1
+			if shared && verified.has(a) {
+				skipped++
+				continue
+			}
+
+			batch = append(batch, storedBlock{entry.Locations[j], entry.Sums[j], int32(i*chunk.PartBlocks + j), entry.Seq, shared})
+			if stored {
 				if err := counter.Confirm(a); err != nil {
 					report(Finding{Block: -1, Reason: err.Error()})
 				}
 			}
 		}
 		if len(batch) >= checkBatch {
-			batch, err = batch[:0], s.checkBlocks(ctx, ref, batch, report, pace)
+			batch, err = batch[:0], s.checkBlocks(ctx, ref, batch, verified, report, pace)
 		}
 		return err
 	})
 	if unreadable != nil && !isLost(unreadable) {
 		return unreadable
 	}
-	if err := s.checkBlocks(ctx, ref, batch, report, pace); err != nil || unreadable == nil {
+	if skipped > 0 {
+		if err := verified.skip(ctx, skipped); err != nil {
+			return err
+		}
+	}
+	if err := s.checkBlocks(ctx, ref, batch, verified, report, pace); err != nil || unreadable == nil {
 		return err
 	}
 	if err := s.salvage(ref); err != nil {
@@ -123,7 +140,7 @@ func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Findi
 
 // checkBlocks verifies blocks in order of address, with direct reads of up to 1 MiB. A block that
 // fails may have moved meanwhile, so it is located and read again before it is reported.
-func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBlock, report func(Finding), pace func(context.Context, int) error) error {
+func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBlock, verified *verifiedBlocks, report func(Finding), pace func(context.Context, int) error) error {
 	slices.SortFunc(batch, func(a, b storedBlock) int { return cmp.Compare(a.at, b.at) })
 	aligned := buffer.Share(chunk.MaxOp)
 	defer aligned.Unpin()
@@ -139,6 +156,8 @@ func (s *Store) checkBlocks(ctx context.Context, ref chunk.Ref, batch []storedBl
 		for _, b := range batch[:n] {
 			if !read || chunk.Checksum(blockOf(content, int(b.at-first))) != b.sum {
 				doubts[chunk.Part{Ref: ref, Seq: b.seq, Part: uint8(b.block / chunk.PartBlocks)}] |= 1 << (b.block % chunk.PartBlocks)
+			} else if b.shared {
+				verified.add(blockspace.Addr(b.at))
 			}
 		}
 		if err := pace(ctx, n); err != nil {

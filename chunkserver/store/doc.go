@@ -102,7 +102,7 @@
 //     the file (rebuild.go). No transaction that matters is the file's last (package metadb).
 //   - One lost page write in index.db never makes a read return old data (metadb/number.go, index/crosscheck.go).
 //   - All blocks are scrubbed periodically, so that corruption is repaired while another replica
-//     is intact (scrub.go, repair.go).
+//     is intact (scrub.go, repair.go). A pass reads a shared block once (verified.go).
 //   - Data copied by a resync is journaled in order with the operations, and counts as changed by
 //     the latest of them (resync.go).
 //
@@ -166,6 +166,8 @@
 //     record until Store.Reclaim.
 //   - Layers are never merged. With rotating snapshots, a part's record grows until each block has an
 //     entry of its own.
+//   - A flattened clone has its own index records, which take about a thousandth of the data that it shares. A resync
+//     copies them, and the scrub reads them.
 //   - A repair gives the layer its own copy of a shared block. So does the restored record of a
 //     volume whose clones share its blocks.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes

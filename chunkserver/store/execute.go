@@ -245,7 +245,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 	}
 	s.scrubber.MarkReplaced(c.Part, c.Sent|shared.Data)
 	apply := func(entry *index.Entry) error {
-		sent, unknown := 0, unknownBlocks(c)
+		sent, unknown, unstored := 0, unknownBlocks(c), shared.Unstored()
 		for j := range index.Each(c.Data &^ unknown) {
 			switch bit := uint64(1) << j; {
 			case c.Sent&bit != 0 && placed != nil:
@@ -256,6 +256,9 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 				sent++
 			case shared.Data&bit != 0:
 				entry.Set(j, shared.Locations[j], shared.Sums[j])
+				if unstored&bit != 0 {
+					s.scrubber.MarkMissing(chunk.LayerID{Ref: c.Ref, Seq: c.Seq}, int(c.Part.Part)*chunk.PartBlocks+j)
+				}
 			case c.Lost&bit != 0:
 				sum := lostSum(c, j)
 				if entry.Data&bit == 0 || entry.Sums[j] != sum {

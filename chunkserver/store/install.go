@@ -24,6 +24,29 @@ func (s *Store) Shared(of chunk.Part) ([]chunk.Share, error) {
 	return s.index.Kin(of.Ref).Shares(of.Seq, int(of.Part))
 }
 
+// SharedCopies returns the copies of those parts of one chunk whose blocks are all shared, as [Store.Shared] describes
+// them. It reads only metadata, so the cost of a resync follows the distinct data. The parts must not change meanwhile.
+// It omits a part after any error, which [Store.Differ] then reports.
+func (s *Store) SharedCopies(parts []chunk.Part) map[chunk.Part]chunk.Copy {
+	if len(parts) == 0 || s.Err() != nil {
+		return nil
+	}
+
+	copies, kin := make(map[chunk.Part]chunk.Copy), s.index.Kin(parts[0].Ref)
+	for _, of := range parts {
+		shares, err := kin.Shares(of.Seq, int(of.Part))
+		if err != nil || len(shares) == 0 || of.Ref != parts[0].Ref {
+			continue
+		}
+		entry, err := s.entry(of)
+		c := chunk.Copy{Part: of, Data: entry.Data, Zero: entry.Zero, Shared: shares}
+		if err == nil && c.SharedBlocks() == c.Data {
+			copies[of] = c
+		}
+	}
+	return copies
+}
+
 // Install is like [Store.Copy] for several parts, which it applies in order. It calls done once,
 // with the first error. A part fails with [ErrNotReady], and stays unchanged, if a block that it
 // omits is missing or a block that it shares has another checksum. The other parts are applied.

@@ -271,6 +271,7 @@ func (s *Store) scrubReplicas(ctx context.Context) {
 // reaches a clone to which a concurrent flatten gives an overwritten block.
 func (s *Store) scrubReplica(ctx context.Context, id chunk.CopysetID) error {
 	const batch = 256
+	verified := newVerifiedBlocks(paceOfRecords(s.scrubber.PaceUrgent))
 	for after := (chunk.Ref{}); ; {
 		refs, err := s.index.ChunksOf(id, after, batch)
 		if err != nil {
@@ -280,7 +281,7 @@ func (s *Store) scrubReplica(ctx context.Context, id chunk.CopysetID) error {
 			break
 		}
 		for _, ref := range refs {
-			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.PaceUrgent); err != nil {
+			if err := s.checkInPass(ctx, ref, verified, s.damage, s.scrubber.PaceUrgent); err != nil {
 				return err
 			}
 		}

@@ -67,8 +67,8 @@ func (s *Store) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.scrubber.Adjust(s.storedBytes())
-	next := s.Scrub().Next
+	s.scrubber.Adjust(uint64(s.index.Distinct())*chunk.BlockSize + s.storedBytes()/blocksPerIndexBlock)
+	next, verified := s.Scrub().Next, newVerifiedBlocks(paceOfRecords(s.scrubber.Pace))
 	for i, volume := range volumes {
 		if volume < next.Volume {
 			continue
@@ -87,7 +87,7 @@ func (s *Store) scrub(ctx context.Context) error {
 			}
 			done := (float64(i) + float64(j)/float64(len(indices))) / float64(len(volumes))
 			s.scrubber.Advance(ref, done)
-			if err := s.checkChunk(ctx, ref, s.damage, s.scrubber.Pace); err != nil {
+			if err := s.checkInPass(ctx, ref, verified, s.damage, s.scrubber.Pace); err != nil {
 				return err
 			}
 			if err := s.retry(ctx); err != nil {

@@ -2,10 +2,12 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"iter"
 	"maps"
+	"slices"
 	"testing"
 
 	"go.etcd.io/bbolt"
@@ -187,4 +189,69 @@ func TestDiffOmitsOnlySharedBlocks(t *testing.T) {
 		}
 		r.reopen()
 	}
+}
+
+func TestPassReadsSharedBlocksOnce(t *testing.T) {
+	t.Parallel()
+	r := newFamily(t, func(*rig) {})
+	for name, pass := range map[string]func() error{
+		"scrub":              func() error { return r.scrub(t.Context()) },
+		"check":              func() error { return r.Check(t.Context(), func(f Finding) { t.Error(f) }) },
+		"scrub of a replica": func() error { return r.scrubReplica(t.Context(), 0) },
+		"pass": func() error {
+			pass := r.NewPass()
+			_, first := pass.CheckChunk(t.Context(), ref10)
+			_, second := pass.CheckChunk(t.Context(), chunk.Ref{Volume: lastClone})
+			return errors.Join(first, second)
+		},
+	} {
+		r.reads.Store(0)
+		must(t, pass())
+		if reads := r.reads.Load(); reads != 1 {
+			t.Errorf("the %s has read the image %d times", name, reads)
+		}
+	}
+}
+
+func TestCorruptSharedBlockIsFoundInEachClone(t *testing.T) {
+	t.Parallel()
+	r := newFamily(t, func(*rig) {})
+	entry, err := r.index.Entry(chunk.Part{Ref: ref10, Seq: 1})
+	must(t, err)
+	at, _ := entry.Locations[5].Addr()
+	must(t, errors.Join(r.data.Write(stamped(99, 1), at), r.data.Sync()))
+
+	findings := 0
+	must(t, r.Check(t.Context(), func(Finding) { findings++ }))
+	if findings != lastClone {
+		t.Errorf("%d of %d volumes have a finding", findings, lastClone)
+	}
+}
+
+func TestSharedCopiesNeedNoData(t *testing.T) {
+	t.Parallel()
+	from, to := newFamily(t, func(*rig) {}), newRig(t)
+	must(t, to.install(from.export(ref10, to.Store)))
+	clone := chunk.Ref{Volume: lastClone}
+	from.apply(writeOp(clone, 1, 0, stamped(7, 1)))
+	from.save()
+
+	parts := []chunk.Part{{Ref: clone, Seq: 1}}
+	for i := range uint8(mib / chunk.PartBlocks) {
+		parts = append(parts, chunk.Part{Ref: clone, Part: i})
+	}
+	from.reads.Store(0)
+	copies := from.SharedCopies(parts)
+	if reads := from.reads.Load(); reads != 0 || len(copies) != len(parts)-1 {
+		t.Fatalf("%d of %d parts are shared, after %d reads", len(copies), len(parts), reads)
+	}
+
+	must(t, to.install(slices.Collect(maps.Values(copies))))
+	to.expect(head(lastClone), 0, 0, distinct(1, mib))
+	to.expectUsed(mib)
+}
+
+// checkChunk verifies all blocks of one chunk.
+func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
+	return s.checkInPass(ctx, ref, newVerifiedBlocks(pace), report, pace)
 }

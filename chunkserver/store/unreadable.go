@@ -156,9 +156,31 @@ func (s *Store) Inherits(ref chunk.Ref) (bool, error) {
 // CheckChunk verifies all blocks and records of a chunk like the scrub, but without a rate limit. It
 // passes each problem to Options.Damaged, and returns the number of bytes verified.
 func (s *Store) CheckChunk(ctx context.Context, ref chunk.Ref) (bytes int, err error) {
-	err = s.checkChunk(ctx, ref, s.damage, func(ctx context.Context, blocks int) error {
-		bytes += blocks * chunk.BlockSize
-		return ctx.Err()
-	})
-	return bytes, err
+	return s.NewPass().CheckChunk(ctx, ref)
+}
+
+// A Pass verifies several chunks, and reads the blocks that they share once. It is not safe for concurrent use.
+type Pass struct {
+	store    *Store
+	verified *verifiedBlocks
+	bytes    int // of the current chunk
+}
+
+// NewPass returns a Pass that has verified nothing yet.
+func (s *Store) NewPass() *Pass {
+	p := &Pass{store: s}
+	p.verified = newVerifiedBlocks(paceOfRecords(p.count))
+	return p
+}
+
+// CheckChunk is like [Store.CheckChunk].
+func (p *Pass) CheckChunk(ctx context.Context, ref chunk.Ref) (bytes int, err error) {
+	p.bytes = 0
+	err = p.store.checkInPass(ctx, ref, p.verified, p.store.damage, p.count)
+	return p.bytes, err
+}
+
+func (p *Pass) count(ctx context.Context, blocks int) error {
+	p.bytes += blocks * chunk.BlockSize
+	return ctx.Err()
 }
