@@ -65,6 +65,7 @@ type BeginMoveReply struct {
 	Bytes     uint64 // of the complete copy
 	Copied    uint64 // by earlier runs
 	Inherited uint64 // the part of Bytes that a clone has shared with its ancestors so far
+	Shared    uint64 `json:",omitempty"` // the part of Bytes that a flatten has shared between it and other volumes
 
 	Replicas    int // of the new pool
 	OldReplicas int // of the current pool

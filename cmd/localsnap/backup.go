@@ -337,7 +337,7 @@ func (a *access) transfers(gateway gatewayAddress, f repository) (*transfer.Clus
 		}
 		at.TLS = id.Reach(host, identity.Gateway)
 	}
-	cluster := &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log}
+	cluster := &transfer.Cluster{API: a.api, User: a.User, Gateway: at, Patience: f.Waiting, Log: log, Note: a.noteBesideProgress}
 	if !f.explicit {
 		cluster.FirstPatience = firstReplyTimeout
 	}

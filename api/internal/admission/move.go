@@ -37,6 +37,9 @@ func checkMove(m Leader, s *fsm.State, c fsm.BeginMove) (answer client.BeginMove
 	if answer.Bytes, answer.Inherited, err = sizeOfCopy(m, s, v); err != nil {
 		return answer, err
 	}
+	if space := measure.SpaceOf(m, v.ID); space != nil {
+		answer.Shared = space.Shared
+	}
 	var target fsm.Volume
 	if v.Move != nil {
 		target, _ = s.VolumeByID(v.Move.Target)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
+	"strings"
 	"sync"
 	"testing"
 
@@ -65,7 +66,14 @@ func testFlattenedClonesAreReadOnce(t *testing.T, a, b *site) {
 	f.deferVolume()
 	f.expectRead("a run with two new clones", 2*differing, all)
 
+	var notes []string
+	b.Note = func(text string) { notes = append(notes, text) }
+	defer func() { b.Note = nil }()
 	f.restoreTo(b, RestoreAllOptions{Directory: f.dir})
+	const need = "restoring 12 new volumes needs at least 9.4 MiB per replica in pool default, which has "
+	if len(notes) != 1 || !strings.HasPrefix(notes[0], need) {
+		t.Errorf("the restore has stated %q", notes)
+	}
 	for _, path := range paths {
 		if got, want := b.read(path), a.read(path); !maps.Equal(got, want) {
 			t.Errorf("%s is restored as %v, want %v", path, got, want)

@@ -118,6 +118,9 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
 	quotas := job.restoreQuotas(ctx)
 	job.groups, job.clones = job.catalog.groups(), job.catalog.clonesByParent()
+	if err := job.announce(ctx); err != nil {
+		return err
+	}
 	if err = each(ctx, job.catalog.generations(), job.restoreVolume); err == nil {
 		err = job.settleParents(ctx)
 	}

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,6 +52,15 @@ func (c *Cluster) RestoreSet(ctx context.Context, candidates []backup.Backup, fr
 			return nil, fmt.Errorf("%s already exists, and is not from the set of %s: select another directory", f.File, timeText(b.Time))
 		}
 	}
+	needed := make(needs)
+	for i, b := range set {
+		if !done[i] {
+			needed.add(cmp.Or(pool, defaultPool), b.Data())
+			w.Expect(b.ID, b.Data())
+		}
+	}
+	c.stateNeeds(ctx, needed)
+
 	var all results
 	for i, b := range set {
 		r := Result{Volume: targets[i], Outcome: Unchanged, Time: b.Time.UTC(), Note: "in group " + group}
@@ -59,6 +69,7 @@ func (c *Cluster) RestoreSet(ctx context.Context, candidates []backup.Backup, fr
 			if err := c.restoreMember(ctx, b, from, targets[i], group, pool, w); err != nil {
 				return all.end(fmt.Errorf("%w; to continue with this set, name it as %s", err, quote.Argument(b.String())))
 			}
+			w.Finish(b.ID)
 		}
 		all.add(r, nil)
 	}

@@ -75,6 +75,7 @@ type volumeRestore struct {
 func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) error {
 	r := &volumeRestore{clusterRestore: job, entry: v, group: job.groups[v.group()]}
 	r.outcome, r.err = r.run(ctx)
+	job.work.Finish(v.ID)
 
 	job.mu.Lock()
 	job.attempted = append(job.attempted, r)

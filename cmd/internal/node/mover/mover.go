@@ -125,6 +125,10 @@ func Caveats(volume, pool string, begun client.BeginMoveReply) (notes []string) 
 	if begun.Inherited > 0 {
 		notes = append(notes, fmt.Sprintf("%s is a clone and becomes independent, which takes up to %s more space per replica", volume, bytesize.About(begun.Inherited)))
 	}
+	if begun.Shared > 0 {
+		notes = append(notes, fmt.Sprintf("%s gets its own copy of %s that it shares with other volumes, so it needs %s per replica in pool %s",
+			volume, bytesize.About(begun.Shared), bytesize.About(begun.Bytes), pool))
+	}
 	if begun.Replicas < begun.OldReplicas {
 		notes = append(notes, fmt.Sprintf("pool %s has fewer replicas: %s will have %d instead of %d", pool, volume, begun.Replicas, begun.OldReplicas))
 	}
