@@ -69,7 +69,7 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
 	compare()
 	m.on(ctx, yours, commander+"! localsnap cluster accept-access </dev/null 2>suspended && grep ' bob ' suspended")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Tokens and shares")
+	m.do(ctx, "protect/lost-metadata-servers.md", "After the restore")
 	m.on(ctx, yours, "XDG_CONFIG_HOME=$PWD/bob localsnap volume show /bobs")
 	fill()
 
