@@ -83,10 +83,14 @@ func (m *machine) watchApply() (done func()) {
 	seen, _ := m.state.Accesses()
 	ticks := 0
 	advanced := func() bool {
+		ticks++
+		if ticks%watchTicks != 0 { // the state reports its accesses in batches, so judge only whole limits
+			return false
+		}
+
 		before := seen
 		seen, _ = m.state.Accesses()
-		ticks++
-		return seen != before && ticks <= (maxApplyLimits-1)*watchTicks
+		return seen != before && ticks < maxApplyLimits*watchTicks
 	}
 	return m.disk.watch(advanced, func() error {
 		return fmt.Errorf("apply commands: the state takes longer than %v", time.Duration(ticks/watchTicks)*m.disk.limit)
