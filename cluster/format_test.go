@@ -14,24 +14,24 @@ import (
 func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newTrio(t)
-		c.config[1].format = 2 // which doesn't know Tick
+		c.config[1].format = fsm.Format - 1
 		c.startAll()
 		cluster := c.identify()
-		tick := func() error {
+		verify := func() error {
 			return c.ask(func(ctx context.Context, leader *Node) error {
-				_, err := leader.Apply(ctx, fsm.Tick{Clock: 7})
+				_, err := leader.Apply(ctx, fsm.VerifyVolumes{})
 				return err
 			})
 		}
 		c.until("all to be asked", func() bool { return len(c.node[c.leader()].roster().Directories) == 3 })
-		refused(t, tick(), "every metadata server")
+		refused(t, verify(), "every metadata server")
 		c.stop(1)
-		refused(t, tick(), "every metadata server") // it may come back as it was
+		refused(t, verify(), "every metadata server") // it may come back as it was
 
 		c.config[1].format = fsm.Format
 		c.start(1)
 		c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
-		if err := tick(); err != nil {
+		if err := verify(); err != nil {
 			t.Error(err)
 		}
 		old := c.add("d", []Server{server("d")})

@@ -224,6 +224,8 @@ func (n *Node) check(meant string, r reply) error {
 		return fmt.Errorf("belongs to cluster %s, not %s", r.Cluster, mine)
 	case n.directoryMismatch(meant, r.Directory):
 		return errDirectory
+	case n.mustAvoid(r.Health):
+		return ErrTooOld
 	}
 	return nil
 }

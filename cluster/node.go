@@ -155,6 +155,7 @@ type Node struct {
 	strangers sync.Map // Raft address -> the ID of another cluster, if the last dial has reached one there
 
 	missingFile atomic.Pointer[string] // see Health
+	serves      atomic.Bool            // see Serves
 
 	mu         sync.Mutex
 	term       *term         // nil unless this member is the leader

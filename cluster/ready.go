@@ -24,7 +24,7 @@ const formatRounds = 75
 // AwaitFormat therefore returns early if a member runs an older version, or if the format is
 // delayed, for example by an unreachable member: a rolling upgrade must not cost availability.
 // A cluster that Open has just bootstrapped is the exception. There AwaitFormat keeps waiting
-// through a delay, and passes its reason to delayed after each probe.
+// through a delay, and passes its reason to delayed after each probe. It does that for ErrTooOld too.
 func (n *Node) AwaitFormat(ctx context.Context, delayed func(reason error)) {
 	ctx, cancel := context.WithCancel(ctx)
 	var polling sync.WaitGroup
@@ -42,6 +42,8 @@ func (n *Node) AwaitFormat(ctx context.Context, delayed func(reason error)) {
 			err = fmt.Errorf("no leader has initialized the metadata within %v", (formatRounds * n.config.Timeout).Round(time.Second))
 		}
 		switch {
+		case ctx.Err() == nil && errors.Is(err, ErrTooOld):
+			delayed(err)
 		case ctx.Err() != nil, errors.Is(err, errOlderMember), err != nil && !n.bootstrapped:
 			return
 		case err != nil:
@@ -65,9 +67,12 @@ func (n *Node) probeFormats(ctx context.Context) error {
 	for i, s := range seats {
 		calls.Go(func() {
 			r, err := n.probe(ctx, s)
-			if err != nil {
+			switch {
+			case errors.Is(err, ErrTooOld):
+				errs[i] = fmt.Errorf("server %s %w", s.ID, ErrTooOld)
+			case err != nil:
 				errs[i] = fmt.Errorf("server %s does not respond: start it, or remove it from the cluster", s.ID)
-			} else if r.Health.Format < n.config.format {
+			case r.Health.Format < n.config.format:
 				errs[i] = errOlderMember
 			}
 		})

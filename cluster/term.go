@@ -16,9 +16,9 @@ type term struct {
 }
 
 // Lead calls fn each time this member has become the leader and has applied every command that
-// earlier leaders acknowledged. fn's context ends with ctx, or with a cause that wraps ErrNotLeader
-// when leadership is lost or the member closes. Calls never overlap. Lead returns once ctx has
-// ended or the member closes, and fn has returned.
+// earlier leaders acknowledged. The state then has at least floorFormat. fn's context ends with ctx,
+// or with a cause that wraps ErrNotLeader when leadership is lost or the member closes. Calls never
+// overlap. Lead returns once ctx has ended or the member closes, and fn has returned.
 //
 // Another member may already be the leader before fn learns that its term is over. Its commands are
 // then rejected by Raft, or must carry a precondition that makes them fail.
@@ -43,7 +43,7 @@ func (n *Node) lead(ctx context.Context, t *term, fn func(context.Context)) {
 	defer cancel(nil)
 	defer context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })()
 	// A transfer makes the barrier fail, and the term continues if that transfer fails too.
-	for n.barrier(leading) != nil {
+	for n.barrier(leading) != nil || n.raiseToFloor(leading) != nil {
 		if sleep.For(leading, n.config.Timeout/10) != nil {
 			return
 		}

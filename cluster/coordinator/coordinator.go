@@ -200,7 +200,7 @@ func (c *Coordinator) Leader() (apiAddress string, self, known bool) {
 		return c.node.Self().API, true, true
 	}
 	leader, ok := c.node.Leader()
-	if !ok || leader.ID == c.node.Self().ID {
+	if !ok || leader.ID == c.node.Self().ID || !c.node.Serves() {
 		return "", false, false
 	}
 	return leader.API, false, true

@@ -47,10 +47,22 @@ func newRigIn(t *testing.T, format uint64) (r *rig, upgrade func()) {
 }
 
 // saveFreshImageOfClone creates a clone, makes it an image volume, and saves a draft that has begun empty.
-func (r *rig) saveFreshImageOfClone(c *Coordinator, path string) chunk.VolumeID {
-	r.makeVolume(c, "/source", 2)
+// No coordinator leads in an old format, so the commands go to the node.
+func (r *rig) saveFreshImageOfClone(path string) chunk.VolumeID {
+	apply := func(commands ...fsm.Command) (value any) {
+		for _, command := range commands {
+			var err error
+			if value, err = r.node.Apply(r.t.Context(), command); err != nil {
+				r.t.Fatalf("%T: %v", command, err)
+			}
+		}
+		return value
+	}
+
+	source := apply(fsm.InitCluster{Settings: fsm.DefaultSettings(uuid.New())}, fsm.CreateVolume{User: fsm.Root, Path: "/source", Size: 1 << 30})
+	r.pool.fill(source.(fsm.Volume).ID, 2)
 	draft := uuid.New()
-	images := r.do(c,
+	images := apply(
 		fsm.Clone{User: fsm.Root, Path: "/source", Destination: path, Lazy: true, UUID: uuid.New(), Hidden: uuid.New()},
 		fsm.ConvertToImages{User: fsm.Root, Path: path, UUID: uuid.New()},
 		fsm.BeginDraft{User: fsm.Root, Path: path, Fresh: true, Machine: "m", Device: "d", UUID: draft, ExpiresIn: 1 << 30},
@@ -80,9 +92,9 @@ func TestFlattenOfAnOldFreshImage(t *testing.T) {
 					}
 					return nil
 				})
-				c, _ := r.lead()
-				id := r.saveFreshImageOfClone(c, "/clone")
+				id := r.saveFreshImageOfClone("/clone")
 				upgrade()
+				c, _ := r.lead()
 
 				r.do(c, fsm.Flatten{User: fsm.Root, Path: "/clone"})
 				var clone fsm.Volume

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cmd/internal/health/events"
 	"github.com/localsnap/localsnap/fsm"
@@ -54,7 +56,7 @@ func (m *metadata) Ready() error {
 	default:
 	}
 	if reason := m.delayed.Load(); reason != nil {
-		return fmt.Errorf("the new cluster is not initialized: %w", *reason)
+		return *reason
 	}
 	return errors.New("the server is starting")
 }
@@ -85,8 +87,14 @@ func (m *metadata) Do(ctx context.Context, c fsm.Command) (any, error) {
 func (s *Server) finishStartup(ctx context.Context) {
 	notify := sync.OnceFunc(func() { notifyReady(s.Ready) })
 	s.node.AwaitFormat(ctx, func(reason error) {
-		if last := s.metadata.delayed.Swap(&reason); last == nil || (*last).Error() != reason.Error() {
-			s.log.Info("the new cluster is not initialized yet", "reason", reason)
+		level, message, unready := slog.LevelError, "this server serves no requests", reason
+		if !errors.Is(reason, cluster.ErrTooOld) {
+			level, message = slog.LevelInfo, "the new cluster is not initialized yet"
+			unready = fmt.Errorf("the new cluster is not initialized: %w", reason)
+		}
+
+		if last := s.metadata.delayed.Swap(&unready); last == nil || (*last).Error() != unready.Error() {
+			s.log.Log(ctx, level, message, "reason", reason)
 		}
 		notify()
 	})
