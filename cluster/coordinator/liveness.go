@@ -55,7 +55,7 @@ func storeLiveness(ctx context.Context, primary *wire.Conn, copyset chunk.Copyse
 // storeLivenessInAny commits a record in at least one copyset of its volume's range. Usually only one gets it, and
 // always the same, so that the records take little memory.
 func (cs *chunkservers) storeLivenessInAny(ctx context.Context, r chunk.CopysetRange, record chunk.Liveness) error {
-	if record.IsEmpty() {
+	if hasNoPool := r.Count == 0; hasNoPool || record.IsEmpty() { // without a pool, no volume has data
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, copysetTimeout)

@@ -88,3 +88,11 @@ func (p *fakePool) records() liveness.Records {
 	}
 	return liveness.Decode(tokens)
 }
+
+// A cluster without drives can still flatten and delete its empty volumes.
+func TestNoRecordWithoutAPool(t *testing.T) {
+	t.Parallel()
+	if err := new(chunkservers).storeLivenessInAny(t.Context(), chunk.CopysetRange{}, chunk.Liveness{Volume: 1, Flattened: true}); err != nil {
+		t.Error(err)
+	}
+}
