@@ -26,22 +26,14 @@ import (
 func TestNearest(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "s")
-	var dev []address.Server
-	for range 2 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		var a address.Server
-		if err := a.HostPort.UnmarshalText([]byte(l.Addr().String())); err != nil {
-			t.Fatal(err)
-		}
-		dev = append(dev, a)
-		defer l.Close()
-		if len(dev) == 1 {
-			l.Close()
-		}
+	running, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer running.Close()
+	stopped := freePorts(t) // the kernel could give the port of a closed listener to another test
+	dev := []address.Server{{HostPort: address.Loopback(stopped)}, {HostPort: address.Loopback(running.Addr().(*net.TCPAddr).Port)}}
+
 	if at, servers, err := nearest(socket, dev); at != "" || len(servers) != 2 || err != nil {
 		t.Errorf("with a dev server running: %q, %v, %v", at, servers, err)
 	}

@@ -174,11 +174,11 @@ func (w *fakeWorld) perform(action string, form url.Values, reply *fakeReply) {
 		reply.TaskInfos = []client.TaskInfo{{Src: "image"}}
 	case "GetFileSnapshotInfo":
 		if file != "" {
-			reply.Snapshots = []client.Snapshot{{Name: "v0", Status: client.SnapshotDeleting, Saved: true}}
+			reply.Snapshots = []client.Snapshot{{UUID: "deleted", Name: "v0", Status: client.SnapshotDeleting, Saved: true}}
 		}
 		for i := range w.images {
 			reply.Snapshots = append(reply.Snapshots, client.Snapshot{
-				Name: fmt.Sprint("v", i), User: cmp.Or(w.owner, "ci"), Time: uint64(time.Now().Add(-3 * time.Hour).UnixMicro()),
+				UUID: fmt.Sprint("image", i), Name: fmt.Sprint("v", i), User: cmp.Or(w.owner, "ci"), Time: uint64(time.Now().Add(-3 * time.Hour).UnixMicro()),
 				Status: client.SnapshotDone, Saved: true, Encrypted: w.encrypted,
 			})
 		}
