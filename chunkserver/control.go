@@ -161,7 +161,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 		Reports: s.reports(), Silent: s.silent(), Traffic: s.clients.Seen(), Damage: s.damage(), Disk: s.diskLoad(), Positions: positions,
 		System: s.cfg.System, Links: s.linkReports(), Isolated: s.cfg.Paths != nil && s.cfg.Paths.Isolated(),
 	}
-	sign.Size, sign.Stored = usage.Size, s.storedWrites()
+	sign.Size, sign.Index, sign.Stored = usage.Size, usage.Index, s.storedWrites()
 	sign.Crowded, sign.Cramped = s.room.Crowded()
 	sign.Margin, sign.NeedMargin = marginOf(usage), s.room.NeedMargin()
 	sign.JournalDevice, sign.Gaps, sign.Unscrubbed = s.journalDevice(), s.countGaps(), s.store.Unscrubbed()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 )
 
@@ -79,6 +80,9 @@ func TestSizeFollowsOnlyOtherFiles(t *testing.T) {
 	r.apply(writeOp(ref10, 1, 0, distinct(1, mib)))
 	r.flatten(2, frozen(1, 1, nil))
 	r.save()
+	if usage, _ := r.Usage(); usage.Index == 0 {
+		t.Error("the index has no size")
+	}
 	if got := size(); got != empty || empty == 0 {
 		t.Errorf("the size was %d, and is %d with data", empty, got)
 	}
@@ -254,4 +258,38 @@ func TestSharedCopiesNeedNoData(t *testing.T) {
 // checkChunk verifies all blocks of one chunk.
 func (s *Store) checkChunk(ctx context.Context, ref chunk.Ref, report func(Finding), pace func(context.Context, int) error) error {
 	return s.checkInPass(ctx, ref, newVerifiedBlocks(pace), report, pace)
+}
+
+// The primary does not read a shared block, so only the member knows that its first owner could not get it.
+func TestCloneOfMissingBlockIsMissingToo(t *testing.T) {
+	t.Parallel()
+	from, to := newFamily(t, func(*rig) {}), newRig(t)
+	image, clone := chunk.Part{Ref: ref10, Seq: 1}, chunk.Part{Ref: chunk.Ref{Volume: 2}}
+	entry, err := from.index.Entry(image)
+	must(t, err)
+	at, _ := entry.Locations[5].Addr()
+	must(t, from.data.Write(stamped(99, 1), at))
+
+	remains, _, err := from.Remains(image, chunk.Outline{})
+	must(t, err)
+	must(t, to.install([]chunk.Copy{remains}))
+	must(t, to.install([]chunk.Copy{from.SharedCopies([]chunk.Part{clone})[clone]}))
+	if left := to.Scrub().Left; left != 2 {
+		t.Errorf("%d blocks are known to be missing, want one in each volume", left)
+	}
+}
+
+// A query may find no time for the corrections. It must then not answer with the counts that the checkpoint has saved.
+func TestSavedInheritanceAwaitsItsCorrection(t *testing.T) {
+	t.Parallel()
+	r, clone := newFamily(t, func(*rig) {}), chunk.Ref{Volume: lastClone + 1}
+	r.apply(writeOp(clone, 1, 0, stamped(7, 1)))
+	r.save()
+	r.storedBy(clone.Volume)
+
+	r.flatten(clone.Volume, frozen(1, 1, nil))
+	r.save()
+	if lives, _ := r.index.Lives(index.Query{Volume: clone.Volume, Wanted: everyChunk}); lives != nil {
+		t.Errorf("the index answers with %v", lives)
+	}
 }

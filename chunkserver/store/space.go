@@ -12,6 +12,7 @@ import (
 // Usage describes a store's used and free capacity.
 type Usage struct {
 	Used  uint64     // bytes of distinct layer data, capped at the file system's used space
+	Index uint64     // bytes of index pages, as of the last checkpoint
 	Room  chunk.Room // capacity for new data, excluding the reserve and accepted writes
 	Files uint64     // total inodes of the file system; 0 if it does not report them
 
@@ -57,6 +58,7 @@ func (s *Store) Usage() (Usage, error) {
 	free.Bytes = s.capacity(free.Bytes)
 	usage.Room = free.Without(taken).Without(reserve)
 	usage.Used = min(uint64(s.index.Distinct())*chunk.BlockSize, space.Taken)
+	usage.Index = uint64(s.pages.Usage().Used) * chunk.BlockSize
 	return usage, nil
 }
 

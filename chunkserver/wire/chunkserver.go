@@ -131,6 +131,8 @@ type Heartbeat struct {
 	Positions []Position `json:",omitempty"`
 	// Size is the size of its file system in bytes, less the reserve and the files of other programs; since 0.13.0.
 	Size uint64 `json:",omitempty"`
+	// Index is the size of its index in bytes, which Used omits. With many flattened clones it can exceed Used; since 0.13.0.
+	Index uint64 `json:",omitempty"`
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
 
@@ -165,6 +167,9 @@ type Heartbeat struct {
 	// MissingFile names a file that was deleted while it runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
 }
+
+// Occupied returns the bytes that the chunkserver's replicas would take on another drive.
+func (h *Heartbeat) Occupied() uint64 { return h.Used + h.Index }
 
 // Capacity returns the bytes by which replicas are balanced. Unlike Used plus Free, it does not depend on the
 // chunkserver's own data, unless that is too old to report its Size.

@@ -37,6 +37,9 @@ var vetoing = []string{"cluster/fleet/guard.go", "cluster/fleet/veto.go"}
 // slowReads is the file that judges the time of reads, which the simulator lacks. It changes no placement.
 const slowReads = "cluster/fleet/slowreads.go"
 
+// churning is the file that notices endless moves, which the simulator must not have. It changes no placement.
+const churning = "cluster/fleet/churn.go"
+
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
@@ -125,7 +128,7 @@ func TestBranches(t *testing.T) {
 		t.Fatal(err)
 	}
 	maps.DeleteFunc(counts, func(name string, _ stretches) bool {
-		return slices.Contains(vetoing, name) || name == unreadableRanges || name == slowReads
+		return slices.Contains(vetoing, name) || name == unreadableRanges || name == slowReads || name == churning
 	})
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {

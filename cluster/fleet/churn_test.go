@@ -99,3 +99,25 @@ func TestCanceledDrainsAreNoChurn(t *testing.T) {
 		t.Errorf("%d replicas count as churning", n)
 	}
 }
+
+// With many flattened clones, a replica consists mostly of its index.
+func TestNoMoveToADiskThatCannotHoldTheIndex(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	for machine := range 3 {
+		s.add(machine, "", terabyte)
+	}
+	s.fill(0.001)
+
+	tight := s.add(3, "", terabyte)
+	s.alter = func(id chunk.ChunkserverID, sign *wire.Heartbeat) {
+		if id == tight {
+			sign.Free = terabyte / 200
+		} else {
+			sign.Index, sign.Free = terabyte/2, terabyte/2
+		}
+	}
+	if moved := s.rest(); moved != 0 {
+		t.Errorf("%d replicas have moved", moved)
+	}
+}

@@ -95,7 +95,7 @@ func (f *Fleet) classes() *classSpaces {
 		if s := f.sessions[id]; s != nil && s.Sign.Used+s.Sign.Free > 0 {
 			c := f.totals.of(s.class())
 			c.disks++
-			c.used += float64(s.Sign.Used)
+			c.used += float64(s.Sign.Occupied())
 			c.free += float64(s.Sign.Free)
 			c.capacity += f.space[id].capacity
 		}

@@ -191,7 +191,7 @@ func (v *View) replicaSize(config chunk.Copyset, on *drive) float64 {
 	if !cs.connected {
 		cs = v.chunkserver(config.Primary)
 	}
-	return float64(cs.used) / float64(max(1, cs.replicas))
+	return float64(cs.occupied) / float64(max(1, cs.replicas))
 }
 
 // checkErase returns an error unless the cluster can do without a store.

@@ -66,7 +66,8 @@ type chunkserver struct {
 	incarnation        chunk.Incarnation
 	version, medium    string
 	used, free         uint64
-	full               bool // it is in its margin, or accepts no new data
+	occupied           uint64 // see wire.Heartbeat.Occupied
+	full               bool   // it is in its margin, or accepts no new data
 	behind             []chunk.CopysetID
 	lastCopy, kept     bool // see fleet.LastCopy
 	replicas           int
@@ -134,6 +135,7 @@ func (v *View) addChunkservers(records []fsm.Chunkserver, f *fleet.Fleet, machin
 		if p.Session != nil {
 			cs.connected, cs.incarnation, cs.version = true, p.Chunkserver.Incarnation, p.Said.Build
 			cs.used, cs.free, cs.medium = p.Sign.Used, p.Sign.Free, p.Said.Medium
+			cs.occupied = p.Sign.Occupied()
 			cs.full = p.Sign.Full || p.Sign.Free < p.Sign.Margin
 			cs.measured = p.Sign.Full || cs.free > 0
 		}
