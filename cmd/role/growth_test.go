@@ -355,17 +355,19 @@ func (g *growth) burnt() float64 {
 }
 
 // serveNBD serves the volumes to NBD clients until the benchmark ends.
-func (g *growth) serveNBD() nbd.Client {
+func (f *fleet) serveNBD() nbd.Client {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	g.must(err)
+	if err != nil {
+		f.t.Fatal(err)
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	s := nbd.Server{ExportsOf: gateway.New(g.session, 0).ExportsOf}
+	s := nbd.Server{ExportsOf: gateway.New(f.session, 0).ExportsOf}
 	go func() { ended <- s.Serve(ctx, l) }()
-	g.b.Cleanup(func() {
+	f.t.Cleanup(func() {
 		stop()
 		if err := <-ended; err != nil {
-			g.b.Error(err)
+			f.t.Error(err)
 		}
 	})
 	return nbd.Client{Address: l.Addr().String()}

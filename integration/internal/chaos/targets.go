@@ -92,6 +92,7 @@ func targets(releases []string) []target {
 			goTest("fsm", "TestFileMutants TestPendingMutants", "-mutants")),
 		fixed("damage", 15, goTest("cmd/role", "TestDamageMatrix", "-damage-trials 2000")),
 		fixed("clone-cycles", 10, goTest("integration", "TestCloneCycles TestClientPrograms", "-clone-cycles 20000 -programs")),
+		fixed("flattened-clones", 25, goTest("cmd/role", "TestFlattenedClones", "-flattened-clones 1000")),
 		fixed("remote-disks", 7, goTest(nemesis, "TestRemotePostgres TestRemoteStreamsCauseNoElection", "-long")),
 		fixed("generations", 20, goTest(nemesis, "TestJobGenerations TestRunInFullPool TestRunRevivesRelayDuringSetup TestRunIsKilledBeforeItsRecord", "-long -generations 300")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
