@@ -105,6 +105,9 @@ func (c *Cluster) Backup(ctx context.Context, volume, name string, to *backup.Re
 	if name == "" {
 		return c.backUpWithGroup(ctx, v, to, w)
 	}
+
+	w.Expect(v.ID, c.estimate(ctx, v, to, w))
+	defer w.Finish(v.ID)
 	return c.backUpSnapshot(ctx, v, name, reason{}, to, w)
 }
 
