@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Moves terminate only while the capacities stand still. If other programs keep filling and emptying a drive, replicas
+// Moves terminate only while the capacities are stable. If other programs keep filling and emptying a drive, replicas
 // move back and forth, and each of those resyncs looks like progress. So the leader counts how often a replica leaves
 // the same chunkserver during one series of moves.
 
