@@ -1,18 +1,15 @@
 package store_test
 
-// This file uses only names that version 0.2.0 exports. To add the directory of a release, copy it
-// into a checkout of that release, and run TestWriteAgedDirectory there.
+// To add the directory of a release, run TestWriteAgedDirectory in a checkout of that release.
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"flag"
 	"maps"
 	"math/rand/v2"
 	"os/exec"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -20,11 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 )
 
-var (
-	agedArchive = flag.String("aged-archive", "", "the file to which TestWriteAgedDirectory writes a directory of this version")
-	agedFormat  = flag.Int("aged-format", store.Newest, "the format of that directory")
-	agedStop    = flag.String("aged-stop", "", "convert that directory, and stop at the `import` or the `move`")
-)
+var agedArchive = flag.String("aged-archive", "", "the file to which TestWriteAgedDirectory writes a directory of this version")
 
 const (
 	agedCopyset = 7
@@ -171,32 +164,6 @@ func agedOptions(fs vfs.FS) store.Options {
 	return store.Options{FS: fs, SegmentBytes: 2 << 20, CheckpointBytes: -1, CacheBytes: 16 << 20, ReserveBytes: 1 << 20, ScrubBytes: -1}
 }
 
-// stoppingFS calls stop in the middle of a conversion: before it replaces the format file, or after it
-// has deleted some layer files.
-type stoppingFS struct {
-	vfs.FS
-	stop    func()
-	at      string
-	removed int
-}
-
-func (fs *stoppingFS) Rename(oldname, newname string) error {
-	if fs.at == "import" && newname == "format" {
-		fs.stop()
-	}
-	return fs.FS.Rename(oldname, newname)
-}
-
-func (fs *stoppingFS) Remove(name string) error {
-	if fs.at == "move" && strings.HasPrefix(name, "layers/") {
-		fs.removed++
-		if fs.removed == 5 {
-			fs.stop()
-		}
-	}
-	return fs.FS.Remove(name)
-}
-
 func TestWriteAgedDirectory(t *testing.T) {
 	if *agedArchive == "" {
 		t.Skip("needs -aged-archive")
@@ -208,20 +175,9 @@ func TestWriteAgedDirectory(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	fs := &stoppingFS{FS: vfs.Dir(dir)}
-	fs.stop = func() { // a kill would leave all that the process has written
-		if out, err := exec.Command("tar", "-czSf", *agedArchive, "--owner=0", "--group=0", "-C", dir, ".").CombinedOutput(); err != nil {
-			t.Errorf("%v: %s", err, out)
-		}
-	}
-	s, err := store.Open(dir, agedOptions(fs))
+	s, err := store.Open(dir, agedOptions(vfs.Dir(dir)))
 	check(err)
 	defer s.Close()
-	convert := func() { check(any(s).(interface{ Convert(context.Context) error }).Convert(t.Context())) }
-	check(s.Advance(min(*agedFormat, 6)))
-	if *agedFormat == 7 {
-		convert()
-	}
 	var lsn, commit chunk.LSN
 	for _, step := range newAgedHistory().steps {
 		if step.op == nil {
@@ -238,10 +194,9 @@ func TestWriteAgedDirectory(t *testing.T) {
 			s.Committed(agedCopyset, commit)
 		}
 	}
-	fs.at = *agedStop
-	if fs.at == "" {
-		fs.stop()
-	} else {
-		convert()
+
+	// The store is still open, so the archive has what a kill would leave.
+	if out, err := exec.Command("tar", "-czSf", *agedArchive, "--owner=0", "--group=0", "-C", dir, ".").CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
 	}
 }

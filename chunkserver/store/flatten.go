@@ -6,7 +6,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
-	"github.com/localsnap/localsnap/chunkserver/store/layer"
 )
 
 // Lacking returns the flatten operations that a chunk of a clone needs, covering only the ranges
@@ -21,19 +20,30 @@ func (s *Store) Lacking(ref chunk.Ref, views []*chunk.View) (ops []chunk.Op, err
 	}
 
 	lacks, err := s.index.Lacks(&chunk.Op{Ref: ref, Len: chunk.Size, Views: views}, false)
-	var lacking layer.Lack // only its spans are needed, so all blocks can count as zeros
+	var lacking chunk.BlockSet
 	for _, lack := range lacks {
 		if lack.Unknown != 0 {
 			return nil, s.lostSource(ref, views)
 		}
-		lacking.Zeros[lack.Part] = lack.Blocks()
+		lacking[lack.Part] = lack.Blocks()
 	}
-	lacking.Spans(chunk.MaxOp/chunk.BlockSize, func(first, n int) {
-		ops = append(ops, chunk.Op{
-			Kind: chunk.OpFlatten, Ref: ref, Off: uint32(first * chunk.BlockSize), Len: uint32(n * chunk.BlockSize), Views: views,
-		})
-	})
-	return ops, err
+	return flattensOf(ref, views, &lacking), err
+}
+
+// flattensOf returns the fewest operations that cover some blocks of a chunk. Each begins and ends with one of them.
+func flattensOf(ref chunk.Ref, views []*chunk.View, blocks *chunk.BlockSet) (ops []chunk.Op) {
+	for part, inPart := range blocks {
+		for i := range index.Each(inPart) {
+			off := uint32(part*chunk.PartBlocks+i) * chunk.BlockSize
+			if len(ops) == 0 || off-ops[len(ops)-1].Off >= chunk.MaxOp {
+				ops = append(ops, chunk.Op{Kind: chunk.OpFlatten, Ref: ref, Off: off, Views: views})
+			}
+
+			last := &ops[len(ops)-1]
+			last.Len = off + chunk.BlockSize - last.Off
+		}
+	}
+	return ops
 }
 
 // safeViews returns the views that the flatten of a chunk may carry.

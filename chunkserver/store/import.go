@@ -179,25 +179,19 @@ func (o *oldDirectory) writeIndex(opts Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, to.close()) }()
-	layers := layer.NewTable(o.db.KV().DB, layer.Limits{Bytes: importBytes})
-	if err := layers.Restore(o.saved.Used); err != nil {
-		return err
-	}
-	volumes, err := layers.Volumes()
+	layers, err := layer.Open(o.db.KV().DB)
 	if err != nil {
 		return err
 	}
-	for _, volume := range volumes {
-		indices, err := layers.Chunks([]chunk.VolumeID{volume})
-		if err != nil {
+	refs, err := layers.Chunks()
+	if err != nil {
+		return err
+	}
+	for _, ref := range refs {
+		if err := to.importChunk(layers, ref); err != nil {
 			return err
 		}
-		for _, i := range indices {
-			if err := to.importChunk(layers, chunk.Ref{Volume: volume, Index: i}); err != nil {
-				return err
-			}
-			opts.Progress()
-		}
+		opts.Progress()
 	}
 	for id, last := range o.saved.Ends() {
 		to.index.SetHorizon(id, last) // the old formats have no tombstones

@@ -11,10 +11,13 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
@@ -63,12 +66,10 @@ func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
 	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q"}, []string{"mkfs.xfs", "-q"}, []string{"mkfs.btrfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {
 			dir := vfs.Dir(filepath.Dir(mountImage(t, mkfs)))
-			set := files.New(dir, 16, 0, slog.New(slog.DiscardHandler))
-			must(t, set.MakeSlots())
-			if _, err := set.OpenSlots(); err != nil {
-				t.Fatal(err)
-			}
-			defer set.Close()
+			x, err := openIndexed(dir, layout.IndexDBFile, uuid.New(), createFiles, Options{Log: slog.New(slog.DiscardHandler)})
+			must(t, err)
+			defer x.close()
+			set := x.data
 			const n = 16
 			read := func(id slots.ID) []byte {
 				got, err := set.ReadSlots([]slots.ID{id})
@@ -96,9 +97,11 @@ func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
 				id := slots.ID(1 + rng.IntN(n))
 				last[id] = byte(i)
 				copy(data, filled(part, byte(i)))
-				must(t, set.WriteSlots([]slots.ID{id}, data))
+				var batch blockspace.Batch
+				batch.Add([]slots.ID{id}, data)
+				must(t, set.WriteSlots(&batch))
 				past := vfs.Buffer(chunk.PartSize)
-				must(t, set.ReadPast(id, past))
+				must(t, set.ReadDirect(past, blockspace.First(id)))
 				if !bytes.Equal(read(id), data) || !bytes.Equal(past, data) {
 					t.Fatalf("write %d to slot %d does not read back", i, id)
 				}

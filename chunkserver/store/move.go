@@ -43,14 +43,13 @@ func (s *Store) moveLayerFiles(ctx context.Context) error {
 	if err := layout.RemoveAll(s.fs, layout.MetaFile, "layer.tmp", "layer.shared"); err != nil {
 		return err
 	}
-	names := files.New(s.fs, 0, 0, s.log)
-	volumes, _, err := names.Volumes()
+	volumes, err := files.Volumes(s.fs)
 	if err != nil {
 		return err
 	}
 	m := &mover{Store: s, volumes: volumes, total: s.index.Stats().Unmoved, moved: make(map[chunk.LayerID]struct{})}
 	for _, volume := range volumes {
-		layers, _, err := names.Layers(volume)
+		layers, err := files.Layers(s.fs, volume)
 		if err != nil {
 			return err
 		}

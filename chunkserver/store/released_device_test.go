@@ -23,7 +23,7 @@ func TestReleasedJournalDevice(t *testing.T) {
 			}
 			opts := store.Options{ReserveBytes: 1 << 20, ScrubBytes: -1}
 			opts.PinJournal = func(string) (vfs.FS, func() error, error) {
-				return store.OSFS(filepath.Join(dir, "device")), func() error { return nil }, nil
+				return vfs.Dir(filepath.Join(dir, "device")), func() error { return nil }, nil
 			}
 
 			for _, journal := range []string{"/journals/1", ""} {

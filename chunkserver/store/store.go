@@ -65,9 +65,6 @@ type Options struct {
 	// records changes.
 	Replayed func(percent int)
 
-	// Deprecated: These applied to the formats before 7, and have no effect.
-	OpenFiles, Stores, Apart int
-
 	// Tests replace the measurements of the journal, and of the drive while the journal is on a device.
 	latency      func(*journal.Journal) time.Duration
 	driveLatency time.Duration

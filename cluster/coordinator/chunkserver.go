@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"golang.org/x/time/rate"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -21,7 +22,8 @@ const callTimeout = 5 * time.Second
 // chunkservers holds the sessions and status of all chunkservers.
 type chunkservers struct {
 	*term
-	patience time.Duration // see Config
+	patience  time.Duration  // see Config
+	warnOfOld rate.Sometimes // a refused chunkserver retries every second
 
 	mu       sync.Mutex
 	fleet    *fleet.Fleet                    // status of chunkservers and copysets
@@ -30,7 +32,10 @@ type chunkservers struct {
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
-	return &chunkservers{term: t, patience: cfg.Patience, fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver)}
+	return &chunkservers{
+		term: t, patience: cfg.Patience, warnOfOld: rate.Sometimes{Interval: time.Minute},
+		fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver),
+	}
 }
 
 // chunkserver is the session of a chunkserver.
@@ -111,24 +116,24 @@ func (cs *chunkservers) failingOver(r chunk.CopysetRange) bool {
 	return slices.ContainsFunc(r.Of(cs.fleet.Copysets()), func(c chunk.Copyset) bool { return slices.ContainsFunc(c.Members, holdsUpWrites) })
 }
 
-// errNoPools rejects an older chunkserver. It is an ErrForeign because that version logs no other
-// rejection as an error.
-var errNoPools = fmt.Errorf("%w, or rather to an older version of this one: the cluster uses pools, so upgrade this chunkserver", wire.ErrForeign)
-
 func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Registered, error) {
 	store, err := uuid.Parse(req.Store)
 	if err != nil {
 		return wire.Registered{}, fmt.Errorf("%w: store %q: %w", chunk.ErrInvalid, req.Store, err)
 	}
 	cs := s.of
+	if err := checkVersion("chunkserver", req.Build, req.RangeFences); err != nil {
+		cs.warnOfOld.Do(func() {
+			cs.log.Error("rejected a chunkserver", "address", req.Address, "version", req.Build, "err", err)
+		})
+		return wire.Registered{}, err
+	}
+
 	ctx, cancel := cs.within(ctx)
 	defer cancel()
 	var registration fsm.RegisterChunkserver
 	var stranger *fleet.Stranger
 	err = cs.node.Read(ctx, func(state *fsm.State) error {
-		if state.UsesPools() && !req.Pools {
-			return errNoPools
-		}
 		registration, stranger = fleet.Admit(state, s.cluster, store, req)
 		return nil
 	})

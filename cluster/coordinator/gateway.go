@@ -149,6 +149,11 @@ func (g *gateway) Closed(conn *wire.Conn, _ error) {
 // held ends this process's attachments that the gateway does not list. The gateway opens nothing
 // before the reply, so those stem from a lost connection.
 func (g *gateway) held(_ context.Context, req wire.Held) (wire.HeldReply, error) {
+	if err := checkVersion("gateway", req.Build, req.Admits); err != nil {
+		g.refuse(req.Build, err)
+		return wire.HeldReply{}, err
+	}
+
 	held, err := g.of.attachments(g.Run)
 	if err != nil {
 		return wire.HeldReply{}, refusal(err)

@@ -31,10 +31,11 @@ type gateways struct {
 
 	mu         sync.Mutex
 	lessor     *lease.Lessor
-	runs       map[uuid.UUID]*gateway // all gateway processes seen in this term
-	encodedMap []byte                 // encoded wire.Map; nil if there are no copysets yet
-	ended      bool                   // the term has ended, so no task may start
-	changed    chan struct{}          // see nextChange; nil while no claim waits
+	runs       map[uuid.UUID]*gateway    // all gateway processes seen in this term
+	refused    map[string]refusedGateway // by name; see gateway.refuse
+	encodedMap []byte                    // encoded wire.Map; nil if there are no copysets yet
+	ended      bool                      // the term has ended, so no task may start
+	changed    chan struct{}             // see nextChange; nil while no claim waits
 
 	lastTicket uint64 // see issueTicket; guarded by mu
 
@@ -58,7 +59,7 @@ func newGateways(t *term, cs *chunkservers) *gateways {
 	lessor.SkipPlaceholders = true // fenceRestored ends them
 
 	return &gateways{
-		term: t, chunkservers: cs, lessor: lessor, runs: make(map[uuid.UUID]*gateway),
+		term: t, chunkservers: cs, lessor: lessor, runs: make(map[uuid.UUID]*gateway), refused: make(map[string]refusedGateway),
 		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle), mapSeries: uuid.New(),
 	}
 }
@@ -76,6 +77,10 @@ func (gs *gateways) admit(conn *wire.Conn, session string) (*gateway, error) {
 	defer gs.wake()
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
+	if refused := gs.refused[session[:slash]]; refused.err != nil && refused.run == run {
+		return nil, refused.err
+	}
+
 	g := gs.runs[run]
 	if g == nil {
 		g = &gateway{of: gs, Gateway: lease.Gateway{Name: session[:slash], Run: run}}

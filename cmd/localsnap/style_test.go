@@ -17,15 +17,13 @@ import (
 // to check. Any other effect is easy to miss there, and needs its own statement.
 func TestConditionsHideNoEffects(t *testing.T) {
 	t.Parallel()
-	// These packages only read the directories of earlier releases, and no longer change.
-	frozen := []string{"chunkserver/store/files", "chunkserver/store/layer", "chunkserver/store/slots"}
 	for _, pkg := range packageDirs(t) {
 		names, err := filepath.Glob(filepath.Join("../..", pkg, "*.go"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range names {
-			if slices.Contains(frozen, pkg) || strings.HasSuffix(name, "_test.go") {
+			if strings.HasSuffix(name, "_test.go") {
 				continue
 			}
 			files := token.NewFileSet()

@@ -6,11 +6,6 @@ import (
 	"time"
 )
 
-// SeekLatency is a little less than the [Journal.Latency] of most hard disks.
-//
-// Deprecated: The latency of a flush does not tell whether a drive seeks. See [Drive].
-const SeekLatency = 5 * time.Millisecond
-
 // timePerByte is the transfer time of a SATA SSD. Large batches must not make its flushes look slow.
 const timePerByte = 2 * time.Nanosecond
 

@@ -27,7 +27,7 @@ func TestLatency(t *testing.T) {
 				time.Sleep(test.waits)
 				j.ended(since, true)
 			}
-			if seeks := j.Latency() >= SeekLatency; seeks != test.seeks {
+			if seeks := j.Latency() >= 5*time.Millisecond; seeks != test.seeks {
 				t.Errorf("%s: the latency is %v", name, j.Latency())
 			}
 		})

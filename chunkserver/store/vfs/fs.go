@@ -33,9 +33,7 @@ type FS interface {
 	// Rename atomically renames oldname, replacing newname.
 	Rename(oldname, newname string) error
 	// Link creates newname as a hard link to oldname. It does nothing if newname exists or the file
-	// system cannot create the link.
-	//
-	// Deprecated: Only the formats before 7 need it.
+	// system cannot create the link. Tests use it to build directories of the formats before 7.
 	Link(oldname, newname string) error
 	// Same reports whether two names refer to the same file.
 	Same(a, b string) (bool, error)
@@ -105,11 +103,6 @@ type File interface {
 	// Allocate preallocates the first n bytes of an empty file, if the file system supports
 	// fallocate.
 	Allocate(n int64) error
-	// CopyTo copies a range to the same offset of dst with copy_file_range, which reflinks where
-	// the file system can.
-	//
-	// Deprecated: Only the formats before 7 need it.
-	CopyTo(dst File, off, n int64) error
 	// Data returns the next range at or after off that is not a hole. If there is none, start
 	// equals end.
 	Data(off int64) (start, end int64, err error)

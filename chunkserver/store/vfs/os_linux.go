@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -230,17 +229,6 @@ func (d osFS) Database(name string) (*os.File, error) {
 	return file.f, err
 }
 
-// MaxOpenFiles returns the process's RLIMIT_NOFILE.
-//
-// Deprecated: Only the formats before 7 need it.
-func MaxOpenFiles() int {
-	var limit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 1024 // the Linux default
-	}
-	return int(min(limit.Cur, math.MaxInt32))
-}
-
 type osFile struct {
 	f     *os.File
 	queue *driveQueue
@@ -307,29 +295,6 @@ func (o osFile) PassCache() {
 	}
 }
 
-func (o osFile) CopyTo(dst File, off, n int64) error {
-	to, ok := dst.(osFile)
-	if !ok {
-		return fmt.Errorf("copy from %s: %w", o.f.Name(), errors.ErrUnsupported)
-	}
-	for n > 0 {
-		from, at := off, off
-		copied, err := unix.CopyFileRange(int(o.f.Fd()), &from, int(to.f.Fd()), &at, int(n), 0)
-		switch {
-		case err == unix.EINTR:
-			continue
-		case err == unix.ENOSYS || err == unix.EOPNOTSUPP || err == unix.EXDEV || err == unix.EINVAL:
-			return copyThrough(to.f, o.f, off, n)
-		case err != nil:
-			return &os.PathError{Op: "copy_file_range", Path: o.f.Name(), Err: err}
-		case copied == 0:
-			return &os.PathError{Op: "copy_file_range", Path: o.f.Name(), Err: io.ErrUnexpectedEOF}
-		}
-		off, n = off+int64(copied), n-int64(copied)
-	}
-	return nil
-}
-
 func (o osFile) Allocate(n int64) error {
 	err := unix.Fallocate(int(o.f.Fd()), 0, 0, n)
 	if err == unix.EOPNOTSUPP {
@@ -339,12 +304,6 @@ func (o osFile) Allocate(n int64) error {
 		return &os.PathError{Op: "allocate", Path: o.f.Name(), Err: err}
 	}
 	return nil
-}
-
-// copyThrough is the fallback for copy_file_range.
-func copyThrough(dst, src *os.File, off, n int64) error {
-	_, err := io.Copy(io.NewOffsetWriter(dst, off), io.NewSectionReader(src, off, n))
-	return err
 }
 
 func (o osFile) Data(off int64) (start, end int64, err error) {

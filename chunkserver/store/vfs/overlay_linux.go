@@ -157,14 +157,6 @@ func (f *overlayFile) WriteThrough(p []byte, off int64) error { return f.WriteAt
 
 func (f *overlayFile) PassCache() {}
 
-func (f *overlayFile) CopyTo(dst File, off, n int64) error {
-	p := make([]byte, n)
-	if err := f.ReadAt(p, off); err != nil {
-		return err
-	}
-	return dst.WriteAt(p, off)
-}
-
 func (f *overlayFile) Data(off int64) (start, end int64, err error) {
 	end, err = f.Size()
 	return off, max(off, end), err

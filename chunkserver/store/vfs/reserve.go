@@ -198,15 +198,6 @@ func (f *reservedFile) WriteAt(p []byte, off int64) error {
 	return err
 }
 
-func (f *reservedFile) CopyTo(dst File, off, n int64) error {
-	dst = WithoutReserve(dst)
-	err := f.File.CopyTo(dst, off, n)
-	for f.reserve.Yields(err) {
-		err = f.File.CopyTo(dst, off, n)
-	}
-	return err
-}
-
 // Punch may need space too, to split an extent.
 func (f *reservedFile) Punch(off, n int64) error {
 	err := f.File.Punch(off, n)

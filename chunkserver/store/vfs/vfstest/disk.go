@@ -37,17 +37,15 @@ type Disk struct {
 	capacity  int64 // in pages; 0: no limit
 	inodes    int   // maximum number of files and directories; 0: no limit
 
-	aim      aim                   // the next fault
-	struck   string                // see Struck
-	outage   outage                // see FailReads
-	faults   map[string]int        // see Faults
-	off      bool                  // the power has failed
-	misused  []string              // files that were modified while hard-linked
-	unlinked bool                  // hard links are unsupported
-	failing  string                // prefix of the operations that fail; see Fail
-	bad      sectors               // unreadable until rewritten
-	counts   map[string]int        // operations by kind and top directory, such as "sync journal"
-	before   func(op, name string) // called without locks before an operation; may be nil
+	aim     aim                   // the next fault
+	struck  string                // see Struck
+	outage  outage                // see FailReads
+	faults  map[string]int        // see Faults
+	off     bool                  // the power has failed
+	failing string                // prefix of the operations that fail; see Fail
+	bad     sectors               // unreadable until rewritten
+	counts  map[string]int        // operations by kind and top directory, such as "sync journal"
+	before  func(op, name string) // called without locks before an operation; may be nil
 
 	scarce   int  // number of upcoming opens that fail for lack of a file descriptor
 	occupied bool // other programs have taken all free space
@@ -237,19 +235,6 @@ func (d *Disk) Interrupt(fn func(op, name string)) {
 	d.before = fn
 }
 
-// Permit runs do, which may modify hard-linked files without counting as a misuse.
-//
-// Deprecated: Only the formats before 7 need it.
-func (d *Disk) Permit(do func()) {
-	d.mu.Lock()
-	misused := d.misused
-	d.mu.Unlock()
-	do()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.misused = misused
-}
-
 // Killed simulates the death of the process. All its writes remain, synced or not.
 func (d *Disk) Killed() {
 	d.mu.Lock()
@@ -385,28 +370,6 @@ func (d *Disk) Spoil(name string, block int64) {
 	d.bad = sectors{name, block}
 }
 
-// SomeBlock returns a random block of a file under directory top. name is "" if there is none.
-//
-// Deprecated: Only the formats before 7 need it.
-func (d *Disk) SomeBlock(rng *rand.Rand, top string) (name string, block int64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	n := 0
-	for _, dir := range sortedKeys(d.dirs) {
-		for _, file := range sortedKeys(d.dirs[dir].names) {
-			if node := d.dirs[dir].names[file]; path.Dir(dir) == top {
-				for _, page := range slices.Sorted(maps.Keys(node.pages)) {
-					n++
-					if rng.IntN(n) == 0 {
-						name, block = path.Join(dir, file), page
-					}
-				}
-			}
-		}
-	}
-	return name, block
-}
-
 // Corrupt flips a byte of a file, durably.
 func (d *Disk) Corrupt(name string, off int64) {
 	b := d.Peek(name, off, 1)
@@ -484,15 +447,6 @@ func (d *Disk) LimitFiles(n int) {
 	d.inodes = n
 }
 
-// RefuseLinks sets whether hard links are unsupported.
-//
-// Deprecated: Only the formats before 7 need it.
-func (d *Disk) RefuseLinks(refused bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.unlinked = refused
-}
-
 // Names lists a directory, bypassing fault injection.
 func (d *Disk) Names(dir string) []string {
 	d.mu.Lock()
@@ -501,15 +455,6 @@ func (d *Disk) Names(dir string) []string {
 		return nil
 	}
 	return sortedKeys(d.dirs[dir].names)
-}
-
-// Misuses returns the files that were modified while hard-linked.
-//
-// Deprecated: Only the formats before 7 need it.
-func (d *Disk) Misuses() []string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.misused
 }
 
 // Unshared returns the allocated pages of each file that has a single link.

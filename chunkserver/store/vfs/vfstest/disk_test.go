@@ -28,7 +28,6 @@ func TestFileSystems(t *testing.T) {
 			t.Run("links", func(t *testing.T) { testLinks(t, make()) })
 			t.Run("content", func(t *testing.T) { testContent(t, make()) })
 			t.Run("holes", func(t *testing.T) { testHoles(t, make()) })
-			t.Run("copy", func(t *testing.T) { testCopy(t, make()) })
 			t.Run("past the cache", func(t *testing.T) { testPassCache(t, make()) })
 			t.Run("log", func(t *testing.T) { testLog(t, make()) })
 			t.Run("lock", func(t *testing.T) { testLock(t, make()) })
@@ -215,17 +214,6 @@ func testContent(t *testing.T, f vfs.FS) {
 	again := mustCreate(t, f, "a")
 	if size, err := again.Size(); err != nil || size != 0 {
 		t.Errorf("created again: size %d, %v", size, err)
-	}
-}
-
-func testCopy(t *testing.T, f vfs.FS) {
-	from, to := mustCreate(t, f, "a"), mustCreate(t, f, "b")
-	must(t, from.WriteAt(filled(300, 1), 0))
-	must(t, to.WriteAt(filled(300, 2), 0))
-	must(t, from.CopyTo(to, 5*chunk.BlockSize, 260*chunk.BlockSize))
-	want := bytes.Join([][]byte{filled(5, 2), filled(260, 1), filled(35, 2)}, nil)
-	if !bytes.Equal(mustReadFile(t, to, 0, len(want)), want) {
-		t.Error("the copy differs")
 	}
 }
 

@@ -76,7 +76,6 @@ func (f *diskFile) write(p []byte, off int64, fate fate) (data []byte, err error
 	if d.off { // even a partial write may depend on the last transaction, such as one that freed its block
 		d.settle()
 	}
-	f.changed()
 	data = d.memory.clone(p)
 	if d.bad.among(f.name, off, int64(len(data))) {
 		d.bad = sectors{}
@@ -112,13 +111,6 @@ func (f *diskFile) WriteThrough(p []byte, off int64) error {
 			}
 		}
 	})
-}
-
-// changed records a misuse if f is hard-linked. The disk's mu must be held.
-func (f *diskFile) changed() {
-	if d := f.node.disk; d.links(f.node) > 1 {
-		d.misused = append(d.misused, f.name)
-	}
 }
 
 func (f *inode) write(c change) error {
@@ -161,14 +153,6 @@ func (f *diskFile) Allocate(n int64) error {
 	return nil
 }
 
-func (f *diskFile) CopyTo(dst vfs.File, off, n int64) error {
-	p := make([]byte, n)
-	if err := f.ReadAt(p, off); err != nil {
-		return err
-	}
-	return dst.WriteAt(p, off)
-}
-
 func (f *diskFile) Data(off int64) (start, end int64, err error) {
 	d := f.node.disk
 	d.mu.Lock()
@@ -192,7 +176,6 @@ func (f *diskFile) Punch(off, n int64) error {
 	if err := d.fault("punch", f.name); err != nil {
 		return err
 	}
-	f.changed()
 	before := len(f.node.pages)
 	c := change{off: off, n: n}
 	c.apply(f.node.pages, &f.node.size)

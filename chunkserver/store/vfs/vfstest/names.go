@@ -161,7 +161,7 @@ func (d *Disk) Link(oldname, newname string) error {
 	if err != nil {
 		return err
 	}
-	if other, _ := d.find(newname); other == nil && !d.unlinked {
+	if other, _ := d.find(newname); other == nil {
 		d.enter(newname, node, false)
 	}
 	return nil

@@ -1,0 +1,44 @@
+package coordinator
+
+import (
+	"fmt"
+
+	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/cluster"
+)
+
+// oldestMinor is the second number of the oldest version, 0.12.0, whose drives and gateways the leader accepts.
+const oldestMinor = 12
+
+// checkVersion refuses a drive or a gateway of a version before this one's predecessor. The first releases and private
+// builds have no version number, so capable says whether the process has reported a capability that those releases lack.
+//
+// The refusal is an ErrForeign, because the old versions log no other one as an error.
+func checkVersion(role, build string, capable bool) error {
+	var major, minor int
+	_, err := fmt.Sscanf(build, "%d.%d.", &major, &minor)
+	numbered := err == nil && (major > 0 || minor > 0)
+
+	tooOld := numbered && major == 0 && minor < oldestMinor
+	if tooOld || !capable {
+		return fmt.Errorf("%w, or rather to an older version of this one: this %s %v", wire.ErrForeign, role, cluster.ErrTooOld)
+	}
+	return nil
+}
+
+// A refusedGateway is the last process of a gateway that checkVersion has refused.
+type refusedGateway struct {
+	run uuid.UUID
+	err error
+}
+
+// refuse makes the leader reject all further connections of this process. Each one would renew its lease, and so
+// keep other gateways from its volumes.
+func (g *gateway) refuse(build string, err error) {
+	g.of.log.Error("rejected a gateway", "gateway", g.Name, "version", build, "err", err)
+	g.of.mu.Lock()
+	defer g.of.mu.Unlock()
+	g.of.refused[g.Name] = refusedGateway{g.Run, err}
+}
