@@ -15,7 +15,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/memnet"
 )
@@ -111,7 +110,7 @@ func (l *leader) Handle(r *wire.Request) {
 				}
 			}
 			l.stir()
-			return wire.Heard{Format: store.Newest, Limits: l.limits, LostWrites: l.lostWrites, Verify: l.verify}, nil
+			return wire.Heard{Limits: l.limits, LostWrites: l.lostWrites, Verify: l.verify}, nil
 		})
 	default:
 		wire.RejectAll{}.Handle(r)

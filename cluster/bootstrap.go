@@ -126,11 +126,6 @@ func checkRestoreComplete(dir string) error {
 	return err
 }
 
-// Found is the former name of Bootstrap.
-//
-// Deprecated: Use [Bootstrap].
-func Found(c Config, from string, revival fsm.Revive) error { return Bootstrap(c, from, revival) }
-
 // begin revives the saved state, stores it as a Raft snapshot, and creates the member's files from
 // that. It returns the format that the saved state had.
 func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {

@@ -189,7 +189,6 @@ type Gateway struct {
 	Host      string                     // address of its host, if it is Connected from another host than the leader's
 	Build     string                     // program version; empty for older versions
 
-	Admits  bool            // its version refuses disabled users
 	Clients []GatewayClient // its authenticated clients
 }
 

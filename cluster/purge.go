@@ -19,8 +19,6 @@ import (
 // trip on a connection that stays open (purgeconn.go), and no log entry.
 
 const (
-	// confirmedPurgesFormat is the first format in which all members can check a purge.
-	confirmedPurgesFormat = 11
 	// purgePatience is how long the leader repeats one question. It does not derive a new order meanwhile,
 	// because a voter that lags constantly would never reach the latest order of a busy volume.
 	purgePatience = time.Minute
@@ -56,18 +54,17 @@ type purgeChecks struct {
 }
 
 // ConfirmPurge returns nil once another voter has confirmed an order that the caller has derived from this
-// member's state. A cluster with a single voter, or with a format before 11, needs no confirmation.
+// member's state. A cluster with a single voter needs no confirmation.
 //
 // ConfirmPurge waits for voters that lag or are unreachable. If a voter objects, the members compare their
 // states. After an error, the caller must free no block, and can try again later.
 func (n *Node) ConfirmPurge(ctx context.Context, order fsm.PurgeOrder) error {
 	q := purgeQuestion{Order: order}
-	var format uint64
 	err := n.ReadLocal(func(s *fsm.State) error {
-		format, q.Entry = s.Format(), s.Last().Index
+		q.Entry = s.Last().Index
 		return nil
 	})
-	if err != nil || format < confirmedPurgesFormat {
+	if err != nil {
 		return err
 	}
 

@@ -30,11 +30,6 @@ func CheckNewUser(name string) error { return cmp.Or(checkUser(name), checkVisib
 // CheckNewName validates any other new name, such as that of a host, zone, device or hold owner.
 func CheckNewName(name string) error { return cmp.Or(checkName(name), checkVisible(name)) }
 
-// CheckNewPlace is the former name of CheckNewName.
-//
-// Deprecated: Use [CheckNewName].
-func CheckNewPlace(name string) error { return CheckNewName(name) }
-
 // checkVisible rejects a name that could be mistaken for another one.
 func checkVisible(name string) error {
 	if strings.TrimSpace(name) != name {

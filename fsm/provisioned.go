@@ -7,11 +7,6 @@ package fsm
 // Provisioned returns the total size of all volumes in bytes, or 0 before format 3.
 func (s *State) Provisioned() uint64 { return s.meta(metaPromised) }
 
-// Promised returns the total size of all volumes in bytes.
-//
-// Deprecated: Use [State.Provisioned].
-func (s *State) Promised() uint64 { return s.Provisioned() }
-
 // ProvisionedIn returns the total size of a pool's volumes in bytes. The default pool predates the
 // totals by pool, and has the remainder.
 func (s *State) ProvisionedIn(name string) uint64 {

@@ -167,7 +167,7 @@ func (d *Diff) extents(ctx context.Context, off, end uint64) ([]Extent, error) {
 	}
 	if end-off >= minQueried {
 		a, err := d.ask(ctx, off)
-		if err != nil && !errors.Is(err, wire.ErrNoDiff) {
+		if err != nil {
 			return nil, err
 		}
 		if to := a.reach(l, off, end); to > off {

@@ -93,7 +93,6 @@ func (r Register) Recorded() []PastCopyset {
 type Registered struct {
 	Cluster     string
 	Chunkserver chunk.ChunkserverID `json:"Node"`
-	Format      int                 `json:",omitempty"` // as in Heard; older leaders omit it
 	LostWrites  bool                `json:",omitempty"` // as in Heard
 
 	// Copysets is the reply to Past.LostJournal. It has each copyset in which the store may have had a replica,
@@ -231,15 +230,6 @@ type Grant struct {
 // Heard is the reply to a heartbeat.
 type Heard struct {
 	Servers []string // control addresses of all metadata servers, for failover
-
-	// Format is the newest store format that all chunkservers support, or 0 if that is unknown. Only
-	// versions up to 0.3.0 use it.
-	Format int `json:",omitempty"`
-
-	// Convert permitted a chunkserver of version 0.3.0 to convert its data to Format.
-	//
-	// Deprecated: A chunkserver converts its directory when it starts.
-	Convert bool `json:",omitempty"`
 
 	Limits RebuildLimits `json:",omitzero"`
 

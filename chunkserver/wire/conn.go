@@ -54,11 +54,6 @@ func (RejectAll) Handle(r *Request) {
 // Closed does nothing.
 func (RejectAll) Closed(*Conn, error) {}
 
-// Deaf is the former name of RejectAll.
-//
-// Deprecated: Use [RejectAll].
-type Deaf = RejectAll
-
 // Conn is one end of a connection. Both ends may make requests.
 type Conn struct {
 	nc      net.Conn

@@ -3,7 +3,6 @@ package wire
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"sync"
 
@@ -40,7 +39,7 @@ type Diff struct {
 const (
 	diffLen = 42
 
-	// offsetRange flags a range that does not begin at ID 0. Older chunkservers reject it.
+	// offsetRange flags a range that does not begin at ID 0.
 	offsetRange = 1 << 31
 )
 
@@ -116,11 +115,8 @@ func ParseDiff(b []byte) (d Diff, err error) {
 // maxDiffBytes is the approximate size limit, in bytes, of all replies to one Diff together.
 const maxDiffBytes = 256 << 10
 
-// ErrNoDiff means that a chunkserver is too old to support Diff.
-var ErrNoDiff = errors.New("a chunkserver is too old to compute differences: upgrade it")
-
 // Ask sends d in parallel to the primaries of all copysets involved, and merges their replies.
-// copysets is the volumes' range. Ask returns ErrNoDiff or the first error, and does not retry.
+// copysets is the volumes' range. Ask returns the first error, and does not retry.
 func (d Diff) Ask(ctx context.Context, copysets []chunk.Copyset, connect func(context.Context, chunk.ChunkserverID) (*Conn, error)) (chunk.Diff, error) {
 	d.First, d.Pool = copysets[0].ID, len(copysets)
 	questions := make(map[chunk.ChunkserverID]*Diff)
@@ -172,9 +168,6 @@ func (d *Diff) ask(ctx context.Context, primary chunk.ChunkserverID, connect fun
 		return chunk.Diff{}, err
 	}
 	reply, err := conn.Call(ctx, KindDiff, d.Append(nil), nil)
-	if errors.Is(err, chunk.ErrInvalid) {
-		return chunk.Diff{}, fmt.Errorf("%w: %w", ErrNoDiff, err)
-	}
 	if err != nil {
 		return chunk.Diff{}, err
 	}

@@ -69,14 +69,13 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	cs := s.of
 	cs.mu.Lock()
 	news := cs.fleet.Heartbeat(s.Session, sign)
-	format, limits, verify := cs.fleet.Format(), cs.limits, cs.fleet.Verify(s.Session)
-	margins, lostWrites := cs.fleet.Margins(), cs.fleet.LostWrites(s.Session)
+	limits, verify, lostWrites := cs.limits, cs.fleet.Verify(s.Session), cs.fleet.LostWrites(s.Session)
 	cs.mu.Unlock()
 	if news {
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Format, ack.Limits, ack.Verify, ack.Margins, ack.LostWrites = format, limits, verify, margins, lostWrites
+	ack.Limits, ack.Verify, ack.Margins, ack.LostWrites = limits, verify, true, lostWrites
 	return ack, nil
 }
 
@@ -165,7 +164,6 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 			return fmt.Errorf("%w: the session ended during registration", wire.ErrUnavailable)
 		}
 		cs.sessions[s.Session] = s
-		reply.Format = cs.fleet.Format()
 		reply.LostWrites, reply.Copysets = cs.fleet.Recovery(state, s.Session)
 		return nil
 	})
@@ -193,11 +191,11 @@ func (cs *chunkservers) refuse(ctx context.Context, store uuid.UUID, s fleet.Str
 	return err
 }
 
-// reject makes the rejection of a chunkserver permanent, if the format of the metadata permits.
+// reject makes the rejection of a chunkserver permanent.
 func (cs *chunkservers) reject(ctx context.Context, c fsm.RejectChunkserver) error {
 	needed := false
 	err := cs.node.ReadLocal(func(state *fsm.State) error {
-		needed = state.Format() >= 7 && !state.Rejected(c)
+		needed = !state.Rejected(c)
 		return nil
 	})
 	if err == nil && needed {

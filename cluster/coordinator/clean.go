@@ -31,7 +31,7 @@ func (p *purging) copysetsToVisit(ctx context.Context) (remaining []chunk.Copyse
 	return remaining
 }
 
-// findClean asks the primaries. One that fails, or is too old for the request, has no clean copyset.
+// findClean asks the primaries. One that fails has no clean copyset.
 func (p *purging) findClean(ctx context.Context) map[chunk.CopysetID]bool {
 	ctx, cancel := context.WithTimeout(ctx, findCleanTimeout)
 	defer cancel()

@@ -86,8 +86,6 @@ func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying)
 		if err := l.chunkservers.checkHeaderForReserve(ctx, c); err != nil {
 			return nil, err
 		}
-	case fsm.BeginMove:
-		return l.beginMove(ctx, c)
 	case fsm.SnapshotMove:
 		return l.snapshotMove(ctx, c)
 	case fsm.AdvanceMove:

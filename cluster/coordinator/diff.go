@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -41,9 +40,6 @@ func (cs *chunkservers) diff(ctx context.Context, r chunk.CopysetRange, question
 	for {
 		copysets := r.OrFirst(cs.firstRange())
 		found, err := cs.tryDiff(ctx, copysets, question)
-		if errors.Is(err, wire.ErrNoDiff) {
-			found, err = cs.guessDiff(ctx, copysets, question)
-		}
 		if err == nil || !retryable(err) {
 			return found, err
 		}
@@ -70,40 +66,4 @@ func (cs *chunkservers) tryDiff(ctx context.Context, r chunk.CopysetRange, quest
 		}
 		return nil, fmt.Errorf("%w: chunkserver %d is disconnected", wire.ErrUnavailable, id)
 	})
-}
-
-// maxGuessed bounds the chunks in one result of guessDiff.
-const maxGuessed = 1 << 13
-
-// guessDiff is the fallback for chunkservers that can only list their chunks. It reports every
-// chunk that exists in any of the volumes as entirely different.
-func (cs *chunkservers) guessDiff(ctx context.Context, r chunk.CopysetRange, question wire.Diff) (chunk.Diff, error) {
-	var volumes []chunk.VolumeID
-	for _, top := range []*chunk.View{question.View, question.Base} {
-		for v := top; v != nil; v = v.Parent() {
-			volumes = append(volumes, v.Volume())
-		}
-	}
-	found := chunk.Diff{From: question.From, Next: question.From}
-	indices, err := cs.chunks(ctx, r, volumes)
-	if err != nil {
-		return found, err
-	}
-	var whole chunk.BlockSet
-	for i := range whole {
-		whole[i] = ^uint64(0)
-	}
-	first, _ := slices.BinarySearch(indices, question.From)
-	for i, index := range indices[first:] {
-		if index >= question.Until {
-			break
-		}
-		if i == maxGuessed {
-			found.Next = index
-			return found, nil
-		}
-		found.Add(index, &whole)
-	}
-	found.Next = question.Until
-	return found, nil
 }

@@ -40,13 +40,13 @@ func (g *gateway) orderConnection(ctx context.Context, req wire.Open, r fsm.Rese
 const ticketsPerEntry = 1 << 20
 
 // issueTicket returns the ticket of a disk's connection that opens now (see fsm.Claim). It returns 0 if req names no
-// reservation, or if the format does not order connections.
+// reservation.
 //
 // Tickets count from the log index. Each term begins with a command, so a new leader's tickets exceed those of its
 // predecessors. After a restore, the index can fall behind the reservation's last ticket, so that counts too.
 func (gs *gateways) issueTicket(state *fsm.State, req wire.Open) uint64 {
 	id, err := uuid.Parse(req.Reservation)
-	if err != nil || state.Format() < 12 {
+	if err != nil {
 		return 0
 	}
 	r, _ := state.Reservation(fsm.Root, id) // find reports the error

@@ -154,31 +154,19 @@ func TestDiskHasItsVolumeAlone(t *testing.T) {
 	wantRefusal(t, "by its path, to read", byPath(d.next, true), wire.ErrOccupied)
 }
 
-// A pair needs a source that is connected through a gateway that can yield. An older gateway of the
-// target would never yield either, so it gets nothing.
-func TestPairNeedsGatewaysThatYield(t *testing.T) {
+// A pair needs a source that is connected.
+func TestPairNeedsAConnectedSource(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		d := newDiskGateways(t)
 		source := d.reserve("1", uuid.Nil)
 		pair := fsm.Reserve{User: fsm.Root, Path: "/v", Machine: "m", Device: "2", With: source, UUID: uuid.New()}
-		report := func(held wire.Held) {
-			t.Helper()
-			if err := wire.Ask(t.Context(), d.first, wire.KindHeld, held, nil); err != nil {
-				t.Fatal(err)
-			}
-		}
-		report(wire.Held{})
-		opened, err := d.open(d.first, source)
-		if err != nil {
+		if err := wire.Ask(t.Context(), d.first, wire.KindHeld, wire.Held{Admits: true}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := d.c.Do(t.Context(), pair); !refused(err, fsm.Unsupported) {
-			t.Errorf("with an old gateway: %v", err)
+		if _, err := d.open(d.first, source); err != nil {
+			t.Fatal(err)
 		}
-		report(wire.Held{Attachments: []uint64{opened.Attachment}, Yields: true})
 		d.do(d.c, pair)
-		_, err = d.open(d.next, pair.UUID)
-		wantRefusal(t, "the target, through an old gateway", err, wire.ErrOccupied)
 
 		d.do(d.c, fsm.Unreserve{User: fsm.Root, UUID: pair.UUID})
 		d.first.Close()

@@ -70,7 +70,6 @@ func TestDutyRecordsItsFailures(t *testing.T) {
 func TestNoDutyFailsInAHealthyCluster(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
-		r.pool.enforcing = copies
 		r.pool.takes = func(wire.Space) wire.Spaced { return wire.Spaced{} }
 		c, _ := r.lead()
 		l, _ := c.current()

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"bytes"
-	"context"
 	"log/slog"
 	"sync"
 	"testing"
@@ -33,7 +32,6 @@ func newRigIn(t *testing.T, format uint64) (r *rig, upgrade func()) {
 	t.Cleanup(open)
 
 	raise := func(format uint64) {
-		r.format = format
 		r.await("the upgrade", func() bool {
 			_, err := r.node.Apply(t.Context(), fsm.Upgrade{Format: format})
 			return err == nil
@@ -75,23 +73,16 @@ func (r *rig) saveFreshImageOfClone(path string) chunk.VolumeID {
 // if a primary has checked that it changes no data.
 func TestFlattenOfAnOldFreshImage(t *testing.T) {
 	for name, test := range map[string]struct {
-		replies   map[wire.Kind]error
+		refusals  map[wire.Kind]error
 		flattened bool
 	}{
-		"the primary accepts it":   {map[wire.Kind]error{wire.KindFlatten: nil, wire.KindCheckedFlatten: nil}, true},
-		"the primary refuses it":   {map[wire.Kind]error{wire.KindFlatten: chunk.ErrInvalid, wire.KindCheckedFlatten: chunk.ErrInvalid}, false},
-		"the primary has no check": {map[wire.Kind]error{wire.KindFlatten: nil}, false},
+		"the primary accepts it": {map[wire.Kind]error{wire.KindFlatten: chunk.ErrInvalid}, true},
+		"the primary refuses it": {map[wire.Kind]error{wire.KindCheckedFlatten: chunk.ErrInvalid}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
 				r, upgrade := newRigIn(t, 13)
-				r.pool.flattenReplies = test.replies
-				r.pool.onSubmit(func(_ context.Context, op chunk.Op) error {
-					if op.Kind == chunk.OpFlatten {
-						t.Error("the leader has submitted a flatten that no primary has checked")
-					}
-					return nil
-				})
+				r.pool.flattenRefusals = test.refusals
 				id := r.saveFreshImageOfClone("/clone")
 				upgrade()
 				c, _ := r.lead()

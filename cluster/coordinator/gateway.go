@@ -40,18 +40,15 @@ type gateway struct {
 	worst   map[uint64]latency.Worst   // likewise
 	renewed time.Time                  // when that heartbeat arrived
 
-	firstRangeOnly bool // its version does not route by wire.Volume.Range
-	reported       bool // it has sent wire.Held
-	yields, moves  bool // see wire.Held
-
-	admits  bool          // see wire.Held
-	clients []wire.Client // as of the last heartbeat, and those admitted since
+	reported bool          // it has sent wire.Held
+	tooOld   error         // see refuse
+	clients  []wire.Client // as of the last heartbeat, and those admitted since
 }
 
 // Handle dispatches the gateway's requests.
 func (g *gateway) Handle(r *wire.Request) {
-	if !g.recordContact() {
-		r.Refuse(errLost)
+	if err := g.recordContact(); err != nil {
+		r.Refuse(err)
 		return
 	}
 	switch r.Kind {
@@ -130,11 +127,17 @@ func (gs *gateways) limits(sign wire.Renew) (limits *wire.Limits, err error) {
 	return limits, err
 }
 
-// recordContact records a message from the gateway. It returns false if the gateway's lease has expired.
-func (g *gateway) recordContact() bool {
+// recordContact records a message from the gateway. It fails if the gateway was refused, or its lease has expired.
+func (g *gateway) recordContact() error {
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
-	return g.of.lessor.Hear(time.Now(), g.Run)
+	if g.tooOld != nil {
+		return g.tooOld
+	}
+	if !g.of.lessor.Hear(time.Now(), g.Run) {
+		return errLost
+	}
+	return nil
 }
 
 // Closed records that the gateway has disconnected.
@@ -169,9 +172,7 @@ func (g *gateway) held(_ context.Context, req wire.Held) (wire.HeldReply, error)
 			g.of.lessor.Disown(id)
 		}
 	}
-	g.build, g.firstRangeOnly = req.Build, !req.Ranges
-	g.reported, g.yields, g.moves = true, req.Yields, req.Moves
-	g.admits = req.Admits
+	g.build, g.reported = req.Build, true
 	g.of.wake()
 	return wire.HeldReply{Cluster: g.of.cluster.String()}, nil
 }
@@ -186,9 +187,6 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if err := g.of.checkIDsKnown(); err != nil {
 		return wire.Opened{}, fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
 	}
-	if err := g.checkRoutes(req); err != nil {
-		return wire.Opened{}, err
-	}
 	if err := g.of.awaitUnpaused(ctx, req); err != nil {
 		return wire.Opened{}, err
 	}
@@ -202,7 +200,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	held := value.(fsm.Grant)
 	volume := describe(held.Volume, held.Attachment.Snapshot, held.Attachment.ReadOnly)
 	volume.PredatesLoss = held.PredatesLoss
-	if !req.Names(volume) || !routes(req, volume) {
+	if !req.Names(volume) {
 		return wire.Opened{}, errors.Join(errRenamed, g.drop(ctx, held))
 	}
 	if err := g.of.chunkservers.recordHead(ctx, held); err != nil {
@@ -231,23 +229,6 @@ func (g *gateway) acquire(ctx context.Context, req wire.Open) (any, error) {
 	return g.of.freeing(ctx, req, g.Gateway, func() (any, error) { return g.attach(ctx, req) })
 }
 
-// routes reports whether the gateway that sent req can find the chunks of a volume.
-func routes(req wire.Open, v wire.Volume) bool { return req.Ranges || v.Range == chunk.CopysetRange{} }
-
-// checkRoutes rejects the request of an older gateway for a volume outside the first range.
-func (g *gateway) checkRoutes(req wire.Open) error {
-	if req.Ranges {
-		return nil
-	}
-	return g.of.node.ReadLocal(func(state *fsm.State) error {
-		if v, err := find(state, req); err == nil && !routes(req, v) {
-			g.of.log.Warn("rejected a gateway's request for a volume in copysets that its version does not support: upgrade it", "gateway", g.Name, "volume", v.ID)
-			return fmt.Errorf("%w: the volume is in copysets that this version of the gateway does not support: upgrade the gateway", chunk.ErrInvalid)
-		}
-		return nil
-	})
-}
-
 // attach commits the requested attachment, unless another one conflicts.
 func (g *gateway) attach(ctx context.Context, req wire.Open) (any, error) {
 	if req.Reservation != "" {
@@ -271,11 +252,7 @@ func (g *gateway) attach(ctx context.Context, req wire.Open) (any, error) {
 	if req.Line == 0 {
 		return g.of.node.Apply(ctx, attach)
 	}
-	value, err := g.of.node.Apply(ctx, fsm.Reattach{Attach: attach, Line: req.Line})
-	if refused(err, fsm.Unsupported) { // the metadata format is too old for Reattach
-		err = fmt.Errorf("%w, or this cannot be ruled out: %w", wire.ErrChanged, err)
-	}
-	return value, err
+	return g.of.node.Apply(ctx, fsm.Reattach{Attach: attach, Line: req.Line})
 }
 
 var errRenamed = fmt.Errorf("%w: the name now refers to a different volume or snapshot", wire.ErrNotExist)

@@ -31,11 +31,10 @@ type gateways struct {
 
 	mu         sync.Mutex
 	lessor     *lease.Lessor
-	runs       map[uuid.UUID]*gateway    // all gateway processes seen in this term
-	refused    map[string]refusedGateway // by name; see gateway.refuse
-	encodedMap []byte                    // encoded wire.Map; nil if there are no copysets yet
-	ended      bool                      // the term has ended, so no task may start
-	changed    chan struct{}             // see nextChange; nil while no claim waits
+	runs       map[uuid.UUID]*gateway // all gateway processes seen in this term
+	encodedMap []byte                 // encoded wire.Map; nil if there are no copysets yet
+	ended      bool                   // the term has ended, so no task may start
+	changed    chan struct{}          // see nextChange; nil while no claim waits
 
 	lastTicket uint64 // see issueTicket; guarded by mu
 
@@ -59,7 +58,7 @@ func newGateways(t *term, cs *chunkservers) *gateways {
 	lessor.SkipPlaceholders = true // fenceRestored ends them
 
 	return &gateways{
-		term: t, chunkservers: cs, lessor: lessor, runs: make(map[uuid.UUID]*gateway), refused: make(map[string]refusedGateway),
+		term: t, chunkservers: cs, lessor: lessor, runs: make(map[uuid.UUID]*gateway),
 		paused: make(map[chunk.VolumeID]time.Time), slowed: make(map[uint64]moveThrottle), mapSeries: uuid.New(),
 	}
 }
@@ -77,13 +76,12 @@ func (gs *gateways) admit(conn *wire.Conn, session string) (*gateway, error) {
 	defer gs.wake()
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if refused := gs.refused[session[:slash]]; refused.err != nil && refused.run == run {
-		return nil, refused.err
-	}
-
 	g := gs.runs[run]
 	if g == nil {
 		g = &gateway{of: gs, Gateway: lease.Gateway{Name: session[:slash], Run: run}}
+	}
+	if g.tooOld != nil {
+		return nil, g.tooOld
 	}
 	if !gs.lessor.Greet(time.Now(), g.Gateway) {
 		return nil, errLost
@@ -127,7 +125,7 @@ func (gs *gateways) known() map[string]cluster.Gateway {
 	for run, g := range gs.runs {
 		seen := cluster.Gateway{
 			Connected: g.conn != nil, Silent: time.Since(gs.lessor.Heard(run)), Build: g.build,
-			Traffic: g.traffic, Timings: g.timings, Worst: g.worst, Renewed: g.renewed, Admits: g.admits,
+			Traffic: g.traffic, Timings: g.timings, Worst: g.worst, Renewed: g.renewed,
 		}
 		for _, c := range g.clients {
 			seen.Clients = append(seen.Clients, cluster.GatewayClient(c))

@@ -108,7 +108,7 @@ func (ws *writers) trySnapshotGroup(ctx, waiting context.Context, c fsm.CreateSn
 		if value, err = ws.node.Apply(ctx, wrap(c)); err == nil {
 			return value, nil
 		}
-	} else if !refused(err, fsm.Unsupported) {
+	} else {
 		err = fmt.Errorf("%w: %w", errNotAtomic, errors.Join(err, settled))
 	}
 	return nil, errors.Join(err, ws.advanceSeqs(ctx, writers))
@@ -188,11 +188,7 @@ func (w *cutting) withholdAcks(ctx context.Context, round uint64) error {
 	err := wire.Ask(ctx, w.conn, wire.KindHush, wire.Hush{
 		Cut: wire.Cut{Attachment: w.Attachment.ID, Stamp: stamp(w.Grant)}, Round: round, Most: uint64(maxSilence.Microseconds()),
 	}, &before)
-	switch {
-	case errors.Is(err, chunk.ErrInvalid):
-		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
-			"%s is open at a gateway that is too old for group snapshots: upgrade it first; localsnap doctor lists the old versions", w.Volume.Path)}
-	case err != nil:
+	if err != nil {
 		return err
 	}
 	w.switched = true

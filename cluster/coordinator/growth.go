@@ -28,14 +28,6 @@ func (s *spaces) recordGrowth(ctx context.Context) error {
 	if !known || reflect.DeepEqual(classes, s.recorded) {
 		return nil
 	}
-	supported := false
-	err := s.node.ReadLocal(func(state *fsm.State) error {
-		supported = state.Format() >= 9
-		return nil
-	})
-	if err != nil || !supported {
-		return err
-	}
 	if _, err := s.node.Apply(ctx, fsm.RecordGrowth{Classes: classes}); err != nil {
 		return err
 	}

@@ -182,25 +182,11 @@ func (m *maintenance) flattenSome(ctx context.Context, req wire.Flatten, views [
 			req.Epoch = epoch
 			return wire.Ask(ctx, primary, kind, req, &done)
 		})
-		if errors.Is(err, chunk.ErrInvalid) && kind == wire.KindFlatten { // the primary is too old for it
-			done.Chunks, err = 1, m.flattenChunk(ctx, req.Copyset, chunk.Ref{Volume: req.Volume, Index: req.Chunks[0]}, views)
-		}
 		if err != nil {
 			return err
 		}
 		req.Chunks = req.Chunks[done.Chunks:]
 		if err := work.step(done.Chunks); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// flattenChunk flattens a whole chunk, with one operation per chunk.MaxOp bytes.
-func (m *maintenance) flattenChunk(ctx context.Context, copyset chunk.CopysetID, ref chunk.Ref, views []*chunk.View) error {
-	op := chunk.Op{Kind: chunk.OpFlatten, Ref: ref, Len: chunk.MaxOp, Views: views}
-	for ; op.Off < chunk.Size; op.Off += chunk.MaxOp {
-		if err := m.chunkservers.submit(ctx, copyset, op); err != nil {
 			return err
 		}
 	}

@@ -36,49 +36,6 @@ type moveThrottle struct {
 	until     time.Time
 }
 
-// beginMove starts or resumes a move.
-func (l *leader) beginMove(ctx context.Context, c fsm.BeginMove) (any, error) {
-	if err := l.checkMoveSupport(); err != nil {
-		return nil, err
-	}
-	return l.node.Apply(ctx, c)
-}
-
-// checkMoveSupport returns an error if a chunkserver would ignore tombstones, or a gateway would lose a
-// disk in a swap.
-func (l *leader) checkMoveSupport() error {
-	var known []fsm.Chunkserver
-	err := l.node.ReadLocal(func(state *fsm.State) error {
-		known = state.Chunkservers()
-		return nil
-	})
-	return cmp.Or(err, l.chunkservers.checkMoveSupport(known), l.gateways.checkMoveSupport())
-}
-
-func (cs *chunkservers) checkMoveSupport(known []fsm.Chunkserver) error {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	for _, record := range known {
-		// The record lacks the flag if the chunkserver has registered before the metadata was upgraded.
-		if s := cs.chunkserver(record.ID); !record.Moves && (s == nil || !s.Said.Moves) {
-			return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
-				"the drive at %s has not registered with a version that can move volumes: upgrade and start its node, or remove the drive", record.Address)}
-		}
-	}
-	return nil
-}
-
-func (gs *gateways) checkMoveSupport() error {
-	gs.mu.Lock()
-	defer gs.mu.Unlock()
-	for _, g := range gs.runs {
-		if g.conn != nil && g.reported && !g.moves {
-			return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("the gateway on %s runs a version that cannot move volumes: upgrade it first", g.conn.Host())}
-		}
-	}
-	return nil
-}
-
 // snapshotMove starts a round.
 func (l *leader) snapshotMove(ctx context.Context, c fsm.SnapshotMove) (any, error) {
 	source := func(state *fsm.State) (fsm.Volume, error) { return state.MoveSource(c.MoveRun) }
@@ -164,7 +121,7 @@ func (c *Coordinator) PauseMove(ctx context.Context, run fsm.MoveRun, dryRun boo
 	ctx, done := l.within(ctx)
 	defer done()
 	v, err := l.awaitReaders(ctx, run)
-	if err := cmp.Or(err, l.checkMoveSupport()); err != nil || dryRun {
+	if err != nil || dryRun {
 		return err
 	}
 	ctx, cancel := context.WithDeadlineCause(ctx, l.gateways.pause(v.FirstID()),

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/lease"
@@ -25,7 +24,7 @@ const (
 	sourceTimeout = 3 * time.Second
 )
 
-// pair applies a command that pairs a disk with source, once a gateway that can yield serves source.
+// pair applies a command that pairs a disk with source, once a gateway serves source.
 func (gs *gateways) pair(ctx context.Context, user string, source uuid.UUID, command fsm.Command) (any, error) {
 	deadline := time.Now().Add(sourceTimeout)
 	for {
@@ -68,10 +67,6 @@ func (gs *gateways) checkSource(state *fsm.State, user string, id uuid.UUID) err
 	if !attached || a.Reservation != id || !gs.lessor.Holds(time.Now(), a) || !gs.runs[a.Session].reported {
 		return fsm.NotInUse(source)
 	}
-	if !gs.runs[a.Session].yields {
-		return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf(
-			"%s is open on %s, whose gateway is too old for live migration: upgrade it first", source.Path, source.Machine)}
-	}
 	return nil
 }
 
@@ -107,7 +102,7 @@ func (g *gateway) keptElsewhere(ctx context.Context, r fsm.Reservation) bool {
 	defer cancel()
 	keeps := false
 	err := wire.Ask(ctx, conn, wire.KindKeeps, r.UUID, &keeps)
-	return keeps || err != nil && !errors.Is(err, chunk.ErrInvalid) // an older gateway never yields
+	return keeps || err != nil
 }
 
 // claimPaired attaches the volume for a paired disk, after its peer has yielded.
@@ -115,10 +110,7 @@ func (g *gateway) claimPaired(ctx context.Context, req wire.Open, r fsm.Reservat
 	if req.Idle {
 		return nil, wire.ErrPaired
 	}
-	claim, err := g.enqueue(r)
-	if err != nil {
-		return nil, err
-	}
+	claim := g.enqueue(r)
 	defer g.of.withdraw(claim)
 	for {
 		changed := g.of.nextChange()
@@ -145,15 +137,11 @@ func (g *gateway) claimPaired(ctx context.Context, req wire.Open, r fsm.Reservat
 	}
 }
 
-// enqueue registers a claim of this gateway. An older gateway would never yield, so its disk waits
-// for the end of the pair instead.
-func (g *gateway) enqueue(r fsm.Reservation) (*lease.Claim, error) {
+// enqueue registers a claim of this gateway.
+func (g *gateway) enqueue(r fsm.Reservation) *lease.Claim {
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
-	if !g.yields {
-		return nil, fmt.Errorf("%w: disk %s is paired, and this gateway is too old for that: upgrade it", wire.ErrOccupied, r.UUID)
-	}
-	return g.of.lessor.Enqueue(r, g.Gateway), nil
+	return g.of.lessor.Enqueue(r, g.Gateway)
 }
 
 func (gs *gateways) withdraw(claim *lease.Claim) {

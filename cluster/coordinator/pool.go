@@ -50,12 +50,8 @@ func (r *reconciler) addPool(ctx context.Context, c fsm.AddPool) error {
 	return r.reload()
 }
 
-// setPool changes a pool. The default pool does not change while an older gateway is connected, so
-// that an upgrade is complete before the cluster relies on it.
+// setPool changes a pool.
 func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
-	if r.gateways.outdated() && c.Name == fsm.DefaultPool && (c.Class != "" || c.Replicas != 0) {
-		return &fsm.Error{Kind: fsm.Unsupported, Detail: "a gateway runs a version that does not support pools: upgrade it first; localsnap doctor lists the old versions"}
-	}
 	r.placing.Lock()
 	defer r.placing.Unlock()
 	if _, err := r.node.Apply(ctx, c); err != nil {
@@ -64,10 +60,9 @@ func (r *reconciler) setPool(ctx context.Context, c fsm.SetPool) error {
 	return r.reload()
 }
 
-// grow adds a range to a pool whose disks outnumber its copysets. It waits while an older gateway is
-// connected, which could not open the volumes created afterward.
+// grow adds a range to a pool whose disks outnumber its copysets.
 func (r *reconciler) grow(ctx context.Context) error {
-	if r.gateways.outdated() || time.Since(r.grown) < growPeriod {
+	if time.Since(r.grown) < growPeriod {
 		return errNotDue
 	}
 	r.grown = time.Now()
@@ -105,18 +100,6 @@ func (r *reconciler) confirmPools(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// outdated reports whether a connected gateway knows only the first range of copysets.
-func (gs *gateways) outdated() bool {
-	gs.mu.Lock()
-	defer gs.mu.Unlock()
-	for _, g := range gs.runs {
-		if g.conn != nil && g.firstRangeOnly {
-			return true
-		}
-	}
-	return false
 }
 
 // CopyLedger returns the record of the space that this server has granted to copies.

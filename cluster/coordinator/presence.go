@@ -77,8 +77,8 @@ func differencesOf(s *fleet.Session) (all []cluster.Difference) {
 // corruptionOf returns the fields Corrupt and Unlocated of a presence.
 func corruptionOf(s *fleet.Session) (corrupt []chunk.CopysetID, unlocated bool) {
 	report := s.Sign.Unreadable
-	if report == nil { // a version that can move volumes has it in each heartbeat
-		return nil, s.Said.Moves
+	if report == nil { // it has sent no heartbeat yet
+		return nil, true
 	}
 	for _, d := range report.Copysets {
 		corrupt = append(corrupt, d.Copyset)

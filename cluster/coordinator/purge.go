@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -65,11 +64,10 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 // purging is a purge job in progress.
 type purging struct {
 	*maintenance
-	job       fsm.Purge
-	copysets  chunk.CopysetRange
-	views     [][]byte
-	allChunks func() ([]uint32, error) // lists the volume's chunks for older primaries
-	chunks    atomic.Int64             // purged so far
+	job      fsm.Purge
+	copysets chunk.CopysetRange
+	views    [][]byte
+	chunks   atomic.Int64 // purged so far
 }
 
 // beginPurging returns a job that another server has confirmed. Only a purging frees blocks, and only this function creates one.
@@ -83,11 +81,7 @@ func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets 
 		return nil, err
 	}
 
-	p := &purging{maintenance: m, job: job, copysets: copysets, views: order.Views}
-	p.allChunks = sync.OnceValues(func() ([]uint32, error) {
-		return m.chunkservers.chunks(ctx, copysets, []chunk.VolumeID{job.Volume.ID})
-	})
-	return p, nil
+	return &purging{maintenance: m, job: job, copysets: copysets, views: order.Views}, nil
 }
 
 // purgeCopyset purges some chunks of a copyset. If chunks is empty, the primary selects them.
@@ -111,34 +105,12 @@ func (p *purging) purgeCopyset(ctx context.Context, copyset chunk.CopysetID, chu
 			req.Epoch, done = epoch, wire.Purged{}
 			return wire.Ask(ctx, primary, wire.KindPurge, req, &done)
 		})
-		if errors.Is(err, chunk.ErrInvalid) { // the primary is too old for KindPurge
-			return p.purgeEachChunk(ctx, copyset)
-		}
 		p.count(done.Chunks)
 		req.From = done.Next
 		if err != nil || done.Next == 0 {
 			return err
 		}
 	}
-}
-
-// purgeEachChunk purges all of the volume's chunks in a copyset, with one request for each.
-func (p *purging) purgeEachChunk(ctx context.Context, copyset chunk.CopysetID) error {
-	indices, err := p.allChunks()
-	if err != nil {
-		return err
-	}
-	for _, index := range indices {
-		if p.copysets.Locate(p.job.Volume.Root, index) != copyset {
-			continue
-		}
-		op := chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: p.job.Volume.ID, Index: index}, Views: p.job.Views, UpTo: p.job.UpTo}
-		if err := p.chunkservers.submit(ctx, copyset, op); err != nil {
-			return err
-		}
-		p.count(1)
-	}
-	return nil
 }
 
 func (p *purging) count(chunks int) {

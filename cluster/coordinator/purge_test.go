@@ -43,7 +43,7 @@ func (c spoiledConn) Write(p []byte) (int, error) {
 }
 
 func newTrioRig(t *testing.T) *trioRig {
-	r := &trioRig{rig: &rig{t: t, pool: newFakePool(), format: fsm.Format}}
+	r := &trioRig{rig: &rig{t: t, pool: newFakePool()}}
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := memnet.Dial(ctx, address)
 		return spoiledConn{conn, &r.disputed}, err

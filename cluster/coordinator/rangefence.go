@@ -74,15 +74,14 @@ func (m *maintenance) fenceIfDue(ctx context.Context) error {
 // fenceDeadIDs runs one pass. A primary that fails does not keep the later pages from the others.
 func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
 	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0 && ctx.Err() == nil; {
-		var known []fsm.Chunkserver
 		var compact bool
 		err := m.node.ReadLocal(func(state *fsm.State) (err error) {
 			// A compaction would move records between the pages that the verification of a restore reads.
-			known, compact = state.Chunkservers(), state.StoresLiveness() && state.CountUnverified() == 0
+			compact = state.StoresLiveness() && state.CountUnverified() == 0
 			page, err = state.DeadIDs(page.Next, volumesPerPage)
 			return err
 		})
-		if err := cmp.Or(err, m.chunkservers.checkRangeFenceSupport(known)); err != nil {
+		if err != nil {
 			return err
 		}
 
@@ -92,22 +91,6 @@ func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
 		}
 	}
 	return failure
-}
-
-// checkRangeFenceSupport returns an error if any chunkserver would ignore range fences.
-func (cs *chunkservers) checkRangeFenceSupport(known []fsm.Chunkserver) error {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	for _, record := range known {
-		enforces := record.RangeFences
-		if s := cs.chunkserver(record.ID); s != nil { // it may have registered before the metadata was upgraded
-			enforces = s.Said.RangeFences
-		}
-		if !enforces {
-			return fmt.Errorf("%w: the drive at %s has not registered with a version that enforces range fences", wire.ErrUnavailable, record.Address)
-		}
-	}
-	return nil
 }
 
 // fenceRanges sends one page to all primaries.

@@ -42,14 +42,12 @@ func (r *rig) nextPass(when string, volume chunk.VolumeID, reply error, want int
 func TestRangeFencePasses(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
-		r.pool.enforcing = copies - 1
 		c, depose := r.lead()
 		first, second := r.makeVolume(c, "/first", 1), r.makeVolume(c, "/second", 1)
 		r.do(c, fsm.Delete{User: fsm.Root, Path: "/first", Volume: first, Permanent: true})
-		r.nextPass("with an old drive", first, nil, 0)
+		r.await("the purge", r.idle)
 
 		depose()
-		r.pool.enforcing = copies
 		c, _ = r.lead()
 		time.Sleep(time.Second) // the checks fall between the passes
 		r.nextPass("under a new leader", first, nil, poolSize)
@@ -58,12 +56,5 @@ func TestRangeFencePasses(t *testing.T) {
 		r.do(c, fsm.Delete{User: fsm.Root, Path: "/second", Volume: second, Permanent: true})
 		r.nextPass("after a deletion", second, chunk.ErrNotReady, poolSize)
 		r.nextPass("after a failure", second, nil, poolSize)
-
-		l, _ := c.current()
-		for _, enforces := range []bool{false, true} {
-			if err := l.chunkservers.checkRangeFenceSupport([]fsm.Chunkserver{{ID: 9, RangeFences: enforces}}); enforces != (err == nil) {
-				t.Errorf("a stopped drive enforces range fences: %v, but the check returns %v", enforces, err)
-			}
-		}
 	})
 }

@@ -101,13 +101,10 @@ func (r *reconciler) reregister(ctx context.Context) error {
 		return nil
 	}
 	for _, registration := range again {
-		switch _, err := r.node.Apply(ctx, registration); {
-		case refused(err, fsm.Unsupported): // an older process, which is rejected when it next connects
-		case err != nil:
+		if _, err := r.node.Apply(ctx, registration); err != nil {
 			return fmt.Errorf("register the chunkserver at %s again: %w", registration.Address, err)
-		default:
-			r.log.Info("updated the registration of a chunkserver", "address", registration.Address)
 		}
+		r.log.Info("updated the registration of a chunkserver", "address", registration.Address)
 	}
 	return r.reload()
 }

@@ -23,8 +23,6 @@ const (
 	placeholdersPerPage = 4096
 	// restoreWidth is the number of copysets that a pass fences at once, and of placeholders that it ends at once.
 	restoreWidth = 64
-	// rangeFenceFormat is the first format from which the cluster cannot return to a version without range fences.
-	rangeFenceFormat = 11
 )
 
 // errProvisional means that a copyset has current members. Its rules for those know only the fences of single volumes.
@@ -49,7 +47,7 @@ func (gs *gateways) fenceRestored(ctx context.Context) error {
 			if failed[run.Copysets] {
 				continue
 			}
-			err := gs.endRun(ctx, run, page.rangesEnforced)
+			err := gs.endRun(ctx, run)
 			failed[run.Copysets] = err != nil
 			failure = cmp.Or(failure, err)
 		}
@@ -60,36 +58,26 @@ func (gs *gateways) fenceRestored(ctx context.Context) error {
 
 // A placeholderPage is the part of a pass that one view of the state describes.
 type placeholderPage struct {
-	runs           []fsm.UnfencedRun
-	next           chunk.VolumeID
-	rangesEnforced bool // by all chunkservers
+	runs []fsm.UnfencedRun
+	next chunk.VolumeID
 }
 
 func (gs *gateways) readPlaceholders(from chunk.VolumeID) (page placeholderPage, err error) {
-	var known []fsm.Chunkserver
-	var format uint64
 	err = gs.node.ReadLocal(func(state *fsm.State) error {
-		known, format = state.Chunkservers(), state.Format()
 		page.runs, page.next = state.UnfencedRuns(from, placeholdersPerPage)
 		return nil
 	})
-
-	page.rangesEnforced = format >= rangeFenceFormat && gs.chunkservers.checkRangeFenceSupport(known) == nil
 	return page, err
 }
 
 // endRun fences a run of volumes in all their copysets, and then ends their placeholders.
-func (gs *gateways) endRun(ctx context.Context, run fsm.UnfencedRun, rangesEnforced bool) error {
+func (gs *gateways) endRun(ctx context.Context, run fsm.UnfencedRun) error {
 	if err := gs.chunkservers.reachable(run.Copysets); err != nil {
 		return err
 	}
 
-	fence := gs.fenceEach
-	if rangesEnforced {
-		fence = gs.fenceTogether
-	}
 	err := parallel(ctx, run.Copysets.Count, restoreWidth, func(ctx context.Context, i int) error {
-		return fence(ctx, run.Copysets.First+chunk.CopysetID(i), run.Placeholders)
+		return gs.fenceTogether(ctx, run.Copysets.First+chunk.CopysetID(i), run.Placeholders)
 	})
 	if err != nil {
 		return fmt.Errorf("fence the writers from before the restore: %w", err)

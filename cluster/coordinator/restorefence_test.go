@@ -66,18 +66,15 @@ func fencedBy(op chunk.Op) chunk.VolumeRange {
 func TestRestoreFencesRunsOfVolumes(t *testing.T) {
 	type span [2]int // positions of the first and the last volume
 	for name, test := range map[string]struct {
-		enforcing int
-		rejected  span // a range fence that the copysets reject
-		want      []span
+		rejected span // a range fence that the copysets reject
+		want     []span
 	}{
-		"new drives":       {enforcing: copies, want: []span{{0, 1}, {3, 4}}},
-		"an old drive":     {enforcing: copies - 1, want: []span{{0, 0}, {1, 1}, {3, 3}, {4, 4}}},
-		"an earlier fence": {enforcing: copies, rejected: span{0, 1}, want: []span{{0, 0}, {1, 1}, {3, 4}}},
+		"no earlier fence": {want: []span{{0, 1}, {3, 4}}},
+		"an earlier fence": {rejected: span{0, 1}, want: []span{{0, 0}, {1, 1}, {3, 4}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
 				r := newRig(t)
-				r.pool.enforcing = test.enforcing
 				ids := r.withPlaceholders()
 				volumes := func(s span) chunk.VolumeRange { return chunk.VolumeRange{First: ids[s[0]], Last: ids[s[1]]} }
 				r.pool.onSubmit(func(_ context.Context, op chunk.Op) error {
@@ -105,7 +102,6 @@ func TestRestoreFencesRunsOfVolumes(t *testing.T) {
 func TestPlaceholderOutlastsAMissingFence(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
-		r.pool.enforcing = copies
 		r.withPlaceholders()
 
 		r.pool.let(7, false)

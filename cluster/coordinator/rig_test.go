@@ -41,7 +41,6 @@ type rig struct {
 	node    *cluster.Node
 	pool    *fakePool
 	control string // address of the latest coordinator
-	format  uint64 // of the metadata
 
 	stateLimit uint64 // of the next coordinator
 }
@@ -63,7 +62,7 @@ func newRigWithLog(t *testing.T, log slog.Handler) *rig {
 			t.Error(err)
 		}
 	})
-	return &rig{t: t, node: node, pool: newFakePool(), format: fsm.Format}
+	return &rig{t: t, node: node, pool: newFakePool()}
 }
 
 func newFakePool() *fakePool {
@@ -95,7 +94,7 @@ func (r *rig) lead() (c *Coordinator, depose func()) {
 	r.await("a leader, a pool, and the format", func() (ready bool) {
 		_, err := c.current()
 		r.node.ReadLocal(func(s *fsm.State) error {
-			ready = err == nil && len(s.Pools()) > 0 && s.Format() == r.format
+			ready = err == nil && len(s.Pools()) > 0 && s.Format() == fsm.Format
 			return nil
 		})
 		return ready
@@ -153,18 +152,16 @@ type fakePool struct {
 	fences map[fencing]int                    // how often they were carried out
 	waits  map[chunk.CopysetID]bool           // copysets that carry out nothing
 
-	enforcing     int                // the number of chunkservers that register with support for range fences
 	rangeFences   []wire.FenceRanges // received, in order
 	rangeFenceErr error              // the reply to them
 
-	// flattenReplies has the reply to each kind of request for a flatten that the chunkservers know.
-	flattenReplies map[wire.Kind]error
+	// flattenRefusals has the kinds of requests for a flatten that the chunkservers refuse.
+	flattenRefusals map[wire.Kind]error
 
-	// takes, if it is set, answers what volumes take. Without it the chunkservers are of an older
-	// version.
+	// takes, if it is set, answers what volumes take. Without it the chunkservers refuse the request.
 	takes func(wire.Space) wire.Spaced
 
-	// clean, if it is set, returns the clean copysets. Without it the chunkservers are of an older version.
+	// clean, if it is set, returns the clean copysets. Without it the chunkservers refuse the request.
 	clean func(context.Context, wire.FindClean) ([]chunk.CopysetID, error)
 
 	// submitted, if it is set, is called for each operation before that is
@@ -264,13 +261,59 @@ func (p *fakePool) submit(ctx context.Context, op chunk.Op) error {
 	return nil
 }
 
+// flatten executes the operations of a request, as a primary does.
+func (p *fakePool) flatten(ctx context.Context, req wire.Flatten) (wire.Flattened, error) {
+	for _, index := range req.Chunks {
+		op := chunk.Op{Kind: chunk.OpFlatten, Ref: chunk.Ref{Volume: req.Volume, Index: index}, Len: chunk.MaxOp}
+		for ; op.Off < chunk.Size; op.Off += chunk.MaxOp {
+			if err := p.execute(ctx, req.Copyset, op); err != nil {
+				return wire.Flattened{}, err
+			}
+		}
+	}
+	return wire.Flattened{Chunks: len(req.Chunks)}, nil
+}
+
+// purge purges all chunks of a volume in one copyset. It takes each volume for its own root.
+func (p *fakePool) purge(ctx context.Context, req wire.Purge) (done wire.Purged, err error) {
+	op := chunk.Op{Kind: chunk.OpPurge, UpTo: req.UpTo}
+	for _, key := range req.Views {
+		view, _, err := chunk.ParseView(key)
+		if err != nil {
+			return done, err
+		}
+		op.Views = append(op.Views, view)
+	}
+
+	indices, _ := p.list(ctx, wire.Chunks{Volumes: []chunk.VolumeID{req.Volume}})
+	for _, index := range indices {
+		if chunk.Locate(req.Volume, index, poolSize) != req.Copyset {
+			continue
+		}
+		op.Ref = chunk.Ref{Volume: req.Volume, Index: index}
+		if err := p.execute(ctx, req.Copyset, op); err != nil {
+			return done, err
+		}
+		done.Chunks++
+	}
+	return done, nil
+}
+
+// execute carries out an operation, unless its copyset waits.
+func (p *fakePool) execute(ctx context.Context, copyset chunk.CopysetID, op chunk.Op) error {
+	if err := p.admit(copyset, op); err != nil {
+		return err
+	}
+	return p.submit(ctx, op)
+}
+
 // serve is a chunkserver's session with a leader.
 func (p *fakePool) serve(ctx context.Context, address string, i int) {
 	store := uuid.NewSHA1(uuid.Nil, []byte{byte(i)}).String()
 	for ctx.Err() == nil {
 		conn, err := wire.Dial(ctx, memnet.Dial, address, wire.Hello{Role: wire.RoleChunkserver, Session: store}, fakeChunkserver{p})
 		if err == nil {
-			req := wire.Register{Store: store, Incarnation: 1, Address: "fake", RangeFences: i < p.enforcing}
+			req := wire.Register{Store: store, Incarnation: 1, Address: "fake", RangeFences: true}
 			if wire.Ask(ctx, conn, wire.KindRegister, req, nil) == nil {
 				select {
 				case <-ctx.Done():
@@ -298,10 +341,7 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 		r.Go(func(ctx context.Context) {
 			request, err := r.Submit()
 			if err == nil {
-				err = f.admit(request.Copyset, request.Op)
-			}
-			if err == nil {
-				err = f.submit(ctx, request.Op)
+				err = f.execute(ctx, request.Copyset, request.Op)
 			}
 			if err != nil {
 				r.Refuse(err)
@@ -310,14 +350,13 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 			r.Reply(nil, nil)
 		})
 	case wire.KindFlatten, wire.KindCheckedFlatten:
-		reply, known := f.flattenReplies[r.Kind]
-		if !known {
-			wire.RejectAll{}.Handle(r)
+		if err := f.flattenRefusals[r.Kind]; err != nil {
+			r.Refuse(err)
 			return
 		}
-		wire.Answer(r, func(_ context.Context, q wire.Flatten) (wire.Flattened, error) {
-			return wire.Flattened{Chunks: len(q.Chunks)}, reply
-		})
+		wire.Answer(r, f.flatten)
+	case wire.KindPurge:
+		wire.Answer(r, f.purge)
 	case wire.KindStoreLiveness:
 		f.mu.Lock()
 		record := f.record

@@ -30,12 +30,12 @@ type sharedCuts struct {
 	open map[uint64]*sharedCut // by attachment
 }
 
-// join adds a request to a writer's next cut. If that already has limit requests, or there is none, the request
+// join adds a request to a writer's next cut. If that already has maxSharing requests, or there is none, the request
 // becomes the host of a new one. A host must call seal and then decide, and a guest must call leave.
-func (s *sharedCuts) join(attachment uint64, limit int) (c *sharedCut, hosts bool) {
+func (s *sharedCuts) join(attachment uint64) (c *sharedCut, hosts bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c := s.open[attachment]; c != nil && 1+c.guests < limit {
+	if c := s.open[attachment]; c != nil && 1+c.guests < maxSharing {
 		c.guests++
 		return c, false
 	}

@@ -3,8 +3,6 @@ package coordinator
 import (
 	"fmt"
 
-	"github.com/google/uuid"
-
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 )
@@ -28,17 +26,12 @@ func checkVersion(role, build string, capable bool) error {
 	return nil
 }
 
-// A refusedGateway is the last process of a gateway that checkVersion has refused.
-type refusedGateway struct {
-	run uuid.UUID
-	err error
-}
-
-// refuse makes the leader reject all further connections of this process. Each one would renew its lease, and so
-// keep other gateways from its volumes.
+// refuse makes the leader reject all further connections and requests of this process. Each one would renew its lease,
+// and so keep other gateways from its volumes.
 func (g *gateway) refuse(build string, err error) {
 	g.of.log.Error("rejected a gateway", "gateway", g.Name, "version", build, "err", err)
+
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
-	g.of.refused[g.Name] = refusedGateway{g.Run, err}
+	g.build, g.tooOld = build, err
 }

@@ -39,9 +39,7 @@ func (r *reconciler) acceptOlderBlocks(ctx context.Context, c fsm.AcceptOlderBlo
 			if s := sessions[id]; s != nil {
 				err = acceptOlder(ctx, s.conn, wire.AcceptOlder{Copyset: config.ID, Volume: c.Volume})
 			}
-			if errors.Is(err, chunk.ErrInvalid) {
-				return &fsm.Error{Kind: fsm.Unsupported, Detail: fmt.Sprintf("a member of copyset %d cannot accept older blocks: upgrade all chunkservers first", config.ID)}
-			} else if err != nil {
+			if err != nil {
 				return &fsm.Error{Kind: fsm.BadStatus, Detail: fmt.Sprintf("chunkserver %d has not accepted all older blocks (%v): repeat the command", id, err)}
 			}
 		}

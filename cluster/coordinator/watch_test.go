@@ -75,7 +75,7 @@ func TestDuplicateChunkserver(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(conn.Close)
-			err = wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store.String(), Address: address, Incarnation: run}, &cs)
+			err = wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store.String(), Address: address, Incarnation: run, RangeFences: true}, &cs)
 			return cs, err
 		}
 		var original wire.Registered

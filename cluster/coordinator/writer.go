@@ -75,12 +75,8 @@ func (w *writers) afterCut(ctx context.Context, of volumeOf, writer fsm.Grant, c
 		return nil, context.Cause(waiting)
 	}
 
-	limit, err := w.sharingLimit()
-	if err != nil {
-		return nil, err
-	}
 	for {
-		shared, hosts := w.shared.join(writer.Attachment.ID, limit)
+		shared, hosts := w.shared.join(writer.Attachment.ID)
 		if hosts {
 			return w.hostCut(ctx, waiting, shared, writer.Volume.ID, of, command)
 		}
@@ -96,18 +92,6 @@ func (w *writers) afterCut(ctx context.Context, of volumeOf, writer fsm.Grant, c
 			return nil, err
 		}
 	}
-}
-
-// sharingLimit returns how many requests may share a cut in the metadata's format.
-func (w *writers) sharingLimit() (limit int, err error) {
-	limit = 1
-	err = w.node.ReadLocal(func(state *fsm.State) error {
-		if state.Format() >= 11 {
-			limit = maxSharing
-		}
-		return nil
-	})
-	return limit, err
 }
 
 // hostCut executes a shared cut, and then the host's command. The context waiting bounds the steps before that command.

@@ -219,22 +219,3 @@ func TestSlowGatewayHoldsUpItsOwn(t *testing.T) {
 		}
 	})
 }
-
-// A gateway of an earlier version can't hold back its answers, which the error reports.
-func TestSnapshotsTogetherBesideAnOlderGateway(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		r := newRig(t)
-		c, _ := r.lead()
-		r.makeVolume(c, "/old", 0)
-		r.makeVolume(c, "/free", 0)
-		r.gateway("old").write(t, "/old")
-		both := fsm.CreateSnapshots{User: fsm.Root, Group: uuid.New(), Members: []fsm.Member{
-			{Path: "/old", Name: "s", UUID: uuid.New()}, {Path: "/free", Name: "s", UUID: uuid.New()},
-		}}
-		if _, err := c.Do(t.Context(), both); !refused(err, fsm.Unsupported) {
-			t.Errorf("together with an older gateway: %v", err)
-		}
-		both.Members = both.Members[1:]
-		r.do(c, both, fsm.CreateSnapshot{User: fsm.Root, Path: "/old", Name: "alone", UUID: uuid.New()})
-	})
-}

@@ -6,8 +6,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/cluster/address"
 )
 
 // addDisk starts another chunkserver, and returns its index.
@@ -104,33 +102,6 @@ func TestSecondPool(t *testing.T) {
 			return err == nil && !slices.ContainsFunc(reply.Copysets, func(c client.Copyset) bool { return c.Copies != client.CopiesIdentical })
 		})
 		v.await("the old class to be empty", func() bool { return v.used(hdd) == 0 })
-	})
-}
-
-// A gateway that knows one range gets exactly that range, and only its volumes.
-func TestOlderGatewayAndSecondPool(t *testing.T) {
-	skipIfShort(t)
-	virtual(t, func(t *testing.T) {
-		v := startViews(t)
-		v.createPool("second", "", 3)
-		v.create("/first", 1)
-		v.createIn("second", "/second")
-		hello := wire.Hello{Role: wire.RoleGateway, Session: "old/00000000-0000-0000-0000-000000000001"}
-		conn, err := wire.Dial(v.ctx, dialerOf(t), address.Controls(v.addresses)[v.leader()], hello, wire.RejectAll{})
-		v.must(err, "connect")
-		defer conn.Close()
-		v.must(wire.Ask(v.ctx, conn, wire.KindHeld, wire.Held{}, nil), "report the attachments")
-		var m wire.Map
-		v.must(wire.Ask(v.ctx, conn, wire.KindMap, struct{}{}, &m), "read the map")
-		if len(m.Copysets) != 64 {
-			t.Errorf("the map has %d copysets", len(m.Copysets))
-		}
-		for path, granted := range map[string]bool{"/first": true, "/second": false} {
-			if err := wire.Ask(v.ctx, conn, wire.KindOpen, wire.Open{Path: path, ReadOnly: true}, new(wire.Opened)); (err == nil) != granted {
-				t.Errorf("open %s: %v", path, err)
-			}
-		}
-		v.refused(v.users.SetPool(v.ctx, client.SetPoolRequest{Name: "default", Replicas: 2, Confirm: true}), client.NotSupported)
 	})
 }
 

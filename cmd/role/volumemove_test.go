@@ -574,23 +574,6 @@ func TestMoveGivesWay(t *testing.T) {
 	})
 }
 
-func TestMoveAwaitsTheUpgrade(t *testing.T) {
-	movingTest(t, func(t *testing.T, m *moving) {
-		hello := wire.Hello{Role: wire.RoleGateway, Session: "old/" + uuid.NewString()}
-		old, err := wire.Dial(m.ctx, dialerOf(t), address.Controls(m.addresses)[m.leader()], hello, wire.RejectAll{})
-		m.must(err, "connect an old gateway")
-		m.must(wire.Ask(m.ctx, old, wire.KindHeld, wire.Held{Ranges: true, Yields: true}, nil), "report its version")
-		m.refused(m.run(m.ctx, "fast"), client.NotSupported)
-		old.Close()
-
-		_, err = m.servers[m.leader()].server.node.Apply(m.ctx, fsm.RegisterChunkserver{Store: uuid.New(), Address: "old", Pools: true})
-		m.must(err, "register an old chunkserver")
-		if err := m.run(m.ctx, "fast"); err == nil || !strings.Contains(err.Error(), "the drive at old") {
-			t.Errorf("the move returned %v", err)
-		}
-	})
-}
-
 // A striped volume of an exact size is moved, and then used like any other.
 func TestLifeAfterAMove(t *testing.T) {
 	skipIfShort(t)

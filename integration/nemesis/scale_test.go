@@ -98,7 +98,7 @@ func (f *fleet) holdGrowth() (release func()) {
 			if err != nil {
 				continue
 			}
-			for err = wire.Ask(ctx, conn, wire.KindHeld, wire.Held{}, nil); err == nil && sleep.For(ctx, time.Second) == nil; {
+			for err = wire.Ask(ctx, conn, wire.KindHeld, wire.Held{Admits: true}, nil); err == nil && sleep.For(ctx, time.Second) == nil; {
 				err = wire.Ask(ctx, conn, wire.KindRenew, wire.Renew{}, nil)
 			}
 			conn.Close()

@@ -3,8 +3,6 @@ package actions
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -61,7 +59,7 @@ func checkDisableUser(p *params) operation {
 		who := access.CallerOf(ctx)
 		return query(func(s *fsm.State) (reply, error) {
 			disks, err := disksOfUser(s, c.User, gateways)
-			gaps := disablingGaps(who, gateways)
+			gaps := disablingGaps(who)
 			if misspelled := s.WarnOfUnknown(c.User); misspelled != "" {
 				gaps = append(gaps, misspelled)
 			}
@@ -71,20 +69,14 @@ func checkDisableUser(p *params) operation {
 }
 
 // disablingGaps describes the ways in which a disabled user could still connect.
-func disablingGaps(who access.Caller, gateways map[string]cluster.Gateway) (gaps []string) {
+func disablingGaps(who access.Caller) []string {
 	switch {
 	case who.Open:
 		return []string{"the cluster requires no authentication, so every client can still act as this user"}
 	case !who.TLS:
 		return []string{"the cluster does not use TLS, so its gateways still serve every NBD client"}
 	}
-
-	for _, name := range slices.Sorted(maps.Keys(gateways)) {
-		if g := gateways[name]; g.Connected && !g.Admits {
-			gaps = append(gaps, fmt.Sprintf("gateway %s is older than version 0.9.0, and still accepts this user's certificates: upgrade it", cmp.Or(g.Host, name)))
-		}
-	}
-	return gaps
+	return nil
 }
 
 // disksOfUser returns the disks and NBD clients that use a volume or a credential of a user, sorted by path.

@@ -21,13 +21,7 @@ import (
 //
 // Methods may be called concurrently. An error that wraps none of this package's errors may be
 // transient; see [Patient].
-type Backend = Place
-
-// Place is the interface behind [Backend]. It remains the defined type so that released function
-// signatures do not change.
-//
-// Deprecated: Use Backend.
-type Place interface {
+type Backend interface {
 	// Put creates or replaces an object.
 	Put(ctx context.Context, name string, data []byte) error
 	// Get returns the content of an object.

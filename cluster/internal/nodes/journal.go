@@ -7,15 +7,8 @@ import (
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 
-// journalsFormat is the first metadata format in which the leader handles the loss of a journal.
-const journalsFormat = 10
-
 // checkJournal returns an error unless the journal of a store may move to a journal device.
 func (v *View) checkJournal(job inventory.Job) error {
-	if v.format < journalsFormat {
-		return &fsm.Error{Kind: fsm.Unsupported, Detail: "a journal device requires that the whole cluster runs the current version: " +
-			"upgrade each machine, and run localsnap cluster restart"}
-	}
 	d := v.drive(job.Name)
 	if d == nil || d.cs == nil {
 		return &fsm.Error{Kind: fsm.NotExist, Detail: fmt.Sprintf("no drive has the store %.80q: see localsnap drive list", job.Name)}

@@ -14,7 +14,6 @@ func TestJournalDeviceNeedsReplicasElsewhere(t *testing.T) {
 		t.Helper()
 		r.want(inventory.Job{Kind: inventory.MoveJournal, Name: r.stores[0], AllowLoss: allowLoss}, why)
 	}
-	move(newRigOfFormat(t, journalsFormat-1), true, "whole cluster runs the current version")
 
 	r := newRig(t)
 	move(r, false, "")

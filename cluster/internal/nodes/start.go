@@ -25,9 +25,6 @@ type Step struct {
 
 func commit(c fsm.Command) []Step { return []Step{{Command: c}} }
 
-// jobsFormat is the first metadata format that can record jobs.
-const jobsFormat = 7
-
 // Start checks a job, and returns the steps that begin it. A refusal is an *fsm.Error.
 func (v *View) Start(job inventory.Job) ([]Step, error) {
 	if job.Kind == inventory.Erase {
@@ -38,10 +35,6 @@ func (v *View) Start(job inventory.Job) ([]Step, error) {
 	}
 	if job.Kind == inventory.MoveJournal {
 		return nil, v.checkJournal(job)
-	}
-	if v.format < jobsFormat {
-		return nil, &fsm.Error{Kind: fsm.Unsupported, Detail: "this operation requires that every metadata server runs the current version: " +
-			"restart the nodes one at a time with systemctl restart localsnap-node, and start or remove servers that are down"}
 	}
 	if v.restoring && !job.Cancel {
 		return nil, errRestoring
