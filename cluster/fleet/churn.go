@@ -9,7 +9,7 @@ import (
 
 // Moves terminate only while the capacities are stable. If other programs keep filling and emptying a drive, replicas
 // move back and forth, and each of those resyncs looks like progress. So the leader counts how often a replica leaves
-// the same chunkserver during one series of moves.
+// the same chunkserver during one series of moves. A change among the chunkservers starts a new series.
 
 const (
 	// seriesGap is the time without any move that ends a series.

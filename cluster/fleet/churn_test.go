@@ -86,13 +86,16 @@ func TestChurnIsReported(t *testing.T) {
 	}
 }
 
-func TestCanceledDrainsAreNoChurn(t *testing.T) {
+func TestOperatorsCauseNoChurn(t *testing.T) {
 	t.Parallel()
-	s := halfFullSite(t, 4)
-	for _, draining := range []bool{true, false, true} {
-		s.apply(fsm.DrainChunkserver{Chunkserver: 4, Draining: draining})
-		s.now = s.now.Add(-growAfter)
-		s.rest()
+	s := halfFullSite(t, 3)
+	for machine := 3; machine < 6; machine++ {
+		added := s.add(machine, "", terabyte)
+		for _, draining := range []bool{false, true, false, true} {
+			s.apply(fsm.DrainChunkserver{Chunkserver: added, Draining: draining})
+			s.now = s.now.Add(-growAfter)
+			s.rest()
+		}
 	}
 
 	if n := s.churning(); n != 0 {

@@ -237,6 +237,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	f.format8, f.format9 = state.Format() >= 8, state.Format() >= 9
 	if !slices.Equal(f.known, known) {
 		f.known = known
+		f.churn.departures = nil // a replica may have to leave the same drive again after another has come or gone
 		changed = f.index() || changed
 	}
 	f.agree()

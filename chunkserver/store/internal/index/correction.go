@@ -211,7 +211,7 @@ func (k *Kin) groupShared(d *directory, e *Entry, i int, owners *blockspace.Coun
 	}
 
 	if d.inherits && e.Seq <= chunk.FlattenSeq {
-		shares, err := k.find(d.copyset, e, i, shared)
+		shares, err := k.find(d.copyset, e, i, shared, false)
 		if err != nil {
 			return nil, err
 		}

@@ -2,6 +2,7 @@ package index
 
 import (
 	"cmp"
+	"math/bits"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -42,11 +43,7 @@ func (k *Kin) Shares(seq chunk.Seq, part int) ([]chunk.Share, error) {
 	if err != nil {
 		return nil, err
 	}
-	wanted := own.Data
-	if counted { // or the clone's own writes would be looked for in all relatives
-		wanted = k.referencedElsewhere(&own)
-	}
-	return k.find(copyset, &own, part, wanted)
+	return k.find(copyset, &own, part, own.Data, counted)
 }
 
 // referencedElsewhere returns the blocks of an entry that had several references at a recent checkpoint.
@@ -63,8 +60,9 @@ func (k *Kin) referencedElsewhere(e *Entry) (blocks uint64) {
 	return blocks
 }
 
-// find returns the shares among the wanted blocks of an entry.
-func (k *Kin) find(copyset chunk.CopysetID, own *Entry, part int, wanted uint64) (shares []chunk.Share, err error) {
+// find returns the shares among the wanted blocks of an entry. With useCounts, it asks only one volume for
+// the blocks that the saved counts show as unshared. A clone's own writes would otherwise be looked for in all.
+func (k *Kin) find(copyset chunk.CopysetID, own *Entry, part int, wanted uint64, useCounts bool) (shares []chunk.Share, err error) {
 	if wanted == 0 {
 		return nil, nil
 	}
@@ -79,18 +77,30 @@ func (k *Kin) find(copyset chunk.CopysetID, own *Entry, part int, wanted uint64)
 			s := chunk.Share{From: chunk.LayerID{Ref: ref, Seq: e.seq}}
 			e.each(wanted, func(j int, at Location, sum uint32) {
 				if at == own.Locations[j] && sum == own.Sums[j] && at.isShareable() {
-					s.Blocks, s.Sums = s.Blocks|1<<j, append(s.Sums, sum)
+					s.Blocks |= 1 << j
 				}
 			})
 			if s.Blocks != 0 {
+				s.Sums = own.sumsOf(s.Blocks)
 				shares, wanted = append(shares, s), wanted&^s.Blocks
 			}
 		}
 		if wanted == 0 {
 			k.volumes[0], k.volumes[n] = k.volumes[n], k.volumes[0]
+		} else if n == 0 && useCounts {
+			wanted &= k.referencedElsewhere(own)
 		}
 	}
 	return shares, nil
+}
+
+// sumsOf returns the checksums of some blocks.
+func (e *Entry) sumsOf(blocks uint64) []uint32 {
+	sums := make([]uint32, 0, bits.OnesCount64(blocks))
+	for j := range Each(blocks) {
+		sums = append(sums, e.Sums[j])
+	}
+	return sums
 }
 
 // list lists the relatives. The oldest comes first, because all its clones then use the same cached records. The
