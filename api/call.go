@@ -17,13 +17,9 @@ import (
 type call interface {
 	// decode reads and parses the request. It must precede the other methods.
 	decode(now time.Time) (actions.Request, error)
-	// awaitSupport runs on the leader. It returns an error unless all servers have this form.
-	awaitSupport(ctx context.Context, s *service) error
 	// copyFor returns the HTTP request that forwards the call to the leader at address. Its method is POST, because
 	// net/http retries a GET by itself.
 	copyFor(ctx context.Context, address string) (*http.Request, error)
-	// checkReply returns an error if the leader's reply shows that the leader does not have this form.
-	checkReply(*http.Response) error
 	// status returns the HTTP status for err, which may be nil, and sets the headers that belong to that status.
 	status(header http.Header, err error) int
 	// logged returns the parameters for the log.

@@ -34,13 +34,11 @@ const (
 	// is trusted only from a peer with a server certificate.
 	headerCaller = "Localsnap-Caller"
 	// headerEscaped replaces headerCaller, with a percent-encoded name, when HTTP would alter the
-	// name: it trims trailing spaces, and "root " must not become "root". An older server ignores
-	// this header and so rejects the caller.
+	// name: it trims trailing spaces, and "root " must not become "root".
 	headerEscaped = "Localsnap-Caller-Escaped"
 	// headerCredential marks a request from an admin socket that is forwarded without TLS.
 	headerCredential = "Localsnap-Credential"
-	// headerNode replaces headerCaller, with a percent-encoded name, for a node. An older server ignores
-	// it and so rejects the caller.
+	// headerNode replaces headerCaller, with a percent-encoded name, for a node.
 	headerNode = "Localsnap-Node"
 
 	// headerSerial accompanies the name of a caller who has shown a certificate.

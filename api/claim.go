@@ -7,8 +7,9 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/actions"
-	"github.com/localsnap/localsnap/api/internal/pulse"
+	"github.com/localsnap/localsnap/api/internal/apierror"
 )
 
 // headerClaim carries the actions.Claim of a forwarded request, encoded like a query.
@@ -17,10 +18,24 @@ const headerClaim = "Localsnap-Claim"
 // newClaim returns the claim for a copy of a request that this server has received from a load balancer.
 func newClaim(r *http.Request) actions.Claim {
 	id := r.Header.Get(headerBalancerRepeats)
-	if id == "" || id == pulse.NoID { // a balancer that sends no ID repeats only queries and keyed changes
+	if id == "" {
 		return actions.Claim{}
 	}
 	return actions.Claim{ID: id, Copy: uuid.NewString()}
+}
+
+// refuseOldStamp returns a handler that refuses the requests which the haproxy.cfg of version 0.11.0 has stamped. They all
+// have the same ID, so the leader would take each one for a copy of the first.
+func (s *service) refuseOldStamp(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(headerBalancerRepeats) != "true" {
+			h.ServeHTTP(w, r)
+			return
+		}
+
+		refusal := apierror.New(client.BadRequest, "the load balancer has the haproxy.cfg of version 0.11.0, which gives requests no ID: install the file of this version")
+		s.answer(w, http.StatusBadRequest, requestID(r), "", nil, refusal)
+	})
 }
 
 func encodeClaim(c actions.Claim) string {

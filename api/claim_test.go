@@ -110,7 +110,6 @@ func TestOnlyOneCopyBegins(t *testing.T) {
 	}{
 		"one ID":               {stamped("a"), stamped("a"), 1},
 		"two IDs with one key": {stamped("a"), []string{headerBalancerRepeats + ": b", stamped("a")[1], headerRequestID + ": a"}, 2},
-		"the file of 0.11.0":   {stamped("true"), stamped("true"), 2},
 		"no balancer":          {nil, nil, 2},
 	} {
 		for server := range 3 {

@@ -3,10 +3,7 @@ package api
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -21,16 +18,13 @@ import (
 // package access refuses a caller also ends that caller's streams. A deposed leader cannot confirm, because it reads
 // linearizably.
 
-// maxSingleConfirmations bounds the concurrent requests to a leader that lacks tokensRoute.
-const maxSingleConfirmations = 32
-
 // tokensRoute returns the holder of each token. The zero hash stands for a caller without a token.
 var tokensRoute = peerRoute[[]fsm.TokenHash, []holder]{"/servers/tokens", (*dataService).lookUpHolders}
 
 // A holder is the leader's view of a token.
 type holder struct {
 	Refusal string `json:",omitempty"` // why the token is invalid
-	Format  uint64 // of the metadata
+	Format  uint64 // of the metadata; only version 0.12.0 reads it
 
 	Suspended bool `json:",omitempty"` // the refusal lasts only until an administrator accepts the token
 
@@ -73,9 +67,6 @@ func (d *dataService) confirm(ctx context.Context, tokens []string) []streams.Ve
 	}
 
 	holders, err := tokensRoute.callLeader(ctx, d, hashes)
-	if errors.Is(err, errNoPeerRoute) {
-		return d.confirmSingly(ctx, tokens)
-	}
 	if err == nil && len(holders) != len(tokens) {
 		err = fmt.Errorf("the leader has answered for %d of %s", len(holders), english.Plural(len(tokens), "token", ""))
 	}
@@ -91,36 +82,6 @@ func (d *dataService) confirm(ctx context.Context, tokens []string) []streams.Ve
 	return verdicts
 }
 
-// confirmSingly is confirm for a leader before version 0.10.0. Its requests share the queues of users' requests.
-func (d *dataService) confirmSingly(ctx context.Context, tokens []string) []streams.Verdict {
-	verdicts := make([]streams.Verdict, len(tokens))
-	var calls errgroup.Group
-	calls.SetLimit(maxSingleConfirmations)
-	for i, token := range tokens {
-		calls.Go(func() error {
-			verdicts[i] = d.confirmByAction(ctx, token)
-			return nil
-		})
-	}
-
-	_ = calls.Wait() // the verdicts have the errors
-	return verdicts
-}
-
-func (d *dataService) confirmByAction(ctx context.Context, token string) streams.Verdict {
-	c := client.New("localhost")
-	c.HTTP, c.Token = d.self, token
-
-	who, err := c.GetCaller(ctx, client.CallerRequest{})
-	switch {
-	case client.Refused(err, client.InvalidUser):
-		return d.judge(token, holder{Refusal: apierror.From(err).Detail})
-	case err != nil:
-		return unconfirmed(err)
-	}
-	return d.judge(token, holder{Format: who.Format, User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data})
-}
-
 func unconfirmed(cause error) streams.Verdict {
 	return streams.Verdict{Err: fmt.Errorf("%w: no leader confirms the token: %v", streams.ErrUnavailable, cause)}
 }
@@ -134,8 +95,6 @@ func (d *dataService) judge(token string, h holder) streams.Verdict {
 		return streams.Verdict{Err: errNoToken}
 	case h.Refusal != "":
 		return streams.Verdict{Err: apierror.Unauthenticated("%s", h.Refusal)}
-	case h.Format < dataFormat:
-		return streams.Verdict{Err: errNoDataFormat}
 	case h.User == "" && d.anonymous:
 		return streams.Verdict{Rights: streams.Rights{User: fsm.Root, Anonymous: true}}
 	case h.User == "":

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"crypto/sha256"
 	"io"
 	"net/http"
 	"strings"
@@ -64,20 +63,6 @@ func (r *dataRig) repeatAction(token string) {
 		case <-r.t.Context().Done():
 		}
 	}
-}
-
-func TestOlderLeaderConfirmsEachToken(t *testing.T) {
-	withDataRig(t, fsm.Format, false, func(t *testing.T, r *dataRig) {
-		r.older.Store(true)
-		revoked := r.token(fsm.Token{User: "ann", Data: true})
-		r.stall(revoked)
-		r.stall(r.token(fsm.Token{User: "ann", Data: true}))
-		r.expectOpenAfter(time.Minute, 4)
-
-		r.must(t, fsm.RevokeToken{Hash: sha256.Sum256([]byte(revoked))})
-		r.expectOpenAfter(2*time.Second, 2)
-		r.expect("the revoked token", 401, 401, revoked)
-	})
 }
 
 // A disk must wait for the acceptance, so the refusal is not final.
@@ -172,21 +157,6 @@ func TestTokensHaveANameAndALastUse(t *testing.T) {
 			if err := admin.CreateToken(t.Context(), request); !client.Refused(err, client.BadRequest) {
 				t.Errorf("the name %.10q: %v", request.Name, err)
 			}
-		}
-	})
-}
-
-func TestFormat12HasNoNamesAndNoLastUse(t *testing.T) {
-	withDataRig(t, 12, false, func(t *testing.T, r *dataRig) {
-		if _, err := r.fsm.Admit(fsm.CreateToken{Token: fsm.Token{User: "ann", Name: "n"}}); err == nil {
-			t.Error("a name is admitted")
-		}
-
-		token := r.token(fsm.Token{User: "ann", Data: true})
-		before := r.fsm.Applied()
-		r.expect("a token", 200, 101, token)
-		if r.fsm.Applied() != before {
-			t.Error("the use is committed")
 		}
 	})
 }

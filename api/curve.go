@@ -121,8 +121,6 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 	return r, nil
 }
 
-func (c *curveCall) awaitSupport(context.Context, *service) error { return nil } // every version has this form
-
 func (c *curveCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
 	r, err := newForwardedRequest(ctx, address, servicePath, c.http.URL.RawQuery, nil)
 	if err != nil {
@@ -134,8 +132,6 @@ func (c *curveCall) copyFor(ctx context.Context, address string) (*http.Request,
 	}
 	return r, nil
 }
-
-func (c *curveCall) checkReply(*http.Response) error { return nil } // every version has this form
 
 func (c *curveCall) status(_ http.Header, err error) int { return curveStatus(err) }
 

@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/api/internal/streams"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/inprocess"
 	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
@@ -27,8 +26,6 @@ import (
 // cannot reach a drive passes the stream on to one that can (detour.go).
 
 const (
-	// dataFormat is the metadata format that has data tokens and numbered connections.
-	dataFormat = 12
 	// streamMemory bounds the buffers of the NBD requests in flight, in bytes.
 	streamMemory = 256 << 20
 	// streamDrain bounds how long the requests in flight continue after their stream has ended.
@@ -37,7 +34,6 @@ const (
 
 var (
 	errNoGateway    = apierror.New(client.NotSupported, "this address serves no data: use a metadata server's API port")
-	errNoDataFormat = apierror.New(client.NotSupported, "access to data requires that every metadata server runs version 0.9.0 or later: finish the upgrade")
 	errNoToken      = apierror.Unauthenticated("access to data requires a token (Authorization: Bearer ...): an administrator creates one with localsnap token create --data")
 	errNoDataRight  = apierror.New(client.InvalidUser, "your token may not open data: ask an administrator for one from localsnap token create --data")
 	errDownloadOnly = apierror.New(client.InvalidUser, "your token is read-only, so it can only download snapshots, at %sUUID", downloadPath)
@@ -47,7 +43,6 @@ var (
 type dataService struct {
 	api       *service
 	host      streamHost                                         // nil if the Metadata is none
-	self      *http.Client                                       // calls api without a connection
 	peers     *http.Client                                       // calls other servers, apart from forwarded requests
 	exportsOf func(user string, admin bool) (nbd.Exports, error) // see Server.Exports
 	anonymous bool                                               // see Server.AnonymousData
@@ -57,10 +52,8 @@ type dataService struct {
 }
 
 func newDataService(config *Server, api *service) *dataService {
-	actions := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { api.serveCurve(w, r, nil) })
 	d := &dataService{
 		api:       api,
-		self:      &http.Client{Transport: inprocess.Transport{Handler: actions}},
 		peers:     newPeers(config.Identity, config.Dial),
 		exportsOf: config.Exports,
 		anonymous: config.AnonymousData,

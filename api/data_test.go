@@ -90,7 +90,6 @@ type dataRig struct {
 	logged    lockedBuffer
 	reads     atomic.Int64 // the leader's linearizable reads
 	crowded   atomic.Bool  // CreateDir waits at the leader
-	older     atomic.Bool  // the leader refuses the routes of servers
 }
 
 type lockedBuffer struct {
@@ -119,7 +118,7 @@ type knownMember struct {
 func (r *dataRig) Credential() string { return "of a member" }
 
 func (r *dataRig) CheckCredential(_ context.Context, credential string) error {
-	if credential != r.Credential() || r.older.Load() {
+	if credential != r.Credential() {
 		return cluster.ErrCredential
 	}
 	return nil
@@ -138,7 +137,8 @@ func (r *dataRig) Read(ctx context.Context, fn func(*fsm.State) error) error {
 }
 
 func (r *dataRig) Do(ctx context.Context, c fsm.Command) (any, error) {
-	if _, waits := c.(fsm.CreateDir); waits && r.crowded.Load() {
+	once, _ := c.(fsm.Once) // the follower has added a key
+	if _, waits := once.Command.(fsm.CreateDir); waits && r.crowded.Load() {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
@@ -287,16 +287,10 @@ func TestDataRights(t *testing.T) {
 }
 
 func TestDataTokens(t *testing.T) {
-	withDataRig(t, dataFormat-1, true, func(t *testing.T, r *dataRig) {
-		r.expect("before the upgrade", 409, 409, "")
-		if _, err := r.fsm.Admit(fsm.CreateToken{Token: fsm.Token{User: "ann", Data: true}}); err == nil {
-			t.Error("a data token is admitted before the upgrade")
-		}
-
+	withDataRig(t, fsm.Format, true, func(t *testing.T, r *dataRig) {
 		c := client.New(r.url)
 		c.HTTP, c.Token = r.http, r.token(fsm.Token{User: "root", Admin: true})
-		r.must(t, fsm.Upgrade{Format: dataFormat})
-		r.expect("a token from before the upgrade", 403, 403, c.Token)
+		r.expect("an administrator's token without the right to data", 403, 403, c.Token)
 
 		secret, hash := client.NewToken()
 		request := client.CreateTokenRequest{Hash: hash, For: "ann", Data: true}

@@ -37,7 +37,8 @@ func TestFollowerStopsWaitingForDeposedLeader(t *testing.T) {
 		detail       string
 		within       time.Duration
 	}{
-		"change at a silent leader": {makeDir, "new", time.Hour, client.Stopped, "may have taken effect", 2 * time.Second},
+		"change at a silent leader": {makeDir, "new", time.Hour, client.OK, "from new", 2 * time.Second},
+		"change that takes no key":  {servicePath + "?Action=DeletePool&Version=1.5&Name=p", "new", time.Hour, client.Stopped, "may have taken effect", 2 * time.Second},
 		"query at a silent leader":  {listing, "new", time.Hour, client.OK, "from new", 2 * time.Second},
 		"orderly handover":          {makeDir, "new", 1500 * time.Millisecond, client.OK, "from old", 2 * time.Second},
 		"slow request":              {makeDir, "old", 9 * time.Second, client.OK, "from old", 9 * time.Second},

@@ -49,10 +49,8 @@ func (s *service) dispatch(ctx context.Context, w http.ResponseWriter, p *pendin
 			return nil, errHungUp
 		}
 
-		// The format is read before the attempt, because an attempt that precedes the upgrade leaves no receipt.
-		keyWorks := p.Action.Keyed && s.storesReceipts()
-		answer, err := s.attempt(ctx, w, p, keyWorks)
-		protected := keyWorks && p.copy.Key != ""
+		answer, err := s.attempt(ctx, w, p)
+		protected := p.Action.Keyed && p.copy.Key != ""
 		repeatable := p.Action.ReadOnly || protected
 
 		switch {
@@ -77,8 +75,8 @@ func (s *service) dispatch(ctx context.Context, w http.ResponseWriter, p *pendin
 }
 
 // attempt executes or forwards a request once. Its results are those of dispatch, or cluster.ErrNotLeader.
-// If keyWorks, it gives a key to a request that it forwards without one.
-func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pendingRequest, keyWorks bool) (reply, error) {
+// If the action takes a key, it gives one to a request that it forwards without one.
+func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pendingRequest) (reply, error) {
 	address, self, known := s.metadata.Leader()
 	switch {
 	case self:
@@ -89,7 +87,7 @@ func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pending
 		return nil, cluster.ErrNotLeader
 	}
 
-	if keyWorks && p.copy.Key == "" {
+	if p.Action.Keyed && p.copy.Key == "" {
 		p.copy.Key = idempotency.AutomaticKeyPrefix + uuid.NewString()
 	}
 	return nil, s.forward(ctx, w, address, p)
@@ -97,17 +95,10 @@ func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pending
 
 // execute executes a request on this server, which is the leader.
 func (s *service) execute(ctx context.Context, p *pendingRequest) (reply, error) {
-	if err := p.call.awaitSupport(ctx, s); err != nil {
-		return nil, err
-	}
 	resolved, err := s.identify(ctx, p.who, p.arrived)
 	if err != nil {
 		return nil, err
 	}
 
-	answer, warning, err := s.executor.Execute(ctx, p.Request, resolved, p.copy)
-	if !errors.Is(err, cluster.ErrNotLeader) {
-		p.Warnings = joinWarnings(p.Warnings, warning)
-	}
-	return answer, err
+	return s.executor.Execute(ctx, p.Request, resolved, p.copy)
 }

@@ -26,13 +26,6 @@ func replyWith(status int, text string) *http.Response {
 	return &http.Response{StatusCode: status, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(text))}
 }
 
-// withFormat returns a server whose state has the given format.
-func withFormat(m *member, format uint64) beforeUpgrade {
-	trial := fsm.NewTrial()
-	trial.Apply(fsm.Upgrade{Format: format})
-	return beforeUpgrade{m, trial}
-}
-
 // askFollower sends a request without a key to a follower of the leader.
 func askFollower(follower Metadata, leader fakeLeader, target string) *http.Response {
 	service := (&Server{Metadata: follower}).service(nil)
@@ -63,19 +56,17 @@ func TestFollowerRepeatsOnlySafeRequests(t *testing.T) {
 	const cancel = "/api/CancelSnapshot?User=ann&File=/v&UUID=26ffe85b-55e8-46c4-8823-0104fcf9b362"
 	for name, c := range map[string]struct {
 		target              string
-		format              uint64
 		wantRepeat, wantKey bool
 	}{
-		"query":                    {listing, 11, true, false},
-		"CancelSnapshot":           {cancel, 12, true, false},
-		"change":                   {makeDir, 12, true, true},
-		"change before format 12":  {makeDir, 11, false, false},
-		"change that takes no key": {"/api/DeletePool?Name=p", fsm.Format, false, false},
+		"query":                    {listing, true, false},
+		"CancelSnapshot":           {cancel, true, false},
+		"change":                   {makeDir, true, true},
+		"change that takes no key": {"/api/DeletePool?Name=p", false, false},
 	} {
 		for fault, fail := range leaderFailures {
 			t.Run(name+"/the leader "+fault, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					follower := withFormat(&member{leader: "old"}, c.format)
+					follower := &member{leader: "old"}
 					var keys []string
 					reply := body(t, askFollower(follower, func(r *http.Request) (*http.Response, error) {
 						keys = append(keys, r.Header.Get(headerForwardedKey))
@@ -83,7 +74,6 @@ func TestFollowerRepeatsOnlySafeRequests(t *testing.T) {
 							return replyWith(http.StatusOK, `{"Code":"0"}`), nil
 						}
 						follower.follow("new")
-						follower.trial.Apply(fsm.Upgrade{Format: fsm.Format}) // too late for this attempt
 						return fail(r)
 					}, c.target))
 
@@ -115,7 +105,7 @@ func TestServerRemembersAnUnknownOutcome(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				follower, began := withFormat(&member{leader: c.first}, fsm.Format), time.Now()
+				follower, began := &member{leader: c.first}, time.Now()
 				response := askFollower(follower, func(r *http.Request) (*http.Response, error) {
 					follower.follow(c.next)
 					if r.URL.Host == "dying" {
@@ -143,7 +133,7 @@ func TestServerRemembersAnUnknownOutcome(t *testing.T) {
 // Status 421 would tell the follower that the request had no effect.
 func TestDeposedLeaderReportsAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	leader := withFormat(&member{}, fsm.Format)
+	leader := &member{}
 	leader.lead(func(context.Context, fsm.Command) (any, error) {
 		leader.follow("new")
 		return nil, cluster.ErrUnknown
@@ -157,7 +147,7 @@ func TestDeposedLeaderReportsAnUnknownOutcome(t *testing.T) {
 
 func TestLeaderAddsNoKey(t *testing.T) {
 	t.Parallel()
-	leader := withFormat(&member{}, fsm.Format)
+	leader := &member{}
 	leader.lead(func(ctx context.Context, c fsm.Command) (any, error) {
 		if _, keyed := c.(fsm.Once); keyed {
 			t.Error("the command has a key")
@@ -165,18 +155,6 @@ func TestLeaderAddsNoKey(t *testing.T) {
 		return made(ctx, c)
 	})
 	expect(t, body(t, do((&Server{Metadata: leader}).Handler(), httptest.NewRequest(http.MethodPost, makeDir, nil))), client.OK, "")
-}
-
-func TestAutomaticKeyAddsNoWarning(t *testing.T) {
-	t.Parallel()
-	leader := withFormat(&member{}, 11)
-	leader.lead(made)
-
-	reply := postWithKey(t, leader, "", idempotency.AutomaticKeyPrefix+"k", makeDir)
-	expect(t, reply, client.OK, "")
-	if strings.Contains(reply, "Warnings") {
-		t.Errorf("the reply is %s", reply)
-	}
 }
 
 func TestLongReplyIsRelayedWhole(t *testing.T) {
@@ -198,7 +176,7 @@ func TestStoppingServerLeavesTheRequestToTheBalancer(t *testing.T) {
 	defer server.Close()
 
 	r := httptest.NewRequest(http.MethodPost, server.URL+makeDir, nil)
-	r.Header.Set(headerBalancerRepeats, "true")
+	r.Header.Set(headerBalancerRepeats, "id")
 	if response, err := server.Client().Transport.RoundTrip(r); err == nil {
 		t.Errorf("the server has replied: %s", body(t, response))
 	}
@@ -207,7 +185,17 @@ func TestStoppingServerLeavesTheRequestToTheBalancer(t *testing.T) {
 func TestServerAllowsForTheBalancersAttempts(t *testing.T) {
 	t.Parallel()
 	r := httptest.NewRequest(http.MethodPost, makeDir, nil)
-	r.Header.Set(headerBalancerRepeats, "true")
+	r.Header.Set(headerBalancerRepeats, "id")
 	leaderless := &Server{Metadata: &member{}, Timeout: time.Millisecond}
 	expect(t, body(t, do(leaderless.Handler(), r)), client.Stopped, "an earlier one may have taken effect")
+}
+
+// The file of version 0.11.0 gives all requests one stamp, so only the first administrative change would run.
+func TestOldStampIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{makeDir, "/api/CreateDir", "/volumes"} {
+		r := httptest.NewRequest(http.MethodPost, target, nil)
+		r.Header.Set(headerBalancerRepeats, "true")
+		expect(t, body(t, do((&Server{Metadata: &member{}}).Handler(), r)), client.BadRequest, "haproxy.cfg")
+	}
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,7 +91,7 @@ func (s *service) forward(ctx context.Context, w http.ResponseWriter, address st
 		return err
 	}
 	defer response.Body.Close()
-	if err := cmp.Or(response.failure(), p.call.checkReply(response.Response)); err != nil {
+	if err := response.failure(); err != nil {
 		return err
 	}
 

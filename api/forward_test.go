@@ -88,7 +88,7 @@ func TestFollowerForwards(t *testing.T) {
 		response.Header.Get("Content-Type") != "application/json" || response.ContentLength != int64(len(want)) {
 		t.Errorf("reply %s with %d, %v", reply, response.StatusCode, response.Header)
 	}
-	if len(got) != 1 || got[0].(fsm.CreateDir).Path != "/d ++" || passed.Load() != 1 {
+	if len(got) != 1 || got[0].(fsm.Once).Command.(fsm.CreateDir).Path != "/d ++" || passed.Load() != 1 {
 		t.Errorf("the leader did %#v in %d requests", got, passed.Load())
 	}
 	if left > time.Minute || left < time.Minute/2 {
@@ -103,7 +103,7 @@ func TestFollowerForwardsTheWholeQuery(t *testing.T) {
 		leader, follower := &member{}, &member{}
 		var got string
 		leader.lead(func(_ context.Context, c fsm.Command) (any, error) {
-			got = c.(fsm.CreateDir).Path
+			got = c.(fsm.Once).Command.(fsm.CreateDir).Path
 			return fsm.Directory{}, nil
 		})
 		at, _ := startServer(t, leader, time.Minute)
@@ -219,7 +219,7 @@ func TestUnknownOutcome(t *testing.T) {
 	}
 }
 
-// A leader that dies with the request is not asked again by the follower.
+// A leader that dies with a request that takes no key is not asked again by the follower.
 func TestLeaderDiesWithTheRequest(t *testing.T) {
 	t.Parallel()
 	var tries atomic.Int32
@@ -236,8 +236,9 @@ func TestLeaderDiesWithTheRequest(t *testing.T) {
 	follower := &member{}
 	follower.follow(leader.Listener.Addr().String())
 	from, _ := startServer(t, follower, 0)
-	ask(t, from, makeDir)
-	_, reply := ask(t, from, makeDir)
+	const keyless = servicePath + "?Version=1.5&Action=DeletePool&Name=p"
+	ask(t, from, keyless)
+	_, reply := ask(t, from, keyless)
 	expect(t, reply, client.Stopped, "may have taken effect")
 	if tries.Load() != 2 {
 		t.Errorf("the leader was asked %d times", tries.Load())

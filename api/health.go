@@ -63,8 +63,7 @@ func (s *service) leader(w http.ResponseWriter, r *http.Request, _ httprouter.Pa
 }
 
 // reportHealth replies to a health check. A server that is shutting down replies 404, on which
-// HAProxy (disable-on-404) drains it. With the haproxy.cfg of 0.11.0, any other error status would
-// abort its requests in flight.
+// HAProxy (disable-on-404) drains it.
 func (s *service) reportHealth(w http.ResponseWriter, yes bool, why string) {
 	switch {
 	case s.isStopping(), closed(s.leaving):

@@ -231,20 +231,3 @@ func TestVolumeNotesMarkOnlyTheirVolume(t *testing.T) {
 		}
 	}
 }
-
-// A server of format 12 would drop the field, and then differ from the others.
-func TestNotesNameNoVolumeBeforeFormat13(t *testing.T) {
-	t.Parallel()
-	w := newWorldOfFormat(t, 12, func(*fsm.Settings) {})
-	w.createVolumes(t, "/v")
-	if err := w.clientFor(t, fsm.Token{User: "ann"}).DeleteFile(t.Context(), client.DeleteFileRequest{User: "ann", File: "/v"}); err != nil {
-		t.Fatal(err)
-	}
-
-	w.fsm.View(func(s *fsm.State) error {
-		if events := s.Events(); len(events) != 1 || events[0].Volume != "" {
-			t.Errorf("the events are %+v", events)
-		}
-		return nil
-	})
-}

@@ -15,15 +15,12 @@ import (
 const (
 	headerIdempotencyKey = "Idempotency-Key"
 	// headerForwardedKey replaces headerIdempotencyKey between servers. net/http would repeat a POST that has
-	// the standard header, although a leader before format 12 would execute both copies.
+	// the standard header, and dispatch must know of each attempt.
 	headerForwardedKey = "Localsnap-Idempotency-Key"
 	// headerBirth carries the birth of a forwarded request.
 	headerBirth = "Localsnap-Birth"
 	// headerOutdated marks the refusal of a request for its birth. The follower must not repeat that request.
 	headerOutdated = "Localsnap-Outdated"
-
-	// receiptFormat is the first metadata format in which a key has an effect.
-	receiptFormat = 12
 )
 
 // copyOf returns what relates r to other copies of it.
@@ -86,16 +83,4 @@ func idempotencyKey(r *http.Request, action actions.Action) (string, error) {
 		return "", apierror.New(client.BadRequest, "header %s must have 1 to %d printable ASCII characters: use a UUID, for example", headerIdempotencyKey, fsm.MaxRequestKey)
 	}
 	return key, nil
-}
-
-// storesReceipts reports whether the cluster is known to honor idempotency keys. A follower's state may lag, but the
-// format never decreases.
-func (s *service) storesReceipts() bool {
-	if !s.receipts.Load() {
-		_ = s.metadata.ReadLocal(func(state *fsm.State) error { // an unreadable state proves nothing
-			s.receipts.Store(state.Format() >= receiptFormat)
-			return nil
-		})
-	}
-	return s.receipts.Load()
 }

@@ -159,32 +159,6 @@ func TestRetryAfterLeaderDiedBeforeItsReply(t *testing.T) {
 	expect(t, postWithKey(t, w, "", "k", listing), client.OK, `"/v"`)
 }
 
-// beforeUpgrade is a server whose metadata has the format of its trial.
-type beforeUpgrade struct {
-	*member
-	trial *fsm.Trial
-}
-
-func (m beforeUpgrade) ReadLocal(fn func(*fsm.State) error) error { return fn(m.trial.State()) }
-
-func TestForwardedKeyIsIgnoredBeforeFormat12(t *testing.T) {
-	t.Parallel()
-	leader := beforeUpgrade{&member{}, fsm.NewTrial()}
-	leader.trial.Apply(fsm.Upgrade{Format: 11})
-	leader.lead(func(_ context.Context, c fsm.Command) (any, error) { return leader.trial.Apply(c) })
-	handler := (&Server{Metadata: leader}).Handler()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(headerIdempotencyKey) != "" {
-			t.Error("the follower has used the header with which net/http repeats a POST")
-		}
-		handler.ServeHTTP(w, r)
-	}))
-	defer server.Close()
-
-	follower := &member{leader: server.Listener.Addr().String()}
-	expect(t, postWithKey(t, follower, "", "k", makeDir), client.OK, "Idempotency-Key is ignored until all metadata servers are upgraded")
-}
-
 // The request's context is still alive here, as it is until net/http notices the close.
 func TestNoChangeAfterHangup(t *testing.T) {
 	t.Parallel()

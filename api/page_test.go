@@ -124,7 +124,7 @@ func TestPageCutsJobs(t *testing.T) {
 		w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: name, UUID: uuid.New()})
 		w.must(t, fsm.DeleteSnapshot{User: "ann", Path: "/v", Name: name})
 	}
-	if _, text, _ := browse(t, w).get("/cluster"); strings.Count(text, "<progress") != 50 || !strings.Contains(text, "and 10 more") {
+	if _, text, _ := browse(t, w).get("/nodes"); strings.Count(text, "<progress") != 50 || !strings.Contains(text, "and 10 more") {
 		t.Errorf("it shows %d jobs", strings.Count(text, "<progress"))
 	}
 }
@@ -148,7 +148,7 @@ func TestPageAuthentication(t *testing.T) {
 	if _, text, at := b.submit("/login?to=%2Fvolumes", "token", "ann's secret"); at != "/volumes" || !strings.Contains(text, "/ann&#39;s") && !strings.Contains(text, "ann&#39;s</bdi>") || strings.Contains(text, "bob&#39;s") {
 		t.Errorf("ann gets %s: %s", at, text)
 	}
-	for _, path := range []string{"/cluster", "/volume?file=%2Fbob's"} {
+	for _, path := range []string{"/nodes", "/volume?file=%2Fbob's"} {
 		if status, text, _ := b.get(path); status != http.StatusForbidden || strings.Contains(text, "1 GiB") {
 			t.Errorf("ann gets %s: %d, %s", path, status, text)
 		}
@@ -243,7 +243,7 @@ func TestPageForms(t *testing.T) {
 	if _, text, _ := b.submit("/do/restore?File=" + found[1]); !strings.Contains(text, ">old<") {
 		t.Errorf("restored: %s", text)
 	}
-	for _, path := range []string{"/volumes", "/cluster", "/volume?file=" + url.QueryEscape(`/<script>alert("x")`)} {
+	for _, path := range []string{"/volumes", "/nodes", "/volume?file=" + url.QueryEscape(`/<script>alert("x")`)} {
 		if _, text, _ := b.get(path); strings.Contains(text, "<script>a") || strings.Contains(text, "<b>ann") {
 			t.Errorf("%s has a name as HTML: %s", path, text)
 		}

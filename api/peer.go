@@ -30,7 +30,7 @@ const maxPeerMessage = 1 << 20
 
 var (
 	errOnlyServers = apierror.New(client.InvalidUser, "only the cluster's metadata servers may use this route")
-	errNoPeerRoute = errors.New("the server has an older version, or does not accept this one as a member")
+	errNoPeerRoute = errors.New("the server does not accept this one as a member")
 )
 
 // A peerRoute is a call between servers, in JSON.

@@ -60,7 +60,7 @@ func (n pulseNetwork) AskLeader(ctx context.Context) (pulse.Answer, error) {
 		return pulse.Answer{}, cluster.ErrNotLeader
 	}
 
-	next, _ := strconv.ParseUint(header.Get(headerNextReceipt), 10, 64) // an older leader sends neither
+	next, _ := strconv.ParseUint(header.Get(headerNextReceipt), 10, 64) // a missing number counts as 0
 	dropped, _ := strconv.ParseUint(header.Get(headerDroppedReceipt), 10, 64)
 	return pulse.Answer{Next: next, Dropped: dropped}, nil
 }

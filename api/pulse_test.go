@@ -314,29 +314,6 @@ func TestNewRequestsPassAfterReceiptsAreDropped(t *testing.T) {
 	}
 }
 
-func TestLeaderOfAnOlderVersionGivesAPulse(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		old := memnet.Listen()
-		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.Header.Get(headerBirth) != "" {
-				t.Error("a request has a birth")
-			}
-			io.WriteString(w, `{"Code":"0"}`)
-		})}
-		go server.Serve(old)
-		defer server.Close()
-
-		follower := runOn(t, &Server{Metadata: &member{leader: old.Addr().String()}, Dial: memnet.Dial}, memnet.Listen())
-		c := &trio{t: t, addresses: []string{follower.address}}
-		pass(2 * timebudget.Request)
-		if status, _ := c.get(0, "/readyz"); status != http.StatusOK {
-			t.Errorf("the follower is not ready: %d", status)
-		}
-		expect(t, exchange(c.connect(0), makeDir, stamped("a")...), client.OK, "")
-	})
-}
-
 func TestOnlyServersLearnTheNumbers(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)

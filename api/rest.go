@@ -19,23 +19,16 @@ import (
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/arguments"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 const (
 	restPath = "/api/"
-	// restFormat is the metadata format which proves that every server has restPath.
-	restFormat = 12
 	// retryAfter is the number of seconds that a client should wait after status 503. An election takes about as long.
 	retryAfter = "1"
 
 	jsonType = "application/json"
 	formType = "application/x-www-form-urlencoded"
 )
-
-var errNoREST = apierror.New(client.NotSupported, "%sACTION requires that every metadata server runs version 0.9.0 or later: "+
-	"finish the upgrade, or use %s/ACTION until then", restPath, servicePath)
 
 // A restCall is a request for /api/ACTION, where methods, bodies and statuses have their usual meaning.
 type restCall struct {
@@ -140,28 +133,6 @@ func (c *restCall) addBody(to *arguments.Set) error {
 	return fmt.Errorf("the body has the Content-Type %.64q: use %s or %s", contentType, jsonType, formType)
 }
 
-// awaitSupport returns nil if the metadata has restFormat. A new cluster raises its format while it starts, so a
-// request waits for a server that is not ready yet.
-func (c *restCall) awaitSupport(ctx context.Context, s *service) error {
-	for {
-		starting := s.ready()
-		err := s.metadata.ReadLocal(checkRESTFormat)
-		if err == nil || starting == nil {
-			return err
-		}
-		if sleep.For(ctx, pollInterval) != nil {
-			return apierror.NoEffect("%v", starting)
-		}
-	}
-}
-
-func checkRESTFormat(s *fsm.State) error {
-	if s.Format() < restFormat {
-		return errNoREST
-	}
-	return nil
-}
-
 func (c *restCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
 	r, err := newForwardedRequest(ctx, address, restPath+c.named, c.http.URL.RawQuery, bytes.NewReader(c.body))
 	if err != nil {
@@ -170,16 +141,6 @@ func (c *restCall) copyFor(ctx context.Context, address string) (*http.Request, 
 
 	r.Header["Content-Type"] = c.http.Header["Content-Type"]
 	return r, nil
-}
-
-// checkReply recognizes an older leader, whose web UI rejects the path. A follower cannot judge by the format of
-// its own state, because that state may lag.
-func (c *restCall) checkReply(r *http.Response) error {
-	noRoute := r.StatusCode == http.StatusNotFound || r.StatusCode == http.StatusMethodNotAllowed
-	if noRoute && r.Header.Get(headerRequestID) == "" {
-		return errNoREST
-	}
-	return nil
 }
 
 func (c *restCall) status(header http.Header, err error) int {

@@ -234,30 +234,6 @@ func TestRESTServerFailures(t *testing.T) {
 	}
 }
 
-func TestRESTNeedsUpgrade(t *testing.T) {
-	t.Parallel()
-	w := newWorldOfFormat(t, restFormat-1, func(*fsm.Settings) {})
-	h := followerOf(t, (&Server{Metadata: w}).Handler())
-	expectStatus(t, h, post("GetCaller", ""), 409, "finish the upgrade")
-	w.must(t, fsm.Upgrade{Format: restFormat})
-	expectStatus(t, h, post("GetCaller", ""), 200, succeeds)
-
-	oldLeader := page.New(http.NotFoundHandler())
-	expectStatus(t, followerOf(t, oldLeader), post("GetCaller", ""), 409, "finish the upgrade")
-}
-
-// startingWorld is a new cluster that is not ready.
-type startingWorld struct{ *world }
-
-func (startingWorld) Ready() error { return errors.New("the server is starting") }
-
-func TestRESTIsRetriedWhileAClusterStarts(t *testing.T) {
-	t.Parallel()
-	w := startingWorld{newWorldOfFormat(t, restFormat-1, func(*fsm.Settings) {})}
-	h := (&Server{Metadata: w, Timeout: pollInterval}).Handler()
-	expectStatus(t, h, post("GetCaller", ""), 503, "is starting")
-}
-
 func TestRESTLogsNoSecret(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer

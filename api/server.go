@@ -308,7 +308,7 @@ func (s *service) routes() http.Handler {
 	if s.page != nil {
 		router.NotFound = s.claimForms(s.page(router))
 	}
-	return cleanPaths(uncached(s.refuseForeign(router)))
+	return cleanPaths(uncached(s.refuseOldStamp(s.refuseForeign(router))))
 }
 
 // uncached forbids caches to store the replies of h. A cache would otherwise answer a repeated change by itself,

@@ -32,7 +32,7 @@ const (
 	// headerQuery continues the query of the URL, for parameters that must stay out of logs.
 	headerQuery = "Localsnap-Query"
 	// headerBalancerRepeats means that the load balancer sends the request again if it gets no reply. It may have
-	// done so already. The value is the request's ID, which all copies share, or pulse.NoID.
+	// done so already. The value is the request's ID, which all copies share.
 	headerBalancerRepeats = "Localsnap-Balancer-Repeats"
 
 	// pollInterval is how often a waiting request checks for a leader.
@@ -59,11 +59,10 @@ type service struct {
 	forwards chan struct{}      // semaphore for maxBriefForwards
 	pulse    *pulse.Monitor     // nil unless Run serves
 
-	data     *dataService
-	uses     *access.UseRecorder
-	receipts atomic.Bool               // caches a positive result of storesReceipts
-	cluster  atomic.Pointer[string]    // caches a non-empty result of clusterID
-	led      atomic.Pointer[time.Time] // without a pulse, when a leader was last known; nil: never yet
+	data    *dataService
+	uses    *access.UseRecorder
+	cluster atomic.Pointer[string]    // caches a non-empty result of clusterID
+	led     atomic.Pointer[time.Time] // without a pulse, when a leader was last known; nil: never yet
 }
 
 func (s *Server) service(stopping <-chan struct{}) *service {

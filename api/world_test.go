@@ -194,7 +194,13 @@ func (m *member) Read(ctx context.Context, _ func(*fsm.State) error) error {
 }
 
 // ReadLocal finds no tokens, nor anything else.
-func (m *member) ReadLocal(func(*fsm.State) error) error { return nil }
+func (m *member) ReadLocal(fn func(*fsm.State) error) error {
+	empty := fsm.NewTrial()
+	if _, err := empty.Apply(fsm.Upgrade{Format: fsm.Format}); err != nil {
+		return err
+	}
+	return fn(empty.State())
+}
 
 func (m *member) Leader() (string, bool, bool) {
 	m.mu.Lock()

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"compress/gzip"
 	"flag"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
 )
 
@@ -45,39 +45,19 @@ func TestBackupSize(t *testing.T) {
 
 		size := compressedBackupSize(f)
 		t.Logf("a %s takes %d bytes", step.record, (size-before)/uint64(volumes))
+		if each := (size - before) / uint64(volumes); each > 200 {
+			t.Errorf("a %s takes more than the 200 bytes that the manual states", step.record)
+		}
 		before = size
 	}
 
-	large := func(floor uint64) *BackupSize {
-		return ask(t, f, func(s *State) (*BackupSize, error) { return s.LargeBackup(floor), nil })
-	}
-	if size := large(2 * before); size != nil {
-		t.Errorf("a backup of %d bytes is reported as %+v", before, size)
-	}
-	size := large(before / 2)
-	t.Logf("the backup has %d bytes, and the estimate is %d", before, size.Bytes)
-	if ratio := float64(size.Bytes) / float64(before); ratio < 0.8 || ratio > 1.25 {
-		t.Errorf("the estimate is %.2f times the size", ratio)
-	}
-	want := []UserRecords{{"ann", volumes * 3 / 2}, {"bob", volumes / 2}}
-	if diff := cmp.Diff(want, size.Users[:2]); diff != "" || len(size.Users) != 3 {
-		t.Errorf("the users are %v (-want +got):\n%s", size.Users, diff)
-	}
-
-	// The guests of a share count for its owner, and a later query sees them.
-	v := volume(t, f, path(3))
-	n := ask(t, f, func(s *State) ([]Snapshot, error) { return s.snapshotsOf(v), nil })[0]
-	applyAll(f, ShareSnapshot{User: "bob", UUID: n.UUID, With: []string{"a", "b"}}, Tick{Clock: sceneHour})
-	if got := large(before / 2).Users[1].Records; got != volumes/2+2 {
-		t.Errorf("bob has %d records", got)
-	}
 }
 
 func compressedBackupSize(f *FSM) uint64 {
-	var size byteCounter
-	w, err := gzip.NewWriterLevel(&size, gzip.BestSpeed)
+	var compressed bytes.Buffer
+	w, err := gzip.NewWriterLevel(&compressed, gzip.BestSpeed)
 	must(err)
 	must(f.CompactBackup(w))
 	must(w.Close())
-	return uint64(size)
+	return uint64(compressed.Len())
 }

@@ -76,7 +76,7 @@ func build(path string, fill func(*FSM) error) (*FSM, error) {
 }
 
 func newFSM(path string, db database) (*FSM, error) {
-	f := &FSM{path: path, decoded: new(copysetCache), backupSize: new(backupSizeCache)}
+	f := &FSM{path: path, decoded: new(copysetCache)}
 	if err := f.use(db); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}

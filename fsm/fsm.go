@@ -14,15 +14,14 @@ import (
 // FSM is the state machine. It is safe for concurrent use, but only one goroutine at a time may
 // call Apply or Restore.
 type FSM struct {
-	path       string
-	applied    atomic.Uint64
-	size       sizeMeter
-	taken      atomic.Pointer[Digest] // see Taken
-	taking     sync.Mutex             // held while a digest is computed
-	failed     atomic.Pointer[error]  // see failure
-	upgraded   atomic.Bool            // Admit has seen that db has the newest format, which no command lowers
-	decoded    *copysetCache
-	backupSize *backupSizeCache
+	path     string
+	applied  atomic.Uint64
+	size     sizeMeter
+	taken    atomic.Pointer[Digest] // see Taken
+	taking   sync.Mutex             // held while a digest is computed
+	failed   atomic.Pointer[error]  // see failure
+	upgraded atomic.Bool            // Admit has seen that db has the newest format, which no command lowers
+	decoded  *copysetCache
 
 	observe                       *func(command string, took time.Duration) // see TimeCommands; a pointer keeps FSM comparable
 	commandAccesses, viewAccesses atomic.Uint64                             // see Accesses
@@ -167,7 +166,7 @@ func (f *FSM) viewCommitted(fn func(*State) error) error {
 	}
 
 	return f.db.View(func(tx *bbolt.Tx) error {
-		s := &State{tx: tx, decoded: f.decoded, backupSize: f.backupSize, receipts: f.receipts}
+		s := &State{tx: tx, decoded: f.decoded, receipts: f.receipts}
 		err := fn(s)
 		if s.checked != nil {
 			f.viewAccesses.Add(s.checked.accesses)

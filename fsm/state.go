@@ -10,15 +10,14 @@ import (
 // the records that they return and fail with an *Error. A State must not be used after the function
 // that received it returns.
 type State struct {
-	tx         *bbolt.Tx
-	checked    *transaction     // wraps tx; see transaction
-	trial      *Trial           // used instead of tx if not nil
-	decoded    *copysetCache    // nil unless the State is a read-only view
-	backupSize *backupSizeCache // like decoded
-	receipts   *receiptIndex    // nil while the state is being loaded or checked
-	index      uint64           // log index of the command being applied
-	trash      *recordBudget    // see trashBudget
-	compare    bool             // set by a command after which servers compare digests
+	tx       *bbolt.Tx
+	checked  *transaction  // wraps tx; see transaction
+	trial    *Trial        // used instead of tx if not nil
+	decoded  *copysetCache // nil unless the State is a read-only view
+	receipts *receiptIndex // nil while the state is being loaded or checked
+	index    uint64        // log index of the command being applied
+	trash    *recordBudget // see trashBudget
+	compare  bool          // set by a command after which servers compare digests
 
 	hasClientKey bool // the command being applied has an idempotency key that is not automatic; see repeat.go
 }

@@ -50,7 +50,7 @@ const (
 
 // CollectBackup returns the File of a [BackupReply], however large it is. It calls part for each request of
 // [Client.GetBackupPart], and begins again if the leader changes. If a server lacks that action, it calls whole instead,
-// which stands for [Client.GetBackup].
+// which stands for [Client.GetBackup]. So it can also save the metadata of an old cluster before its upgrade.
 func CollectBackup(part func(GetBackupPartRequest) (BackupPartReply, error), whole func() (BackupReply, error)) (file []byte, err error) {
 	for range maxBackupCopies {
 		file, err = collectParts(part)

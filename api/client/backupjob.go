@@ -122,7 +122,7 @@ type BackupJobsReply struct {
 	Jobs    []BackupJob
 	Runners []Runner
 
-	LargeMetadata *MetadataSize `json:",omitempty"` // nil below half of the size that a job can save
+	LargeMetadata *MetadataSize `json:",omitempty"` // never set, because a job saves metadata of any size
 }
 
 // MetadataSize describes a backup of the metadata.

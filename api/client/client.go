@@ -118,8 +118,7 @@ func New(servers ...string) *Client {
 
 // CreateFile creates a volume that reads as zeros.
 func (c *Client) CreateFile(ctx context.Context, r CreateFileRequest) error {
-	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
-	return explainBytes(c.do(ctx, "CreateFile", r, new(Reply)), r.Size, r.Bytes)
+	return c.do(ctx, "CreateFile", r, new(Reply))
 }
 
 // CreateDir creates a directory.
@@ -145,8 +144,7 @@ func (c *Client) Rename(ctx context.Context, r RenameRequest) error {
 
 // Extend grows a volume. Existing snapshots keep their size.
 func (c *Client) Extend(ctx context.Context, r ExtendRequest) error {
-	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
-	return explainBytes(c.do(ctx, "Extend", r, new(Reply)), r.Size, r.Bytes)
+	return c.do(ctx, "Extend", r, new(Reply))
 }
 
 // RestoreFile moves a volume from /RecycleBin back to its original path.

@@ -40,7 +40,7 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 		return FileInfo{}, fmt.Errorf("the server returned %d entries for %s, want 1", len(found.FileInfos), r.Destination)
 	}
 	made := found.FileInfos[0]
-	if length := max(r.Size*gib, r.Bytes); made.FileLength < length {
+	if length := max(r.Size<<30, r.Bytes); made.FileLength < length {
 		if err := c.Extend(ctx, ExtendRequest{User: r.User, File: r.Destination, Size: r.Size, Bytes: r.Bytes}); err != nil {
 			return made, err
 		}

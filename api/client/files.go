@@ -5,28 +5,13 @@ import (
 	"iter"
 )
 
-// afterFormat is the first metadata format with ListFileRequest.After.
-const afterFormat = 11
-
 // Files returns an iterator over the entries of a directory. The caller may delete entries
 // meanwhile: each entry that exists until its turn is returned exactly once. After an error, the iterator stops.
 func (c *Client) Files(ctx context.Context, user, dir string) iter.Seq2[FileInfo, error] {
-	list := func(after string, p Page) ([]FileInfo, error) {
+	return byPath(func(after string, p Page) ([]FileInfo, error) {
 		reply, err := c.ListFile(ctx, ListFileRequest{User: user, Dir: dir, After: after, Page: p})
 		return reply.FileInfos, err
-	}
-
-	return func(yield func(FileInfo, error) bool) {
-		supported, err := c.hasFormat(ctx, afterFormat)
-		switch {
-		case err != nil:
-			yield(FileInfo{}, err)
-		case supported:
-			byPath(list)(yield)
-		default:
-			All(func(p Page) ([]FileInfo, error) { return list("", p) })(yield)
-		}
-	}
+	})
 }
 
 // Labeled is like [Client.Files], for the volumes that [Client.ListLabeled] returns.

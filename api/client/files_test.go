@@ -34,10 +34,8 @@ func (d *fakeDirectory) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	d.paths = slices.DeleteFunc(d.paths, func(path string) bool { return path == r.FormValue("File") })
 	offset, _ := strconv.Atoi(r.FormValue("Offset"))
 	limit, _ := strconv.Atoi(r.FormValue("Limit"))
-	if d.format >= afterFormat {
-		before, _ := slices.BinarySearch(d.paths, r.FormValue("After")+"\x00")
-		offset += before
-	}
+	before, _ := slices.BinarySearch(d.paths, r.FormValue("After")+"\x00")
+	offset += before
 
 	reply := FilesReply{Reply: done}
 	for _, path := range d.paths[min(offset, len(d.paths)):min(offset+limit, len(d.paths))] {
@@ -54,26 +52,25 @@ func (d *fakeDirectory) client(t *testing.T) *Client {
 
 func TestDeleteWhileIterating(t *testing.T) {
 	t.Parallel()
-	for _, format := range []uint64{10, 11} {
-		d := &fakeDirectory{format: format}
-		for i := range 2500 {
-			d.paths = append(d.paths, fmt.Sprintf("/%04d", i))
-		}
-		c, want := d.client(t), slices.Clone(d.paths)
+	const format = 15
+	d := &fakeDirectory{format: format}
+	for i := range 2500 {
+		d.paths = append(d.paths, fmt.Sprintf("/%04d", i))
+	}
+	c, want := d.client(t), slices.Clone(d.paths)
 
-		var got []string
-		for f, err := range c.Files(t.Context(), "ann", "/") {
-			if err == nil && len(got)%10 == 0 {
-				err = c.DeleteFile(t.Context(), DeleteFileRequest{File: f.File})
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			got = append(got, f.File)
+	var got []string
+	for f, err := range c.Files(t.Context(), "ann", "/") {
+		if err == nil && len(got)%10 == 0 {
+			err = c.DeleteFile(t.Context(), DeleteFileRequest{File: f.File})
 		}
-		if !slices.Equal(got, want) {
-			t.Errorf("format %d: got %d of %d volumes", format, len(got), len(want))
+		if err != nil {
+			t.Fatal(err)
 		}
+		got = append(got, f.File)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("format %d: got %d of %d volumes", format, len(got), len(want))
 	}
 }
 

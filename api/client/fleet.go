@@ -157,8 +157,7 @@ type Chunkserver struct {
 	Forgetful bool   // it was found to have lost acknowledged writes during this leader's term
 	Traffic          // client I/O since its process started
 
-	// Margin is the value of Free below which volumes grow only by small portions. It is 0 while a
-	// node runs a version before 0.6.0.
+	// Margin is the value of Free below which volumes grow only by small portions.
 	Margin uint64 `json:",omitempty"`
 
 	FreeFiles uint64  `json:",omitempty"` // free inodes, if Files is not 0; each layer of a chunk needs one
@@ -266,7 +265,7 @@ type Attachment struct {
 
 	Reservation string `json:",omitempty"` // UUID of the reservation that it serves, if any
 
-	Timings *Timings `json:",omitempty"` // like Traffic; nil if the gateway is older than version 0.7.0
+	Timings *Timings `json:",omitempty"` // like Traffic
 }
 
 // Timings counts how long the reads and writes of an attachment have taken at its gateway. All times are microseconds.
@@ -285,7 +284,7 @@ type CopysetsReply struct {
 // Copyset is a group of chunkservers that store replicas of the same chunks.
 type Copyset struct {
 	ID      uint64
-	Pool    string `json:",omitempty"` // empty from older servers, which have only the default pool
+	Pool    string `json:",omitempty"`
 	Epoch   uint64 // incremented by each configuration change
 	Primary uint64 // ID of the chunkserver that serves reads and orders writes
 	Members []CopysetMember

@@ -51,7 +51,7 @@ type HistoryPoint struct {
 }
 
 // Activity describes a volume, drive, node, pool or cluster during some time. Latencies are in microseconds. They
-// are 0 only if they are unknown: there was no request, or the gateway is older than version 0.7.0. A request that
+// are 0 only if they are unknown: there was no request, or a version before 0.7.0 has recorded them. A request that
 // hangs counts with its wait so far.
 type Activity struct {
 	Rate *HistoryRate `json:",omitempty"` // nil if it is unknown

@@ -81,7 +81,7 @@ type VolumeMove struct {
 	// volume cannot be used until [Client.AdoptMove] is called.
 	Superseded bool `json:",omitempty"`
 
-	State   MoveState `json:",omitempty"` // empty if it is superseded, and until all servers run version 0.6.0
+	State   MoveState `json:",omitempty"` // empty if it is superseded
 	Percent int       `json:",omitempty"`
 	Node    string    `json:",omitempty"` // that runs it; empty if a command does
 	Note    string    `json:",omitempty"` // the running mover's latest message

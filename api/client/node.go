@@ -117,8 +117,8 @@ type Node struct {
 	State   NodeState
 	Up      bool // it responds; State can hide that
 
-	// Reports is set for a node process that describes itself to the leader. Separate roles and older
-	// versions do not, and are grouped by their host.
+	// Reports is set for a node process that describes itself to the leader. Separate roles
+	// do not, and are grouped by their host.
 	Reports bool
 
 	Manager     string `json:",omitempty"` // what restarts its process, such as "systemd"

@@ -59,7 +59,7 @@ type ServerClock struct {
 
 // GetQuorum asks all servers at once what they know about the leader. If one knows a leader, GetQuorum returns
 // its reply, and the client sends its next request there. Otherwise it returns the most hopeful reply that has
-// arrived when ctx ends. It does not retry, and fails if no server replies or all are older than version 0.7.0.
+// arrived when ctx ends. It does not retry, and fails if no server replies.
 func (c *Client) GetQuorum(ctx context.Context) (QuorumReply, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()

@@ -36,23 +36,20 @@ func (c *Client) ChangeOwner(ctx context.Context, r ChangeOwnerRequest) error {
 
 // CreateStandby creates a standby volume, marks it as Restoring, and reserves it. See [Restored].
 func (c *Client) CreateStandby(ctx context.Context, r CreateStandbyRequest) (Reservation, error) {
-	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
 	reply, err := get[ReservationReply](ctx, c, "CreateStandby", r)
-	return reply.Reservation, explainBytes(err, r.Size, r.Bytes)
+	return reply.Reservation, err
 }
 
 // BeginUpdate makes a reserved volume a standby volume and marks it as Restoring.
 func (c *Client) BeginUpdate(ctx context.Context, r BeginUpdateRequest) error {
-	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
-	return explainBytes(c.do(ctx, "BeginUpdate", r, new(Reply)), r.Size, r.Bytes)
+	return c.do(ctx, "BeginUpdate", r, new(Reply))
 }
 
 // CommitUpdate snapshots a standby volume, clears its mark, ends the reservation, and returns the
 // UUID of the snapshot. It fails with [Occupied] until the gateway has closed the volume.
 func (c *Client) CommitUpdate(ctx context.Context, r CommitUpdateRequest) (string, error) {
-	r.Size, r.Bytes = preferGiB(r.Size, r.Bytes)
 	reply, err := get[UUIDReply](ctx, c, "CommitUpdate", r)
-	return reply.UUID, explainBytes(err, r.Size, r.Bytes)
+	return reply.UUID, err
 }
 
 // CommitStaged completes several staged updates at once, or none of them; see

@@ -25,7 +25,7 @@ type UUIDReply struct {
 type CloneReply struct {
 	Reply
 	UUID string // of the task
-	ID   string // the clone's FileInfo.ID; servers up to version 0.7.0 omit it
+	ID   string // the clone's FileInfo.ID
 }
 
 // FilesReply is the reply of [Client.ListFile] and [Client.Children].
@@ -101,7 +101,6 @@ type FileInfo struct {
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
 	// BindingLimit accompanies Limit. The owner can raise an adjustable rate up to it, where 0 means unlimited.
-	// Servers up to version 0.5.0 omit it.
 	BindingLimit *Limit `json:",omitempty"`
 	Space        *Space `json:",omitempty"` // space used by the volume and its snapshots; nil while unknown
 	ID           string `json:",omitempty"` // identifies the volume across renames; unique across clusters

@@ -34,7 +34,7 @@ type DeleteFileRequest struct {
 	Deferred bool
 
 	// ID, if set, is the FileInfo.ID of the volume to delete. The request fails with [InvalidStatus] if
-	// File is another one. Servers up to version 0.6.0 ignore it.
+	// File is another one.
 	ID string `query:"omitzero"`
 
 	// Permanent bypasses /RecycleBin. It requires ID.

@@ -57,7 +57,6 @@ type CreateReservationRequest struct {
 	Mark     Mark   // work that the disk resumes; a Restoring volume can be reserved only with that mark
 
 	// Derive assigns the UUID given by [SuccessorUUID] instead of a random one. It requires After.
-	// Servers up to version 0.2.0 ignore it.
 	Derive bool
 
 	// With is the UUID of the reservation to pair with, instead of After. Its disk must be writable
@@ -65,8 +64,8 @@ type CreateReservationRequest struct {
 	With string
 
 	// Key is a random UUID that the successive reservations of a virtual machine's disk share. The
-	// first reservation of a key is Parked. Older servers ignore it, so check the reply.
-	Key string
+	// first reservation of a key is Parked.
+	Key string `since:"15"`
 
 	// Exclusive forbids that another disk ever waits for this one or is paired with it.
 	Exclusive bool `query:"omitzero" since:"13"`
@@ -108,7 +107,7 @@ type ReservationsRequest struct {
 	File    string
 	Machine string
 	Page
-	Key string
+	Key string `since:"15"`
 }
 
 // MarkFileRequest is sent on behalf of the disk that writes a volume. After a reservation has

@@ -33,8 +33,8 @@ type SpaceReply struct {
 // VolumeSpace is the space used by a volume and by each of its snapshots.
 type VolumeSpace struct {
 	// Space covers the volume and all its snapshots. After a flatten, a clone and its former parent
-	// may share data. Space is nil while unknown, for example after a leader change or while older
-	// chunkservers are running. Now and Snapshots are then empty too.
+	// may share data. Space is nil while unknown, for example after a leader change.
+	// Now and Snapshots are then empty too.
 	Space *Space `json:",omitempty"`
 
 	// Parent is the snapshot that an unflattened clone reads from. Its data is not counted.

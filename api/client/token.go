@@ -86,14 +86,14 @@ type CallerReply struct {
 	User  string // empty if the cluster requires no authentication
 	Admin bool
 
-	Cluster string `json:",omitempty"` // UUID of the cluster; empty up to version 0.2.0
-	Format  uint64 `json:",omitempty"` // of the cluster's metadata; 0 up to version 0.4.0
+	Cluster string `json:",omitempty"` // UUID of the cluster
+	Format  uint64 `json:",omitempty"` // of the cluster's metadata
 
 	ReadOnly bool   `json:",omitempty"` // as in Token
 	Data     bool   `json:",omitempty"` // as in Token
 	Expires  uint64 `json:",omitempty"` // as in Token
 
-	// The settings that concern every user, as in [ClusterReply]. Servers up to version 0.6.0 omit them.
+	// The settings that concern every user, as in [ClusterReply].
 	ClusterName string  `json:",omitempty"`
 	RecycleTime *uint64 `json:",omitempty"`
 }

@@ -47,7 +47,7 @@ type WatchReply struct {
 	HeartbeatFailure   string `json:",omitempty"` // the same for the heartbeat URL
 	HeartbeatSuspended bool   `json:",omitempty"` // the metadata was restored since that URL was set
 
-	// OldFormat means that the metadata is not upgraded yet, so only the events of version 0.4.0 are recorded.
+	// OldFormat is never set.
 	OldFormat bool `json:",omitempty"`
 }
 

@@ -65,17 +65,5 @@ func (c controller) adjustLimit(ctx context.Context, file string, wanted attribu
 		return nil
 	}
 	d := c.driver
-	err := d.API.LowerLimit(ctx, client.LowerLimitRequest{User: d.User, File: file, IOPS: wanted.iops, Bandwidth: wanted.bandwidth, Adjustable: true})
-	if err != nil {
-		return err
-	}
-	// Servers up to version 0.4.0 ignore Adjustable, and keep a lower rate without an error.
-	found, err := c.volume(ctx, file)
-	if err != nil {
-		return err
-	}
-	if l := found.Limit; l != nil && (l.IOPS < wanted.iops || l.Bandwidth < wanted.bandwidth) {
-		return refuse(codes.Unavailable, fmt.Sprintf("the cluster did not raise the rate limit of %s: upgrade its metadata servers", file))
-	}
-	return nil
+	return d.API.LowerLimit(ctx, client.LowerLimitRequest{User: d.User, File: file, IOPS: wanted.iops, Bandwidth: wanted.bandwidth, Adjustable: true})
 }

@@ -198,9 +198,6 @@ func (c controller) checkExtension(ctx context.Context, file string, length, siz
 		return c.sizeError(ctx, err, size)
 	}
 	reply, err := d.API.GetQuota(ctx, client.QuotaRequest{User: d.User})
-	if client.IsFinalRefusal(err) { // servers of version 0.1.0 have no quotas
-		return nil
-	}
 	if err != nil {
 		return err
 	}

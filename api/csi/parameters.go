@@ -130,7 +130,7 @@ func (c controller) configure(ctx context.Context, file string, p parameters) er
 		return nil
 	}
 	err := d.API.LabelFile(ctx, client.LabelFileRequest{User: d.User, File: file, Label: p.claim})
-	if client.IsFinalRefusal(err) { // servers up to version 0.2.0 have no labels
+	if client.IsFinalRefusal(err) { // the volume works without its label
 		d.Log.Warn("cannot label the volume with its claim", "volume", file, "claim", p.claim, "err", err)
 	} else if err != nil {
 		return refuse(codes.Unavailable, fmt.Sprintf("label %s: %v", file, err))

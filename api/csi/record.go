@@ -39,7 +39,7 @@ func (c controller) record(ctx context.Context, file string, p parameters, r *cs
 	}
 	d := c.driver
 	err := d.API.SetPersistentVolume(ctx, client.SetPersistentVolumeRequest{User: d.User, File: file, PersistentVolume: record})
-	if client.IsFinalRefusal(err) { // servers up to version 0.5.0 have no such records
+	if client.IsFinalRefusal(err) { // the volume works without its record
 		d.Log.Warn("cannot record the PersistentVolume of the volume", "volume", file, "err", err)
 	} else if err != nil {
 		return refuse(codes.Unavailable, fmt.Sprintf("record the PersistentVolume of %s: %v", file, err))

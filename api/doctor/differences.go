@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize/english"
-
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -23,9 +21,6 @@ func checkComparisons(e *examination) {
 	}
 	for _, volume := range slices.Sorted(maps.Keys(byVolume)) {
 		reportDifference(e, key(kind, volume), volume, byVolume[volume])
-	}
-	if len(byVolume) == 0 {
-		reportUnlocatedDifference(e, key(kind, ""))
 	}
 
 	silent := e.filter(func(c client.Chunkserver) bool { return !c.Connected && c.Copysets > 0 })
@@ -62,25 +57,4 @@ func reportDifference(e *examination, k, volume string, ranges []client.Differin
 	}
 	f.What = f.Title + where
 	e.add(f).immediately()
-}
-
-// reportUnlocatedDifference reports the differences that chunkservers up to version 0.7.0 have found. They only count
-// the chunks. A difference has two sides, so all chunkservers share one finding.
-func reportUnlocatedDifference(e *examination, k string) {
-	differing := e.filter(func(c client.Chunkserver) bool { return c.Search != nil && c.Search.Differing > 0 })
-	if len(differing) == 0 {
-		return
-	}
-	var counts []string
-	table := &Table{Lead: "replicas differ", Columns: []string{"Drive", "Chunks that differ from another replica"}}
-	for _, c := range differing {
-		table.add(e.name(c), fmt.Sprint(c.Search.Differing))
-		counts = append(counts, e.name(c)+" has "+english.Plural(int(c.Search.Differing), "chunk that differs", "chunks that differ"))
-	}
-	e.add(Finding{
-		Key: k, Severity: Problem, Title: "replicas differ", What: firstFew(counts) + " from another replica", Table: table,
-		Why: "Both replicas match their own checksums, so one has missed or altered a write, and reads may return either version.",
-		Actions: steps(e.at(differing[0]).search("list the chunks", "replicas differ"),
-			hand("upgrade all nodes, so that they repair a replica that differs from both others")),
-	})
 }

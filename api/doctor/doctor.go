@@ -93,7 +93,6 @@ var checks = []check{
 	{"plain-text", checkPlainText},
 	{"quotas", checkQuotas},
 	{"backup-jobs", checkBackupJobs},
-	{"metadata-size", checkMetadataSize},
 	{"metadata-limit", checkMetadataLimit},
 	{"metadata-memory", checkMetadataMemory},
 	{"backup-runs", checkBackupRuns},

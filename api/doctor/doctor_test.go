@@ -122,9 +122,11 @@ func faults() []fault {
 			}
 			e.Open.Gateways[0].Version = "c2cdd43"
 		}, []string{"warning: different versions are running: the gateway on m1 (c2cdd43), server s1, server s2, server s3, chunkserver 1, chunkserver 2, chunkserver 3 (e9f4634)"}},
-		{"overprovisioned", func(e *Evidence) { e.Fleet.Promised = 5 << 40 },
+		{"overprovisioned", func(e *Evidence) { e.Pools.Pools = []client.Pool{{Replicas: 3, Promised: 5 << 40}} },
 			[]string{"note: 5.0 TiB is provisioned, but the drives hold only 2.0 TiB with 3 replicas"}},
-		{"overprovisioned with a chunkserver down", func(e *Evidence) { e.Fleet.Promised, e.Fleet.Chunkservers[0].Connected = 5<<40, false },
+		{"overprovisioned with a chunkserver down", func(e *Evidence) {
+			e.Pools.Pools, e.Fleet.Chunkservers[0].Connected = []client.Pool{{Replicas: 3, Promised: 5 << 40}}, false
+		},
 			[]string{"problem: chunkserver 1 (c1) is down"}},
 		{"a certificate ends", func(e *Evidence) {
 			e.Now = time.Unix(1_800_000_000, 0)
@@ -210,10 +212,6 @@ func faults() []fault {
 			e.Fleet.Chunkservers[2].Search = &client.Search{Suspect: true, Left: 88, Done: 0.5}
 		}, []string{"problem: chunkserver 3 (c3) has 88 unrepaired corrupt blocks or index pages; a scrub is 50% complete",
 			"warning: chunkserver 2 (c2) found and repaired corrupt blocks; a scrub is 25% complete"}},
-		{"replicas differ", func(e *Evidence) {
-			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2, Changing: 1}
-		},
-			[]string{"problem: chunkserver 2 (c2) has 2 chunks that differ from another replica"}},
 		{"replicas differ in known ranges", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].Search = &client.Search{Compared: 9, Differing: 2}
 			e.Fleet.Differing = []client.DifferingRange{{File: "/a", Length: 16 << 20}, {File: "/b", Offset: 1 << 30, Length: 16 << 20, Outvoted: true}}

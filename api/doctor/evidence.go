@@ -20,9 +20,9 @@ type Evidence struct {
 	Refusal error
 	Servers client.ServersReply
 	Fleet   client.ChunkserversReply
-	Nodes   client.NodesReply // empty if the leader predates them
+	Nodes   client.NodesReply
 	Pool    client.CopysetsReply
-	Pools   client.PoolsReply // empty if the leader predates pools
+	Pools   client.PoolsReply
 	Open    client.AttachmentsReply
 	Trash   int                        // volumes in the recycle bin
 	Late    client.SchedulesReply      // first page of the overdue schedules
@@ -33,13 +33,11 @@ type Evidence struct {
 	Crowded client.CrowdedImageVolumesReply // first page
 	Quotas  client.QuotasReply
 
-	BackupJobs client.BackupJobsReply // empty if the leader predates them
+	BackupJobs client.BackupJobsReply
 	Machines   client.MachinesReply
 
 	// Watch is how the cluster has changed over time. Without it, nothing counts as recent or as stalled.
 	Watch *client.WatchReply
-	// Undated means that the leader predates Watch, so any finding may be only seconds old.
-	Undated bool
 
 	// SilentLeader is the API address of the leader that a server follows, although it could not be queried.
 	SilentLeader string

@@ -3,7 +3,6 @@ package doctor
 import (
 	"cmp"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -49,9 +48,6 @@ func (e *examination) add(f Finding) *entry {
 
 // explain declares cause as the reason for findings that later checks add.
 func (e *examination) explain(cause string, effects ...string) {
-	if e.Watch != nil && e.Watch.OldFormat { // the event log cannot record the cause yet
-		return
-	}
 	for _, effect := range effects {
 		e.causes[effect] = cause
 	}
@@ -133,29 +129,8 @@ func (e *examination) finish(n *entry) {
 	if age < firm && slices.ContainsFunc(n.Actions, givesUp) {
 		n.Actions = append(slices.DeleteFunc(slices.Clone(n.Actions), givesUp), checkAgain)
 	}
-	if e.Undated {
-		n.Actions = e.undatedSteps(n)
-	}
 	n.Actions = distinct(n.Actions)
 	n.Do = inWords(n.Actions)
-}
-
-// undatedSteps returns the steps of a finding whose age is unknown. A step that gives up data remains only
-// if the chunkservers that it names have been down for long.
-func (e *examination) undatedSteps(n *entry) []Action {
-	recent := func(id string) bool {
-		number, _ := strconv.ParseUint(id, 10, 64)
-		return micros(e.chunkservers[number].Away) < firm
-	}
-	hasty := func(a Action) bool { return a.GivesUp && (len(a.IDs) == 0 || slices.ContainsFunc(a.IDs, recent)) }
-	do := slices.DeleteFunc(slices.Clone(n.Actions), hasty)
-	if len(do) < len(n.Actions) {
-		return append(do, checkAgain, hand("the leader's version cannot tell how long this has lasted; if it persists, see docs/protect/lost-replicas.md or, after a restore, docs/protect/lost-metadata-servers.md"))
-	}
-	if n.early != nil {
-		return append(steps(wait("this can end by itself after a crash, so first wait a minute and check again", "localsnap doctor")), do...)
-	}
-	return do
 }
 
 // shown returns key if it has a problem or warning that is shown, or else the key of the finding that

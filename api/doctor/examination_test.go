@@ -13,8 +13,6 @@ func advises(found []Finding, which func(Action) bool) bool {
 	return slices.ContainsFunc(found, func(f Finding) bool { return slices.ContainsFunc(f.Actions, which) })
 }
 
-func givesUp(a Action) bool { return a.GivesUp }
-
 // These states last for some seconds after a crash, or after the rebuild of an index.
 func TestFreshEvidenceAdvisesToWait(t *testing.T) {
 	t.Parallel()
@@ -35,10 +33,6 @@ func TestFreshEvidenceAdvisesToWait(t *testing.T) {
 		if found := aged(check, e, 5*time.Second); !advises(found, waits) || advises(found, acts) {
 			t.Errorf("%s, after five seconds: %+v", check, found)
 		}
-		e.Watch, e.Undated = nil, true
-		if found := judgeBy(check, e); !advises(found, waits) || advises(found, givesUp) {
-			t.Errorf("%s, under an old leader: %+v", check, found)
-		}
 	}
 }
 
@@ -50,20 +44,6 @@ func TestWaitingIsNotEnoughIfAllMembersLackWrites(t *testing.T) {
 	}
 	if found := aged("rolled-back", e, time.Second); len(found) != 1 || strings.Contains(found[0].Why, "waiting is enough") {
 		t.Errorf("after one second: %+v", found)
-	}
-}
-
-func TestOldLeaderDatesALossByTheDowntime(t *testing.T) {
-	t.Parallel()
-	e := healthy()
-	e.Undated = true
-	c := &e.Fleet.Chunkservers[0]
-	c.Connected, c.Awaited = false, true
-	for away, want := range map[uint64]bool{5e6: false, 90e6: true} {
-		c.Away = away
-		if found := Judge(e); advises(found, givesUp) != want {
-			t.Errorf("after %v: %+v", micros(away), found)
-		}
 	}
 }
 

@@ -3,7 +3,6 @@ package doctor
 import (
 	"crypto/sha256"
 	"fmt"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -93,13 +92,6 @@ const (
 	Unknown                // the evidence does not tell
 	Sound                  // there is no fault; Title announces the end of one
 )
-
-// Since8 reports whether the key of s is unknown to leaders of metadata format 7, which would resolve
-// its event.
-func (s Subject) Since8() bool {
-	first, _, _ := strings.Cut(s.Key, " ")
-	return strings.Contains(first, ":")
-}
 
 // key returns the key of a finding about a subject, which is empty for the whole cluster.
 func key(kind, subject string) string { return kind + ":" + abridge(subject) }

@@ -87,8 +87,6 @@ func TestNetworkIsNamed(t *testing.T) {
 		{"short of CPU time", plants{in}, ""},
 		{"a failed drive behind a slow link", plants{in, out, func(e *Evidence) { e.Nodes.Nodes[2].Drives[0].State = client.DriveFailed }},
 			"drive m3:2 has failed; " + lowSpeed.title("m3")},
-		{"the old event log still gets a message", plants{loseThird, func(e *Evidence) { e.Watch = &client.WatchReply{OldFormat: true} }},
-			partition.title("m3") + "; node m3 is down"},
 	} {
 		e := probed()
 		for _, plant := range tt.plant {

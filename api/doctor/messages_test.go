@@ -58,12 +58,9 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a lost address":        func(e *Evidence) { e.Nodes.Nodes[0].LostAddress = true },
 	"a wrong clock":         func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },
 
-	"nearly full metadata": func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 6<<30, 8<<30 },
-	"full metadata":        func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 8<<30, 8<<30 },
-	"too little memory":    func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.Servers[1].Memory = 2<<30, 4<<30 },
-	"large metadata": func(e *Evidence) {
-		e.BackupJobs.LargeMetadata = &client.MetadataSize{Bytes: 40 << 20, Users: []client.UserRecords{{User: "ann", Records: 200_000}}}
-	},
+	"nearly full metadata":            func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 6<<30, 8<<30 },
+	"full metadata":                   func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 8<<30, 8<<30 },
+	"too little memory":               func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.Servers[1].Memory = 2<<30, 4<<30 },
 	"plain text in encrypted volumes": func(e *Evidence) { e.Watch.PlainText, e.Watch.PlainTextCount = []string{"/vm"}, 2 },
 	"a doubtful image volume": func(e *Evidence) {
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}

@@ -222,18 +222,9 @@ func checkProvisioning(e *examination) {
 	}
 }
 
-// Overpromised is [Overprovisioned] for a cluster that has only the default pool, with three replicas.
-func Overpromised(r client.ChunkserversReply) (text string, over bool) {
-	return Overprovisioned(r, nil, "")
-}
-
 // Overprovisioned reports whether the provisioned size of the volumes on one class of chunkservers
 // exceeds its capacity, and if so describes it. Thin provisioning allows this, but users should know.
-// pools is empty if the leader predates them.
 func Overprovisioned(r client.ChunkserversReply, pools []client.Pool, class string) (text string, over bool) {
-	if len(pools) == 0 {
-		pools = []client.Pool{{Replicas: 3, Promised: r.Promised}}
-	}
 	fleet := slices.DeleteFunc(slices.Clone(r.Chunkservers), func(c client.Chunkserver) bool { return c.Class != class })
 	var names []string
 	var needed uint64 // for all replicas

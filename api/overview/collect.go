@@ -49,8 +49,8 @@ func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Ev
 	q := &queries{ctx: ctx}
 	e.Fleet = required(q, c.ListChunkservers, client.ListChunkserversRequest{})
 	when.chunkservers = time.Now()
-	e.Nodes = optional(q, c.ListNodes, client.ListNodesRequest{})
-	e.Pools = optional(q, c.ListPools, client.ListPoolsRequest{})
+	e.Nodes = required(q, c.ListNodes, client.ListNodesRequest{})
+	e.Pools = required(q, c.ListPools, client.ListPoolsRequest{})
 	if summary := summarize(e); summary != k.summary || time.Since(k.asked) >= slowPeriod {
 		k.copysets = required(q, c.ListCopysets, client.ListCopysetsRequest{})
 		k.open = required(q, c.ListAttachments, client.ListAttachmentsRequest{})
@@ -60,19 +60,17 @@ func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Ev
 
 	few := client.Page{Limit: 5}
 	e.Trash = required(q, c.ListFile, client.ListFileRequest{User: "root", Dir: "/RecycleBin", Page: client.Page{Limit: 1}}).TotalCount
-	e.Late = optional(q, c.GetSchedules, client.SchedulesRequest{User: "root", Late: true, Page: few})
-	e.Expired = optional(q, c.ListOverdueClones, client.OverdueClonesRequest{Page: few})
-	e.Images = optional(q, c.ListImageVolumes, client.ImageVolumesRequest{User: "root", Doubtful: true, Page: few})
-	e.Crowded = optional(q, c.ListCrowdedImageVolumes, client.CrowdedImageVolumesRequest{Page: few})
-	e.Quotas = optional(q, c.ListQuotas, client.ListQuotasRequest{})
-	e.Backups = optional(q, c.ListOverdueBackups, client.OverdueBackupsRequest{Page: few})
-	e.BackupJobs = optional(q, c.ListBackupJobs, client.ListBackupJobsRequest{})
-	e.Machines = optional(q, c.ListMachines, client.ListMachinesRequest{})
+	e.Late = required(q, c.GetSchedules, client.SchedulesRequest{User: "root", Late: true, Page: few})
+	e.Expired = required(q, c.ListOverdueClones, client.OverdueClonesRequest{Page: few})
+	e.Images = required(q, c.ListImageVolumes, client.ImageVolumesRequest{User: "root", Doubtful: true, Page: few})
+	e.Crowded = required(q, c.ListCrowdedImageVolumes, client.CrowdedImageVolumesRequest{Page: few})
+	e.Quotas = required(q, c.ListQuotas, client.ListQuotasRequest{})
+	e.Backups = required(q, c.ListOverdueBackups, client.OverdueBackupsRequest{Page: few})
+	e.BackupJobs = required(q, c.ListBackupJobs, client.ListBackupJobsRequest{})
+	e.Machines = required(q, c.ListMachines, client.ListMachinesRequest{})
 	if watch, err := c.GetWatch(ctx, client.WatchRequest{}); err == nil {
 		e.Watch = &watch
-	} else if predated(err) {
-		e.Undated = true
-	} else {
+	} else if hasNoWatcher := client.Refused(err, client.NotSupported); !hasNoWatcher {
 		q.err = errors.Join(q.err, err)
 	}
 	if q.err != nil { // discard the lists that have arrived, because without the others they suggest false causes
@@ -105,18 +103,4 @@ func required[Request, Reply any](q *queries, do func(context.Context, Request) 
 	reply, err := do(q.ctx, request)
 	q.err = errors.Join(q.err, err)
 	return reply
-}
-
-// optional is required for an action that an older leader does not have. The reply is then empty.
-func optional[Request, Reply any](q *queries, do func(context.Context, Request) (Reply, error), request Request) Reply {
-	reply, err := do(q.ctx, request)
-	if !predated(err) {
-		q.err = errors.Join(q.err, err)
-	}
-	return reply
-}
-
-// predated reports whether err says that the leader does not have an action.
-func predated(err error) bool {
-	return client.Refused(err, client.BadRequest) || client.Refused(err, client.NotSupported)
 }

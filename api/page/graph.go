@@ -47,7 +47,7 @@ func rateSeries(name string, field func(*client.HistoryRate) float64) series {
 	}}
 }
 
-// allWrites returns r with the writes that a drive has replicated. Other subjects and older leaders report none.
+// allWrites returns r with the writes that a drive has replicated. Other subjects report none.
 func allWrites(r *client.HistoryRate) *client.HistoryRate {
 	if r == nil {
 		return nil

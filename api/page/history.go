@@ -33,7 +33,7 @@ func (v *visitor) graphs(r *http.Request, request client.HistoryRequest) *graphs
 		g.HistoryReply, err = v.api.GetHistory(r.Context(), request)
 	}
 	if err != nil {
-		g.Fault = historyFault(err)
+		g.Fault = reason(err)
 		return g
 	}
 	g.Earlier, g.Later = w.neighbors(g.To/1e6, uint64(time.Now().Unix()))
@@ -47,13 +47,6 @@ func (v *visitor) graphs(r *http.Request, request client.HistoryRequest) *graphs
 	g.Marks, g.MoreMarks = limitMarks(g.Marks)
 	g.Axis = placeMarks(g.HistoryReply)
 	return g
-}
-
-func historyFault(err error) string {
-	if client.Refused(err, client.BadRequest) {
-		return "the leader runs an older version. Complete the upgrade"
-	}
-	return reason(err)
 }
 
 // latestRates returns the recent I/O rates of the visitor's active volumes by their IDs. It returns none if the
@@ -90,10 +83,6 @@ func (p *page) history(w http.ResponseWriter, r *http.Request, v *visitor) {
 	}
 	body := historyView{window: window, Pool: r.FormValue("pool")}
 	body.RankingReply, err = v.api.GetRanking(r.Context(), client.RankingRequest{User: v.user(), HistoryPeriod: window.request(), ByImage: true})
-	if client.Refused(err, client.BadRequest) {
-		p.show(w, r, http.StatusServiceUnavailable, "failure", view{Title: "Request failed", Visitor: v, Body: historyFault(err)})
-		return
-	}
 	for i, d := range body.Drives {
 		body.Drives[i].Rate = allWrites(d.Rate)
 	}

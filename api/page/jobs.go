@@ -17,15 +17,12 @@ import (
 // jobPage returns the URL of a backup job's page.
 func jobPage(name string) string { return link("/job", "name", name) }
 
-// jobs returns the backup jobs and their runners. Only administrators have any, and older leaders none.
+// jobs returns the backup jobs and their runners. Only administrators have any.
 func (v *visitor) jobs(ctx context.Context) (client.BackupJobsReply, error) {
 	if !v.Admin {
 		return client.BackupJobsReply{}, nil
 	}
 	reply, err := v.api.ListBackupJobs(ctx, client.ListBackupJobsRequest{})
-	if client.Refused(err, client.BadRequest) {
-		err = nil
-	}
 	slices.SortFunc(reply.Jobs, byName(func(job client.BackupJob) string { return job.Name }))
 	return reply, err
 }

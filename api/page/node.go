@@ -98,5 +98,5 @@ func (v *visitor) nodes(ctx context.Context) (nodeList, error) {
 	if client.Refused(err, client.NotSupported) {
 		return nil, nil
 	}
-	return reply.Nodes, unlessOlder(err)
+	return reply.Nodes, err
 }

@@ -59,7 +59,7 @@ func (v *visitor) useObstacle(ctx context.Context, volume client.FileInfo) (stri
 	}
 	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user(), File: volume.File})
 	if err != nil {
-		return "", unlessOlder(err)
+		return "", err
 	}
 	reserved, err := v.api.GetReservations(ctx, client.ReservationsRequest{User: v.user(), File: volume.File, Page: client.Page{Limit: pageRows}})
 	hasClient := slices.ContainsFunc(open.Attachments, func(a client.Attachment) bool { return a.Snapshot == "" })
@@ -67,7 +67,7 @@ func (v *visitor) useObstacle(ctx context.Context, volume client.FileInfo) (stri
 	if hasClient || hasDisk {
 		return "the volume is attached, and must be detached first", nil
 	}
-	return "", unlessOlder(err)
+	return "", err
 }
 
 // restoreObstacle finds a volume that has taken the path of a deleted one.

@@ -40,11 +40,6 @@ type UI struct {
 
 type invite = func(context.Context, *client.Client, client.CreateJoinTokenRequest) (string, error)
 
-// Record waits until ctx ends.
-//
-// Deprecated: The graphs show the API's history, which an api.Recorder records.
-func (u *UI) Record(ctx context.Context, admin http.Handler) { <-ctx.Done() }
-
 // page is the state shared by the UI's handlers.
 type page struct {
 	api         http.Handler
@@ -67,7 +62,6 @@ func (u *UI) Handler(api http.Handler) http.Handler {
 	mux.HandleFunc("POST /logout", p.logout)
 	mux.HandleFunc("GET /{$}", p.authenticated(p.start))
 	mux.HandleFunc("GET /nodes", p.authenticated(p.overview))
-	mux.HandleFunc("GET /cluster", p.authenticated(p.overview)) // a separate page up to 0.4.0
 	mux.HandleFunc("GET /node", p.authenticated(p.node))
 	mux.HandleFunc("GET /drive", p.authenticated(p.drive))
 	mux.HandleFunc("GET /roles", p.authenticated(p.roles))

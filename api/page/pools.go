@@ -35,12 +35,9 @@ func (p *page) pools(w http.ResponseWriter, r *http.Request, v *visitor) {
 	p.show(w, r, http.StatusOK, "pools", view{Title: "Pools", At: "/pools", Visitor: v, Body: struct{ Pools []client.Pool }{pools}})
 }
 
-// pools returns all pools, or none if the leader predates them.
+// pools returns all pools.
 func (v *visitor) pools(ctx context.Context) ([]client.Pool, error) {
 	reply, err := v.api.ListPools(ctx, client.ListPoolsRequest{})
-	if client.Refused(err, client.BadRequest) {
-		return nil, nil
-	}
 	return sortedPools(reply.Pools), err
 }
 

@@ -86,7 +86,7 @@ func (v *visitor) sharedVolumes(ctx context.Context, scan *listing) (volumes [][
 func (v *visitor) allShares(ctx context.Context) iter.Seq2[client.Snapshot, error] {
 	return client.All(func(page client.Page) ([]client.Snapshot, error) {
 		reply, err := v.api.ListShares(ctx, client.ListSharesRequest{User: v.user(), Page: page})
-		return reply.Snapshots, unlessOlder(err)
+		return reply.Snapshots, err
 	})
 }
 

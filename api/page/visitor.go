@@ -167,7 +167,7 @@ func (p *page) logout(w http.ResponseWriter, r *http.Request) {
 	if hasCSRFToken(r) {
 		setCookie(w, r, tokenCookie, "", -1)
 		err := p.client(r, cookie(r, tokenCookie)).Logout(ctx, client.CallerRequest{})
-		if err != nil && !client.Refused(err, client.InvalidUser) && !client.Refused(err, client.BadRequest) { // it is invalid, or the leader is older
+		if err != nil && !client.Refused(err, client.InvalidUser) { // an invalid token needs no revocation
 			refusal := "This browser is logged out, but its token could not be revoked: " + reason(err)
 			p.show(w, r, http.StatusServiceUnavailable, "login", view{Title: "Log in", Body: login{Refusal: refusal}})
 			return
@@ -210,7 +210,7 @@ func formSecret(w http.ResponseWriter, r *http.Request) string {
 	if value == "" {
 		value = rand.Text()
 	}
-	setCookie(w, r, formCookie, value, cookieAge) // also if it exists: an older server omitted Secure
+	setCookie(w, r, formCookie, value, cookieAge) // also if it exists, which renews it
 	return derive(value)
 }
 

@@ -97,9 +97,8 @@ func (v *visitor) volume(ctx context.Context, file string) (client.FileInfo, err
 	return reply.FileInfos[0], nil
 }
 
-// fetch queries the API. It omits what an older leader cannot report.
+// fetch queries the API.
 func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err error) {
-	failed := func(err error) bool { return err != nil && !client.Refused(err, client.BadRequest) }
 	if view.FileInfo, err = v.volume(ctx, file); err != nil {
 		return err
 	}
@@ -113,16 +112,16 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 		view.Source = sourceOf(family.Family[self])
 	}
 	space, err := v.api.GetSpace(ctx, client.SpaceRequest{User: v.user(), File: file})
-	if failed(err) {
+	if err != nil {
 		return err
 	}
 	view.Taken = space.VolumeSpace
 	reserved, err := v.api.GetReservations(ctx, client.ReservationsRequest{User: v.user(), File: file, Page: client.Page{Limit: maxAttached}})
-	if failed(err) {
+	if err != nil {
 		return err
 	}
 	open, err := v.api.GetAttachments(ctx, client.VolumeAttachmentsRequest{User: v.user(), File: file})
-	if failed(err) {
+	if err != nil {
 		return err
 	}
 	clients := slices.DeleteFunc(open.Attachments, func(a client.Attachment) bool { return a.Reservation != "" })

@@ -183,7 +183,7 @@ func (v *visitor) directory(ctx context.Context, dir string, l *listing) ([]clie
 }
 
 // attached returns the machines on which the visitor's volumes, or their snapshots, are attached. Only
-// administrators see the node of an NBD client's gateway. An older leader yields less.
+// administrators see the node of an NBD client's gateway.
 func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
 	places := make(map[string][]string)
 	add := func(file, place string) {
@@ -196,7 +196,7 @@ func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
 		return reply.Reservations, err
 	}) {
 		if err != nil {
-			return places, unlessOlder(err)
+			return places, err
 		}
 		if r.Parked {
 			add(r.File, "parked")
@@ -219,15 +219,7 @@ func (v *visitor) attached(ctx context.Context) (map[string][]string, error) {
 		}
 		add(a.File, place)
 	}
-	return places, unlessOlder(err)
-}
-
-// unlessOlder returns err, or nil if it means that the leader does not know the request.
-func unlessOlder(err error) error {
-	if client.Refused(err, client.BadRequest) {
-		return nil
-	}
-	return err
+	return places, err
 }
 
 // lister returns a function that fetches one page of a directory.

@@ -10,15 +10,13 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-
-	"github.com/localsnap/localsnap/internal/backuplimit"
 )
 
 // metadata is the top-level folder of the copies of clusters' metadata. Earlier versions never look into it.
 const metadata = "metadata"
 
 // maxMetadata is the size of the largest copy in one object, in bytes. It leaves room for the overhead of encryption.
-const maxMetadata = min(backuplimit.Metadata, maxContent-1<<20)
+const maxMetadata = maxContent - 1<<20
 
 // Metadata identifies a copy of a cluster's metadata.
 type Metadata struct {

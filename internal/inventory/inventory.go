@@ -152,7 +152,7 @@ type Orders struct {
 
 // Path is the route, on the API port of the leader, to which a node posts its Report. Another server
 // replies with status 421, and names the leader's address in HeaderLeader if it knows that.
-// NoticePath is the same for a Notice. An older leader, which would take it for a Report, lacks that route.
+// NoticePath is the same for a Notice.
 const (
 	Path         = "/nodes/report"
 	NoticePath   = "/nodes/notice"

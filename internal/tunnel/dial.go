@@ -127,7 +127,7 @@ func (d *Dialer) addChecks(plain *conn, server string) net.Conn {
 	log := cmp.Or(d.Log, slog.Default())
 	if plain.ws.Subprotocol() != checkedProtocol {
 		d.warned.Do(func() {
-			log.Warn("the data stream has no checksums: upgrade the metadata servers to 0.10.0, and let the load balancer pass the header Sec-WebSocket-Protocol", "server", server)
+			log.Warn("the data stream has no checksums: let the load balancer pass the header Sec-WebSocket-Protocol", "server", server)
 		})
 		return plain
 	}
@@ -153,7 +153,7 @@ func (d *Dialer) token() string {
 // explain returns the error for a reply that has not opened a tunnel.
 func (d *Dialer) explain(server string, reply *http.Response) error {
 	var body struct{ Code, Detail string }
-	_ = json.NewDecoder(reply.Body).Decode(&body) // balancers and older servers send other formats
+	_ = json.NewDecoder(reply.Body).Decode(&body) // balancers send other formats
 
 	status := reply.StatusCode
 	retryable := transient.Status(status)
@@ -164,7 +164,7 @@ func (d *Dialer) explain(server string, reply *http.Response) error {
 		return fmt.Errorf("%s: %s", server, cmp.Or(body.Detail, http.StatusText(status)))
 	}
 
-	noRoute := fmt.Sprintf("HTTP status %d: the metadata servers must run version 0.9.0 or later, and a load balancer must pass WebSockets", status)
+	noRoute := fmt.Sprintf("HTTP status %d: a load balancer must pass WebSockets", status)
 	return &Refusal{Server: server, Status: status, Detail: cmp.Or(body.Detail, noRoute)}
 }
 

@@ -34,7 +34,7 @@ func dialerFor(t *testing.T, servers ...http.HandlerFunc) *Dialer {
 	return d
 }
 
-// accepting returns a server that, like version 0.9.0, selects no subprotocol.
+// accepting returns a server that selects no subprotocol.
 func accepting(t *testing.T) (http.HandlerFunc, <-chan *conn) {
 	accepted := make(chan *conn, 1)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -253,7 +253,7 @@ func TestDialSkipsUnavailableServers(t *testing.T) {
 		d := dialerFor(t, silent, busy, refusing, http.NotFound)
 		d.Token, d.ReloadToken = "old", func() (string, error) { return "new", nil }
 
-		for _, want := range []string{"/data/nbd with Bearer new", "version 0.9.0"} {
+		for _, want := range []string{"/data/nbd with Bearer new", "must pass WebSockets"} {
 			_, err := d.Dial(t.Context())
 			if refusal, ok := errors.AsType[*Refusal](err); !ok || !strings.Contains(refusal.Detail, want) {
 				t.Errorf("got %v, want a refusal with %q", err, want)

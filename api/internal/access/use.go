@@ -9,8 +9,6 @@ import (
 )
 
 const (
-	// useFormat is the metadata format that has the last use of tokens.
-	useFormat = 13
 	// useTimeout bounds the delay that the record adds to a token's first request of an hour.
 	useTimeout = time.Second
 	// useRetry is the pause between two attempts for one token.
@@ -41,7 +39,7 @@ func (u *UseRecorder) Record(ctx context.Context, m StateWriter, now uint64, tok
 			outdated = append(outdated, t.Hash)
 		}
 	}
-	if len(outdated) == 0 || !recordsUse(m) {
+	if len(outdated) == 0 {
 		return
 	}
 
@@ -63,12 +61,4 @@ func (u *UseRecorder) claim(hash fsm.TokenHash, now uint64) bool {
 	_, tried := u.tried[hash]
 	u.tried[hash] = struct{}{}
 	return !tried
-}
-
-func recordsUse(reader StateReader) (yes bool) {
-	_ = reader.ReadLocal(func(state *fsm.State) error { // an unreadable state fails the request itself
-		yes = state.Format() >= useFormat
-		return nil
-	})
-	return yes
 }

@@ -32,15 +32,8 @@ func audited(action string, p *params, do operation) operation {
 	changed := changedVolume(action, p)
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		var what, volume string
-		var inCommand bool
 		err := m.ReadLocal(func(s *fsm.State) error {
-			inCommand = row.carriesNote && s.Format() >= 11
-			if !row.rights.Include(access.Owners) || s.Format() >= 8 { // before, users' notes would displace failures
-				what = describe(s)
-			}
-			if s.Format() >= 13 {
-				volume = changed(s)
-			}
+			what, volume = describe(s), changed(s)
 			return nil
 		})
 		if err != nil {
@@ -54,7 +47,7 @@ func audited(action string, p *params, do operation) operation {
 		actor := cmp.Or(who.User, who.Node, "an unauthenticated client")
 		event := fsm.Event{Key: action, Severity: fsm.Note, What: what, Why: "requested by " + actor, Time: p.now, Volume: volume}
 		note := fsm.RecordEvents{Events: []fsm.Event{event}, Actor: actor}
-		if inCommand {
+		if row.carriesNote {
 			return do(context.WithValue(ctx, noteKey{}, &note), m)
 		}
 
@@ -62,7 +55,7 @@ func audited(action string, p *params, do operation) operation {
 		answer, err := do(ctx, m)
 		unchanged := before != "" && row.probe.take(m, p) == before
 		if err == nil && !unchanged {
-			// The change has succeeded, also if its event is lost with the leadership or the format is too old.
+			// The change has succeeded, also if its event is lost with the leadership.
 			_, _ = m.Do(ctx, note)
 		}
 		return answer, err

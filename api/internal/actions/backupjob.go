@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backuplimit"
 )
 
 const (
@@ -62,30 +61,9 @@ func listBackupJobs(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) { return BackupJobsAt(s, p.now), nil })
 }
 
-// backupPartsFormat is the metadata format of the first version whose jobs save a backup of any size.
-const backupPartsFormat = 15
-
-// largeMetadata describes the metadata if its backup has half of the size that a job can save, and is nil otherwise.
-func largeMetadata(s *fsm.State) *client.MetadataSize {
-	if s.Format() >= backupPartsFormat {
-		return nil
-	}
-
-	size := s.LargeBackup(backuplimit.Metadata / 2)
-	if size == nil {
-		return nil
-	}
-
-	large := &client.MetadataSize{Bytes: size.Bytes, Users: []client.UserRecords{}}
-	for _, u := range size.Users {
-		large.Users = append(large.Users, client.UserRecords(u))
-	}
-	return large
-}
-
 // BackupJobsAt returns the reply to ListBackupJobs at a time of the wall clock.
 func BackupJobsAt(s *fsm.State, now uint64) *client.BackupJobsReply {
-	answer := &client.BackupJobsReply{Jobs: []client.BackupJob{}, Runners: []client.Runner{}, LargeMetadata: largeMetadata(s)}
+	answer := &client.BackupJobsReply{Jobs: []client.BackupJob{}, Runners: []client.Runner{}}
 	for _, r := range s.Runners() {
 		if !r.Alive(now) {
 			continue

@@ -75,13 +75,9 @@ func commitClaim(ctx context.Context, m Metadata, once fsm.Once) error {
 }
 
 // checkClaim returns nil if this copy has the claim, errClaimed if another one has it, and errUnusedKey if none has.
-// Before the metadata format has receipts, each copy may begin.
 func checkClaim(m Metadata, once fsm.Once) error {
 	_, err := firstReply(m, once)
-	switch refusal, refused := errors.AsType[*fsm.Error](err); {
-	case errors.Is(err, errNoReceipts):
-		return nil
-	case refused && refusal.Kind == fsm.InvalidArgument: // the receipt has another digest
+	if refusal, refused := errors.AsType[*fsm.Error](err); refused && refusal.Kind == fsm.InvalidArgument { // the receipt has another digest
 		return errClaimed
 	}
 	return err

@@ -103,7 +103,7 @@ func flatten(p *params) operation {
 	return just(c)
 }
 
-// children is paged only on request, because older clients expect the whole list.
+// children is paged only on request, as the manual promises.
 func children(p *params) operation {
 	live := fsm.ChildFilter{User: p.required("User"), Path: p.required("File"), Name: p.optional("Name")}
 	trashed := live

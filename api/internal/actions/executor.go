@@ -37,16 +37,16 @@ func NewExecutor(m Metadata, historyOf func() *history.Store) *Executor {
 }
 
 // Execute executes a request if the resolved caller may make it, unless another copy of it has been
-// executed. The warning is for the reply, whether or not the request fails.
-func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, c Copy) (answer reply, warning string, err error) {
+// executed.
+func (e *Executor) Execute(ctx context.Context, r Request, who access.Caller, c Copy) (answer reply, err error) {
 	if r, err = r.authorize(who); err != nil {
-		return nil, "", err
+		return nil, err
 	}
 
 	ctx = access.WithCaller(ctx, who)
 	if c.Claim.AppliesTo(r.Action) {
 		if err := claim(ctx, e.metadata, c); err != nil {
-			return nil, "", err
+			return nil, err
 		}
 	}
 

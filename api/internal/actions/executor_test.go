@@ -47,7 +47,7 @@ func (w emptyLeader) execute(who access.Caller, name, query, want string) reply 
 		w.t.Fatal(err)
 	}
 
-	answer, _, err := NewExecutor(w, nil).Execute(w.t.Context(), r, who, Copy{})
+	answer, err := NewExecutor(w, nil).Execute(w.t.Context(), r, who, Copy{})
 	if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 		w.t.Errorf("%s with %s returned %v, want %q", name, query, err, want)
 	}

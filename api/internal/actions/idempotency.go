@@ -16,7 +16,6 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 // A client gives all attempts of a request the same idempotency key. The state records the key and the result
@@ -28,8 +27,6 @@ type Copy struct {
 	Birth uint64 // see fsm.Once
 	Claim Claim
 }
-
-const warningKeyIgnored = "Idempotency-Key is ignored until all metadata servers are upgraded, so a late copy of this request can take effect again"
 
 // digest returns a hash of the parameters that the action has read, including Action. It does not depend on their
 // order or encoding, or on the API's version.
@@ -62,55 +59,41 @@ func withKey(ctx context.Context, c fsm.Command) fsm.Command {
 }
 
 // executeOnce executes an authorized request, unless an earlier one had the same key. An empty key matches none.
-// The warning is for the reply, whether or not the request fails.
-func (r Request) executeOnce(ctx context.Context, m Metadata, c Copy) (answer reply, warning string, err error) {
+func (r Request) executeOnce(ctx context.Context, m Metadata, c Copy) (answer reply, err error) {
 	if c.Key == "" {
-		answer, err = r.do(ctx, m)
-		return answer, "", err
+		return r.do(ctx, m)
 	}
 
 	who := access.CallerOf(ctx)
 	once := fsm.Once{RequestKey: fsm.RequestKey{User: cmp.Or(who.User, r.user), Key: c.Key, Digest: r.params.digest()}, Birth: c.Birth}
 
 	first, err := firstReply(m, once)
-	if errors.Is(err, errNoReceipts) {
-		answer, err = r.do(ctx, m)
-		if idempotency.IsAutomaticKey(c.Key) { // the client has sent no key, so it expects nothing of one
-			return answer, "", err
-		}
-		return answer, warningKeyIgnored, err
-	}
 	if !errors.Is(err, errUnusedKey) {
-		return first, "", err
+		return first, err
 	}
 
 	answer, err = r.do(context.WithValue(ctx, onceKey{}, once), m)
 	if err == nil || apierror.From(err).Code == client.Stopped {
-		return answer, "", err
+		return answer, err
 	}
 
 	// Another copy may have overtaken this one. The state has then refused this copy, or the other's effect has
 	// made one of its checks fail.
 	if first, firstErr := firstReply(m, once); !errors.Is(firstErr, errUnusedKey) {
-		return first, "", firstErr
+		return first, firstErr
 	}
-	return nil, "", err
+	return nil, err
 }
 
-var (
-	errUnusedKey  = errors.New("no request has used the idempotency key")
-	errNoReceipts = errors.New("the metadata format has no idempotency keys")
-)
+var errUnusedKey = errors.New("no request has used the idempotency key")
 
-// firstReply returns the reply or the refusal of the first request with a key, or else errUnusedKey or errNoReceipts.
+// firstReply returns the reply or the refusal of the first request with a key, or else errUnusedKey.
 // If the state may have dropped that reply, firstReply returns the refusal of an outdated request.
 // The leader's own state suffices for that: a receipt never changes, and fsm.Once looks for it again.
 func firstReply(m Metadata, once fsm.Once) (first reply, err error) {
 	err = access.Peek(m, func(s *fsm.State) error {
 		receipt, err := s.Receipt(once.RequestKey)
-		switch refusal, refused := errors.AsType[*fsm.Error](err); {
-		case refused && refusal.Kind == fsm.Unsupported:
-			return errNoReceipts
+		switch {
 		case err != nil:
 			return err
 		case receipt == nil:

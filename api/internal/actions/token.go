@@ -121,9 +121,6 @@ func revokeToken(p *params) operation {
 			if c.Hash, known = findSecret(s, given); !known {
 				return apierror.New(client.NotExist, "parameter Hash is neither a token nor the whole hash of one, so nothing was revoked: ListTokens has the hashes of the valid tokens")
 			}
-			if s.Format() < 8 && slices.ContainsFunc(s.Logins(p.now), func(link fsm.Token) bool { return link.Hash == c.Hash }) {
-				return apierror.New(client.NotSupported, "a login link can be revoked only once all metadata servers are upgraded; it expires within an hour")
-			}
 			return nil
 		})
 		if err != nil {

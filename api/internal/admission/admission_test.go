@@ -76,7 +76,7 @@ func (w *copyWorld) expect(want, format string, args ...any) {
 	query := fmt.Sprintf(format, args...)
 	r, err := actions.ParseCurve(arguments.ParseCurve("Version=1.5&User="+w.user+"&Action="+query), leadertest.Epoch)
 	if err == nil {
-		_, _, err = actions.NewExecutor(w, nil).Execute(w.t.Context(), r, access.Caller{Open: true}, actions.Copy{})
+		_, err = actions.NewExecutor(w, nil).Execute(w.t.Context(), r, access.Caller{Open: true}, actions.Copy{})
 	}
 	if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 		w.t.Errorf("%s returned %v, want %q", query, err, want)

@@ -31,13 +31,11 @@ func (c Copy) Plan(ctx context.Context, m Leader, pool string, bytes uint64) err
 		}
 
 		var volume chunk.VolumeID
-		records := false
 		err := m.Read(ctx, func(s *fsm.State) (err error) {
-			records = s.Format() >= 9
 			volume, err = checkReserved(m, s, c.Reservation, need)
 			return err
 		})
-		if err != nil || !records {
+		if err != nil {
 			return err
 		}
 

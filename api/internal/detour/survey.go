@@ -41,7 +41,7 @@ func (p *Planner) collectOffers(ctx context.Context, copysets []chunk.CopysetID)
 	for _, server := range p.network.Others() {
 		calls.Go(func() {
 			blocked, err := p.network.Ask(ctx, server, copysets)
-			if err != nil { // it is unreachable, or has an older version
+			if err != nil { // it is unreachable
 				return
 			}
 

@@ -91,7 +91,7 @@ func (f *Frame) activity(subjects ...Subject) (a client.Activity) {
 
 	longest := all.longest
 	if summary, known := all.latency.Summary(); known {
-		if longest > 0 { // drives and older gateways report none
+		if longest > 0 { // drives report none
 			summary, longest = summary.Reconcile(longest)
 		}
 		a.Latency = uint64(summary.Mean.Microseconds())

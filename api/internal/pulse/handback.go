@@ -20,10 +20,6 @@ import (
 //   - If no peer answers, the server cannot tell these cases apart. It hands each request back once, and holds the
 //     next copy of it.
 
-// NoID stands for the ID of a request whose balancer sends none. The server cannot recognize the copies of such a
-// request. While no peer answers, it therefore holds each copy for a moment, and hands them back only while it is ready.
-const NoID = "true"
-
 // maxTried bounds Monitor.tried. If the server forgets an ID, it merely hands that request back once more.
 const maxTried = 1 << 14
 
@@ -42,14 +38,13 @@ const (
 // A request is a request in flight that its balancer would repeat.
 type request struct {
 	id       string
-	arrived  time.Time
 	handBack func()
 }
 
 // Watch calls handBack, at once or later, if the server should hand back the request with a balancer's ID. handBack
 // must not block. The caller must call stop when the request has ended.
 func (m *Monitor) Watch(id string, handBack func()) (stop func()) {
-	r := &request{id: id, arrived: time.Now(), handBack: handBack}
+	r := &request{id: id, handBack: handBack}
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -75,8 +70,6 @@ func (m *Monitor) reviewLocked(r *request) {
 	case m.peers == peerSteady:
 		handsBack = true
 	case m.peers != peersSilent:
-	case r.id == NoID:
-		handsBack = silence < m.readyTime && time.Since(r.arrived) >= timebudget.PulseTimeout
 	default:
 		handsBack = m.firstTryLocked(r.id)
 	}

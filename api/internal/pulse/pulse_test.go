@@ -91,38 +91,36 @@ func TestServerWithAPulseKeepsItsRequests(t *testing.T) {
 }
 
 func TestCutOffServerHandsEverythingBack(t *testing.T) {
-	for _, id := range []string{"id", NoID} {
-		synctest.Test(t, func(t *testing.T) {
-			m, network := start(t, nil)
-			network.set(nil, map[string]bool{"a": true})
-			if took := handBackTime(m, id); took != timebudget.PulseTimeout {
-				t.Errorf("the first copy of %s was handed back after %v", id, took)
-			}
+	const id = "id"
+	synctest.Test(t, func(t *testing.T) {
+		m, network := start(t, nil)
+		network.set(nil, map[string]bool{"a": true})
+		if took := handBackTime(m, id); took != timebudget.PulseTimeout {
+			t.Errorf("the first copy of %s was handed back after %v", id, took)
+		}
 
-			pass(timebudget.Request)
-			if took := handBackTime(m, id); took != 0 || m.Ready() {
-				t.Errorf("a later copy of %s was handed back after %v; ready: %t", id, took, m.Ready())
-			}
+		pass(timebudget.Request)
+		if took := handBackTime(m, id); took != 0 || m.Ready() {
+			t.Errorf("a later copy of %s was handed back after %v; ready: %t", id, took, m.Ready())
+		}
 
-			network.set(&Answer{Next: 10}, nil)
-			pass(timebudget.PulsePeriod)
-			if took := handBackTime(m, id); took != held || !m.Ready() {
-				t.Errorf("after the cut, %s was handed back after %v; ready: %t", id, took, m.Ready())
-			}
-		})
-	}
+		network.set(&Answer{Next: 10}, nil)
+		pass(timebudget.PulsePeriod)
+		if took := handBackTime(m, id); took != held || !m.Ready() {
+			t.Errorf("after the cut, %s was handed back after %v; ready: %t", id, took, m.Ready())
+		}
+	})
 }
 
 func TestElectionUsesNoAttempt(t *testing.T) {
-	for _, id := range []string{"id", NoID} {
-		synctest.Test(t, func(t *testing.T) {
-			m, network := start(t, nil)
-			network.set(nil, map[string]bool{"a": false})
-			if took := handBackTime(m, id); took != held {
-				t.Errorf("%s was handed back after %v", id, took)
-			}
-		})
-	}
+	const id = "id"
+	synctest.Test(t, func(t *testing.T) {
+		m, network := start(t, nil)
+		network.set(nil, map[string]bool{"a": false})
+		if took := handBackTime(m, id); took != held {
+			t.Errorf("%s was handed back after %v", id, took)
+		}
+	})
 }
 
 func TestIsolatedServerHandsEachRequestBackOnce(t *testing.T) {
@@ -144,25 +142,6 @@ func TestIsolatedServerHandsEachRequestBackOnce(t *testing.T) {
 		}
 		if len(m.tried) > maxTried || len(m.watched) != 0 {
 			t.Errorf("the monitor has %d IDs and %d requests", len(m.tried), len(m.watched))
-		}
-	})
-}
-
-// The balancer's file of version 0.11.0 sends no ID, and makes 16 attempts.
-func TestIsolatedServerSpendsFewAttemptsWithoutAnID(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m, network := start(t, nil)
-		network.set(nil, nil)
-
-		attempts := 1
-		for handBackTime(m, NoID) != held {
-			attempts++
-			if attempts > 16 {
-				t.Fatal("the balancer has no attempt left for the explanation")
-			}
-		}
-		if attempts < 3 {
-			t.Errorf("the server has held attempt %d, although it was ready", attempts)
 		}
 	})
 }

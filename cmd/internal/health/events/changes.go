@@ -42,7 +42,7 @@ func (o *openEvents) read(s *fsm.State) map[string]fsm.Event {
 
 // changes returns the events to record, so that the log's open events match subjects. A change is recorded
 // once two consecutive looks at the cluster have found it.
-func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject, format uint64) (events []fsm.Event) {
+func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject) (events []fsm.Event) {
 	room := maxOpen - len(open)
 	current := make(map[string]doctor.Subject)
 	for _, s := range withVanished(subjects, open) {
@@ -57,13 +57,12 @@ func (t *term) changes(open map[string]fsm.Event, subjects []doctor.Subject, for
 			if isOpen {
 				events = append(events, resolution(last, s.Title))
 			}
-		case s.Since8() && format < 8:
 		case isOpen && last.What == s.Title && last.Severity == severityOf(s):
 		case isOpen:
-			events = append(events, opening(s, format))
+			events = append(events, opening(s))
 		case room > 0:
 			room--
-			events = append(events, opening(s, format))
+			events = append(events, opening(s))
 		}
 	}
 	t.previous = current
@@ -103,18 +102,17 @@ func severityOf(s doctor.Subject) fsm.Severity {
 }
 
 // opening returns the event that reports the finding of s.
-func opening(s doctor.Subject, format uint64) fsm.Event {
+func opening(s doctor.Subject) fsm.Event {
 	e := fsm.Event{Key: s.Key, Open: true, Severity: severityOf(s), What: s.Title, Why: s.Why, Time: now()}
 	if s.What != s.Title {
 		e.Why = fmt.Sprintf("%.600s. %s", strings.TrimSuffix(s.What, "."), s.Why)
 	}
-	if format >= 8 {
-		steps := s.Steps()
-		for i := range steps {
-			steps[i] = strings.ReplaceAll(steps[i], "\n", " ") // a name must not begin a step of its own
-		}
-		e.Do = strings.Join(steps, "\n")
+
+	steps := s.Steps()
+	for i := range steps {
+		steps[i] = strings.ReplaceAll(steps[i], "\n", " ") // a name must not begin a step of its own
 	}
+	e.Do = strings.Join(steps, "\n")
 	return e
 }
 

@@ -57,10 +57,7 @@ type rig struct {
 	read       uint64 // number of the last event that expect has seen
 }
 
-func run(t *testing.T, test func(*rig)) { runAt(t, fsm.Format, test) }
-
-// runAt runs a test on metadata of a format.
-func runAt(t *testing.T, format uint64, test func(*rig)) {
+func run(t *testing.T, test func(*rig)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		state, err := fsm.Open(filepath.Join(t.TempDir(), "state"))
@@ -73,7 +70,7 @@ func runAt(t *testing.T, format uint64, test func(*rig)) {
 		r.servers.Servers = []client.Server{{ID: "s1", Address: "h1:1", Connected: true, Healthy: true}}
 		r.fleet.Chunkservers = []client.Chunkserver{{ID: 1, Address: "h1:2", Connected: true, Free: 100, Search: &client.Search{}}}
 		r.pools.Pools = []client.Pool{{Name: "p", Replicas: 1, Copysets: 1, Free: 100, Health: client.PoolHealthy}}
-		r.Do(t.Context(), fsm.Upgrade{Format: format})
+		r.Do(t.Context(), fsm.Upgrade{Format: fsm.Format})
 		r.Do(t.Context(), fsm.SetWebhook{URL: "http://hook"})
 		r.start()
 		defer func() { r.stop() }()

@@ -15,7 +15,7 @@ func (w *Watcher) sampleUse(ctx context.Context, pools []client.Pool) error {
 		for _, p := range pools {
 			samples := s.UseHistory(p.Name)
 			sampled := len(samples) > 0 && samples[len(samples)-1].Day == c.Day
-			if s.Format() >= 9 && !sampled && !p.Unmeasured && p.Copysets > 0 {
+			if !sampled && !p.Unmeasured && p.Copysets > 0 {
 				c.Bytes[p.Name] = p.Used
 			}
 		}

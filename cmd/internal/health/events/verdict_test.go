@@ -18,9 +18,9 @@ func (r *rig) newLeader() {
 	r.start()
 }
 
-// The events of format 7 stay as they are, and new keys wait for format 8, because an old leader would close them.
+// The open events that format 7 has stored stay as they are.
 func TestUpgradeRepeatsNoEvent(t *testing.T) {
-	runAt(t, 7, func(r *rig) {
+	run(t, func(r *rig) {
 		old := []fsm.Event{
 			{Key: "drive m1:1", Severity: fsm.Problem, What: "drive m1:1 is missing"},
 			{Key: "pool p space", Severity: fsm.Warning, What: "pool p is over 80% full"},
@@ -43,22 +43,20 @@ func TestUpgradeRepeatsNoEvent(t *testing.T) {
 			p.Used, p.Free, r.backups.TotalCount, r.backups.DoubtfulCount = 77, 23, 1, 1
 			r.jobs.Jobs = []client.BackupJob{{Name: "n", Fault: client.JobMissed}}
 			r.machines.Machines = []client.Machine{{Name: "m9", Addresses: []string{"h9"}, State: client.MachineExpired, Expires: 1}}
-		})
-		r.Do(t.Context(), fsm.Upgrade{Format: 8})
-		r.expect(func() {}, "problem: drive m1:1 has lost acknowledged writes")
+		}, "problem: drive m1:1 has lost acknowledged writes")
 	})
 }
 
 func TestAbsorbedOrUnknownFindingIsNotResolved(t *testing.T) {
 	run(t, func(r *rig) {
 		c, d := &r.fleet.Chunkservers[0], &r.nodes.Nodes[0].Drives[0]
-		r.expect(func() { c.Search.Differing, c.Copysets = 1, 1 }, "problem: replicas differ")
-		r.expect(func() { c.Search.Differing = 7 }) // a figure
-		r.expect(func() { d.State, c.Connected, c.Search = client.DriveFailed, false, nil }, "problem: drive m1:1 has failed")
+		r.expect(func() { r.fleet.Differing, c.Copysets = []client.DifferingRange{{File: "/v", Length: 1}}, 1 }, "problem: replicas of volume /v differ")
+		r.expect(func() { r.fleet.Differing[0].Length = 7 }) // a figure
+		r.expect(func() { d.State, c.Connected, c.Search, r.fleet.Differing = client.DriveFailed, false, nil, nil }, "problem: drive m1:1 has failed")
 		r.expect(r.down, "problem: node m1 is down")
 		r.newLeader()
 		r.expect(func() {})
-		r.expect(r.up, "resolved: node m1 is back", "resolved: drive m1:1 is back", "resolved: no longer applies: replicas differ")
+		r.expect(r.up, "resolved: node m1 is back", "resolved: drive m1:1 is back", "resolved: no longer applies: replicas of volume /v differ")
 	})
 }
 

@@ -85,7 +85,7 @@ func (w *Watcher) look(ctx context.Context, t *term) error {
 
 	var events []fsm.Event
 	err := w.Metadata.ReadLocal(func(s *fsm.State) error {
-		events = t.changes(w.log.read(s), verdict.Subjects, s.Format())
+		events = t.changes(w.log.read(s), verdict.Subjects)
 		return nil
 	})
 	if err == nil && len(events) > 0 {
@@ -156,7 +156,6 @@ func (w *Watcher) Watch() (client.WatchReply, error) {
 	}
 	err := w.Metadata.ReadLocal(func(s *fsm.State) error {
 		reply.HeartbeatSuspended = s.Heartbeat().Suspended
-		reply.OldFormat = s.Format() < 8
 		open := w.log.read(s)
 		for _, key := range slices.Sorted(maps.Keys(open)) {
 			e := open[key]
