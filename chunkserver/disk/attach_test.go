@@ -56,7 +56,7 @@ func TestFailedAttachIsRolledBack(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if want := []string{"CreateReservation formatting", "ListFile", "MarkFile formatting", "GetCaller", "MarkFile", "DeleteReservation"}; !slices.Equal(changes, want) {
+	if want := []string{"CreateReservation formatting", "ListFile", "MarkFile formatting", "MarkFile", "DeleteReservation"}; !slices.Equal(changes, want) {
 		t.Errorf("requests = %q, want %q", changes, want)
 	}
 	if left, err := os.ReadDir(m.Dir); len(left) > 0 || err != nil {

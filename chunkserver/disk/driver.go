@@ -123,10 +123,8 @@ func (fuse) connect(ctx context.Context, d Disk) (string, error) {
 		return devices[0], nil // qemu-nbd reconnects by itself
 	}
 
-	if d.noStatus { // the cluster knows all options of the export, so a trial connection is needed only after a failure
-		if device, err := d.fuseDevice().Connect(ctx, d.exportNames()[0]); err == nil || ctx.Err() != nil {
-			return device, err
-		}
+	if device, err := d.fuseDevice().Connect(ctx, d.exportNames()[0]); err == nil || ctx.Err() != nil {
+		return device, err
 	}
 
 	conn, export, err := d.dial(ctx) // for a typed error; qemu-nbd would only log it

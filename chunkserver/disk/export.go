@@ -7,7 +7,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 )
 
@@ -22,8 +21,9 @@ func (d Disk) dial(ctx context.Context) (conn nbd.Bare, export string, err error
 	return conn, export, err
 }
 
-// exportNames returns the names of a disk's export, from the most options to none. Gateways know io-timeout, which is
-// how long writes wait for space, since version 0.6.0. They know no-status since 0.10.0.
+// exportNames returns the names of a disk's export, from the most options to none. io-timeout is how long writes wait
+// for space. no-status hides the block status, which qemu-nbd would query before each read. A gateway cannot hide it
+// unasked: qemu-nbd repeats a pending query after a reconnect, and fails the read if the new connection rejects that.
 func (d Disk) exportNames() []string {
 	seconds := min(d.Patience/time.Second, math.MaxUint32)
 	if d.failsAsAWhole() { // see package keeper
@@ -31,31 +31,8 @@ func (d Disk) exportNames() []string {
 	}
 
 	timed := fmt.Sprintf("%s//io-timeout=%d", d.export(), seconds)
-	if d.noStatus {
+	if d.Fuse {
 		return []string{timed + "//no-status", timed, d.export()}
 	}
 	return []string{timed, d.export()}
-}
-
-// noStatusFormat is the metadata format from which all metadata servers know the export option no-status.
-const noStatusFormat = 13
-
-// planStatus decides whether a disk opens an export without block status. If an export offers block status,
-// qemu-nbd queries it before each read, which doubles the round trips.
-//
-// qemu-nbd keeps one export name for all its connections, and any server may get the next one. So the disk uses the
-// option only when the upgrade is complete. A gateway cannot hide the status unasked: qemu-nbd repeats a pending query
-// after a reconnect, and fails the read if the new connection rejects that query.
-func (m *Machine) planStatus(ctx context.Context, d *Disk) error {
-	if !d.Fuse {
-		return nil
-	}
-	if d.kind().isJob() { // jobs need the same format
-		d.noStatus = true
-		return nil
-	}
-
-	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
-	d.noStatus = who.Format >= noStatusFormat
-	return err
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"slices"
 
-	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/chunkserver/disk/internal/fusedriver"
@@ -17,10 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/internal/overlay"
 )
 
-// localWritesFormat is the first metadata format that knows which reservations lack their job's writes.
-const localWritesFormat = 14
-
-// ErrNoLocalWrites means that this machine or its cluster cannot give a job a LocalStore.
+// ErrNoLocalWrites means that this machine cannot give a job a LocalStore.
 var ErrNoLocalWrites = errors.New("this job does not write locally")
 
 // A LocalStore is where a job keeps its writes until it saves, and where jobs keep what they have read.
@@ -31,16 +27,8 @@ type LocalStore struct {
 }
 
 // CheckLocal returns ErrNoLocalWrites unless a job can use a store. withDevice says that the job will call Attach,
-// and not OpenLocal. Any other error is from the cluster.
+// and not OpenLocal.
 func (m *Machine) CheckLocal(ctx context.Context, store LocalStore, withDevice bool) error {
-	who, err := call(ctx, m, m.API.GetCaller, client.CallerRequest{})
-	if err != nil {
-		return err
-	}
-	if who.Format < localWritesFormat {
-		return fmt.Errorf("%w: the cluster has metadata format %d instead of %d, so complete its upgrade", ErrNoLocalWrites, who.Format, localWritesFormat)
-	}
-
 	if withDevice {
 		if err := (local{}).check(); err != nil {
 			return fmt.Errorf("%w: %w", ErrNoLocalWrites, err)

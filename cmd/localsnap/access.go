@@ -118,7 +118,7 @@ func (a *access) findTokenUser(ctx context.Context) error {
 	if errors.Is(err, errUnreachable) || ctx.Err() != nil {
 		return err
 	}
-	a.User = cmp.Or(who.User, a.User) // empty if the server predates GetCaller; other errors recur in the command's own request
+	a.User = cmp.Or(who.User, a.User) // an error recurs in the command's own request
 	return nil
 }
 

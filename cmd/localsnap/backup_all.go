@@ -29,10 +29,7 @@ func (a *access) within(timeout time.Duration) *access {
 // user. With open set, it also does so in a cluster that requires no authentication.
 func (a *access) actAsRoot(ctx context.Context, patience time.Duration, open bool) error {
 	who, err := get(ctx, a.within(patience), a.api.GetCaller, client.CallerRequest{})
-	switch {
-	case client.Refused(err, client.BadRequest): // an older server
-		return nil
-	case err == nil && (who.Admin && who.User == a.User || who.User == "" && open):
+	if err == nil && (who.Admin && who.User == a.User || who.User == "" && open) {
 		a.User = fsm.Root
 	}
 	return err

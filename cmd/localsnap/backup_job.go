@@ -32,11 +32,7 @@ func (*backupJobCmd) Help() string {
 }
 
 func listJobs(ctx context.Context, a *access) (client.BackupJobsReply, error) {
-	reply, err := get(ctx, a, a.api.ListBackupJobs, client.ListBackupJobsRequest{})
-	if client.Refused(err, client.BadRequest) {
-		err = errors.New("the leader's version has no backup jobs: upgrade the metadata servers first")
-	}
-	return reply, err
+	return get(ctx, a, a.api.ListBackupJobs, client.ListBackupJobsRequest{})
 }
 
 // findJob returns the named job, or nil.
@@ -285,10 +281,10 @@ func (c *backupJobRemove) Run(ctx context.Context, a *access) error {
 	return a.say(c.jobName, "removed job %s; its backups remain in %s", c.Name, j.Repository)
 }
 
-// visibleJobs returns the cluster's jobs, or none if the caller may not manage them or the leader has none.
+// visibleJobs returns the cluster's jobs, or none if the caller may not manage them.
 func visibleJobs(ctx context.Context, a *access) ([]client.BackupJob, error) {
 	reply, err := get(ctx, a, a.api.ListBackupJobs, client.ListBackupJobsRequest{})
-	if client.Refused(err, client.BadRequest) || client.Refused(err, client.InvalidUser) {
+	if client.Refused(err, client.InvalidUser) {
 		return nil, nil
 	}
 	return reply.Jobs, err

@@ -13,9 +13,6 @@ import (
 // have reached the cluster through that server's admin socket.
 func (a *access) warnOfLeave(ctx context.Context, server string) error {
 	reply, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
-	if olderCluster := client.Refused(err, client.BadRequest) || client.Refused(err, client.NotSupported); olderCluster {
-		return nil
-	}
 	if err != nil {
 		return err
 	}

@@ -76,6 +76,3 @@ func findNode(reply client.NodesReply, name string) *client.Node {
 	}
 	return nil
 }
-
-// predatesNodes reports whether err comes from a server whose version does not know nodes.
-func predatesNodes(err error) bool { return client.Refused(err, client.BadRequest) }

@@ -22,13 +22,13 @@ type removal struct {
 }
 
 // lastCopies lists the affected volumes and, with Confirm, gives up their last copies. The list is empty if
-// the servers' version or the caller's rights do not permit the request.
+// the caller's rights do not permit the request.
 func (r removal) lastCopies(ctx context.Context, a *access) (client.LastCopiesReply, error) {
 	if r.ID == 0 && r.Pool == "" { // a drive without a chunkserver
 		return client.LastCopiesReply{}, nil
 	}
 	reply, err := get(ctx, a, a.api.DiscardLastCopies, r.DiscardLastCopiesRequest)
-	if client.Refused(err, client.BadRequest) || !r.Confirm && client.Refused(err, client.InvalidUser) {
+	if !r.Confirm && client.Refused(err, client.InvalidUser) {
 		return client.LastCopiesReply{}, nil
 	}
 	return reply, err

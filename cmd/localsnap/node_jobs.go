@@ -38,7 +38,7 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	nodes, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
-	if err != nil && !predatesNodes(err) {
+	if err != nil {
 		return err
 	}
 	list := listNodes(machines.Machines, nodes)

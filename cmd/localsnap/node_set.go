@@ -126,7 +126,7 @@ func printReach(out, warnings io.Writer, storage []netip.Addr, status netpath.St
 			"give the storage network its own interface and subnet\n", plain(status.SharedInterface))
 	}
 	if !status.Announced {
-		fmt.Fprintln(warnings, "warning: the other nodes do not know these addresses yet, because the leader is unreachable or has an older version: run localsnap doctor")
+		fmt.Fprintln(warnings, "warning: the other nodes do not know these addresses yet, because the leader is unreachable: run localsnap doctor")
 		return
 	}
 	unreached, probed := slices.Clone(storage), false

@@ -65,12 +65,9 @@ func (c *poolCreate) Run(ctx context.Context, a *access) error {
 	return a.say(p, "created pool %s: %s", p.Name, poolSettings(p))
 }
 
-// pools returns all pools. Servers that predate pools have the default one, with three replicas.
+// pools returns all pools.
 func (a *access) pools(ctx context.Context) ([]client.Pool, error) {
 	reply, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
-	if client.Refused(err, client.BadRequest) {
-		return []client.Pool{{Name: fsm.DefaultPool, Replicas: fsm.MaxReplicas}}, nil
-	}
 	return reply.Pools, err
 }
 

@@ -29,7 +29,7 @@ func (a *access) warnAboutSpace(ctx context.Context, path string, before uint64)
 	if err != nil {
 		return
 	}
-	pools, _ := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{}) // an older leader has none
+	pools, _ := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{}) // without them, there is no warning
 	info, err := a.volume(ctx, path)
 	if err != nil {
 		return

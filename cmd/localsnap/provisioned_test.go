@@ -19,7 +19,7 @@ func TestOverprovisioningWarning(t *testing.T) {
 	t.Parallel()
 	fleet := func(promisedGiB uint64) string {
 		const disk = `{"Connected": true, "Free": 10737418240}`
-		return fmt.Sprintf(`{"Code": "0", "Message": "-", "Promised": %d, "Chunkservers": [%[2]s, %[2]s, %[2]s]}`, promisedGiB<<30, disk)
+		return fmt.Sprintf(`{"Code": "0", "Message": "-", "Pools": [{"Name": "default", "Replicas": 3, "Promised": %d}], "Chunkservers": [%[2]s, %[2]s, %[2]s]}`, promisedGiB<<30, disk)
 	}
 	for fleet, want := range map[string]string{
 		fleet(10): "",
@@ -39,7 +39,7 @@ func TestOverprovisioningWarning(t *testing.T) {
 				reply = `{"Code": "0", "Message": "-", "FileInfos": [{"File": "/v", "FileLength": 4294967296}]}`
 			case action == "ListFile":
 				reply = `{"Code": "-8", "Message": "-"}`
-			case action == "ListChunkservers":
+			case action == "ListChunkservers", action == "ListPools":
 				reply = fleet
 			}
 			w.Write([]byte(reply))

@@ -30,7 +30,7 @@ func (a *access) remoteAccess(ctx context.Context, gateway gatewayAddress) (*dis
 	}
 
 	who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
-	if err != nil && !client.Refused(err, client.BadRequest) { // old servers lack that action
+	if err != nil {
 		return nil, err
 	}
 	if !who.Data {

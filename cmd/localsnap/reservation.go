@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -70,27 +69,18 @@ func (a *access) reserve(ctx context.Context, request client.CreateReservationRe
 		return err
 	}
 	a.noteExpiry(ctx, r.File)
-	switch {
-	case r.Key != request.Key:
-		return errors.Join(errNoKeys, tell(ctx, a, a.api.DeleteReservation, client.DeleteReservationRequest{User: a.User, UUID: r.UUID}))
-	case r.Key != "":
+	if r.Key != "" {
 		return a.say(r, "%s%s", libvirt.KeyPrefix, r.Key)
 	}
 	return a.say(r, "%s", r.Export())
 }
 
-var errNoKeys = errors.New("the metadata servers are too old for vm:KEY exports: upgrade them")
-
 // reservations returns all reservations, or those of a key. A key has at least one.
 func (a *access) reservations(ctx context.Context, key string) ([]client.Reservation, error) {
-	all, err := collect(window{}, func(p client.Page) ([]client.Reservation, error) {
+	return collect(window{}, func(p client.Page) ([]client.Reservation, error) {
 		reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, Key: key, Page: p})
 		return reply.Reservations, err
 	})
-	if err == nil && key != "" && (len(all) == 0 || all[0].Key != key) { // older servers ignore the parameter
-		err = errNoKeys
-	}
-	return all, err
 }
 
 type reservationList struct {

@@ -35,10 +35,6 @@ first node that does not return within five minutes. If the command is interrupt
 
 func (c *clusterRestart) Run(ctx context.Context, a *access) error {
 	before, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
-	if predatesNodes(err) {
-		return fmt.Errorf("the leader's version cannot restart nodes: save a backup with localsnap cluster backup FILE, then run systemctl restart %s "+
-			"on one machine at a time, the leader last, with localsnap copyset list --wait in between", setup.Unit)
-	}
 	if err != nil {
 		return err
 	}

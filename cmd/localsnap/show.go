@@ -27,8 +27,7 @@ type volumeDetails struct {
 	Attachments  []client.Attachment  `json:",omitempty"`
 	Reservations []client.Reservation `json:",omitempty"`
 
-	attachmentsUnknown bool          // the leader predates GetAttachments
-	nodes              []client.Node // only an administrator can list them
+	nodes []client.Node // only an administrator can list them
 }
 
 func (c *volumeShow) Run(ctx context.Context, a *access) error {
@@ -46,12 +45,11 @@ func (c *volumeShow) Run(ctx context.Context, a *access) error {
 	return a.show(d, d.print)
 }
 
-// fetch fills in everything but the FileInfo. It omits what an older leader cannot report.
+// fetch fills in everything but the FileInfo.
 func (d *volumeDetails) fetch(ctx context.Context, a *access) (err error) {
-	failed := func(err error) bool { return err != nil && !client.Refused(err, client.BadRequest) }
 	if d.Status != client.FileDone {
 		family, err := get(ctx, a, a.api.GetFamily, client.FamilyRequest{User: a.User, File: d.File})
-		if failed(err) {
+		if err != nil {
 			return err
 		}
 		if i := slices.IndexFunc(family.Family, func(r client.Relative) bool { return r.File == d.File }); i >= 0 {
@@ -69,14 +67,14 @@ func (d *volumeDetails) fetch(ctx context.Context, a *access) (err error) {
 		reply, err := get(ctx, a, a.api.GetReservations, client.ReservationsRequest{User: a.User, File: d.File, Page: p})
 		return reply.Reservations, err
 	})
-	if failed(err) {
+	if err != nil {
 		return err
 	}
 	open, err := get(ctx, a, a.api.GetAttachments, client.VolumeAttachmentsRequest{User: a.User, File: d.File})
-	if failed(err) {
+	if err != nil {
 		return err
 	}
-	d.Attachments, d.attachmentsUnknown = open.Attachments, err != nil
+	d.Attachments = open.Attachments
 	if len(d.Attachments) > 0 && !a.JSON {
 		reply, _ := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{}) // on failure, the clients are shown without their nodes
 		d.nodes = reply.Nodes
@@ -174,7 +172,7 @@ func (d *volumeDetails) attachmentLines() (lines []string) {
 		if r.Purpose != "" {
 			parts = append(parts, "for "+word(r.Purpose))
 		}
-		if !connected[r.UUID] && !d.attachmentsUnknown {
+		if !connected[r.UUID] {
 			parts = append(parts, "not connected")
 		}
 		describe(r.Name, r.Readonly, parts...)
@@ -197,8 +195,6 @@ func (d *volumeDetails) attachmentLines() (lines []string) {
 		return append(lines[:showMost], fmt.Sprintf("and %d more; --json lists all", len(lines)-showMost))
 	case len(lines) > 0:
 		return lines
-	case d.attachmentsUnknown:
-		return []string{"no disk; NBD clients are unknown until the servers are upgraded"}
 	}
 	return []string{"no"}
 }

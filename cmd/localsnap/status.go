@@ -228,7 +228,7 @@ func (a *access) ownStatus(ctx context.Context) error {
 		return " of a quota of " + bytesize.Text(quota)
 	}
 	pools, err := get(ctx, a, a.api.ListPools, client.ListPoolsRequest{})
-	if err != nil && !client.Refused(err, client.BadRequest) { // an older leader has no pools
+	if err != nil {
 		return err
 	}
 	var lines []string

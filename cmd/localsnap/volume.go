@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"path"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -304,19 +303,11 @@ func (c *volumeDelete) confirm(ctx context.Context, a *access, info client.FileI
 func (c *volumeDelete) remove(ctx context.Context, a *access, info client.FileInfo) (kept string, err error) {
 	request := client.DeleteFileRequest{User: a.User, File: c.Path, ID: info.ID, Permanent: c.Now && info.ID != "", Images: c.Images}
 	err = tell(ctx, a, a.api.DeleteFile, request)
-	if olderCluster := request.Permanent && client.Refused(err, client.NotSupported); olderCluster { // it needs two deletions
-		request.Permanent = false
-		err = tell(ctx, a, a.api.DeleteFile, request)
-	}
 	if err != nil || request.Permanent {
 		return "", err
 	}
 
-	request.File, err = a.trashed(ctx, info)
-	if err != nil || request.File == "" || !c.Now {
-		return request.File, err
-	}
-	return "", tell(ctx, a, a.api.DeleteFile, request)
+	return a.trashed(ctx, info)
 }
 
 // purgeTime says when a volume that has just entered the recycle bin will be purged.
@@ -337,7 +328,7 @@ func (a *access) trashed(ctx context.Context, deleted client.FileInfo) (string, 
 	number, _, _ := strings.Cut(deleted.ID, "-")
 	id, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
-		return a.searchTrash(ctx, deleted)
+		return "", fmt.Errorf("the ID of %s: %w", deleted.File, err)
 	}
 	kept := path.Join(fsm.RecycleBin, fsm.TrashName(path.Base(deleted.File), chunk.VolumeID(id)))
 	reply, err := get(ctx, a, a.api.ListFile, client.ListFileRequest{User: a.User, File: kept})
@@ -348,29 +339,6 @@ func (a *access) trashed(ctx context.Context, deleted client.FileInfo) (string, 
 		return "", err
 	}
 	return kept, nil
-}
-
-// searchTrash implements trashed for older servers, which do not report IDs. It also matches
-// the creation time, because volumes from different directories can share a name.
-func (a *access) searchTrash(ctx context.Context, deleted client.FileInfo) (string, error) {
-	files, err := a.directory(ctx, fsm.RecycleBin, window{})
-	if err != nil {
-		return "", err
-	}
-	var found []string
-	for _, f := range files {
-		if hadName(f, path.Base(deleted.File)) && f.Time == deleted.Time && !slices.Contains(found, f.File) {
-			found = append(found, f.File)
-		}
-	}
-	switch len(found) {
-	case 0:
-		return "", nil
-	case 1:
-		return found[0], nil
-	}
-	return "", fmt.Errorf("%s was moved to one of %s, which have the same name and creation time and cannot be distinguished",
-		deleted.File, strings.Join(found, ", "))
 }
 
 type volumeMkdir struct {

@@ -55,7 +55,7 @@ func (c *volumeMove) Run(ctx context.Context, a *access) error {
 		return c.adopt(ctx, a)
 	}
 	begun, err := get(ctx, a, a.api.QueueMove, client.QueueMoveRequest{File: c.Path, Pool: c.Pool, Fill: c.Fill})
-	noNode := client.Refused(err, client.NotSupported) || client.Refused(err, client.BadRequest) // or an older leader
+	noNode := client.Refused(err, client.NotSupported)
 	switch {
 	case noNode && c.NoWait:
 		return fmt.Errorf("%w; nothing was done: repeat the command without --no-wait", err)
@@ -133,8 +133,6 @@ func (c *volumeMove) advise(err error) error {
 		return fmt.Errorf("%w, and the volume is intact: delete the copy with %s, and report this as a bug", err, cancel)
 	case errors.Is(err, mover.ErrUnfinished):
 		return fmt.Errorf("%w: repeat the command to resume it, or run %s", err, cancel)
-	case client.Refused(err, client.BadRequest):
-		return fmt.Errorf("%w: upgrade all nodes first", err)
 	}
 	return err
 }

@@ -64,8 +64,7 @@ func (a *access) findDeleted(ctx context.Context, original string, absent error)
 	return "", fmt.Errorf("%w, and the recycle bin has no volume of that name", absent)
 }
 
-// hadName reports whether a volume had the name before its deletion. Older servers do not report DeletedFrom, so it
-// uses the name in the recycle bin.
+// hadName reports whether a volume had the name before its deletion.
 func hadName(deleted client.FileInfo, name string) bool {
 	id, err := strconv.ParseUint(deleted.File[strings.LastIndexByte(deleted.File, '-')+1:], 10, 64)
 	return err == nil && path.Base(deleted.File) == fsm.TrashName(name, chunk.VolumeID(id))

@@ -245,7 +245,7 @@ func (n *Node) checkUnknown(ctx context.Context, at address.HostPort) error {
 
 // registeredAt returns the ID of a chunkserver at one of the node's addresses, or 0 if the cluster knows none.
 func (n *Node) registeredAt(ctx context.Context, address string) (id uint64, err error) {
-	all, err := n.leader().ListChunkservers(ctx, client.ListChunkserversRequest{}) // older leaders have it too
+	all, err := n.leader().ListChunkservers(ctx, client.ListChunkserversRequest{})
 	if err == nil {
 		if i := slices.IndexFunc(all.Chunkservers, func(c client.Chunkserver) bool { return c.Address == address }); i >= 0 {
 			id = all.Chunkservers[i].ID

@@ -108,7 +108,7 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 		switch {
 		case errors.Is(err, errNoLeader):
 			pause = reportRetry
-		case err != nil: // for example from a leader of an older version
+		case err != nil:
 			n.log.Debug("cannot report to the leader", "err", err)
 		case orders.Restart == process && n.Manager != "":
 			n.log.Info("exiting for a rolling restart", "manager", n.Manager)
@@ -205,10 +205,10 @@ func (r *reporter) post(ctx context.Context, path string, body []byte) ([]byte, 
 	return body, nil
 }
 
-// logRefusal logs why the leader rejects the reports, unless that passes with an upgrade or an election.
+// logRefusal logs why the leader rejects the reports, unless that passes with an election.
 func (r *reporter) logRefusal(body []byte) {
 	var reply client.Reply
-	if json.Unmarshal(body, &reply) != nil || reply.Code == client.NotSupported || reply.Code == client.Stopped {
+	if json.Unmarshal(body, &reply) != nil || reply.Code == client.Stopped {
 		return
 	}
 	if reply.Detail != r.refusal {

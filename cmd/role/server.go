@@ -420,7 +420,7 @@ func findCluster(ctx context.Context, c *client.Client, log *slog.Logger) (uuid.
 }
 
 // requestJoin asks the cluster to admit this server, unless it is already a member at this address. A
-// member that has moved also asks, because leaders of older versions do not detect moves.
+// member that has moved also asks, so that the leader learns its address at once.
 func (s *Server) requestJoin(ctx context.Context) error {
 	member, here := s.node.Seated()
 	if s.others == nil || here {

@@ -110,7 +110,7 @@ func raftAddresses(servers []address.Server) (all []string) {
 
 // NodeDamage returns the damage that has stopped the server of the Node that runs in dir, or nil if none is known.
 func NodeDamage(ctx context.Context, dir string) *client.ServerDamage {
-	damage, _ := inspect[*client.ServerDamage](ctx, dir, pathDamage) // nil if the node is stopped, or of an older version
+	damage, _ := inspect[*client.ServerDamage](ctx, dir, pathDamage) // nil if the node is stopped
 	return damage
 }
 

@@ -140,26 +140,19 @@ func each(ctx context.Context, stages [][]volumeEntry, do func(context.Context, 
 
 // identity is what a cluster reports about itself and the caller.
 type identity struct {
-	cluster string // UUID; empty for older servers
-	format  uint64 // of the metadata
+	cluster string // UUID
 	admin   bool   // the caller acts as root, and may administer the cluster
 }
 
 func (c *Cluster) identify(ctx context.Context) (identity, error) {
 	who, err := get(ctx, c, c.API.GetCaller, client.CallerRequest{})
-	if unsupported(err) {
-		return identity{}, nil
-	}
-	return identity{who.Cluster, who.Format, c.User == root && (who.Admin || who.User == "")}, err
+	return identity{who.Cluster, c.User == root && (who.Admin || who.User == "")}, err
 }
 
 // checkReplicas fails if the cluster was restored from metadata and has found no replica at all. Its
 // volumes then look ready, but all I/O blocks. Only administrators are told.
 func (c *Cluster) checkReplicas(ctx context.Context) error {
 	found, err := get(ctx, c, c.API.ListPools, client.ListPoolsRequest{})
-	if unsupported(err) {
-		return nil
-	}
 	if err != nil || slices.ContainsFunc(found.Pools, func(p client.Pool) bool { return p.Waiting == 0 || p.Waiting < p.Copysets }) {
 		return err
 	}
@@ -283,9 +276,6 @@ func (c *Cluster) checkGateway(ctx context.Context, d *device, r client.Reservat
 // meanwhile, the next call with the same key ends that reservation.
 func (c *Cluster) checkGatewayOf(ctx context.Context, s client.Snapshot, key string) error {
 	_, err := c.probeGateway(ctx, s, key, gatewayCheck)
-	if unsupported(err) {
-		return nil
-	}
 	return err
 }
 

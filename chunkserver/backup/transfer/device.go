@@ -24,10 +24,9 @@ import (
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
 type device struct {
-	cluster  *Cluster
-	export   string
-	fallback string           // if set, the name of the same data on a gateway that does not know export
-	space    *copyspace.Meter // admits the writes; see openCopy
+	cluster *Cluster
+	export  string
+	space   *copyspace.Meter // admits the writes; see openCopy
 
 	connections reconnect.Session[*nbd.Remote]
 	warned      atomic.Bool // the current outage has been logged
@@ -102,10 +101,6 @@ func (c *Cluster) reachGateway(ctx context.Context) error {
 // connect makes one attempt to connect.
 func (d *device) connect(ctx context.Context, number uint64) (*nbd.Remote, error) {
 	r, err := d.cluster.Gateway.Open(ctx, d.exportOf(number))
-	if errors.Is(err, nbd.ErrUnknownExport) && d.fallback != "" {
-		r, err = d.cluster.Gateway.Open(ctx, d.fallback)
-	}
-
 	if silent := errors.As(err, new(net.Error)) || errors.Is(err, io.EOF); !silent {
 		atomic.StoreUint32(&d.cluster.reached, 1)
 	}

@@ -132,7 +132,7 @@ func (c *Cluster) checkGatewayKnows(ctx context.Context, s client.Snapshot) erro
 	d := c.open("backup:" + s.UUID)
 	err := d.do(ctx, func(*nbd.Remote) error { return nil })
 	d.close(true)
-	if errors.Is(err, nbd.ErrUnknownExport) { // gateways before version 0.5.0 know no snapshot by its UUID
+	if errors.Is(err, nbd.ErrUnknownExport) { // that check finds out why
 		return c.checkGatewayOf(ctx, s, "export")
 	}
 	return err

@@ -212,12 +212,7 @@ func (c *Cluster) giveTo(ctx context.Context, volume, owner string) error {
 	if owner == c.User {
 		return nil
 	}
-	err := send(ctx, c, c.API.ChangeOwner, client.ChangeOwnerRequest{File: volume, Owner: owner})
-	if unsupported(err) {
-		c.Log.Warn("the metadata servers cannot change owners yet; after their upgrade, use localsnap volume chown", "owner", owner)
-		return nil
-	}
-	return err
+	return send(ctx, c, c.API.ChangeOwner, client.ChangeOwnerRequest{File: volume, Owner: owner})
 }
 
 // reserve creates the volume if necessary, reserves it, and marks it as being restored.

@@ -476,12 +476,7 @@ func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volume
 	if v.PersistentVolume == nil || reflect.DeepEqual(v.PersistentVolume, f.PersistentVolume) {
 		return nil
 	}
-	err := send(ctx, job.Cluster, job.API.SetPersistentVolume, client.SetPersistentVolumeRequest{User: job.User, File: f.File, PersistentVolume: *v.PersistentVolume})
-	if unsupported(err) {
-		job.Log.Warn("this cluster cannot store a PersistentVolume until it is upgraded", "volume", f.File)
-		return nil
-	}
-	return err
+	return send(ctx, job.Cluster, job.API.SetPersistentVolume, client.SetPersistentVolumeRequest{User: job.User, File: f.File, PersistentVolume: *v.PersistentVolume})
 }
 
 // restoreProtection gives a volume the protection of its source. Only a standby site ends a protection that is
@@ -503,10 +498,5 @@ func (job *clusterRestore) restoreProtection(ctx context.Context, v volumeEntry,
 		job.Log.Warn("only an administrator can restore the protection of a volume", "volume", f.File)
 		return nil
 	}
-	err := send(ctx, job.Cluster, change, client.ProtectFileRequest{File: f.File})
-	if unsupported(err) {
-		job.Log.Warn("this cluster cannot protect a volume until it is upgraded", "volume", f.File)
-		return nil
-	}
-	return err
+	return send(ctx, job.Cluster, change, client.ProtectFileRequest{File: f.File})
 }

@@ -67,9 +67,6 @@ func (r *volumeRestore) noteConflicts(ctx context.Context) error {
 			r.notes = append(r.notes, fmt.Sprintf("its snapshot %s is not the source's: use the snapshot of %s instead", base.Name, timeText(base.Time)))
 		}
 	}
-	if i := slices.IndexFunc(have, r.outranksImage); i >= 0 {
-		r.notes = append(r.notes, fmt.Sprintf("jobs get its snapshot %s instead of the source's image: delete that snapshot", have[i].Name))
-	}
 	return err
 }
 

@@ -17,9 +17,6 @@ import (
 // because updates write to it. The cluster converts it at its activation. Each update names its image, so that the
 // cluster does not mistake a newer snapshot for the volume's content.
 
-// imageTimeFormat is the first metadata format in which an update can name its image.
-const imageTimeFormat = 14
-
 // settingsOf returns the settings that a backup has recorded. They are zero if it has none.
 func settingsOf(b backup.Backup) (v volumeEntry) {
 	if json.Unmarshal(b.Settings, &v) != nil {
@@ -123,21 +120,10 @@ func (r *volumeRestore) isOriginalImage(s client.Snapshot) bool {
 	return r.entry.Image != nil && beforeFailover && !micros(s.Time).After(r.entry.Image.Time)
 }
 
-// outranksImage reports whether the activation would take s for the newest image, in place of the restored one.
-func (r *volumeRestore) outranksImage(s client.Snapshot) bool {
-	if r.entry.Image == nil || r.format >= imageTimeFormat || s.MadeBy != client.ByUser {
-		return false
-	}
-	t := micros(s.Time)
-	return t.After(r.entry.Image.Time) && !t.After(r.latest.Time) && !r.obsolete(s)
-}
-
 // checkImagesIdle fails if the volume is an image volume that no restore can overwrite at present.
 func (r *volumeRestore) checkImagesIdle() error {
 	switch f := r.file; {
 	case f.Image == nil:
-	case r.format < imageTimeFormat:
-		return fmt.Errorf("it is an image volume, which this cluster cannot overwrite before its upgrade is complete; %s", r.restoreHint(r.latest))
 	case f.Image.Doubtful:
 		return fmt.Errorf("it is an image volume that awaits localsnap image confirm, so no snapshot can save its content; %s", r.restoreHint(r.latest))
 	case f.Image.Draft != nil:
@@ -192,10 +178,6 @@ func (job *clusterRestore) restoreKind(ctx context.Context, v volumeEntry, f cli
 	}
 
 	_, err := get(ctx, job.Cluster, job.API.EnableImages, client.EnableImagesRequest{User: job.User, File: f.File, AtActivation: true})
-	if unsupported(err) {
-		job.Log.Warn("the cluster is too old for image volumes, so the volume is restored as an ordinary one", "volume", f.File)
-		return nil
-	}
 	return err
 }
 
@@ -240,10 +222,6 @@ func (c *Cluster) convertRestored(ctx context.Context, volume string, b backup.B
 		_, err := get(ctx, c, c.API.EnableImages, client.EnableImagesRequest{User: c.User, File: volume, Name: image.Name})
 		return err
 	})
-	if unsupported(err) {
-		c.Log.Warn("the cluster is too old for image volumes, so the volume is restored as an ordinary one", "volume", volume)
-		return nil
-	}
 	if err != nil {
 		return fmt.Errorf("%w; the data is restored, but %s is an ordinary volume: convert it with localsnap image enable %s", err, volume, quote.Argument(volume))
 	}

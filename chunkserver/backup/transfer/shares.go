@@ -152,7 +152,7 @@ func (r *volumeRestore) addShare(ctx context.Context, s client.Snapshot, want sh
 	}
 
 	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{User: r.User, UUID: s.UUID, With: lacking, All: want.All})
-	if unsupported(err) || client.Refused(err, client.InvalidUser) {
+	if client.Refused(err, client.NotSupported) || client.Refused(err, client.InvalidUser) {
 		r.noteOnce(fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
 		return nil
 	}

@@ -29,9 +29,6 @@ type snapshot struct {
 // that renaming volumes neither breaks the backup nor gives it the data of another volume.
 func (c *Cluster) openSnapshot(v client.FileInfo, s client.Snapshot) *snapshot {
 	d := c.open("backup:" + s.UUID)
-	if keepsName := s.Name != "" && !s.Shared(); keepsName { // a shared snapshot can be deleted despite the hold
-		d.fallback = s.File + "@" + s.Name // for gateways before version 0.5.0
-	}
 	return &snapshot{device: d, cluster: c, volume: v, uuid: s.UUID, size: int64(s.FileLength), gaps: make(map[string]backup.Range)}
 }
 
@@ -51,7 +48,7 @@ func (s *snapshot) Read(ctx context.Context, off, n int64) (data []byte, err err
 // Knows probes the base snapshot by requesting the changes of the first block.
 func (s *snapshot) Knows(ctx context.Context, since string) (bool, error) {
 	_, err := s.ask(ctx, since, 0, 4096)
-	if errors.As(err, new(*client.Error)) { // the snapshot is deleted or unrelated, or the servers are too old
+	if errors.As(err, new(*client.Error)) { // the snapshot is deleted or unrelated
 		return false, nil
 	}
 	return err == nil, err
@@ -87,8 +84,6 @@ func (s *snapshot) Changed(ctx context.Context, since string, off, n int64) ([]b
 func (s *snapshot) nextChange(ctx context.Context, since string, off int64) (int64, error) {
 	found, err := s.ask(ctx, since, off, s.size-off)
 	switch {
-	case unsupported(err):
-		return off, nil
 	case err != nil:
 		return 0, err
 	case len(found.Ranges) > 0:
@@ -102,10 +97,6 @@ func (s *snapshot) nextChange(ctx context.Context, since string, off int64) (int
 func (s *snapshot) listChanges(ctx context.Context, since string, off, n int64) (ranges []backup.Range, err error) {
 	for end := off + n; ; {
 		found, err := s.ask(ctx, since, off, end-off)
-		if since == "" && unsupported(err) { // older servers or chunkservers: fall back to NBD block status
-			more, err := s.extents(ctx, off, end-off)
-			return append(ranges, more...), err
-		}
 		if err != nil {
 			return nil, err
 		}
@@ -127,12 +118,9 @@ func (s *snapshot) Origins(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// Relatives stops at the first ancestor that belongs to another user. On older servers it returns nothing.
+// Relatives stops at the first ancestor that belongs to another user.
 func (s *snapshot) Relatives(ctx context.Context) (origins, siblings []backup.Relative, err error) {
 	found, err := get(ctx, s.cluster, s.cluster.API.GetFamily, client.FamilyRequest{User: s.cluster.User, File: s.volume.File})
-	if unsupported(err) {
-		return nil, nil, nil
-	}
 
 	// The family is ordered from the oldest ancestor, through the volume, to its clones.
 	own := slices.IndexFunc(found.Family, func(r client.Relative) bool { return r.ID == s.volume.ID })

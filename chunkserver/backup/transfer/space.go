@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
-// Restores, imports and updates follow the rule of package copyspace, unless the leader predates it.
+// Restores, imports and updates follow the rule of package copyspace.
 
 // checkSpace returns an error if some bytes do not fit into a pool. It leaves a missing pool to the request
 // that creates the volume.
@@ -16,7 +16,7 @@ func (c *Cluster) checkSpace(ctx context.Context, pool string, bytes uint64) err
 		return nil
 	}
 	err := send(ctx, c, c.API.PlanCopy, client.PlanCopyRequest{User: c.User, Poolset: pool, Bytes: bytes, Fill: c.Fill})
-	if unsupported(err) || client.Refused(err, client.NotExist) {
+	if client.Refused(err, client.NotExist) {
 		return nil
 	}
 	return err
@@ -25,11 +25,7 @@ func (c *Cluster) checkSpace(ctx context.Context, pool string, bytes uint64) err
 // claimSpace is checkSpace for a volume that is reserved and marked. Later copies then leave room for it.
 // bytes includes those of earlier runs.
 func (c *Cluster) claimSpace(ctx context.Context, r client.Reservation, bytes uint64) error {
-	err := send(ctx, c, c.API.PlanCopy, client.PlanCopyRequest{User: c.User, UUID: r.UUID, Bytes: bytes, Fill: c.Fill})
-	if unsupported(err) {
-		return nil
-	}
-	return err
+	return send(ctx, c, c.API.PlanCopy, client.PlanCopyRequest{User: c.User, UUID: r.UUID, Bytes: bytes, Fill: c.Fill})
 }
 
 // openCopy returns the device through which a copy writes to a reserved volume.
@@ -37,7 +33,7 @@ func (c *Cluster) openCopy(r client.Reservation) *device {
 	d := c.open(r.Export())
 	d.space = copyspace.NewMeter(func(ctx context.Context, least, most uint64) (uint64, error) {
 		granted, err := get(ctx, c, c.API.GrantCopy, client.GrantCopyRequest{User: c.User, UUID: r.UUID, Least: least, Most: most, Fill: c.Fill})
-		if unsupported(err) || client.Refused(err, client.NotExist) { // without the reservation, the gateway rejects the write
+		if client.Refused(err, client.NotExist) { // without the reservation, the gateway rejects the write
 			return most, nil
 		}
 		return granted.Bytes, err

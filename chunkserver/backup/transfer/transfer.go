@@ -178,7 +178,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	}
 	err = send(ctx, c, c.API.RecordBackup, record)
 	retired := (s.Shared() || v.Image != nil) && snapshotGone(err) // its owner has deleted it meanwhile
-	if expected := retired || unsupported(err); err != nil && !expected {
+	if err != nil && !retired {
 		c.Log.Warn("the backup is complete, but the cluster could not record it", "backup", made, "err", err)
 	}
 	return made, nil
@@ -239,7 +239,6 @@ var errDeleted = errors.New("deleted meanwhile")
 
 // current returns the present state of a volume that was listed earlier, under whatever path it has now.
 func (c *Cluster) current(ctx context.Context, listed client.FileInfo) (client.FileInfo, error) {
-	// A leader before version 0.5.0 ignores ID. It reports a renamed volume as missing.
 	found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, ID: listed.ID, File: listed.File})
 	if client.Refused(err, client.NotExist) {
 		return listed, errDeleted
@@ -406,27 +405,13 @@ func (h hold) begin(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// renew holds the snapshot for d from now. It does nothing on older servers, which have no holds; there,
-// users must avoid deleting the snapshot.
+// renew holds the snapshot for d from now.
 func (h hold) renew(ctx context.Context, d time.Duration) error {
-	err := send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds()), AnySize: true})
-	if unsupported(err) {
-		return nil
-	}
-	return err
+	return send(ctx, h.Cluster, h.API.HoldSnapshot, client.HoldSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner, Seconds: uint64(d.Seconds()), AnySize: true})
 }
 
 func (h hold) release(ctx context.Context) error {
-	err := send(ctx, h.Cluster, h.API.ReleaseSnapshot, client.ReleaseSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner})
-	if unsupported(err) {
-		return nil
-	}
-	return err
-}
-
-// unsupported reports whether the server does not know the request, or has not enabled it yet.
-func unsupported(err error) bool {
-	return client.Refused(err, client.BadRequest) || client.Refused(err, client.NotSupported)
+	return send(ctx, h.Cluster, h.API.ReleaseSnapshot, client.ReleaseSnapshotRequest{User: h.User, UUID: h.uuid, Owner: h.owner})
 }
 
 // keep renews the hold until ctx ends.

@@ -14,8 +14,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// saveMetadata stores a copy of the cluster's metadata. It verifies the copy first, because servers up to version
-// 0.7.0 do not.
+// saveMetadata stores a copy of the cluster's metadata. It verifies the copy first, because the way from the leader can corrupt it.
 func (t *task) saveMetadata(ctx context.Context, job backup.Job) error {
 	t.enter("it is saving the metadata in the repository")
 	api := t.cluster.API

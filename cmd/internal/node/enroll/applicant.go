@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
-// applicantHeader carries an Applicant. Older servers ignore it.
+// applicantHeader carries an Applicant.
 const applicantHeader = "Localsnap-Applicant"
 
 // Applicant describes the machine that presents a token, so that the leader can reject a join that

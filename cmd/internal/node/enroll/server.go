@@ -98,17 +98,11 @@ func (s *Server) serve(r *http.Request) (status int, body any) {
 	switch {
 	case err == nil:
 		return http.StatusOK, reply
-	case errors.As(err, new(rejection)), errors.As(err, new(*fsm.Error)) && !unsupported(err):
+	case errors.As(err, new(rejection)), errors.As(err, new(*fsm.Error)):
 		s.Log.Debug("enrollment: rejected a request", "route", r.URL.Path, "peer", r.RemoteAddr, "err", err)
 		return http.StatusForbidden, failure{Error: err.Error()}
 	}
 	return http.StatusServiceUnavailable, failure{Error: err.Error()}
-}
-
-// unsupported reports whether err means that the metadata format has not been raised yet.
-func unsupported(err error) bool {
-	var refused *fsm.Error
-	return errors.As(err, &refused) && refused.Kind == fsm.Unsupported
 }
 
 // authorities fails on a server without an issuer, so that no useless token is created.

@@ -181,7 +181,7 @@ func (m *Mover) sendStop(ctx context.Context, request client.StopMoveRequest) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	request.MoveRun = m.run
-	_ = m.API.StopMove(ctx, request) // see Stop; an older leader has no such action
+	_ = m.API.StopMove(ctx, request) // see Stop
 }
 
 // describe returns the text of a failure, without the API's action and code.
@@ -210,8 +210,8 @@ func (m *Mover) setNote(text string) {
 // askForSpace implements copyspace.Ask.
 func (m *Mover) askForSpace(ctx context.Context, least, most uint64) (uint64, error) {
 	granted, err := m.API.GrantCopy(ctx, client.GrantCopyRequest{User: "root", UUID: m.reservation, Least: least, Most: most, Fill: m.Fill})
-	// An older leader has no grants. If the step has lost its reservation, the gateway rejects the write.
-	if client.Refused(err, client.BadRequest) || client.Refused(err, client.NotExist) {
+	// If the step has lost its reservation, the gateway rejects the write.
+	if client.Refused(err, client.NotExist) {
 		return most, nil
 	}
 	return granted.Bytes, err

@@ -123,14 +123,12 @@ func (n *localNode) approveAdoption(ctx context.Context, p *drivesetup.Plan) err
 	if err := checkAdoption(p, n.cluster.Cluster); err != nil || p.Stores[0].Cluster == "" {
 		return err
 	}
-	switch err := n.Leader.CheckAdopt(ctx, p.Stores[0].ID); {
-	case client.Refused(err, client.InvalidStatus):
+
+	err := n.Leader.CheckAdopt(ctx, p.Stores[0].ID)
+	if client.Refused(err, client.InvalidStatus) {
 		return fmt.Errorf("%v has the store of a drive which was removed from the cluster: to erase it, repeat with --wipe", p)
-	case client.Refused(err, client.BadRequest): // a server of version 0.4.0 does not know the action
-		return nil
-	default:
-		return err
 	}
+	return err
 }
 
 func (n *localNode) checkErase(ctx context.Context, p *drivesetup.Plan) error {

@@ -13,7 +13,6 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -26,10 +25,10 @@ func (s *Node) Join(ctx context.Context, token enroll.Token, newCertificate bool
 	if err != nil {
 		return err
 	}
-	roles := fsm.MachineRoles() // a token of an older version does not list them
-	if token.Profile != nil {
-		roles = token.Profile.Roles
+	if token.Profile == nil {
+		return errors.New("the join token describes no machine: create a new one with localsnap node token")
 	}
+	roles := token.Profile.Roles
 	first, err := s.planDrives(ctx, roles, false)
 	if err != nil {
 		return err
@@ -79,16 +78,12 @@ func (s *Node) noteAllowList(roles []string) {
 
 // inspect checks this machine before the token is used, and describes it for the leader's checks.
 func (s *Node) inspect(ctx context.Context, token enroll.Token) (a enroll.Applicant, err error) {
-	if token.Profile == nil { // of an older version; check the flags with a stand-in for the machine
-		_, err = s.parse(fsm.Profile{Name: "node", Roles: fsm.MachineRoles(), Addresses: []string{"localhost"}}, token.Servers)
-	} else {
-		a.Elsewhere, err = s.check(s.Err, *token.Profile, token.Servers)
-	}
+	a.Elsewhere, err = s.check(s.Err, *token.Profile, token.Servers)
 	if err != nil {
 		return a, err
 	}
 	a.Name = s.currentName()
-	// A server of an older version does not reply. If its directory is unusable, finish reports that.
+	// If the server's directory is unusable, finish reports that.
 	if owner, err := role.ServerOwner(ctx, filepath.Join(s.DataDir, "server")); err == nil {
 		a.Server = &owner
 	}

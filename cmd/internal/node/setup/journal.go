@@ -293,14 +293,11 @@ func (n *localNode) chooseJournals(ctx context.Context, plan drivesetup.JournalP
 
 // checkJournal asks the leader whether a drive may have a journal device.
 func (n *localNode) checkJournal(ctx context.Context, d drives.Running, confirm bool) error {
-	switch err := n.Leader.CheckJournal(ctx, client.CheckJournalRequest{Store: d.Store, Confirm: confirm}); {
-	case client.Refused(err, client.InvalidStatus):
+	err := n.Leader.CheckJournal(ctx, client.CheckJournalRequest{Store: d.Store, Confirm: confirm})
+	if client.Refused(err, client.InvalidStatus) {
 		return fmt.Errorf("%w; to accept that for drive %s, run localsnap drive journal with --confirm", err, n.name(d))
-	case client.Refused(err, client.BadRequest), client.Refused(err, client.InvalidUser): // it does not know the action
-		return errors.New("the leader runs a version without journal devices: upgrade each machine, and run localsnap cluster restart")
-	default:
-		return err
 	}
+	return err
 }
 
 func (n *localNode) checkJournalSpace(plan drivesetup.JournalPlan, movers []drives.Running) error {

@@ -104,7 +104,7 @@ func (l Labeler) correct(ctx context.Context, f client.FileInfo, record client.P
 		return nil
 	}
 	err := l.API.SetPersistentVolume(ctx, client.SetPersistentVolumeRequest{User: l.User, File: f.File, PersistentVolume: record})
-	if err == nil || client.Refused(err, client.NotSupported) || client.Refused(err, client.BadRequest) { // until the servers are upgraded
+	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("record the PersistentVolume of %s: %w", f.File, err)
