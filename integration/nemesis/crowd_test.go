@@ -32,7 +32,6 @@ type crowd struct {
 	entrances []string // host:port
 	http      http.Client
 	timeout   time.Duration
-	hasKeys   bool // the cluster honors idempotency keys
 	began     time.Time
 	members   sync.WaitGroup
 	stopped   atomic.Bool
@@ -76,8 +75,6 @@ const (
 	unknownDifficulty = 20
 	// promisedReply is the time within which the service guarantees a reply.
 	promisedReply = 10 * time.Second
-	// keysFormat is the first metadata format with idempotency keys.
-	keysFormat = 12
 )
 
 // gather starts the clients, each with its own random source and the given request timeout.
@@ -91,7 +88,6 @@ func gather(f *fleet, users int, seed uint64, timeout time.Duration, entrances .
 	for i := range c.open {
 		c.moveOn(i)
 	}
-	c.hasKeys = *previous == "" || f.format() >= keysFormat
 	for user := range users {
 		c.members.Go(func() { c.wonder(user, rand.New(rand.NewPCG(seed, uint64(user)))) })
 	}
@@ -134,7 +130,7 @@ func (c *crowd) wonder(user int, random *rand.Rand) {
 			continue
 		}
 		c.ask(p, user, p.think(random), c.entrances[random.IntN(len(c.entrances))])
-		if c.hasKeys && random.IntN(3) == 0 {
+		if random.IntN(3) == 0 {
 			c.deliverLateCopy(p, random)
 		}
 		if p.leave() {
@@ -208,7 +204,7 @@ func (p *arena) think(random *rand.Rand) request {
 		return snapshotInfo{at, recall(p.snapshots)}
 	case 10:
 		if uuid := recall(p.snapshots); uuid != "" {
-			return clone{uuid: uuid, to: at, lazy: *previous != "" || random.IntN(2) == 0} // the first release distinguishes lazy clones from others
+			return clone{uuid: uuid, to: at, lazy: random.IntN(2) == 0}
 		}
 		return clone{at: at, name: name, to: 1 - at, lazy: true}
 	}

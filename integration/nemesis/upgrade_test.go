@@ -15,7 +15,7 @@ import (
 
 // An upgrade stops before the last server, goes back, and is then completed, one process at a time. The balancer gets
 // its new file last. All the while, disks and jobs that the previous version has started with a token are in use, and keyed requests
-// are refused. The previous version must be 0.10.0 or later.
+// are refused.
 func TestUpgradeWithTokens(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")

@@ -28,6 +28,9 @@ const (
 
 const seedsPerRound = 1_000_000
 
+// nemesis is the package whose tests inject faults between hosts.
+const nemesis = "integration/nemesis"
+
 // lastRelease is the release to which the manual describes the way back.
 const lastRelease = "8bdc0088"
 
@@ -39,7 +42,7 @@ func failovers(flags string) step {
 // targets returns all targets. The random ones share randomBudget. Those with a
 // fixed amount of work come first, so that the others can use the time that they leave.
 func targets(releases []string) []target {
-	const store, nemesis = "chunkserver/store", "integration/nemesis"
+	const store = "chunkserver/store"
 	const pathTests = "TestPathFaults TestPathFlaps TestPathFaultsDuringWork TestPathFindings TestResyncOnFallback TestPowerFailureWithOneNetwork " +
 		"TestMesh TestWitnessAndCable TestMigrationOnFallback"
 	const journalTests = "TestJournalFaults TestJournalsBesideRaftLog TestJournalCommand TestJournalCommandIsInterrupted"
@@ -53,28 +56,7 @@ func targets(releases []string) []target {
 		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}
 	for _, release := range releases {
-		tests := "TestUpgrade"
-		if release == "27a315d" { // the last one whose directories need a conversion
-			tests += " TestUpgradeOnFullDrive"
-		}
-		if release == lastRelease {
-			tests += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion TestClaimBindsAfterDriverUpgrade"
-		}
-		onMachines := "TestPackageUpgrade"
-		underLoad := "TestRollingUpgrade TestConversion"
-		if release != "e9f4634" && release != "27a315d" { // which had no nodes
-			onMachines += " TestNodesUpgrade"
-			underLoad += " TestNodesUnderLargeWrites TestPowerFailures"
-		}
-		turns, minutes := amongReleases, time.Duration(6)
-		if release == lastRelease {
-			underLoad += " TestUpgradeWithTokens"
-			turns, minutes = everyRun, 20
-		}
-		all = append(all, fixed("upgrade-"+release, minutes,
-			goTest("integration", tests, "-previous %s", release),
-			goTest("integration", onMachines, "-machines -previous %s", release),
-			goTest(nemesis, underLoad, "-previous %s", release)).in(turns))
+		all = append(all, upgradeFrom(release))
 	}
 	all = append(all,
 		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
@@ -260,4 +242,23 @@ func sumShares(targets []target) (sum time.Duration) {
 		sum += t.share
 	}
 	return sum
+}
+
+// upgradeFrom returns the tests of the upgrade from a release. Only the last one works together with this version.
+func upgradeFrom(release string) target {
+	name := "upgrade-" + release
+	onOneMachine, onHosts := "TestUpgrade", "TestFullStop"
+	if release == "27a315d" { // the last one whose directories need a conversion
+		onOneMachine += " TestUpgradeOnFullDrive"
+	}
+	if release != lastRelease {
+		return fixed(name, 3, goTest("integration", onOneMachine, "-previous %s", release), goTest(nemesis, onHosts, "-previous %s", release)).in(amongReleases)
+	}
+
+	onOneMachine += " TestWayBack TestServerDowngrade TestDriveDowngrade TestImageBackupsWithPreviousVersion TestClaimBindsAfterDriverUpgrade"
+	onHosts += " TestRollingUpgrade TestNodesUnderLargeWrites TestPowerFailures TestUpgradeWithTokens"
+	return fixed(name, 20,
+		goTest("integration", onOneMachine, "-previous %s", release),
+		goTest("integration", "TestPackageUpgrade TestNodesUpgrade", "-machines -previous %s", release),
+		goTest(nemesis, onHosts, "-previous %s", release)).in(everyRun)
 }

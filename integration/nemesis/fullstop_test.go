@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
@@ -26,38 +27,89 @@ const (
 	agedClones = 3
 )
 
-// TestConversion upgrades a cluster whose directories the previous version has aged, one process at a
-// time and under load. Each chunkserver is killed while it converts its directory. Every volume and
-// snapshot reads back identical, also from a replica that is rebuilt afterward.
-func TestConversion(t *testing.T) {
+// servedFormat is the metadata format of the oldest version with which this one works.
+const servedFormat = 15
+
+// TestFullStop upgrades a cluster of any release after kill -9, while one metadata server stays dead. Each chunkserver
+// is killed again while it converts its directory. Every volume and snapshot reads back identical, also from a replica
+// that is rebuilt afterward.
+func TestFullStop(t *testing.T) {
 	if *previous == "" {
 		t.Skip("runs with make chaos")
 	}
 	needNamespaces(t)
-	s := begin(t, layout{chunkservers: 3, gateways: 1, reconnect: true, program: os.Getenv(previousVariable)}, 2)
-	want := s.age(rand.New(rand.NewPCG(*seed, 0)))
-	// The new versions resync from the old ones, and serve them, under an old leader.
-	for _, p := range s.chunkservers {
-		s.interruptConversion(p)
-		s.writer.goOn()
-		s.whole(2 * patient)
-		s.readsAs(want)
-	}
-	for _, p := range slices.Concat(s.gateways, s.servers) {
-		p.program = os.Getenv(binaryVariable)
-		p.restart()
-		s.writer.goOn()
-		s.whole(2 * patient)
-	}
-	s.awaitConversions()
-	s.whole(2 * patient)
-	s.readsAs(want)
+	f := startFleet(t, layout{chunkservers: 3, gateways: 2, program: os.Getenv(previousVariable)})
+	f.whole(patient)
+	want := f.age(rand.New(rand.NewPCG(*seed, 0)))
 
-	s.fio.stop()
-	s.writer.stop()
-	s.rebuildKeepsSharing()
-	s.readsAs(want)
-	s.end()
+	// The administrator forgets a gateway that has a writer.
+	const held = "/held"
+	forgotten := f.gateways[1]
+	f.createVolume(held)
+	writer := f.open(forgotten, held)
+	defer writer.close()
+	want[held] = bytes.Repeat([]byte{0x5a}, chunk.MaxOp)
+	must(t, writer.writeAt(want[held], 0))
+
+	if tooOld := f.format() < servedFormat; tooOld {
+		f.tryOneNewServer()
+	} else {
+		forgotten.kill()
+	}
+
+	stopped := slices.Concat(f.gateways[:1], f.chunkservers, f.servers)
+	for _, p := range stopped {
+		p.kill()
+		p.program = os.Getenv(binaryVariable)
+	}
+	for _, p := range slices.Concat(f.servers[:2], f.gateways[:1]) {
+		p.start()
+	}
+	for _, p := range f.chunkservers {
+		f.interruptConversion(p)
+	}
+
+	f.awaitConversions()
+	f.whole(2 * patient)
+	f.readsAs(want)
+	if forgotten.runs() {
+		f.awaitLog(forgotten, bothWays)
+	}
+
+	f.servers[2].start()
+	polltest.AwaitWithin(t, patient, "the newest format", func() bool { return f.format() == fsm.Format })
+	f.rebuildKeepsSharing()
+	f.readsAs(want)
+	f.verify()
+}
+
+// bothWays is a part of each refusal of a version that is too old.
+const bothWays = "upgrade all machines to 0.12.0 first, or stop all of them"
+
+// tryOneNewServer starts this version on one follower of a cluster that is too old, and then goes back.
+func (f *fleet) tryOneNewServer() {
+	leader := f.leader()
+	followers := slices.DeleteFunc(slices.Clone(f.servers), func(p *process) bool { return p == leader })
+	tried, other := followers[0], followers[1]
+
+	tried.program = os.Getenv(binaryVariable)
+	tried.restart()
+	f.awaitLog(tried, bothWays)
+
+	tried.program = os.Getenv(previousVariable)
+	tried.restart()
+	other.kill() // so that the next change needs the server that has gone back
+	f.createVolume("/after-the-way-back")
+	other.start()
+}
+
+// awaitLog waits until a process has logged a text.
+func (f *fleet) awaitLog(p *process, text string) {
+	f.t.Helper()
+	polltest.AwaitWithin(f.t, patient, p.name+" to log "+text, func() bool {
+		logged, _ := os.ReadFile(p.log) // a missing file has no such text
+		return bytes.Contains(logged, []byte(text))
+	})
 }
 
 // age fills a volume, rotates snapshots under random writes, and flattens clones of the oldest one
@@ -140,11 +192,8 @@ func (f *fleet) listed() []client.Chunkserver {
 	return reply.Chunkservers
 }
 
-// interruptConversion starts the new version on a directory, kills it as soon as it has created
-// its index, and starts it again.
+// interruptConversion starts a stopped chunkserver, kills it as soon as it has an index, and starts it again.
 func (f *fleet) interruptConversion(p *process) {
-	p.stop()
-	p.program = os.Getenv(binaryVariable)
 	p.start()
 	// Poll often, so that the kill arrives before the conversion ends.
 	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
