@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 func BenchmarkApply(b *testing.B) {

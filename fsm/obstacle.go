@@ -126,27 +126,6 @@ func errorByPath(c Command, err error) error {
 	return refuse(NotExist, "%s was deleted or renamed while the request waited, and the path has a new entry", refusal.replaced)
 }
 
-// selectsVolume reports whether c names a volume by its ID, in addition to the path.
-func selectsVolume(c Command) bool {
-	switch c := c.(type) {
-	case Delete:
-		return c.Volume != 0
-	case CreateSnapshot:
-		return c.Volume != 0
-	case Recover:
-		return c.Volume != 0
-	case RecoverGroup:
-		return c.Volume != 0
-	case ConvertToImages:
-		return c.Volume != 0
-	case ConvertFromImages:
-		return c.Volume != 0
-	case CreateSnapshots:
-		return slices.ContainsFunc(c.Members, func(m Member) bool { return m.Volume != 0 })
-	}
-	return false
-}
-
 // bind returns the volume at path, and stores its first ID in expected. It fails if expected names another one.
 func (s *State) bind(user, path string, expected *chunk.VolumeID) (v Volume, ok bool) {
 	v, err := s.expectedVolume(user, path, *expected)

@@ -40,17 +40,6 @@ type pending struct {
 	last    uint64       // index of the last entry in the transaction
 }
 
-// isBrief reports whether a command is frequent, and reads only the records around one volume.
-func isBrief(c Command) bool {
-	switch c := c.(type) {
-	case Once:
-		return isBrief(c.Command)
-	case CreateVolume, CreateDir, CreateSnapshot, Clone, Extend, RenewReservation:
-		return true
-	}
-	return false
-}
-
 // acquireIfOwed takes the turn with a transaction that is owed. If it succeeds, the caller must unlock p.mu.
 func (p *pending) acquireIfOwed() (acquired bool) {
 	if !p.owed.Load() {

@@ -56,15 +56,10 @@ type ProtectVolume struct {
 // ByAdmin returns c as an administrator's request, by setting its field ByAdmin if it has one. The field User
 // cannot show that: an administrator may act as the owner, and Root need not be an administrator.
 func ByAdmin(c Command) Command {
-	field, found := reflect.TypeOf(c).FieldByName("ByAdmin")
-	if !found {
+	if _, found := reflect.TypeOf(c).FieldByName("ByAdmin"); !found {
 		return c
 	}
-
-	marked := reflect.New(reflect.TypeOf(c)).Elem()
-	marked.Set(reflect.ValueOf(c))
-	marked.FieldByIndex(field.Index).SetBool(true)
-	return marked.Interface().(Command)
+	return withField(c, "ByAdmin", true)
 }
 
 func (c ProtectVolume) apply(s *State) (any, error) {

@@ -20,11 +20,7 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	defer done()
 
 	command, keyed := l.splitKey(command)
-	switch command.(type) {
-	case fsm.RemoveChunkserver, fsm.DrainChunkserver, fsm.LimitRebuild, fsm.CreateToken, fsm.RevokeToken, fsm.RecordTokenUse, fsm.DisableUser,
-		fsm.CreateLogin, fsm.RedeemLogin, fsm.RecordEvents, fsm.SetWebhook, fsm.SetHeartbeat, fsm.RecordDelivery, fsm.ReportRunner,
-		fsm.CreateJoinToken, fsm.EnrollMachine, fsm.RecordCertificate, fsm.RevokeMachine, fsm.UnshareSnapshot, fsm.AcceptRestoredAccess:
-	default:
+	if fsm.NeedsIDs(command) {
 		if err := l.checkIDsKnown(); err != nil {
 			return nil, err
 		}
@@ -46,7 +42,7 @@ func (l *leader) splitKey(command fsm.Command) (fsm.Command, keying) {
 	if _, hasKey := command.(fsm.Once); !hasKey {
 		return command, func(c fsm.Command) fsm.Command { return c }
 	}
-	once := withClock(command, l.chunkservers.clock).(fsm.Once)
+	once := fsm.WithClock(command, l.chunkservers.clock).(fsm.Once)
 	return once.Command, once.With
 }
 
@@ -54,7 +50,7 @@ func (l *leader) splitKey(command fsm.Command) (fsm.Command, keying) {
 // adds the metadata clock to commands that need it, places new pools, and rejects the removal of a
 // running chunkserver. The commands of moves, losses and pools take no idempotency key.
 func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying) (any, error) {
-	command = withClock(command, l.chunkservers.clock)
+	command = fsm.WithClock(command, l.chunkservers.clock)
 
 	switch c := command.(type) {
 	case fsm.CreateSnapshot:
@@ -142,48 +138,4 @@ func (l *leader) undoTime(requested *uint64) *uint64 {
 		return new(uint64(l.undo.Microseconds()))
 	}
 	return requested
-}
-
-// withClock stamps a user's command with the current reading of the cluster clock, if the command needs one.
-// TestClocksAreStampedOrExempt lists the commands whose field Clock must stay as it is.
-func withClock(command fsm.Command, clock func() uint64) fsm.Command {
-	switch c := command.(type) {
-	case fsm.BeginDraft:
-		c.Clock = clock()
-		return c
-	case fsm.RenewReservation:
-		c.Clock = clock()
-		return c
-	case fsm.ChangeOwner:
-		c.Clock = clock()
-		return c
-	case fsm.Clone:
-		c.Clock = clock()
-		return c
-	case fsm.Delete:
-		c.Clock = clock()
-		return c
-	case fsm.DisableUser:
-		c.Clock = clock()
-		return c
-	case fsm.HoldSnapshot:
-		c.Clock = clock()
-		return c
-	case fsm.Once:
-		c.Clock = clock()
-		return c
-	case fsm.Recover:
-		c.Clock = clock()
-		return c
-	case fsm.RecoverGroup:
-		c.Clock = clock()
-		return c
-	case fsm.SetExpiry:
-		c.Clock = clock()
-		return c
-	case fsm.SetSchedule:
-		c.Clock = clock()
-		return c
-	}
-	return command
 }

@@ -45,7 +45,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.Sweep{}, exempt},
 		{fsm.Tick{}, exempt},
 	} {
-		result := reflect.ValueOf(withClock(row.command, func() uint64 { return stamped }))
+		result := reflect.ValueOf(fsm.WithClock(row.command, func() uint64 { return stamped }))
 		if got := result.FieldByName("Clock").Uint(); got != row.want {
 			t.Errorf("%T gets the clock %d, want %d", row.command, got, row.want)
 		}

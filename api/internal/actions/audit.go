@@ -68,27 +68,7 @@ type noteKey struct{}
 // withNote adds the request's note, if it has one, to a command that can carry it. Both then take one log entry.
 func withNote(ctx context.Context, command fsm.Command) fsm.Command {
 	note, _ := ctx.Value(noteKey{}).(*fsm.RecordEvents)
-	switch c := command.(type) {
-	case fsm.Delete:
-		c.Note = note
-		return c
-	case fsm.DeleteSnapshot:
-		c.Note = note
-		return c
-	case fsm.ProtectVolume:
-		c.Note = note
-		return c
-	case fsm.DisableUser:
-		c.Note = note
-		return c
-	case fsm.ShareSnapshot:
-		c.Note = note
-		return c
-	case fsm.UnshareSnapshot:
-		c.Note = note
-		return c
-	}
-	return command
+	return fsm.WithNote(command, note)
 }
 
 // notes returns an auditor that fills a format with the values of some parameters. A request that cancels an earlier
