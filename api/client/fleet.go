@@ -198,7 +198,7 @@ type Chunkserver struct {
 	// JournalDevice names the device on its machine that holds its journal. It is empty if the journal is on the drive.
 	JournalDevice string `json:",omitempty"`
 
-	// Churning counts the replicas that the current rebalancing has moved away from it more than once.
+	// Churning counts the replicas that the current rebalancing has moved away from it four times or more.
 	Churning int `json:",omitempty"`
 
 	// Gaps counts its replicas that have lost journal records and are not resynced yet. Unscrubbed counts those that it

@@ -16,8 +16,9 @@ const (
 	seriesGap = 10 * time.Minute
 	// churnLinger is how long churn is reported after the last move.
 	churnLinger = time.Minute
-	// churnDepartures is the number of departures from which a replica counts as moving back and forth.
-	churnDepartures = 2
+	// churnDepartures is the number of departures from which a replica counts as moving back and forth. Two occur in
+	// an ordinary rebalancing, if several drives join at once.
+	churnDepartures = 4
 )
 
 // churn tracks the current series of moves.

@@ -70,7 +70,7 @@ func TestChurnIsReported(t *testing.T) {
 		t.Errorf("after one change and its reversal, %d replicas count as churning", n)
 	}
 
-	for range 2 {
+	for range 2 * churnDepartures {
 		resize(0.7 * terabyte)
 		resize(terabyte)
 	}
@@ -89,7 +89,7 @@ func TestChurnIsReported(t *testing.T) {
 func TestOperatorsCauseNoChurn(t *testing.T) {
 	t.Parallel()
 	s := halfFullSite(t, 3)
-	for machine := 3; machine < 6; machine++ {
+	for machine := 3; machine < 3+churnDepartures; machine++ {
 		added := s.add(machine, "", terabyte)
 		for _, draining := range []bool{false, true, false, true} {
 			s.apply(fsm.DrainChunkserver{Chunkserver: added, Draining: draining})
