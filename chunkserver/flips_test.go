@@ -344,7 +344,7 @@ func TestMutants(t *testing.T) {
 			Old: "more := true; more;", New: "more := false; more;", By: "TestBlockIsRescuedFromDeletedParent"},
 		{Name: "fork: forget the distrust in a restart", File: "store/internal/history/capture.go",
 			Old: "if h.whole != 0 {", New: "h.trusted = max(h.trusted, h.presumed)\nif true {", By: "TestForkedReplicaBecomesIdentical"},
-		{Name: "fork: identify a term by its epoch", File: "internal/ancestry/mark.go",
+		{Name: "fork: identify a term by its epoch", File: "ancestry/mark.go",
 			Old: "chunk.VolumeID(hash)", New: "chunk.VolumeID(hash&0)", By: "TestForkedReplicaBecomesIdentical"},
 		{Name: "fork: outvote a member without a dispute", File: "outvote.go",
 			Old: "ancestry.Dispute(epoch)", New: "ancestry.Dispute(0)", By: "TestOutvotedMemberIsRepaired"},

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 )
 
 // This file has the simulated leader's rules for current members, and the checks that go with them.

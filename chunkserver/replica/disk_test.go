@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
 )
 
 // A disk is what a chunkserver has durably, and shows to readers.

@@ -257,9 +257,9 @@ var protocolMutants = []mutants.Mutant{
 	// Forks.
 	{Name: "fork: mark no term", File: "primary.go",
 		Old: "!c.marks || c.primary.marked", New: "true"},
-	{Name: "fork: trust reused LSNs", File: "../internal/ancestry/trust.go",
+	{Name: "fork: trust reused LSNs", File: "../ancestry/trust.go",
 		Old: "min(t.Proven, common(own, adopted))", New: "min(t.Proven, adopted.End.LSN)"},
-	{Name: "fork: overlook a term without a mark", File: "../internal/ancestry/mark.go",
+	{Name: "fork: overlook a term without a mark", File: "../ancestry/mark.go",
 		Old: "if lastEpoch != m.epoch() {", New: "if lastEpoch != m.epoch() && false {"},
 	{Name: "fork: drop a replica after an accepted loss", File: "loss.go", By: "TestAcceptedLossKeepsReplica",
 		Old: "c.tokens[lossVolume].Seq != c.arrived[lossVolume].Seq", New: "c.tokens[lossVolume] != c.arrived[lossVolume]"},

@@ -102,7 +102,7 @@ var bans = []ban{
 	},
 	{
 		reason: "it has no clock, store or connection, so that simulators can run the production code",
-		packages: "chunkserver/replica chunkserver/resync chunkserver/internal/ancestry chunkserver/internal/margin " +
+		packages: "chunkserver/replica chunkserver/resync chunkserver/ancestry chunkserver/internal/margin " +
 			"chunkserver/internal/rangefence cluster/fleet cluster/lease cluster/internal/nodes cluster/internal/usage fsm",
 		banned: dataServers + metadataServers + clocks,
 	},

@@ -6,10 +6,10 @@
 package tokenmap
 
 import (
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/internal/ancestry"
-	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/internal/rangefence"
+	"github.com/localsnap/localsnap/chunkserver/liveness"
 )
 
 // An Updater applies operations to the tokens of one copyset. The zero value is ready for use.
