@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
@@ -42,13 +43,16 @@ type disk struct {
 
 	incomplete bool // it has lost index records, and no resync has begun since
 
-	whole   chunk.Epoch // in which it was in sync last, if the layers are what the history says; else 0
-	trusted chunk.LSN   // if they aren't: up to where they were
+	whole   chunk.Epoch    // in which it was in sync last, if the layers are what the history says; else 0
+	trusted ancestry.Trust // if they aren't: up to where they were
+
+	touched map[chunk.Ref]chunk.LSN // the last change of each chunk, including its deletion
 }
 
 func (d *disk) clone() *disk {
 	c := *d
 	c.tail, c.tokens, c.layers = slices.Clone(d.tail), maps.Clone(d.tokens), slices.Clone(d.layers)
+	c.touched = maps.Clone(d.touched)
 	return &c
 }
 
@@ -69,7 +73,7 @@ func (d *disk) execute(e *chunk.Entry) {
 	case chunk.OpWrite, chunk.OpZero:
 		d.put(chunk.LayerID{Ref: e.Op.Ref, Seq: e.Op.Token.Seq}, int(e.Op.Off/chunk.PartSize), blockOf(&e.Op), e.LSN)
 	case chunk.OpPurge:
-		d.purge(&e.Op)
+		d.purge(&e.Op, e.LSN)
 	case chunk.OpFlatten:
 		d.flatten(&e.Op, e.LSN)
 	}
@@ -114,6 +118,11 @@ func (d *disk) put(id chunk.LayerID, i int, b block, by chunk.LSN) {
 		}
 		d.layers = slices.Insert(d.layers, at, layer{LayerID: id})
 	}
+	if d.touched == nil {
+		d.touched = make(map[chunk.Ref]chunk.LSN)
+	}
+	d.touched[id.Ref] = max(d.touched[id.Ref], by)
+
 	l := &d.layers[at]
 	old := l.blocks[i]
 	l.blocks[i] = block{}
@@ -176,12 +185,12 @@ func (d *disk) read(view *chunk.View, index uint32, i int) block {
 }
 
 // purge frees what none of an operation's views reaches.
-func (d *disk) purge(op *chunk.Op) {
+func (d *disk) purge(op *chunk.Op, by chunk.LSN) {
 	for i := range blocks {
 		for at := len(d.layers) - 1; at >= 0; at-- {
 			l := &d.layers[at]
 			if l.Ref == op.Ref && l.Seq <= op.UpTo && !slices.ContainsFunc(op.Views, func(v *chunk.View) bool { return d.top(v, op.Ref.Index, i) == l }) {
-				d.put(l.LayerID, i, block{}, 0)
+				d.put(l.LayerID, i, block{}, by)
 			}
 		}
 	}
@@ -199,12 +208,72 @@ func (d *disk) flatten(op *chunk.Op, by chunk.LSN) {
 	}
 }
 
-// trustedTo is up to where the content is what the history says, or was when that was left.
-func (d *disk) trustedTo() chunk.LSN {
-	if d.whole != 0 && !chunk.HasGap(d.tokens) {
-		return d.commit
+// trust is how far the content is what the history says, or was when that was left.
+func (d *disk) trust() ancestry.Trust {
+	switch gap := chunk.GapOf(d.tokens); {
+	case gap&chunk.GapInContent != 0:
+		return ancestry.Trust{}
+	case d.lastEpoch < d.whole && d.promised.RestoredSince(d.whole): // the restore may have undone its last entries
+		return ancestry.Trust{}
+	case d.whole != 0 && gap == 0:
+		return ancestry.Trust{Proven: d.commit}
 	}
 	return d.trusted
+}
+
+// trustedTo is the LSN after which a resync reads the changed parts.
+func (d *disk) trustedTo() chunk.LSN { return d.trust().Baseline() }
+
+// adopt abandons the history for the primary's.
+func (d *disk) adopt(h *replica.History) {
+	own := ancestry.History{End: chunk.Position{Epoch: d.lastEpoch, LSN: d.last}, Tokens: d.tokens}
+	d.trusted = d.trust().After(own, ancestry.History{End: chunk.Position{Epoch: h.LastEpoch, LSN: h.LSN}, Tokens: h.Tokens})
+	d.whole, d.incomplete = 0, false
+	d.last, d.lastEpoch, d.commit, d.tail = h.LSN, h.LastEpoch, h.LSN, nil
+	d.tokens = make(map[chunk.VolumeID]chunk.Token)
+	maps.Copy(d.tokens, h.Tokens)
+}
+
+// answer executes a task that queries a replica.
+func (d *disk) answer(task resync.Task) resync.Answer {
+	answer := resync.Answer{Task: task}
+	switch t := task.(type) {
+	case resync.Changes:
+		answer.Changed, answer.Err = d.changes(t)
+	case resync.Survey:
+		answer.Chunks = d.survey(t)
+	case resync.Inspect:
+		answer.Chunks = d.inspect(t)
+	}
+	return answer
+}
+
+// changes lists the chunks that were changed or deleted.
+func (d *disk) changes(what resync.Changes) (refs []chunk.Ref, err error) {
+	if what.Trusted == 0 {
+		return nil, resync.ErrUntracked
+	}
+
+	for ref, lsn := range d.touched {
+		if ref.Compare(what.After) > 0 && lsn > what.Trusted {
+			refs = append(refs, ref)
+		}
+	}
+	slices.SortFunc(refs, chunk.Ref.Compare)
+	return refs, nil
+}
+
+// inspect surveys the given chunks, also those that are absent.
+func (d *disk) inspect(what resync.Inspect) (chunks []chunk.Survey) {
+	all := d.survey(resync.Survey{Trusted: what.Trusted})
+	for _, ref := range what.Refs {
+		found := chunk.Survey{Ref: ref}
+		if i := slices.IndexFunc(all, func(c chunk.Survey) bool { return c.Ref == ref }); i >= 0 {
+			found = all[i]
+		}
+		chunks = append(chunks, found)
+	}
+	return chunks
 }
 
 // survey tells which blocks there are.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
@@ -77,7 +78,7 @@ func (w *world) troubleJournalDevice(cs *chunkserver, begin func(end func())) {
 
 // truncate is what a store does with a replica when it opens after the loss of its journal.
 func (d *disk) truncate() {
-	d.trusted = d.trustedTo()
+	d.trusted = d.trust()
 	d.commit, d.tail = d.last, nil
 	d.tokens = maps.Clone(d.tokens)
 	if d.tokens == nil {
@@ -110,7 +111,7 @@ func (cs *chunkserver) completeLoss(listed *map[chunk.CopysetID]chunk.Epoch) {
 		d := cs.disks[id]
 		d.truncate()
 		if epoch.RestoredSince(d.promised) {
-			d.trusted = 0
+			d.trusted = ancestry.Trust{}
 		}
 		d.promised = max(d.promised, epoch)
 	}

@@ -1,10 +1,11 @@
 package fleet_test
 
 import (
-	"maps"
+	"cmp"
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
@@ -149,11 +150,12 @@ func (s *shell) execute(effects replica.Effects) {
 	}
 	if effects.Promise != 0 {
 		if effects.Promise.RestoredSince(d.promised) {
-			d.trusted = 0
+			d.trusted = ancestry.Trust{}
 		}
 		d.promised = effects.Promise
 	}
 	if effects.Trust {
+		d.trusted.Presumed = 0
 		if s.cs.old {
 			d.whole = max(d.whole, 1)
 		} else {
@@ -169,10 +171,7 @@ func (s *shell) execute(effects replica.Effects) {
 		return
 	}
 	if effects.Reset != nil {
-		d.trusted, d.whole, d.incomplete = d.trustedTo(), 0, false
-		d.last, d.lastEpoch, d.commit, d.tail = effects.Reset.LSN, effects.Reset.LastEpoch, effects.Reset.LSN, nil
-		d.tokens = make(map[chunk.VolumeID]chunk.Token)
-		maps.Copy(d.tokens, effects.Reset.Tokens)
+		d.adopt(effects.Reset)
 	}
 	for i := range effects.Journal {
 		e := &effects.Journal[i]
@@ -181,8 +180,8 @@ func (s *shell) execute(effects replica.Effects) {
 			s.pull.attempt.Purged(e.Op.Ref)
 		}
 	}
-	for _, c := range effects.Copies {
-		s.copy(&c)
+	if len(effects.Copies) > 0 {
+		s.install(effects.Copies)
 	}
 	for i := range effects.Send {
 		if l := s.cs.link(effects.Send[i].To); l.live() {
@@ -217,27 +216,32 @@ func (s *shell) checkPurge(err error) {
 	}
 }
 
-// copy makes a part what the primary has sent, if there is room.
-func (s *shell) copy(c *chunk.Copy) {
-	part, pull, content := c.Part, s.pull, block{}
-	if c.Data > 0 { // else it is to be empty
-		content = s.cs.w.copied[c.Data-1]
+// install makes parts what the primary has sent in one message. It skips those for which there is no room.
+func (s *shell) install(copies []chunk.Copy) {
+	var failure error
+	room := s.cs.free()
+	for _, c := range copies {
+		part, content := c.Part, block{}
+		if c.Data > 0 { // else it is to be empty
+			content = s.cs.w.copied[c.Data-1]
+		}
+		takesRoom := s.disk.takesRoom(part.Ref.Index, int(part.Part), content)
+		if takesRoom && room == 0 {
+			failure = chunk.ErrNoSpace
+			continue
+		}
+		if takesRoom {
+			room--
+			s.cs.room.Came(s.id, chunk.PartSize)
+		}
+		if content.damaged { // no reachable member has it
+			s.cs.alarm()
+		}
+		s.keep(pending{apply: func() { s.disk.put(layerOf(part), int(part.Part), content, s.disk.last+1) }})
 	}
-	takesRoom := s.disk.takesRoom(part.Ref.Index, int(part.Part), content)
-	if takesRoom && s.cs.full() {
-		pull.stored(part, chunk.ErrNoSpace)
-		return
-	}
-	if takesRoom {
-		s.cs.room.Came(s.id, chunk.PartSize)
-	}
-	if content.damaged { // no reachable member has it
-		s.cs.alarm()
-	}
-	s.keep(pending{
-		apply: func() { s.disk.put(layerOf(part), int(part.Part), content, s.disk.last+1) },
-		done:  func() { pull.stored(part, nil) },
-	})
+
+	pull, first := s.pull, copies[0].Part
+	s.keep(pending{apply: func() {}, done: func() { pull.stored(first, failure) }})
 }
 
 // report has the leader told when there is something new about members.
@@ -316,7 +320,7 @@ type pull struct {
 	epoch   chunk.Epoch
 	round   uint64
 	attempt *resync.Attempt            // nil if none is in flight
-	wanted  map[chunk.Part]func(error) // told when a copy is stored, or why it isn't
+	wanted  map[chunk.Part]func(error) // by the first part of a message; told when that is stored, or why it isn't
 }
 
 // follow begins a pull if the core is on a new stream.
@@ -344,19 +348,20 @@ func (p *pull) run(pause time.Duration) {
 
 // try makes an attempt, and tells what became of it unless the stream has ended.
 func (p *pull) try(out bool, done func(error)) {
-	attempt, tasks := resync.Start(resync.Options{Trusted: p.shell.disk.trustedTo(), Out: out, Sharing: true})
+	trust := p.shell.disk.trust()
+	attempt, tasks := resync.Start(resync.Options{Trusted: trust.Baseline(), Distrusted: trust.Distrusted(), Out: out, Sharing: true})
 	p.attempt = attempt
 	underWay := 0
 	var carryOut func([]resync.Task)
 	carryOut = func(tasks []resync.Task) {
 		underWay += len(tasks)
 		for _, task := range tasks {
-			p.do(task, func(chunks []chunk.Survey, err error) {
+			p.do(task, func(answer resync.Answer) {
 				if p.attempt != attempt {
 					return
 				}
 				underWay--
-				next, err := attempt.Step(resync.Answer{Task: task, Chunks: chunks, Err: err})
+				next, err := attempt.Step(answer)
 				carryOut(next)
 				if p.attempt == attempt && (err != nil || underWay == 0) {
 					p.attempt = nil
@@ -369,29 +374,16 @@ func (p *pull) try(out bool, done func(error)) {
 }
 
 // do carries out a task of an attempt.
-func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
+func (p *pull) do(task resync.Task, answer func(resync.Answer)) {
 	s, room := p.shell, p.shell.cs.room
-	result := func(err error) { answer(nil, err) }
+	result := func(err error) { answer(resync.Answer{Task: task, Err: err}) }
 	switch t := task.(type) {
-	case resync.Changes: // the attempt then copies single parts
-		s.cs.later(0, func() { result(chunk.ErrInvalid) })
+	case resync.Changes:
+		p.query(task, t.Here, answer)
 	case resync.Survey:
-		var found []chunk.Survey
-		if t.Here {
-			ticket := s.ticket(func(r replica.Reply) { answer(s.disk.survey(t), r.Err) })
-			s.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
-			return
-		}
-		s.consult(p.primary, func(o *shell, reply func(error)) {
-			ticket := o.ticket(func(r replica.Reply) {
-				found = o.disk.survey(t)
-				if o.cs.old {
-					untold(found)
-				}
-				reply(r.Err)
-			})
-			o.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
-		}, func(err error) { answer(found, err) })
+		p.query(task, t.Here, answer)
+	case resync.Inspect:
+		p.query(task, t.Here, answer)
 	case resync.Claim:
 		turned, err := s.cs.measured().Claim(s.id, t, s.core.Short())
 		s.cs.news = s.cs.news || turned || slices.Contains(room.NeedMargin(), s.id)
@@ -402,11 +394,36 @@ func (p *pull) do(task resync.Task, answer func([]chunk.Survey, error)) {
 	case resync.Shed:
 		ticket := s.ticket(func(r replica.Reply) { result(r.Err) })
 		s.step(replica.Shed{Ticket: ticket, Epoch: p.epoch, Parts: t.Parts})
-	case resync.Copy:
-		p.pace(func() { p.get(t.Part, result) })
+	case resync.Pull:
+		p.pace(t, func() { p.get(t, result) })
 	case resync.Finish:
 		room.Release(s.id)
 		p.finish(result)
+	}
+}
+
+// query has the local replica or the primary's answer a task, once its disk reflects its history.
+func (p *pull) query(task resync.Task, here bool, answer func(resync.Answer)) {
+	var found resync.Answer
+	look := func(o *shell, reply func(error)) {
+		ticket := o.ticket(func(r replica.Reply) {
+			found = o.disk.answer(task)
+			if o.cs.old {
+				untold(found.Chunks)
+			}
+			reply(cmp.Or(r.Err, found.Err))
+		})
+		o.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
+	}
+	done := func(err error) {
+		found.Task, found.Err = task, err
+		answer(found)
+	}
+
+	if here {
+		look(p.shell, done)
+	} else {
+		p.shell.consult(p.primary, look, done)
 	}
 }
 
@@ -435,14 +452,14 @@ func (p *pull) finish(done func(error)) {
 	}, done)
 }
 
-// pace calls get when the rebuild limit allows another part.
-func (p *pull) pace(get func()) {
+// pace calls get when the rebuild limit allows the parts of a task.
+func (p *pull) pace(t resync.Pull, get func()) {
 	cs, w := p.shell.cs, p.shell.cs.w
 	if w.partTime == 0 {
 		get()
 		return
 	}
-	cs.pacedUntil = max(cs.pacedUntil, w.now) + w.partTime
+	cs.pacedUntil = max(cs.pacedUntil, w.now) + time.Duration(len(t.Parts))*w.partTime
 	cs.later(cs.pacedUntil-w.now, func() {
 		if p.attempt != nil {
 			w.stir()
@@ -460,74 +477,80 @@ func untold(chunks []chunk.Survey) {
 	}
 }
 
-// get has one part made equal to the primary's.
-func (p *pull) get(part chunk.Part, done func(error)) {
-	has, differs, answered := p.shell.disk.at(layerOf(part), int(part.Part)), false, false
-	var stored error
-	waits := true
-	p.wanted[part] = func(err error) {
-		stored, waits = err, false
-		if answered {
-			done(err)
+// get has parts made equal to the primary's, which may send them in several messages.
+func (p *pull) get(t resync.Pull, done func(error)) {
+	sent, outstanding, attempt := 0, 2, p.attempt // the reply and the message arrive in any order
+	var failure error
+	arrived := func(err error) {
+		failure = cmp.Or(failure, err)
+		outstanding--
+		switch {
+		case outstanding != 0:
+		case failure != nil || sent == len(t.Parts) || p.attempt != attempt:
+			done(failure)
+		default:
+			t.Parts = t.Parts[sent:]
+			p.get(t, done)
 		}
 	}
+
+	p.wanted[t.Parts[0]] = arrived
 	p.shell.consult(p.primary, func(o *shell, reply func(error)) {
-		o.supply(p, part, has, func(err error, differ bool) { differs = differ; reply(err) })
+		sent = len(t.Parts) - o.cs.w.rng.IntN(2)*o.cs.w.rng.IntN(len(t.Parts))
+		o.supply(p, t.Parts[:sent], t.Share, reply)
 	}, func(err error) {
-		switch {
-		case err != nil || !differs:
-			done(err)
-		case !waits:
-			done(stored)
-		default:
-			answered = true
+		if err != nil {
+			outstanding = 1 // no message may follow
 		}
+		arrived(err)
 	})
 }
 
-// stored takes in that a copy of a part is durable, or why it isn't.
-func (p *pull) stored(part chunk.Part, err error) {
-	if p == nil || p.wanted[part] == nil {
+// stored takes in that the message that begins with a part is durable, or why it isn't.
+func (p *pull) stored(first chunk.Part, err error) {
+	if p == nil || p.wanted[first] == nil {
 		return
 	}
-	done := p.wanted[part]
-	delete(p.wanted, part)
+	done := p.wanted[first]
+	delete(p.wanted, first)
 	p.shell.cs.later(0, func() { done(err) })
 }
 
-// supply sends a part to a member that does not have the same there.
-func (s *shell) supply(p *pull, part chunk.Part, has block, done func(err error, differs bool)) {
+// supply sends parts of one chunk in one message, including those that the member already has.
+func (s *shell) supply(p *pull, parts []chunk.Part, share bool, done func(error)) {
 	ticket := s.ticket(func(r replica.Reply) {
 		if r.Err != nil {
-			done(r.Err, false)
+			done(r.Err)
 			return
 		}
 		w := s.cs.w
 		s.cs.later(w.between(time.Millisecond, w.bulk), func() {
-			release := replica.Release{Ticket: r.Ticket}
-			content := s.disk.at(layerOf(part), int(part.Part))
-			if content.damaged {
-				at, _ := s.disk.find(layerOf(part))
-				if l := &s.disk.layers[at]; s.cs.repair(s.id, l, int(part.Part)) {
-					content = l.blocks[part.Part]
-				} else if !p.shell.cs.advanced {
-					s.step(release)
-					done(chunk.ErrDamaged, false)
-					return
-				} else {
-					w.tally.Remained++
-				}
-			}
-			differs := content != has
-			if differs {
-				w.copied = append(w.copied, content)
-				release.Copy = &chunk.Copy{Part: part, Data: uint64(len(w.copied))}
+			release := replica.ReleaseAll{Ticket: r.Ticket}
+			for _, part := range parts {
+				w.copied = append(w.copied, s.readCopy(part))
+				release.Copies = append(release.Copies, chunk.Copy{Part: part, Data: uint64(len(w.copied))})
 			}
 			s.step(release)
-			done(nil, differs)
+			done(nil)
 		})
 	})
-	s.step(replica.Hold{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round, Ref: part.Ref, Off: part.Off(), Len: chunk.PartSize})
+
+	from, until := parts[0].Off(), parts[len(parts)-1].Off()+chunk.PartSize
+	s.step(replica.Hold{Ticket: ticket, Epoch: p.epoch, Chunkserver: p.self, Round: p.round, Ref: parts[0].Ref, Off: from, Len: until - from, Relatives: share})
+}
+
+// readCopy returns the block of a part, after an attempt to repair it if it is damaged.
+func (s *shell) readCopy(part chunk.Part) block {
+	id, i := layerOf(part), int(part.Part)
+	if !s.disk.at(id, i).damaged {
+		return s.disk.at(id, i)
+	}
+
+	at, _ := s.disk.find(id)
+	if !s.cs.repair(s.id, &s.disk.layers[at], i) {
+		s.cs.w.tally.Remained++
+	}
+	return s.disk.at(id, i)
 }
 
 func layerOf(p chunk.Part) chunk.LayerID { return chunk.LayerID{Ref: p.Ref, Seq: p.Seq} }
