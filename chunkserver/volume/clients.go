@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -23,8 +22,6 @@ func (s *Session) Admit(ctx context.Context, c wire.Client) error {
 
 	var admitted bool
 	switch err := s.ask(ctx, wire.KindAdmit, c, &admitted); {
-	case errors.Is(err, chunk.ErrInvalid): // a leader before version 0.9.0 has no disabled users
-		return nil
 	case err != nil:
 		return fmt.Errorf("check user %s: %w", c.User, err)
 	case !admitted:

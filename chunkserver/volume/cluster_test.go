@@ -75,7 +75,6 @@ type cluster struct {
 	led      int                              // connections that gateways have made to leaders
 	renewed  func()                           // called on each heartbeat, if set
 	onMap    func() error                     // refuses readings of the map, if set
-	older    bool                             // chunkservers know no diffs, barriers or trim queries
 	diffs    int                              // how often they told
 	reads    int                              // how often chunkservers were asked about single chunks
 	onDiff   func()                           // is called, without mu, between the making of an answer and the answering, if set
@@ -388,8 +387,7 @@ func (c *cluster) call(ctx context.Context, kind wire.Kind, req any) error {
 	return wire.Ask(ctx, conn, kind, req, nil)
 }
 
-// metadata is the leader's end of a session. It acts as an older version, which supports neither
-// wire.KindOwn nor checking which volume a path refers to.
+// metadata is the leader's end of a session. It does not check which volume a path refers to.
 type metadata struct{ c *cluster }
 
 func (metadata) Closed(*wire.Conn, error) {}
@@ -421,6 +419,13 @@ func (m metadata) Handle(r *wire.Request) {
 		})
 	case wire.KindList:
 		wire.Answer(r, func(context.Context, struct{}) ([]string, error) { return []string{"/v", "/v@s"}, nil })
+	case wire.KindOwn:
+		wire.Answer(r, func(_ context.Context, req wire.Own) ([]string, error) {
+			if req.User != c.volume.User {
+				return nil, nil
+			}
+			return []string{"/v", "/v@s"}, nil
+		})
 	case wire.KindStat:
 		wire.Answer(r, func(_ context.Context, req wire.Open) (wire.Volume, error) {
 			if req.Path != "/v" {
@@ -531,9 +536,6 @@ func (n chunkserver) Handle(r *wire.Request) {
 func (n chunkserver) diff(r *wire.Request) {
 	c := n.c
 	req, err := wire.ParseDiff(r.Payload)
-	if c.older {
-		err = chunk.ErrInvalid
-	}
 	for id, epoch := range req.Epochs {
 		if err == nil {
 			err = n.serves(id, epoch)
@@ -640,8 +642,6 @@ func (n chunkserver) barrier(r *wire.Request) {
 	req, err := wire.ParseRead(r.Payload, chunk.Size)
 	err = cmp.Or(err, n.serves(req.Copyset, req.Epoch))
 	switch {
-	case n.c.older:
-		r.Refuse(chunk.ErrInvalid)
 	case err != nil:
 		r.Refuse(err)
 	case len(n.c.pending) > 0:

@@ -36,7 +36,6 @@ func walk(t *testing.T, size uint64, extents func(off, n uint64) ([]Extent, erro
 }
 
 // Scanning a large volume costs in proportion to its data, and reading holes is almost free.
-// Older chunkservers are queried chunk by chunk.
 func TestHolesCostNothing(t *testing.T) {
 	t.Parallel()
 	for _, layout := range []chunk.Layout{{}, {Unit: 64 << 10, Count: 4}} {
@@ -62,13 +61,7 @@ func TestHolesCostNothing(t *testing.T) {
 		if c.diffs != 3 || c.reads > calls+1 { // each but the first makes sure that the volume is still ours
 			t.Errorf("%+v: %d calls sent diff queries for %d chunks, and %d per-chunk queries", layout, calls, c.diffs, c.reads)
 		}
-		c.older = true
 		c.mu.Unlock()
-		v.data.latest.Store(nil)
-		old, err := v.Extents(t.Context(), 0, 4<<30)
-		if err != nil || len(old) != 2 || old[0] != want[0] {
-			t.Errorf("%+v: of chunkservers of an older version: %v, %v", layout, old, err)
-		}
 	}
 }
 
@@ -200,25 +193,17 @@ func TestDiffFromSnapshot(t *testing.T) {
 	}
 	now, base := open(), open()
 	base.attachment.stamp.View = []byte(c.snapshots[0].view.Key())
-	for _, older := range []bool{false, true} {
-		c.mu.Lock()
-		c.older = older
-		c.mu.Unlock()
-		d, err := now.DiffFrom(base)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, _ := walk(t, size, func(off, n uint64) ([]Extent, error) { return d.Extents(t.Context(), off, n) })
-		want := []Extent{{chunk.BlockSize, false}, {chunk.BlockSize, true}, {9*chunk.Size - 2*chunk.BlockSize, false}, {chunk.BlockSize, true}, {55*chunk.Size - chunk.BlockSize, false}}
-		if older { // what is on either side
-			want = slices.Concat([]Extent{{2 * chunk.BlockSize, true}}, want[2:])
-		}
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("of older chunkservers: %v (-want +got):\n%s", older, diff)
-		}
+	d, err := now.DiffFrom(base)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, _ := walk(t, size, func(off, n uint64) ([]Extent, error) { return d.Extents(t.Context(), off, n) })
+	want := []Extent{{chunk.BlockSize, false}, {chunk.BlockSize, true}, {9*chunk.Size - 2*chunk.BlockSize, false}, {chunk.BlockSize, true}, {55*chunk.Size - chunk.BlockSize, false}}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
 	}
 	base.volume.PredatesLoss = true
-	d, err := now.DiffFrom(base)
+	d, err = now.DiffFrom(base)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,8 +3,6 @@ package volume
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -24,9 +22,7 @@ func leavesDoubt(err error) bool {
 
 // barrier returns the request that ends the doubt about a write.
 func (e *chunkRequest) barrier() chunkRequest {
-	b := e.volume.newRequest(wire.KindBarrier, e.index, e.op.Off, e.op.Len, nil)
-	b.doubted = e.doubted
-	return b
+	return e.volume.newRequest(wire.KindBarrier, e.index, e.op.Off, e.op.Len, nil)
 }
 
 // settle makes one attempt to end the doubt about a write, and reports whether it has ended.
@@ -47,37 +43,4 @@ func (v *Volume) resolve(barrier *chunkRequest) {
 	if err != nil {
 		v.attachment.end(err) // before a cut counts the change as complete
 	}
-}
-
-// emulateBarrier replaces a barrier on a chunkserver that is too old for it. It uses a query of the blocks' extents,
-// to which the primary replies only after it has committed the writes that it has ordered.
-func (e *chunkRequest) emulateBarrier(ctx context.Context, conn *wire.Conn) error {
-	config, err := e.configuration(ctx, conn)
-	if err != nil {
-		return err
-	}
-	sameEpoch := e.epoch == e.doubted
-	syncing := slices.ContainsFunc(config.Members, func(m chunk.Member) bool { return m.State == chunk.Syncing })
-	switch {
-	case config.HasCurrent():
-		return fmt.Errorf("%w: an absent member of copyset %d may have the write", chunk.ErrNotReady, e.copyset)
-	case sameEpoch && syncing: // the query does not wait for deferred writes, but the end of the epoch drops them
-		return fmt.Errorf("%w: a resync in copyset %d may have deferred the write", chunk.ErrNotReady, e.copyset)
-	}
-	_, err = conn.Try(ctx, e.nextTimeout(), wire.KindExtents, e.head, nil)
-	if !sameEpoch && errors.Is(err, chunk.ErrDamaged) {
-		return nil // only a primary that serves reports damage, and it has committed all that remains of earlier epochs
-	}
-	return err
-}
-
-// configuration returns the copyset's configuration in the epoch of the current attempt. The map lacks the members of
-// most copysets, so it sends a request for epoch 0. The primary's rejection carries the configuration.
-func (e *chunkRequest) configuration(ctx context.Context, conn *wire.Conn) (chunk.Copyset, error) {
-	stale := wire.Read{Copyset: e.copyset, Index: e.index, Off: e.off, Len: e.n, View: e.now.View}
-	_, err := conn.Try(ctx, e.nextTimeout(), wire.KindExtents, stale.Append(nil), nil)
-	if config, ok := wire.SuccessorOf(err); ok && config.Epoch == e.epoch {
-		return config, nil
-	}
-	return chunk.Copyset{}, errors.Join(chunk.ErrNotReady, err)
 }

@@ -10,18 +10,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// withBothVersions runs a test in a full pool, with chunkservers that know barriers and with older ones.
-func withBothVersions(t *testing.T, test func(t *testing.T, c *cluster, v *Volume)) {
-	for name, older := range map[string]bool{"new": false, "old": true} {
-		t.Run(name, func(t *testing.T) {
-			inFullPool(t, func(t *testing.T, c *cluster, v *Volume, _ *int) {
-				c.locked(func() { c.older = older })
-				test(t, c, v)
-			})
-		})
-	}
-}
-
 func (c *cluster) locked(do func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -82,7 +70,7 @@ func expectNoLateWrite(t *testing.T, c *cluster) {
 func TestLostAttemptInFullPoolBlocksNothing(t *testing.T) {
 	for name, first := range map[string]fault{"request": loseRequest, "reply": loseReply, "timeout": hang} {
 		t.Run(name, func(t *testing.T) {
-			withBothVersions(t, func(t *testing.T, c *cluster, v *Volume) {
+			inFullPool(t, func(t *testing.T, c *cluster, v *Volume, _ *int) {
 				c.setFault(thenRefuse(first, nil, chunk.ErrNoSpace))
 				results := startWrites(t, v, 1)
 				expectSoon(t, startSnapshot(t, c), nil)
@@ -105,7 +93,7 @@ func TestPendingAttemptOutlastsTheTimeout(t *testing.T) {
 		"on another member": {postpone, chunk.Member{State: chunk.Out, Current: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withBothVersions(t, func(t *testing.T, c *cluster, v *Volume) {
+			inFullPool(t, func(t *testing.T, c *cluster, v *Volume, _ *int) {
 				c.setMembers(test.member)
 				c.setFault(thenRefuse(test.first, nil, chunk.ErrNoSpace))
 				results := startWrites(t, v, 1)
@@ -124,7 +112,7 @@ func TestPendingAttemptOutlastsTheTimeout(t *testing.T) {
 
 // A primary that resigns may have sent the write to a member that returns later.
 func TestResignationLeavesDoubt(t *testing.T) {
-	withBothVersions(t, func(t *testing.T, c *cluster, v *Volume) {
+	inFullPool(t, func(t *testing.T, c *cluster, v *Volume, _ *int) {
 		c.setMembers(chunk.Member{State: chunk.Out, Current: true})
 		c.locked(func() { c.pending = []pendingOp{{fault: postpone}} })
 		c.setFault(thenRefuse(carryOut, chunk.ErrStaleEpoch, chunk.ErrNoSpace))
@@ -138,7 +126,7 @@ func TestResignationLeavesDoubt(t *testing.T) {
 
 // A canceled write keeps its blocks locked, and a cut waiting, while it is in doubt. It is not sent again.
 func TestCanceledWriteIsResolvedInTheBackground(t *testing.T) {
-	withBothVersions(t, func(t *testing.T, c *cluster, v *Volume) {
+	inFullPool(t, func(t *testing.T, c *cluster, v *Volume, _ *int) {
 		c.setFault(thenRefuse(delay, nil, chunk.ErrNotReady))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

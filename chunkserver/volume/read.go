@@ -110,8 +110,8 @@ func (v *Volume) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 	return v.data.Extents(ctx, off, n)
 }
 
-// look queries each chunk of a range, or of a prefix of it. Older chunkservers support only
-// this query. It cannot compare, so it reports bytes that hold data on either side.
+// look queries each chunk of a range, or of a prefix of it. That is cheaper for a short range.
+// It cannot compare, so it reports bytes that hold data on either side.
 func (d *Diff) look(ctx context.Context, off, end uint64) ([]Extent, error) {
 	var (
 		mu     sync.Mutex

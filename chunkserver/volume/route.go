@@ -24,8 +24,6 @@ type chunkRequest struct {
 
 	// unknown is set while a write is in doubt and the volume is still attached; see doubt.go.
 	unknown bool
-	// doubted is the epoch of the last attempt that has left the write in doubt.
-	doubted chunk.Epoch
 	// remote is set once a local attempt has failed; see local.go.
 	remote bool
 	// retried is set once an attempt has failed.
@@ -113,11 +111,7 @@ func (e *chunkRequest) try(ctx context.Context) ([]byte, error) {
 	}
 	e.sent = true
 	kind := e.deposit(conn)
-	reply, err := conn.Try(ctx, e.nextTimeout(), kind, e.head, e.data())
-	if kind == wire.KindBarrier && errors.Is(err, chunk.ErrInvalid) {
-		return nil, e.emulateBarrier(ctx, conn)
-	}
-	return reply, err
+	return conn.Try(ctx, e.nextTimeout(), kind, e.head, e.data())
 }
 
 // ready prepares the first attempt and returns the connection for start. It returns nil if
@@ -205,7 +199,7 @@ func (e *chunkRequest) failed(ctx context.Context, err error) error {
 	v := e.volume
 	e.retried = true
 	if wrote := e.sent && e.op != nil; wrote && leavesDoubt(err) {
-		e.unknown, e.doubted = true, e.epoch
+		e.unknown = true
 	}
 	switch {
 	case (e.local || e.diverted) && ctx.Err() != nil:

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -140,7 +139,6 @@ func Connect(cfg Config) (*Session, error) {
 	s.mapCache.readings.pause = mapPause
 	s.mapCache.ask = func(ctx context.Context, known wire.KnownMap) (m wire.Map, err error) {
 		err = s.ask(ctx, wire.KindMap, known, &m)
-		s.bind(m.Cluster) // a leader before version 0.9.0 names its cluster only here
 		return m, err
 	}
 	if cfg.Local == nil {
@@ -161,41 +159,12 @@ func (s *Session) List(ctx context.Context, user string) (paths []string, err er
 	if user == "" {
 		err = s.ask(ctx, wire.KindList, struct{}{}, &paths)
 	} else {
-		paths, err = s.listOwn(ctx, user)
+		err = s.ask(ctx, wire.KindOwn, wire.Own{User: user}, &paths)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list volumes: %w", err)
 	}
 	return paths, nil
-}
-
-// listOwn lists a user's volumes and snapshots. An older leader cannot filter by user, so the
-// fallback queries each volume's owner.
-func (s *Session) listOwn(ctx context.Context, user string) (own []string, err error) {
-	err = s.ask(ctx, wire.KindOwn, wire.Own{User: user}, &own)
-	if !errors.Is(err, chunk.ErrInvalid) {
-		return own, err
-	}
-	var all []string
-	if err := s.ask(ctx, wire.KindList, struct{}{}, &all); err != nil {
-		return nil, err
-	}
-	var volume string // the latest; its snapshots follow it
-	var owned bool
-	for _, path := range all {
-		if volume == "" || !strings.HasPrefix(path, volume+"@") {
-			var v wire.Volume
-			err := s.ask(ctx, wire.KindStat, wire.Open{Path: path, ReadOnly: true}, &v)
-			if err != nil && !errors.Is(err, wire.ErrNotExist) {
-				return nil, err
-			}
-			volume, owned = path, err == nil && v.User == user
-		}
-		if owned {
-			own = append(own, path)
-		}
-	}
-	return own, nil
 }
 
 // Stat describes a volume, or a snapshot of it if one is named, without

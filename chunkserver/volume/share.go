@@ -44,7 +44,7 @@ func (e *chunkRequest) leaveWindow() {
 	}
 }
 
-// findRival sends a report to the boards. It ignores those that fail, or that are too old for it.
+// findRival sends a report to the boards. It ignores those that fail.
 func (v *Volume) findRival(report wire.Demand) (rival wire.Rival) {
 	ctx, cancel := context.WithTimeout(v.ctx, boardTimeout)
 	defer cancel()

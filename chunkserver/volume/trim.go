@@ -172,7 +172,7 @@ func (q *trimQuery) send(ctx context.Context, s *Session, timeout time.Duration)
 	return conn.Try(ctx, timeout, wire.KindTrimQuery, q.Append(nil), nil)
 }
 
-// needed returns the pieces that must be submitted. After an error, such as that of an older primary, those are all
+// needed returns the pieces that must be submitted. After an error, those are all
 // pieces. If the cause affects a trim too, the primary reports it again.
 func (q *trimQuery) needed() (needed []piece) {
 	if q.err != nil || len(q.verdicts) != len(q.pieces) {

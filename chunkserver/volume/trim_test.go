@@ -21,9 +21,6 @@ func (n chunkserver) queryTrim(r *wire.Request) {
 	query, err := wire.ParseTrimQuery(r.Payload)
 	view, _, invalid := chunk.ParseView(query.View)
 	err = cmp.Or(err, invalid)
-	if c.older {
-		err = chunk.ErrInvalid
-	}
 	if err == nil && c.onTrimQuery != nil {
 		err = c.onTrimQuery()
 	}
@@ -47,8 +44,8 @@ func (n chunkserver) queryTrim(r *wire.Request) {
 	r.Reply(nil, verdicts)
 }
 
-// A trim submits only the pieces that have data. It asks again after a failover, and stores every piece on
-// chunkservers that are too old for the query.
+// A trim submits only the pieces that have data. It asks again after a failover, and stores every piece if
+// the query is refused.
 func TestTrimOmitsEmptyPieces(t *testing.T) {
 	const chunks = 3 * wire.MaxTrimRanges
 	for name, test := range map[string]struct {
@@ -56,9 +53,9 @@ func TestTrimOmitsEmptyPieces(t *testing.T) {
 		prepare func(*cluster)
 		want    int // operations
 	}{
-		"in one epoch":       {chunks * chunk.Size, func(*cluster) {}, 2},
-		"after a failover":   {chunks * chunk.Size, func(c *cluster) { c.move(0, 2); c.move(1, 3) }, 2},
-		"older chunkservers": {4 * chunk.Size, func(c *cluster) { c.older = true }, 4 + 2},
+		"in one epoch":     {chunks * chunk.Size, func(*cluster) {}, 2},
+		"after a failover": {chunks * chunk.Size, func(c *cluster) { c.move(0, 2); c.move(1, 3) }, 2},
+		"a refused query":  {4 * chunk.Size, func(c *cluster) { c.onTrimQuery = func() error { return chunk.ErrInvalid } }, 4 + 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, test.size, chunk.Layout{})

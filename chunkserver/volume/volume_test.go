@@ -83,9 +83,8 @@ func TestExtents(t *testing.T) {
 func TestExtentsMayStopEarly(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{Unit: 4096, Count: 2})
-	c.older = true // so that they are asked about each chunk
 	v := c.attach()
-	got, err := v.Extents(t.Context(), 0, 64*mib)
+	got, err := v.Extents(t.Context(), 0, minQueried-chunk.BlockSize) // so that they are asked about each chunk
 	if err != nil {
 		t.Fatal(err)
 	}
