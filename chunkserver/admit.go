@@ -141,7 +141,7 @@ func (s *Server) price(op *chunk.Op, drives []watchedDrive) (writePrice, error) 
 }
 
 // admitTrim admits the index entries that a trim adds. A trim that may hide or free data is never refused. Any other
-// comes from a gateway that is too old to omit it, and counts as growth.
+// counts as growth, and comes from a gateway whose query has failed.
 func (c *copyset) admitTrim(epoch chunk.Epoch, op *chunk.Op) error {
 	drives := c.watchedDrives(nil)
 	if len(drives) == 0 {
@@ -253,7 +253,7 @@ func (s *Server) alive() []byte {
 }
 
 // recordPeerSpace records the space in a peer's reply to a ping. admitted is the peer's margin.Member.Admitted as of
-// that ping. The reply of an older version is empty.
+// that ping.
 func (s *Server) recordPeerSpace(p *peer, reply []byte, admitted uint64) {
 	var drive wire.Alive
 	watched := json.Unmarshal(reply, &drive) == nil && !ample(drive)

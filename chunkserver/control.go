@@ -169,9 +169,6 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 	conversion := s.store.Conversion()
 	sign.Format, sign.Converting, sign.Converted = s.store.Format(), conversion.Active, conversion.Done
 	sign.Rebuild = s.progress.report(s.room.Claimed())
-	if incomplete := s.incomplete.Load(); incomplete != nil {
-		sign.Incomplete = *incomplete
-	}
 	sign.Differences = s.compared.Load().differences
 	var report uint64
 	sign.Unreadable, report = s.unreadable.next()
@@ -180,7 +177,7 @@ func (s *Server) heartbeat(conn *wire.Conn, positions []wire.Position) error {
 		return err
 	}
 	s.servers.Learn(ack)
-	s.margins.Store(ack.Margins)
+	s.margins.Store(true)
 	s.pace.setLimits(ack.Limits)
 	s.unreadable.heard(report, ack.Verify)
 	if ack.LostWrites {

@@ -43,7 +43,6 @@ type copyset struct {
 
 	restoring     *semaphore.Weighted // held while index records are restored
 	restoredBytes atomic.Uint64
-	oldPeers      atomic.Bool // a member was too old to supply index records
 
 	compareRequested atomic.Bool // see requestComparison
 

@@ -37,7 +37,6 @@ func (s *Server) restoreRecords() {
 			return
 		}
 		incomplete, _ := s.store.Incomplete() // a store failure stops the server
-		var needResync []chunk.CopysetID
 		for _, id := range incomplete {
 			c := s.known(id)
 			if c == nil || c.inSyncEpoch() == 0 { // its resync restores them
@@ -45,16 +44,11 @@ func (s *Server) restoreRecords() {
 			}
 			now := attempt{c.inSyncEpoch(), time.Now()}
 			if last := failed[id]; last.epoch != now.epoch || now.time.Sub(last.time) > restorePause {
-				c.oldPeers.Store(false)
 				if errors.Is(c.restoreAll(s.ctx), chunk.ErrDamaged) {
 					failed[id] = now
 				}
 			}
-			if c.oldPeers.Load() {
-				needResync = append(needResync, id)
-			}
 		}
-		s.incomplete.Store(&needResync)
 	}
 }
 

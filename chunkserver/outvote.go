@@ -60,7 +60,6 @@ func (c *copyset) outvote(ctx context.Context, epoch chunk.Epoch, refs []chunk.R
 
 // voteOn returns the member that is outvoted in one chunk, or 0 if all agree.
 func (c *copyset) voteOn(ctx context.Context, voters []chunk.ChunkserverID, ref chunk.Ref) (odd chunk.ChunkserverID, err error) {
-	// All members are asked. One of version 0.7.0 rejects the request, and would also ignore the dispute.
 	var unreadable []chunk.ChunkserverID
 	for _, id := range voters {
 		readable, err := c.readableOn(ctx, id, ref)

@@ -228,8 +228,7 @@ func (p *pace) limit(u urgency, n int) (slice int, delay time.Duration) {
 }
 
 // wait blocks until n more bytes of other background work may proceed, or ctx is canceled. That is
-// the scrub of a suspect disk, and data for members that are too old to pace
-// themselves.
+// the scrub of a suspect disk, and the comparison of replicas.
 func (p *pace) wait(ctx context.Context, n int) error {
 	p.mu.Lock()
 	delay := p.background.add(n, idleBackgroundRate-p.load*(idleBackgroundRate-loadedBackgroundRate))

@@ -142,13 +142,13 @@ func (c *copyset) partners(state chunk.MemberState) (ids []chunk.ChunkserverID) 
 }
 
 // peeked calls read for a peer. The store then reflects at least the operations up to req.LSN, and
-// none after the result. ref is the chunk to which req.Changed applies.
-func (s *Server) peeked(ctx context.Context, req wire.Peek, ref chunk.Ref, read func() error) (until chunk.LSN, err error) {
+// none after the result.
+func (s *Server) peeked(ctx context.Context, req wire.Peek, read func() error) (until chunk.LSN, err error) {
 	c := s.known(req.Copyset)
 	if c == nil {
 		return 0, chunk.ErrNotReady
 	}
-	last, err := c.vouch(req, ref)
+	last, err := c.vouch(req)
 	if err != nil {
 		return 0, err
 	}
@@ -161,29 +161,19 @@ func (s *Server) peeked(ctx context.Context, req wire.Peek, ref chunk.Ref, read 
 	if err := read(); err != nil {
 		return 0, err
 	}
-	return c.vouch(req, ref)
+	return c.vouch(req)
 }
 
-// vouch returns the end of the history, or an error unless the local replica is valid for req.
-func (c *copyset) vouch(req wire.Peek, ref chunk.Ref) (last chunk.LSN, err error) {
+// vouch returns the end of the history, or an error unless the local replica is in sync in the epoch of req.
+func (c *copyset) vouch(req wire.Peek) (last chunk.LSN, err error) {
 	c.mu.Lock()
-	last, _ = c.core.End()
-	inSync := c.inSyncEpoch() == req.Epoch
-	_, epoch, _, pulling := c.core.Pulling()
-	c.mu.Unlock()
-	if inSync && req.Epoch != 0 {
-		return last, nil
-	}
-	if !pulling || epoch != req.Epoch || req.Changed == 0 {
+	defer c.mu.Unlock()
+	if req.Epoch == 0 || c.inSyncEpoch() != req.Epoch {
 		return 0, errNotInSync
 	}
-	// Only version 0.4.0 asks this; see wire.PeekOlder. A chunk that neither side has changed since the
-	// trusted LSN is identical.
-	own, err := c.server.store.Lost(ref)
-	if err == nil && max(own.Changed, req.Changed) > c.server.store.Trusted(c.id) {
-		err = errNotInSync
-	}
-	return last, err
+
+	last, _ = c.core.End()
+	return last, nil
 }
 
 // peekedChunks is the number of chunks in a reply to wire.PeekLayers.
@@ -201,7 +191,7 @@ func (s *Server) peekLayers(ctx context.Context, req wire.PeekLayers) (reply wir
 			return reply, err
 		}
 	}
-	reply.Until, err = s.peeked(ctx, req.Peek, first, func() (err error) {
+	reply.Until, err = s.peeked(ctx, req.Peek, func() (err error) {
 		if reply.Chunks, err = s.layers(&req); err != nil || len(req.Chunks) != 1 {
 			return err
 		}
@@ -235,7 +225,7 @@ func (s *Server) peekParts(r *wire.Request) {
 	}
 	r.Go(func(ctx context.Context) {
 		var reply wire.PeekedParts
-		until, err := s.peeked(ctx, req.Peek, req.Parts[0].Ref, func() (err error) {
+		until, err := s.peeked(ctx, req.Peek, func() (err error) {
 			reply.Copies, err = s.copiesOf(req.Parts[:min(len(req.Parts), resync.MaxPullParts)], req.Share)
 			return err
 		})

@@ -240,10 +240,6 @@ func (p *peerCalls) Handle(r *wire.Request) {
 		p.s.supplyAll(r, p.hello.Chunkserver)
 	case wire.KindDataBlocks:
 		wire.Answer(r, p.s.dataBlocks)
-	case wire.KindPull:
-		p.s.supply(r, p.hello.Chunkserver, p.s.store.Differ)
-	case wire.KindRemain:
-		p.s.supply(r, p.hello.Chunkserver, p.s.store.Remains)
 	case wire.KindPulled:
 		wire.Answer(r, func(_ context.Context, req wire.Pulled) (struct{}, error) {
 			return p.s.pulled(p.hello.Chunkserver, req)

@@ -2,7 +2,6 @@ package chunkserver
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -76,28 +75,6 @@ func (p *pull) pullSome(ctx context.Context, req *wire.PullAll) (reply wire.Pull
 		return reply.Parts, err
 	})
 	return reply, err
-}
-
-// part is like parts, for one part and an older primary, which does the pacing.
-func (p *pull) part(ctx context.Context, part chunk.Part) error {
-	all, err := p.outline(resync.Pull{Parts: []chunk.Part{part}})
-	if err != nil {
-		return err
-	}
-	req := all.Parts[0].Append(nil)
-	return p.exchange(ctx, part, func(ctx context.Context, conn *wire.Conn) (int, error) {
-		reply, err := conn.Call(ctx, wire.KindPull, req, nil)
-		if errors.Is(err, chunk.ErrDamaged) && all.Salvage {
-			reply, err = conn.Call(ctx, wire.KindRemain, req, nil)
-		}
-		switch {
-		case err != nil:
-			return 0, err
-		case len(reply) != 4:
-			return 0, fmt.Errorf("%w: reply of %d bytes to a pull", chunk.ErrInvalid, len(reply))
-		}
-		return int(min(1, binary.LittleEndian.Uint32(reply))), nil
-	})
 }
 
 // exchange runs call, which makes the primary send a message of copies that begins with first and

@@ -98,9 +98,7 @@ func (s *Server) repair(ctx context.Context, d *store.DamageError) error {
 // is readable afterward.
 func (c *copyset) repairPart(ctx context.Context, b wire.Block) (repaired bool, err error) {
 	err = c.restoreWith(ctx, b.Part.Ref, func(r *restoration) error { return r.copyReadable(ctx, b.Part) })
-	if errors.Is(err, chunk.ErrInvalid) {
-		return false, nil // a member of version 0.3.0
-	} else if err != nil {
+	if err != nil {
 		return false, fmt.Errorf("%w: copy %v from an in-sync replica: %v", chunk.ErrNotReady, b.Part, err)
 	}
 	gaps, err := c.server.store.Gaps(b.Part)

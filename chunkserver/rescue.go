@@ -21,10 +21,7 @@ func (p *pull) awaitRescue(ctx context.Context) error {
 	req := wire.Rescue{Stream: p.stream, Trusted: p.copyset.server.store.Trusted(p.stream.Copyset)}
 	for more := true; more; {
 		var next wire.Continued
-		err := p.copyset.server.callPeer(ctx, p.primary, wire.KindRescue, req, &next)
-		if errors.Is(err, chunk.ErrInvalid) {
-			return nil // an older primary
-		} else if err != nil {
+		if err := p.copyset.server.callPeer(ctx, p.primary, wire.KindRescue, req, &next); err != nil {
 			return err
 		}
 		req.After, more = next.After, next != wire.Continued{}

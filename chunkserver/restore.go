@@ -82,14 +82,12 @@ func (r *restoration) askMembers(ctx context.Context) error {
 		if slices.Contains(inSync, id) {
 			err = r.copyFrom(ctx, id, lost)
 		} else {
-			err = r.copyFromStale(ctx, id, lost)
+			err = r.copyUnchanged(ctx, id, lost)
 		}
 		_, local := lostRecord(err)
 		switch {
 		case local, errors.Is(err, errInterrupted), errors.Is(err, errUnshared):
 			return err
-		case errors.Is(err, chunk.ErrInvalid):
-			r.oldPeers.Store(true)
 		case err != nil:
 			unanswered = fmt.Errorf("%w: restore the index records of chunk %v from chunkserver %d: %v", chunk.ErrNotReady, r.ref, id, err)
 		}
@@ -106,20 +104,6 @@ func (r *restoration) askMembers(ctx context.Context) error {
 		return unanswered
 	}
 	return fmt.Errorf("%w: no replica has the lost index records of chunk %v", chunk.ErrDamaged, r.ref)
-}
-
-// copyFromStale copies the lost parts that are still current on a syncing member.
-func (r *restoration) copyFromStale(ctx context.Context, id chunk.ChunkserverID, lost store.Lost) error {
-	if err := r.copyUnchanged(ctx, id, lost); !errors.Is(err, chunk.ErrInvalid) {
-		return err
-	}
-	// Version 0.4.0 vouches only for a whole chunk, and otherwise replies that it is not ready.
-	old := *r
-	old.peek.Changed = lost.Changed
-	if err := old.copyFrom(ctx, id, lost); !errors.Is(err, chunk.ErrNotReady) {
-		return err
-	}
-	return nil
 }
 
 // A restoration is one attempt to restore the records of a chunk.

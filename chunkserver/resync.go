@@ -2,7 +2,6 @@ package chunkserver
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -106,7 +105,7 @@ func (p *pull) try(ctx context.Context, out bool) error {
 		}
 	}
 
-	attempt, tasks := resync.Start(resync.Options{Trusted: baseline, Distrusted: distrusted, Out: out, Sharing: true})
+	attempt, tasks := resync.Start(resync.Options{Trusted: baseline, Distrusted: distrusted, Out: out})
 	for inFlight := 0; ; inFlight-- {
 		inFlight += len(tasks)
 		for _, task := range tasks {
@@ -148,8 +147,6 @@ func (p *pull) do(ctx context.Context, task resync.Task) resync.Answer {
 		answer.Chunks, answer.Err = p.survey(ctx, t)
 	case resync.Claim:
 		answer.Err = p.copyset.reserveSpace(t)
-	case resync.Copy:
-		answer.Err = p.part(ctx, t.Part)
 	case resync.Shed:
 		answer.Err = p.shed(ctx, t)
 	case resync.Finish:
@@ -230,9 +227,6 @@ func (p *pull) shed(ctx context.Context, t resync.Shed) error {
 	for parts := range slices.Chunk(t.Shrunk, maxBitmaps) {
 		var live []uint64
 		err := s.callPeer(ctx, p.primary, wire.KindDataBlocks, wire.DataBlocks{Stream: p.stream, Parts: parts}, &live)
-		if errors.Is(err, chunk.ErrInvalid) {
-			break // an older primary: free only whole parts
-		}
 		if err != nil {
 			return fmt.Errorf("query the primary's live blocks: %w", err)
 		}

@@ -291,7 +291,7 @@ func TestStoppedPrimarySuppliesNothing(t *testing.T) {
 	polltest.Await(t, "the write", waiting(1))
 	_, epoch, round, _ := cell.hosts[2].server.copyset(0).core.Pulling()
 	pull := wire.Pull{Stream: wire.Stream{Epoch: epoch, Round: round}, Part: chunk.Part{Ref: write(0, 0).Ref, Seq: 1}}
-	cell.hosts[2].server.link(1).Start(wire.KindPull, pull.Append(nil), nil, func([]byte, error) {})
+	cell.hosts[2].server.link(1).Start(wire.KindPullAll, (&wire.PullAll{Parts: []wire.Pull{pull}}).Append(nil), nil, func([]byte, error) {})
 	polltest.Await(t, "the pull", waiting(2))
 	h.cancel()
 	<-h.server.ctx.Done()

@@ -148,8 +148,7 @@ type Server struct {
 	board        fairshare.Board
 	room         *resync.Room
 	flattenings  flattenings
-	incomplete   atomic.Pointer[[]chunk.CopysetID] // see wire.Heartbeat
-	heartbeatDue chan struct{}                     // signals that a heartbeat is due immediately
+	heartbeatDue chan struct{} // signals that a heartbeat is due immediately
 
 	openedOnDevice bool         // the store had a journal device when it was opened
 	scrubAfterLoss func() error // acts only once, although the leader repeats its finding with each heartbeat
@@ -157,7 +156,7 @@ type Server struct {
 	missingFile atomic.Pointer[string] // see wire.Heartbeat
 
 	// For the admission of writes; see admit.go.
-	margins  atomic.Bool                                   // see wire.Heard
+	margins  atomic.Bool                                   // the leader has replied to a heartbeat, so the margin applies
 	measured atomic.Pointer[wire.Alive]                    // the last measurement of the store
 	watched  atomic.Pointer[map[chunk.ChunkserverID]*peer] // the peers without ample space; nil if there is none
 	ownSpace margin.Member

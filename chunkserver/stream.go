@@ -56,7 +56,6 @@ func (p *peerCalls) receivePayload(r *wire.Request) {
 
 // deliver passes a message from the inbox to its copyset.
 func (p *peerCalls) deliver(m replica.Message) {
-	m.Rechecks = p.hello.Rechecks
 	if err := p.s.copyset(m.Copyset).stepLater(replica.Receive{From: p.hello.Chunkserver, Message: m}); err != nil {
 		p.fail(err)
 	}

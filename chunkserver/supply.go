@@ -2,12 +2,10 @@ package chunkserver
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
-	"math/bits"
 	"slices"
 	"time"
 
@@ -203,7 +201,7 @@ func (c *copyset) supplyAll(ctx context.Context, to chunk.ChunkserverID, req *wi
 			break
 		}
 	}
-	stepErr := c.step(replica.ReleaseAll{Ticket: ticket, Copies: copies})
+	stepErr := c.step(replica.Release{Ticket: ticket, Copies: copies})
 	if err == nil {
 		err = stepErr
 	}
@@ -313,57 +311,6 @@ func omit(c *chunk.Copy, blocks uint64) {
 // comparing computes the difference between a local part and another replica's, like
 // [store.Store.Differ].
 type comparing func(of chunk.Part, theirs chunk.Outline) (chunk.Copy, bool, error)
-
-// supply sends one part to an older member.
-func (s *Server) supply(r *wire.Request, from chunk.ChunkserverID, compare comparing) {
-	req, err := wire.ParsePull(r.Payload)
-	c := s.targetCopyset(r, req.Copyset, err)
-	if c == nil {
-		return
-	}
-	r.Go(func(ctx context.Context) {
-		n, err := c.supply(ctx, from, &req, compare)
-		if err != nil {
-			r.Refuse(err)
-			return
-		}
-		r.Reply(binary.LittleEndian.AppendUint32(nil, uint32(n)), nil)
-	})
-}
-
-func (c *copyset) supply(ctx context.Context, to chunk.ChunkserverID, req *wire.Pull, compare comparing) (sent int, err error) {
-	s := c.server
-	if err := s.pace.wait(ctx, compareCost*bits.OnesCount64(req.Has.Data)); err != nil {
-		return 0, err
-	}
-	ticket, err := c.hold(to, req.Stream, replica.Hold{Ref: req.Part.Ref, Off: req.Part.Off(), Len: chunk.PartSize})
-	if err != nil {
-		return 0, err
-	}
-	release := replica.Release{Ticket: ticket}
-	var differs chunk.Copy
-	err = s.withRepair(ctx, func() (err error) {
-		var differ bool
-		if differs, differ, err = compare(req.Part, req.Has); differ && err == nil {
-			release.Copy = &differs
-		}
-		return err
-	})
-	if err == nil && release.Copy != nil {
-		if err = checkNotErased(&differs, req.Has); err != nil {
-			release.Copy = nil
-		}
-	}
-	stepErr := c.step(release)
-	if err == nil {
-		err = stepErr
-	}
-	if err != nil || release.Copy == nil {
-		return 0, err
-	}
-	s.supplied.Add(uint64(len(differs.Content)))
-	return max(1, len(differs.Content)), s.pace.wait(ctx, len(differs.Content))
-}
 
 // pulled handles a member's report that it has pulled everything.
 func (s *Server) pulled(from chunk.ChunkserverID, req wire.Pulled) (none struct{}, err error) {

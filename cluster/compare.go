@@ -17,7 +17,7 @@ import (
 //     after a disputed purge (purge.go).
 //
 // Neither writes anything. A member stops only if a majority of the voters gives one answer and its own
-// differs. A member that cannot answer, because it lags, has restarted or runs an older version, counts
+// differs. A member that cannot answer, because it lags or has restarted, counts
 // for neither side.
 
 // compareTimeouts is the number of timeouts between two comparisons.

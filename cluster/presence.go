@@ -31,7 +31,7 @@ type Presence struct {
 	Boot       string        // boot ID of its kernel; empty if the operator has named the host
 	Build      string        // program version
 	Traffic    meter.Amounts // client I/O since its process started
-	Stored     meter.Amounts // writes to its replicas since then, as the primary or not; zero for older versions
+	Stored     meter.Amounts // writes to its replicas since then, as the primary or not
 	Disk       DiskTimes     // times of its drive's reads and syncs since its process started
 	Damaged    uint64        // corrupt blocks that its scrubs have found since then
 	Unmended   uint64        // failed repair attempts
@@ -40,8 +40,7 @@ type Presence struct {
 	Slow       bool          // it has repeatedly fallen behind the other replicas
 	Forgetful  bool          // it has lost acknowledged writes during this leader's term
 
-	Format     int     // of its directory; 0 if its version does not report it
-	Outdated   bool    // all chunkservers support a newer format
+	Format     int     // of its directory
 	Converting bool    // its directory is being converted
 	Converted  float64 // completed fraction of that conversion
 	Rebuild    Rebuild
@@ -183,11 +182,11 @@ type Gateway struct {
 	Connected bool
 	Silent    time.Duration              // time since its last heartbeat
 	Traffic   map[uint64]meter.Amounts   // I/O per attachment since it began, as of that heartbeat
-	Timings   map[uint64]latency.Timings // latencies per attachment since it began; empty for older versions
-	Worst     map[uint64]latency.Worst   // longest waits per attachment; empty for older versions
+	Timings   map[uint64]latency.Timings // latencies per attachment since it began
+	Worst     map[uint64]latency.Worst   // longest waits per attachment
 	Renewed   time.Time                  // when those three arrived
 	Host      string                     // address of its host, if it is Connected from another host than the leader's
-	Build     string                     // program version; empty for older versions
+	Build     string                     // program version
 
 	Clients []GatewayClient // its authenticated clients
 }

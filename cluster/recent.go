@@ -23,8 +23,7 @@ func (s span) intersect(other span) span {
 	return span{max(s.After, other.After), min(s.Last, other.Last)}
 }
 
-// A checksum identifies the commands that a member has applied in a span. The zero value, which older
-// versions send, states nothing.
+// A checksum identifies the commands that a member has applied in a span. The zero value states nothing.
 type checksum struct {
 	span
 	Sum uint64

@@ -15,8 +15,7 @@ import (
 //
 // An election helps only if a quorum without the leader has working disks. The acknowledgments of entries cannot
 // show that: the leader writes some entries before it sends them, and the others' disks may have hung since they
-// acknowledged. So the leader asks the others to test their disks, for as long as its own write hangs. A member of
-// an older version ignores that request, and counts as one whose disk hangs.
+// acknowledged. So the leader asks the others to test their disks, for as long as its own write hangs.
 
 // stallTimeouts is the number of election timeouts for which a quorum without the leader waits for the leader's disk.
 const stallTimeouts = timebudget.StalledLeader / timebudget.ElectionTimeout

@@ -84,7 +84,7 @@ const copyFixed = 56
 //	24 u64 data
 //	32 u64 zero
 //	40 u64 sent
-//	48 u64 lost; older versions write 0 and reject any other value
+//	48 u64 lost
 //	56 u32 checksum of each sent block, then of each lost block
 //	   content
 func (c *Copy) AppendHeader(b []byte) []byte {
@@ -177,7 +177,7 @@ type LayerSurvey struct {
 	Seq    Seq
 	Parts  uint64 // bitmap of the non-empty parts
 	Fresh  uint64 // subset of Parts changed after the LSN given in the request
-	Sizes  []byte `json:",omitempty"` // number of data blocks in each Fresh part; older versions omit it
+	Sizes  []byte `json:",omitempty"` // number of data blocks in each Fresh part
 	Shared []byte `json:",omitempty"` // for each of Sizes, how many of the blocks are in a Share; nil if none
 	Digest [16]byte
 }

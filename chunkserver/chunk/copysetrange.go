@@ -5,7 +5,7 @@ import "fmt"
 // CopysetRange is a run of consecutive copyset IDs. A volume and its clones store their chunks in one
 // range, whose Count is a power of two.
 //
-// The first range of a cluster starts at ID 0, and is the only one that releases up to 0.2.0 know.
+// The first range of a cluster starts at ID 0.
 // Records and messages denote it by the zero CopysetRange; see [CopysetRange.OrFirst].
 type CopysetRange struct {
 	First CopysetID

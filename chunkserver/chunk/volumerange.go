@@ -8,7 +8,6 @@ type VolumeRange struct {
 }
 
 // Fence returns the operation that makes a copyset reject the attachments up to floor, for all volumes of the range.
-// Chunkservers up to version 0.7.0 store such a fence, but do not enforce it.
 func (r VolumeRange) Fence(floor uint64) Op {
 	return Op{Kind: OpFence, Ref: Ref{Volume: tokenid.FenceTag | r.First}, Token: Token{Attachment: floor, Seq: Seq(r.Last)}}
 }

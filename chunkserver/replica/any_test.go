@@ -109,7 +109,7 @@ func anyEvent(t *rapid.T, c *Core, ticket Ticket) Event {
 	case 10, 11:
 		return Hold{ticket, epoch, id, round, op.Ref, op.Off, op.Len, rapid.Bool().Draw(t, "relatives")}
 	case 12:
-		return Release{Ticket(rapid.Uint64Range(0, uint64(ticket)).Draw(t, "hold")), &chunk.Copy{}}
+		return Release{Ticket(rapid.Uint64Range(0, uint64(ticket)).Draw(t, "hold")), make([]chunk.Copy, 1)}
 	case 13:
 		return Need{ticket, epoch, id, round}
 	case 14:
@@ -147,14 +147,14 @@ func anyConfig(t *rapid.T, epoch chunk.Epoch) chunk.Copyset {
 
 func anyMessage(t *rapid.T, c *Core, epoch chunk.Epoch, op chunk.Op) Message {
 	m := Message{
-		Kind:      MessageKind(rapid.Uint8Range(0, 9).Draw(t, "message")),
+		Kind:      MessageKind(rapid.Uint8Range(0, uint8(Copies)).Draw(t, "message")),
 		Epoch:     epoch,
 		Round:     rapid.Uint64Range(0, 3).Draw(t, "round"),
 		LSN:       anyLSN(t, c),
 		Last:      anyLSN(t, c),
 		LastEpoch: c.lastEpoch,
 		Entry:     chunk.Entry{Copyset: 9, Epoch: epoch, LSN: anyLSN(t, c), Commit: anyLSN(t, c), Op: op},
-		Copy:      &chunk.Copy{},
+		Copies:    make([]chunk.Copy, 1),
 		Tokens:    map[chunk.VolumeID]chunk.Token{op.Ref.Volume: op.Token},
 	}
 	if m.Kind == Reset {

@@ -36,7 +36,7 @@ type chunkserver struct {
 	id   chunk.ChunkserverID
 	run  chunk.Incarnation
 	core *Core
-	old  bool // does not compare again what is purged
+	old  bool // writes no marks, as in the stored histories of versions up to 0.7.0
 
 	disk    disk
 	pending []pending
@@ -147,7 +147,6 @@ func (c *cluster) deliver(from, to chunk.ChunkserverID) {
 
 // receive has a chunkserver take in a message, knowing from whom it is.
 func (c *cluster) receive(from, to chunk.ChunkserverID, m Message) {
-	m.Rechecks = !c.chunkserver(from).old
 	if m.Kind == Appoint { // an older sender knows neither fences nor current members
 		config := *m.Config
 		config.Members, config.Fences = slices.Clone(config.Members), nil

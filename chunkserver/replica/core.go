@@ -119,9 +119,7 @@ func (c *Core) Step(e Event) Effects {
 	case Hold:
 		c.hold(e)
 	case Release:
-		c.release(e.Ticket, Message{Kind: Copy, Copy: e.Copy})
-	case ReleaseAll:
-		c.release(e.Ticket, Message{Kind: Copies, Copies: e.Copies})
+		c.release(e)
 	case Complete:
 		c.complete(e)
 	case Need:

@@ -10,7 +10,7 @@ import (
 // "Corrupt entries" in the package comment.
 
 // noEnd is the Last of a Status with which a member disqualifies itself. No history extends one that
-// ends there, so primaries of older versions do not rely on the member either.
+// ends there.
 const noEnd chunk.LSN = math.MaxUint64
 
 // cannotSupply reports whether a member whose history ends at last would need a corrupt entry from this one.

@@ -58,8 +58,7 @@ func (c *Core) undecided(e *Read) bool {
 }
 
 // configFor returns the configuration for a peer's probe. A member needs to know only whether it is
-// current itself. The marks of the other members are omitted, because the peer may be too old to decode
-// them.
+// current itself, so the marks of the other members are omitted.
 func (c *Core) configFor(id chunk.ChunkserverID) *chunk.Copyset {
 	config := c.config
 	config.Fences = nil

@@ -92,7 +92,7 @@
 //     later entry. It never receives entries up to R; it pulls their effects.
 //   - The member's shell ([Core.Pulling]) compares the parts that may differ with the primary's, as
 //     package resync directs. Both stores first apply all earlier operations ([Settle]). For each
-//     range the primary's shell takes a [Hold], which blocks writes to the range until [ReleaseAll]
+//     range the primary's shell takes a [Hold], which blocks writes to the range until [Release]
 //     sends a copy of the differences. The copy is ordered in the stream, so it includes the
 //     effects of all earlier entries and undoes no later one.
 //   - Until then the member applies entries to possibly stale content. That is harmless for writes
@@ -102,8 +102,7 @@
 //   - Purges cannot wait, because space must be freed however long a resync takes. The member may
 //     free the wrong blocks, so it compares the chunk again unless it was already identical. No
 //     range of the chunk is held until the member has executed the purge; otherwise blocks that it
-//     is about to lose would compare as equal. Older versions do not compare again
-//     ([Message].Rechecks), so while one is syncing, purges are treated like flattens.
+//     is about to lose would compare as equal.
 //   - When the member is complete it tells the primary ([Need]), which from then on commits nothing
 //     without it. The primary orders a no-op, the milestone, so that the member contradicts itself
 //     if its disk loses the pulled data. Once the milestone is committed, the member is synced. The

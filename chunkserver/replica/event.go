@@ -8,7 +8,7 @@ import "github.com/localsnap/localsnap/chunkserver/chunk"
 type Ticket uint64
 
 // Event is an input to a [Core]: one of [Configure], [Seal], [Submit], [Omit], [Read], [Settle],
-// [Hold], [Release], [ReleaseAll], [Complete], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
+// [Hold], [Release], [Complete], [Need], [Shed], [Receive], [Durable], [PeerUp] and [Tick].
 type Event interface{ event() }
 
 // Configure delivers a configuration that the metadata servers have committed. Old ones are
@@ -113,16 +113,9 @@ func (h *Hold) covers(ref chunk.Ref) bool {
 	return ref == h.Ref || h.Relatives && ref.Index == h.Ref.Index
 }
 
-// Release ends the Hold with the same Ticket and sends the copy. The member receives it after every
-// entry that it reflects and before every other.
+// Release ends the Hold with the same Ticket, and sends the copies in one message, if there are any. The member
+// receives them after every entry that they reflect and before every other.
 type Release struct {
-	Ticket Ticket
-	Copy   *chunk.Copy // nil if there is nothing to send
-}
-
-// ReleaseAll is like Release, but sends any number of copies in one message. Older members cannot
-// receive it.
-type ReleaseAll struct {
 	Ticket Ticket
 	Copies []chunk.Copy
 }
@@ -179,21 +172,20 @@ type PeerUp struct {
 // Members that have received no entry since then receive the commit point.
 type Tick struct{}
 
-func (Configure) event()  {}
-func (Seal) event()       {}
-func (Submit) event()     {}
-func (Omit) event()       {}
-func (Read) event()       {}
-func (LocalRead) event()  {}
-func (Committed) event()  {}
-func (Settle) event()     {}
-func (Hold) event()       {}
-func (Release) event()    {}
-func (ReleaseAll) event() {}
-func (Complete) event()   {}
-func (Need) event()       {}
-func (Shed) event()       {}
-func (Receive) event()    {}
-func (Durable) event()    {}
-func (PeerUp) event()     {}
-func (Tick) event()       {}
+func (Configure) event() {}
+func (Seal) event()      {}
+func (Submit) event()    {}
+func (Omit) event()      {}
+func (Read) event()      {}
+func (LocalRead) event() {}
+func (Committed) event() {}
+func (Settle) event()    {}
+func (Hold) event()      {}
+func (Release) event()   {}
+func (Complete) event()  {}
+func (Need) event()      {}
+func (Shed) event()      {}
+func (Receive) event()   {}
+func (Durable) event()   {}
+func (PeerUp) event()    {}
+func (Tick) event()      {}

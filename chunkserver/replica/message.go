@@ -25,13 +25,13 @@ const (
 	// Reset tells a syncing member that, from Round on, its history continues after LSN of
 	// LastEpoch, with the tokens sent earlier.
 	Reset MessageKind = 6
-	// Copy gives a syncing member the new content of one part of a layer.
-	Copy MessageKind = 7
+	// An earlier version used 7, so no kind may reuse it.
+
 	// Tokens gives a syncing member the largest tokens of some volumes. It precedes Reset.
 	Tokens MessageKind = 8
 	// Appoint notifies the primary of Config, which may not know of its role yet.
 	Appoint MessageKind = 9
-	// Copies is like Copy, for several parts. It is sent only to a member that has requested it.
+	// Copies gives a syncing member the new content of some parts of one chunk.
 	Copies MessageKind = 10
 )
 
@@ -49,8 +49,6 @@ func (k MessageKind) String() string {
 		return "commit"
 	case Reset:
 		return "reset"
-	case Copy:
-		return "copy"
 	case Copies:
 		return "copies"
 	case Tokens:
@@ -68,20 +66,15 @@ type Message struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch // of the sender's configuration
 
-	Round     uint64                         // Probe, Status: numbers a member's probes within an epoch; Reset, Copy, Tokens: the last probe's
-	LSN       chunk.LSN                      // Status, Ack: durable up to here; Commit: the commit point; Reset, Copy: the end of the history
+	Round     uint64                         // Probe, Status: numbers a member's probes within an epoch; Reset, Copies, Tokens: the last probe's
+	LSN       chunk.LSN                      // Status, Ack: durable up to here; Commit: the commit point; Reset, Copies: the end of the history
 	Last      chunk.LSN                      // Probe, Status: the end of the history, durable or not; see also noEnd
 	LastEpoch chunk.Epoch                    // Probe, Status: the epoch of the entry at Last; Reset: of that at LSN
 	Committed chunk.LSN                      // Status: the sender's commit point
 	Config    *chunk.Copyset                 // Probe, Appoint; its Epoch and ID are the message's
 	Entry     chunk.Entry                    // Append; its Commit is the current commit point
-	Copy      *chunk.Copy                    // Copy
-	Copies    []chunk.Copy                   // Copies, which also has Round and LSN
+	Copies    []chunk.Copy                   // Copies
 	Tokens    map[chunk.VolumeID]chunk.Token // Tokens; at most maxTokens
-
-	// Rechecks, in Status, means that the sender compares purged chunks again during a resync. It
-	// is not transmitted: the shell takes it from the sender's handshake.
-	Rechecks bool
 }
 
 // maxTokens bounds the tokens of one message.

@@ -54,8 +54,7 @@ type peer struct {
 	shared   chunk.LSN // the end of the primary's history, as long as all that it has added came from this peer
 	diverged bool      // the peer and the primary each have entries that the other lacks
 
-	rechecks bool     // see Message
-	purges   []purged // sent to it but not yet acknowledged
+	purges []purged // sent to it but not yet acknowledged
 }
 
 // counts reports whether an operation must be durable at the peer to be
@@ -360,7 +359,6 @@ func (c *Core) handleStatus(p *peer, m *Message) {
 			return
 		}
 		if p.syncing && !p.needed {
-			p.rechecks = m.Rechecks
 			c.reset(p)
 			return
 		}

@@ -217,14 +217,10 @@ func (w *world) answeredSupply(cs *chunkserver, y *supply, err error) {
 func (s *sim) release(y *supply) {
 	r := Release{Ticket: y.ticket}
 	if y.differs {
-		r.Copy = s.sendable(y.copied)
+		r.Copies = []chunk.Copy{*s.sendable(y.copied)}
 	}
 	y.part.sent, y.part.equal = true, !y.differs
 	s.logf("chunkserver %d sends %d part %d: %v of %v", y.from.id, y.to, y.copied.part, y.copied.sent, y.copied.blocks)
-	if y.differs && y.ticket%2 == 0 {
-		s.step(y.from, ReleaseAll{Ticket: r.Ticket, Copies: []chunk.Copy{*r.Copy}})
-		return
-	}
 	s.step(y.from, r)
 }
 

@@ -182,7 +182,7 @@ func (s *stage) release(a *args) {
 	if len(a.words) > 0 {
 		h := s.holds[e.Ticket]
 		all, _ := cs.disk.differ(partOf(block{h.Ref, int(h.Off / chunk.BlockSize)}), &[partBlocks]content{})
-		e.Copy = s.sendable(all)
+		e.Copies = []chunk.Copy{*s.sendable(all)}
 	}
 	s.step(cs, e)
 }

@@ -86,7 +86,7 @@ func (c *Core) receiveAsSecondary(m *Message) {
 			c.commitTo(m.LSN)
 			c.confirm()
 		}
-	case Tokens, Reset, Copy, Copies:
+	case Tokens, Reset, Copies:
 		if c.memberState == chunk.Syncing && c.round != 0 && m.Round == c.round {
 			c.receiveSyncing(m)
 		}
@@ -96,13 +96,10 @@ func (c *Core) receiveAsSecondary(m *Message) {
 // receiveSyncing handles the resync messages of the current round.
 func (c *Core) receiveSyncing(m *Message) {
 	switch joined := c.joined == c.round; {
-	case m.Kind == Copy, m.Kind == Copies:
+	case m.Kind == Copies:
 		// Applied after a later entry, the copy would undo that entry.
 		if joined && m.LSN == c.tail.last() {
 			c.effects.Copies = append(c.effects.Copies, m.Copies...)
-			if m.Kind == Copy {
-				c.effects.Copies = append(c.effects.Copies, *m.Copy)
-			}
 		}
 	case joined: // duplicate
 	case m.Kind == Tokens:

@@ -31,7 +31,7 @@ func (m shownMessage) String() string {
 		s += fmt.Sprintf(": %v, committed up to %d", shownEntry(m.Entry), m.Entry.Commit)
 	case Reset:
 		s += fmt.Sprintf(", round %d: behind %d.%d", m.Round, m.LastEpoch, m.LSN)
-	case Copy, Copies:
+	case Copies:
 		s += fmt.Sprintf(", round %d: behind %d", m.Round, m.LSN)
 	case Tokens:
 		s += fmt.Sprintf(", round %d: of %d volumes", m.Round, len(m.Tokens))

@@ -27,14 +27,11 @@ type purged struct {
 }
 
 // canSend reports whether op can be sent to the peer now. The effect of a flatten or purge depends on
-// the existing content, which is arbitrary during a resync. A purge is safe if the peer compares
+// the existing content, which is arbitrary during a resync. A purge is safe because the peer compares
 // the chunk again. A peer that is not streaming will join after op.
 func (p *peer) canSend(op *chunk.Op) bool {
-	switch {
-	case !p.syncing, p.current, !p.streaming && !p.needed:
+	if !p.syncing || p.current || !p.streaming && !p.needed {
 		return true
-	case op.Kind == chunk.OpPurge:
-		return p.rechecks
 	}
 	return op.Kind != chunk.OpFlatten
 }
@@ -213,19 +210,18 @@ func (c *Core) onStream(epoch chunk.Epoch, id chunk.ChunkserverID, round uint64)
 }
 
 // release ends a hold, and sends m if it has any copy.
-func (c *Core) release(ticket Ticket, m Message) {
+func (c *Core) release(e Release) {
 	if c.primary == nil {
 		return
 	}
-	i := slices.IndexFunc(c.primary.holds, func(h hold) bool { return h.Ticket == ticket })
+	i := slices.IndexFunc(c.primary.holds, func(h hold) bool { return h.Ticket == e.Ticket })
 	if i < 0 {
 		return // the hold ended with its epoch
 	}
 	h := c.primary.holds[i]
 	c.primary.holds = slices.Delete(c.primary.holds, i, i+1)
-	if p, err := c.onStream(h.Epoch, h.Chunkserver, h.Round); err == nil && (m.Copy != nil || len(m.Copies) > 0) {
-		m.Round, m.LSN = h.Round, c.tail.last()
-		c.send(p.id, m)
+	if p, err := c.onStream(h.Epoch, h.Chunkserver, h.Round); err == nil && len(e.Copies) > 0 {
+		c.send(p.id, Message{Kind: Copies, Round: h.Round, LSN: c.tail.last(), Copies: e.Copies})
 	}
 	c.resume()
 }

@@ -126,7 +126,7 @@ func TestWhatWaitsIsAnswered(t *testing.T) {
 	if !slices.Equal(tickets, []Ticket{2, 3, 4, 5}) {
 		t.Errorf("answers %v", tickets)
 	}
-	if effects := c.Step(Release{Ticket: 1, Copy: &chunk.Copy{}}); len(effects.Send)+len(effects.Reply) != 0 {
+	if effects := c.Step(Release{Ticket: 1, Copies: make([]chunk.Copy, 1)}); len(effects.Send)+len(effects.Reply) != 0 {
 		t.Errorf("releases after the end: %+v", effects)
 	}
 }
@@ -178,7 +178,7 @@ func TestHoldCoversRelatives(t *testing.T) {
 	if effects := c.Step(Submit{Ticket: 2, Epoch: 5, Op: op}); len(effects.Journal) != 0 {
 		t.Fatal("a write to a relative was ordered during the hold")
 	}
-	effects := c.Step(ReleaseAll{Ticket: 1, Copies: make([]chunk.Copy, 2)})
+	effects := c.Step(Release{Ticket: 1, Copies: make([]chunk.Copy, 2)})
 	if first := effects.Send[0].Message; len(first.Copies) != 2 || first.LSN != 0 || len(effects.Journal) != 1 {
 		t.Errorf("release = %+v, want both copies and then the write", effects)
 	}
@@ -188,7 +188,6 @@ func TestHoldCoversRelatives(t *testing.T) {
 func TestHoldDelaysPurge(t *testing.T) {
 	t.Parallel()
 	c := syncingPeer(chunk.CopysetState{})
-	c.primary.peer(3).rechecks = true
 	op := write(0)
 	c.Step(Hold{Ticket: 1, Epoch: 5, Chunkserver: 3, Round: 1, Ref: op.Ref, Off: op.Off, Len: op.Len})
 	if effects := c.Step(Submit{Ticket: 2, Epoch: 5, Op: chunk.Op{Kind: chunk.OpPurge, Ref: op.Ref}}); len(effects.Journal)+len(effects.Reply) != 0 {
@@ -338,7 +337,7 @@ func TestStrangersTakeNoPart(t *testing.T) {
 			{Kind: Probe, Epoch: 5, Round: 1, Config: &config},
 			{Kind: Tokens, Epoch: 5, Round: 1},
 			{Kind: Reset, Epoch: 5, Round: 1, LSN: 3, LastEpoch: 4},
-			{Kind: Copy, Epoch: 5, Round: 1, Copy: &chunk.Copy{}},
+			{Kind: Copies, Epoch: 5, Round: 1, Copies: make([]chunk.Copy, 1)},
 			{Kind: Append, Epoch: 5, Entry: chunk.Entry{Epoch: 5, LSN: 1, Op: write(0)}},
 			{Kind: Commit, Epoch: 5, LSN: 1},
 		} {

@@ -178,7 +178,7 @@ func (w *world) check(cs *chunkserver, e Event, effects Effects) {
 		w.checkAuthor(e)
 		w.purged(cs, e)
 		w.tallyEntry(cs, e)
-		if cs.core.Standing() == chunk.Syncing && !cs.core.catchingUp() && (e.Op.Kind == chunk.OpFlatten || e.Op.Kind == chunk.OpPurge && cs.old) {
+		if cs.core.Standing() == chunk.Syncing && !cs.core.catchingUp() && e.Op.Kind == chunk.OpFlatten {
 			w.fail("chunkserver %d, which is syncing, executes %v", cs.id, shownOp(e.Op))
 		}
 	}

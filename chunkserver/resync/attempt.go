@@ -93,17 +93,13 @@ type Options struct {
 	// Out means that the attempt does not resync: it sheds stale blocks and checks whether the
 	// missing data would fit.
 	Out bool
-
-	// Sharing means that the store can share blocks between layers, and needs no file for a layer.
-	Sharing bool
 }
 
 // Attempt is one attempt to resync a replica, or to free space for a resync. It is not safe for
 // concurrent use.
 type Attempt struct {
-	opts       Options
-	oldPrimary bool   // the primary supports only Survey and Copy
-	tasks      []Task // issued by the current step
+	opts  Options
+	tasks []Task // issued by the current step
 
 	changed []chunk.Ref // the chunks that can differ, ascending once listed is set
 	listed  bool        // changed is complete; otherwise all chunks can differ
@@ -121,13 +117,12 @@ type Attempt struct {
 
 // Start returns a new attempt and its first tasks.
 func Start(o Options) (*Attempt, []Task) {
-	return &Attempt{opts: o}, []Task{Changes{Trusted: o.Trusted}}
-}
-
-// Begin is like Start, but the attempt issues no [Changes], [Inspect] or [Pull].
-func Begin(trusted chunk.LSN, out bool) (*Attempt, []Task) {
-	a := &Attempt{opts: Options{Trusted: trusted, Out: out}, oldPrimary: true}
-	a.estimateSpace()
+	a := &Attempt{opts: o}
+	if o.Distrusted { // all chunks can differ
+		a.estimateSpace()
+	} else {
+		a.request(Changes{Trusted: o.Trusted})
+	}
 	return a, a.take()
 }
 
@@ -153,8 +148,6 @@ func (a *Attempt) Step(done Answer) ([]Task, error) {
 		a.taken = 0
 	case Pull:
 		err = a.copied(t, err)
-	case Copy:
-		err = a.copied(Pull{Parts: []chunk.Part{t.Part}}, err)
 	case Claim:
 		if a.opts.Out {
 			return nil, err
@@ -188,13 +181,8 @@ func (a *Attempt) list(t Changes, done Answer) (more bool, err error) {
 	switch {
 	case errors.Is(done.Err, ErrUntracked):
 		return false, nil
-	case errors.Is(done.Err, chunk.ErrInvalid) && !t.Here:
-		a.oldPrimary = true
-		return false, nil
 	case done.Err != nil:
 		return false, done.Err
-	case a.opts.Distrusted: // the reply only shows which requests the primary supports
-		return false, nil
 	case len(done.Changed) > 0:
 		a.changed = append(a.changed, done.Changed...)
 		t.After = done.Changed[len(done.Changed)-1]
@@ -224,7 +212,7 @@ func (a *Attempt) estimateSpace() {
 		if their.Ref == (chunk.Ref{}) {
 			break
 		}
-		b := account(their, our, a.opts.Sharing)
+		b := account(their, our)
 		a.need = a.need.With(b.needed)
 		if a.opts.Out && !a.keeps {
 			a.stale.Parts = append(a.stale.Parts, b.stale.Parts...)

@@ -72,6 +72,14 @@ func (c contents) survey(after chunk.Ref, trusted chunk.LSN) []chunk.Survey {
 	return []chunk.Survey{next}
 }
 
+// inspect is what a store says of one chunk, which it may lack.
+func (c contents) inspect(ref chunk.Ref, trusted chunk.LSN) []chunk.Survey {
+	if next := c.survey(ref.Previous(), trusted); len(next) > 0 && next[0].Ref == ref {
+		return next
+	}
+	return []chunk.Survey{{Ref: ref}}
+}
+
 func comparePart(a, b chunk.Part) int {
 	if order := a.Ref.Compare(b.Ref); order != 0 {
 		return order
@@ -86,16 +94,22 @@ func comparePart(a, b chunk.Part) int {
 // returns those that ask for a change.
 func play(t *testing.T, trusted chunk.LSN, out bool, theirs, ours contents, answer func(*Attempt, Task) error) (asked []Task, err error) {
 	t.Helper()
-	a, tasks := Begin(trusted, out)
+	side := map[bool]contents{false: theirs, true: ours}
+	a, tasks := Start(Options{Trusted: trusted, Out: out})
 	for len(tasks) > 0 {
 		done := Answer{Task: tasks[0], Err: answer(a, tasks[0])}
 		tasks = tasks[1:]
-		if s, ok := done.Task.(Survey); !ok {
-			asked = append(asked, done.Task)
-		} else if s.Here {
-			done.Chunks = ours.survey(s.After, s.Trusted)
-		} else {
-			done.Chunks = theirs.survey(s.After, s.Trusted)
+		switch task := done.Task.(type) {
+		case Changes:
+			if done.Err == nil {
+				done.Err = ErrUntracked
+			}
+		case Survey:
+			done.Chunks = side[task.Here].survey(task.After, task.Trusted)
+		case Inspect:
+			done.Chunks = side[task.Here].inspect(task.Refs[0], task.Trusted)
+		default:
+			asked = append(asked, task)
 		}
 		next, err := a.Step(done)
 		if err != nil {
@@ -110,6 +124,11 @@ func part(index uint32, seq chunk.Seq, n uint8) chunk.Part {
 	return chunk.Part{Ref: chunk.Ref{Volume: 1, Index: index}, Seq: seq, Part: n}
 }
 
+// pull returns the task that copies the first part of a chunk's layer 1.
+func pull(index uint32, again bool) Pull {
+	return Pull{Parts: []chunk.Part{part(index, 1, 0)}, Again: again}
+}
+
 // TestOutCopyMakesRoom: a copy that is out sheds stale blocks, claims room for what it
 // lacks, and gets nothing.
 func TestOutCopyMakesRoom(t *testing.T) {
@@ -119,7 +138,7 @@ func TestOutCopyMakesRoom(t *testing.T) {
 	asked, err := play(t, 5, true, theirs, ours, func(*Attempt, Task) error { return nil })
 	want := []Task{
 		Shed{Parts: []chunk.Part{part(1, 2, 1), part(2, 1, 2)}},
-		Claim{Need: chunk.Room{Bytes: 2 * chunk.BlockSize, Files: 1}},
+		Claim{Need: chunk.Room{Bytes: 2 * chunk.BlockSize}},
 	}
 	if diff := cmp.Diff(want, asked); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
@@ -194,7 +213,7 @@ func TestOutReplicaShedsFreedBlocks(t *testing.T) {
 func TestOutCopyIsKept(t *testing.T) {
 	t.Parallel()
 	theirs, ours := contents{part(1, 1, 0): {1, 6}, part(3, 1, 0): {1, 6}}, contents{part(2, 1, 0): {2, 1}}
-	claim := Claim{chunk.Room{Bytes: 2 * chunk.BlockSize, Files: 2}, chunk.BlockSize}
+	claim := Claim{chunk.Room{Bytes: 2 * chunk.BlockSize}, chunk.BlockSize}
 	asked, err := play(t, 5, true, theirs, ours, func(_ *Attempt, task Task) error {
 		if _, ok := task.(Shed); ok {
 			return chunk.ErrNotReady
@@ -207,8 +226,8 @@ func TestOutCopyIsKept(t *testing.T) {
 	for _, never := range []bool{false, true} {
 		full := true
 		asked, err = play(t, 5, false, theirs, ours, func(_ *Attempt, task Task) error {
-			c, ok := task.(Copy)
-			if ok && c.Part.Ref.Index == 2 {
+			c, ok := task.(Pull)
+			if ok && c.Parts[0].Ref.Index == 2 {
 				full = never
 			} else if ok && full {
 				return chunk.ErrNoSpace
@@ -221,7 +240,7 @@ func TestOutCopyIsKept(t *testing.T) {
 			}
 			continue
 		}
-		want := []Task{claim, Copy{part(1, 1, 0)}, Copy{part(2, 1, 0)}, Copy{part(3, 1, 0)}, Copy{part(1, 1, 0)}, Finish{}}
+		want := []Task{claim, pull(1, false), pull(2, false), pull(3, false), pull(1, true), Finish{}}
 		if diff := cmp.Diff(want, asked); diff != "" || err != nil {
 			t.Errorf("%v (-want +got):\n%s", err, diff)
 		}
@@ -257,11 +276,11 @@ func TestPurgedWhileItIsCopied(t *testing.T) {
 		theirs, ours := contents{part(1, 1, 0): {1, 6}, part(2, 1, 0): {1, 6}}, make(contents)
 		copies := 0
 		asked, err := play(t, 5, false, theirs, ours, func(a *Attempt, task Task) error {
-			if c, ok := task.(Copy); ok && c.Part.Ref.Index == 1 {
+			if c, ok := task.(Pull); ok && c.Parts[0].Ref.Index == 1 {
 				copies++
 				if copies < 3 {
 					if purged {
-						a.Purged(c.Part.Ref)
+						a.Purged(c.Parts[0].Ref)
 					}
 					return chunk.ErrNotReady
 				}
@@ -274,7 +293,7 @@ func TestPurgedWhileItIsCopied(t *testing.T) {
 			}
 			continue
 		}
-		want := []Task{Claim{Need: chunk.Room{Bytes: 2 * chunk.BlockSize, Files: 2}}, Copy{part(1, 1, 0)}, Copy{part(2, 1, 0)}, Copy{part(1, 1, 0)}, Copy{part(1, 1, 0)}, Finish{}}
+		want := []Task{Claim{Need: chunk.Room{Bytes: 2 * chunk.BlockSize}}, pull(1, false), pull(2, false), pull(1, true), pull(1, true), Finish{}}
 		if diff := cmp.Diff(want, asked); diff != "" || err != nil {
 			t.Errorf("%v (-want +got):\n%s", err, diff)
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// maxCopying is the maximum number of Pull or Copy tasks in flight per attempt.
+	// maxCopying is the maximum number of Pull tasks in flight per attempt.
 	maxCopying = 4
 	// MaxPullParts is the maximum number of parts in a [Pull].
 	MaxPullParts = 512
@@ -160,13 +160,13 @@ func (a *Attempt) plan(their, our chunk.Survey) {
 	for i := range their.Layers {
 		l := &their.Layers[i]
 		sizes := byPart(l, l.Sizes)
-		if a.opts.Sharing && !j.unshared {
+		if !j.unshared {
 			for part, shared := range byPart(l, l.Shared) {
 				sizes[part] -= max(0, shared)
 			}
 		}
 		blocks[l.Seq] = &sizes
-		j.shares = j.shares || len(l.Shared) > 0 && a.opts.Sharing && !j.unshared
+		j.shares = j.shares || len(l.Shared) > 0 && !j.unshared
 	}
 	for _, part := range a.partsToCopy(j, their, our) {
 		if j.settled&(1<<part.Part) != 0 {
@@ -209,11 +209,6 @@ func (a *Attempt) relativeActive(j *job) bool {
 func (a *Attempt) issue(j *job) {
 	j.inFlight++
 	a.copying++
-	if a.oldPrimary {
-		a.request(Copy{j.waiting[0].Part})
-		j.waiting = j.waiting[1:]
-		return
-	}
 	pull := Pull{Share: j.shares, Again: a.repeating && !j.paced}
 	for bytes := 0; len(j.waiting) > 0 && len(pull.Parts) < MaxPullParts && bytes < MaxPullBytes; j.waiting = j.waiting[1:] {
 		pull.Parts, bytes = append(pull.Parts, j.waiting[0].Part), bytes+j.waiting[0].bytes
@@ -221,7 +216,7 @@ func (a *Attempt) issue(j *job) {
 	a.request(pull)
 }
 
-// copied processes the result of a Pull or Copy. It returns err if the attempt cannot continue.
+// copied processes the result of a Pull. It returns err if the attempt cannot continue.
 func (a *Attempt) copied(t Pull, err error) error {
 	j := a.active[t.Parts[0].Ref]
 	j.inFlight--

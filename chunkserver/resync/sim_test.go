@@ -190,7 +190,7 @@ type simCopy struct {
 	from    *chunk.Part // take the data from here
 }
 
-// A transfer is a Pull or Copy whose request is on its way to the primary.
+// A transfer is a Pull whose request is on its way to the primary.
 type transfer struct {
 	task  Task
 	parts []chunk.Part
@@ -206,7 +206,6 @@ type sim struct {
 	lsn          chunk.LSN // of the primary
 	received     chunk.LSN // of the member
 	values       int
-	oldPrimary   bool
 	diverged     bool // the member has executed operations that the primary has not
 	forked       bool // some of those are before its commit point
 
@@ -314,51 +313,34 @@ func (s *sim) store(here bool) *simStore {
 }
 
 // do executes a task, or starts its transfer.
-func (s *sim) do(task Task) error {
+func (s *sim) do(task Task) {
 	answer := Answer{Task: task}
 	inspect := func(here bool, refs []chunk.Ref, trusted chunk.LSN) {
 		for _, ref := range refs {
 			s.surveyed[ref] = true
-			survey := s.store(here).inspect(ref, trusted)
-			for i := 0; s.oldPrimary && i < len(survey.Layers); i++ {
-				survey.Layers[i].Shared = nil
-			}
-			answer.Chunks = append(answer.Chunks, survey)
+			answer.Chunks = append(answer.Chunks, s.store(here).inspect(ref, trusted))
 		}
 	}
 	switch t := task.(type) {
 	case Changes:
-		switch store := s.store(t.Here); {
-		case s.oldPrimary:
-			answer.Err = chunk.ErrInvalid
-		case !store.tracks:
-			answer.Err = ErrUntracked
-		default:
+		if store := s.store(t.Here); store.tracks {
 			answer.Changed = s.next(t.After, func(ref chunk.Ref) bool { return store.changed[ref] > t.Trusted })
+		} else {
+			answer.Err = ErrUntracked
 		}
 	case Survey:
 		inspect(t.Here, s.next(t.After, func(ref chunk.Ref) bool { return len(s.store(t.Here).inspect(ref, 0).Layers) > 0 }), t.Trusted)
 	case Inspect:
-		if s.oldPrimary {
-			return errors.New("an old primary is asked to inspect")
-		}
 		inspect(t.Here, t.Refs[:1+s.IntN(len(t.Refs))], t.Trusted)
 	case Claim:
 		s.claim = t
 	case Pull:
-		if s.oldPrimary {
-			return errors.New("an old primary is asked for several parts")
-		}
 		s.outline(task, t.Parts, t.Share)
-		return nil
-	case Copy:
-		s.outline(task, []chunk.Part{t.Part}, false)
-		return nil
+		return
 	case Finish:
 		s.finished = true
 	}
 	s.answers = append(s.answers, answer)
-	return nil
 }
 
 func (s *sim) outline(task Task, parts []chunk.Part, share bool) {
@@ -397,10 +379,6 @@ func (s *sim) supply(t transfer) {
 		} else {
 			s.answers = append(s.answers, Answer{Task: t.task, Err: err})
 		}
-	}
-	if s.oldPrimary && m.copies[0].omitted {
-		m.stored(nil)
-		return
 	}
 	s.stream = append(s.stream, m)
 }
@@ -514,9 +492,7 @@ func (s *sim) run(busy int) error {
 		case n < 6 && len(s.transfers) > 0:
 			s.supply(takeAny(s, &s.transfers))
 		case n < 8 && len(s.tasks) > 0:
-			if err := s.do(takeAny(s, &s.tasks)); err != nil {
-				return err
-			}
+			s.do(takeAny(s, &s.tasks))
 		case len(s.answers) > 0:
 			next, err := s.attempt.Step(takeAny(s, &s.answers))
 			if err != nil {
@@ -540,8 +516,8 @@ func simulate(seed uint64) error {
 		s.volumes[i] = simVolume{seq: 1, head: chunk.NewLineage()}
 	}
 	trusted := s.diverge()
-	s.oldPrimary, s.theirs.tracks, s.ours.tracks = s.IntN(4) == 0, s.IntN(4) > 0, s.IntN(4) > 0
-	busy, sharing := 600*min(1, s.IntN(4)), s.IntN(4) > 0
+	s.theirs.tracks, s.ours.tracks = s.IntN(4) > 0, s.IntN(4) > 0
+	busy := 600 * min(1, s.IntN(4))
 
 	differing, changed := 0, make(map[chunk.Ref]bool)
 	for _, store := range []*simStore{&s.theirs, &s.ours} {
@@ -561,7 +537,7 @@ func simulate(seed uint64) error {
 		changedParts, inUnequalLayers := s.partsToRead(trusted)
 		differing = changedParts + inUnequalLayers
 	}
-	s.attempt, s.tasks = Start(Options{Trusted: trusted, Distrusted: s.forked, Sharing: sharing})
+	s.attempt, s.tasks = Start(Options{Trusted: trusted, Distrusted: s.forked})
 	if err := s.run(busy); err != nil {
 		return err
 	}
@@ -581,22 +557,21 @@ func simulate(seed uint64) error {
 			return fmt.Errorf("%v still has the data of a write in the lost journal", part)
 		}
 	}
-	sharing = sharing && !s.oldPrimary
 	// A member that keeps some of its data may get a second copy of a part that it holds under a
 	// larger volume ID.
-	if want, got := s.theirs.locations(), s.ours.locations(); sharing && got != want && !s.diverged && trusted == 0 {
+	if want, got := s.theirs.locations(), s.ours.locations(); got != want && !s.diverged && trusted == 0 {
 		return fmt.Errorf("the member stores %d parts, and the primary %d", got, want)
 	}
 	if busy > 0 {
 		return nil
 	}
-	if want := (chunk.Room{Bytes: uint64(s.theirs.locations()) * chunk.PartSize}); sharing && trusted == 0 && !s.diverged && s.claim.Need != want {
+	if want := (chunk.Room{Bytes: uint64(s.theirs.locations()) * chunk.PartSize}); trusted == 0 && !s.diverged && s.claim.Need != want {
 		return fmt.Errorf("a rebuild claims %v, want %v", s.claim.Need, want)
 	}
 	if s.pulled > differing {
 		return fmt.Errorf("%d parts were pulled, and %d differed", s.pulled, differing)
 	}
-	listable := s.theirs.tracks && s.ours.tracks && !s.oldPrimary
+	listable := s.theirs.tracks && s.ours.tracks
 	for ref := range s.surveyed {
 		if !changed[ref] && listable && !s.forked {
 			return fmt.Errorf("chunk %v was surveyed although neither side had changed it", ref)
@@ -635,7 +610,7 @@ func TestProgressUnderConstantPurges(t *testing.T) {
 // pulls answers the tasks of an attempt on an empty replica, and returns its pulls.
 func pulls(t *testing.T, theirs []chunk.Survey, result func(Pull) error) (pulls []Pull) {
 	t.Helper()
-	a, tasks := Start(Options{Sharing: true})
+	a, tasks := Start(Options{})
 	for ; len(tasks) > 0; tasks = tasks[1:] {
 		answer := Answer{Task: tasks[0]}
 		switch task := tasks[0].(type) {
@@ -704,10 +679,11 @@ func TestInterruptedColumnsStayUnsettled(t *testing.T) {
 	theirs := contents{part(1, 1, 0): {1, 6}, part(1, 1, 1): {1, 6}}
 	copies := 0
 	_, err := play(t, 5, false, theirs, nil, func(a *Attempt, task Task) error {
-		if c, ok := task.(Copy); ok {
-			copies++
+		if c, ok := task.(Pull); ok {
+			copies += len(c.Parts)
 			if copies <= len(theirs) {
-				a.Purged(c.Part.Ref)
+				a.Purged(c.Parts[0].Ref)
+				a.Purged(c.Parts[0].Ref)
 			}
 		}
 		return nil

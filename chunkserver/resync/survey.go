@@ -63,32 +63,23 @@ type balance struct {
 }
 
 // account compares a local chunk with the primary's. The local survey must include the sizes of
-// all parts. See [Options] for sharing.
-func account(their, our chunk.Survey, sharing bool) (b balance) {
+// all parts.
+func account(their, our chunk.Survey) (b balance) {
 	has := make(map[chunk.Seq]chunk.LayerSurvey, len(our.Layers))
 	for _, l := range our.Layers {
 		has[l.Seq] = l
 	}
 	for _, t := range their.Layers {
-		o, known := has[t.Seq]
-		lacked := b.needed.Bytes
+		o := has[t.Seq]
 		theirs, shared, ours := byPart(&t, t.Sizes), byPart(&t, t.Shared), byPart(&o, o.Sizes)
 		for m := t.Fresh | t.Parts&^o.Parts; m != 0; m &= m - 1 {
 			i := bits.TrailingZeros64(m)
 			size := theirs[i]
-			if size < 0 && o.Parts&(1<<i) != 0 {
-				size = ours[i] // an older primary omits sizes: assume no change
-			} else if size < 0 {
+			if size < 0 {
 				size = chunk.PartBlocks
 			}
-			had := max(0, ours[i])
-			if sharing {
-				had = max(had, min(shared[i], size)) // shared blocks are counted where they come from
-			}
+			had := max(0, ours[i], min(shared[i], size)) // shared blocks are counted where they come from
 			b.resize(chunk.Part{Ref: our.Ref, Seq: t.Seq, Part: uint8(i)}, had, size)
-		}
-		if !known && !sharing && b.needed.Bytes > lacked { // a layer of only zeros has no file
-			b.needed.Files++
 		}
 		o.Parts &^= t.Parts
 		has[t.Seq] = o

@@ -43,12 +43,11 @@ func TestWeigh(t *testing.T) {
 		{"one part shrunk, one purged", []chunk.LayerSurvey{{Seq: 1, Parts: 1, Fresh: 1, Sizes: []byte{1}}}, chunk.Room{}, Shed{parts{second}, parts{first}}, 2},
 		{"one part trimmed, one grown", []chunk.LayerSurvey{{Seq: 1, Parts: 3, Fresh: 3, Sizes: []byte{0, 11}}}, chunk.Room{Bytes: 10 * chunk.BlockSize}, Shed{Parts: parts{first}}, 2},
 		{"new part", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 4, Sizes: []byte{3}}}, chunk.Room{Bytes: 3 * chunk.BlockSize}, Shed{}, 0},
-		{"new layer", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 3, Fresh: 3, Sizes: []byte{3, 4}}}, chunk.Room{Bytes: 7 * chunk.BlockSize, Files: 1}, Shed{}, 0},
+		{"new layer", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 3, Fresh: 3, Sizes: []byte{3, 4}}}, chunk.Room{Bytes: 7 * chunk.BlockSize}, Shed{}, 0},
 		{"new layer of zeros", []chunk.LayerSurvey{ours.Layers[0], {Seq: 2, Parts: 1, Fresh: 1, Sizes: []byte{0}}}, chunk.Room{}, Shed{}, 0},
-		{"new layer without sizes", []chunk.LayerSurvey{{Seq: 2, Parts: 1, Fresh: 1}}, chunk.Room{Bytes: chunk.PartSize, Files: 1}, Shed{Parts: parts{first, second}}, 3},
-		{"changed layer without sizes", []chunk.LayerSurvey{{Seq: 1, Parts: 7, Fresh: 7}}, chunk.Room{Bytes: chunk.PartSize}, Shed{}, 0},
+		{"missing layer that has not changed", []chunk.LayerSurvey{{Seq: 2, Parts: 1}}, chunk.Room{Bytes: chunk.PartSize}, Shed{Parts: parts{first, second}}, 3},
 	} {
-		got := account(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours, false)
+		got := account(chunk.Survey{Ref: ours.Ref, Layers: test.theirs}, ours)
 		want := balance{test.lacks, test.stale, test.freed * chunk.BlockSize}
 		if diff := cmp.Diff(want, got, cmp.AllowUnexported(balance{})); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", test.name, diff)

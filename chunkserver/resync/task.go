@@ -7,14 +7,13 @@ import (
 )
 
 // Task is work that an [Attempt] needs done: one of [Changes], [Survey], [Inspect], [Claim], [Pull],
-// [Copy], [Shed] and [Finish]. Tasks that query a replica go to the primary or, if Here is set, to
+// [Shed] and [Finish]. Tasks that query a replica go to the primary or, if Here is set, to
 // the local store. Their results must reflect every operation that is in the history so far.
 type Task interface{ task() }
 
 // Changes lists the next chunks after After that changed after Trusted, including those that were
 // deleted. The result, in [Answer].Changed, is empty only if there are no more. Changes fails with
-// [ErrUntracked] if the replica cannot list them all, and with [chunk.ErrInvalid] if the primary is
-// too old for Changes, Inspect and Pull.
+// [ErrUntracked] if the replica cannot list them all.
 type Changes struct {
 	Here    bool
 	After   chunk.Ref
@@ -59,9 +58,6 @@ type Pull struct {
 	Again bool
 }
 
-// Copy is a Pull of one part without sharing, for an older primary.
-type Copy struct{ Part chunk.Part }
-
 // Shed frees blocks that the primary no longer has, if the protocol allows it.
 type Shed struct {
 	Parts  []chunk.Part // have no data on the primary: free them entirely
@@ -78,7 +74,6 @@ func (Survey) task()  {}
 func (Inspect) task() {}
 func (Claim) task()   {}
 func (Pull) task()    {}
-func (Copy) task()    {}
 func (Shed) task()    {}
 func (Finish) task()  {}
 

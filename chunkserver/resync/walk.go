@@ -88,7 +88,7 @@ func (a *Attempt) known(here bool) bool {
 	if here && !a.comparing {
 		trusted = 0 // report the sizes of all parts
 	}
-	if w.limited && !a.oldPrimary {
+	if w.limited {
 		a.request(Inspect{Here: here, Refs: w.left[:min(len(w.left), maxInspected)], Trusted: trusted})
 	} else {
 		a.request(Survey{Here: here, After: s.after, Trusted: trusted})

@@ -14,37 +14,27 @@ type Register struct {
 	Store       string // the store's UUID
 	Incarnation chunk.Incarnation
 	Address     string // of its data plane
-	Build       string // program version, for display
+	Build       string // program version
 	Host        string `json:",omitempty"` // machine; chunkservers on it fail together
 	Zone        string `json:",omitempty"` // optional failure domain that contains the machine
 	Boot        string `json:",omitempty"` // kernel boot ID, unless Host was set explicitly
 
 	Class string `json:",omitempty"` // kind of disk; empty for the default class
-	Pools bool   `json:",omitempty"` // it supports pools and ranges; older chunkservers omit it
 
-	// Medium is "hdd" or "ssd", if the kernel can tell. Older chunkservers omit it.
+	// Medium is "hdd" or "ssd", if the kernel can tell.
 	Medium string `json:",omitempty"`
 
-	// CatchesUp means that the chunkserver follows the rules for current members (see chunk.Member). Older
-	// chunkservers omit it.
-	CatchesUp bool `json:",omitempty"`
+	// A leader of version 0.12.0 requires these capabilities. This version reads only RangeFences, which tells it from
+	// early releases without a number in Build.
+	Pools, CatchesUp, Moves, Margins, RangeFences bool `json:",omitempty"`
 
-	// Moves means that the chunkserver enforces and reports tombstones. Older chunkservers omit it.
-	Moves bool `json:",omitempty"`
-
-	// Margins means that the chunkserver can enforce a margin. Older chunkservers omit it.
-	Margins bool `json:",omitempty"`
-
-	// RangeFences means that the chunkserver enforces range fences. Older chunkservers omit it.
-	RangeFences bool `json:",omitempty"`
-
-	// Format is the newest store format that the program supports. Older chunkservers omit it.
+	// Format is the newest store format that the program supports. Only a leader of version 0.12.0 reads it.
 	Format int `json:",omitempty"`
 
 	// JournalDevice is as in Heartbeat.
 	JournalDevice string `json:",omitempty"`
 
-	// Past summarizes the store's existing data. Older chunkservers omit it.
+	// Past summarizes the store's existing data.
 	Past *Past `json:",omitempty"`
 }
 
@@ -54,11 +44,10 @@ type Past struct {
 	Promised chunk.Epoch // the largest epoch promised to any leader, over all copysets
 
 	// Copysets lists the copysets of which the store has any record. It is a pointer so that Past
-	// stays comparable. Older chunkservers omit it.
+	// stays comparable.
 	Copysets *[]PastCopyset `json:",omitempty"`
 
-	// Older chunkservers omit the following fields.
-	Ends       bool   `json:",omitempty"` // each of Copysets has its End
+	Ends       bool   `json:",omitempty"` // each of Copysets has its End; only a leader of version 0.12.0 reads this
 	Attachment uint64 `json:",omitempty"` // the largest attachment ID in any token
 
 	Tombstones *[]chunk.Tombstone `json:",omitempty"` // of all copysets
@@ -76,7 +65,6 @@ type PastCopyset struct {
 
 	End chunk.Position `json:",omitzero"` // durable end of the history
 
-	// Chunkservers up to version 0.6.0 omit the following fields.
 	Gap        bool `json:",omitempty"` // see chunk.HasGap; End is then zero
 	Unscrubbed bool `json:",omitempty"` // see Heartbeat
 }
@@ -96,7 +84,7 @@ type Registered struct {
 	LostWrites  bool                `json:",omitempty"` // as in Heard
 
 	// Copysets is the reply to Past.LostJournal. It has each copyset in which the store may have had a replica,
-	// with an epoch to promise. Leaders up to version 0.6.0 omit it.
+	// with an epoch to promise.
 	Copysets *map[chunk.CopysetID]chunk.Epoch `json:",omitempty"`
 }
 
@@ -109,23 +97,19 @@ type Heartbeat struct {
 	Reports    []Report
 	Silent     []chunk.ChunkserverID // unresponsive peers
 	// Crowded lists the copysets whose local replica is out or syncing, and whose resync does not
-	// fit. Older chunkservers omit it, and older leaders ignore it.
+	// fit.
 	Crowded []chunk.CopysetID `json:",omitempty"`
 	// Cramped lists the subset of Crowded that would fit without headroom.
 	Cramped []chunk.CopysetID `json:",omitempty"`
 	Traffic meter.Amounts     // of clients, since the process began
-	Stored  meter.Amounts     `json:",omitzero"` // the writes to its replicas in any role, and the bytes of resyncs; since 0.8.0
+	Stored  meter.Amounts     `json:",omitzero"` // the writes to its replicas in any role, and the bytes of resyncs
 	Damage  Damage
 
-	// Older chunkservers omit the following fields.
-	Format     int     `json:",omitempty"` // of the directory
-	Converting bool    `json:",omitempty"` // the directory is being converted to a newer format
-	Converted  float64 `json:",omitempty"` // completed fraction of that conversion
-	Rebuild    Rebuild `json:",omitzero"`
-	// Incomplete lists the copysets whose local replica has lost index records and needs a resync, because
-	// it or another member is too old for [PeekParts].
-	Incomplete []chunk.CopysetID `json:",omitempty"`
-	Disk       DiskLoad          `json:",omitzero"`
+	Format     int      `json:",omitempty"` // of the directory
+	Converting bool     `json:",omitempty"` // the directory is being converted to a newer format
+	Converted  float64  `json:",omitempty"` // completed fraction of that conversion
+	Rebuild    Rebuild  `json:",omitzero"`
+	Disk       DiskLoad `json:",omitzero"`
 	// Positions lists the in-sync replicas that have changed since the session's last heartbeat.
 	Positions []Position `json:",omitempty"`
 	// Size is the size of its file system in bytes, less the reserve and the files of other programs; since 0.13.0.
@@ -135,11 +119,10 @@ type Heartbeat struct {
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
 
-	Unreadable  *Unreadable  `json:",omitempty"` // nil before version 0.5.0
-	Differences []Difference `json:",omitempty"` // nil before version 0.8.0
+	Unreadable  *Unreadable  `json:",omitempty"`
+	Differences []Difference `json:",omitempty"`
 
-	// Margin is the value of Free below which volumes grow only by small portions. The leader
-	// ignores it until it sends Heard.Margins.
+	// Margin is the value of Free below which volumes grow only by small portions.
 	Margin uint64 `json:",omitempty"`
 	// NeedMargin lists the copysets whose local replica is out or syncing, and whose resync fits
 	// only if it uses the margin.
@@ -171,7 +154,7 @@ type Heartbeat struct {
 func (h *Heartbeat) Occupied() uint64 { return h.Used + h.Index }
 
 // Capacity returns the bytes by which replicas are balanced. Unlike Used plus Free, it does not depend on the
-// chunkserver's own data, unless that is too old to report its Size.
+// chunkserver's own data, unless that runs version 0.12.0, which reports no Size.
 func (h *Heartbeat) Capacity() uint64 {
 	if h.Size == 0 {
 		return h.Used + h.Free
@@ -189,12 +172,11 @@ type DiskLoad struct {
 	Pending bool          // a round is in progress
 
 	// Reads counts the client reads that the disk served during the rounds, and ReadBytes their data.
-	// Chunkservers before version 0.5.0 omit both.
 	Reads     uint64 `json:",omitempty"`
 	ReadBytes uint64 `json:",omitempty"`
 
 	// QuietReads counts the client reads that the disk served outside the rounds, once for each 16 KiB
-	// begun. QuietBusy is the disk's time for them. Chunkservers before version 0.6.0 omit both.
+	// begun. QuietBusy is the disk's time for them.
 	QuietReads uint64        `json:",omitempty"`
 	QuietBusy  time.Duration `json:",omitempty"`
 }
@@ -203,15 +185,14 @@ type DiskLoad struct {
 type Alive struct {
 	Room chunk.Room // for new data
 
-	// Chunkservers before version 0.6.0 omit the following fields.
-	Margin  uint64   `json:",omitempty"` // as in Heartbeat; 0 until the leader has sent Heard.Margins
+	Margin  uint64   `json:",omitempty"` // as in Heartbeat; 0 until the leader's first reply to one
 	Reserve *Reserve `json:",omitempty"`
 }
 
 // Reserve describes the space that a store keeps for its journal and its checkpoints, in bytes.
 type Reserve struct {
 	Size, Left uint64
-	Starved    bool `json:",omitempty"` // only the space for deletions is left; older chunkservers omit it
+	Starved    bool `json:",omitempty"` // only the space for deletions is left
 }
 
 // Grow asks a member that is in its margin to let a volume add some bytes.
@@ -233,7 +214,7 @@ type Heard struct {
 
 	Limits RebuildLimits `json:",omitzero"`
 
-	// Margins means that all nodes support the margin, so that the chunkserver should enforce it.
+	// Margins tells a chunkserver of version 0.12.0 to enforce its margin.
 	Margins bool `json:",omitempty"`
 
 	// Verify lists the copysets whose replica the chunkserver should read in full, because it is about to
@@ -247,10 +228,10 @@ type Heard struct {
 
 // Damage counts the corrupt blocks that a chunkserver has found and repaired since it started.
 type Damage struct {
-	Found    uint64  // by the scrubber
-	Mended   uint64  // repaired from another replica
-	Unmended uint64  // failed repair attempts
-	Search   *Search // nil from older versions
+	Found    uint64 // by the scrubber
+	Mended   uint64 // repaired from another replica
+	Unmended uint64 // failed repair attempts
+	Search   *Search
 }
 
 // Search is the state of a chunkserver's scrubber.
@@ -271,9 +252,9 @@ type Report struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
 	Synced  []chunk.ChunkserverID // resync is complete, and commits now require them
-	Lagging []chunk.ChunkserverID // too slow; includes Suspects, for older leaders
+	Lagging []chunk.ChunkserverID // too slow; includes Suspects
 	// Suspects lists members that contradict their own acknowledgments, and so have lost or changed
-	// data. Older primaries list them only as Lagging.
+	// data.
 	Suspects []chunk.ChunkserverID `json:",omitempty"`
 	// Corrupt lists the suspects that have found corruption in their own journals. Nothing suggests that their
 	// drives ignore fsync.
@@ -284,8 +265,7 @@ type Report struct {
 	Backlogged bool `json:",omitempty"`
 }
 
-// ReportOf returns the report of a copyset's primary. Suspects are also listed as Lagging, for
-// older leaders.
+// ReportOf returns the report of a copyset's primary.
 func ReportOf(c *replica.Core) Report {
 	r, config := c.Report(), c.Config()
 	return Report{
@@ -341,18 +321,18 @@ type Sealed struct {
 	Whole   bool        // the content matches the history
 
 	// InSync is the last epoch in which the member is known to have been in sync. It is valid if
-	// Whole is set. Older versions omit it.
+	// Whole is set.
 	InSync chunk.Epoch `json:",omitempty"`
 
 	// Loss is the loss that an operator has accepted, which restored metadata may predate.
 	Loss chunk.Loss `json:",omitzero"`
 
 	// Gap is not 0 if the replica has lost journal records. Whole then means only that an operator can continue
-	// from it. Chunkservers up to version 0.6.0 omit it.
+	// from it.
 	Gap chunk.Gap `json:",omitempty"`
 
 	// Term identifies the primary's process that has ordered the last operations. It tells two histories apart if
-	// metadata that has lost writes has assigned their epoch twice. Chunkservers up to version 0.7.0 omit it.
+	// metadata that has lost writes has assigned their epoch twice.
 	Term uint64 `json:",omitempty"`
 }
 

@@ -57,7 +57,7 @@ func (r *Request) ReplyCommitted(lsn chunk.LSN) {
 	turn.Later(&conn.out.later)
 }
 
-// ParseCommitted decodes the reply to a Submit. It returns 0 for that of an older version.
+// ParseCommitted decodes the reply to a Submit. It returns 0 for a malformed one.
 func ParseCommitted(reply []byte) chunk.LSN {
 	if len(reply) != lsnLen {
 		return 0
@@ -112,7 +112,7 @@ type Read struct {
 
 const (
 	readLen = targetLen + 28
-	// localRead is the bit of the encoded Len that holds Local. Older versions reject such a length.
+	// localRead is the bit of the encoded Len that holds Local.
 	localRead = 1 << 31
 )
 

@@ -19,6 +19,6 @@ type Rival struct {
 	Slowdown float64
 	Target   time.Duration // the latency that a small request can expect of this drive beside other volumes
 	// JournalTarget replaces Target for the writes that wait only for a journal device. It is 0 if the journal is on
-	// the drive, and before version 0.7.0.
+	// the drive.
 	JournalTarget time.Duration `json:",omitempty"`
 }

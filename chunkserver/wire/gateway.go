@@ -20,13 +20,12 @@ const ReaderLease = timebudget.ReaderLease
 // Open requests an attachment to a volume's head or to one of its snapshots. With KindStat it
 // requests only a description.
 type Open struct {
-	Path     string // empty if Snapshot is a UUID; older leaders then find nothing
+	Path     string // empty if Snapshot is a UUID
 	Snapshot string // name; empty for the head
 	ReadOnly bool
 
 	// Volume and UUID are what Path and Snapshot resolved to when the gateway looked them up. Names
-	// can be reused, so the leader rejects an Open whose names now resolve differently. Older
-	// gateways omit both, and older leaders ignore them.
+	// can be reused, so the leader rejects an Open whose names now resolve differently.
 	Volume chunk.VolumeID `json:",omitempty"`
 	UUID   string         `json:",omitempty"` // of the snapshot; empty for the head
 
@@ -36,7 +35,7 @@ type Open struct {
 	Line uint64 `json:",omitempty"`
 
 	// Reservation is the UUID of a disk's reservation, which determines the volume and the access
-	// mode. Path stays empty, so that older leaders find nothing.
+	// mode. Path stays empty.
 	Reservation string `json:",omitempty"`
 
 	// Idle means that the disk has no request. If it is paired, the reply is ErrPaired. Otherwise a
@@ -52,12 +51,11 @@ type Open struct {
 	Connection uint64 `json:",omitempty"`
 	Ticket     uint64 `json:",omitempty"`
 
-	// Key and Machine replace Reservation in a KindStat. Older leaders find nothing.
+	// Key and Machine replace Reservation in a KindStat.
 	Key     string `json:",omitempty"`
 	Machine string `json:",omitempty"`
 
-	// Ranges is set by gateways that route by Volume.Range. The leader grants others only the
-	// volumes of the first range.
+	// Ranges tells a leader of version 0.12.0 that the gateway routes by Volume.Range.
 	Ranges bool `json:",omitempty"`
 }
 
@@ -69,7 +67,7 @@ func (o Open) Names(v Volume) bool {
 // Volume describes a volume or a snapshot of it.
 type Volume struct {
 	ID       chunk.VolumeID
-	UUID     string `json:",omitempty"` // of the snapshot; empty for the head, and from older leaders
+	UUID     string `json:",omitempty"` // of the snapshot; empty for the head
 	User     string // owner
 	Root     chunk.VolumeID
 	Range    chunk.CopysetRange `json:",omitzero"` // zero for the first range
@@ -84,7 +82,7 @@ type Volume struct {
 	// Reservation is what Open.Key has resolved to.
 	Reservation string `json:",omitempty"`
 
-	// Ticket orders a disk's connections. A KindStat of a reservation returns one from metadata format 12 on.
+	// Ticket orders a disk's connections. A KindStat of a reservation returns one.
 	Ticket uint64 `json:",omitempty"`
 
 	// First is the ID that the volume had before its first move, or 0.
@@ -108,11 +106,11 @@ type Stamp struct {
 // Opened is an attachment of a volume to a gateway.
 type Opened struct {
 	Attachment uint64
-	Line       uint64 `json:",omitempty"` // echoes Open.Line; 0 from older leaders, which ignore it
+	Line       uint64 `json:",omitempty"` // echoes Open.Line
 	Volume     Volume
 	Stamp      Stamp `json:"Context"`
 
-	// Limit is the volume's rate limit. Leaders before version 0.10.0 omit it, and send it only with Renewed.
+	// Limit is the volume's rate limit.
 	Limit *chunk.Limit `json:",omitempty"`
 }
 
@@ -121,10 +119,10 @@ type Release struct {
 	Attachment uint64
 	Seq        chunk.Seq // of the newest stamp
 
-	// Closed means that the disk using the attachment shut down cleanly. Older leaders ignore it.
+	// Closed means that the disk using the attachment shut down cleanly.
 	Closed bool `json:",omitempty"`
 
-	Final *Counters `json:",omitempty"` // gateways before version 0.8.0 omit it
+	Final *Counters `json:",omitempty"`
 }
 
 // Counters has the figures of Renew for one attachment.
@@ -139,17 +137,16 @@ type Counters struct {
 // they were closed without a Release.
 type Held struct {
 	Attachments []uint64
-	Build       string `json:",omitempty"` // program version, for display; older gateways omit it
-	Ranges      bool   `json:",omitempty"` // as in Open
-	Yields      bool   `json:",omitempty"` // the gateway supports KindYield
-	Moves       bool   `json:",omitempty"` // its disks follow a volume that moves
+	Build       string `json:",omitempty"` // program version
 
-	Admits bool `json:",omitempty"` // it refuses disabled users
+	// A leader of version 0.12.0 requires these capabilities. This version reads only Admits, which tells it from early
+	// releases without a number in Build.
+	Ranges, Yields, Moves, Admits bool `json:",omitempty"`
 }
 
 // HeldReply is the reply to Held.
 type HeldReply struct {
-	Cluster string // the ID of the leader's cluster; empty from older leaders
+	Cluster string // the ID of the leader's cluster
 }
 
 // Renew is a gateway's heartbeat.
@@ -157,14 +154,13 @@ type Renew struct {
 	Traffic map[uint64]meter.Amounts // by attachment, since it began
 	Readers []uint64                 // attachments whose ReaderLease the reply renews
 
-	Timings map[uint64]latency.Timings `json:",omitempty"` // like Traffic; gateways before version 0.7.0 omit it
-	Worst   map[uint64]latency.Worst   `json:",omitempty"` // by attachment; gateways before version 0.8.0 omit it
+	Timings map[uint64]latency.Timings `json:",omitempty"` // like Traffic
+	Worst   map[uint64]latency.Worst   `json:",omitempty"` // by attachment
 
 	// Limited is the Limits.As value up to which the gateway knows the limits of all its volumes.
-	// Older gateways omit it and enforce no limits.
 	Limited *uint64 `json:",omitempty"`
 
-	Clients []Client `json:",omitempty"` // gateways before version 0.9.0 omit it
+	Clients []Client `json:",omitempty"`
 }
 
 // Renewed is the reply to a Renew.
@@ -206,10 +202,10 @@ type Resume struct {
 type Map struct {
 	Cluster string // cluster ID, which chunkservers require in the Hello
 
-	// Copysets is the first range: Copysets[i] has ID i. Older gateways hash by its length.
+	// Copysets is the first range: Copysets[i] has ID i.
 	Copysets []chunk.Copyset
 
-	// Added holds the copysets of all other ranges, sorted by ID. Older gateways ignore it.
+	// Added holds the copysets of all other ranges, sorted by ID.
 	Added []Route `json:",omitempty"`
 
 	Peers map[chunk.ChunkserverID]string
@@ -218,7 +214,7 @@ type Map struct {
 	Version string `json:",omitempty"`
 }
 
-// KnownMap requests the current Map. Older leaders ignore its field.
+// KnownMap requests the current Map.
 type KnownMap struct {
 	Version string `json:",omitempty"` // of a Map that the gateway has
 }
@@ -264,5 +260,5 @@ type Revoke struct {
 type Yield struct {
 	Attachment  uint64
 	Reservation string // that the attachment serves
-	Move        bool   `json:",omitempty"` // the volume is moving; older leaders omit it
+	Move        bool   `json:",omitempty"` // the volume is moving
 }

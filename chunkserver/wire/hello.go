@@ -27,15 +27,15 @@ type Hello struct {
 	Session string
 	// Chunkserver is the caller's ID, on connections between chunkservers.
 	Chunkserver chunk.ChunkserverID `json:"Node"`
-	// Callee is the chunkserver that the caller expects at this address. Older versions omit it.
+	// Callee is the chunkserver that the caller expects at this address.
 	Callee chunk.ChunkserverID `json:",omitempty"`
-	// Rechecks is set by chunkservers, except older ones. See replica.Message.
+	// Rechecks tells a primary of version 0.12.0 that the caller compares purged chunks again during a resync.
 	Rechecks bool `json:",omitempty"`
 	// Padding makes the handshake of a network probe larger than a jumbo frame. The callee ignores it.
 	Padding string `json:",omitempty"`
 }
 
-// welcome is the reply to a Hello. It is empty from older versions.
+// welcome is the reply to a Hello. Only version 0.12.0 reads it.
 type welcome struct {
 	Payloads bool // the callee knows the messages that begin with a PayloadID
 }

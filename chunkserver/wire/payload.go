@@ -53,7 +53,7 @@ func (r *Request) Memory() chunk.Memory {
 }
 
 // Detaches reports whether it is worthwhile to send data apart from its entry on c, which Dial has
-// opened: the peer knows the messages for that, and is not reached through a Unix socket.
+// opened: the peer is not reached through a Unix socket.
 func (c *Conn) Detaches() bool { return c.detaches }
 
 // RelayLater is TellLater for an entry whose data the receiver passes on to id.Recipient.

@@ -13,10 +13,6 @@ type Peek struct {
 	Copyset chunk.CopysetID
 	Epoch   chunk.Epoch
 	LSN     chunk.LSN
-
-	// Changed, if not 0, is the LSN of the last change of the only chunk in the request. A syncing member
-	// then replies if its replica of that chunk is still current.
-	Changed chunk.LSN `json:",omitempty"`
 }
 
 // PeekLayers asks for the layers of Chunks or, if there are none, of the next chunks after After.
@@ -33,7 +29,7 @@ type PeekedLayers struct {
 	Until  chunk.LSN // no later operation is reflected
 
 	// LostAt is set if the request names one chunk. For each layer with lost records, it has the LSN after
-	// which those records miss no change. Older versions omit it.
+	// which those records miss no change.
 	LostAt map[chunk.Seq]chunk.LSN `json:",omitempty"`
 }
 

@@ -13,7 +13,7 @@ type Purge struct {
 	Ranges  []chunk.Range
 	From    uint32 `json:",omitempty"` // first chunk index to consider
 
-	// Chunks, unless empty, lists the ascending indices of the chunks to purge. Older chunkservers use Ranges instead.
+	// Chunks, unless empty, lists the ascending indices of the chunks to purge.
 	Chunks []uint32 `json:",omitempty"`
 }
 

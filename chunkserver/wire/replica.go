@@ -25,12 +25,11 @@ import (
 //	Ack     u64 LSN
 //	Commit  u64 LSN
 //	Reset   u64 round | u64 LSN | u64 epoch of the entry there
-//	Copy    u64 round | u64 LSN | the copy, as in chunk.ParseCopy
 //	Copies  u64 round | u64 LSN | the copies, as in chunk.AppendCopies
 //	Tokens  u64 round | (u64 volume, u64 attachment, u64 sequence number) of each, ascending
 //	Appoint u32 primary | (u32 chunkserver, u32 state, u64 incarnation) of each member | extension
 //
-// The extension of a configuration is omitted if it is all zeros, because older versions reject it:
+// The extension of a configuration is omitted if it is all zeros:
 //
 //	u32 replicas | u64 attachment of the loss | u64 volume of the loss
 const (
@@ -79,10 +78,6 @@ func appendMessage(b []byte, m *replica.Message) []byte {
 		b = binary.LittleEndian.AppendUint64(b, m.Round)
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.LSN))
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.LastEpoch))
-	case replica.Copy:
-		b = binary.LittleEndian.AppendUint64(b, m.Round)
-		b = binary.LittleEndian.AppendUint64(b, uint64(m.LSN))
-		b = m.Copy.AppendHeader(b)
 	case replica.Copies:
 		b = binary.LittleEndian.AppendUint64(b, m.Round)
 		b = binary.LittleEndian.AppendUint64(b, uint64(m.LSN))
@@ -98,7 +93,7 @@ func appendMessage(b []byte, m *replica.Message) []byte {
 	return b
 }
 
-// currentFlag is set in the encoded state of a current member. Older versions reject it.
+// currentFlag is set in the encoded state of a current member.
 const currentFlag = 1 << 8
 
 // appendConfig appends a configuration without its ID, epoch and fences.
@@ -124,12 +119,9 @@ func appendConfig(b []byte, config *chunk.Copyset) []byte {
 // extended reports whether the encoding of a configuration has an extension.
 func extended(config *chunk.Copyset) bool { return config.Replicas != 0 || config.Loss != chunk.Loss{} }
 
-// messageData returns the tail of m's encoding: its entry's data, its copy's content or its copies.
+// messageData returns the tail of m's encoding: its entry's data or its copies.
 // Only the last are copied.
 func messageData(m *replica.Message) part {
-	if m.Kind == replica.Copy {
-		return part{data: m.Copy.Content}
-	}
 	if m.Kind == replica.Copies {
 		size := 0
 		for i := range m.Copies {
@@ -147,9 +139,6 @@ func messageData(m *replica.Message) part {
 func (r *Request) Message() (replica.Message, error) {
 	_, b := r.PayloadID()
 	m, err := parseMessage(b)
-	if m.Copy != nil {
-		m.Copy.Memory = r.shared
-	}
 	for i := range m.Copies {
 		m.Copies[i].Memory = r.shared
 	}
@@ -213,11 +202,6 @@ func parseMessage(b []byte) (replica.Message, error) {
 			m.LSN = parseLSN(body[8:])
 			m.LastEpoch = chunk.Epoch(binary.LittleEndian.Uint64(body[16:]))
 		}
-	case replica.Copy:
-		ok = len(body) >= copyLen
-		if ok {
-			err = parseCopy(&m, body)
-		}
 	case replica.Copies:
 		ok = len(body) > copyLen
 		if ok {
@@ -274,15 +258,6 @@ func parseExtension(config *chunk.Copyset, b []byte) bool {
 	config.Replicas = uint8(replicas)
 	config.Loss = chunk.Loss{Attachment: binary.LittleEndian.Uint64(b[4:]), Volume: chunk.VolumeID(binary.LittleEndian.Uint64(b[12:]))}
 	return replicas <= 2 && extended(config)
-}
-
-func parseCopy(m *replica.Message, b []byte) error {
-	c, err := chunk.ParseCopy(b[copyLen:])
-	if err != nil {
-		return err
-	}
-	m.Round, m.LSN, m.Copy = binary.LittleEndian.Uint64(b), parseLSN(b[8:]), &c
-	return c.Verify()
 }
 
 func parseCopies(m *replica.Message, b []byte) (err error) {

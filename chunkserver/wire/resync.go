@@ -42,13 +42,12 @@ type Block struct {
 	Block uint8 // within the part
 
 	// Sum, if not 0, is the checksum of the wanted content. The callee then looks for it in other layers of
-	// Copyset too. Older versions ignore both fields.
+	// Copyset too.
 	Sum     uint32          `json:",omitempty"`
 	Copyset chunk.CopysetID `json:",omitempty"`
 }
 
-// Pull asks the primary to send a part of a layer. Has describes the caller's version of the part.
-// The reply is a u32: the number of bytes sent on the stream, or 0 if the part is identical.
+// Pull is one part of a [PullAll]. Has describes the caller's version of the part.
 //
 //	 0 u32 copyset
 //	 4 u64 epoch

@@ -62,8 +62,7 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	in := newReader(nc)
 	hello.Version = version
-	callee, err := handshake(nc, in, hello)
-	if err != nil {
+	if err := handshake(nc, in, hello); err != nil {
 		nc.Close()
 		return nil, fmt.Errorf("handshake with %s: %w", address, err)
 	}
@@ -72,32 +71,30 @@ func Dial(ctx context.Context, dial Dialer, address string, hello Hello, h Handl
 	}
 	c := newConn(nc, in)
 	_, near := nc.RemoteAddr().(*net.UnixAddr)
-	c.detaches = callee.Payloads && !near
+	c.detaches = !near
 	c.start(h)
 	return c, nil
 }
 
-func handshake(nc net.Conn, in *reader, hello Hello) (callee welcome, err error) {
+func handshake(nc net.Conn, in *reader, hello Hello) error {
 	body, err := json.Marshal(hello)
 	if err != nil {
-		return callee, err
+		return err
 	}
 	h := header{length: uint32(len(body)), kind: KindHello}
 	if _, err := nc.Write(append(h.append(nil), body...)); err != nil {
-		return callee, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	h, text, err := in.readFrame()
 	switch {
 	case err != nil:
-		return callee, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	case h.kind != KindHello || h.flags != flagReply:
-		return callee, fmt.Errorf("%w: unexpected reply frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
+		return fmt.Errorf("%w: unexpected reply frame of kind %d, flags %d", chunk.ErrInvalid, h.kind, h.flags)
 	case h.code != codeOK:
-		return callee, errorOf(h.code, text)
-	case len(text) > 0:
-		err = json.Unmarshal(text, &callee)
+		return errorOf(h.code, text)
 	}
-	return callee, err
+	return nil
 }
 
 // Server accepts connections.

@@ -50,9 +50,7 @@ func (e *election) record(ctx context.Context) error {
 	}
 
 	if !e.founding {
-		_, err := e.node.Apply(ctx, fsm.RecordEvents{Events: []fsm.Event{e.note}})
-		hasNoEvents := refused(err, fsm.Unsupported) // the format is too old
-		if err != nil && !hasNoEvents {
+		if _, err := e.node.Apply(ctx, fsm.RecordEvents{Events: []fsm.Event{e.note}}); err != nil {
 			return fmt.Errorf("record the election among the events: %w", err)
 		}
 	}

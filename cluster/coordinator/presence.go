@@ -46,7 +46,7 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 			Used: sign.Used, Free: sign.Free, Capacity: sign.Capacity(), Full: sign.Full, Margin: sign.Margin, Churning: seen.Churning,
 			FreeFiles: sign.FreeFiles, Files: sign.Files, Traffic: sign.Traffic, Stored: sign.Stored, Disk: diskTimes(sign.Disk),
 			Damaged: sign.Damage.Found, Unmended: sign.Damage.Unmended, Search: (*cluster.Search)(sign.Damage.Search),
-			Format: sign.Format, Outdated: sign.Format != 0 && sign.Format < f.Format(), Converting: sign.Converting, Converted: sign.Converted,
+			Format: sign.Format, Converting: sign.Converting, Converted: sign.Converted,
 			Rebuild: cluster.Rebuild(sign.Rebuild), Links: sign.Links,
 			Crowded: len(sign.Crowded), Slow: seen.Slow, Forgetful: seen.Forgetful, Unreachable: seen.Unreachable,
 			Latency: seen.Latency, UsualLatency: seen.UsualLatency, ReadLatency: seen.ReadLatency, Hung: seen.Hung, Behind: seen.Behind,

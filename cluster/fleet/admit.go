@@ -26,8 +26,7 @@ import (
 //
 // While copysets are locating their replicas, the leader awaits every chunkserver that may have
 // some: one that reports replicas, or that belonged to this cluster and is no longer known. The
-// operator's count includes both. An older version reports neither and does not count, because an
-// empty newcomer could otherwise stand in for the expected chunkserver.
+// operator's count includes both.
 func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register) (fsm.RegisterChunkserver, *Stranger) {
 	known := slices.ContainsFunc(state.Chunkservers(), func(cs fsm.Chunkserver) bool { return cs.Store == store })
 	var past wire.Past
@@ -59,7 +58,8 @@ func epochsSeen(said wire.Register) map[chunk.CopysetID]chunk.Epoch {
 
 // registration returns the command that records what a chunkserver reported about itself.
 func registration(store uuid.UUID, said wire.Register) fsm.RegisterChunkserver {
-	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class, Pools: said.Pools, Moves: said.Moves, RangeFences: said.RangeFences}
+	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class}
+	r.Pools, r.Moves, r.RangeFences = true, true, true // fsm requires the first, and a leader of version 0.12.0 reads the others
 	for _, c := range said.Recorded() {
 		r.End = max(r.End, c.ID+1)
 	}
@@ -70,7 +70,7 @@ func registration(store uuid.UUID, said wire.Register) fsm.RegisterChunkserver {
 // without it since a restore. Otherwise all its replicas are awaited or unknown, and none is dropped.
 func holdsResumed(state *fsm.State, said wire.Register) bool {
 	copysets, spans := state.AllCopysets(), spansOf(state.AllPools())
-	return said.Past.Copysets == nil || slices.ContainsFunc(said.Recorded(), func(c wire.PastCopyset) bool {
+	return slices.ContainsFunc(said.Recorded(), func(c wire.PastCopyset) bool {
 		if c.Empty || int(c.ID) >= len(copysets) {
 			return false
 		}
@@ -182,7 +182,7 @@ func (f *Fleet) byStore(store string) *fsm.Chunkserver {
 // outdated reports whether a directory whose histories have the given ends lacks a position that its
 // chunkserver has reported. Only the copysets whose member satisfies which count.
 func (f *Fleet) outdated(id chunk.ChunkserverID, ends map[chunk.CopysetID]chunk.Position, which func(chunk.Member) bool) bool {
-	return ends != nil && slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
+	return slices.ContainsFunc(f.copysets, func(config chunk.Copyset) bool {
 		m := config.Member(id)
 		return m != nil && which(*m) && ends[config.ID].Behind(f.positions.of(copyID{config.ID, id}))
 	})
@@ -201,7 +201,7 @@ func (f *Fleet) Reregister() (again []fsm.RegisterChunkserver) {
 		if s == nil {
 			continue
 		}
-		outdated := known.Unreported || f.format6 && (known.Class != s.class() || known.Pools != s.Said.Pools)
+		outdated := known.Unreported || known.Class != s.class() || !known.Pools
 		if outdated || s.Chunkserver.Incarnation != known.Incarnation {
 			again = append(again, registration(s.Chunkserver.Store, s.Said))
 		}

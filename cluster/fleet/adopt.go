@@ -70,9 +70,6 @@ func (f *Fleet) Unstarted(state *fsm.State) (next []chunk.Copyset) {
 	orphans, _ := f.Sealable(state)
 	recorded := make(map[chunk.CopysetID]bool)
 	for _, s := range f.sessions {
-		if s.stores == nil {
-			return nil // an older version, which does not list its copysets
-		}
 		for _, c := range s.Said.Recorded() {
 			recorded[c.ID] = true
 		}

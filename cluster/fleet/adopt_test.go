@@ -104,9 +104,6 @@ func TestAdmit(t *testing.T) {
 			t.Errorf("%+v: %+v, %+v", tc, r, stranger)
 		}
 	}
-	if r, _ := Admit(state.State(), "", store, wire.Register{Address: "a"}); r.Copies {
-		t.Error("a newcomer of an older version is taken for one with copies")
-	}
 	said.Past.Copies = 0
 	new, _ := Admit(state.State(), "", store, said)
 	if _, err := state.Apply(new); err != nil {

@@ -21,7 +21,7 @@ const unblockedWithin = 90 * time.Second
 // checkUnblocked checks that a copyset answers if some current replica could resync a second one.
 func (w *world) checkUnblocked(config chunk.Copyset) {
 	within := unblockedWithin + w.rebuildTime()
-	if w.now-w.disturbed < within || w.old() || w.aged && w.forgetful || w.recovering > 0 || config.WriteMinimum() == 1 {
+	if w.now-w.disturbed < within || w.recovering > 0 || config.WriteMinimum() == 1 {
 		return
 	}
 	works := func(cs *chunkserver) bool {
@@ -30,9 +30,6 @@ func (w *world) checkUnblocked(config chunk.Copyset) {
 	for _, m := range config.Members {
 		if cs := w.byID(m.Chunkserver); cs != nil && cs.slow > 0 && cs.slow != hanging {
 			return // a disk that is slow, but makes progress, may be waited for
-		}
-		if cs, primary := w.byID(m.Chunkserver), w.byID(config.Primary); cs != nil && !cs.advanced && primary != nil && primary.rotten() {
-			return // an older directory format cannot receive a corrupt block
 		}
 	}
 	pool, _ := w.poolOf(config.ID)
@@ -206,7 +203,7 @@ func TestBlockedFreesSpace(t *testing.T) {
 		w.beginOn(3, 1, 3, 1)
 		second, third := w.chunkservers[1], w.chunkservers[2]
 		third.die()
-		third.space = 2
+		third.space = 1 // less than the data, whatever the clients trim
 		w.load(time.Minute, nil)
 		third.start()
 		w.load(time.Minute, nil)
@@ -215,6 +212,7 @@ func TestBlockedFreesSpace(t *testing.T) {
 		if config := w.configs()[0]; config.Member(third.id).State != chunk.Out || !config.Member(second.id).Current {
 			w.fail(relieved, "copyset 0 is %s", shown(config))
 		}
+		third.space = 2
 		w.tidyUp()
 		w.all(time.Minute, "accept writes", func(config chunk.Copyset) bool { return config.Member(third.id).State == chunk.InSync })
 	})

@@ -71,7 +71,6 @@ var untried = map[string]string{
 	"place.go: if f.class(id) == p.Class {":                                                                     "the second class joins after the default pool has its copysets",
 	"place.go: if d.span.Count = f.rangeSize(len(d.disks), p.Replicas, limit); d.span.Count < f.cfg.Copysets {": "no simulated cluster runs out of copyset IDs",
 	"place.go: if d, err := f.NextRange(now, state, p); err == nil {":                                           "a pool that must grow has a disk for each replica",
-	"position.go: if s.ends != nil {":                                                                           "a chunkserver that reports positions has also reported its ends",
 	"plan.go: if d == nil {":                                                                                    "the metadata knows every member",
 	"pool.go: if s, ok := findSpan(o.spans, id); ok {":                                                          withoutSpans,
 	"pool.go: return span{replicas: o.copies, weight: 1, measured: true}":                                       withoutSpans,
@@ -82,7 +81,6 @@ var untried = map[string]string{
 	"watch.go: if s.Chunkserver.ID != 0 {":                                                                      "simulated chunkservers send heartbeats only once they are registered",
 
 	"survey.go: default: // some blocks are still live":                "simulated parts have one block",
-	"survey.go: if sharing {":                                          "simulated disks do not share blocks",
 	"room.go: func (r *Room) Claimed() (copysets int, bytes uint64) {": notDeciding,
 	"room.go: if claim, ok := r.claims[id]; ok {":                      "hardly any schedule delivers a part after its resync has ended; see TestLatePartReservesNothing",
 	"room.go: func (r *Room) Left() chunk.Room {":                      notDeciding,

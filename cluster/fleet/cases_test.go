@@ -55,12 +55,10 @@ const (
 	isDiverged
 	isSynced
 	isUnreadable
-	isIncomplete
 
 	isDraining
 	isInMaintenance
 	isIsolated
-	isOldVersion
 
 	isCut
 	isSevered
@@ -91,11 +89,9 @@ var descriptions = map[condition]string{
 	isDiverged:      "cannot catch up without a resync",
 	isSynced:        "has completed its resync, which the primary has just reported",
 	isUnreadable:    "cannot read a block",
-	isIncomplete:    "has lost index records",
 	isDraining:      "is draining",
 	isInMaintenance: "is in maintenance",
 	isIsolated:      "is unreachable at its main address",
-	isOldVersion:    "runs a version that knows no current members",
 	isCut:           "have not reached each other for 15 seconds",
 	isSevered:       "have not reached each other for so long that one is due to be replaced",
 	sharesMachine:   "are on the same machine",
@@ -110,10 +106,10 @@ const (
 	// ofPairs are the conditions of two drives.
 	ofPairs = isCut | isSevered | sharesMachine
 	// ofRunning are the conditions that have no effect while the process is stopped.
-	ofRunning = ofSpace | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIncomplete | isIsolated | isOldVersion | isCut | isSevered
+	ofRunning = ofSpace | isStalled | isHung | isSlow | isInBackoff | isDiverged | isIsolated | isCut | isSevered
 	// awaited are the conditions during which the leader may wait. A timer turns each into another condition,
-	// which has its own cases. The leader also waits for longer beside an older version.
-	awaited = isSilent | justFailed | isStalled | isOldVersion
+	// which has its own cases.
+	awaited = isSilent | justFailed | isStalled
 )
 
 // exclusive are the sets of conditions of which a drive, or a pair, has at most one.
@@ -237,8 +233,6 @@ func (c smallCase) admits(f fault) bool {
 		return m != nil
 	case isOldCopy, isDiverged:
 		return m != nil && isComplete(*m)
-	case isIncomplete:
-		return m != nil && m.State == chunk.InSync
 	case isSynced:
 		return m != nil && m.State == chunk.Syncing
 	case isSuspect: // the primary notices a suspect by comparing it with a sound member

@@ -28,7 +28,6 @@ type chunkserver struct {
 	expired       bool   // its certificate has ended
 	moves         int    // how often its address has changed
 	address       string // where others reach it
-	old           bool   // of an earlier version
 	leaving, left bool   // removed by an operator
 	alien         int    // blocks that others have put on the disk
 	littered      bool   // those are small files, and inodes are as scarce as space
@@ -56,7 +55,6 @@ type chunkserver struct {
 	heard   time.Duration   // when the leader heard it last
 	replied time.Duration   // when that answered last
 	news    bool            // the leader is to be told at once
-	margins bool            // the leader has said that the margins apply
 	beats   int
 	load    wire.DiskLoad
 
@@ -75,7 +73,6 @@ type directory struct {
 	disks    []*disk // of each copyset
 	shelf    []*disk // what these were once
 	space    int     // blocks that fit there
-	advanced bool    // has a format that old chunkservers don't know
 	scrub    scrub
 	forgot   bool // a chunkserver has run on an older copy of it
 	recovery recovery
@@ -105,7 +102,7 @@ func (w *world) newChunkserver(machine int) *chunkserver {
 
 // format gives a chunkserver an empty directory.
 func (cs *chunkserver) format() {
-	cs.id, cs.shelf, cs.cluster, cs.advanced, cs.scrub, cs.forgot = 0, nil, "", false, scrub{}, false
+	cs.id, cs.shelf, cs.cluster, cs.scrub, cs.forgot = 0, nil, "", scrub{}, false
 	cs.recovery = recovery{}
 	for i := range cs.store {
 		cs.store[i] = byte(cs.w.rng.Uint32())
@@ -149,24 +146,15 @@ func (cs *chunkserver) every(d time.Duration, do func()) {
 // listen gives the chunkserver an address of its own.
 func (cs *chunkserver) listen() { cs.address = fmt.Sprintf("%d.%d", cs.index, cs.moves) }
 
-// present is the format of directories.
-const present = 1
-
 // introduce is what the chunkserver says when it registers.
 func (cs *chunkserver) introduce() wire.Register {
 	said := wire.Register{Store: cs.store.String(), Incarnation: cs.run, Address: cs.address}
-	if cs.old {
-		return said
-	}
-	said.Host, said.Zone, said.Format, said.Past = cs.host, cs.zone, present, new(wire.Past)
-	said.Boot, said.Margins = cs.host, true
+	said.Host, said.Zone, said.Past = cs.host, cs.zone, new(wire.Past)
+	said.Boot = cs.host
 	if cs.misnamed {
 		said.Host += "b"
 	}
-	said.Class, said.Pools, said.Past.Copysets = cs.class, true, new([]wire.PastCopyset)
-	// Older versions record no positions, so their rollbacks go unnoticed until another member returns.
-	// Such clusters are upgraded only to a version that still waits for that member.
-	said.Past.Ends, said.CatchesUp = true, !cs.w.aged || !cs.w.forgetful
+	said.Class, said.Past.Copysets = cs.class, new([]wire.PastCopyset)
 	said.JournalDevice, said.Past.LostJournal = cs.journalDevice(), cs.recovery.unlisted
 	for id, d := range cs.disks {
 		if d.exists() {
@@ -194,7 +182,7 @@ func (cs *chunkserver) start() {
 	cs.w.disturb()
 	cs.w.runs++
 	cs.up, cs.dark, cs.run, cs.frozen = true, false, cs.w.runs, 0
-	cs.room, cs.margins = resync.NewRoom(chunk.PartSize), false
+	cs.room = resync.NewRoom(chunk.PartSize)
 	cs.cores, cs.session, cs.leader = make([]*shell, cs.w.ids()), nil, nil
 	cs.self, cs.links, cs.load, cs.verified = 0, nil, wire.DiskLoad{}, nil
 	cs.seek(20 * time.Millisecond)
@@ -348,9 +336,8 @@ func (cs *chunkserver) beat() {
 			l.hearLater(0, s, sign)
 		}
 		if w.leader == l && l.frozen <= w.now && w.carries(theLeader, cs.index) {
-			cs.replied, cs.margins = w.now, l.fleet.Margins()
+			cs.replied = w.now
 			cs.verify(l.fleet.Verify(s))
-			cs.advanced = cs.advanced || l.fleet.Format() >= present
 			if l.fleet.LostWrites(s) && cs.handleLostWrites() {
 				return
 			}
@@ -369,32 +356,24 @@ const blockBytes = 256 << 20
 func (cs *chunkserver) sign(sign *wire.Heartbeat) {
 	free := cs.free()
 	sign.Used, sign.Free, sign.Full, sign.Silent, sign.Damage = uint64(cs.used())*blockBytes, uint64(free)*blockBytes, free == 0, cs.silent(), cs.scrub.said()
-	if cs.old {
-		sign.Damage.Search = nil
-	} else {
-		sign.Crowded, sign.Cramped = cs.room.Crowded()
-		sign.Margin, sign.NeedMargin = uint64(cs.w.margin)*blockBytes, cs.room.NeedMargin()
-		sign.Size = uint64(max(0, cs.spare()+cs.used())) * blockBytes
-		sign.Isolated = cs.isolated()
-		sign.Positions = cs.positions()
-		sign.Disk, sign.Differences = cs.load, cs.differences
-		sign.JournalDevice, sign.Gaps, sign.Unscrubbed = cs.journalDevice(), cs.countGaps(), cs.recovery.unscrubbed
-		sign.Unreadable, sign.Incomplete = cs.unreadable(), cs.incomplete()
-		if cs.littered {
-			sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
-		}
+	sign.Crowded, sign.Cramped = cs.room.Crowded()
+	sign.Margin, sign.NeedMargin = uint64(cs.w.margin)*blockBytes, cs.room.NeedMargin()
+	sign.Size = uint64(max(0, cs.spare()+cs.used())) * blockBytes
+	sign.Isolated = cs.isolated()
+	sign.Positions = cs.positions()
+	sign.Disk, sign.Differences = cs.load, cs.differences
+	sign.JournalDevice, sign.Gaps, sign.Unscrubbed = cs.journalDevice(), cs.countGaps(), cs.recovery.unscrubbed
+	sign.Unreadable = cs.unreadable()
+	if cs.littered {
+		sign.Files, sign.FreeFiles = uint64(cs.space), uint64(free)
 	}
 	for _, s := range cs.cores[:cs.w.reached] {
 		if s == nil {
 			continue
 		}
-		sign.Disk.Pending = sign.Disk.Pending || len(s.pending) > 0 && !cs.old
+		sign.Disk.Pending = sign.Disk.Pending || len(s.pending) > 0
 		if !s.told.Empty() {
-			r := s.told
-			if cs.old {
-				r.Suspects = nil
-			}
-			sign.Reports = append(sign.Reports, r)
+			sign.Reports = append(sign.Reports, s.told)
 		}
 	}
 }
@@ -464,9 +443,7 @@ func (cs *chunkserver) core(id chunk.CopysetID) *shell {
 		d := cs.disks[id]
 		s := &shell{cs: cs, id: id, disk: d, core: replica.New(cs.self, cs.run, d.state(id))}
 		s.onSync, s.onReply = s.sync, s.answer
-		if !cs.old {
-			s.core.MarkTerms()
-		}
+		s.core.MarkTerms()
 		if d.whole == 0 {
 			s.core.Doubt()
 		}

@@ -167,7 +167,7 @@ func (c *client) refused() {
 		s := c.primary()
 		roomy := slices.DeleteFunc(fleet.InSync(config), func(m chunk.Member) bool {
 			cs := w.byID(m.Chunkserver)
-			return cs == nil || !w.sound(cs) || cs.free() <= blocks+cs.margin()
+			return cs == nil || !w.sound(cs) || cs.free() <= blocks+w.margin
 		})
 		return len(roomy) >= fsm.MinInSync && w.machinesOf(roomy) >= min(2, w.machinesOf(fleet.InSync(config))) && w.configs()[c.copyset].Epoch == config.Epoch && s != nil && !s.admits()
 	}, func() {

@@ -40,8 +40,8 @@ func TestBlockedReleasesCurrentAsLastResort(t *testing.T) {
 // A member that has completed a resync may have entries that a current member lacks.
 func TestBlockedClearsCurrentAfterResync(t *testing.T) {
 	t.Parallel()
-	o := outlook{format8: true, chunkservers: seen("ffp")}
-	o.chunkservers[3] = serverStatus{standing: present, incarnation: 1, catchesUp: true}
+	o := outlook{chunkservers: seen("ffp")}
+	o.chunkservers[3] = serverStatus{standing: present, incarnation: 1}
 	config, next := testConfig("ios"), testConfig("ooi")
 	config.Members[1].Current, next.Members[1].Current, next.Primary = true, true, 3
 	if marked := o.markCurrent(config, next); !marked.Members[0].Current || marked.Members[1].Current {

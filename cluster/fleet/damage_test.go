@@ -17,9 +17,6 @@ type scrub struct {
 
 // rot has some blocks of a disk become something else than was written.
 func (w *world) rot(cs *chunkserver) {
-	if w.rng.IntN(4) == 0 {
-		w.loseRecords(cs)
-	}
 	n := 0
 	for range 1 + w.rng.IntN(3) {
 		d := cs.disks[w.rng.IntN(len(cs.disks))]

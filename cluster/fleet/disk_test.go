@@ -41,12 +41,11 @@ type disk struct {
 	layers    []layer // in order
 	data      int     // blocks that take room; a shared one counts once
 
-	incomplete bool // it has lost index records, and no resync has begun since
-
 	whole   chunk.Epoch    // in which it was in sync last, if the layers are what the history says; else 0
 	trusted ancestry.Trust // if they aren't: up to where they were
 
 	touched map[chunk.Ref]chunk.LSN // the last change of each chunk, including its deletion
+	horizon chunk.LSN               // touched lacks the deletions up to here, which have preceded its last resync
 }
 
 func (d *disk) clone() *disk {
@@ -228,7 +227,7 @@ func (d *disk) trustedTo() chunk.LSN { return d.trust().Baseline() }
 func (d *disk) adopt(h *replica.History) {
 	own := ancestry.History{End: chunk.Position{Epoch: d.lastEpoch, LSN: d.last}, Tokens: d.tokens}
 	d.trusted = d.trust().After(own, ancestry.History{End: chunk.Position{Epoch: h.LastEpoch, LSN: h.LSN}, Tokens: h.Tokens})
-	d.whole, d.incomplete = 0, false
+	d.whole = 0
 	d.last, d.lastEpoch, d.commit, d.tail = h.LSN, h.LastEpoch, h.LSN, nil
 	d.tokens = make(map[chunk.VolumeID]chunk.Token)
 	maps.Copy(d.tokens, h.Tokens)
@@ -250,7 +249,7 @@ func (d *disk) answer(task resync.Task) resync.Answer {
 
 // changes lists the chunks that were changed or deleted.
 func (d *disk) changes(what resync.Changes) (refs []chunk.Ref, err error) {
-	if what.Trusted == 0 {
+	if what.Trusted == 0 || what.Trusted < d.horizon {
 		return nil, resync.ErrUntracked
 	}
 

@@ -171,8 +171,6 @@ func (o *outlook) unfitReason(before, next chunk.Copyset, id chunk.ChunkserverID
 		return fmt.Sprintf("and chunkserver %d can't reach each other", next.Primary)
 	case m.speed == evicted:
 		return "has a slow disk"
-	case slices.Contains(m.incomplete, before.ID):
-		return "has lost index records to corruption"
 	case o.outvoted[before.ID] == id:
 		return "differs from the other replicas"
 	case m.draining:

@@ -199,7 +199,7 @@ func (r *roster) choose(primary *member, costs []hindrance, worst hindrance) (c 
 	next, stuck := r.repair(next)
 	// A stuck copyset may still lose its other members if one is out of space. Only a running primary serves reads,
 	// frees the space of deleted volumes, and lets an out member measure its resync again.
-	ok = countInSync(next) >= minInSync(r.config) || !stuck || r.mayMark(next.Primary) && r.has(lacksRoom) && r.justify(next, lacksRoom)
+	ok = countInSync(next) >= minInSync(r.config) || !stuck || r.has(lacksRoom) && r.justify(next, lacksRoom)
 	return choice{next, primary, worst, stuck}, ok
 }
 
@@ -235,17 +235,9 @@ func (r *roster) permits(next chunk.Copyset, primary *member, costs []hindrance)
 	return true
 }
 
-// givenUp reports whether a primary has waited long enough for an in-sync member. If the member cannot be marked as
-// current, the copyset can never continue from it once it is out. The primary then waits until the member's replicas
-// are due to be replaced.
+// givenUp reports whether a primary has waited long enough for an in-sync member.
 func (r *roster) givenUp(m, primary *member) bool {
-	switch {
-	case m.data == outdated:
-		return true
-	case r.mayMark(primary.Chunkserver):
-		return m.standing >= overdue || m.disk == hung || r.partition(primary.Chunkserver, m.Chunkserver) >= cutOff
-	}
-	return m.standing == away || r.partition(primary.Chunkserver, m.Chunkserver) == severed
+	return m.data == outdated || m.standing >= overdue || m.disk == hung || r.partition(primary.Chunkserver, m.Chunkserver) >= cutOff
 }
 
 // A choiceRank orders choices lexicographically. The least is the best.

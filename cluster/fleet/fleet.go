@@ -149,9 +149,6 @@ type Fleet struct {
 	spans        []span
 	version      uint64 // of the three above; see fsm.State.PlacementVersion
 	changes      int    // how often copysets has changed
-	format6      bool   // the metadata can store classes
-	format8      bool   // and the marks of current members
-	format9      bool   // all metadata servers know the margin
 	known        []fsm.Chunkserver
 	chunkservers map[chunk.ChunkserverID]*fsm.Chunkserver // elements of known
 	addresses    map[chunk.ChunkserverID]string
@@ -160,11 +157,9 @@ type Fleet struct {
 	clock        clock
 	activity     activity
 
-	sessions       map[chunk.ChunkserverID]*Session  // of connected chunkservers
-	lastContact    map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
-	gone           map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
-	format         int                               // see Format
-	ignoresMargins bool                              // a connected chunkserver is too old to enforce a margin
+	sessions    map[chunk.ChunkserverID]*Session  // of connected chunkservers
+	lastContact map[chunk.ChunkserverID]time.Time // time of each chunkserver's last message
+	gone        map[chunk.ChunkserverID]bool      // chunkservers whose process is known to be dead
 
 	strangers map[string]call // rejected chunkservers, by address
 
@@ -173,8 +168,7 @@ type Fleet struct {
 	truncated  map[chunk.ChunkserverID]chunk.Incarnation // the latest process of each that is told so (gap.go)
 	lastCopies lastCopies
 
-	incompleteOut map[chunk.CopysetID]time.Time // when an incomplete replica was last taken out
-	vetoes        map[chunk.CopysetID]Veto
+	vetoes map[chunk.CopysetID]Veto
 
 	refusals map[copyID]refusal            // replicas that did not fit (reports.go)
 	pauses   map[chunk.CopysetID]time.Time // when each copyset may start optional moves again (pause.go)
@@ -233,14 +227,12 @@ func set[K comparable, V any](m *map[K]V, key K, value V) {
 func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 	known := state.Chunkservers()
 	f.learnClock(now, state)
-	changed, f.format6, f.positions.supported = f.learnPools(now, state), state.Format() >= 6, state.Format() >= 7
-	f.format8, f.format9 = state.Format() >= 8, state.Format() >= 9
+	changed = f.learnPools(now, state)
 	if !slices.Equal(f.known, known) {
 		f.known = known
 		f.churn.departures = nil // a replica may have to leave the same drive again after another has come or gone
 		changed = f.index() || changed
 	}
-	f.agree()
 	f.lastCopies.waivers = state.Waivers()
 	f.idle = f.idle && !changed
 	return changed
@@ -280,7 +272,7 @@ func (f *Fleet) Copysets() []chunk.Copyset { return f.copysets }
 func (f *Fleet) Addresses() map[chunk.ChunkserverID]string { return f.addresses }
 
 // Locate returns the commands that update the host and zone of connected chunkservers in the
-// metadata. They are rejected until all metadata servers support them.
+// metadata.
 func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 	for id, s := range f.sessions {
 		if cs := f.metadata(id); cs.Host != s.Said.Host || cs.Zone != s.Said.Zone {
@@ -296,9 +288,6 @@ func (f *Fleet) Locate() (moved []fsm.LocateChunkserver) {
 func (f *Fleet) Decide(now time.Time) (next []chunk.Copyset, waiting int) {
 	if changed := f.observe(now); changed || !f.idle {
 		next = f.nextSteps()
-	}
-	if len(next) == 0 {
-		next = f.takeOutIncomplete(now)
 	}
 	next = f.takeOutOutvoted(next)
 	if len(next) == 0 {
@@ -380,10 +369,10 @@ func (f *Fleet) unconfirmed(s *Session) (configs []chunk.Copyset) {
 	deferred := false
 	for i := range f.copysets {
 		config := &f.copysets[i]
-		if s.stores != nil && !s.stores[config.ID] && config.Member(s.Chunkserver.ID) != nil {
+		if !s.stores[config.ID] && config.Member(s.Chunkserver.ID) != nil {
 			s.stores[config.ID] = true
 		}
-		if s.stores != nil && !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(*config) && f.inUse(config.ID) {
+		if !s.stores[config.ID] || s.confirmed[config.ID] >= config.Epoch || orphaned(*config) && f.inUse(config.ID) {
 			continue
 		}
 		if !orphaned(*config) && config.Member(s.Chunkserver.ID) == nil && !f.inForce(config) {
@@ -409,12 +398,8 @@ func (f *Fleet) inForce(config *chunk.Copyset) bool {
 	return s != nil && s.confirmed[config.ID] >= config.Epoch
 }
 
-// recordedIDs returns the set of copysets that a chunkserver listed when it registered, or nil if
-// its version lists none.
+// recordedIDs returns the set of copysets that a chunkserver listed when it registered.
 func recordedIDs(said wire.Register) map[chunk.CopysetID]bool {
-	if said.Past == nil || said.Past.Copysets == nil {
-		return nil
-	}
 	ids := make(map[chunk.CopysetID]bool)
 	for _, c := range said.Recorded() {
 		ids[c.ID] = true

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -82,6 +85,12 @@ func TestOutvotedReplicaIsResynced(t *testing.T) {
 		unread.Ref.Index += 1000
 		odd.disks[0].put(unread, 0, block{id: 1}, 0)
 
+		dispute := func(t replica.Ticket, e chunk.Epoch) replica.Event {
+			return replica.Submit{Ticket: t, Epoch: e, Op: ancestry.Dispute(e)}
+		}
+		if err := w.ask(w.volumes[0], dispute); err != nil {
+			w.fail(serving, "the primary cannot record the difference: %v", err)
+		}
 		w.byID(config.Primary).differences = []wire.Difference{{Epoch: config.Epoch, Outvoted: odd.id}}
 		w.disturb()
 		w.calm()

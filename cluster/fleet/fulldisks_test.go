@@ -4,8 +4,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/fsm"
 	"time"
+
+	"github.com/localsnap/localsnap/fsm"
 
 	"github.com/localsnap/localsnap/cluster/fleet"
 )
@@ -36,7 +37,7 @@ func TestLastCopyAmongFullDisks(t *testing.T) {
 func lastCopyAmongFullDisks(w *world, how string) bool {
 	w.copysets, w.tight, w.plain, w.replaceAfter = 2, false, true, 2*time.Minute
 	w.begin()
-	if len(w.chunkservers) != 3 || w.old() {
+	if len(w.chunkservers) != 3 {
 		return false
 	}
 	data := blocks * w.copysets

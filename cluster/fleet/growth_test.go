@@ -60,7 +60,7 @@ func (s *site) apply(c fsm.Command) any {
 // add connects a disk with a size in bytes.
 func (s *site) add(machine int, class string, size float64) chunk.ChunkserverID {
 	store := uuid.NewSHA1(uuid.Nil, fmt.Append(nil, len(s.sessions)))
-	said := wire.Register{Store: store.String(), Incarnation: 1, Address: store.String(), Host: fmt.Sprint("m", machine), Class: class, Pools: true}
+	said := wire.Register{Store: store.String(), Incarnation: 1, Address: store.String(), Host: fmt.Sprint("m", machine), Class: class}
 	cs := s.apply(registration(store, said)).(fsm.Chunkserver)
 	s.apply(fsm.LocateChunkserver{Chunkserver: cs.ID, Host: said.Host})
 	session := NewSession()
@@ -118,6 +118,7 @@ func (s *site) beat() {
 			s.fleet.Hear(s.now, session)
 			sign := wire.Heartbeat{
 				Used: uint64(used[id]), Free: uint64(max(0, s.sizes[id]-used[id])), Size: uint64(s.sizes[id]), Reports: reports[id], System: id == s.system,
+				Unreadable: new(wire.Unreadable),
 			}
 			if s.alter != nil {
 				s.alter(id, &sign)
@@ -479,19 +480,18 @@ func TestOnlyMembersAreConfigured(t *testing.T) {
 	t.Parallel()
 	s := twoClasses(t)
 	s.sessions[0].stores = map[chunk.CopysetID]bool{poolSize: true} // it once had a replica of the other pool
-	s.sessions[1].stores = map[chunk.CopysetID]bool{}
 	told := func() (counts []int) {
 		sent := s.tellAll()
-		for _, session := range s.sessions[:3] {
+		for _, session := range s.sessions[:2] {
 			counts = append(counts, len(sent[session]))
 		}
 		return counts
 	}
-	if got, want := told(), []int{poolSize + 1, poolSize, 2 * poolSize}; !slices.Equal(got, want) {
+	if got, want := told(), []int{poolSize + 1, poolSize}; !slices.Equal(got, want) {
 		t.Errorf("configurations sent: %v, want %v", got, want)
 	}
 	s.apply(fsm.DeletePool{Name: "archive"})
-	if got, want := told(), []int{1, 0, poolSize}; !slices.Equal(got, want) {
+	if got, want := told(), []int{1, 0}; !slices.Equal(got, want) {
 		t.Errorf("after the deletion: %v, want %v", got, want)
 	}
 }

@@ -25,7 +25,7 @@ func (w *world) isolate(host string, begin func(end func())) {
 	})
 }
 
-func (cs *chunkserver) isolated() bool { return cs.host == cs.w.isolated && !cs.old }
+func (cs *chunkserver) isolated() bool { return cs.host == cs.w.isolated }
 
 // heardIsolated reports whether the last heartbeat of a chunkserver says that it is isolated.
 func (l *leader) heardIsolated(id chunk.ChunkserverID) bool {

@@ -61,10 +61,8 @@ func (l *leader) work() {
 			if err != nil {
 				w.fail(accepted, "volume %d is to be purged: %v", id, err)
 			}
-			j.rest()      // an earlier leader may have been at it
-			if !w.old() { // primaries of earlier versions purge nothing while a member is syncing
-				j.asked = w.now
-			}
+			j.rest() // an earlier leader may have been at it
+			j.asked = w.now
 			j.submit(l, purge.Volume.Root, chunk.Op{Kind: chunk.OpPurge, Ref: chunk.Ref{Volume: id}, Views: purge.Views, UpTo: purge.UpTo}, func() {
 				w.logf("volume %d is purged, but for %d views up to %d", id, len(purge.Views), purge.UpTo)
 				w.tally.Purged++

@@ -50,7 +50,7 @@ func (w *world) behindDeviceOf(cs *chunkserver) []*chunkserver {
 // chooseJournalDevices gives the machines of some random clusters one or two journal devices. Its own source leaves
 // the other draws unchanged.
 func (w *world) chooseJournalDevices() {
-	if n := rand.New(rand.NewPCG(^w.seed, 1<<32)).IntN(8); n < 2 && !w.aged {
+	if n := rand.New(rand.NewPCG(^w.seed, 1<<32)).IntN(8); n < 2 {
 		w.journalDevices = 1 + n
 	}
 }

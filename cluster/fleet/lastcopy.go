@@ -60,19 +60,11 @@ func (d Damage) MayBeLastCopy(staying []Damage) bool {
 // the current blocks.
 func (f *Fleet) damage(id chunk.CopysetID, m chunk.Member) Damage {
 	s := f.sessions[m.Chunkserver]
-	switch {
-	case m.State != chunk.InSync, s == nil:
+	if m.State != chunk.InSync || s == nil || s.Sign.Unreadable == nil { // its first heartbeat brings a report
 		return Damage{Unknown: true}
-	case s.Sign.Unreadable != nil:
-		return DamageOf(s.Sign.Unreadable, id)
 	}
-	// The chunkserver has sent no report. Its damage is unknown until its first heartbeat. An older version
-	// never sends a report, and counts as undamaged.
-	return Damage{Unknown: s.Said.Format >= reportedFormat && s.Sign.Format == 0}
+	return DamageOf(s.Sign.Unreadable, id)
 }
-
-// reportedFormat is a store format that every heartbeat of a chunkserver names, if it has registered with it.
-const reportedFormat = 7
 
 // damages returns the damage of each in-sync member, except the given one.
 func (f *Fleet) damages(config chunk.Copyset, except chunk.ChunkserverID) (all []Damage) {

@@ -51,7 +51,7 @@ func (d *disk) hashOfDamage() uint64 {
 
 // hidesDamage reports whether a chunkserver knows of corrupt blocks in a replica that it has yet to report.
 func (cs *chunkserver) hidesDamage(id chunk.CopysetID) bool {
-	return !cs.old && cs.scrub.suspect && cs.disks[id].rotten() && !cs.reportedDamage(cs.session, id)
+	return cs.scrub.suspect && cs.disks[id].rotten() && !cs.reportedDamage(cs.session, id)
 }
 
 // reportedDamage reports whether a replica has corrupt blocks, and the last heartbeat of a session names them.
@@ -61,7 +61,7 @@ func (cs *chunkserver) reportedDamage(s *fleet.Session, id chunk.CopysetID) bool
 
 // verify reads the replicas that the leader has asked for.
 func (cs *chunkserver) verify(ids []chunk.CopysetID) {
-	if cs.old || slices.Equal(ids, cs.verified) {
+	if slices.Equal(ids, cs.verified) {
 		return
 	}
 	cs.verified = slices.Clone(ids)
@@ -269,43 +269,4 @@ func TestLastCopyIgnoresOutMember(t *testing.T) {
 			w.fail(truthful, "only chunkserver %d is corrupt, and copyset %d counts as damaged: %s", out.id, damaged[0].ID, shown(damaged[0]))
 		}
 	})
-}
-
-// loseRecords makes one replica of a chunkserver incomplete, as it would be beside a member of version 0.3.0.
-func (w *world) loseRecords(cs *chunkserver) {
-	if id := w.rng.IntN(len(cs.disks)); cs.disks[id].last > 0 {
-		w.logf("chunkserver %d loses index records of copyset %d", cs.id, id)
-		cs.disks[id].incomplete = true
-		w.tally.Incomplete++
-		w.disturb()
-	}
-}
-
-// incomplete returns the copysets whose replica has lost index records.
-func (cs *chunkserver) incomplete() (ids []chunk.CopysetID) {
-	for id, d := range cs.disks[:cs.w.reached] {
-		if d.incomplete {
-			ids = append(ids, chunk.CopysetID(id))
-		}
-	}
-	return ids
-}
-
-// heardIncomplete reports whether a member's last heartbeat says that it has lost index records.
-func (l *leader) heardIncomplete(config chunk.Copyset, m chunk.Member) bool {
-	s := l.fleet.Sessions()[m.Chunkserver]
-	return s != nil && slices.Contains(s.Sign.Incomplete, config.ID)
-}
-
-// awaitsRecords reports whether a copyset has an incomplete member, an intact one, and no other fault.
-func (w *world) awaitsRecords(config chunk.Copyset) bool {
-	incomplete := 0
-	for _, m := range config.Members {
-		cs := w.byID(m.Chunkserver)
-		if m.State != chunk.InSync || cs == nil {
-			return false
-		}
-		incomplete += count(cs.disks[config.ID].incomplete)
-	}
-	return incomplete > 0 && incomplete < len(config.Members)
 }

@@ -132,9 +132,6 @@ func (w *world) listener(address string) *chunkserver {
 
 // welcomes reports whether a chunkserver takes a caller in.
 func (cs *chunkserver) welcomes(hello wire.Hello) bool {
-	if cs.old { // does not look at it
-		hello.Callee = 0
-	}
 	if hello.Check(cs.cluster, cs.self, cs.link(hello.Chunkserver) != nil) != nil {
 		return false
 	}
@@ -161,10 +158,7 @@ func (l *link) dial() {
 		return
 	}
 	cs := l.from
-	hello := wire.Hello{Role: wire.RoleChunkserver, Cluster: cs.cluster, Chunkserver: cs.self}
-	if !cs.old {
-		hello.Callee = l.id
-	}
+	hello := wire.Hello{Role: wire.RoleChunkserver, Cluster: cs.cluster, Chunkserver: cs.self, Callee: l.id}
 	to := cs.w.listener(l.address)
 	if to == nil || !cs.w.talks(cs.index, to.index) || !to.welcomes(hello) {
 		return
@@ -179,7 +173,6 @@ func (l *link) dial() {
 
 // send has a message arrive, behind all that were sent before.
 func (l *link) send(m *replica.Message) {
-	m.Rechecks = !l.from.old
 	if l.queue == nil {
 		l.queue = l.from.w.queue()
 	}

@@ -123,7 +123,7 @@ func TestEqualComparesEveryField(t *testing.T) {
 func TestFaultFreeKnowsEveryFault(t *testing.T) {
 	t.Parallel()
 	config := testConfig("iii")
-	healthy := outlook{copies: copies, format8: true, chunkservers: seen("ppp"), reports: map[chunk.CopysetID]wire.Report{0: {Epoch: config.Epoch}}}
+	healthy := outlook{copies: copies, chunkservers: seen("ppp"), reports: map[chunk.CopysetID]wire.Report{0: {Epoch: config.Epoch}}}
 	if !healthy.faultFree(config) {
 		t.Fatal("the healthy copyset has a fault")
 	}

@@ -74,7 +74,7 @@ func (l *leader) checkSecondMachine(before, next chunk.Copyset) {
 	seen := l.fleet.Presences(l.time())
 	for _, m := range fleet.InSync(before) {
 		p := seen[m.Chunkserver]
-		if !p.Present || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] || l.heardIncomplete(before, m) {
+		if !p.Present || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] {
 			return
 		}
 	}

@@ -30,15 +30,7 @@ func (w *world) chooseMargin() {
 	}
 }
 
-// margin returns the number of free blocks at which the disk's margin begins, or 0 while none applies.
-func (cs *chunkserver) margin() int {
-	if cs.old || !cs.margins {
-		return 0
-	}
-	return cs.w.margin
-}
-
-func (cs *chunkserver) inMargin() bool { return cs.free() < cs.margin() }
+func (cs *chunkserver) inMargin() bool { return cs.free() < cs.w.margin }
 
 // fillTo puts other files on the disk until at most a number of blocks is free.
 func (cs *chunkserver) fillTo(free int) {
@@ -91,7 +83,7 @@ func (l *leader) checkKeepsMargin(before, next chunk.Copyset) {
 	left, outside := 0, 0
 	for _, m := range fleet.InSync(before) {
 		p, after := seen[m.Chunkserver], next.Member(m.Chunkserver)
-		if !p.Present || p.Full || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] || l.heardIncomplete(before, m) {
+		if !p.Present || p.Full || len(p.Unreachable) > 0 || w.forgot(m.Chunkserver) || w.lagged[m.Chunkserver] {
 			return
 		}
 		takenOut := after != nil && after.State == chunk.Out

@@ -117,9 +117,8 @@ func (o *outlook) needs(config chunk.Copyset, id chunk.ChunkserverID) bool {
 }
 
 // sound reports whether a copyset can continue from a member: it has every acknowledged write, and it works.
-// A current member must also know the mark, or it would not repeat the fences that it has missed.
 func (m *member) sound() bool {
-	complete := m.data >= synced || m.data == current && m.catchesUp
+	complete := m.data >= synced || m.data == current
 	return complete && m.standing == present && m.disk < hung
 }
 

@@ -20,13 +20,13 @@ var decisionMutants = []mutants.Mutant{
 		Old: "case len(away) > 0:", New: "case false:"},
 	{Name: "give numbers of an earlier restore again", File: "adopt.go",
 		Old: "outdone || state.Outdone(past.Promised)", New: "false"},
-	{Name: "take a member that contradicts itself for a slow one", File: "position.go",
+	{Name: "take a member that contradicts itself for a slow one", File: "position.go", By: "TestForgetfulDrives",
 		Old: "if f.suspected(config, m) {", New: "if false {",
 		More: []mutants.Edit{{File: "reports.go", Old: "if there && !suspected {", New: "if _ = suspected; there {"}}},
 	{Name: "let the state's clock follow the leader's", File: "clock.go",
 		Old: "f.clock.shown + uint64((f.Ran(now) - f.clock.ran).Microseconds())", New: "max(f.kept, uint64(max(0, now.UnixMicro()-1e15)))"},
 	{Name: "purge nothing while a member is syncing", File: "../../chunkserver/replica/sync.go",
-		Old: "return p.rechecks", New: "return false"},
+		Old: "return op.Kind != chunk.OpFlatten", New: "return op.Kind != chunk.OpFlatten && op.Kind != chunk.OpPurge"},
 	{Name: "give up who may have the last copy without saying so", File: "../../api/doctor/chunkservers.go",
 		Old: "remove.GivesUp = true", New: "remove.GivesUp = false"},
 	{Name: "let a copy that is out never hear of purges", File: "../../chunkserver/resync/room.go",
@@ -37,7 +37,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "remove the only member that reaches the others", File: "plan.go", By: "TestThreeApart",
 		Old: "return next, p.primaryReachesAll(next)", New: "return next, true"},
 	{Name: "wait for a dead member while no resync seems to fit", File: "failover.go", By: "TestBlockedFreesSpace",
-		Old: "&& r.has(lacksRoom) &&", New: "&& false &&"},
+		Old: "|| r.has(lacksRoom) &&", New: "|| false &&"},
 	{Name: "wait for a hung primary between two partitioned members", File: "member.go", By: "TestBlockedByHungPrimary",
 		Old: "m.diverged = reported", New: "m.disk = min(m.disk, stalled)\nm.diverged = reported"},
 	{Name: "count absence from zero", File: "watch.go", By: "TestAbsenceOutlastsLeader",
@@ -189,7 +189,7 @@ var decisionMutants = []mutants.Mutant{
 
 	// Blocked writes.
 	{Name: "blocked: wait until a member would be replaced", File: "failover.go",
-		Old: "case r.mayMark(primary.Chunkserver):", New: "case false:"},
+		Old: "|| m.standing >= overdue || m.disk == hung || r.partition(primary.Chunkserver, m.Chunkserver) >= cutOff", New: "|| m.standing == away || r.partition(primary.Chunkserver, m.Chunkserver) == severed"},
 	{Name: "blocked: wait for a member that hangs", File: "failover.go",
 		Old: "m.standing >= overdue || m.disk == hung ||", New: "m.standing >= overdue ||"},
 	{Name: "blocked: wait for the end of a backoff", File: "reports.go", By: "TestBlockedEndsBackoff",
@@ -231,7 +231,6 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "remove the last copy of a block", File: "lastcopy.go", By: "TestLastCopyStaysListed", Old: "if f.damage(before.ID, m).MayBeLastCopy(", New: "if false && f.damage(before.ID, m).MayBeLastCopy("},
 	{Name: "act on a difference of an earlier epoch", File: "outvoted.go", Old: "d.Epoch == config.Epoch", New: "true", By: "TestOutvotedReplicaIsResynced"},
 	{Name: "take an outvoted replica out beside a fault", File: "outvoted.go", Old: "!m.sound() || ", New: "", By: "TestOutvotedReplicaNeedsTwoOthers"},
-	{Name: "never resync an incomplete replica", File: "incomplete.go", Old: "if len(reported) == 0 {", New: "if true {"},
 	{Name: "leave the only replica on a disk that hangs", File: "lastcopy.go", By: "TestLowerCountBesideHangingDisk", Old: "sole.disk.advancing ||", New: "true ||"},
 
 	// Who keeps volumes.

@@ -68,7 +68,7 @@ func (w *world) examine() []doctor.Finding {
 		if c.Connected {
 			delete(w.replaced, c.ID)
 		} else if !c.Unheard {
-			w.compare(c.ID, time.Duration(c.Away)*time.Microsecond, time.Duration(c.ReplacedIn)*time.Microsecond)
+			w.compare(c.ID, time.Duration(c.ReplacedIn)*time.Microsecond)
 		}
 	}
 	found := doctor.Judge(&e)
@@ -107,12 +107,9 @@ type replacement struct {
 	leaders, restored int // as of then
 }
 
-// compare makes sure that a chunkserver that stays away is replaced no later than was said. A
-// state without a clock does not keep for how long it has been away. Once the state has a clock, it records only the
-// part of an absence from then on. So compare skips a chunkserver that has left before that.
-func (w *world) compare(id uint64, away, in time.Duration) {
-	leftBeforeClock := w.now-away < w.clockBegan
-	if w.state.State().Clock() == 0 || leftBeforeClock {
+// compare makes sure that a chunkserver that stays away is replaced no later than was said.
+func (w *world) compare(id uint64, in time.Duration) {
+	if w.state.State().Clock() == 0 {
 		return
 	}
 	now := replacement{w.now + in, 0, w.tally.Leaders, w.tally.Restored}
@@ -145,7 +142,7 @@ func (w *world) visit() {
 		return f.Severity == doctor.Problem || slow > 1 && f.Check == "slow-drives"
 	}
 	// Chunkservers of the first versions don't report members that contradict themselves.
-	if w.leader != nil && w.leader.frozen <= w.now && w.now-w.disturbed > resumed && !w.old() && !slices.ContainsFunc(w.examine(), wrong) {
+	if w.leader != nil && w.leader.frozen <= w.now && w.now-w.disturbed > resumed && !slices.ContainsFunc(w.examine(), wrong) {
 		for _, c := range w.callers {
 			if c.asked >= 0 && w.now-c.asked > resumed {
 				w.fail(told, "no reply for %v in copyset %d, and doctor finds no problem", w.now-c.asked, c.copyset)

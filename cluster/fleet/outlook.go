@@ -11,9 +11,8 @@ import (
 
 // outlook is the input for decisions, apart from the configurations.
 type outlook struct {
-	spans   []span // the ranges of all pools
-	copies  int    // replicas per copyset, if there are no spans
-	format8 bool   // the metadata can store the marks of current members
+	spans  []span // the ranges of all pools
+	copies int    // replicas per copyset, if there are no spans
 
 	chunkservers map[chunk.ChunkserverID]serverStatus
 
@@ -64,12 +63,10 @@ type serverStatus struct {
 	space    space
 
 	incarnation         chunk.Incarnation // of the connected process
-	catchesUp           bool              // see wire.Register
 	hasGaps             bool              // some replica had a gap when the process registered
 	noResyncSpace       []chunk.CopysetID // copysets whose resync does not fit
 	fitsWithoutHeadroom []chunk.CopysetID // those of noResyncSpace that fit without headroom
 	needMargin          []chunk.CopysetID // copysets whose resync fits only if it uses the margin
-	incomplete          []chunk.CopysetID // copysets whose replica has lost index records
 
 	draining    bool        // an operator is removing its replicas
 	removal     fsm.Removal // with draining, how far that may lower redundancy
@@ -92,9 +89,9 @@ func (s *serverStatus) reluctance() int { return 2*count(s.maintenance) + count(
 
 func (s *serverStatus) equal(o *serverStatus) bool {
 	return s.standing == o.standing && maps.Equal(s.links, o.links) && s.disk == o.disk && s.speed == o.speed && s.trust == o.trust && s.space == o.space &&
-		s.incarnation == o.incarnation && s.catchesUp == o.catchesUp && s.hasGaps == o.hasGaps && s.journal == o.journal &&
+		s.incarnation == o.incarnation && s.hasGaps == o.hasGaps && s.journal == o.journal &&
 		slices.Equal(s.noResyncSpace, o.noResyncSpace) && slices.Equal(s.fitsWithoutHeadroom, o.fitsWithoutHeadroom) &&
-		slices.Equal(s.needMargin, o.needMargin) && slices.Equal(s.incomplete, o.incomplete) &&
+		slices.Equal(s.needMargin, o.needMargin) &&
 		s.draining == o.draining && s.removal == o.removal && s.maintenance == o.maintenance && s.isolated == o.isolated && s.lagsForLong == o.lagsForLong &&
 		s.crossing == o.crossing && s.releasing == o.releasing && s.withheld == o.withheld && s.capacity == o.capacity && s.class == o.class && s.host == o.host && s.zone == o.zone
 }

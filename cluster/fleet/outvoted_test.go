@@ -21,7 +21,7 @@ func TestOutvotedReplicaNeedsTwoOthers(t *testing.T) {
 		"the primary":          {config: "iii", outvoted: 1, want: "2 leads, 1 out"},
 		"beside a syncing one": {config: "isi", outvoted: 3},
 		"beside a silent one":  {config: "iii", outvoted: 3, faults: []fault{{isSilent, 2, 0}}},
-		"beside another step":  {config: "iii", outvoted: 3, faults: []fault{{isIncomplete, 2, 0}}, want: "2 out"},
+		"beside another step":  {config: "iii", outvoted: 3, faults: []fault{{isDown, 2, 0}}, want: "2 out"},
 	} {
 		c := smallCase{config: testConfig(test.config), pool: 3, faults: test.faults}
 		r := newRig(c)

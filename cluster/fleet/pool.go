@@ -104,7 +104,7 @@ func (f *Fleet) recordMembers(copysets []chunk.Copyset) {
 			continue
 		}
 		for _, m := range config.Members {
-			if s := f.sessions[m.Chunkserver]; s != nil && s.stores != nil {
+			if s := f.sessions[m.Chunkserver]; s != nil {
 				s.stores[config.ID] = true
 			}
 		}
@@ -113,10 +113,7 @@ func (f *Fleet) recordMembers(copysets []chunk.Copyset) {
 
 // Reconfigure returns the command that commits configurations of any pools.
 func (f *Fleet) Reconfigure(configs []chunk.Copyset) fsm.Reconfigure {
-	if f.format6 {
-		return fsm.Reconfigure{Copysets: configs}
-	}
-	return fsm.Reconfigure{Pool: fsm.DefaultPool, Copysets: configs}
+	return fsm.Reconfigure{Copysets: configs}
 }
 
 // Version returns the [fsm.State.PlacementVersion] of the copysets that the Fleet has learned.

@@ -25,11 +25,10 @@ const (
 
 // positions has the latest durable position that each replica has reported to any leader.
 type positions struct {
-	supported bool // by the format of the metadata
-	latest    map[chunk.CopysetID][]fsm.ReplicaPosition
-	pending   map[copyID]pendingPosition // reported, but not committed yet
-	reports   uint64                     // numbers them
-	recorded  time.Time                  // when Record last returned a command
+	latest   map[chunk.CopysetID][]fsm.ReplicaPosition
+	pending  map[copyID]pendingPosition // reported, but not committed yet
+	reports  uint64                     // numbers them
+	recorded time.Time                  // when Record last returned a command
 }
 
 type pendingPosition struct {
@@ -73,11 +72,9 @@ func (p *positions) learn(state *fsm.State, before, copysets []chunk.Copyset) {
 func (f *Fleet) handlePositions(s *Session, reported []wire.Position) {
 	p := &f.positions
 	for _, r := range reported {
-		if s.ends != nil {
-			s.ends[r.Copyset] = s.ends[r.Copyset].Later(r.End)
-		}
+		s.ends[r.Copyset] = s.ends[r.Copyset].Later(r.End)
 		c, report := copyID{r.Copyset, s.Chunkserver.ID}, fsm.ReplicaPosition{Copyset: r.Copyset, Chunkserver: s.Chunkserver.ID, Epoch: r.Epoch, End: r.End}
-		if !p.supported || int(r.Copyset) >= len(f.copysets) || !report.Applies(f.copysets[r.Copyset]) || p.of(c).Later(r.End) == p.of(c) {
+		if int(r.Copyset) >= len(f.copysets) || !report.Applies(f.copysets[r.Copyset]) || p.of(c).Later(r.End) == p.of(c) {
 			continue
 		}
 		p.reports++
@@ -115,12 +112,8 @@ func (f *Fleet) Recorded(c fsm.RecordPositions) {
 	}
 }
 
-// endsOf returns where the histories of a registering chunkserver end, or nil if its version does not
-// report that.
+// endsOf returns where the histories of a registering chunkserver end.
 func endsOf(said wire.Register) map[chunk.CopysetID]chunk.Position {
-	if said.Past == nil || !said.Past.Ends {
-		return nil
-	}
 	ends := make(map[chunk.CopysetID]chunk.Position)
 	for _, c := range said.Recorded() {
 		ends[c.ID] = c.End
@@ -158,8 +151,7 @@ func (f *Fleet) restarted(m chunk.Member) bool {
 
 // lacksRecorded reports whether a connected chunkserver has less of a copyset than it once reported.
 func (f *Fleet) lacksRecorded(copyset chunk.CopysetID, id chunk.ChunkserverID) bool {
-	ends := f.sessions[id].ends
-	return ends != nil && ends[copyset].Behind(f.positions.of(copyID{copyset, id}))
+	return f.sessions[id].ends[copyset].Behind(f.positions.of(copyID{copyset, id}))
 }
 
 // hasLostWrites reports whether the connected process of a chunkserver was found to lack recorded writes in any copyset.

@@ -64,7 +64,7 @@ func (r *roster) nextState(next chunk.Copyset, m *member) chunk.Member {
 	switch {
 	case m.data == outdated:
 		state.State, state.Current = chunk.Out, false
-	case m.standing >= failed, m.Current && m.standing == present && !m.catchesUp, !hasRoom, lags, passedOver:
+	case m.standing >= failed, !hasRoom, lags, passedOver:
 		state.State = chunk.Out
 	case !r.reachable(next, m):
 	case m.State == chunk.Syncing, !rests(next, m) && !r.preserves(next, m) && (urgent || m.room == fits && m.speed < evicted):
@@ -104,7 +104,7 @@ func (r *roster) hasSecond(next chunk.Copyset) bool {
 
 // needsResync reports whether a current member cannot catch up. One that has diverged from this primary may have
 // diverged from any other too, so it is no reason to change the primary.
-func needsResync(m *member) bool { return m.Current && (!m.catchesUp || m.diverged) }
+func needsResync(m *member) bool { return m.Current && m.diverged }
 
 // addSecond starts a resync in a copyset that has one in-sync member. In order of preference, it uses a new member
 // on another machine, an out member that is short of space, any new member, and a current member that cannot
@@ -167,7 +167,7 @@ func resync(next chunk.Copyset, m *member) bool {
 // could. The metadata requires a syncing member, unless there are only two. If no resync is running, a member that
 // satisfies the condition is listed as syncing. The next decision may take it out again.
 func (r *roster) justify(next chunk.Copyset, condition func(*member) bool) bool {
-	if slices.ContainsFunc(next.Members, func(m chunk.Member) bool { return m.State == chunk.Syncing }) || len(next.Members) == 2 && r.format8 {
+	if slices.ContainsFunc(next.Members, func(m chunk.Member) bool { return m.State == chunk.Syncing }) || len(next.Members) == 2 {
 		return true
 	}
 	return resync(next, r.find(func(m *member) bool { return !isComplete(m.Member) && condition(m) }))
@@ -189,18 +189,12 @@ func (r *roster) releaseCurrent(next chunk.Copyset) {
 	}
 }
 
-// mayMark reports whether members can be marked as current under a primary. Older metadata servers and
-// chunkservers do not know that mark.
-func (o *outlook) mayMark(primary chunk.ChunkserverID) bool {
-	return o.format8 && o.chunkservers[primary].catchesUp
-}
-
 // markCurrent returns next with the marks that follow from config. A member becomes current when it
 // leaves the in-sync set of a copyset that then accepts no writes. The mark ends when writes are permitted
 // again. It also ends when another member completes a resync, because that member regards entries as
 // committed that the marked one may lack.
 func (o *outlook) markCurrent(config, next chunk.Copyset) chunk.Copyset {
-	marks := countInSync(next) < next.WriteMinimum() && o.mayMark(next.Primary)
+	marks := countInSync(next) < next.WriteMinimum()
 	if !marks && !next.HasCurrent() {
 		return next
 	}

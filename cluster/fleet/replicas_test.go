@@ -65,7 +65,7 @@ func (l *leader) checkEvictions(next []chunk.Copyset) {
 				continue
 			}
 			w.tally.Alone += count(config.WriteMinimum() == 1)
-			if cs := w.byID(m.Chunkserver); cs != nil && cs != w.doubtful && cs.session != nil && w.reaches(cs) && cs.slow != hanging && w.now-w.disturbed > stale && len(w.suspected) == 0 && !l.heardIncomplete(config, m) {
+			if cs := w.byID(m.Chunkserver); cs != nil && cs != w.doubtful && cs.session != nil && w.reaches(cs) && cs.slow != hanging && w.now-w.disturbed > stale && len(w.suspected) == 0 {
 				w.fail(paired, "copyset %d is to be %s after %s", config.ID, shown(config), shown(before))
 			}
 		}

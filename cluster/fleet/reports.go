@@ -211,8 +211,7 @@ func (f *Fleet) observe(now time.Time) (changed bool) {
 	reports := f.reports(now) // first, because it updates the backoffs
 	refused, outright, stalls := f.refused(now), f.refusedOutright(now), f.hung(now, reports)
 	changed = !maps.EqualFunc(o.reports, reports, wire.Report.Equal) || !maps.Equal(o.refused, refused) || !maps.Equal(o.refusedOutright, outright) || !maps.Equal(o.hung, stalls)
-	changed = changed || o.format8 != f.format8
-	o.reports, o.refused, o.refusedOutright, o.hung, o.format8 = reports, refused, outright, stalls, f.format8
+	o.reports, o.refused, o.refusedOutright, o.hung = reports, refused, outright, stalls
 	if !maps.Equal(o.suspects, f.suspects) {
 		o.suspects, changed = maps.Clone(f.suspects), true
 	}

@@ -262,15 +262,15 @@ func TestWhoHasLessRoomIsNotAsked(t *testing.T) {
 	}
 }
 
-// marginFleet returns a Fleet in which the margins apply. Its one copyset has the members 1 to 3, of which 3 is out.
+// marginFleet returns a Fleet whose one copyset has the members 1 to 3, of which 3 is out.
 // say lets a second pass, and delivers a heartbeat.
 func marginFleet() (f *Fleet, now *time.Time, say func(chunk.ChunkserverID, wire.Heartbeat)) {
 	f, now = New(Config{Copies: copies, Patience: time.Hour}), new(time.Now())
-	f.format9, f.copysets = true, []chunk.Copyset{testConfig("iio")}
+	f.copysets = []chunk.Copyset{testConfig("iio")}
 	return f, now, func(id chunk.ChunkserverID, sign wire.Heartbeat) {
 		*now = now.Add(time.Second)
 		if f.sessions[id] == nil {
-			f.Register(*now, NewSession(), fsm.Chunkserver{ID: id, Incarnation: 1}, wire.Register{Margins: true})
+			f.Register(*now, NewSession(), fsm.Chunkserver{ID: id, Incarnation: 1}, wire.Register{})
 		}
 		f.Hear(*now, f.sessions[id])
 		f.Heartbeat(f.sessions[id], sign)

@@ -118,7 +118,7 @@ func (r *rig) elect(pool int) {
 	f := New(Config{Copies: pool, Patience: 2 * time.Second, ReplaceAfter: rigReplaceAfter})
 	f.Stir(rigTime)
 	f.Since = rigTime.Add(-time.Hour)
-	f.format6, f.format8, f.format9, f.clock.shown = true, true, true, 1
+	f.clock.shown = 1
 	f.spans = []span{{CopysetRange: chunk.CopysetRange{Count: 1}, replicas: pool}}
 	f.copysets = []chunk.Copyset{r.config}
 	for _, id := range allDrives {
@@ -143,7 +143,7 @@ func (r *rig) elect(pool int) {
 // connect registers a drive, and gives the leader the measurements that its conditions imply.
 func (r *rig) connect(cs fsm.Chunkserver) {
 	f, s, id := r.fleet, NewSession(), cs.ID
-	said := wire.Register{Host: cs.Host, CatchesUp: !r.has(id, isOldVersion), Margins: true}
+	said := wire.Register{Host: cs.Host}
 	if r.has(id, lostJournal) {
 		said.Past = &wire.Past{LostJournal: true}
 	}
@@ -249,9 +249,6 @@ func (r *rig) heartbeat(id chunk.ChunkserverID, last wire.Heartbeat) wire.Heartb
 	if !r.drives[id].hasBlock && m.State == chunk.InSync {
 		beat.Unreadable = damaged
 	}
-	if r.has(id, isIncomplete) {
-		beat.Incomplete = theCopyset
-	}
 	if !isComplete(*m) && r.has(id, isInMargin|needsMargin) {
 		beat.NeedMargin = theCopyset
 	}
@@ -313,7 +310,7 @@ func (r *rig) fits(id chunk.ChunkserverID) bool {
 func (r *rig) resync(id chunk.ChunkserverID) {
 	d, source := &r.drives[id], r.drives[r.config.Primary]
 	d.complete, d.hasBlock = source.complete, d.hasBlock || source.hasBlock
-	d.conditions &^= isSuspect | isDiverged | isIncomplete
+	d.conditions &^= isSuspect | isDiverged
 	if r.has(id, needsMargin) {
 		d.conditions = d.conditions&^needsMargin | isInMargin
 	}

@@ -33,14 +33,14 @@ func BenchmarkRound(b *testing.B) {
 // largeFleet returns a leader whose copysets have one replica on each machine, and need no balancing.
 func largeFleet(copysets, machines, drives int) *Fleet {
 	f := New(Config{Copies: machines, Patience: time.Hour, ReplaceAfter: time.Hour})
-	f.format8, f.spans = true, []span{{CopysetRange: chunk.CopysetRange{Count: copysets}, replicas: machines}}
+	f.spans = []span{{CopysetRange: chunk.CopysetRange{Count: copysets}, replicas: machines}}
 	for i := range machines * drives {
 		f.known = append(f.known, fsm.Chunkserver{ID: chunk.ChunkserverID(i + 1), Incarnation: 1, Host: fmt.Sprint(i / drives)})
 	}
 	f.index()
 	for _, cs := range f.known {
 		s := NewSession()
-		f.Register(rigTime, s, cs, wire.Register{CatchesUp: true})
+		f.Register(rigTime, s, cs, wire.Register{})
 		f.Heartbeat(s, wire.Heartbeat{Used: 1 << 30, Free: 1 << 40})
 	}
 	for i := range copysets {

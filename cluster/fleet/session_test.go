@@ -105,9 +105,12 @@ func TestOriginalOutlivesDuplicate(t *testing.T) {
 		f.Learn(now, state.State())
 		return cs.(fsm.Chunkserver)
 	}
+	if _, err := state.Apply(fsm.Upgrade{Format: fsm.Format}); err != nil {
+		t.Fatal(err)
+	}
 	register := func(address string, run chunk.Incarnation) *Session {
 		s := NewSession()
-		cs := apply(fsm.RegisterChunkserver{Store: store, Address: address, Incarnation: run})
+		cs := apply(fsm.RegisterChunkserver{Store: store, Address: address, Incarnation: run, Pools: true})
 		f.Register(now, s, cs, wire.Register{Store: store.String(), Address: address, Incarnation: run})
 		return s
 	}

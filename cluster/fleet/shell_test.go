@@ -155,12 +155,10 @@ func (s *shell) execute(effects replica.Effects) {
 		d.promised = effects.Promise
 	}
 	if effects.Trust {
-		d.trusted.Presumed = 0
-		if s.cs.old {
-			d.whole = max(d.whole, 1)
-		} else {
-			d.whole = s.core.Config().Epoch
+		if d.whole == 0 {
+			d.horizon = d.last
 		}
+		d.whole, d.trusted.Presumed = s.core.Config().Epoch, 0
 	}
 	if effects.Drop {
 		s.keep(pending{apply: func() { *d = disk{promised: d.promised} }})
@@ -210,7 +208,7 @@ func (s *shell) execute(effects replica.Effects) {
 // keeps as many uncommitted entries for a current member as it can.
 func (s *shell) checkPurge(err error) {
 	r := s.core.Report()
-	mayRefuse := s.core.Serving() == 0 || len(r.Lagging)+len(r.Suspects) > 0 || r.Backlogged || s.cs.w.aged
+	mayRefuse := s.core.Serving() == 0 || len(r.Lagging)+len(r.Suspects) > 0 || r.Backlogged
 	if err != nil && !mayRefuse {
 		s.cs.w.fail(purged, "copyset %d answers a purge with %v: %s", s.id, err, shown(s.core.Config()))
 	}
@@ -349,7 +347,7 @@ func (p *pull) run(pause time.Duration) {
 // try makes an attempt, and tells what became of it unless the stream has ended.
 func (p *pull) try(out bool, done func(error)) {
 	trust := p.shell.disk.trust()
-	attempt, tasks := resync.Start(resync.Options{Trusted: trust.Baseline(), Distrusted: trust.Distrusted(), Out: out, Sharing: true})
+	attempt, tasks := resync.Start(resync.Options{Trusted: trust.Baseline(), Distrusted: trust.Distrusted(), Out: out})
 	p.attempt = attempt
 	underWay := 0
 	var carryOut func([]resync.Task)
@@ -408,9 +406,6 @@ func (p *pull) query(task resync.Task, here bool, answer func(resync.Answer)) {
 	look := func(o *shell, reply func(error)) {
 		ticket := o.ticket(func(r replica.Reply) {
 			found = o.disk.answer(task)
-			if o.cs.old {
-				untold(found.Chunks)
-			}
 			reply(cmp.Or(r.Err, found.Err))
 		})
 		o.step(replica.Settle{Ticket: ticket, Epoch: p.epoch})
@@ -468,15 +463,6 @@ func (p *pull) pace(t resync.Pull, get func()) {
 	})
 }
 
-// untold leaves out what earlier versions don't tell.
-func untold(chunks []chunk.Survey) {
-	for _, c := range chunks {
-		for i := range c.Layers {
-			c.Layers[i].Sizes = nil
-		}
-	}
-}
-
 // get has parts made equal to the primary's, which may send them in several messages.
 func (p *pull) get(t resync.Pull, done func(error)) {
 	sent, outstanding, attempt := 0, 2, p.attempt // the reply and the message arrive in any order
@@ -525,7 +511,7 @@ func (s *shell) supply(p *pull, parts []chunk.Part, share bool, done func(error)
 		}
 		w := s.cs.w
 		s.cs.later(w.between(time.Millisecond, w.bulk), func() {
-			release := replica.ReleaseAll{Ticket: r.Ticket}
+			release := replica.Release{Ticket: r.Ticket}
 			for _, part := range parts {
 				w.copied = append(w.copied, s.readCopy(part))
 				release.Copies = append(release.Copies, chunk.Copy{Part: part, Data: uint64(len(w.copied))})
@@ -558,7 +544,7 @@ func layerOf(p chunk.Part) chunk.LayerID { return chunk.LayerID{Ref: p.Ref, Seq:
 // measured is the room that there is now, in which each block takes a part.
 func (cs *chunkserver) measured() *resync.Room {
 	free := uint64(cs.free())
-	cs.room.SetMargin(uint64(cs.margin()) * chunk.PartSize)
+	cs.room.SetMargin(uint64(cs.w.margin) * chunk.PartSize)
 	cs.room.Measured((uint64(cs.space)-free)*chunk.PartSize, chunk.Room{Bytes: free * chunk.PartSize, Files: chunk.Boundless})
 	return cs.room
 }

@@ -61,9 +61,9 @@ func TestCluster(t *testing.T) {
 		t.Errorf("%d schedules ended early with an undetectable loss, which should be rare", sum.Undetectable)
 	}
 	// The rarest events occur a few times in the default run. Another short run may miss them by chance.
-	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected == 0 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
+	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
-		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Incomplete < n/100 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
+		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
 		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200 ||
 		sum.Marginal < n/40 || sum.Yielded < n/10 || sum.JournalFaults < n/20 || sum.JournalsLost < n/200) {
 		t.Errorf("the schedules exercised too few events to be meaningful")
@@ -210,17 +210,14 @@ func (w *world) begin() {
 	settings.Retention, settings.MinSize = 0, chunk.Size
 	w.must(fsm.InitCluster{Settings: settings})
 	w.cluster = settings.Cluster.String()
-	w.aged = w.rng.IntN(4) == 0 && !w.sparse
-	if !w.aged {
-		w.upgradeServers()
-	}
+	w.must(fsm.Upgrade{Format: fsm.Format})
 	w.machines, w.zones = 1+w.rng.IntN(6), w.rng.IntN(4)
 	disks := 3 + w.rng.IntN(2)*int(w.between(0, 10))
 	if w.shape[0] > 0 {
 		w.machines, w.zones, disks = w.shape[0], 0, w.shape[0]*w.shape[1]
 	}
 	for i := range disks {
-		w.newChunkserver(i % w.machines).old = w.aged
+		w.newChunkserver(i % w.machines)
 	}
 	w.elect()
 	for _, cs := range w.chunkservers {
@@ -281,9 +278,6 @@ func (w *world) watch() {
 			w.lastInSync(config)
 			continue
 		}
-		if w.hangsUnnoticed(config) {
-			continue
-		}
 		if slow != 0 && !full && slices.ContainsFunc(w.clients, func(c *client) bool { return c.copyset == config.ID && c.holdup() > w.now-resumed }) {
 			// Two others are left, and are written to.
 			w.fail(unhurt, "copyset %d waits for the disk of chunkserver %d, though %d other members in sync are there: %s", config.ID, slow, there, shown(config))
@@ -292,21 +286,10 @@ func (w *world) watch() {
 	}
 }
 
-// hangsUnnoticed reports whether the primary waits for its disk in a way that no leader can detect. It sends
-// no reports until its promise is durable, and its version has no disk counters.
-func (w *world) hangsUnnoticed(config chunk.Copyset) bool {
-	cs := w.byID(config.Primary)
-	if cs == nil || !cs.old || cs.slow != hanging {
-		return false
-	}
-	s := cs.cores[config.ID]
-	return s != nil && s.held != nil
-}
-
 // lastInSync makes sure that a copyset does what it can with one member in sync.
 func (w *world) lastInSync(config chunk.Copyset) {
 	last := w.byID(config.Primary)
-	if len(config.Members) == 0 || config.ReplicaCount() == 1 || last == nil || !w.sound(last) || w.old() {
+	if len(config.Members) == 0 || config.ReplicaCount() == 1 || last == nil || !w.sound(last) {
 		return
 	}
 	for i := range w.purging {
@@ -335,7 +318,7 @@ func (w *world) lastInSync(config chunk.Copyset) {
 // trimmed or purged.
 func (w *world) checkShed(config chunk.Copyset) {
 	primary := w.byID(config.Primary)
-	if len(fleet.InSync(config)) < fsm.MinInSync || primary == nil || w.old() {
+	if len(fleet.InSync(config)) < fsm.MinInSync || primary == nil {
 		return
 	}
 	for _, m := range config.Members {
@@ -545,9 +528,6 @@ func (w *world) good() bool {
 // lacks tells what copysets lack, if anything.
 func (w *world) lacks() (broken promise, how string) {
 	for _, config := range w.inUse() {
-		if w.awaitsRecords(config) {
-			return restored, fmt.Sprintf("copyset %d has an incomplete replica: %s", config.ID, shown(config))
-		}
 		p, _ := w.poolOf(config.ID)
 		hosts, zones := make(map[string]bool), make(map[string]bool)
 		for _, cs := range w.chunkservers {

@@ -37,7 +37,7 @@ func (w *world) intrude(cs *chunkserver, begin func(end func())) {
 	}
 	cs.die()
 	cs.dark = true // another process listens there
-	guest := &chunkserver{w: w, index: cs.index, host: cs.host, zone: cs.zone, address: cs.address, old: cs.old, directory: w.foreign(), owner: cs}
+	guest := &chunkserver{w: w, index: cs.index, host: cs.host, zone: cs.zone, address: cs.address, directory: w.foreign(), owner: cs}
 	cs.guest = guest
 	w.logf("the machine of chunkserver %d gets the disk of another cluster", cs.id)
 	w.tally.Intruded++

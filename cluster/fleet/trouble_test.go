@@ -78,8 +78,7 @@ func (w *world) trouble() {
 		}
 		w.rng = noise
 	}
-	w.upgrade()
-	over := func() bool { return open == 0 && w.recovering == 0 && !w.old() }
+	over := func() bool { return open == 0 && w.recovering == 0 }
 	for began := w.now; !over(); {
 		if w.now-began > longest+2*helped {
 			w.fail(helpful, "%v after the last trouble has begun, people still see to a restore or to a chunkserver that is refused", w.now-began)
@@ -212,9 +211,7 @@ func (w *world) happen(begin func(end func())) {
 		w.move(cs)
 	case 15:
 		w.remove(cs)
-	case 16:
-		w.upgrade()
-	case 17:
+	case 16, 17:
 		w.exchange(cs, w.some())
 	case 18, 19:
 		w.rot(cs)
@@ -235,43 +232,6 @@ func (w *world) halt(frozen *time.Duration, long time.Duration) {
 	*frozen = w.now + long
 	w.thawed = max(w.thawed, *frozen)
 	w.after(long, w.disturb)
-}
-
-// upgrade has an operator install the present version everywhere, one after the other.
-func (w *world) upgrade() {
-	if !w.old() {
-		return
-	}
-	w.upgradeServers()
-	w.disturb()
-	pause := time.Duration(0)
-	for _, cs := range w.chunkservers {
-		w.after(pause, func() {
-			if cs.old {
-				w.logf("chunkserver %d is upgraded", cs.id)
-				cs.die()
-				cs.old = false
-				w.after(w.between(100*time.Millisecond, 5*time.Second), cs.start)
-			}
-		})
-		pause += w.between(time.Second, 20*time.Second)
-	}
-}
-
-// old reports whether there are chunkservers of an earlier version.
-func (w *world) old() bool {
-	return slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.old })
-}
-
-// upgradeServers has all metadata servers know the newest format.
-func (w *world) upgradeServers() {
-	w.logf("the metadata has format %d", fsm.Format)
-	if w.state.State().Clock() == 0 {
-		w.clockBegan = w.now
-	}
-	if _, err := w.apply(fsm.Upgrade{Format: fsm.Format}); err != nil {
-		w.fail(accepted, "the format is raised: %v", err)
-	}
 }
 
 // move has a chunkserver go on at another address, and maybe on another machine.
@@ -302,7 +262,7 @@ func (cs *chunkserver) rename(wrongly bool) {
 
 // exchange has two machines get each other's disks, with all that makes a chunkserver what it is.
 func (w *world) exchange(a, b *chunkserver) {
-	if a == b || a.class != b.class || a.leaving || b.leaving || a == w.doubtful || b == w.doubtful || a.old != b.old {
+	if a == b || a.class != b.class || a.leaving || b.leaving || a == w.doubtful || b == w.doubtful {
 		return
 	}
 	w.logf("chunkservers %d and %d get each other's disks", a.id, b.id)

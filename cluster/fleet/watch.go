@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -33,8 +32,8 @@ type Session struct {
 	lastContact time.Time                          // when its last message arrived
 	rival       chunk.Incarnation                  // the last process rejected as its duplicate
 	confirmed   map[chunk.CopysetID]chunk.Epoch    // configurations that it has confirmed
-	stores      map[chunk.CopysetID]bool           // copysets that it may have a record of; nil if it does not list them
-	ends        map[chunk.CopysetID]chunk.Position // where its histories end; nil if it does not report that
+	stores      map[chunk.CopysetID]bool           // copysets that it may have a record of
+	ends        map[chunk.CopysetID]chunk.Position // where its histories end
 	gaps        map[chunk.CopysetID]bool           // the replicas that had a gap when it registered
 	unscrubbed  []chunk.CopysetID                  // see wire.Heartbeat
 	journal     string                             // its latest wire.Heartbeat.JournalDevice
@@ -69,43 +68,11 @@ func (f *Fleet) Register(now time.Time, s *Session, cs fsm.Chunkserver, said wir
 func (f *Fleet) activate(s *Session) {
 	f.sessions[s.Chunkserver.ID] = s
 	delete(f.gone, s.Chunkserver.ID)
-	f.agree()
 }
 
 // Sessions returns the current session of each connected chunkserver. The caller must not modify
 // the map.
 func (f *Fleet) Sessions() map[chunk.ChunkserverID]*Session { return f.sessions }
-
-// Format returns the newest store format that all chunkservers support. It is 0 if one is
-// disconnected or reports no format. A chunkserver that is down long enough to be replaced does not
-// count, because its replacement may need that format to receive a replica with a lost block.
-func (f *Fleet) Format() int { return f.format }
-
-// Margins reports whether the margins of the drives apply. An older leader would not move replicas off a drive in
-// its margin, and an older primary would let volumes fill it.
-func (f *Fleet) Margins() bool { return f.format9 && !f.ignoresMargins }
-
-// agree recomputes what all chunkservers support.
-func (f *Fleet) agree() {
-	f.format, f.ignoresMargins = 0, false
-	for _, s := range f.sessions {
-		f.ignoresMargins = f.ignoresMargins || !s.Said.Margins
-	}
-	for id := range f.addresses {
-		since := f.metadata(id).Away
-		replaced := since != 0 && time.Duration(f.kept-since)*time.Microsecond > f.cfg.ReplaceAfter
-		if f.sessions[id] == nil && !replaced {
-			return
-		}
-	}
-	least := math.MaxInt
-	for _, s := range f.sessions { // includes chunkservers that Learn has not seen yet
-		least = min(least, s.Said.Format)
-	}
-	if len(f.sessions) > 0 {
-		f.format = least
-	}
-}
 
 // Hear records that a message arrived on a session.
 func (f *Fleet) Hear(now time.Time, s *Session) {
@@ -116,9 +83,6 @@ func (f *Fleet) Hear(now time.Time, s *Session) {
 
 // Heartbeat records a heartbeat, and reports whether it may change a decision.
 func (f *Fleet) Heartbeat(s *Session, sign wire.Heartbeat) (news bool) {
-	if !f.Margins() {
-		sign.Margin, sign.NeedMargin = 0, nil
-	}
 	news = spaceOf(&sign) != spaceOf(&s.Sign) || !slices.Equal(sign.NeedMargin, s.Sign.NeedMargin) || sign.Isolated != s.Sign.Isolated ||
 		!slices.Equal(sign.Silent, s.Sign.Silent) || !slices.Equal(sign.Crowded, s.Sign.Crowded) || !slices.Equal(sign.Cramped, s.Sign.Cramped) ||
 		!slices.EqualFunc(sign.Reports, s.Sign.Reports, wire.Report.Equal)
@@ -196,7 +160,6 @@ func (f *Fleet) Close(s *Session) {
 	s.closed = true
 	if f.sessions[s.Chunkserver.ID] == s {
 		delete(f.sessions, s.Chunkserver.ID)
-		f.agree()
 	}
 }
 
@@ -248,8 +211,8 @@ func (f *Fleet) status(now time.Time, id chunk.ChunkserverID) (seen serverStatus
 	}
 	s := f.sessions[id]
 	seen.links, seen.disk, seen.speed = f.links(now, s), s.disk.stall(now), f.speed(now, id)
-	seen.incarnation, seen.catchesUp, seen.releasing = s.Chunkserver.Incarnation, s.Said.CatchesUp, now.Sub(f.space[id].released) < releaseTime
-	seen.noResyncSpace, seen.fitsWithoutHeadroom, seen.incomplete = s.Sign.Crowded, s.Sign.Cramped, s.Sign.Incomplete
+	seen.incarnation, seen.releasing = s.Chunkserver.Incarnation, now.Sub(f.space[id].released) < releaseTime
+	seen.noResyncSpace, seen.fitsWithoutHeadroom = s.Sign.Crowded, s.Sign.Cramped
 	seen.space, seen.needMargin = spaceOf(&s.Sign), s.Sign.NeedMargin
 	seen.crossing, seen.isolated = now.Before(s.crossing), s.Sign.Isolated
 	seen.journal, seen.hasGaps = s.journal, s.hasAnyGap()

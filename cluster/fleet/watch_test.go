@@ -27,46 +27,6 @@ func TestNewLeaderHasYetToHear(t *testing.T) {
 	}
 }
 
-// A version of directories is one that all chunkservers know only if each of them has said so.
-func TestFormatThatAllKnow(t *testing.T) {
-	t.Parallel()
-	f := New(Config{Copies: copies})
-	now := time.Now()
-	register := func(id chunk.ChunkserverID, format int) *Session {
-		s := NewSession()
-		f.Register(now, s, fsm.Chunkserver{ID: id}, wire.Register{Format: format})
-		return s
-	}
-	expect := func(what string, want int) {
-		t.Helper()
-		if got := f.Format(); got != want {
-			t.Errorf("%s: %d, want %d", what, got, want)
-		}
-	}
-	expect("none is connected", 0)
-	f.addresses = map[chunk.ChunkserverID]string{1: "a", 2: "b"}
-	register(1, 7)
-	expect("one is away", 0)
-	old := register(2, 0)
-	expect("one is older", 0)
-	f.Close(old)
-	second := register(2, 6)
-	expect("all are there", 6)
-	register(3, 0)
-	expect("an older one has just joined", 0)
-	register(3, 7)
-	expect("it was upgraded", 6)
-	f.Close(second)
-	expect("one has gone", 0)
-	f.cfg.ReplaceAfter, f.chunkservers = time.Minute, map[chunk.ChunkserverID]*fsm.Chunkserver{2: {Away: 1}}
-	f.kept = 59e6
-	f.agree()
-	expect("it may be back", 0)
-	f.kept = 61e6
-	f.agree()
-	expect("it stays away", 7)
-}
-
 // Chunkservers count as severed when they have not reached each other for as long as one may
 // be away. The time before one of them was restarted does not count, nor that in which the
 // leader was paused.

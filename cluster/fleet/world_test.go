@@ -45,7 +45,6 @@ type world struct {
 	lazy         time.Duration // the most that clients rest while nothing happens
 	plagues      []int         // kinds of trouble that come again and again, so that they meet each other
 	pooled       bool          // there are two classes and several pools
-	aged         bool          // the cluster has begun with an earlier version
 	tight        bool          // disks can't hold all that clients may write
 	forgetful    bool          // disks may lose what they have acknowledged
 	unequal      bool          // only those of the first machine are that small
@@ -102,8 +101,7 @@ type world struct {
 	ranShort   bool         // a chunkserver has reported a lack of space
 	strange    bool         // there may be chunkservers that are refused
 
-	clockBegan time.Duration                // when the metadata got its clock
-	changes    map[chunk.CopysetID][]change // the new configurations within the last period of steady
+	changes map[chunk.CopysetID][]change // the new configurations within the last period of steady
 
 	lagged    map[chunk.ChunkserverID]bool // ever
 	suspected []chunk.ChunkserverID        // as told last
@@ -153,8 +151,6 @@ type tally struct {
 
 	JournalFaults, JournalsLost int // of devices, and by stores
 
-	Incomplete int // replicas that lost index records
-
 	Marginal, Yielded int // members that were taken out for their margin, and primaries that changed for their isolation
 
 	Busiest int // the most configurations that a copyset got in a while (see steady)
@@ -196,7 +192,6 @@ func (t *tally) add(o *tally) {
 	t.Repaired += o.Repaired
 	t.Remained += o.Remained
 	t.Lost += o.Lost
-	t.Incomplete += o.Incomplete
 	t.JournalFaults += o.JournalFaults
 	t.JournalsLost += o.JournalsLost
 	t.Handed += o.Handed

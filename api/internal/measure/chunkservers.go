@@ -58,7 +58,7 @@ func (c Cluster) Chunkservers(strangers []cluster.Stranger) client.ChunkserversR
 			Full: p.Full, Margin: p.Margin, Version: p.Build, Damaged: p.Damaged, Unmended: p.Unmended,
 			Crowded: p.Crowded, Churning: p.Churning, Slow: p.Slow, Forgetful: p.Forgetful || p.ForgetfulDrive || p.ForgetfulJournal,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
-			Format: p.Format, Outdated: p.Outdated, Converting: p.Converting, Converted: p.Converted,
+			Format: p.Format, Converting: p.Converting, Converted: p.Converted,
 			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(c.state, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
 			ReadLatency: uint64(p.ReadLatency.Microseconds()), ResyncDelay: client.ResyncDelay(p.ResyncDelay), ResyncIn: uint64(p.ResyncIn.Microseconds()),

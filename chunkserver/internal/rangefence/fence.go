@@ -5,8 +5,7 @@
 // permanently, because a metadata restore can bring a deleted volume back. A range fence therefore rejects only the
 // attachments up to its floor, which is the largest attachment in the tokens that it replaces.
 //
-// A range fence is the token of an ID that no volume has, so all versions store it, and copy it in a resync. Versions
-// up to 0.7.0 do not enforce it.
+// A range fence is the token of an ID that no volume has, so all versions store it, and copy it in a resync.
 //
 //	ID                     tokenid.FenceTag | the first ID of the range
 //	Token.Attachment       the floor
