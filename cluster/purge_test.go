@@ -25,12 +25,9 @@ type purgeRig struct {
 	volume chunk.VolumeID
 }
 
-func startPurgeRig(c *trio, format uint64) purgeRig {
-	for i := range c.config {
-		c.config[i].format = format
-	}
+func startPurgeRig(c *trio) purgeRig {
 	c.startAll()
-	c.until("the format", func() bool { return c.node[c.leader()].format() == format })
+	c.until("the format", func() bool { return c.node[c.leader()].format() == fsm.Format })
 	c.identify()
 	r := purgeRig{trio: c, lead: c.node[c.leader()]}
 	r.volume = r.do(fsm.CreateVolume{User: fsm.Root, Path: "/v", Size: 1 << 30}).(fsm.Volume).ID
@@ -82,7 +79,7 @@ func (r purgeRig) awaitDisagreement(n *Node) {
 
 func TestWrongLeaderCannotPurge(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		r := startPurgeRig(newTrio(t), fsm.Format)
+		r := startPurgeRig(newTrio(t))
 		correct := r.order()
 		r.diverge(r.lead, fsm.DeleteSnapshot{User: fsm.Root, Path: "/v", Name: "keep"})
 		before, began := r.lead.raft.LastIndex(), time.Now()
@@ -104,7 +101,7 @@ func TestWrongLeaderCannotPurge(t *testing.T) {
 
 func TestWrongFollowerBlocksNoPurge(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		r := startPurgeRig(newTrio(t), fsm.Format)
+		r := startPurgeRig(newTrio(t))
 		wrong := r.node[(r.leader()+1)%3]
 		r.lead.purges.confirmer.Store(new(raft.ServerID(wrong.self.ID)))
 		r.diverge(wrong, fsm.Rename{User: fsm.Root, Path: "/v", Destination: "/w"})
@@ -136,7 +133,7 @@ func TestBusyVolumeIsPurgedDespiteLag(t *testing.T) {
 		for i := range c.config {
 			c.config[i].machine = func(m raft.BatchingFSM) raft.BatchingFSM { return laggard{m, &delays[i]} }
 		}
-		r := startPurgeRig(c, fsm.Format)
+		r := startPurgeRig(c)
 		delay := &delays[1-c.leader()]
 		delay.Store(int64(3 * time.Second))
 		r.snapshot("first")
@@ -162,19 +159,17 @@ func TestBusyVolumeIsPurgedDespiteLag(t *testing.T) {
 	})
 }
 
-func TestPurgeNeedsAnotherVoterFromFormat11(t *testing.T) {
+func TestPurgeNeedsAnotherVoter(t *testing.T) {
 	for name, c := range map[string]struct {
 		ids     []string
-		format  uint64
 		checked bool
 	}{
-		"one voter":  {[]string{"a"}, 11, false},
-		"format 10":  {[]string{"a", "b"}, 10, false},
-		"two voters": {[]string{"a", "b"}, 11, true},
+		"one voter":  {[]string{"a"}, false},
+		"two voters": {[]string{"a", "b"}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
-				r := startPurgeRig(newMembers(t, c.ids...), c.format)
+				r := startPurgeRig(newMembers(t, c.ids...))
 				if err := r.confirm(fsm.PurgeOrder{Volume: r.volume, UpTo: chunk.MaxSeq}); (err != nil) != c.checked {
 					t.Errorf("a wrong order: %v", err)
 				}
@@ -195,7 +190,7 @@ func TestPurgesWhileVotersFail(t *testing.T) {
 				return config.Dial(ctx, address)
 			}
 		}
-		r := startPurgeRig(c, fsm.Format)
+		r := startPurgeRig(c)
 		leader, order := r.leader(), r.order()
 		confirm := func(times int) {
 			for range times {
@@ -224,7 +219,7 @@ func TestPurgesWhileVotersFail(t *testing.T) {
 }
 
 func TestPurgeMutants(t *testing.T) {
-	const lag, gate, failing = "TestBusyVolumeIsPurgedDespiteLag", "TestPurgeNeedsAnotherVoterFromFormat11", "TestPurgesWhileVotersFail"
+	const lag, failing = "TestBusyVolumeIsPurgedDespiteLag", "TestPurgesWhileVotersFail"
 	const wrong, file = "TestWrongLeaderCannotPurge", "purge.go"
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{
 		{Name: "voter confirms everything", By: wrong, File: file, Old: "Confirmed: objection == nil", New: "Confirmed: true"},
@@ -233,7 +228,6 @@ func TestPurgeMutants(t *testing.T) {
 		{Name: "one objection is a veto", By: "TestWrongFollowerBlocksNoPurge", File: file, Old: "errs = append(errs, dispute)", New: "return dispute"},
 		{Name: "lag is a dispute", By: lag, File: file, Old: "case answer.Applied < q.Entry:", New: "case false:"},
 		{Name: "question is not repeated", By: lag, File: file, Old: "if refused ||", New: "if refused || true ||"},
-		{Name: "older servers are asked", By: gate, File: file, Old: "format < confirmedPurgesFormat", New: "format < 10"},
 		{Name: "silence confirms", By: failing, File: file, Old: "errs = append(errs, err)", New: ""},
 		{Name: "dead voter is asked first", By: failing, File: file, Old: "voters[0], voters[i] = voters[i], voters[0]", New: ""},
 		{Name: "each question dials", By: failing, File: "purgeconn.go", Old: "n.purges.idle.put(voter.ID, conn)", New: "conn.Close()"},
@@ -242,7 +236,7 @@ func TestPurgeMutants(t *testing.T) {
 
 // BenchmarkConfirmPurge compares a confirmation with a command, of which each purge needs at least two.
 func BenchmarkConfirmPurge(b *testing.B) {
-	r := startPurgeRig(newTrio(b), fsm.Format)
+	r := startPurgeRig(newTrio(b))
 	order := r.order()
 	b.Run("confirmation", func(b *testing.B) {
 		for b.Loop() {
