@@ -163,6 +163,9 @@ var commands = [...]struct {
 	134: {Rescue{}, 16, 1, ownerMay, 0},
 	135: {AcceptRestoredAccess{}, 16, 1, notByOwner, needsNoIDs},
 	136: {PruneSets{}, 16, 1, notByOwner, 0},
+	137: {SetAddress{}, 16, 1, notByOwner, needsNoIDs},
+	138: {AllowClient{}, 16, 1, notByOwner, needsNoIDs},
+	139: {RecordClientTokens{}, 16, 1, notByOwner, needsNoIDs},
 }
 
 // types is the inverse of commands.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/google/uuid"
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
@@ -215,7 +217,7 @@ func TestEveryCommandIsInTheTable(t *testing.T) {
 	t.Parallel()
 	for i, row := range commands[1:] {
 		c, err := decode(Encode(row.command))
-		if diff := cmp.Diff(row.command, c); err != nil || diff != "" {
+		if diff := cmp.Diff(row.command, c, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); err != nil || diff != "" {
 			t.Errorf("type %d: %v, came back as (-want +got):\n%s", i+1, err, diff)
 		}
 	}

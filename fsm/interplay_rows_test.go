@@ -256,7 +256,7 @@ var unrelatedCommands = []Command{
 	InitCluster{}, SetCluster{}, Upgrade{}, NoteServers{}, CompareStates{}, CreateDir{},
 	SetQuota{}, LimitSpace{}, NoteSpace{}, RecordGrowth{}, RecordUse{},
 	CreateToken{}, RevokeToken{}, RecordTokenUse{}, CreateLogin{}, RedeemLogin{}, CreateJoinToken{}, EnrollMachine{}, RecordCertificate{}, RevokeMachine{},
-	AcceptRestoredAccess{},
+	AcceptRestoredAccess{}, SetAddress{}, AllowClient{}, RecordClientTokens{},
 	RecordEvents{}, SetWebhook{}, RecordDelivery{}, SetHeartbeat{},
 	RecordNode{}, RemoveDrive{}, RetireNode{}, FinishRetirement{}, MaintainNode{}, Restart{},
 	SetBackupJob{}, RemoveBackupJob{}, PauseBackupJob{}, QueueBackupRun{}, ClaimBackupRun{}, UpdateBackupRun{}, ReportRunner{},

@@ -35,6 +35,7 @@ import (
 //   - Tokens may have been revoked, and shares ended, so all are suspended (see suspension.go).
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
+//   - It may also still hold its address, so that setting is removed.
 //
 // A wall clock may have been wrong, then or now. If chunkservers report larger numbers, the leader
 // revives the state again with a larger Time. No number is allocated before that is known.
@@ -107,6 +108,7 @@ func (c Revive) apply(s *State) (any, error) {
 	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	if c.Restore {
+		s.dropAddress()
 		s.suspendAccess()
 	}
 	s.dropNodeJobs()
