@@ -163,6 +163,9 @@ func TestClientSendsZeros(t *testing.T) {
 				if name == "GetBackupPart" {
 					text = exampleUUID
 				}
+				if name == "SetAddress" || field.Name == "Client" {
+					text = "10.0.0.50"
+				}
 				value.SetString(text)
 			case reflect.Slice:
 				list := []string{"/x@s"}
@@ -171,6 +174,9 @@ func TestClientSendsZeros(t *testing.T) {
 				}
 				if name == "CommitStaged" {
 					list = []string{exampleUUID}
+				}
+				if name == "SetAddress" {
+					list = []string{"disks.example.com"}
 				}
 				value.Set(reflect.ValueOf(list))
 			}

@@ -46,12 +46,15 @@ func (w *world) NoteNode(from inventory.Sender, _ inventory.Notice) error {
 const missingStore = "46ffe85b-55e8-46c4-8823-0104fcf9b362"
 
 // StartJob refuses some names, and describes the job if its name is "echo". Package nodes has the real rules.
-func (w *world) StartJob(_ context.Context, job inventory.Job) error {
+func (w *world) StartJob(ctx context.Context, job inventory.Job) error {
 	switch {
 	case job.Name == "nowhere", job.Name == missingStore:
 		return &fsm.Error{Kind: fsm.NotExist, Detail: "refused by package nodes"}
-	case job.Name == "echo", job.Name == exampleUUID, job.Kind == inventory.Restart && job.AllowPause:
+	case job.Name == "echo", job.Name == exampleUUID, job.Kind == inventory.Restart && job.AllowPause, len(job.Hosts) > 1:
 		return &fsm.Error{Kind: fsm.BadStatus, Detail: fmt.Sprintf("%+v", job)}
+	case job.Kind == inventory.SetAddress:
+		_, err := w.Do(ctx, fsm.SetAddress{IP: job.IP, Hosts: job.Hosts})
+		return err
 	}
 	return nil
 }

@@ -107,6 +107,8 @@ type NodesReply struct {
 	Cluster string   // UUID of the cluster
 	Nodes   []Node   // sorted by name
 	Restart *Restart `json:",omitempty"` // the latest rolling restart, if there was one
+
+	Address *ClusterAddress `json:",omitempty"` // nil if the cluster has none
 }
 
 // Node is a machine that runs some of the cluster's roles.

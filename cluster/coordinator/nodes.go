@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
@@ -35,6 +36,8 @@ type machines struct {
 	turn    chan struct{} // a lock, held from a view to the end of the steps that follow from it
 	started chan struct{} // wakes continueJobs
 	busy    bool          // a job is running; owned by continueJobs
+
+	probe atomic.Pointer[inventory.Probe] // set while the nodes must check an address
 }
 
 func newMachines(cs *chunkservers, gs *gateways) *machines {
@@ -148,6 +151,11 @@ func (m *machines) receive(ctx context.Context, from inventory.Sender, r invento
 			return orders, err
 		}
 	}
+	if r.Balancer != nil {
+		if err := m.receiveBalancer(ctx, r, &orders); err != nil {
+			return orders, err
+		}
+	}
 	if !ordered {
 		return orders, nil
 	}
@@ -251,6 +259,11 @@ func (m *machines) start(ctx context.Context, job inventory.Job) error {
 	m.awaitView(ctx, (*nodes.View).Complete)
 	if job.Dead || job.Kind == inventory.Replace { // a node that has just died, or died before this term, still counts as up
 		m.awaitView(ctx, func(v *nodes.View) bool { return !v.Up(job.Name) })
+	}
+	if job.Kind == inventory.SetAddress {
+		if err := m.checkAddressFree(ctx, job); err != nil {
+			return err
+		}
 	}
 	err := m.decide(ctx, job.Kind == inventory.Retire, func(v *nodes.View) ([]nodes.Step, error) {
 		steps, err := v.Start(job)

@@ -27,6 +27,7 @@ type Report struct {
 	LostAddress bool     `json:",omitempty"` // no interface of its machine has the host of Address
 
 	ServerDamage *ServerDamage `json:",omitempty"` // set while its metadata server cannot use its directory
+	Balancer     *Balancer     `json:",omitempty"` // nil unless it has a metadata server, and systemd runs it
 
 	SystemDisks []SystemDisk `json:",omitempty"`
 	Clock       time.Time    `json:",omitzero"` // when it was sent
@@ -148,6 +149,10 @@ type Orders struct {
 	Forget  []int  `json:",omitempty"` // numbers of the drives that the node must stop and record as removed
 	Restart string `json:",omitempty"` // the Process that must exit, so that its Manager restarts it
 	Peers   []Peer `json:",omitempty"` // all nodes, in each reply to a report with a Network
+
+	// These are in each reply to a report with a Balancer. Without a plan, the node must release the cluster's address.
+	Balancer *BalancerPlan `json:",omitempty"`
+	Probe    *Probe        `json:",omitempty"`
 }
 
 // Path is the route, on the API port of the leader, to which a node posts its Report. Another server

@@ -1,11 +1,15 @@
 package inventory
 
-import "time"
+import (
+	"net/netip"
+	"time"
+)
 
 // Status is the leader's view of all nodes. client.NodesReply documents the fields that it shares.
 type Status struct {
 	Nodes   []NodeStatus // sorted by name
 	Restart *RestartStatus
+	Address *AddressStatus // nil if the cluster has none
 }
 
 // NodeStatus is the state of a node.
@@ -59,6 +63,8 @@ type Job struct {
 	AllowDegraded bool          // Remove and Retire
 	AllowPause    bool          // Maintain and Restart
 	AllowLoss     bool          // MoveJournal
+	IP            netip.Addr    // SetAddress
+	Hosts         []string      // SetAddress
 
 	Cancel bool // end the job instead
 	DryRun bool // only check
@@ -80,4 +86,5 @@ const (
 	Restart                     // all nodes
 	Adopt                       // a store; the leader only checks this
 	MoveJournal                 // of a store, to a journal device; the leader only checks this
+	SetAddress                  // of the cluster
 )

@@ -39,6 +39,7 @@ func listNodes(*params) operation {
 		}
 		if only == "" {
 			answer.Restart = (*client.Restart)(status.Restart)
+			answer.Address = renderAddress(status.Address)
 		}
 		return answer, err
 	}

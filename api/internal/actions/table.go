@@ -176,6 +176,11 @@ var table = map[string]row{
 	"MaintainNode":   {handle: maintainNode, rights: access.Admins},
 	"RestartCluster": {handle: restartCluster, rights: access.Admins},
 
+	"SetAddress":    {handle: setAddress, rights: access.Admins, audit: notes("the cluster's address was set to %s", "Address"), probe: probeAddress},
+	"RemoveAddress": {handle: removeAddress, rights: access.Admins, audit: notes("the cluster's address was removed"), probe: probeAddress},
+	"AllowClient":   {handle: allowClient, rights: access.Admins, audit: notes("the plain port was opened to %s, as user %s", "Client", "For"), probe: probeAddress},
+	"DenyClient":    {handle: denyClient, rights: access.Admins, audit: notes("the plain port was closed to %s", "Client"), probe: probeAddress},
+
 	"CreateJoinToken": {handle: createJoinToken, rights: access.Admins, audit: notes("a join token was created for node %s", "Name"), probe: probeMachines},
 	"ListMachines":    {handle: listMachines, rights: access.Admins | access.Readers},
 	"RevokeMachine":   {handle: revokeMachine, rights: access.Admins, audit: notes("the certificate of node %s was revoked", "Name"), probe: probeMachines},

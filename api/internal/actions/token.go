@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/vip"
 )
 
 // createToken registers a token. The request carries only the hash of the secret, so it is safe to
@@ -40,9 +41,31 @@ func createLogin(p *params) operation {
 	t := p.token()
 	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
 		t.Expires = inheritExpiry(ctx, t.Expires)
-		_, err := m.Do(ctx, fsm.CreateLogin{Token: t})
-		return &client.LoginReply{URL: pageOfLeader(ctx, m, "/login")}, err
+		if _, err := m.Do(ctx, fsm.CreateLogin{Token: t}); err != nil {
+			return nil, err
+		}
+
+		page, err := loginPage(ctx, m)
+		return &client.LoginReply{URL: page}, err
 	})
+}
+
+// loginPage returns the URL of the login page at the cluster's address or, if there is none, at the leader.
+func loginPage(ctx context.Context, m Metadata) (string, error) {
+	var a fsm.Address
+	err := m.Read(ctx, func(s *fsm.State) error {
+		a = s.Address()
+		return nil
+	})
+	if !a.IP.IsValid() {
+		return pageOfLeader(ctx, m, "/login"), err
+	}
+
+	host := a.IP.String()
+	if len(a.Hosts) > 0 {
+		host = a.Hosts[0]
+	}
+	return fmt.Sprintf("https://%s:%d/login", host, vip.Port), err
 }
 
 // pageOfLeader returns the URL of a page of the leader's web UI.

@@ -44,6 +44,8 @@ func (v *View) Start(job inventory.Job) ([]Step, error) {
 		return v.startRemoval(job)
 	case inventory.Restart:
 		return v.startRestart(job)
+	case inventory.SetAddress:
+		return v.startAddress(job)
 	}
 	n := v.node(job.Name)
 	if n == nil && job.Kind == inventory.Retire && !job.Cancel && v.wasRetired(job.Name) {

@@ -17,7 +17,7 @@ import (
 
 // Status describes the nodes, their drives and their jobs.
 func (v *View) Status() inventory.Status {
-	var status inventory.Status
+	status := inventory.Status{Address: v.addressStatus()}
 	obstacles := v.checkPlacement(nil, nil)
 	for _, n := range v.nodes {
 		s := inventory.NodeStatus{
@@ -142,6 +142,9 @@ func (v *View) removalWaits(d *drive) string {
 
 // maintenanceWaits returns what has yet to move away from a node, if anything can.
 func (v *View) maintenanceWaits(n *node) string {
+	if v.mustYield(n) {
+		return addressMoving
+	}
 	if n.leads() && v.nextLeader() != "" {
 		return "the leadership is moving"
 	}

@@ -104,6 +104,8 @@ func (v *View) retirementStep(n *node) (steps []Step, waiting string) {
 	holding := slices.IndexFunc(n.drives, func(d *drive) bool { return !v.empty(d) })
 	mayLeave := n.server != nil && (holding < 0 || n.Retirement.Dead && !n.responds())
 	switch {
+	case v.mustYield(n):
+		return nil, addressMoving
 	case mayLeave && n.attached == 0:
 		if err := v.checkServerRemoval(n, n.Retirement.Removal, 0); err != nil {
 			return nil, err.Error()

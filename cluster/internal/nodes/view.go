@@ -19,10 +19,12 @@ import (
 type View struct {
 	now     time.Time
 	clock   uint64           // the cluster clock
+	format  uint64
 	nodes   []*node          // sorted by name
 	records []fsm.NodeRecord // also of the nodes that are gone
 	servers []Server
 	restart fsm.Restart
+	address fsm.Address
 
 	chunkservers map[chunk.ChunkserverID]*chunkserver
 	forecast     *fleet.Forecast
@@ -75,8 +77,8 @@ type chunkserver struct {
 // View returns the current view.
 func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways []Gateway) *View {
 	v := &View{
-		now: now, clock: f.Clock(now), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
-		restoring: !state.Settled() || len(f.Orphans()) > 0, forecast: f.Forecast(now),
+		now: now, clock: f.Clock(now), format: state.Format(), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
+		restoring: !state.Settled() || len(f.Orphans()) > 0, forecast: f.Forecast(now), address: state.Address(),
 	}
 	v.records = state.NodeRecords()
 	for _, record := range v.records {

@@ -1,0 +1,83 @@
+package client
+
+import "context"
+
+// SetAddress gives the cluster an address, at which its nodes run a load balancer. It returns before they serve it:
+// [Client.ListNodes] shows their progress. Only administrators may call it.
+func (c *Client) SetAddress(ctx context.Context, r SetAddressRequest) error {
+	return c.do(ctx, "SetAddress", r, new(Reply))
+}
+
+// RemoveAddress removes the cluster's address and its allowed clients. Only administrators may call it.
+func (c *Client) RemoveAddress(ctx context.Context, r RemoveAddressRequest) error {
+	return c.do(ctx, "RemoveAddress", r, new(Reply))
+}
+
+// AllowClient lets a machine call Curve's actions without credentials, at the plain port of the cluster's address.
+// Only administrators may call it.
+func (c *Client) AllowClient(ctx context.Context, r AllowClientRequest) error {
+	return c.do(ctx, "AllowClient", r, new(Reply))
+}
+
+// DenyClient undoes [Client.AllowClient], and revokes that client's tokens. Only administrators may call it.
+func (c *Client) DenyClient(ctx context.Context, r DenyClientRequest) error {
+	return c.do(ctx, "DenyClient", r, new(Reply))
+}
+
+// SetAddressRequest is the request of [Client.SetAddress].
+type SetAddressRequest struct {
+	Address string   // a free IPv4 address on the nodes' subnet
+	Host    []string // DNS names for its certificate
+}
+
+// RemoveAddressRequest is the request of [Client.RemoveAddress]. It has no parameters.
+type RemoveAddressRequest struct{}
+
+// AllowClientRequest is the request of [Client.AllowClient].
+type AllowClientRequest struct {
+	Client string // an IPv4 address, or a network such as 10.0.1.0/28
+	For    string // the user as which it acts
+	Admin  bool   // it may act for any user
+}
+
+// DenyClientRequest is the request of [Client.DenyClient].
+type DenyClientRequest struct {
+	Client string // as it was allowed
+}
+
+// ClusterAddress is the address at which the nodes run a load balancer.
+type ClusterAddress struct {
+	Address string
+	Hosts   []string      `json:",omitempty"` // its DNS names
+	Clients []PlainClient `json:",omitempty"`
+	Nodes   []Balancer    // those with a metadata server, and any other that holds the address
+}
+
+// Holders returns the names of the nodes that report that they hold the address. There should be one.
+func (a *ClusterAddress) Holders() (names []string) {
+	for _, n := range a.Nodes {
+		if n.Holds {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// PlainClient is a client of the plain port. Its fields are as in [AllowClientRequest].
+type PlainClient struct {
+	Client, For string
+	Admin       bool `json:",omitempty"`
+}
+
+// Balancer is a node's part in the cluster's address.
+type Balancer struct {
+	Name      string
+	Reports   bool   // otherwise the remaining fields are unknown
+	OffSubnet bool   `json:",omitempty"` // it is on another subnet, so it never holds the address
+	Holds     bool   `json:",omitempty"`
+	Current   bool   `json:",omitempty"` // it has applied the latest setting
+	Fault     string `json:",omitempty"` // why it could not take over
+}
+
+// Ready reports whether the node could serve the address.
+func (b Balancer) Ready() bool { return b.Reports && !b.OffSubnet && b.Fault == "" }

@@ -1,0 +1,74 @@
+package coordinator
+
+import (
+	"context"
+	"time"
+
+	"github.com/localsnap/localsnap/cluster/internal/nodes"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/poll"
+)
+
+// addressProbeTimeout bounds the wait for the nodes' probes. Each needs two reports and the probe itself.
+const addressProbeTimeout = 7 * time.Second
+
+// receiveBalancer registers the new tokens in a report, and adds the node's part in the cluster's address to orders.
+func (m *machines) receiveBalancer(ctx context.Context, r inventory.Report, orders *inventory.Orders) error {
+	var members []nodes.Member
+	for _, s := range m.node.Servers() {
+		members = append(members, nodes.Member{ID: s.ID, API: s.API})
+	}
+
+	var record fsm.Command
+	err := m.node.ReadLocal(func(state *fsm.State) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		record = m.tracker.ClientTokens(time.Now(), state, members, r)
+		return nil
+	})
+	if err == nil && record != nil {
+		_, err = m.node.Apply(ctx, record)
+	}
+	if err != nil {
+		return err
+	}
+
+	return m.node.ReadLocal(func(state *fsm.State) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		orders.Balancer, orders.Probe = m.tracker.Plan(time.Now(), state, members, r.Name), m.probe.Load()
+		return nil
+	})
+}
+
+// checkAddressFree returns an error unless the nodes can serve the address of a job, and find no machine there.
+func (m *machines) checkAddressFree(ctx context.Context, job inventory.Job) error {
+	var probe *inventory.Probe
+	err := m.decide(ctx, false, func(v *nodes.View) ([]nodes.Step, error) {
+		probe = v.Probe(job.IP)
+		_, err := v.Start(job)
+		return nil, err
+	})
+	if err != nil || probe == nil {
+		return err
+	}
+
+	if !m.probe.CompareAndSwap(nil, probe) {
+		return &fsm.Error{Kind: fsm.BadStatus, Detail: "another request is setting the cluster's address: retry in a few seconds"}
+	}
+	defer m.probe.Store(nil)
+
+	ctx, cancel := context.WithTimeout(ctx, addressProbeTimeout)
+	defer cancel()
+	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, CheckProbe refuses
+		v, err := m.view(false)
+		return err == nil && v.Probed(*probe), err
+	})
+
+	v, err := m.view(false)
+	if err != nil {
+		return err
+	}
+	return v.CheckProbe(*probe)
+}
