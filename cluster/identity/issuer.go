@@ -108,6 +108,16 @@ func (s *Issuer) Sign(holder Holder, hosts []string, key crypto.PublicKey, until
 	return append(cert, encodeCertificate(s.Certificate.Raw)...), nil
 }
 
+// SignNewKey is like Sign, for a new key. That key follows the certificates.
+func (s *Issuer) SignNewKey(holder Holder, hosts []string, until time.Time) ([]byte, error) {
+	key, private, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	chain, err := s.Sign(holder, hosts, key.Public(), until)
+	return append(chain, private...), err
+}
+
 // Issuer reads the issuer in the certificate directory.
 func (i *Identity) Issuer() (*Issuer, error) {
 	path := filepath.Join(i.dir, issuerFile)
