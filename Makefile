@@ -272,6 +272,7 @@ PACKAGES := \
 	haproxy:haproxy \
 	ip:iproute2 \
 	jq:jq \
+	keepalived:keepalived \
 	/usr/include/stdio.h:libc6-dev \
 	nbdcopy:libnbd-bin \
 	perlcritic:libperl-critic-perl \

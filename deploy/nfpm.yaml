@@ -13,11 +13,13 @@ description: |
 license: Apache-2.0
 depends: [adduser, e2fsprogs, procps]
 recommends: [smartmontools]
-suggests: [haproxy, cryptsetup-bin, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
+suggests: [haproxy, keepalived, cryptsetup-bin, xfsprogs, btrfs-progs, qemu-utils, xz-utils, libnbd-bin]
 contents:
   - {src: bin/localsnap, dst: /usr/bin/localsnap, file_info: {mode: 0755}}
   - {src: deploy/systemd/localsnap-node.service, dst: /lib/systemd/system/localsnap-node.service}
   - {src: deploy/systemd/localsnap-runner.service, dst: /lib/systemd/system/localsnap-runner.service}
+  - {src: deploy/systemd/localsnap-balancer.service, dst: /lib/systemd/system/localsnap-balancer.service}
+  - {src: deploy/systemd/localsnap-balancer.path, dst: /lib/systemd/system/localsnap-balancer.path}
   - {src: deploy/systemd/localsnap-drives.service, dst: /lib/systemd/system/localsnap-drives.service}
   - {src: deploy/systemd/localsnap-smart.service, dst: /lib/systemd/system/localsnap-smart.service}
   - {src: deploy/systemd/localsnap-smart.timer, dst: /lib/systemd/system/localsnap-smart.timer}

@@ -3,6 +3,10 @@ set -e
 if ! getent passwd localsnap >/dev/null; then
   adduser --system --group --no-create-home --home /var/lib/localsnap --quiet localsnap
 fi
+# HAProxy runs as this user for the cluster's address, so it cannot read the node's keys.
+if ! getent passwd localsnap-balancer >/dev/null; then
+  adduser --system --group --no-create-home --home /nonexistent --quiet localsnap-balancer
+fi
 # Roles and disks have their own subdirectories. The first to start may have created the
 # parent with a private mode.
 install -d -m 0755 /var/lib/localsnap
