@@ -34,6 +34,7 @@ var checks = []check{
 	{"journals", checkJournals},
 	{"drives", checkDrives},
 	{"servers", checkServers},
+	{"cluster-address", checkClusterAddress},
 	{"deleted-files", checkDeletedFiles},
 	{"versions", checkVersions},
 	{"empty-restore", checkDataLoss},

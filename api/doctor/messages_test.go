@@ -56,7 +56,14 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a damaged server":      func(e *Evidence) { e.Servers.Servers[1] = damagedMember("s2") },
 	"a silent node":         func(e *Evidence) { e.Nodes.Nodes[0].Unreported = 60e6 },
 	"a lost address":        func(e *Evidence) { e.Nodes.Nodes[0].LostAddress = true },
-	"a wrong clock":         func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },
+	"no holder":             func(e *Evidence) { e.Nodes.Address = &client.ClusterAddress{Address: "10.0.0.50"} },
+	"two holders": func(e *Evidence) {
+		e.withBalancers(client.Balancer{Reports: true, Holds: true}, client.Balancer{Reports: true, Holds: true})
+	},
+	"an unready balancer": func(e *Evidence) {
+		e.withBalancers(client.Balancer{Reports: true, Fault: "its HAProxy does not answer"}, client.Balancer{Reports: true, Holds: true})
+	},
+	"a wrong clock": func(e *Evidence) { e.stopNode(client.NodeDown); e.rejectWithClock(-twoYears) },
 
 	"nearly full metadata":            func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 6<<30, 8<<30 },
 	"full metadata":                   func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 8<<30, 8<<30 },

@@ -209,6 +209,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.run("copyset", "list", "--wait")
 
 	o.follow("localsnap pool set %s --replicas 3", "default")
+	o.follow("localsnap cluster address show")
 
 	// The advice for a token comes last, because the cluster then needs authentication.
 	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}

@@ -18,6 +18,7 @@ type clusterCmd struct {
 
 	Status       clusterStatus       `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
 	Set          clusterSet          `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
+	Address      clusterAddress      `cmd:"" help:"Give the cluster one address, with a load balancer on its nodes."`
 	Join         clusterJoin         `cmd:"" help:"Admit a metadata server that is waiting to join."`
 	Leave        clusterLeave        `cmd:"" help:"Remove a running metadata server."`
 	Transfer     clusterTransfer     `cmd:"" help:"Transfer leadership to another server."`

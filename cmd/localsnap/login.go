@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/login"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/internal/vip"
 )
 
 type loginCmd struct {
@@ -234,8 +235,19 @@ func (a *access) invitedServers(ctx context.Context, balancer *login.Endpoint) (
 	if err != nil {
 		return nil, err
 	}
-	if a.Socket == "" && len(a.Servers) == 1 && !a.Servers[0].IsLoopback() { // may be a load balancer, and the only way in
-		servers = address.Texts(a.Servers)
+	own, err := a.clusterAddress(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	if own != nil {
+		for _, host := range append(own.Hosts, own.Address) {
+			servers = append(servers, address.HostPort{Host: host, Port: vip.Port}.String())
+		}
+	}
+	onlyWayIn := a.Socket == "" && len(a.Servers) == 1 && !a.Servers[0].IsLoopback() // may be a load balancer
+	if onlyWayIn && !slices.Contains(servers, a.Servers[0].String()) {
+		servers = append(servers, a.Servers[0].String())
 	}
 	for _, s := range reply.Servers {
 		if !slices.Contains(servers, s.Address) {

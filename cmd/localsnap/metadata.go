@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
+	"github.com/localsnap/localsnap/cmd/internal/node/balancer/agent"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -172,12 +173,25 @@ Otherwise start server %s with it`, c.Data, finished.UTC().Format("2006-01-02 15
 	return c.report(a, true, outcome)
 }
 
+// forgetAddress keeps the node of the restored server from claiming the address, which the old site may still hold.
+func (c *clusterRestore) forgetAddress() error {
+	data, err := filepath.Abs(c.Data)
+	if err != nil {
+		return err
+	}
+	return agent.Forget(filepath.Join(filepath.Dir(data), "node"))
+}
+
 // report prints the outcome of a restore, and the steps that follow the start of the server.
 func (c *clusterRestore) report(a *access, repeated bool, outcome string) error {
 	result := struct {
 		ID, Data        string
 		AlreadyComplete bool `json:",omitempty"`
 	}{c.ID, c.Data, repeated}
+
+	if err := c.forgetAddress(); err != nil {
+		return fmt.Errorf("cannot delete this node's settings of the old cluster's address: %w; repeat the restore", err)
+	}
 
 	predatesLiveness, err := c.request(a).PredatesLiveness()
 	if err != nil {
@@ -190,7 +204,8 @@ func (c *clusterRestore) report(a *access, repeated bool, outcome string) error 
 
 	err = a.say(result, `%s, then join other servers with empty directories.
 Later metadata changes are discarded. Never restart the other old servers.
-Backup jobs start paused: see localsnap backup job list.`, outcome)
+Backup jobs start paused: see localsnap backup job list.
+The cluster has no address until localsnap cluster address set.`, outcome)
 	fmt.Fprintf(a.err, `Old tokens and shares are suspended. Once the server runs, repeat the later changes to tokens, shares, protection and
 disabled users, including users with certificates. Then run:
   localsnap cluster accept-access --socket %s

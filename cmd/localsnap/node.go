@@ -22,6 +22,7 @@ import (
 type nodeCmd struct {
 	Serve       nodeServe       `cmd:"" default:"withargs" help:"Run this machine's server, chunkservers and gateway in one process." advanced:""`
 	Pod         nodePod         `cmd:"" hidden:"" help:"Like serve, in a storage pod of the Helm chart."`
+	Balancer    nodeBalancer    `cmd:"" hidden:"" help:"Run HAProxy and keepalived for the cluster's address, in localsnap-balancer.service."`
 	Init        nodeInit        `cmd:"" help:"Create a cluster with this machine as its first node."`
 	Token       nodeToken       `cmd:"" help:"Create and print a join token for another machine." example:"m2 --address 10.0.0.2"`
 	Join        nodeJoin        `cmd:"" help:"Add this machine to a cluster with a join token."`

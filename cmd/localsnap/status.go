@@ -44,6 +44,8 @@ type status struct {
 	Gateways                            int
 	Copysets, Degraded                  int
 
+	Address *client.ClusterAddress `json:",omitempty"`
+
 	Rebuild *client.Rebuild `json:",omitempty"`
 
 	Used, Free      uint64 // on all drives
@@ -95,7 +97,7 @@ func newStatus(now *overview.Cluster, e *doctor.Evidence) status {
 	s := status{
 		Findings: doctor.Judge(e), Servers: len(now.Servers), Chunkservers: len(now.Chunkservers), Gateways: len(e.Open.Gateways),
 		Copysets: now.Copysets, Degraded: now.Degraded, Promised: e.Fleet.Promised, Taken: e.Fleet.Taken, Attachments: len(now.Attachments), Jobs: now.Jobs,
-		Pools: now.Pools, Rebuild: now.Rebuild, Moves: now.Moves, Latency: now.Latency,
+		Pools: now.Pools, Rebuild: now.Rebuild, Moves: now.Moves, Latency: now.Latency, Address: e.Nodes.Address,
 	}
 	s.Healthy = doctor.Healthy(s.Findings)
 	for _, server := range now.Servers {
@@ -122,6 +124,9 @@ func (s *status) print(w io.Writer) error {
 	var f form
 	f.add("health", s.healthLines()...)
 	f.add("servers", fmt.Sprintf("%d of %d healthy, leader %s", s.HealthyServers, s.Servers, word(s.Leader)))
+	if s.Address != nil {
+		f.add("address", addressText(s.Address))
+	}
 	f.add("drives", fmt.Sprintf("%d of %d connected", s.ConnectedChunkservers, s.Chunkservers))
 	f.add("gateways", fmt.Sprint(s.Gateways, " connected"))
 	f.add("replicas", replicaHealth(&overview.Cluster{Degraded: s.Degraded, Copysets: s.Copysets, Pools: s.Pools}))

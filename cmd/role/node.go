@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/health/smart"
+	"github.com/localsnap/localsnap/cmd/internal/node/balancer/agent"
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
@@ -108,6 +109,8 @@ type Node struct {
 	paths   *netpath.Table
 	drives  driveSet
 	metrics nodeMetrics
+
+	balancer *agent.Agent // nil if it can have no part in the cluster's address
 
 	serverDamage damageRecord
 
@@ -205,6 +208,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	admin.mux.Handle(netpath.Route, n.paths)
 	n.loadServers()
 	n.renewExpired()
+	n.balancer = n.newBalancer()
 	relay := n.relay()
 	admin.mux.Handle(pathAPI, relay)
 	admin.mux.Handle(pathAPI+"/", relay)
@@ -252,6 +256,9 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		}
 		return nil
 	})
+	if n.balancer != nil {
+		g.Go(func() error { n.balancer.Run(ctx); return nil })
+	}
 	g.Go(func() error { n.watchUnused(ctx); return nil })
 	g.Go(func() error { n.watchSystemDisks(ctx); return nil })
 	g.Go(func() error { n.watchAddress(ctx); return nil })

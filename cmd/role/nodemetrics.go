@@ -121,6 +121,7 @@ func (n *Node) writeMetrics(w http.ResponseWriter, r *http.Request) {
 	}
 	drives := prometheus.NewRegistry()
 	drives.MustRegister(collector(func(f figures) { driveFigures(f, n.name(), n.drivesWithHealth()) }))
+	drives.MustRegister(collector(n.balancerFigures))
 	all = append(all, drives)
 	promhttp.HandlerFor(all, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError}).ServeHTTP(w, r)
 }

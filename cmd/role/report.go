@@ -58,6 +58,7 @@ func (n *Node) describe(process string) inventory.Report {
 	if n.Server != nil {
 		r.Server = n.Server.ID
 		r.ServerDamage = n.serverDamage.current()
+		r.Balancer = n.balancer.Report()
 	}
 	r.Network, r.LostAddress = n.paths.Report(), n.lostAddress.Load()
 	if id := n.gatewayID.Load(); id != nil {
@@ -104,6 +105,9 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 		report := n.describe(process)
 		orders, err := r.send(n.network().onPaths(ctx), report)
 		n.paths.Learn(orders.Peers)
+		if err == nil || errors.Is(err, errNoMember) {
+			n.balancer.Learn(orders)
+		}
 		pause = reportPeriod
 		switch {
 		case errors.Is(err, errNoLeader):
@@ -138,6 +142,9 @@ func (n *Node) awaitReport(ctx context.Context, pause time.Duration) bool {
 
 // errNoLeader means that a report has not reached the leader, and that another server may do better.
 var errNoLeader = errors.New("the server is unreachable, or not the leader")
+
+// errNoMember means that a server has rejected the node itself, for example because it was retired while it was down.
+var errNoMember = errors.New("the server rejects this node")
 
 // send sends one report to the leader or, if that is unknown, to the next server.
 func (r *reporter) send(ctx context.Context, report inventory.Report) (orders inventory.Orders, err error) {
@@ -199,10 +206,19 @@ func (r *reporter) post(ctx context.Context, path string, body []byte) ([]byte, 
 		return nil, errNoLeader
 	case response.StatusCode != http.StatusOK:
 		r.logRefusal(body)
+		if rejectsNode(body) {
+			return nil, errNoMember
+		}
 		return nil, fmt.Errorf("server %s: HTTP status %d", server, response.StatusCode)
 	}
 	r.leader, r.refusal, r.rejecting = server, "", false
 	return body, nil
+}
+
+// rejectsNode reports whether a refusal concerns the node's certificate or name, and not the server's own state.
+func rejectsNode(body []byte) bool {
+	var reply client.Reply
+	return json.Unmarshal(body, &reply) == nil && (reply.Code == client.InvalidUser || reply.Code == client.InvalidStatus)
 }
 
 // logRefusal logs why the leader rejects the reports, unless that passes with an election.
