@@ -27,7 +27,7 @@ func TestDisaster(t *testing.T) {
 	m.do(ctx, "install/security.md", "Replace the issuer")
 	m.on(ctx, "10.0.0.3", "(env -u LOCALSNAP_SOCKET localsnap volume list --servers 10.0.0.1:5555 --tls /mnt/backup/stolen 2>&1 || true) | grep 'issuer .* is revoked'")
 	m.check(ctx, "install/security.md", "Tokens")
-	m.do(ctx, "install/machines.md", "3. Add users")
+	m.do(ctx, "install/machines.md", "4. Add users")
 	m.check(ctx, "install/client.md", "NBD over the network")
 	m.on(ctx, yours, `export XDG_CONFIG_HOME=$PWD/bob
 		localsnap login bob.invitation | grep 'as bob$'

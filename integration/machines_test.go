@@ -69,7 +69,7 @@ boot() {
   group+=/$NET-$1
   mkdir -p "$group"
   for drive in "$d"/drives/*; do if test -e "$drive"; then devices+=("--bind=$(readlink "$drive")"); fi; done
-  (echo "$BASHPID" >"$group/cgroup.procs"; exec systemd-nspawn -q -D "$d/root" --register=no --keep-unit --link-journal=no --machine="m$1" --network-namespace-path="/run/netns/$NET-$1" \
+  (echo "$BASHPID" >"$group/cgroup.procs"; exec systemd-nspawn -q -D "$d/root" --register=no --keep-unit --link-journal=no --machine="m$1" --network-namespace-path="/run/netns/$NET-$1" --capability=CAP_NET_ADMIN \
     --bind="$LAB/backup:/mnt/backup" "${devices[@]}" -b systemd.unit=multi-user.target) </dev/null >>"$LAB/console$1" 2>&1 &
   nspawn=$!
   # nspawn first has a short-lived child, in whose namespaces systemctl may succeed without any systemd.

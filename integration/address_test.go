@@ -1,0 +1,233 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// addressSite is the cluster of the install page with its address, on machines with systemd.
+type addressSite struct {
+	operator
+	clients []*addressClient
+}
+
+// newAddressSite returns the cluster without an address.
+func newAddressSite(t *testing.T) *addressSite {
+	if !*withMachines {
+		t.Skip("runs with make chaos")
+	}
+	need(t, "haproxy", "keepalived", "nft", "curl")
+
+	s := &addressSite{operator: operator{manual: manual{t, newBooted(t)}, ctx: testContext(t, 15*time.Minute)}}
+	s.install(s.ctx)
+	s.admin("ip address add 10.0.0.20/24 dev switch")
+	return s
+}
+
+// addressTools are commands for the scripts of these tests. Machines have their numbers.
+const addressTools = `
+holders() { for i in 1 2 3 4; do if ip -n "$NET-$i" address | grep ' 10.0.0.50/' >/dev/null; then echo "$i"; fi; done; }
+unplug() { ip -n "$NET-yours" link set "port$1" nomaster; } # the machine still has a carrier
+replug() { ip -n "$NET-yours" link set "port$1" master switch; }
+cut_power() { unplug "$1"; power_off "$1"; ip -n "$NET-$1" address flush to 10.0.0.50; }
+freeze() { echo "$2" >"$(find /sys/fs/cgroup -maxdepth 3 -path "*/$NET-$1/cgroup.freeze")"; }
+stall() { for i in 1 2 3; do ssh root@10.0.0.$i systemctl kill -s STOP localsnap-node; done; sleep 1; } # requests pile up
+resume() { for i in 1 2 3; do if test "$i" != "$1"; then ssh root@10.0.0.$i systemctl kill -s CONT localsnap-node; fi; done; }
+curve() { curl -sS -m 5 --interface "$1" "http://10.0.0.50:5556/SnapshotCloneService?Version=1.5&User=ann&Action=$2"; }
+refused() { local text=$1 out; shift; if out=$("$@" 2>&1); then echo "accepted: $out"; return 1; fi; echo "$out"; grep -e "$text" <<<"$out"; }
+`
+
+// holder waits until the given number of nodes is ready and exactly one machine has the address, and returns its number.
+func (s *addressSite) holder(ready int) string {
+	s.t.Helper()
+	s.awaitAdmin(addressTools + fmt.Sprintf(`localsnap cluster address show | tee shown
+		test $(grep -c -E '^m. +(holder|ready)$' shown) = %d; test $(holders | wc -l) = 1; grep -E "^m$(holders) +holder" shown`, ready))
+
+	out, err := s.output(s.ctx, yours, addressTools+"holders")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return strings.TrimSpace(out)
+}
+
+// TestAddress follows the third step of the install page, and then the address through its life.
+func TestAddress(t *testing.T) {
+	s := newAddressSite(t)
+	do := func(script string) { t.Helper(); s.admin(addressTools + script) }
+	await := func(script string) { t.Helper(); s.awaitAdmin(addressTools + script) }
+
+	// The command checks first, and undoes what does not work.
+	do(`refused 'already answers' localsnap cluster address set 10.0.0.10
+		refused 'already answers' localsnap cluster address set 10.0.0.2
+		refused 'subnet of at least 2' localsnap cluster address set 10.0.1.50
+		refused IPv6 localsnap cluster address set fd00::50
+		ssh root@10.0.0.2 mv /usr/sbin/keepalived /root`)
+	await(`refused 'm2.*apt install' localsnap cluster address set 10.0.0.10`)
+	do(`ssh root@10.0.0.2 mv /root/keepalived /usr/sbin
+		ssh root@10.0.0.3 "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; add rule ip wall in ip protocol 112 drop'"
+		ssh root@10.0.0.1 "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; add rule ip wall in ip protocol 112 drop'"`)
+	await(`refused 'already answers' localsnap cluster address set 10.0.0.10`)
+	do(`refused 'protocol 112.*removed again' localsnap cluster address set 10.0.0.50
+		for i in 1 3; do ssh root@10.0.0.$i nft delete table ip wall; done`)
+	await(`test -z "$(holders)"`)
+
+	// m1 already runs both programs for another purpose.
+	s.on(s.ctx, "10.0.0.1", `printf 'vrrp_instance own {\ninterface eth0\nvirtual_router_id 51\nvirtual_ipaddress {\n10.0.0.60\n}\n}\n' >/etc/keepalived/keepalived.conf
+		systemctl start haproxy keepalived; systemctl show -p MainPID haproxy keepalived >own`)
+
+	s.check(s.ctx, "install/machines.md", "3. Set the address")
+	s.on(s.ctx, "10.0.0.1", "systemctl show -p MainPID haproxy keepalived | cmp - own; ip address | grep 10.0.0.60")
+	do(`curve 10.0.0.20 'CreateFile&File=/curve&Size=1' | grep '"Code":"0"'
+		curve 10.0.0.100 'ListFile&Dir=/' | grep '"Code":"-7"'
+		curve 10.0.0.20 ListTokens | grep '"Code":"-7"'
+		curl -fsS --cacert admin/ca-cert.pem --resolve disks.example.com:5555:10.0.0.50 https://disks.example.com:5555/readyz
+		curl -sS --cacert admin/ca-cert.pem https://10.0.0.50:5555/api/ListNodes | grep '"Code":"-7"'
+		localsnap status | grep -E "address +10.0.0.50 .*held by m$(holders)"
+		localsnap token create bob --login | grep https://disks.example.com:5555/login
+		curl -fsS --cacert admin/ca-cert.pem --cert admin/client-cert.pem --key admin/client-key.pem https://10.0.0.$(holders):5560/metrics | grep '^localsnap_address_held.* 1$'
+		ssh root@10.0.0.2 'test "$(ps -o user:32= -C haproxy | sort -u)" = localsnap-balancer; test $(cat /proc/sys/net/ipv4/ip_nonlocal_bind) = 0'`)
+
+	// A node replaces a revoked token, and the operator locks a client out.
+	do(`for hash in $(localsnap token list --json | jq -r '.. | select(.Name? == "plain-port") | .Hash'); do localsnap token revoke $hash; done`)
+	await(`curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"0"'`)
+	do(`localsnap cluster address deny 10.0.0.20; curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"-7"'`)
+
+	// doctor names a node that could not take over.
+	do(`ssh root@10.0.0.3 systemctl stop localsnap-balancer.path localsnap-balancer`)
+	await(`(localsnap doctor || true) | grep 'm3.* could not take over'`)
+	do(`ssh root@10.0.0.3 systemctl start localsnap-balancer.path`)
+	s.holder(3)
+
+	// Without a quorum, a machine that boots uses its last settings.
+	s.handle(addressTools + "for i in 1 2 3; do cut_power $i; done; replug 2; boot 2")
+	await(`curl -fsS -m 2 --cacert admin/ca-cert.pem https://10.0.0.50:5555/healthz`)
+	s.handle(addressTools + "for i in 1 3; do replug $i; boot $i; done")
+
+	// A machine that was retired while it was down deletes its last settings.
+	do("localsnap node token m4 --address 10.0.0.4 | ssh root@10.0.0.4 localsnap node join --drive /dev/sdb")
+	s.holder(4)
+	s.handle(addressTools + "cut_power 3")
+	await("localsnap node retire m3 --dead")
+	s.handle(addressTools + "replug 3; boot 3")
+	await("ssh root@10.0.0.3 'test ! -e /var/lib/localsnap/node/balancer.json && test ! -e /run/localsnap-balancer'")
+
+	// An uninstallation passes the address on, and a removal releases it.
+	leaving := s.holder(3)
+	do("ssh root@10.0.0." + leaving + " apt remove -y localsnap; if holders | grep " + leaving + "; then exit 1; fi")
+	s.holder(2)
+	do("localsnap cluster address remove")
+	await(`test -z "$(holders)"; for i in 1 2 4; do ssh root@10.0.0.$i '! systemctl is-active localsnap-balancer'; done`)
+}
+
+// An addressFault happens to the holder, whose number is $h in its scripts.
+type addressFault struct {
+	name       string
+	begin, end string // end runs once the address has moved, or at once if it must stay
+	moves      bool
+	open       int // the most plain requests that may fail, because their connections are open
+	readyAfter int // the number of nodes that are ready in the end
+}
+
+var addressFaults = []addressFault{
+	{name: "loss of power", begin: "cut_power $h", end: "replug $h; boot $h", moves: true, open: 10, readyAfter: 3},
+	{name: "same, servers busy", begin: "stall; cut_power $h; resume $h", end: "replug $h; boot $h", moves: true, open: 60, readyAfter: 3},
+	{name: "partition", begin: "unplug $h", end: "replug $h", moves: true, open: 10, readyAfter: 3},
+	{name: "frozen machine", begin: "unplug $h; freeze $h 1", end: "freeze $h 0; replug $h", moves: true, open: 10, readyAfter: 3},
+	{name: "keepalived killed", begin: `ssh root@10.0.0.$h 'kill -9 $(cat /run/localsnap-balancer/*.pid)'`, moves: true, open: 10, readyAfter: 3},
+	{name: "root unit killed", begin: "ssh root@10.0.0.$h systemctl kill -s KILL localsnap-balancer", moves: true, open: 10, readyAfter: 3},
+	{name: "reload", begin: "admin localsnap cluster address allow 10.0.0.21 --as ann", readyAfter: 3},
+	{name: "rolling restart", begin: "admin localsnap cluster restart", readyAfter: 3},
+	{name: "maintenance", begin: "admin localsnap node maintenance m$h", end: "admin localsnap node maintenance m$h --end", moves: true, readyAfter: 3},
+	{name: "join", begin: "admin localsnap node token m4 --address 10.0.0.4 | ssh root@10.0.0.4 localsnap node join --drive /dev/sdb", readyAfter: 4},
+	{name: "leave", begin: "admin localsnap node retire m$h", moves: true, readyAfter: 3},
+}
+
+// TestAddressFailover sends changes through the cluster's address during each fault, and logs the figures of
+// docs/install/address.md.
+func TestAddressFailover(t *testing.T) {
+	s := newAddressSite(t)
+	s.check(s.ctx, "install/machines.md", "3. Set the address")
+	s.admin("mkdir trust; cp admin/ca-cert.pem trust; (umask 077; localsnap token create bob >bob.token)")
+
+	lab := s.site.(*booted)
+	s.clients = []*addressClient{lab.curveClient(), lab.commandClient()}
+	var load sync.WaitGroup
+	defer load.Wait()
+	ctx, stop := context.WithCancel(s.ctx)
+	defer stop()
+	for _, c := range s.clients {
+		load.Go(func() { c.run(ctx) })
+	}
+
+	var times []time.Time
+	holder := s.holder(3)
+	for _, fault := range addressFaults {
+		times = append(times, time.Now())
+		s.awaitTraffic() // so that the requests which the fault interrupts count for it
+		holder = s.suffer(fault, holder)
+	}
+	times = append(times, time.Now())
+	stop()
+	load.Wait()
+
+	for i, fault := range addressFaults {
+		for _, c := range s.clients {
+			s.judge(fault, c, c.figures(times[i], times[i+1]))
+		}
+	}
+}
+
+// suffer causes a fault and ends it. It returns the holder afterward.
+func (s *addressSite) suffer(fault addressFault, holder string) string {
+	s.t.Helper()
+	prelude := addressTools + commander + "h=" + holder + "\n" + `admin() { nsenter --net="/run/netns/$NET-yours" "$@"; }` + "\n"
+	s.handle(prelude + fault.begin)
+
+	successor := holder
+	if fault.moves {
+		s.awaitAdmin(prelude + `localsnap cluster address show --timeout 3s | grep -E '^m. +holder$' | grep -v "^m$h" | cut -c2 >successor; test -s successor`)
+		out, _ := s.output(s.ctx, yours, "cat successor")
+		successor = strings.TrimSpace(out)
+		s.awaitTraffic()
+	}
+
+	s.handle(prelude + fault.end)
+	s.holder(fault.readyAfter)
+	s.awaitAdmin("localsnap copyset list --wait")
+	if now := s.holder(fault.readyAfter); now != successor {
+		s.t.Errorf("%s: m%s holds the address in place of m%s", fault.name, now, successor)
+		return now
+	}
+	return successor
+}
+
+// awaitTraffic waits until each client has had some further successes.
+func (s *addressSite) awaitTraffic() {
+	s.t.Helper()
+	began := time.Now()
+	for _, c := range s.clients {
+		if err := wait(s.ctx, "requests of client "+c.name, func() (bool, error) {
+			f := c.figures(began, time.Now())
+			return f.calls-f.running-len(f.failures) >= int(2*time.Second/c.period), nil
+		}); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+func (s *addressSite) judge(fault addressFault, c *addressClient, f addressFigures) {
+	s.t.Logf("%-18s %-8s %d of %d failed, longest pause %.1f s, slowest request %.1f s", fault.name, c.name, len(f.failures), f.calls, f.pause.Seconds(), f.slowest.Seconds())
+
+	allowed := 0
+	if c.name == "plain" {
+		allowed = fault.open
+	}
+	if len(f.failures) > allowed {
+		s.t.Errorf("%s: client %s: %v", fault.name, c.name, errors.Join(f.failures...))
+	}
+}
