@@ -27,11 +27,13 @@ func (m *machines) receiveBalancer(ctx context.Context, r inventory.Report, orde
 		record = m.tracker.ClientTokens(time.Now(), state, members, r)
 		return nil
 	})
-	if err == nil && record != nil {
-		_, err = m.node.Apply(ctx, record)
-	}
 	if err != nil {
 		return err
+	}
+	if record != nil {
+		if _, err := m.node.Apply(ctx, record); err != nil { // the node still needs its orders
+			m.log.Debug("cannot register the tokens of the plain port; retrying after the next report", "node", r.Name, "err", err)
+		}
 	}
 
 	return m.node.ReadLocal(func(state *fsm.State) error {

@@ -215,10 +215,10 @@ func (r *reporter) post(ctx context.Context, path string, body []byte) ([]byte, 
 	return body, nil
 }
 
-// rejectsNode reports whether a refusal concerns the node's certificate or name, and not the server's own state.
+// rejectsNode reports whether a refusal concerns the node's certificate. Any other may pass, and may hit all nodes at once.
 func rejectsNode(body []byte) bool {
 	var reply client.Reply
-	return json.Unmarshal(body, &reply) == nil && (reply.Code == client.InvalidUser || reply.Code == client.InvalidStatus)
+	return json.Unmarshal(body, &reply) == nil && reply.Code == client.InvalidUser
 }
 
 // logRefusal logs why the leader rejects the reports, unless that passes with an election.

@@ -110,8 +110,8 @@ func (t *Tracker) Check(now time.Time, state *fsm.State, f *fleet.Fleet, from in
 // name in its certificate. Other certificates may be shared, and get each name that they use first.
 func checkSender(state *fsm.State, from inventory.Sender, name string) error {
 	machine, enrolled := state.Machine(from.Key)
-	if machine.Revoked {
-		return refuse("machine %s is revoked", machine.Name)
+	if machine.Revoked { // this kind makes the node release the cluster's address
+		return &fsm.Error{Kind: fsm.NotOwner, Detail: fmt.Sprintf("machine %s is revoked", machine.Name)}
 	}
 	if from.Name == "" || from.Name == name {
 		return nil
