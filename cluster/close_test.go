@@ -19,7 +19,7 @@ import (
 // The voter waits for an entry that never arrives. If that wait outlived Close, synctest would panic at the test's end.
 func TestCloseEndsTheCheckOfAPurge(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		r := startPurgeRig(newMembers(t, "a"), fsm.Format)
+		r := startPurgeRig(newMembers(t, "a"))
 		hello := r.lead.hello("a")
 		hello.Purges = true
 		conn, _, err := r.lead.dialMember(t.Context(), hello, server("a").Raft)

@@ -61,7 +61,7 @@ func TestCluster(t *testing.T) {
 		t.Errorf("%d schedules ended early with an undetectable loss, which should be rare", sum.Undetectable)
 	}
 	// The rarest events occur a few times in the default run. Another short run may miss them by chance.
-	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
+	if n := int(scheduleCount()); (n >= 20000 || n == defaultSchedules && *firstSchedule == 1) && (sum.Written < 50*n || sum.Epochs < 5*n || sum.Joined < n || sum.Replaced < n/4 || sum.Suspected < n/5000 || sum.Full == 0 || sum.Forgotten < n/40 || sum.Emptied < n/40 || sum.Restored < n/10 || sum.Ruined < n/400 || sum.Handed < n/4 ||
 		sum.Snapshots < n || sum.Cloned < n/10 || sum.RolledBack < n/4 || sum.Deleted < n/4 || sum.Flattened < n/20 ||
 		sum.Damaged < n/10 || sum.Repaired < n/40 || sum.Foreign < n/10 || sum.Intruded < n/10 || sum.Exchanged < n/40 || sum.Duplicates < n/40 || sum.Reregistered < n/100 ||
 		sum.Grown < n/40 || sum.Repooled < n/10 || sum.Unknown < n/400 || sum.Alone < n/10 || sum.Recounted < n/20 || sum.Slowed < n/200 ||
