@@ -9,10 +9,29 @@
 // The leader resolves the caller
 // (caller.go), and executes the request through [Metadata]. Package apierror gives each failure its code.
 //
-// Each server keeps asking the leader (pulse.go). If it gets no answer, it may hand a request back to the load balancer.
-//
 // The routes below /data/ are not actions. They stream the content of volumes (data.go). For them, the servers call
 // each other at the routes below /servers/ (peer.go).
+//
+// # Copies of a request
+//
+// Clients, load balancers and followers repeat a request that has got no reply. These mechanisms let only one copy take
+// effect:
+//
+//   - All copies of a change have the same idempotency key. If the client sends none, the balancer or a follower adds
+//     an automatic one.
+//   - The state stores the key and the result as a receipt, in the same command as the change (fsm.Once). Each further
+//     copy gets its reply from that receipt.
+//   - A balancer stamps each request that it would repeat with an ID. Many administrative changes take several commands,
+//     and therefore no key. The leader first claims the stamp for one copy of such a change, and refuses all others. A
+//     claim is the receipt of an empty command.
+//   - A receipt does not last forever, but a paused machine can hold a copy for any time. So receipts have ascending
+//     numbers, and each change gets a birth: the next number, as it was known before the request arrived. The receipt of
+//     any other copy has at least that number. The state remembers the highest number that it has dropped. If that has
+//     reached the birth, it refuses the request, unless it finds the receipt. That needs no clock.
+//   - A few times a second, each server asks the leader for those two numbers. The answers are its pulse (package
+//     pulse). A server is ready only if it has had a pulse lately.
+//   - A server without a pulse may hand a stamped request back: it closes the connection, so that the balancer tries
+//     another server. A stopping server does that too.
 //
 // # Parts
 //

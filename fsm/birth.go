@@ -5,16 +5,8 @@ import (
 	"strconv"
 )
 
-// A receipt does not last forever, but a paused machine can hold a copy of a request for any time. Without the
-// receipt, that copy would take effect again. Births prevent that, and need no clock:
-//
-//   - Receipts have ascending numbers.
-//   - The server that receives a request gives it a birth: the number of the next receipt, as that server had learned
-//     it before the request arrived. So the receipt of a repeat of this request has at least that number.
-//   - The state remembers the highest number that it has dropped. A request with a higher birth cannot have lost
-//     its receipt. Once refuses all others, unless it finds their receipt.
-//
-// Users lose their receipts at different ages, so the state remembers that number for each user and receiptClass:
+// The comment of package api explains births. Users lose their receipts at different ages, so the state remembers the
+// highest dropped number for each user and receiptClass:
 //
 //	'd' or 'e' | the first droppedOwnerLen bytes of the owner -> u64 number
 const (

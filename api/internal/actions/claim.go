@@ -15,9 +15,7 @@ import (
 	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
-// A load balancer repeats every request that has got no reply. Many administrative changes accept no idempotency key,
-// because they take several commands. So the leader first claims the balancer's ID of such a request for one copy, and
-// refuses all other copies. A claim is the receipt of an empty command, and the receipt's digest names the copy.
+// The comment of package api explains claims. The digest of a claim's receipt names the copy that has it.
 
 // A Claim asks for the right to begin a request that a load balancer may repeat. The zero Claim asks for nothing.
 type Claim struct {

@@ -18,8 +18,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// A client gives all attempts of a request the same idempotency key. The state records the key and the result
-// in the same command as the change (see fsm.Once). Every further copy gets its reply from that receipt.
+// The comment of package api explains keys, receipts and births.
 
 // A Copy has what relates a request to other copies of it. The zero Copy is unrelated to any other request.
 type Copy struct {

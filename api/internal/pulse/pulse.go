@@ -1,13 +1,6 @@
 // Package pulse lets a metadata server find out whether it can serve requests. A few times a second, the server asks
-// the leader on the route that forwarded requests take. The leader's answers are the server's pulse.
-//
-// The pulse has three uses:
-//
-//   - A server is ready only if it has had a pulse lately.
-//   - A server without a pulse asks its peers whether they have one, and may then hand its requests back to the load
-//     balancer (handback.go).
-//   - Each answer has the number of the next receipt, which the server gives to new requests as their birth
-//     (see fsm.Once).
+// the leader on the route that forwarded requests take. The leader's answers are the server's pulse. The comment of
+// package api explains its uses: readiness, births, and handing requests back (handback.go).
 //
 // A paused machine finds requests in its sockets when it wakes, and may read them only after its next pulse. Those
 // requests must not get the new number, if the leader has dropped the receipts of their repeats. So an answer also has
