@@ -55,7 +55,17 @@ func (p *pull) outline(t resync.Pull) (wire.PullAll, error) {
 	s := p.copyset.server
 	// Salvage accepts a loss. Otherwise one corrupt block would prevent any new replica.
 	req := wire.PullAll{Share: t.Share, Salvage: true, Retains: true}
+	var shared map[chunk.Part]chunk.Copy
+	if t.Share {
+		shared = s.store.SharedCopies(t.Parts)
+	}
+
 	for _, part := range t.Parts {
+		// After an interruption, each clone would read the same blocks. The primary sends only references for those anyway.
+		if _, isShared := shared[part]; isShared {
+			req.Parts = append(req.Parts, wire.Pull{Stream: p.stream, Part: part})
+			continue
+		}
 		has, err := s.store.Outline(part)
 		if err != nil {
 			return req, err
