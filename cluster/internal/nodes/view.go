@@ -18,7 +18,7 @@ import (
 // A View is the cluster at one moment, grouped by node. It shares nothing mutable with its sources.
 type View struct {
 	now     time.Time
-	clock   uint64           // the cluster clock
+	clock   uint64 // the cluster clock
 	format  uint64
 	nodes   []*node          // sorted by name
 	records []fsm.NodeRecord // also of the nodes that are gone
