@@ -62,16 +62,20 @@ type addressFigures struct {
 	calls, running int
 	failures       []error
 	slowest        time.Duration // of those that succeeded
-	pause          time.Duration // the longest time in which none succeeded, by their ends
+	pause          time.Duration // the longest time between two successes in the interval
 }
 
 func (c *addressClient) figures(from, to time.Time) (f addressFigures) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	within := func(t time.Time) bool { return t.After(from) && t.Before(to) }
 	var successes []time.Time
 	for _, call := range c.calls {
-		if call.began.Before(from) || call.began.After(to) {
+		if call.err == nil && within(call.ended) {
+			successes = append(successes, call.ended)
+		}
+		if !within(call.began) {
 			continue
 		}
 
@@ -82,13 +86,13 @@ func (c *addressClient) figures(from, to time.Time) (f addressFigures) {
 		case call.err != nil:
 			f.failures = append(f.failures, call.err)
 		default:
-			f.slowest, successes = max(f.slowest, call.ended.Sub(call.began)), append(successes, call.ended)
+			f.slowest = max(f.slowest, call.ended.Sub(call.began))
 		}
 	}
 
 	slices.SortFunc(successes, time.Time.Compare)
-	for _, end := range successes {
-		f.pause, from = max(f.pause, end.Sub(from)), end
+	for i := 1; i < len(successes); i++ {
+		f.pause = max(f.pause, successes[i].Sub(successes[i-1]))
 	}
 	return f
 }
