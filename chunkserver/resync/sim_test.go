@@ -676,13 +676,15 @@ func TestFailedSharingFallsBack(t *testing.T) {
 // A copy that was in flight during a purge settles nothing, even if the next purge finds it done.
 func TestInterruptedColumnsStayUnsettled(t *testing.T) {
 	t.Parallel()
-	theirs := contents{part(1, 1, 0): {1, 6}, part(1, 1, 1): {1, 6}}
+	theirs := make(contents)
+	for column := range uint8(2 * MaxPullBytes / chunk.PartSize) { // two pulls
+		theirs[part(1, 1, column)] = sized(chunk.PartBlocks, 6)
+	}
 	copies := 0
 	_, err := play(t, 5, false, theirs, nil, func(a *Attempt, task Task) error {
 		if c, ok := task.(Pull); ok {
 			copies += len(c.Parts)
 			if copies <= len(theirs) {
-				a.Purged(c.Parts[0].Ref)
 				a.Purged(c.Parts[0].Ref)
 			}
 		}
