@@ -18,7 +18,7 @@ func TestAPIExamples(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, dir)
 	local := strings.NewReplacer(
-		"127.0.0.1:5555", c.server(0),
+		"127.0.0.1:5555", c.Server(0),
 		"127.0.0.1:10809", fmt.Sprintf("127.0.0.1:%d", c.port+nbdOffset),
 		"/tmp/", dir+"/",
 		"-d /usr/include", "-d "+filepath.Join(GoSource(t.Context()), "net"),

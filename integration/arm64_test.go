@@ -76,7 +76,7 @@ func continueOnHost(t *testing.T, drive, sample string) {
 	}
 
 	// The host also changes the databases, which have the guest's page size, and opens them again.
-	runTool(t, binary, "clone", "create", "/ext4@before", "/clone", "--servers", c.server(0), "--user", "root")
+	runTool(t, binary, "clone", "create", "/ext4@before", "/clone", "--servers", c.Server(0), "--user", "root")
 	runTool(t, "nbdcopy", "--flush", sample, c.URI("/clone"))
 	if _, err := c.Stop(); err != nil {
 		t.Fatal(err)
@@ -85,7 +85,7 @@ func continueOnHost(t *testing.T, drive, sample string) {
 	image := filepath.Join(t.TempDir(), "image")
 	runTool(t, "nbdcopy", c.URI("/clone"), image)
 	runTool(t, "cmp", "--bytes=2M", sample, image)
-	runTool(t, binary, "copyset", "verify", "--servers", c.server(0))
+	runTool(t, binary, "copyset", "verify", "--servers", c.Server(0))
 }
 
 // mountImage mounts the file system in a file until the test ends, and returns its directory.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // fakeServers describes HTTP servers that stand for the metadata servers, with the same kind of TLS.
@@ -54,7 +55,7 @@ func (s fakeServers) startBehind(t *testing.T, kind balancer.Kind) *front {
 func (s fakeServers) startServers(t *testing.T, kind balancer.Kind) *front {
 	t.Helper()
 	ca, otherCA := t.TempDir(), t.TempDir()
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err := errors.Join(err, identity.NewAuthority(ca, 2*time.Hour), identity.NewAuthority(otherCA, 2*time.Hour)); err != nil {
 		t.Fatal(err)
 	}

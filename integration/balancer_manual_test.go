@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 const balancerPage = "install/balancer.md"
@@ -107,7 +108,7 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 	if err := os.WriteFile(tokens, []byte("127.0.0.20 "+token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

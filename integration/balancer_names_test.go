@@ -15,6 +15,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // A nameServer knows at most the name localhost.
@@ -84,7 +85,7 @@ func shippedFilesWith(t *testing.T, edits *strings.Replacer) string {
 func TestHAProxyResolvesNames(t *testing.T) {
 	t.Parallel()
 	names := startNameServer(t)
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // The command line sends its token to the holder of a public certificate only with an https URL, the right host name
@@ -84,7 +85,7 @@ cat api/server-cert.pem api/server-key.pem >cluster.pem`)
 	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
 		m := &manual{t, site}
 		for _, certificate := range []string{"public.pem", "cluster.pem"} {
-			port, err := FreePorts()
+			port, err := launch.FreePorts()
 			if err != nil {
 				t.Fatal(err)
 			}

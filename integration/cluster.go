@@ -8,16 +8,12 @@ package integration
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
@@ -28,8 +24,6 @@ import (
 
 const (
 	apiServers = 3
-	portBlock  = 50 // ports per cluster; the last one is a lock that reserves the block
-	portBlocks = 400
 	nbdOffset  = 40 // offset of the NBD port in the block
 
 	startLimit = 2 * time.Minute // allows for the replay of three journals on a busy machine
@@ -48,7 +42,7 @@ type Cluster struct {
 // Start runs binary with its data in dir and returns once the cluster accepts changes.
 // Canceling ctx kills the process.
 func Start(ctx context.Context, binary, dir string) (*Cluster, error) {
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		return nil, err
 	}
@@ -106,13 +100,13 @@ func BeginSmall(dir string) error {
 func (c *Cluster) Client() *client.Client {
 	var servers []string
 	for i := range apiServers {
-		servers = append(servers, c.server(i))
+		servers = append(servers, c.Server(i))
 	}
 	return client.New(servers...)
 }
 
-// server returns the address of API server i.
-func (c *Cluster) server(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+i) }
+// Server returns the address of API server i.
+func (c *Cluster) Server(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+i) }
 
 // URI returns the libnbd URI of an export ("/volume" or "/volume@snapshot"). The first slash
 // after the address is not part of the export name.
@@ -160,52 +154,6 @@ func (c *Cluster) Stop() (time.Duration, error) {
 // Kill sends SIGKILL and waits for the process to exit. It is idempotent and may be called
 // after Stop.
 func (c *Cluster) Kill() { c.process.Kill() }
-
-// blocks tracks the port blocks that this process has reserved. A listener on the last port of
-// each block keeps other test processes from using it until this one exits.
-var blocks struct {
-	sync.Mutex
-	last int // most recently tried block; initially random
-	ours map[int]net.Listener
-}
-
-func init() {
-	blocks.last, blocks.ours = rand.IntN(portBlocks), make(map[int]net.Listener)
-}
-
-// FreePorts reserves a block of unused ports below the ephemeral range and returns the first
-// port. It cycles through all blocks before it returns one a second time.
-func FreePorts() (int, error) {
-	blocks.Lock()
-	defer blocks.Unlock()
-	for range portBlocks {
-		blocks.last = (blocks.last + 1) % portBlocks
-		first := 12000 + portBlock*blocks.last
-		if blocks.ours[first] == nil {
-			l, err := net.Listen("tcp", loopback(first+portBlock-1))
-			if err != nil {
-				continue
-			}
-			blocks.ours[first] = l
-		}
-		if free(first) {
-			return first, nil
-		}
-	}
-	return 0, errors.New("no block of free ports found")
-}
-
-// free reports whether all ports of a reserved block are unused.
-func free(first int) bool {
-	for port := first; port < first+portBlock-1; port++ {
-		l, err := net.Listen("tcp", loopback(port))
-		if err != nil {
-			return false
-		}
-		l.Close()
-	}
-	return true
-}
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 

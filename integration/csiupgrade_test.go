@@ -75,7 +75,7 @@ func provisionClone(ctx context.Context, t *testing.T, c *Cluster, driver string
 	defer os.RemoveAll(dir)
 
 	socket := filepath.Join(dir, "csi.sock")
-	cmd := exec.Command(driver, "csi", "--listen", socket, "--servers", c.server(0), "--user", user)
+	cmd := exec.Command(driver, "csi", "--listen", socket, "--servers", c.Server(0), "--user", user)
 	defer launch.Command(t, cmd, filepath.Join(dir, "log")).Kill()
 
 	conn, err := grpc.NewClient("unix:"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()))

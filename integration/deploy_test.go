@@ -52,7 +52,7 @@ func TestUnits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer manager.Close()
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +173,7 @@ func TestContainers(t *testing.T) {
 	needTools(t)
 	t.Parallel()
 	ctx := testContext(t, 3*time.Minute)
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

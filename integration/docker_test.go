@@ -206,7 +206,7 @@ func (e *engine) importImage() {
 func (e *engine) command(args ...string) *exec.Cmd {
 	cmd := exec.Command(binary, args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_DISKS="+filepath.Join(e.dir, "disks"),
-		"LOCALSNAP_USER=docker", "LOCALSNAP_SERVERS="+e.cluster.server(0), "LOCALSNAP_GATEWAY="+filepath.Join(e.cluster.dir, "nbd.sock"))
+		"LOCALSNAP_USER=docker", "LOCALSNAP_SERVERS="+e.cluster.Server(0), "LOCALSNAP_GATEWAY="+filepath.Join(e.cluster.dir, "nbd.sock"))
 	return cmd
 }
 

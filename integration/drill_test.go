@@ -29,7 +29,7 @@ var versitygw = flag.String("versitygw", "", "program of a real S3 server, which
 func startS3(t *testing.T) (bucket, env string) {
 	dir := t.TempDir()
 	bucket, attributes, ca := filepath.Join(dir, "s3", "bucket"), filepath.Join(dir, "attributes"), filepath.Join(dir, "ca.pem")
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	for _, d := range []string{bucket, attributes} {
 		if err == nil {
 			err = os.MkdirAll(d, 0o700)

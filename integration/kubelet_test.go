@@ -143,7 +143,7 @@ func (k *kubelet) socket() string { return filepath.Join(k.dir, "csi.sock") }
 func (k *kubelet) command(args ...string) *exec.Cmd {
 	cmd := exec.Command(binary, args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_DISKS="+filepath.Join(k.dir, "disks"),
-		"LOCALSNAP_USER=k8s", "LOCALSNAP_SERVERS="+k.cluster.server(0), "LOCALSNAP_GATEWAY="+filepath.Join(k.cluster.dir, "nbd.sock"))
+		"LOCALSNAP_USER=k8s", "LOCALSNAP_SERVERS="+k.cluster.Server(0), "LOCALSNAP_GATEWAY="+filepath.Join(k.cluster.dir, "nbd.sock"))
 	return cmd
 }
 

@@ -174,7 +174,7 @@ func newHook(t *testing.T, c *Cluster) hook {
 		t.Fatal(err)
 	}
 	conf := filepath.Join(dir, "libvirt.conf")
-	if err := os.WriteFile(conf, fmt.Appendf(nil, "LOCALSNAP_SERVERS=%s\nLOCALSNAP_USER=%s\n", c.server(0), user), 0o644); err != nil {
+	if err := os.WriteFile(conf, fmt.Appendf(nil, "LOCALSNAP_SERVERS=%s\nLOCALSNAP_USER=%s\n", c.Server(0), user), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	return hook{t, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "LOCALSNAP_LIBVIRT_CONF="+conf)}

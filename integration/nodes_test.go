@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 
@@ -61,7 +62,7 @@ func runOnNodes(t *testing.T, story string, tools ...string) {
 			t.Fatal(err)
 		}
 	}
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,10 +54,10 @@ func TestPageInABrowser(t *testing.T) {
 		return chromedp.WaitVisible(`//main//*[local-name()!="title" and contains(text(), "` + text + `")]`)
 	}
 	volume := func(path string) chromedp.Action[chromedp.Void] {
-		return chromedp.Navigate("http://" + c.server(1) + "/volume?file=" + path)
+		return chromedp.Navigate("http://" + c.Server(1) + "/volume?file=" + path)
 	}
 	open := func(path string) chromedp.Action[chromedp.Void] {
-		return chromedp.Navigate("http://" + c.server(0) + path)
+		return chromedp.Navigate("http://" + c.Server(0) + path)
 	}
 	tick := func(name string) chromedp.Action[chromedp.Void] {
 		return chromedp.Click(`//input[@aria-label="Select ` + name + `"]`)
@@ -83,7 +83,7 @@ func TestPageInABrowser(t *testing.T) {
 	// fits checks that every cell, link and button of a page is visible in full, without scrolling sideways.
 	fits := func(path string) chromedp.Action[chromedp.Void] {
 		return chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
-			if err := chromedp.Do(ctx, chromedp.Navigate("http://"+c.server(0)+path), chromedp.WaitVisible("h1")); err != nil {
+			if err := chromedp.Do(ctx, chromedp.Navigate("http://"+c.Server(0)+path), chromedp.WaitVisible("h1")); err != nil {
 				return err
 			}
 			hidden, err := chromedp.Run(ctx, chromedp.Evaluate[[]string](
@@ -108,7 +108,7 @@ func TestPageInABrowser(t *testing.T) {
 	}
 	for _, s := range []step{
 		{"look at the cluster", []chromedp.Action[chromedp.Void]{
-			chromedp.Navigate("http://" + c.server(0)), says("The cluster"), chromedp.WaitVisible(".node meter"),
+			chromedp.Navigate("http://" + c.Server(0)), says("The cluster"), chromedp.WaitVisible(".node meter"),
 			loadingPage(chromedp.Click(".node h2 a")), says("NBD gateway"), loadingPage(chromedp.Click("td a")), says("Recent events"), says("the drive itself"),
 			press("Overview"), press("Details for experts"), says("Metadata servers"), says("connected"),
 		}},

@@ -30,7 +30,7 @@ func runWithPostgres(t *testing.T, name string) {
 	t.Parallel()
 	dir := t.TempDir()
 	site := func(name string, c *Cluster) string {
-		return fmt.Sprintf("%s() { export LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:%d LOCALSNAP_DISKS=%s/disks-%[1]s; }\n", name, c.server(0), c.port+nbdOffset, dir)
+		return fmt.Sprintf("%s() { export LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:%d LOCALSNAP_DISKS=%s/disks-%[1]s; }\n", name, c.Server(0), c.port+nbdOffset, dir)
 	}
 	script := fmt.Sprintf(". %q\n. %q", absolute(t, "testdata/postgres.sh"), absolute(t, "testdata/"+name))
 	preamble := fmt.Sprintf("PATH=%s:$PATH:/usr/sbin:/sbin GROUPED=%t\n", filepath.Dir(binary), !*ungrouped) + site("site_a", start(t, t.TempDir())) + site("site_b", start(t, t.TempDir()))

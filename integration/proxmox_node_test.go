@@ -116,7 +116,7 @@ func startPVENode(t *testing.T, c *Cluster, name string) *pveNode {
 	n.startGateway(c)
 	n.perl = exec.Command("unshare", "--uts", "--mount", "sh", "-ec", pveNodeScript, "node", name, n.dir, pveLibrary())
 	n.perl.Env = []string{
-		"PATH=" + n.dir + "/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LOCALSNAP_SERVERS=" + c.server(0), "LOCALSNAP_GATEWAY=" + n.dir + "/nbd.sock",
+		"PATH=" + n.dir + "/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LOCALSNAP_SERVERS=" + c.Server(0), "LOCALSNAP_GATEWAY=" + n.dir + "/nbd.sock",
 		"LOCALSNAP_DISKS=" + n.dir + "/disks", "LOCALSNAP_PROXMOX_CONFIG=" + n.dir + "/pve", "LOCALSNAP_PROXMOX_FUSE=true",
 	}
 	log, err := os.Create(n.dir + "/log")
@@ -148,10 +148,10 @@ func startPVENode(t *testing.T, c *Cluster, name string) *pveNode {
 }
 
 func (n *pveNode) startGateway(c *Cluster) {
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	n.must(err)
 	socket := n.dir + "/nbd.sock"
-	n.gateway = launch.Command(n.T, exec.Command(binary, "gateway", "--data", n.dir+"/gateway", "--servers", c.server(0),
+	n.gateway = launch.Command(n.T, exec.Command(binary, "gateway", "--data", n.dir+"/gateway", "--servers", c.Server(0),
 		"--nbd-socket", socket, "--nbd-port", fmt.Sprint(port)), n.dir+"/gateway.log")
 	polltest.AwaitWithin(n.T, 30*time.Second, "the gateway", func() bool { return exec.Command("nbdinfo", "--list", "nbd+unix://?socket="+socket).Run() == nil })
 }

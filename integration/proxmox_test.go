@@ -509,7 +509,7 @@ func pveGuards(p *pveCluster, a, b, _ *pveNode) {
 func (p *pveCluster) killAfter(requests int64, n *pveNode, operation, volid string, flags ...string) bool {
 	var seen atomic.Int64
 	started := make(chan *os.Process, 1)
-	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: p.cluster.server(0)})
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: p.cluster.Server(0)})
 	proxy.ModifyResponse = func(*http.Response) error {
 		if seen.Add(1) == requests {
 			(<-started).Kill()

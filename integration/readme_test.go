@@ -27,11 +27,11 @@ func TestReadme(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, dir)
 	gateway := fmt.Sprintf("127.0.0.1:%d", c.port+nbdOffset)
-	here := strings.NewReplacer("127.0.0.1:5555", c.server(0), "127.0.0.1:10809", gateway, "bin/localsnap", binary)
+	here := strings.NewReplacer("127.0.0.1:5555", c.Server(0), "127.0.0.1:10809", gateway, "bin/localsnap", binary)
 	const preamble = `set -euo pipefail
 curl() { command curl -sS --fail "$@"; }
 `
-	environment := "export LOCALSNAP_SERVERS=" + c.server(0) + " LOCALSNAP_GATEWAY=" + gateway + "\n"
+	environment := "export LOCALSNAP_SERVERS=" + c.Server(0) + " LOCALSNAP_GATEWAY=" + gateway + "\n"
 	out, err := run(testContext(t, 3*time.Minute), dir, "bash", "-xc", preamble+environment+here.Replace(readme.Script))
 	if err != nil {
 		t.Fatal(err)

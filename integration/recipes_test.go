@@ -18,7 +18,7 @@ func runRecipe(t *testing.T, dir string, recipe pages.Example, before, after str
 	t.Helper()
 	c := start(t, dir)
 	script := fmt.Sprintf("export PATH=%s:$PATH:/usr/sbin:/sbin LOCALSNAP_SERVERS=%s LOCALSNAP_GATEWAY=127.0.0.1:10809 LOCALSNAP_DISKS=%s/disks\n%s\n%s\n%s",
-		filepath.Dir(binary), c.server(0), dir, before, recipe.Script, after)
+		filepath.Dir(binary), c.Server(0), dir, before, recipe.Script, after)
 	script = strings.NewReplacer("/run/localsnap-gateway/nbd.sock", filepath.Join(c.dir, "nbd.sock"), "10809", strconv.Itoa(c.port+nbdOffset),
 		"localsnap attach ", "localsnap attach --fuse ", "localsnap run ", "localsnap run --fuse ").Replace(script)
 	args := append(prefix, "bash", "-euo", "pipefail", "-c", script)

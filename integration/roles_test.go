@@ -32,7 +32,7 @@ const chunkservers = 3
 
 func startRoles(t *testing.T) *roles {
 	t.Helper()
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -232,7 +232,7 @@ func newDevSite(t *testing.T) *devSite {
 func (s *devSite) env() []string {
 	socket := filepath.Join(s.dev.dir, "nbd.sock")
 	return []string{
-		"PATH=" + filepath.Dir(binary) + ":" + os.Getenv("PATH"), "LOCALSNAP_SERVERS=" + s.dev.server(0), "LOCALSNAP_GATEWAY=" + socket, "GATEWAY=" + socket,
+		"PATH=" + filepath.Dir(binary) + ":" + os.Getenv("PATH"), "LOCALSNAP_SERVERS=" + s.dev.Server(0), "LOCALSNAP_GATEWAY=" + socket, "GATEWAY=" + socket,
 		"LOCALSNAP_DISKS=" + filepath.Join(s.dir, "disks"), "LOCALSNAP_CONFIG_DIR=" + filepath.Join(s.dir, "etc"),
 		"LOCALSNAP_USER=root", // the pages and the units assume root
 	}

@@ -137,12 +137,12 @@ func TestEveryServerAnswers(t *testing.T) {
 	for i := range apiServers {
 		file := fmt.Sprintf("/v%d", i)
 		want = append(want, file)
-		if err := client.New(c.server(i)).CreateFile(ctx, client.CreateFileRequest{User: user, File: file, Size: 1}); err != nil {
+		if err := client.New(c.Server(i)).CreateFile(ctx, client.CreateFileRequest{User: user, File: file, Size: 1}); err != nil {
 			t.Fatalf("CreateFile at server %d: %v", i, err)
 		}
 	}
 	for i := range apiServers {
-		reply, err := client.New(c.server(i)).ListFile(ctx, client.ListFileRequest{User: user, Dir: "/"})
+		reply, err := client.New(c.Server(i)).ListFile(ctx, client.ListFileRequest{User: user, Dir: "/"})
 		if err != nil {
 			t.Fatalf("ListFile at server %d: %v", i, err)
 		}

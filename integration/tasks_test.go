@@ -86,7 +86,7 @@ type oneMachine struct {
 }
 
 func (o *oneMachine) output(ctx context.Context, _, script string) (string, error) {
-	return run(ctx, o.dir, "env", "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"), "LOCALSNAP_SERVERS="+o.cluster.server(0),
+	return run(ctx, o.dir, "env", "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"), "LOCALSNAP_SERVERS="+o.cluster.Server(0),
 		"LOCALSNAP_GATEWAY="+filepath.Join(o.cluster.dir, "nbd.sock"), "LOCALSNAP_DISKS=disks", "LOCALSNAP_CONFIG_DIR=etc",
 		"LOCALSNAP_USER=root", // the pages show root as the owner
 		"bash", "-c", o.local.Replace(script))

@@ -3,7 +3,6 @@ package integration
 import (
 	"context"
 	"errors"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -112,18 +111,4 @@ func TestStartFails(t *testing.T) {
 		wait(ctx, "the process's output", func() (bool, error) { return strings.Contains(Tail(filepath.Join(dir, "dev.log")), "thinking"), nil })
 	}()
 	fails(ctx, dir, "echo still thinking; exec sleep 60", "still thinking")
-}
-
-func TestFreePorts(t *testing.T) {
-	first, err := FreePorts()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if first%portBlock != 0 || first < 1024 || first+portBlock > 32768 {
-		t.Errorf("the block begins at %d", first)
-	}
-	if l, err := net.Listen("tcp", loopback(first+portBlock-1)); err == nil {
-		l.Close()
-		t.Error("the block is not locked against other processes")
-	}
 }

@@ -27,7 +27,7 @@ type trialCheckout struct {
 func newTrialCheckout(t *testing.T) *trialCheckout {
 	need(t, "haproxy", "curl", "jq")
 	t.Parallel()
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestMakeCluster(t *testing.T) {
 	if err := wait(c.ctx, "the script to end", func() (bool, error) { return !script.Running(), nil }); err != nil {
 		t.Fatal(err)
 	}
-	if !free(c.port) {
+	if !launch.IsFree(c.port) {
 		t.Error("a process of the cluster has survived Ctrl-C")
 	}
 
@@ -130,7 +130,7 @@ func TestTrialSaysWhatHappens(t *testing.T) {
 		until rm -r cluster-data; do sleep 0.1; done
 		make clean`})
 
-	if !free(c.port) {
+	if !launch.IsFree(c.port) {
 		t.Error("a process of the cluster has survived make clean")
 	}
 }

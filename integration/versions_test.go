@@ -32,7 +32,7 @@ func (s versionedS3) must(err error) {
 }
 
 func startVersionedS3(t *testing.T) versionedS3 {
-	port, err := FreePorts()
+	port, err := launch.FreePorts()
 	s := versionedS3{t, loopback(port)}
 	s.must(err)
 

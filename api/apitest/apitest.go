@@ -14,7 +14,6 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -22,7 +21,7 @@ import (
 // gateway's NBD address.
 func Cluster(t *testing.T) (api *client.Client, gateway string) {
 	t.Helper()
-	port, err := integration.FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

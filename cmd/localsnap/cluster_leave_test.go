@@ -15,14 +15,13 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // nodeWithServer returns a node that has a server and a gateway in the data directory dir.
 func nodeWithServer(t *testing.T, id, dir string) *role.Node {
-	port, err := integration.FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

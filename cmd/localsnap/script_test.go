@@ -16,7 +16,6 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testneed"
@@ -154,7 +153,7 @@ var smallStore = store.Options{SegmentBytes: 2 << 20}
 // freePorts returns the first of 50 ports that are free.
 func freePorts(t *testing.T) int {
 	t.Helper()
-	first, err := integration.FreePorts()
+	first, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

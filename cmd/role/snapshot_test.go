@@ -20,7 +20,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -51,7 +50,7 @@ func (d *Dev) startWith(t testing.TB, stores store.Options) *client.Client {
 // freePorts returns the first of 50 ports that are free.
 func freePorts(t testing.TB) int {
 	t.Helper()
-	first, err := integration.FreePorts()
+	first, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -12,7 +13,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -169,12 +169,31 @@ func (l *localsnap) attach(ctx context.Context) (uri string, err error) {
 	}
 	_ = execute(ctx, "udevadm", "settle") // udev reads a new disk, if the machine has it
 
-	machine := disk.Machine{Dir: filepath.Join(l.dir, "disks")}
-	d, err := machine.Disk(disk.NameOf(remoteVolume))
-	if err == nil && d.Remote == nil {
-		err = errors.New("the disk has no relay")
+	return relayURI(filepath.Join(l.dir, "disks"))
+}
+
+// relayURI returns the URI of the relay of the only disk whose record is in dir.
+func relayURI(dir string) (string, error) {
+	records, _ := filepath.Glob(filepath.Join(dir, "*", "disk.json")) // the pattern is valid
+	if len(records) != 1 {
+		return "", fmt.Errorf("%s has the records of %d disks, want 1", dir, len(records))
 	}
-	return socketURI(d.Gateway, client.Reservation{UUID: d.Reservation}.Export()), err
+	content, err := os.ReadFile(records[0])
+	if err != nil {
+		return "", err
+	}
+
+	var disk struct {
+		Gateway, Reservation string
+		Remote               *struct{}
+	}
+	if err := json.Unmarshal(content, &disk); err != nil {
+		return "", fmt.Errorf("%s: %w", records[0], err)
+	}
+	if disk.Remote == nil {
+		return "", errors.New("the disk has no relay")
+	}
+	return socketURI(disk.Gateway, client.Reservation{UUID: disk.Reservation}.Export()), nil
 }
 
 func (l *localsnap) detach() {

@@ -23,7 +23,6 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testseed"
@@ -39,7 +38,7 @@ const slowDriveName = "m2:2"
 
 // start starts a cluster that has recorded the last part of a week.
 func start(t *testing.T, recorded time.Duration) site {
-	port, err := integration.FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ func (p *processes) prepare(on *storage) (err error) {
 			return err
 		}
 	}
-	p.port, err = integration.FreePorts()
+	p.port, err = launch.FreePorts()
 	return err
 }
 

@@ -137,7 +137,7 @@ func dropForeignDisks() error {
 
 // startCluster starts "localsnap dev" and sets -servers and -gateway.
 func startCluster(dir string) (stop func(), err error) {
-	port, err := integration.FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		return nil, err
 	}

@@ -22,7 +22,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/node/mover"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/testneed"
@@ -42,7 +41,7 @@ type site struct {
 }
 
 func newSite(t testing.TB) *site {
-	port, err := integration.FreePorts()
+	port, err := launch.FreePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

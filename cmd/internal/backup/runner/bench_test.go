@@ -1,4 +1,4 @@
-package integration
+package runner_test
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -18,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -31,11 +33,7 @@ const retainedBackups = 23
 // and prunes one. The figures are those of the last run.
 func BenchmarkRunner(b *testing.B) {
 	ctx, dir := b.Context(), b.TempDir()
-	c, err := Start(ctx, binary, dir)
-	if err != nil {
-		b.Fatal(err)
-	}
-	b.Cleanup(c.Kill)
+	c := startCluster(b, dir)
 	var group errgroup.Group
 	group.SetLimit(8)
 	api := c.Client()
@@ -45,7 +43,7 @@ func BenchmarkRunner(b *testing.B) {
 			if err := api.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: volume, Size: 10}); err != nil {
 				return err
 			}
-			disk, err := nbd.Client{Address: filepath.Join(c.dir, "nbd.sock")}.Open(ctx, volume)
+			disk, err := nbd.Client{Address: c.gateway}.Open(ctx, volume)
 			if err != nil {
 				return err
 			}
@@ -85,6 +83,41 @@ func BenchmarkRunner(b *testing.B) {
 	}
 	b.ReportMetric(cpu, "CPU-s/run")
 	b.ReportMetric(peak, "MiB")
+}
+
+// A cluster is a running "localsnap dev", with the program that has started it.
+type cluster struct {
+	*integration.Cluster
+	binary, gateway string
+}
+
+func startCluster(b *testing.B, dir string) cluster {
+	c := cluster{binary: filepath.Join(dir, "localsnap"), gateway: filepath.Join(dir, "data", "nbd.sock")}
+	err := integration.Build(c.binary)
+	if err == nil {
+		c.Cluster, err = integration.Start(b.Context(), c.binary, dir)
+	}
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(c.Kill)
+	return c
+}
+
+func (c cluster) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, c.binary, args...)
+	cmd.Env = append(os.Environ(), "LOCALSNAP_SERVERS="+c.Server(0), "LOCALSNAP_GATEWAY="+c.gateway, "LOCALSNAP_USER=ann")
+	return cmd
+}
+
+// must runs a command that must succeed, and returns its output.
+func (c cluster) must(b *testing.B, args ...string) string {
+	b.Helper()
+	out, err := c.command(b.Context(), args...).CombinedOutput()
+	if err != nil {
+		b.Fatalf("localsnap %s: %v\n%s", strings.Join(args, " "), err, out)
+	}
+	return string(out)
 }
 
 // ageRepository gives each backup predecessors from earlier days, up to retainedBackups for each volume.
