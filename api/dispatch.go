@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/internal/advice"
 )
 
 var (
@@ -88,7 +88,7 @@ func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pending
 	}
 
 	if p.Action.Keyed && p.copy.Key == "" {
-		p.copy.Key = idempotency.AutomaticKeyPrefix + uuid.NewString()
+		p.copy.Key = advice.AutomaticKeyPrefix + uuid.NewString()
 	}
 	return nil, s.forward(ctx, w, address, p)
 }

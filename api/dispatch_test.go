@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
@@ -82,7 +83,7 @@ func TestFollowerRepeatsOnlySafeRequests(t *testing.T) {
 					} else {
 						expect(t, reply, client.Stopped, "may have taken effect")
 					}
-					if idempotency.IsAutomaticKey(keys[0]) != c.wantKey || keys[len(keys)-1] != keys[0] {
+					if advice.IsAutomaticKey(keys[0]) != c.wantKey || keys[len(keys)-1] != keys[0] {
 						t.Errorf("the attempts had the keys %q", keys)
 					}
 				})

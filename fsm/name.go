@@ -40,12 +40,3 @@ func checkVisible(name string) error {
 	}
 	return nil
 }
-
-// SplitSnapshot splits PATH@NAME into a volume path and a snapshot name. The name is empty if the
-// last path element has no @; directory names may contain one.
-func SplitSnapshot(text string) (path, snapshot string) {
-	if at := strings.LastIndexByte(text, '@'); at >= 0 && !strings.Contains(text[at:], "/") {
-		return text[:at], text[at+1:]
-	}
-	return text, ""
-}

@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // State is a consistent view of the metadata. Its methods are the queries, which are defined beside
@@ -31,7 +33,7 @@ func (s *State) transaction() *transaction {
 }
 
 // Root is the superuser. The cluster's own queries run as Root.
-const Root = "root"
+const Root = chunk.RootUser
 
 // Page selects a range of a list.
 type Page struct {

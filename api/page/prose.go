@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A phrase is a part of a message: a text, and the time that follows it, if any. The template "prose" renders phrases.
-type phrase struct {
+// A prosePart is a part of a message: a text, and the time that follows it, if any. The template "prose" renders phrases.
+type prosePart struct {
 	Text string
 	Time uint64 // microseconds since the Unix epoch; 0 for none
 }
@@ -20,21 +20,21 @@ var timeInMessage = regexp.MustCompile(`\b(?:about|at|before|from|of|on|shows|si
 	`[.,:;)]?(?: |$)`)
 
 // prose is like proseAt for a message that describes the present.
-func prose(message string) []phrase { return proseAt(message, uint64(time.Now().UnixMicro())) }
+func prose(message string) []prosePart { return proseAt(message, uint64(time.Now().UnixMicro())) }
 
 // proseAt splits a message at its times, so that a page can show them like all other times. The message itself cannot
 // change: every server must derive the same events from the log, and webhooks and the CLI need the times in UTC.
 // The time at which the message was written, in microseconds, supplies missing years.
-func proseAt(message string, written uint64) (phrases []phrase) {
+func proseAt(message string, written uint64) (phrases []prosePart) {
 	done := 0
 	for _, match := range timeInMessage.FindAllStringSubmatchIndex(message, -1) {
 		start, end := match[2], match[3]
 		if t := parseTime(message[start:end], time.UnixMicro(int64(written))); t.Unix() > 0 {
-			phrases = append(phrases, phrase{message[done:start], uint64(t.UnixMicro())})
+			phrases = append(phrases, prosePart{message[done:start], uint64(t.UnixMicro())})
 			done = end
 		}
 	}
-	return append(phrases, phrase{Text: message[done:]})
+	return append(phrases, prosePart{Text: message[done:]})
 }
 
 // parseTime parses a time of a message, which is in UTC. It returns the zero time if text is invalid.

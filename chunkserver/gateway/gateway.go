@@ -30,7 +30,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // closeTimeout bounds how long a volume's last client waits for the release. After that the
@@ -134,12 +133,12 @@ func newGateway(v volumes, reconnect time.Duration) *Gateway {
 // Client identifies a client.
 type Client struct {
 	Name string // recognizes the client when it reconnects
-	User string // whose volumes it may use; fsm.Root may use all
+	User string // whose volumes it may use; chunk.RootUser may use all
 
 	Machine netip.Addr // see machineOf; zero if unknown
 }
 
-func (c Client) mayUse(v wire.Volume) bool { return c.User == v.User || c.User == fsm.Root }
+func (c Client) mayUse(v wire.Volume) bool { return c.User == v.User || c.User == chunk.RootUser }
 
 // name is a parsed "/path" or "/path@snapshot". If path is empty, snapshot is a UUID.
 type name struct{ path, snapshot string }
@@ -157,7 +156,7 @@ func parseName(s string) name {
 	if !strings.HasPrefix(s, "/") {
 		s = "/" + s
 	}
-	path, snapshot := fsm.SplitSnapshot(s)
+	path, snapshot := chunk.SplitSnapshot(s)
 	return name{path, snapshot}
 }
 
@@ -173,7 +172,7 @@ func (g *Gateway) List(ctx context.Context, c Client) ([]string, error) {
 	switch c.User {
 	case "": // an unidentified client owns nothing
 		return nil, nil
-	case fsm.Root:
+	case chunk.RootUser:
 		return g.volumes.List(ctx, "")
 	}
 	return g.volumes.List(ctx, c.User)

@@ -14,7 +14,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cluster/local"
-	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/hangup"
 )
 
@@ -71,12 +70,12 @@ func clientOf(conn net.Conn) Client {
 		if peer, known := identity.PeerOf(state); known {
 			c = Client{Name: "certificate " + state.PeerCertificates[0].SerialNumber.Text(16), User: peer.Name}
 			if peer.Is(identity.Admin) {
-				c.User = fsm.Root
+				c.User = chunk.RootUser
 			}
 		}
 		return c
 	}
-	c := Client{User: fsm.Root}
+	c := Client{User: chunk.RootUser}
 	if near, ok := conn.(*net.UnixConn); ok {
 		if user, err := local.UserOf(near); err == nil {
 			c.Name = fmt.Sprintf("user %d", user)
@@ -141,7 +140,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 		return nil, nbdError(err)
 	}
 	_, isBackup := uuidAfter(backupPrefix, name)
-	unlimited := isBackup && e.client.User == fsm.Root
+	unlimited := isBackup && e.client.User == chunk.RootUser
 	return e.watch(ctx, device{use: d, unlimited: unlimited, close: e.gateway.watchMachine(d, e.conn)}, wire.Client{Volume: d.what.volume, Snapshot: d.what.snapshot})
 }
 

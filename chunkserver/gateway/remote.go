@@ -10,7 +10,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/volume"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // RemoteExports returns the exports for one connection of a user whom the caller has authenticated.
@@ -22,7 +21,7 @@ func (g *Gateway) RemoteExports(user string, admin bool) nbd.Exports {
 	// A user can have many clients, so the name must not make one of them look like another that reconnects.
 	client := Client{Name: uuid.NewString(), User: user}
 	if admin {
-		client.User = fsm.Root
+		client.User = chunk.RootUser
 	}
 	return remoteExports{exports{gateway: g, client: client, holder: user}}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // volumeSize is the size of a volume before it is rounded up.
@@ -57,7 +57,7 @@ func (g growth) from(before uint64, exact bool, notes io.Writer) uint64 {
 type snapshotName struct{ file, name string }
 
 func (s *snapshotName) UnmarshalText(text []byte) error {
-	file, name := fsm.SplitSnapshot(string(text))
+	file, name := chunk.SplitSnapshot(string(text))
 	if file == "" || name == "" {
 		return fmt.Errorf("invalid snapshot name %q: use VOLUME@NAME, such as /vol@monday", text)
 	}
@@ -71,7 +71,7 @@ func (s snapshotName) String() string { return s.file + "@" + s.name }
 type source struct{ file, name string }
 
 func (s *source) UnmarshalText(text []byte) error {
-	if file, _ := fsm.SplitSnapshot(string(text)); file == string(text) {
+	if file, _ := chunk.SplitSnapshot(string(text)); file == string(text) {
 		*s = source{file: file}
 		return nil
 	}

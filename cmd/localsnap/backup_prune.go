@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/backup/place"
-	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 type backupPrune struct {
@@ -115,7 +115,7 @@ func (*backupDelete) Help() string {
 }
 
 func (c *backupDelete) Validate() error {
-	if _, at := fsm.SplitSnapshot(c.Backup); at == "" {
+	if _, at := chunk.SplitSnapshot(c.Backup); at == "" {
 		return fmt.Errorf("%q is not a backup name: use VOLUME@TIME", c.Backup)
 	}
 	return nil

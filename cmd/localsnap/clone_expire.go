@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // lifetime is the time until a clone expires, in seconds. Unlike seconds, it cannot be given as 0.
@@ -53,7 +53,7 @@ func (c *cloneExpire) Run(ctx context.Context, a *access) error {
 // noteExpiry reminds the user if a volume, or the volume of VOLUME@SNAPSHOT, will expire. The command has already
 // succeeded, so a failed query only omits the note.
 func (a *access) noteExpiry(ctx context.Context, name string) {
-	path, _ := fsm.SplitSnapshot(name)
+	path, _ := chunk.SplitSnapshot(name)
 	if info, err := a.volume(ctx, path); err == nil {
 		a.printExpiry(info)
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cmd/internal/platform/libvirt"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 type reservationCmd struct {
@@ -41,7 +41,7 @@ type reservationCreate struct {
 }
 
 func (c *reservationCreate) Run(ctx context.Context, a *access) error {
-	file, name := fsm.SplitSnapshot(c.Volume)
+	file, name := chunk.SplitSnapshot(c.Volume)
 	request := client.CreateReservationRequest{
 		User: a.User, File: file, Name: name, Readonly: c.ReadOnly, Device: uuid.NewString(), Purpose: c.For, Key: c.Key.UUID,
 	}

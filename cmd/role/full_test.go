@@ -24,7 +24,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/testseed"
 )
 
@@ -493,7 +492,7 @@ func (s *fillStory) verify(name string, want *image) {
 	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Minute)
 	defer cancel()
 	var view *volume.Volume
-	if path, snapshot := fsm.SplitSnapshot(name); snapshot == "" {
+	if path, snapshot := chunk.SplitSnapshot(name); snapshot == "" {
 		view = s.attach(path).writer
 	} else {
 		var err error

@@ -4,13 +4,6 @@ package idempotency
 
 import "strings"
 
-// AutomaticKeyPrefix begins each idempotency key that a load balancer or a follower adds to a request without one.
-// deploy/haproxy.cfg has the same text. The state machine depends on it, so it must never change.
-const AutomaticKeyPrefix = "localsnap-auto-"
-
-// IsAutomaticKey reports whether an idempotency key has the reserved prefix.
-func IsAutomaticKey(key string) bool { return strings.HasPrefix(key, AutomaticKeyPrefix) }
-
 // HeaderNoEffect marks a reply with code -4 whose attempt has changed nothing, and never will. Without this header,
 // the outcome of such an attempt is unknown.
 const HeaderNoEffect = "Localsnap-No-Effect"

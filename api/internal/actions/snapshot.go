@@ -5,7 +5,9 @@ import (
 	"context"
 
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -34,7 +36,7 @@ func createSnapshots(p *params) operation {
 	c := fsm.CreateSnapshots{User: p.required("User"), Time: p.now, Group: uuid.New()}
 	var names error
 	for _, member := range p.list("Snapshot") {
-		path, name := fsm.SplitSnapshot(member)
+		path, name := chunk.SplitSnapshot(member)
 		c.Members = append(c.Members, fsm.Member{Path: path, Name: name, UUID: uuid.New()})
 		names = cmp.Or(names, fsm.CheckNewSnapshot(name))
 	}
