@@ -68,7 +68,7 @@ test: ## run all checks and tests, as CI does; without root, run those that can,
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
 
-# The tests get no -parallel, because Ginkgo in api/csi rejects that flag.
+# The tests get no -parallel, because Ginkgo in cmd/internal/kubernetes/csi rejects that flag.
 test-changed: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-changed: lint-text ## lint and test only the packages that differ from BASE=HEAD, and their importers
 	@set -e; packages=$$(GO='$(GO)' .ci/changed '$(BASE)'); \
@@ -95,12 +95,12 @@ endif
 # ALL lists the directories of all packages. The groups below are patterns that select from it.
 ALL = $(patsubst $(shell $(GO) list -m)/%,./%,$(shell $(GO) list -find ./...))
 # CLUSTERS start the binary, which the race detector does not see. STORES test real file systems and mounts.
-CLUSTERS = ./cmd/localsnap ./integration ./integration/%
+CLUSTERS = ./cmd/localsnap ./cmd/internal/disk/mounts ./integration ./integration/%
 STORES = \
-	./api/csi \
-	./api/docker \
-	./chunkserver/disk \
-	./chunkserver/disk/% \
+	./cmd/internal/kubernetes/csi \
+	./cmd/internal/docker \
+	./cmd/internal/disk \
+	./cmd/internal/disk/% \
 	./chunkserver/store \
 	./chunkserver/store/%
 OTHERS = $(filter-out $(CLUSTERS) $(STORES),$(ALL))
@@ -148,7 +148,7 @@ test-binary:
 test-clusters: $(TEST_DEPS) test-binary
 	@$(TEST) -parallel 4 -short ./integration
 	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap ./cmd/role
-	@$(TEST) -parallel 4 $(filter ./integration/%,$(ALL))
+	@$(TEST) -parallel 4 ./cmd/internal/disk/mounts $(filter ./integration/%,$(ALL))
 
 test-races: $(TEST_DEPS) test-binary
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
@@ -157,7 +157,7 @@ test-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
 test-packages: $(TEST_DEPS) test-binary
-	@$(TEST) $(filter $(STORES),$(ALL))
+	@$(TEST) $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
 	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) ./cmd/role,$(OTHERS))
 
 # The Caddy that can repeat a body. It takes minutes to build, so it is cached outside the checkout.
@@ -168,9 +168,9 @@ $(NEW_CADDY):
 
 test-long: deps deps-balancers $(NEW_CADDY) ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
-	$(RACE) -p 2 -short $(filter $(STORES),$(ALL))
+	$(RACE) -p 2 -short $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
-	$(TEST) -parallel 4 ./integration/internal/mounts -run '^TestMounts$$' -all
+	$(TEST) -parallel 4 ./cmd/internal/disk/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
 	$(TEST) ./integration -run '^Test(LoginWithOwnCertificate|SiteRecovery)$$'
 	$(TEST) -parallel 4 ./integration -run 'Balancer|HAProxy'
@@ -211,7 +211,7 @@ test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI
 
 test-s3: $(VERSITYGW) ## test backups and the site drill with a real S3 server
 	$(MAKE) deps PACKAGES='/usr/lib/python3/dist-packages/boto3/__init__.py:python3-boto3'
-	$(GO) test -count=1 -timeout 10m ./chunkserver/backup -versitygw $(VERSITYGW)
+	$(GO) test -count=1 -timeout 10m ./cmd/internal/backup -versitygw $(VERSITYGW)
 	$(GO) test -count=1 -timeout 20m -v -run 'TestSiteDrill|TestVersionedBucket' ./integration -versitygw $(VERSITYGW)
 
 # The releases of Debian on which README's commands and the package are tested.

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 )
 
 // manual runs the command blocks of the pages in docs, each on the machine that it names.

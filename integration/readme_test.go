@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 )
 
 // TestReadme runs the sh blocks of README.md, with other ports and directories. Every command and API

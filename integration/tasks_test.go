@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 

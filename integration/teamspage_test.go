@@ -3,7 +3,7 @@ package integration
 import (
 	"testing"
 
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 

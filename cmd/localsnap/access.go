@@ -18,10 +18,10 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
+	"github.com/localsnap/localsnap/cmd/internal/job"
+	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
-	"github.com/localsnap/localsnap/cmd/internal/platform/job"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

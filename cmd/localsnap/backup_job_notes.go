@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
+	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/paths"
 )

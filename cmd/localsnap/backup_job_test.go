@@ -13,8 +13,8 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 

@@ -16,8 +16,8 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/diskmount"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"

@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
+	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/internal/vip"
 )
 

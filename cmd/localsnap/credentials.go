@@ -15,9 +15,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/node/disklogin"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
+	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/cmd/internal/login/disklogin"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 )
 
 // credentials holds the authentication flags of client commands.

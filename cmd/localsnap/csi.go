@@ -13,14 +13,14 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/api/csi"
-	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/platform/claims"
-	"github.com/localsnap/localsnap/cmd/internal/platform/evict"
-	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
-	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
-	"github.com/localsnap/localsnap/cmd/internal/platform/lvm"
-	"github.com/localsnap/localsnap/cmd/internal/platform/udev"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/claims"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/csi"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/evict"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/handover"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/udev"
+	"github.com/localsnap/localsnap/cmd/internal/proxmox/lvm"
 )
 
 type csiCmd struct {

@@ -9,7 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/disk"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
 )
 
 // These hidden commands are the background processes on the I/O path of a disk.

@@ -12,8 +12,8 @@ import (
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/node/smart"
 	"github.com/localsnap/localsnap/fsm"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/handover"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 )
 
 type groupCmd struct {

@@ -13,9 +13,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
+	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 )
 
 // imageTransfer holds the flags that import, export and move share.

@@ -30,17 +30,17 @@ var apiOrder = []string{
 // upward lists the imports that violate order. Released packages cannot move, so these remain.
 // Do not add to the list.
 var upward = map[string][]string{
-	"api/apitest": {
+	"cmd/internal/apitest": {
 		"cmd/role",
 		"integration",
 	},
 	"chunkserver": {
 		"cluster/durable",
 	},
-	"chunkserver/backup/transfer": {
+	"cmd/internal/backup/transfer": {
 		"api/client",
 	},
-	"chunkserver/disk": {
+	"cmd/internal/disk": {
 		"api/client",
 		"cluster/durable",
 	},
@@ -80,7 +80,7 @@ var bans = []ban{
 	},
 	{
 		reason:   "it is an ordinary client, which uses the cluster only through the API and NBD",
-		packages: "api/csi api/docker api/volumeio chunkserver/backup/... chunkserver/disk/... cmd/role/scrape",
+		packages: "cmd/internal/kubernetes/csi cmd/internal/docker api/volumeio cmd/internal/backup cmd/internal/backup/place/... cmd/internal/backup/transfer cmd/internal/disk/... cmd/role/scrape",
 		banned:   dataServers + metadataServers + "chunkserver/wire fsm",
 	},
 	{
@@ -89,7 +89,7 @@ var bans = []ban{
 	},
 	{
 		reason:   "it is a mechanism of Linux, which knows neither the cluster nor the records of the disks",
-		packages: "chunkserver/disk/internal/...", banned: "api/... chunkserver/disk encoding/json",
+		packages: "cmd/internal/disk/internal/...", banned: "api/... cmd/internal/disk encoding/json",
 	},
 	{
 		reason:   "it runs as root, so it knows nothing of the cluster",
@@ -97,7 +97,7 @@ var bans = []ban{
 	},
 	{
 		reason:   "it sees volumes only as bytes, so tests can keep them in memory",
-		packages: "chunkserver/backup chunkserver/nbd cmd/internal/backup/diskmount cmd/internal/backup/image cmd/internal/backup/nbdserve",
+		packages: "cmd/internal/backup chunkserver/nbd cmd/internal/backup/diskmount cmd/internal/backup/image cmd/internal/backup/nbdserve",
 		banned:   dataServers + "api/client chunkserver/wire",
 	},
 	{

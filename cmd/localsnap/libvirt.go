@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/platform/libvirt"
+	"github.com/localsnap/localsnap/cmd/internal/libvirt"
 )
 
 type libvirtSetupCmd struct {

@@ -23,8 +23,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/localsnap/localsnap/cmd/internal/health/redact"
-	"github.com/localsnap/localsnap/cmd/internal/platform/job"
+	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
+	"github.com/localsnap/localsnap/cmd/internal/job"
 	"github.com/localsnap/localsnap/internal/logqueue"
 )
 

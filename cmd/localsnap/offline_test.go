@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
+	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
 )

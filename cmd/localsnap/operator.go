@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/platform/handover"
-	"github.com/localsnap/localsnap/cmd/internal/platform/kube"
-	"github.com/localsnap/localsnap/cmd/internal/platform/operator"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/handover"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/operator"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

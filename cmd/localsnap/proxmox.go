@@ -7,8 +7,8 @@ import (
 	"os"
 	"path"
 
-	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/platform/proxmox"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/cmd/internal/proxmox"
 )
 
 // proxmoxCmd is private to the Perl module in deploy/proxmox, which is installed in the same version.

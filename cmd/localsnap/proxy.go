@@ -4,11 +4,11 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/localsnap/localsnap/chunkserver/disk"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/disklogin"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/cmd/internal/login/disklogin"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

@@ -13,8 +13,8 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
+	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 )
 
 func endpointsOf(t *testing.T, texts ...string) []login.Endpoint {

@@ -11,10 +11,10 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/node/disklogin"
-	"github.com/localsnap/localsnap/cmd/internal/node/login"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/cmd/internal/login/disklogin"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 	"github.com/localsnap/localsnap/internal/program"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cmd/internal/platform/libvirt"
+	"github.com/localsnap/localsnap/cmd/internal/libvirt"
 )
 
 type reservationCmd struct {

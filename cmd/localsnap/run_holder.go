@@ -12,8 +12,8 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/disk"
-	"github.com/localsnap/localsnap/cmd/internal/platform/job"
+	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/cmd/internal/job"
 )
 
 // callerEnvironment returns the environment with which this process was started.

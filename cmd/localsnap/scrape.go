@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cmd/internal/health/peerclock"
+	"github.com/localsnap/localsnap/api/events/peerclock"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 

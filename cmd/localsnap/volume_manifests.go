@@ -10,7 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/platform/claims"
+	"github.com/localsnap/localsnap/cmd/internal/kubernetes/claims"
 )
 
 // driverUser owns the volumes of the CSI driver, both with the chart and by the manual.

@@ -15,7 +15,7 @@ import (
 
 var (
 	// userFacing matches the packages whose messages count things for users. The others count in reports of bugs and corruption.
-	userFacing = regexp.MustCompile(`^(api|cmd|cluster|fsm|chunkserver/(backup|disk))`)
+	userFacing = regexp.MustCompile(`^(api|cmd|cluster|fsm)`)
 	// countedNoun matches the text after a number if it begins with a plural, or with an adjective and a plural.
 	countedNoun = regexp.MustCompile(`^ (more |other |new |running |readable |corrupt |unrepaired |scheduled |metadata |free )*(` +
 		`attachments|attempts|backups|blocks|chunks|chunkservers|clones|copysets|days|disks|drives|entries|events|findings|inodes|lines|machines|` +

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/cmd/internal/node/smart"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 

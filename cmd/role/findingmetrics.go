@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cmd/internal/health/events"
+	"github.com/localsnap/localsnap/api/events"
 )
 
 // findingFigures counts the findings of the leader's last look. Other servers emit nothing, and neither

@@ -26,9 +26,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/health/smart"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer/agent"
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
+	"github.com/localsnap/localsnap/cmd/internal/node/smart"
 	"github.com/localsnap/localsnap/internal/inventory"
 )
 

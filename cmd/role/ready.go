@@ -10,9 +10,9 @@ import (
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/events"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/coordinator"
-	"github.com/localsnap/localsnap/cmd/internal/health/events"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )

@@ -18,6 +18,8 @@ import (
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/events"
+	"github.com/localsnap/localsnap/api/events/peerclock"
 	"github.com/localsnap/localsnap/api/page"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/sleep"
@@ -26,8 +28,6 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/coordinator"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/health/events"
-	"github.com/localsnap/localsnap/cmd/internal/health/peerclock"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/fsm"

@@ -1,5 +1,5 @@
 # The storage type "localsnap" for Proxmox VE 8 and 9. This module only translates Proxmox's calls:
-# the rules are in "localsnap proxmox" (cmd/internal/platform/proxmox). It must work under perl -T.
+# the rules are in "localsnap proxmox" (cmd/internal/proxmox). It must work under perl -T.
 package PVE::Storage::Custom::LocalsnapPlugin;
 
 use strict;

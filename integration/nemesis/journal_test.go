@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 

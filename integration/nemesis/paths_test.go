@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 )
 
 func nothing() {}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/integration/internal/pages"
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 	"github.com/localsnap/localsnap/internal/testneed"
 )
 

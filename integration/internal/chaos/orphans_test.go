@@ -149,7 +149,7 @@ func guestCommands(t *testing.T) (commands []command) {
 
 	for line := range strings.Lines(string(script)) {
 		if flags, found := strings.CutPrefix(line, "mounts.test "); found {
-			commands = append(commands, parseCommand("./integration/internal/mounts "+strings.ReplaceAll(flags, "-test.", "-")))
+			commands = append(commands, parseCommand("./cmd/internal/disk/mounts "+strings.ReplaceAll(flags, "-test.", "-")))
 		}
 	}
 	return commands

@@ -85,10 +85,10 @@ func targets(releases []string) []target {
 		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants"),
-			goTest("chunkserver/internal/nbdrelay", "TestMutants", "-mutants"), goTest("chunkserver/internal/localdisk", "TestMutants", "-mutants")),
+			goTest("cmd/internal/disk/internal/nbdrelay", "TestMutants", "-mutants"), goTest("cmd/internal/disk/internal/localdisk", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
 			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
-		fixed("cache-mutants", 2, goTest("chunkserver/internal/localdir", "TestMutants", "-mutants"), goTest("chunkserver/internal/unitcache", "TestMutants", "-mutants")),
+		fixed("cache-mutants", 2, goTest("cmd/internal/disk/internal/localdir", "TestMutants", "-mutants"), goTest("cmd/internal/disk/internal/unitcache", "TestMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),
 			goTest("cmd/internal/backup/runner", "TestMetadataMutants", "-mutants")),
@@ -150,7 +150,7 @@ func targets(releases []string) []target {
 		}),
 		// The next five targets need no flag for the seed, because the runner also sets it in the environment.
 		repeated("image-twins", 2, time.Minute, func(uint64) []step {
-			return []step{goTest("chunkserver/backup/transfer", "TestImageVolumeAndTwin", "-twin-seeds 2 -twin-rounds 3")}
+			return []step{goTest("cmd/internal/backup/transfer", "TestImageVolumeAndTwin", "-twin-seeds 2 -twin-rounds 3")}
 		}),
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
 			return []step{goTest("cluster", "TestChurn", "-churns 10")}
@@ -158,15 +158,15 @@ func targets(releases []string) []target {
 		repeated("properties", 2, 45*time.Second, func(uint64) []step {
 			return []step{
 				goTest("fsm", "TestModel TestQuotasHold TestReservations TestSchedules", "-rapid.checks 200"),
-				goTest("chunkserver/backup", "TestHistories", "-rapid.checks 200"),
+				goTest("cmd/internal/backup", "TestHistories", "-rapid.checks 200"),
 			}
 		}),
 		repeated("data-path", 2, 2*time.Minute, func(uint64) []step {
 			return []step{
 				raceTest("chunkserver/volume", "TestModel TestSplitCoversEveryByteOnce TestSplitZeroJoinsWhatTouches", "-rapid.checks 50"),
 				raceTest("chunkserver/nbd", "TestSequencesMatchModel", "-rapid.checks 50"),
-				raceTest("chunkserver/internal/nbdrelay", "TestModel", "-seeds 10"),
-				raceTest("chunkserver/internal/localdisk", "TestModel TestModelOnAFullDrive", "-seeds 2"),
+				raceTest("cmd/internal/disk/internal/nbdrelay", "TestModel", "-seeds 10"),
+				raceTest("cmd/internal/disk/internal/localdisk", "TestModel TestModelOnAFullDrive", "-seeds 2"),
 			}
 		}),
 		repeated("leader-kills", 2, 90*time.Second, func(uint64) []step {

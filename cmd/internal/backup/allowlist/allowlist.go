@@ -22,7 +22,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/retention"
-	"github.com/localsnap/localsnap/cmd/internal/health/redact"
+	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/envfile"
 )

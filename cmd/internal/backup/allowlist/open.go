@@ -11,9 +11,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/chunkserver/backup/place"
 	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 )
 
 // lockTimeout is how long a run waits for a lock of the repository. That of a killed runner expires after

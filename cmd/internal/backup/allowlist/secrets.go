@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/cmd/internal/health/redact"
+	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
 )
 
 // Report prepares a text about this repository for the cluster, which stores it and sends it to the webhook.

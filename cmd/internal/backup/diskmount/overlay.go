@@ -6,7 +6,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 )
 

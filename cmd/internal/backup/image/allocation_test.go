@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
 
 // A stripedDisk has one allocated block at each multiple of period. Each query takes a second.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
 
 // DataSize returns the bytes that CopyTo would write, or 0 for an image that can be read only once. Unless

@@ -11,10 +11,10 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/localsnap/localsnap/chunkserver/backup"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
 
 // Disk is a sparse, readable disk. Its methods are called concurrently, with ranges within its size.

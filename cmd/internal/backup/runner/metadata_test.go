@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/fsm"
@@ -177,7 +177,7 @@ func TestVerifyNamesBadMetadata(t *testing.T) {
 func TestMetadataMutants(t *testing.T) {
 	const (
 		saving, pruning = "TestRunSavesNoBadMetadata", "TestBadMetadataDisplacesNoGoodCopy"
-		repository      = "../../../../chunkserver/backup/metadata.go"
+		repository      = "../metadata.go"
 	)
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{
 		{Name: "saves a bad copy", File: "metadata.go", Old: "rejection != nil", New: "false", By: saving},

@@ -22,7 +22,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cmd/internal/node/transport"
+	"github.com/localsnap/localsnap/cmd/internal/login/transport"
 	"github.com/localsnap/localsnap/fsm"
 )
 

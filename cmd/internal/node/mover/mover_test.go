@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/backup"
-	"github.com/localsnap/localsnap/chunkserver/backup/place/placetest"
-	"github.com/localsnap/localsnap/chunkserver/backup/transfer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
+	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/node/mover"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
