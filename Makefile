@@ -120,7 +120,7 @@ TWICE = \
 	./chunkserver/wire
 # PURE packages start no goroutines, so the race detector has nothing to find there.
 PURE = \
-	./api/bytesize \
+	./internal/bytesize \
 	./api/doctor \
 	./chunkserver/chunk \
 	./chunkserver/internal/margin \
@@ -134,7 +134,7 @@ PURE = \
 	./cluster/awake \
 	./cluster/fleet \
 	./cluster/lease \
-	./cluster/retention
+	./fsm/retention
 
 # The other packages use tmpfs if it has 4 GiB free, so that their fsyncs do not wait for the data of other tests.
 IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] && echo "-exec 'env TMPDIR=/dev/shm'")

@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/launch"
 )

@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/api/tunnel"
 )
 
 // The directions in which a data stream can be corrupted.

@@ -17,8 +17,8 @@ import (
 	"github.com/localsnap/localsnap/api/internal/detour"
 	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/api/internal/streams"
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // The data routes serve the content of volumes: NBD inside a WebSocket, and downloads (download.go). The server that

@@ -26,14 +26,14 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/streams"
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 const (

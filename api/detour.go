@@ -14,10 +14,10 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/detour"
 	"github.com/localsnap/localsnap/api/internal/streams"
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // This file has the I/O for package detour: the probes, and the streams that this server passes on to another one.

@@ -11,9 +11,9 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 var (
@@ -88,7 +88,7 @@ func (s *service) attempt(ctx context.Context, w http.ResponseWriter, p *pending
 	}
 
 	if p.Action.Keyed && p.copy.Key == "" {
-		p.copy.Key = advice.AutomaticKeyPrefix + uuid.NewString()
+		p.copy.Key = phrase.AutomaticKeyPrefix + uuid.NewString()
 	}
 	return nil, s.forward(ctx, w, address, p)
 }

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // A fakeLeader answers the requests that a follower forwards.
@@ -83,7 +83,7 @@ func TestFollowerRepeatsOnlySafeRequests(t *testing.T) {
 					} else {
 						expect(t, reply, client.Stopped, "may have taken effect")
 					}
-					if advice.IsAutomaticKey(keys[0]) != c.wantKey || keys[len(keys)-1] != keys[0] {
+					if phrase.IsAutomaticKey(keys[0]) != c.wantKey || keys[len(keys)-1] != keys[0] {
 						t.Errorf("the attempts had the keys %q", keys)
 					}
 				})
@@ -113,12 +113,12 @@ func TestServerRemembersAnUnknownOutcome(t *testing.T) {
 						return nil, io.EOF
 					}
 					busy := replyWith(http.StatusInternalServerError, `{"Code":"-4","Detail":"this attempt had no effect"}`)
-					busy.Header.Set(idempotency.HeaderNoEffect, "true")
+					busy.Header.Set(retry.HeaderNoEffect, "true")
 					return busy, nil
 				}, makeDir)
 
 				reply := body(t, response)
-				noEffect := response.Header.Get(idempotency.HeaderNoEffect) != ""
+				noEffect := response.Header.Get(retry.HeaderNoEffect) != ""
 				warns := strings.Contains(reply, "may have taken effect")
 				if noEffect != c.wantNoEffect || warns == noEffect {
 					t.Errorf("the reply is %s with %v", reply, response.Header)

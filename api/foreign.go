@@ -7,8 +7,8 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // refuseForeign returns a handler that refuses the requests which name another cluster, as those of a node or of a

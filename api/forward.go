@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/actions"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

@@ -8,11 +8,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 // largeWorld is a world whose chunkservers are all connected.

@@ -12,11 +12,11 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/api/internal/history"
 	"github.com/localsnap/localsnap/api/internal/measure"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inprocess"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 func micros(t time.Time) uint64 { return uint64(t.UnixMicro()) }

@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // postWithKey sends a request with an idempotency key, and with a token unless that is "".

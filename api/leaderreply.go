@@ -8,8 +8,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/idempotency"
 )
 
 // maxHeldReply is how many bytes of the leader's reply a follower reads before it relays any. If the leader fails
@@ -54,7 +54,7 @@ func (r leaderReply) failure() error {
 		return nil
 	}
 	stopped := apierror.New(client.Stopped, "%s", head.Detail)
-	if r.Header.Get(idempotency.HeaderNoEffect) != "" {
+	if r.Header.Get(retry.HeaderNoEffect) != "" {
 		return apierror.MarkNoEffect(stopped)
 	}
 	return errors.Join(stopped, cluster.ErrUnknown)

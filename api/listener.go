@@ -6,7 +6,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/api/tunnel"
 )
 
 // A tunnelListener accepts connections on which TLS will run, and which may become tunnels.

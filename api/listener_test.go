@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 func TestOnlyAFailedHandshakeIsLogged(t *testing.T) {

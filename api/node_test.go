@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/access"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Nodes reports m1, which is in maintenance, and the separate roles of another host.

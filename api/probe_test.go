@@ -9,9 +9,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A probedWorld lists its servers, and records the removals of drives and nodes, as the coordinator does.

@@ -19,11 +19,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/pulse"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
@@ -159,7 +159,7 @@ func exchange(conn net.Conn, target string, headers ...string) string {
 
 // stamped returns the headers that a load balancer adds to a request.
 func stamped(id string) []string {
-	return []string{headerBalancerRepeats + ": " + id, headerIdempotencyKey + ": " + advice.AutomaticKeyPrefix + id}
+	return []string{headerBalancerRepeats + ": " + id, headerIdempotencyKey + ": " + phrase.AutomaticKeyPrefix + id}
 }
 
 func (c *trio) get(server int, path string) (status int, text string) {

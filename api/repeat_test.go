@@ -7,7 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 func TestUsedNames(t *testing.T) {
@@ -46,7 +46,7 @@ func TestUsedNames(t *testing.T) {
 		}
 
 		// The second request with the automatic key gets its reply from the receipt.
-		for _, key := range []string{"", advice.AutomaticKeyPrefix, advice.AutomaticKeyPrefix} {
+		for _, key := range []string{"", phrase.AutomaticKeyPrefix, phrase.AutomaticKeyPrefix} {
 			got := send(r.action, r.body, key)
 			if got.Code != client.OK || got.UUID != first[r.action] || !strings.HasPrefix(got.Warnings, r.object+" already exists") {
 				t.Errorf("%s with the key %q: %+v", r.action, key, got)

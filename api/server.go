@@ -81,16 +81,16 @@ import (
 
 	"github.com/localsnap/localsnap/api/internal/listener"
 	"github.com/localsnap/localsnap/api/internal/pulse"
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/space"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/timebudget"
-	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 // Metadata is the server's interface to the metadata cluster. cluster.ErrNotLeader means that the

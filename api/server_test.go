@@ -17,10 +17,10 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"go.uber.org/goleak"
 )
 

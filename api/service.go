@@ -21,9 +21,9 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/longjson"
 	"github.com/localsnap/localsnap/api/internal/pulse"
+	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/chunkserver/trace"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 const (
@@ -229,7 +229,7 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 			s.log.Error("api: request failed", "request", id, "err", err)
 		}
 		if apierror.HadNoEffect(err) {
-			w.Header().Set(idempotency.HeaderNoEffect, "true")
+			w.Header().Set(retry.HeaderNoEffect, "true")
 		}
 		if apierror.IsOutdated(err) {
 			s.metrics.outdated.Inc()

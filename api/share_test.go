@@ -19,7 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // newShareWorld returns a world with the snapshot /gold@v1 of ann. The data tokens of ann and bob are their names.

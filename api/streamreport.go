@@ -8,8 +8,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/streams"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A server shows the faults of its data routes in its metrics, and reports them to the leader for doctor.

@@ -13,8 +13,8 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 // tokenWorld is a cluster with the administrator's token "boss", and a clock that the test sets.

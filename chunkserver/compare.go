@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The scrub verifies blocks against the local index, which cannot show that a replica has missed or

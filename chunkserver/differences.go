@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // This file decides when the replicas are compared (compare.go), and reports their differences.

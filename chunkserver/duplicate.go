@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // duplicateFile marks a directory that the leader has rejected as the copy of a running

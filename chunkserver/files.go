@@ -3,8 +3,8 @@ package chunkserver
 import (
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // fileCheckPeriod is the interval at which a chunkserver checks that its files still exist.

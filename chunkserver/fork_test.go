@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // remember copies the directories of some chunkservers. The result stops them, and gives them those copies.

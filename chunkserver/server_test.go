@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 // Two copysets with different primaries don't get into each other's way.

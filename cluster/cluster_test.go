@@ -18,8 +18,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A member whose state has diverged detects it and stops.

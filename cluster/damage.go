@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // DamageError means that a file of the member is corrupt or lost, or that its disk fails or hangs.

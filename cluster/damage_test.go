@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/damagetest"
+	"github.com/localsnap/localsnap/integration/testkit/damagetest"
 )
 
 func check(t *testing.T, err error) {

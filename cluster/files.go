@@ -12,11 +12,11 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cluster/internal/raftguard"
 	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // files holds the open files of a member's directory.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A messageKind is a kind of request, with its reply. The first five are the library's numbers on the wire.

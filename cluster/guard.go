@@ -13,8 +13,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/meter"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // disk stores Raft's log, term and vote.

@@ -9,8 +9,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // maintain updates member addresses, directories, votes and the format for the duration of a term.

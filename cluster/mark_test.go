@@ -13,7 +13,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/damagetest"
+	"github.com/localsnap/localsnap/integration/testkit/damagetest"
 )
 
 // refusedToOpen returns why member i does not start.

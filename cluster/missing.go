@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // fileCheckPeriod is the interval at which a member checks that its files still exist.

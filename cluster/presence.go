@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // Presence is the leader's view of a chunkserver.

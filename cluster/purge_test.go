@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A purgeRig is a cluster with the volume /v, which has the snapshot keep.

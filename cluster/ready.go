@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // errOlderMember means that the format cannot be raised before a rolling upgrade has finished.

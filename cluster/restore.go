@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // After a power failure, the operator cannot tell whether a restore had finished, and repeats it. A restored directory

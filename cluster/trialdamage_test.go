@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/damagetest"
+	"github.com/localsnap/localsnap/integration/testkit/damagetest"
 )
 
 // trialDamage is the damage of one trialMember. The trial repairs a file only after the member has refused

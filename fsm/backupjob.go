@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
 	"github.com/localsnap/localsnap/internal/paths"
 )
 

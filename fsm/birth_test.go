@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // anHourLater drops the receipts of a new cluster.
@@ -23,7 +23,7 @@ func born(t *testing.T, f *FSM, user, key string, c Command) Once {
 func TestCopyThatOutlivesItsReceiptIsRefused(t *testing.T) {
 	t.Parallel()
 	create := CreateVolume{User: "ann", Path: "/a", Size: gib}
-	for _, key := range []string{"k", advice.AutomaticKeyPrefix + "k"} {
+	for _, key := range []string{"k", phrase.AutomaticKeyPrefix + "k"} {
 		f := open(t)
 		do(t, f, Upgrade{Format: Format}, create)
 		deletion := born(t, f, "ann", key, Delete{User: "ann", Path: "/a"})
@@ -42,7 +42,7 @@ func TestCopyThatOutlivesItsReceiptIsRefused(t *testing.T) {
 
 func TestWhichRequestsAreOutdated(t *testing.T) {
 	t.Parallel()
-	const automatic = advice.AutomaticKeyPrefix + "k"
+	const automatic = phrase.AutomaticKeyPrefix + "k"
 	f, nothing := open(t), Delete{User: "ann", Path: "/none"}
 	do(t, f, Upgrade{Format: Format})
 	old := born(t, f, "ann", "dropped", nothing)

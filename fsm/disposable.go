@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/purpose"
 )
 
@@ -37,7 +37,7 @@ func (v *Volume) adopt(usual any) any {
 	}
 	v.Expiry.Disposable, v.Expiry.Private, v.Expiry.Fencing = false, false, false
 
-	warning := v.Path + advice.Adopted
+	warning := v.Path + phrase.Adopted
 	if v.Expiry.At != 0 {
 		warning += ", but still has its expiry time: to keep it, use localsnap clone expire --never"
 	}

@@ -3,7 +3,7 @@ package fsm
 import (
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 var downloadV1 = Attach{Path: "/gold", Snapshot: "v1", ReadOnly: true, Gateway: inventory.ServerGatewayPrefix + "m1:run"}

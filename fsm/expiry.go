@@ -8,7 +8,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // A clone can expire. The first Tick after its time moves it to /RecycleBin. No user confirms that deletion, so it
@@ -166,7 +166,7 @@ func (s *State) checkNoClones(v Volume) error {
 	var err error
 	for _, id := range append(s.uuids(bySeq, visible(v.ID)), s.unlisted(v)...) {
 		if s.count(byParent, children(id, true)) > 0 {
-			return refuse(UnderSnapshot, "%s%s", v.Path, advice.HasClones)
+			return refuse(UnderSnapshot, "%s%s", v.Path, phrase.HasClones)
 		}
 		if s.count(byParent, children(id, false)) > 0 {
 			err = refuse(UnderSnapshot, "%s has clones in %s", v.Path, RecycleBin)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/mutants"
-	"github.com/localsnap/localsnap/internal/damagetest"
+	"github.com/localsnap/localsnap/integration/testkit/damagetest"
 )
 
 // openSaved returns a state of the newest format, whose file already has the volume /saved.

@@ -3,7 +3,7 @@ package fsm
 import (
 	"errors"
 
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // MaxRequestKey is the maximum length of [RequestKey.Key], in bytes.
@@ -81,7 +81,7 @@ func (c Once) apply(s *State) (any, error) {
 		return nil, err
 	}
 
-	s.hasClientKey = !advice.IsAutomaticKey(c.Key)
+	s.hasClientKey = !phrase.IsAutomaticKey(c.Key)
 	value, err := c.Command.apply(s)
 	s.hasClientKey = false
 	if c.ByPath {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 func once(user, key string, c Command) Once {
@@ -170,10 +170,10 @@ func TestAutomaticKeysHaveTheirOwnLimit(t *testing.T) {
 		first, flood  string // prefixes of the keys
 		wantFirstKept bool
 	}{
-		"a client's key among automatic ones":   {14, "", advice.AutomaticKeyPrefix, true},
-		"an automatic key among a client's":     {14, advice.AutomaticKeyPrefix, "", true},
-		"an automatic key among automatic ones": {14, advice.AutomaticKeyPrefix, advice.AutomaticKeyPrefix, false},
-		"format 13 has one limit":               {13, "", advice.AutomaticKeyPrefix, false},
+		"a client's key among automatic ones":   {14, "", phrase.AutomaticKeyPrefix, true},
+		"an automatic key among a client's":     {14, phrase.AutomaticKeyPrefix, "", true},
+		"an automatic key among automatic ones": {14, phrase.AutomaticKeyPrefix, phrase.AutomaticKeyPrefix, false},
+		"format 13 has one limit":               {13, "", phrase.AutomaticKeyPrefix, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			trial := NewTrial()
@@ -201,8 +201,8 @@ func TestAutomaticKeysHaveTheirOwnLimit(t *testing.T) {
 func TestLifeOfAutomaticReceipts(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	older := once("ann", advice.AutomaticKeyPrefix+"1", CreateDir{User: "ann", Path: "/d"})
-	newer := once("ann", advice.AutomaticKeyPrefix+"2", CreateDir{User: "ann", Path: "/e"})
+	older := once("ann", phrase.AutomaticKeyPrefix+"1", CreateDir{User: "ann", Path: "/d"})
+	newer := once("ann", phrase.AutomaticKeyPrefix+"2", CreateDir{User: "ann", Path: "/e"})
 	do(t, f, Upgrade{Format: 13}, older, Upgrade{Format: Format}, newer)
 
 	other := copyOfState(t, f)

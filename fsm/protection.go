@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
 )
 
 // Protection keeps a stolen credential of a volume's owner from destroying the volume's scheduled snapshots.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 	"pgregory.net/rapid"
 )
 

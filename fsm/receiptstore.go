@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // Receipts have a bucket of their own, and use none of the shared indexes. Nearly every request adds one, so they
@@ -66,7 +66,7 @@ const automaticReceiptFormat = 14
 
 // receiptClassOf returns the class of a new receipt.
 func (s *State) receiptClassOf(key RequestKey) receiptClass {
-	if s.Format() >= automaticReceiptFormat && advice.IsAutomaticKey(key.Key) {
+	if s.Format() >= automaticReceiptFormat && phrase.IsAutomaticKey(key.Key) {
 		return automaticReceipts
 	}
 	return clientReceipts

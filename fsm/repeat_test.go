@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // firstTime is when the objects of these tests are created: 2023-11-14T22:13:20Z.
@@ -69,7 +69,7 @@ func checkRepeats(t *testing.T, f *FSM, outdated ...string) {
 	}{
 		{"with a key", "k", firstTime + 1, false},
 		{"without a key", "", firstTime + retryWindow, true},
-		{"with an automatic key", advice.AutomaticKeyPrefix, firstTime + retryWindow, true},
+		{"with an automatic key", phrase.AutomaticKeyPrefix, firstTime + retryWindow, true},
 		{"on a clock that lags", "", firstTime - 1, true},
 		{"after a minute", "", firstTime + retryWindow + 1, false},
 		{"after a step of the clock", "", firstTime - retryWindow - 1, false},

@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
 )
 
 // Schedule specifies periodic snapshots of a volume and their retention. The leader finds due

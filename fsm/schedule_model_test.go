@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/localsnap/localsnap/cluster/retention"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/fsm/retention"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 	"pgregory.net/rapid"
 )
 

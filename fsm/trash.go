@@ -11,7 +11,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // Trash describes a volume in /RecycleBin.
@@ -201,7 +201,7 @@ func (s *State) checkUnused(v Volume, snapshots []uuid.UUID) error {
 	}
 	for _, id := range snapshots {
 		if s.count(byParent, children(id, true)) > 0 {
-			return refuse(UnderSnapshot, "%s%s%s", v.Path, advice.HasClones, s.alsoInUse(v))
+			return refuse(UnderSnapshot, "%s%s%s", v.Path, phrase.HasClones, s.alsoInUse(v))
 		}
 	}
 	return cmp.Or(s.checkIdle(v), s.checkSnapshotsIdle(v, snapshots))
@@ -210,7 +210,7 @@ func (s *State) checkUnused(v Volume, snapshots []uuid.UUID) error {
 // alsoInUse returns the end of a refusal whose code, for compatibility, names the snapshots before the clients.
 func (s *State) alsoInUse(v Volume) string {
 	if s.checkUnreserved(v, false) != nil || len(s.Holders(v.ID)) > 0 {
-		return advice.AlsoInUse
+		return phrase.AlsoInUse
 	}
 	return ""
 }

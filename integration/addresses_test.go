@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // Nodes that are known by DNS names restart with new addresses, all at once, as pods do. The gateway

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // TestAdviceForNodes causes each finding about nodes and drives on machines with systemd. It runs the

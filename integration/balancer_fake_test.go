@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/internal/launch"
 )

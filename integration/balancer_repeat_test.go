@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // A receivedCopy is one copy of a request, as a server has got it.
@@ -175,7 +175,7 @@ func checkRepeat(t *testing.T, request rawRequest, key string, first, second rec
 
 	rightKey := first.key == key
 	if key == "" {
-		rightKey = advice.IsAutomaticKey(first.key)
+		rightKey = phrase.IsAutomaticKey(first.key)
 	}
 	if !rightKey || second.key != first.key {
 		t.Errorf("%v: the keys are %q and %q", request, first.key, second.key)

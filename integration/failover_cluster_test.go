@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/internal/launch"
 )

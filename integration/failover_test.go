@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 var (

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // startPiped starts a localsnap command, and returns it with its standard output.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // On three nodes, a log fills the pool while PostgreSQL commits on another disk. The operator follows only

@@ -16,8 +16,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/localsnap/localsnap/internal/browsertest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/browsertest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // TestLoginWithOwnCertificate follows the manual to a load balancer that has a certificate of the operator's

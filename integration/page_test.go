@@ -10,8 +10,8 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/browsertest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/browsertest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // inputsHaveContrast is true if, in both themes, the border of each input has a contrast of 3 or more with the

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 var ungrouped = flag.Bool("ungrouped", false, "run TestPostgresGroup without its group, to see it fail")

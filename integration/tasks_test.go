@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/testkit/pages"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // TestTaskPages follows the task pages that need neither root nor several machines, on one cluster.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/testkit/pages"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 const beforeTeamsPage = privateSrv + `

@@ -56,8 +56,8 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/idempotency"
 	"github.com/localsnap/localsnap/internal/transient"
 )
 
@@ -268,7 +268,7 @@ func (c *Client) do(ctx context.Context, action string, request any, reply heade
 
 	var made attempts
 	err := c.sendWithToken(ctx, &made, action, request, reply)
-	if idempotency.IsQuery(action) {
+	if retry.IsQuery(action) {
 		return err
 	}
 	return made.explain(err)

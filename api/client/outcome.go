@@ -8,7 +8,7 @@ import (
 	"net/http/httptrace"
 	"sync/atomic"
 
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/api/retry"
 )
 
 // ErrUnknownOutcome is wrapped by the error of a change that may have taken effect, or may still do so. One of its
@@ -57,7 +57,7 @@ func (a *attempts) answered(conclusive bool) {
 // isConclusive reports whether a response, which has led to err, states what its attempt has done.
 func isConclusive(response *http.Response, err error) bool {
 	decided := err == nil || IsFinalRefusal(err)
-	noEffect := response.Header.Get(idempotency.HeaderNoEffect) != ""
+	noEffect := response.Header.Get(retry.HeaderNoEffect) != ""
 	turnedAway := response.StatusCode >= http.StatusMultipleChoices && response.StatusCode < http.StatusInternalServerError
 	return decided || noEffect || turnedAway
 }

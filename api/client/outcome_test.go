@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/api/retry"
 )
 
 func TestClientRemembersAnUnknownOutcome(t *testing.T) {
@@ -23,7 +23,7 @@ func TestClientRemembersAnUnknownOutcome(t *testing.T) {
 		}
 	}
 	noEffect := func(w http.ResponseWriter) {
-		w.Header().Set(idempotency.HeaderNoEffect, "true")
+		w.Header().Set(retry.HeaderNoEffect, "true")
 		refuse(Stopped)(w)
 	}
 	lost := func(http.ResponseWriter) { panic(http.ErrAbortHandler) }

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func snapshotsUpTo(count int) (list []Snapshot) {

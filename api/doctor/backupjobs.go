@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -64,7 +64,7 @@ func checkPause(e *examination, j client.BackupJob) {
 
 func checkLastRun(e *examination, j client.BackupJob) {
 	switch k := jobKey(j); {
-	case j.Fault == client.JobFailed && strings.Contains(j.Trouble, advice.Vanished):
+	case j.Fault == client.JobFailed && strings.Contains(j.Trouble, phrase.Vanished):
 		e.add(Finding{
 			Key: k, Severity: Problem, Title: "backups have vanished from the repository of " + k, What: fmt.Sprintf("%s failed on %s: %s", k, j.Last.Runner, j.Trouble),
 			Why: "These backups cannot be restored until their manifests are back. Nothing is pruned meanwhile, so their data stays and the repository grows.",

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // The findings in this file blame no drive. If two drives have lost the same write, the third one differs.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A forecast of at most warningDays is a warning. It stays one until the forecast exceeds calmDays.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // mixedPatience is how long a drive must be measured as slower than its class before that is a warning.

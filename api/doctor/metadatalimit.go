@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 const freeRecords = "ask the users to delete snapshots and directories, and to delete volumes with --now, because the recycle bin keeps their records"

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/webhook"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

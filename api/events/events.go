@@ -16,9 +16,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/events/peerclock"
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/webhook"
 )
 
 // Metadata is the part of api.Metadata that a Watcher uses.

@@ -18,10 +18,10 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/events/peerclock"
+	"github.com/localsnap/localsnap/api/inprocess"
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inprocess"
-	"github.com/localsnap/localsnap/internal/webhook"
 )
 
 // lists holds the replies of a rig's API.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/webhook"
 )
 
 const (

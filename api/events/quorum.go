@@ -10,10 +10,10 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/webhook"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Without a leader no event can be recorded. So each server finds out by itself which others it reaches, and

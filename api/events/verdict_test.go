@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/webhook"
 )
 
 // newLeader replaces the Watcher.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/internal/inprocess"
+	"github.com/localsnap/localsnap/api/inprocess"
 )
 
 // The list of nodes would have said why a server is unreachable. Without it, doctor must not blame that server.

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // Latency is how long reads and writes have taken at their gateway, in microseconds. A request that hangs counts

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // actionView is the data of a form.
@@ -77,7 +77,7 @@ func (p *page) act(w http.ResponseWriter, r *http.Request, v *visitor) {
 
 	result := url.Values{"done": {name}}
 	v.api.Warn = func(warning string) { // the URL gets only a flag, so that a link cannot put text on the page
-		if strings.Contains(warning, advice.Adopted) {
+		if strings.Contains(warning, phrase.Adopted) {
 			result.Set("adopted", "1")
 		}
 	}

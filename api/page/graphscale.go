@@ -5,8 +5,8 @@ import (
 	"math"
 	"regexp"
 
-	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A unit defines the y axis of a graph.

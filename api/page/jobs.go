@@ -9,9 +9,9 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // jobPage returns the URL of a backup job's page.

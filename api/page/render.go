@@ -14,12 +14,12 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/latency"
 	"github.com/localsnap/localsnap/internal/percent"
 )
 

@@ -14,9 +14,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 const (

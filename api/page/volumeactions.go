@@ -7,8 +7,8 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // exactField accompanies the size of a volume.

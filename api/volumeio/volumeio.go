@@ -22,7 +22,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/reconnect"
+	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
 )
 
 const (

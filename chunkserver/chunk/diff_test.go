@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // randomBlocks has some blocks of a chunk, or all of some parts.

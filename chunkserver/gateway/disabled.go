@@ -9,7 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // The gateway asks the leader about a client's user at each step of the negotiation, and afterward with each

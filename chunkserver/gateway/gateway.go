@@ -29,7 +29,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // closeTimeout bounds how long a volume's last client waits for the release. After that the

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/hangup"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The cluster admits one gateway as a volume's writer, but a gateway serves many machines. Two of them would each cache

@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // An ordinary disk attaches its volume once. The two disks of a pair (see fsm.Pair) pass one

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // gated is an Exports whose device pauses each request until the test admits it, and reports the delays of its writes.

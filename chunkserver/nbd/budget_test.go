@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // memoryFor returns a Memory with the given connection limit and shared bytes.

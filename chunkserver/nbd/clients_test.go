@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // program runs a third-party NBD client. If that is missing, the test is skipped, except in CI.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 const unit = 256 << 10

@@ -18,10 +18,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // reach opens an export until the test ends.

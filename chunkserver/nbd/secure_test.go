@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // secured serves on TCP and requires client certificates. It returns the directories of a valid

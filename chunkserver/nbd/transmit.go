@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/turn"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // transmission is a connection's second phase. One goroutine reads requests and starts those that

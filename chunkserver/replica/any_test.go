@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // TestAnyEvents: whatever events and messages come, in whatever order, a core

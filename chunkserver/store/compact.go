@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Small writes scatter a part over many slots. Compaction gathers its newest blocks in one slot, so

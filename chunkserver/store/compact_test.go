@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // anyScatter is the list whose parts are compacted however little they are scattered.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A store whose journal was lost or rolled back has the index of an earlier moment. That index is intact, and no

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 func TestMissingFile(t *testing.T) {

@@ -20,8 +20,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/slots"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A flatten copies no data on any file system.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // The backlog that calls for a checkpoint depends on the drive. An idle store saves it on any drive.

@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // Journaled records are applied on a disk that other programs have filled, even after a kill or a

@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/scrub"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // scrubbing returns options for an unthrottled scrub, and a function that returns its findings

@@ -7,7 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A write needs no space only for the blocks that its own layer holds, and shares with no other.

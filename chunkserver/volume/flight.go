@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // flight deduplicates concurrent attempts at one task, like singleflight, and enforces a pause

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Concurrent callers share an attempt, and the next attempt starts at least pause after its end.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // No two claims that overlap are ever held at once, every claim is granted in

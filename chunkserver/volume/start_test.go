@@ -6,7 +6,7 @@ import (
 	"runtime"
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // blocking chooses the method for a request from the seed, the offset and the line that calls writeAt or

@@ -3,8 +3,8 @@ package volume
 import (
 	"context"
 
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // Stats describes a session. Its counters start at Connect.

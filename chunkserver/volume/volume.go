@@ -54,9 +54,9 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/fairshare"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // ErrDetached means that the volume was closed or the cluster ended its attachment. It is

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func anyView(t *rapid.T, volume chunk.VolumeID) *chunk.View {

@@ -4,8 +4,8 @@ import (
 	"cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
-	"github.com/localsnap/localsnap/internal/latency"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // Role is the kind of a process. On TLS connections it must match the caller's certificate.

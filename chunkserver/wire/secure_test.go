@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // issuer returns a function that creates identities of one new CA.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/awake"
 	"github.com/localsnap/localsnap/cluster/fleet"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

@@ -9,12 +9,12 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // openTimeout bounds how long Open waits for a dead gateway's attachment to end.

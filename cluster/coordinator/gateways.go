@@ -11,12 +11,12 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

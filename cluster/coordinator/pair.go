@@ -8,10 +8,10 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 // A chunkserver is removed when it is sure that it does not run: a new leader has yet

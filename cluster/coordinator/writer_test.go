@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 

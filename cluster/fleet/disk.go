@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file judges disks by the wire.DiskLoad in their heartbeats.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/fleet"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file extends disk.go to a disk whose reads alone are slow, such as one that retries them. The leader

@@ -20,8 +20,8 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestAdviceReplacesDamagedServer destroys the logs of stopped servers, starts them, and follows doctor's steps.

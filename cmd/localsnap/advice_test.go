@@ -21,8 +21,8 @@ import (
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // TestDoctorAdviceWorks runs every localsnap command that doctor can advise against a

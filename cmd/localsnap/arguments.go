@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // volumeSize is the size of a volume before it is rounded up.

@@ -20,10 +20,10 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/api/bytesize"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/program"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // disks holds the flags of commands that attach disks.

@@ -19,18 +19,18 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/runner"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 type backupCmd struct {
@@ -303,7 +303,7 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 // warnOfObjectLock warns if the repository's bucket has a default retention.
 func (a *access) warnOfObjectLock(ctx context.Context, r *backup.Repository) {
 	if r.HasDefaultRetention(ctx) {
-		fmt.Fprintln(a.err, "warning:", advice.ObjectLock)
+		fmt.Fprintln(a.err, "warning:", phrase.ObjectLock)
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
+	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 

@@ -13,9 +13,9 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type backupMetadata struct {

@@ -16,11 +16,11 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/diskmount"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 // This file has the commands that read a backup without a cluster.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type snapshotDiff struct {

@@ -5,10 +5,10 @@ import (
 	"log/slog"
 	"path/filepath"
 
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/docker"
+	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 type dockerCmd struct {

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/internal/launch"
 )

@@ -13,9 +13,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // probesPerAddress lets a load balancer send a probe to each of up to seven servers.

@@ -16,9 +16,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // serveClusters answers the health checks for these clusters in turn, and refuses all other requests.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 	"github.com/localsnap/localsnap/internal/quote"
-	"github.com/localsnap/localsnap/internal/testseed"
 )
 
 var (

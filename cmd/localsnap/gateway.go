@@ -8,8 +8,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/handover"
 	"github.com/localsnap/localsnap/cmd/role"
 )

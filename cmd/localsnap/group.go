@@ -12,10 +12,10 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type groupCmd struct {

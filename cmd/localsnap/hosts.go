@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/hosts"
 )
 

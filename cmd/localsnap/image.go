@@ -11,11 +11,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // imageTransfer holds the flags that import, export and move share.

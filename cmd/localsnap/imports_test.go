@@ -35,26 +35,26 @@ var upward = map[string][]string{
 		"integration",
 	},
 	"chunkserver": {
-		"cluster/durable",
+		"internal/durable",
 	},
 	"cmd/internal/backup/transfer": {
 		"api/client",
 	},
 	"cmd/internal/disk": {
 		"api/client",
-		"cluster/durable",
+		"internal/durable",
 	},
 	"chunkserver/gateway": {
-		"cluster/identity",
-		"cluster/local",
+		"chunkserver/wire/identity",
+		"internal/local",
 		"fsm",
 	},
 	"chunkserver/wire": {
-		"cluster/identity",
+		"chunkserver/wire/identity",
 	},
 	"fsm": {
-		"cluster/durable",
-		"cluster/retention",
+		"internal/durable",
+		"fsm/retention",
 	},
 }
 
@@ -69,14 +69,14 @@ const (
 	// metadataServers run Raft or the API.
 	metadataServers = "cluster cluster/coordinator cluster/internal/... api api/internal/... "
 	// clocks make a caller wait in real time.
-	clocks = "chunkserver/sleep internal/poll "
+	clocks = "internal/sleep internal/poll "
 )
 
 var bans = []ban{
 	{
 		reason:   "outside programs link it, so it may need only the standard library",
-		packages: "api/client internal/hosts internal/idempotency internal/transient",
-		banned:   "...", except: "internal/hosts internal/idempotency internal/transient",
+		packages: "api/client internal/hosts api/retry internal/transient",
+		banned:   "...", except: "internal/hosts api/retry internal/transient",
 	},
 	{
 		reason:   "it is an ordinary client, which uses the cluster only through the API and NBD",

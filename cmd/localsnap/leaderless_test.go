@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/inprocess"
+	"github.com/localsnap/localsnap/api/inprocess"
 )
 
 // A syncedLog is a standard error that a test may read while a command runs.

@@ -7,8 +7,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type volumeLimit struct {

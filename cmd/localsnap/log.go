@@ -12,7 +12,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/chunkserver/trace"
-	"github.com/localsnap/localsnap/internal/logqueue"
+	"github.com/localsnap/localsnap/cmd/role/logqueue"
 )
 
 // services lists the commands that serve others until they are stopped. A blocked log must not stop them, so they

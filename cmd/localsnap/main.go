@@ -25,7 +25,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
 	"github.com/localsnap/localsnap/cmd/internal/job"
-	"github.com/localsnap/localsnap/internal/logqueue"
+	"github.com/localsnap/localsnap/cmd/role/logqueue"
 )
 
 func main() {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/fsm/retention"
 )
 
 func TestCountSurplus(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/cmd/role"
 )

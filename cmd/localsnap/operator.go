@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/handover"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/operator"

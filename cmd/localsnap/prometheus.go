@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/deploy/prometheus"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 type clusterPrometheus struct {

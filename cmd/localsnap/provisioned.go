@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // nearQuota is the usage, in percent of a quota, from which the user is warned.

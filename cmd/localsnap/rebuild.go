@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type chunkserverLimit struct {

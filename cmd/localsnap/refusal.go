@@ -10,7 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // refusalTexts describes each API error code, for replies without a Detail.
@@ -70,9 +70,9 @@ func withCode(err error, command *kong.Context) error {
 // is also in use, it may be the wrong one, so the advice must not lead to the loss of its snapshots.
 func deletionAdvice(detail, path string) string {
 	switch {
-	case strings.HasSuffix(detail, advice.AlsoInUse):
+	case strings.HasSuffix(detail, phrase.AlsoInUse):
 		return "see what uses it, and detach it first: localsnap volume show " + argument(path)
-	case strings.HasSuffix(detail, advice.HasClones):
+	case strings.HasSuffix(detail, phrase.HasClones):
 		return "flatten or delete them first: localsnap clone list " + argument(path)
 	}
 	return "delete its snapshots first: localsnap snapshot list " + argument(path)

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // restartOutage is for how long cluster restart waits for a server that it has restarted.

@@ -10,9 +10,9 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/job"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type runCmd struct {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A percentage is the value of a flag such as --fresh-at 80%.

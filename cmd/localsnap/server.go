@@ -8,12 +8,12 @@ import (
 	"os"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cluster/coordinator"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/memory"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 type serverCmd struct {

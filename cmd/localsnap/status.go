@@ -11,12 +11,12 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
+	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 type statusCmd struct {

@@ -8,9 +8,9 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // storeCmd examines the directory of a stopped chunkserver. It works offline and is read-only.

@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/localsnap/localsnap/api/bytesize"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // showProgress runs do, and shows its progress, throughput and remaining time on stderr. Count returns

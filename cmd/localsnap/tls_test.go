@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A snapshot and a volume are deleted after the backup of the metadata. After the restore, the commands refuse both

@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // addressPeriod is the interval at which a node checks that its machine has its address.

@@ -15,10 +15,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/internal/local"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // AdminSocket is the name of the socket in a role's data directory.

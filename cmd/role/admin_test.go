@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 // serveAdmin runs an admin socket in dir until the returned function is called.

@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

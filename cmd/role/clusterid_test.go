@@ -16,9 +16,9 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // The machine of the leader is rebuilt, and creates a second cluster at its old address.

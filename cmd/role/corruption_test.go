@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/volumeio"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // A bitFlipper flips one bit in each of the next large reads or writes, as a faulty balancer would.

@@ -17,14 +17,14 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/api/overview"
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/api/volumeio"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 // A cuttable is the network of one server. It can drop all that the server sends to one address.

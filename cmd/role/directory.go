@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/flock"
 )
 

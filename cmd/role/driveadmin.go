@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"path/filepath"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // serveDrives adds the routes of the drive commands to the node's admin socket.

@@ -6,10 +6,10 @@ import (
 	"io/fs"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/smart"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // healthPeriod is the interval at which a node reads its HealthFile.

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // Every directory that is created and every file that is renamed must be followed by an fsync of

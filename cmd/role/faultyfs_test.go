@@ -10,7 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A faultyFS is a FUSE mount of a directory, in which the reads or the writes of some files fail with EIO.

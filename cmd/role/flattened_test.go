@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var flattenedClones = flag.Int("flattened-clones", 0, "let TestFlattenedClones use so many clones of an image of 1 GiB, and wait for the pool's next range")

@@ -21,8 +21,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // patience is more than anything takes that works, on a busy machine.

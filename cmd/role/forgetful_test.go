@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 var (

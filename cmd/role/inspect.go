@@ -11,9 +11,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The setup commands inspect a running node through these routes of its admin sockets.

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // The requests of localsnap drive journal. Each has the Store and, except for a loss, the Journal.Dir of a record.

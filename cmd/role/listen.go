@@ -11,10 +11,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/internal/hosts"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 // InUseError reports that another process listens at an address.

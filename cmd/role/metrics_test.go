@@ -16,12 +16,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
-	"github.com/localsnap/localsnap/internal/inventory"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/poll"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // scrapeRoles returns the metrics of one instance of each role.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // serverMountFile, in a Node's directory, names the mount point of the server's directory.

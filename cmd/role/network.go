@@ -10,8 +10,8 @@ import (
 
 	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/internal/hosts"
 )

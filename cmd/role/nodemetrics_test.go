@@ -14,9 +14,9 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A node starts although its metrics port is in use. Once that is free, it serves all its roles there,

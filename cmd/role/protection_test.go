@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/volumeio"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // The policy keeps yesterday's snapshot for exactly 24 more runs, so the owner must not be able to cause another.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other

@@ -22,10 +22,10 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 func TestMain(m *testing.M) {

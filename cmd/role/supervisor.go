@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // The delay before a failed role is restarted doubles from minRestartPause to maxRestartPause. A missing

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 func TestDriveThatRebuildsItsDatabaseIsStarting(t *testing.T) {

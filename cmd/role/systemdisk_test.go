@@ -15,8 +15,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A systemRig is a node whose own directory and gateway are on a small system disk. Its drive is not.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -9,9 +9,9 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // outsideValidity reports whether err says that, by this machine's clock, a peer's certificate has expired or

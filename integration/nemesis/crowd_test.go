@@ -21,8 +21,8 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/idempotency"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/api/retry"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A crowd is a set of clients that send random metadata requests to any endpoint. Their
@@ -310,7 +310,7 @@ func (c *crowd) send(entrance, query, key string) (answer, error) {
 		return answer{}, err
 	}
 	if reply.Code == client.Stopped {
-		if response.Header.Get(idempotency.HeaderNoEffect) != "" {
+		if response.Header.Get(retry.HeaderNoEffect) != "" {
 			return answer{}, errNothingDone
 		}
 		return answer{}, errors.New(reply.Detail)

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A diagnosis is a fault of the third node, and the findings that it must cause. Those are regular expressions.

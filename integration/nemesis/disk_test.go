@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // smallDisk is large enough for a chunkserver's journal and a story's volumes.

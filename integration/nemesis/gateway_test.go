@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A gateway is killed or paused with writes in flight, and another gateway attaches the

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var generations = flag.Int("generations", 30, "how many images the jobs of TestJobGenerations save")

@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
 	"github.com/localsnap/localsnap/integration/testkit/pages"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // TestJournalFaults loses, fills, stalls and rolls back the journal devices of one, two and three machines. No

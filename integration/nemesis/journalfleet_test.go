@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // slowDrive is the timing of a data drive while a command measures it.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // balancerConfig is the path of the shipped configuration for HAProxy.

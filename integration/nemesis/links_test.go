@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A watchedFleet is three nodes with TLS and jumbo frames, whose webhook the test receives.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // Three of five chunkservers share a machine. No copyset has two replicas on it, so I/O

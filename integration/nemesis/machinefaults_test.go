@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // This file plants the faults of TestDiagnoses.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
-	"github.com/localsnap/localsnap/internal/testneed"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 var long = flag.Bool("long", false, "run the stories that take minutes, with the limits that are promised")

@@ -15,7 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var metadataOutages = flag.Int("metadata-outages", 20, "number of power failures in TestMetadataLosesPower")

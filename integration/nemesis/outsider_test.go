@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/program"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 var guestDir = flag.String("guest", "", "make the outsider a virtual machine with the nbd driver, which kernel/build has built in this `directory`")

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // A process is one role of localsnap, or another program, on a host of its own.

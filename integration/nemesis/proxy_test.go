@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A proxy intercepts a gateway's connections to one chunkserver by taking that chunkserver's

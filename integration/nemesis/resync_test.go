@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // oldData is the number of bytes in the volume before a chunkserver goes down.

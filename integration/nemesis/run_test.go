@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/testkit/pages"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // firstImage creates the image volume /image. A job creates one only in a directory of its user, so this one is converted.

@@ -3,7 +3,7 @@ package nemesis
 import (
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // startFailingRunner returns a runner with the image /image, and with functions that make a job's disk fail.

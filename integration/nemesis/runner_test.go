@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 func startRunner(t *testing.T) *outsider {

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var soakTime = flag.Duration("soak", 0, "run TestSoak, with jobs for this long")

@@ -8,9 +8,9 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/localsnap/localsnap/internal/browsertest"
+	"github.com/localsnap/localsnap/integration/testkit/browsertest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/quote"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A member of a team has only a token and the address of the web UI. The commands that a browser shows there work as they

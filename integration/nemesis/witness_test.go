@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/integration/testkit/pages"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A site is the cluster of docs/install/two-machines.md, with a client that writes through one of its

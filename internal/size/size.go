@@ -1,4 +1,4 @@
-// Package size formats byte counts in powers of 1024. It is separate from api/bytesize, which exports it,
+// Package size formats byte counts in powers of 1024. It is separate from internal/bytesize, which exports it,
 // so that the layers below the API can use it.
 package size
 

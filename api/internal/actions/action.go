@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/arguments"
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/api/retry"
 )
 
 // An Action describes a row of the table to the code that serves it over HTTP. Callers must not modify it.
@@ -83,7 +83,7 @@ var catalog = sync.OnceValue(func() map[string]Action {
 
 func (r row) describe(name string) Action {
 	method, _ := reflect.TypeFor[*client.Client]().MethodByName(name) // each action has one
-	query := idempotency.IsQuery(name)
+	query := retry.IsQuery(name)
 	a := Action{
 		Name: name, Rights: r.rights,
 		Query: query, ReadOnly: query || r.readOnly,

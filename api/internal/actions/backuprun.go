@@ -10,10 +10,10 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // queueRun returns an operation that requests a run of the job in the parameter Name.

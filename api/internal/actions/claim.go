@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // The comment of package api explains claims. The digest of a claim's receipt names the copy that has it.
@@ -44,7 +44,7 @@ func claim(ctx context.Context, m Metadata, c Copy) error {
 	id, name := sha256.Sum256([]byte(c.Claim.ID)), sha256.Sum256([]byte(c.Claim.Copy))
 	key := fsm.RequestKey{
 		User:   access.CallerOf(ctx).User,
-		Key:    advice.AutomaticKeyPrefix + "claim-" + hex.EncodeToString(id[:]),
+		Key:    phrase.AutomaticKeyPrefix + "claim-" + hex.EncodeToString(id[:]),
 		Digest: binary.BigEndian.Uint64(name[:]),
 	}
 

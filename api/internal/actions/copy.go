@@ -7,8 +7,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/admission"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 func planCopy(p *params) operation {

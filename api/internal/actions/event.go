@@ -8,9 +8,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/internal/webhook"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
-	"github.com/localsnap/localsnap/internal/webhook"
 )
 
 // listEvents lists the events, newest first.

@@ -8,8 +8,8 @@ import (
 	"github.com/localsnap/localsnap/api/internal/admission"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // Metadata is the handlers' access to the cluster. api.Metadata has the same methods, and documents them.

@@ -9,8 +9,8 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/measure"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file has the actions with which nodes run moves, and reports the state of all moves.

@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 const sampleUUID = "0b9d6f0e-3c5a-4d7e-9f21-6a8c4e2d1b73"

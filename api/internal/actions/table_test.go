@@ -8,12 +8,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/internal/access"
-	"github.com/localsnap/localsnap/internal/idempotency"
+	"github.com/localsnap/localsnap/api/retry"
 )
 
 func TestReadersMayOnlyQuery(t *testing.T) {
 	for name, action := range table {
-		changes := !idempotency.IsQuery(name) && name != "Logout"
+		changes := !retry.IsQuery(name) && name != "Logout"
 		returnsSecret := name == "GetBackup" || name == "GetBackupPart" || name == "GetWebhook"
 		if action.rights.Include(access.Readers) && (changes || returnsSecret) {
 			t.Errorf("a read-only token may call %s", name)

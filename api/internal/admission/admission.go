@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/measure"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Leader is the leader's access to the metadata and to its measurements. See api.Metadata for its methods.

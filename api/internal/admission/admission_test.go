@@ -17,8 +17,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 // unusedMethods completes a fake of the leader. Each method that the fake lacks panics.

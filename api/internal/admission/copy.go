@@ -8,9 +8,9 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
-	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // A Copy is a request of a restore, an import or an update of a standby volume. A mover also requests its grants with one.
@@ -82,7 +82,7 @@ func (c Copy) tryGrant(m Leader, s *fsm.State, least, most uint64) (uint64, erro
 	case copyspace.Room(to.drives, copyspace.Margin) < least:
 		return 0, apierror.New(client.InvalidStatus, "the copy has stopped, because pool %s is full: add drives, or free space", to.pool.Name)
 	}
-	return 0, apierror.New(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, advice.Fill)
+	return 0, apierror.New(client.InvalidStatus, "the copy to pool %s has stopped, %s: add drives, or free space%s", to.pool.Name, tenantsReason, phrase.Fill)
 }
 
 // renewClaim records that the copy which holds a reservation still runs. If its claim has lapsed, others may have

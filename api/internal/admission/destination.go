@@ -11,9 +11,9 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
-	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/size"
 )
 
@@ -125,7 +125,7 @@ func (to destination) check(m Leader, s *fsm.State, need copyNeed) error {
 		text += ", or retry a minute after another copy has stopped"
 	}
 	if need.bytes <= free(copyspace.Margin) {
-		text += advice.Fill
+		text += phrase.Fill
 	}
 	purging := len(s.Purges(0, 1)) > 0
 	return shortage{apierror.New(client.InvalidStatus, "%s", text), others > 0 || need.volume != 0 || purging}

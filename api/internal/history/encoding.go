@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // An encoded frame is a header, followed by an entry for each subject. Fixed-size integers are little-endian.

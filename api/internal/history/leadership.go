@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // Leadership finds the times in which the cluster had no leader. Its methods may be called concurrently.

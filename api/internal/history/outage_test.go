@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 func second(n int) time.Time { return midnight.Add(time.Duration(n) * time.Second) }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // A Reading is the state of the cluster's counters at one time.

@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // midnight begins an interval of every tier.

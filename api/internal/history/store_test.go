@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
-	"github.com/localsnap/localsnap/internal/testneed"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/chunkserver/latency"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // newStore returns a store that ignores the free space of the tests' file system.

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/latency"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 )
 
 // addWorst adds the longest requests, and the times in which requests hung. Unlike the counters, these need no previous

@@ -5,8 +5,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/copyspace"
 )
 
 // poolDisk is a chunkserver with the leader's view of it. It is copied for each replica, so it must stay small.

@@ -6,7 +6,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 )
 
 // poolMeter is implemented by a Leader that measures the space used in each pool.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/localsnap/localsnap/api/internal/history"
 	"github.com/localsnap/localsnap/api/internal/leadertest"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 // newBusyLeader returns a cluster whose volumes are all attached and busy.

@@ -9,9 +9,9 @@ import (
 	"github.com/localsnap/localsnap/api/internal/history"
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // maxCounterAge is the age from which the counters of a heartbeat count as unknown.

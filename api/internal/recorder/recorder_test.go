@@ -19,10 +19,10 @@ import (
 	"github.com/localsnap/localsnap/api/internal/leadertest"
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 

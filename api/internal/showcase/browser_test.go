@@ -13,8 +13,8 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
-	"github.com/localsnap/localsnap/internal/browsertest"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/browsertest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 var (

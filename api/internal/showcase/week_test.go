@@ -8,8 +8,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/history"
+	"github.com/localsnap/localsnap/chunkserver/latency"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/latency"
 )
 
 const (

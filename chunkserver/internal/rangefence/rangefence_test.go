@@ -9,7 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 const volumes = 24

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // stockStep is the number of bytes that stock writes between two syncs. A sync by another user of the file system,

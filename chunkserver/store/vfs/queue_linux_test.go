@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/hangtest"
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/integration/testkit/hangtest"
 )
 
 func must(t *testing.T, err error) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/turn"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 const ringBlocks = 2 * ringReads

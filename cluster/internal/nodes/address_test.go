@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 var clusterIP = netip.MustParseAddr("10.0.0.50")

@@ -3,7 +3,7 @@ package nodes
 import (
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // Nodes report to the leader's API port, but their drives and gateways use its control port. If only the latter is

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // m1 leads. Each letter is one second of a node: h if its roles are heard, u if not, r for u after a restart, and a dash

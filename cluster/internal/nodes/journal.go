@@ -3,8 +3,8 @@ package nodes
 import (
 	"fmt"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // checkJournal returns an error unless the journal of a store may move to a journal device.

@@ -5,8 +5,8 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 func TestJournalDeviceNeedsReplicasElsewhere(t *testing.T) {

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file has the leader's part in a storage network. The nodes choose their paths themselves. The leader

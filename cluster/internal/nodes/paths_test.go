@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // pathReport returns the report of a node with a server. Its text lists the peers, each with "!" if the main path has

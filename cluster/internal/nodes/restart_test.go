@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 func TestCancelClearsStoppedRestart(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // The server of m3 has returned and receives heartbeats, but Raft sends it no entries yet.

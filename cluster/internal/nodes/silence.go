@@ -3,8 +3,8 @@ package nodes
 import (
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file tells a node that runs without reporting from one that is down. No decision depends on that, only

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // The roles and notices of a machine show that it runs, although its reports have stopped.

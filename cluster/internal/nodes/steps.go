@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // revocationLife is how long the revocation of a retired node is retained: identity.EnrolledValidity.

@@ -9,10 +9,10 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A View is the cluster at one moment, grouped by node. It shares nothing mutable with its sources.

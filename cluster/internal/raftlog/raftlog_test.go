@@ -20,8 +20,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/damagetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/damagetest"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 var seed = testseed.Flag("seed", "seed of the random tests")

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // A sink is a snapshot that is being written.

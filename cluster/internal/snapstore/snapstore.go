@@ -31,7 +31,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 const (

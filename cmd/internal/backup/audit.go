@@ -11,12 +11,12 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // ErrVanished means that manifests are missing although no deletion is recorded, or that the repository's
 // record of its manifests is lost. See [PruneOptions.AcceptVanished].
-var ErrVanished = errors.New(advice.Vanished)
+var ErrVanished = errors.New(phrase.Vanished)
 
 // errListing means that a listing has omitted an object that can be read by name.
 var errListing = errors.New("the storage returns incomplete listings: check it and any cache in front of it, and try again")

@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // After any sequence of writes, backups, deletions and prunes, every remaining backup restores

@@ -13,7 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // manyVolumes fills a repository with four rounds of backups. In each round, a few volumes form new groups

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 const day = 24 * time.Hour

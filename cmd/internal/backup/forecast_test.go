@@ -5,7 +5,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func fractionOf(w *Work) float64 {

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A full backend refuses Prune's lock. Prune then deletes what a dry run would delete, one object at a time,

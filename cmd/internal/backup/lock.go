@@ -17,8 +17,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Create and Prune each write a lock object and then list the others. Of two processes that start at

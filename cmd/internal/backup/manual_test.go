@@ -9,7 +9,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // manualScript returns the shell script from the section "Without localsnap" of docs/protect/restore.md, as a

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A pin is not a lock: Prune skips a pinned backup and continues, because a Prune that waits blocks

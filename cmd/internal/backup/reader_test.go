@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // Unaligned reads across holes, packed pieces and regions return the snapshot's content.

@@ -15,8 +15,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Repository is a collection of backups on a backend. It is safe for concurrent use, and many

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 const testCluster = "00000000-0000-0000-0000-00000000000a"

@@ -14,7 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var versitygw = flag.String("versitygw", "", "program of a real S3 server, which make test-s3 builds")

@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // follower implements UpdateTarget in memory.

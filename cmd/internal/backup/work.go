@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Work limits the rate of a backup, restore or verification and tracks its progress. Progress may be

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/envfile"
+	"github.com/localsnap/localsnap/cmd/internal/node/envfile"
 	"github.com/localsnap/localsnap/internal/program"
 )
 

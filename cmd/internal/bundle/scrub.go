@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
-	"github.com/localsnap/localsnap/internal/envfile"
+	"github.com/localsnap/localsnap/cmd/internal/node/envfile"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 

@@ -11,9 +11,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/signature"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Attach attaches a volume as a disk. If it is attached already, Attach verifies that the disk

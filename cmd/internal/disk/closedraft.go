@@ -10,10 +10,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/ext4"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/keeper"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

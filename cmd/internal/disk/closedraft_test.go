@@ -17,7 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/keeper"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // These tests are not parallel, because a new mount namespace would copy the mounts of the others.

@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Detach unmounts what Mount mounted, flushes the disk, removes its device and releases the

@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/disktool"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // connectFuseDisk returns a machine with one connected Fuse disk, on a fake cluster.

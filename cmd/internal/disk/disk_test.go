@@ -25,10 +25,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/disktool"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/signature"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/flock"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 	"github.com/localsnap/localsnap/internal/program"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 func TestNames(t *testing.T) {

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Some disks hold content that is meant to be thrown away: a disposable clone, a draft, or the expiring copy of a

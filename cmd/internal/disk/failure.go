@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // When a disk fails, ext4 drops the writes that it could not complete. It then reads such a file as zeros, without an

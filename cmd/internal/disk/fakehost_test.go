@@ -18,11 +18,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/keeper"
-	"github.com/localsnap/localsnap/internal/inprocess"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 var errInjected = errors.New("injected fault")

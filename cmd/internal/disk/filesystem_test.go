@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/loopdevice"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A recordingHost is the real host, and records the programs that it runs.

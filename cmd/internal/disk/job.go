@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/keeper"
 	"github.com/localsnap/localsnap/internal/flock"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The disk of a job adopts a reservation that expires: a draft, or that of a private copy. The disk never gets another

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // leaseTime is how long a watcher counts as working after its last poll.

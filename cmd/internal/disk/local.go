@@ -12,9 +12,9 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fusedriver"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/overlayprocess"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The disk of a job with a LocalStore writes locally. One process presents it as a file, which backs a loop device

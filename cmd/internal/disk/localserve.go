@@ -9,9 +9,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/localdisk"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/overlayprocess"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // ServeOverlay is the main function of the command "overlay" of Machine.Program. It serves the named disk, which has a

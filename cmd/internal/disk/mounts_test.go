@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/loopdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/signature"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/program"
 )
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A clone of a machine has the records of the original's disks. It must neither use their reservations

@@ -13,8 +13,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/flock"
 )
 

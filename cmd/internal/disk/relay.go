@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/nbdrelay"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/readahead"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/supervisor"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // relayPeriod is how often a relay reads its disk's record and, while it has no connection, checks the reservation.

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // reserve reserves the volume for a disk that has no device.

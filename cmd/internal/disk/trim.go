@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/disktool"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Mount enables online discard. A periodic trim covers file systems that were mounted without

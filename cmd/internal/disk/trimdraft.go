@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fstrim"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A save trims its draft, because a guest can read the blocks of deleted files in an image. The mount option discard does

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/api/tunnel"
 )
 
 // An uplink lets a background process of a remote disk reach the cluster, with the credentials in the disk's record.

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/keeper"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/loopdevice"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // maxUsers limits how many users of a disk an error names.

@@ -12,9 +12,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/nbddriver"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // imageLabel marks the clones of images, which the plugin never flattens. They belong to short jobs, and a flatten

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // The plugin protocol cannot express "unknown". Docker takes any error from Get

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
-	"github.com/localsnap/localsnap/internal/inprocess"
 )
 
 var errInjected = errors.New("injected fault")

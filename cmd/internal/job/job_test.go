@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // TestMain also plays the processes of a job. Only the holder's disks and its cluster are fakes.

@@ -11,13 +11,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/reconnect"
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/internal/local"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // serve serves a job that has a socket instead of a directory.

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/program"
 )
 

@@ -16,7 +16,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // Prefix begins the text of an invitation.

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup/image"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // Offline and remote migrations use Proxmox's stream format raw+size: the length in 8 bytes, little-endian,
@@ -56,8 +56,8 @@ func (s *Storage) receive(ctx context.Context, r Request) (Reply, error) {
 		}
 		return err
 	})
-	if refused, ok := errors.AsType[*client.Error](err); ok && strings.Contains(err.Error(), advice.Fill) { // Proxmox VE cannot pass --fill
-		err = errors.New(strings.TrimSuffix(refused.Detail, advice.Fill))
+	if refused, ok := errors.AsType[*client.Error](err); ok && strings.Contains(err.Error(), phrase.Fill) { // Proxmox VE cannot pass --fill
+		err = errors.New(strings.TrimSuffix(refused.Detail, phrase.Fill))
 	}
 	return Reply{Name: v.name}, err
 }

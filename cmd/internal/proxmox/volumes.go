@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/proxmox/lvm"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // Volume describes a volume to Proxmox.

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/program"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // Kind is the program of a load balancer. PATH decides which version of it runs.

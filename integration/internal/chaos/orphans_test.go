@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // top is the top of the repository.

@@ -11,10 +11,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/integration/internal/columns"
 	"github.com/localsnap/localsnap/internal/launch"
 	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

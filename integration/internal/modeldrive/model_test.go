@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func TestMain(m *testing.M) {

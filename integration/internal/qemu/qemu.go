@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
 )
 
 // monitorTimeout bounds the wait for QEMU's monitor, and for each of its replies.

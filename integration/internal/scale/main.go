@@ -21,9 +21,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // settings holds the flags.

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
-	"github.com/localsnap/localsnap/chunkserver/store/internal/hangtest"
+	"github.com/localsnap/localsnap/integration/testkit/hangtest"
 )
 
 func must(t *testing.T, err error) {

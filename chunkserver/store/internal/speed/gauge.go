@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 const (

@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // A modelFile is a data file in which each byte has the same content.

@@ -20,11 +20,11 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/retention"
 	"github.com/localsnap/localsnap/cmd/internal/bundle/redact"
+	"github.com/localsnap/localsnap/cmd/internal/node/envfile"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/envfile"
+	"github.com/localsnap/localsnap/fsm/retention"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // List is the content of the file:

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/cluster/retention"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/fsm/retention"
 )
 
 // s3Variables are the settings that SetCredentials copies from the environment. The first three belong together.

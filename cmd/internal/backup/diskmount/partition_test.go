@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/program"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // A typical Linux disk has /boot in one partition, and all other files in LVM.

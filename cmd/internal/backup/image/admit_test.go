@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // put is a shell function for the scripts: "put FILE OFFSET TEXT" writes the text, with the escapes of printf.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // workshop is a directory with a disk of random data in disk.raw, in which tests create images.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 // Disk is a sparse, readable disk. Its methods are called concurrently, with ranges within its size.

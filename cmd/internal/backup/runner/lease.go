@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 const (
@@ -85,9 +85,9 @@ func (l *lease) renew(ctx context.Context, results chan result) (result, error) 
 
 // withoutFlags rewrites the advice to use a flag that only the command has, and a job does not.
 var withoutFlags = strings.NewReplacer(
-	advice.Fill, "",
-	advice.Gateway, "",
-	advice.Overwrite, "run localsnap backup restore --all --follow --overwrite once",
+	phrase.Fill, "",
+	phrase.Gateway, "",
+	phrase.Overwrite, "run localsnap backup restore --all --follow --overwrite once",
 )
 
 func (l *lease) update(ctx context.Context, r result) error {

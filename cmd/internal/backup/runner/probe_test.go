@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // An empty directory is not initialized, and a repository that hangs is reported without blocking the others.

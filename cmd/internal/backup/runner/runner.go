@@ -19,9 +19,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Runner serves the jobs of one cluster. Set its exported fields before Run.

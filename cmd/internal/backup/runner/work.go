@@ -14,14 +14,14 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/api/bytesize"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // patience is how long a task retries a request. It exceeds maxOutage, so that an outage of this machine
@@ -136,7 +136,7 @@ func (t *task) backUp(ctx context.Context) error {
 
 	unpruned := t.prune(ctx, job)
 	if t.repository.HasDefaultRetention(ctx) {
-		t.done = append(t.done, "warning: "+advice.ObjectLock)
+		t.done = append(t.done, "warning: "+phrase.ObjectLock)
 	}
 	if errors.Is(unpruned, backup.ErrVanished) { // first, because doctor looks for it in a summary of limited length
 		return errors.Join(unpruned, err)

@@ -18,9 +18,9 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

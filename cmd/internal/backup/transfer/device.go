@@ -14,12 +14,12 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
-	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/copyspace"
-	"github.com/localsnap/localsnap/internal/reconnect"
+	"github.com/localsnap/localsnap/internal/phrase"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // device is an NBD export that reconnects when its connection is lost, and retries unanswered requests.
@@ -67,7 +67,7 @@ func (d *device) awaitGateway(ctx context.Context, o reconnect.Outage) error {
 }
 
 // errNoGateway means that the gateway has not responded since the operation began.
-var errNoGateway = errors.New("start the gateway" + advice.Gateway)
+var errNoGateway = errors.New("start the gateway" + phrase.Gateway)
 
 // checkOutage returns an error if an outage of the gateway, with the given cause, lasts too long.
 func (c *Cluster) checkOutage(lasts time.Duration, cause error) error {

@@ -15,8 +15,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
-	"github.com/localsnap/localsnap/internal/advice"
 	"github.com/localsnap/localsnap/internal/paths"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // RestoreAllOptions controls [Cluster.RestoreAll].
@@ -153,7 +153,7 @@ func (job *clusterRestore) findServing(matches map[string]client.FileInfo) error
 		return nil
 	}
 	for _, volume := range serving {
-		job.results.add(Result{Volume: volume}, errors.New("it is in service: to snapshot and overwrite it, "+advice.Overwrite))
+		job.results.add(Result{Volume: volume}, errors.New("it is in service: to snapshot and overwrite it, "+phrase.Overwrite))
 	}
 	return errors.New("this cluster is in service, so nothing was changed")
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/copyspace"
+	"github.com/localsnap/localsnap/cluster/copyspace"
 )
 
 // Restores, imports and updates follow the rule of package copyspace.

@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
-	"github.com/localsnap/localsnap/internal/advice"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/purpose"
 )
 
@@ -436,7 +436,7 @@ func (r *volumeRestore) needsSaving(ctx context.Context) (bool, error) {
 		why = "it was written in this cluster, or the snapshot of its last update is gone"
 	}
 	if !r.Overwrite {
-		return true, fmt.Errorf("%s: to snapshot and overwrite it, %s", why, advice.Overwrite)
+		return true, fmt.Errorf("%s: to snapshot and overwrite it, %s", why, phrase.Overwrite)
 	}
 	return true, nil
 }

@@ -22,11 +22,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/purpose"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Cluster is a user's connection to a cluster.

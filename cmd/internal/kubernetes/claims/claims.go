@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/csi"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/keyed"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 var ext4 = &csi.VolumeCapability{

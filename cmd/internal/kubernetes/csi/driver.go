@@ -33,8 +33,8 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/keyed"
-	"github.com/localsnap/localsnap/cluster/local"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/internal/local"
 )
 
 // Name is the driver name used in CSIDriver and StorageClass objects.

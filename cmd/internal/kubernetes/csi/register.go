@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 	registration "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // registerPause is the delay between a failed registration and the next attempt.

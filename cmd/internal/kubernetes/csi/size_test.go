@@ -6,7 +6,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // Only a class with exactSize gets sizes that are not whole GiB. Its clones and expansions do too.

@@ -39,8 +39,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

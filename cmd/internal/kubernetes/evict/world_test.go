@@ -34,7 +34,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/csi"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/kube"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // failure is the time of the last change of each node's Ready condition.

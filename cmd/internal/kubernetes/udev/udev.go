@@ -12,8 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // rulesDir is writable even on an immutable system, and empty after a boot. udev notices new files by itself.

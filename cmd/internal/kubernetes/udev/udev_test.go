@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // probeMapping has udevadm apply the rules in $RULES to a made-up mapping named $1, whose disk has the

@@ -7,9 +7,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // These files are in the disk's directory, beside its token and its copy of the directory of --tls.

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/internal/login/transport"

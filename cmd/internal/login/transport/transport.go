@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/tunnel"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/api/tunnel"
 )
 
 // A site is an HTTPS server, whose certificate also names example.com.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // Medium returns inventory.HardDisk or inventory.SSD for the file system's device, or "" if that is unknown.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // The routes of a node's admin socket. Each replies with a [Status]. Those with POST take a [Record].

@@ -17,8 +17,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // Max is the number of drives that a node can have, and of the ports that their chunkservers use.

@@ -21,9 +21,9 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/cluster/durable"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/flock"
 )
 

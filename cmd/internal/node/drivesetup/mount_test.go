@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // At boot, each drive is mounted when it appears, under any device name. Absent and removed drives delay none.

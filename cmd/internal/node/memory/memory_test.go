@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 func TestGovernor(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // claimTime is how long a move may be queued before a Follower mentions that.

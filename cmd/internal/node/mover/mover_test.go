@@ -22,9 +22,9 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/cmd/internal/node/mover"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // The tests in this file use real sockets. Package role has the model test and the scenarios in virtual time.

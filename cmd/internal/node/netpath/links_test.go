@@ -13,11 +13,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/inventory"
-	"github.com/localsnap/localsnap/internal/poll/polltest"
-	"github.com/localsnap/localsnap/internal/testneed"
 )
 
 // unstarted returns a table whose peers have one storage address each. It sends no probes, so a test decides

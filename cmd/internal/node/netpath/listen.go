@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/internal/hosts"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A connection to the path port begins with

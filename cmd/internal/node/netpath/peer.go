@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file chooses the paths from the results of the probes. It has no clock and no connection.

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cluster/identity"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // withoutFinalizers stops the garbage collector, which would close a leaked connection.

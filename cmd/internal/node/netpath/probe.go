@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/internal/hosts"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Each path has one connection for its probes, with the same TLS handshake as the roles' connections. Its

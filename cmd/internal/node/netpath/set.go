@@ -14,9 +14,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // This file changes the storage addresses of a running node, for localsnap node set.

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The files in a node's directory. With them, the nodes find each other after a power failure without a leader.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/poll"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/paths"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/cmd/internal/node/envfile"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/envfile"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // ownFlags returns the flags of node serve that follow from a machine's certificate.

@@ -7,10 +7,10 @@ import (
 	"io"
 	"log/slog"
 
-	"github.com/localsnap/localsnap/cluster/durable"
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // CA is the certificate authority of a new cluster.

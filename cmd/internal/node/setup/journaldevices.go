@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
-	"github.com/localsnap/localsnap/internal/inventory"
 )
 
 // listLimit bounds the listing of a journal device, which may hang.

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // growthTime is how long new bad sectors count as recent.

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // The real lvmconfig reads the filter that the manual appends to Talos' lvm.conf.

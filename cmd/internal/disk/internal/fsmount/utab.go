@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/internal/flock"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A draft may be saved only if none of its writes has failed. The kernel does not count failed writes, so the keeper

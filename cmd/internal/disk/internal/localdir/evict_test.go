@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func TestEvictsLeastRecentlyUsed(t *testing.T) {

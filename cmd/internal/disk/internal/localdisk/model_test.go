@@ -22,8 +22,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/overlay"
-	"github.com/localsnap/localsnap/internal/testneed"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 var seeds = flag.Uint64("seeds", 3, "the number of histories in each model test")

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
+	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
 	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/reconnect"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // retryDelays are the pauses between the attempts of a connection or of a request.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/readahead"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A read that misses the cache always goes to the server, even if a fetch of its block is in flight. The client gets

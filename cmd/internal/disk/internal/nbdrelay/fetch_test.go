@@ -8,7 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 const (

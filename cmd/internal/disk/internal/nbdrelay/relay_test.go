@@ -15,10 +15,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/tunnel"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 // mirrors are exports that contain their own name.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/readahead"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -20,10 +20,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/internal/flock"
 	"github.com/localsnap/localsnap/internal/program"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (

@@ -3,7 +3,7 @@ package unitcache
 import (
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 func TestUselessPrefetchesStop(t *testing.T) {

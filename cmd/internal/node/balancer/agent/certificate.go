@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/identity"
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 )
 
 // renewWithin is the remaining validity below which the node renews the balancer's certificate.

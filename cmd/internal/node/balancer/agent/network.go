@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer"
-	"github.com/localsnap/localsnap/internal/inventory"
 	"github.com/localsnap/localsnap/internal/vip"
 )
 

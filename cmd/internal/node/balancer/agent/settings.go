@@ -17,9 +17,9 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer"
-	"github.com/localsnap/localsnap/internal/inventory"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // settingsFile, in the node's directory, has the last settings. It exists only while the node has a plan.

@@ -19,8 +19,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/chunkserver/sleep"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // account is the user and group of HAProxy.

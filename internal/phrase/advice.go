@@ -1,7 +1,7 @@
-// Package advice holds the parts of error messages that recommend a flag of a command. Backup jobs and the Proxmox
+// Package phrase holds the parts of error messages that recommend a flag of a command. Backup jobs and the Proxmox
 // plugin get the same errors, but have no such flags, so they remove or replace these parts. It also holds
 // the messages about repositories that commands, jobs and doctor share.
-package advice
+package phrase
 
 const (
 	// Fill ends the refusal of a copy that would fit if it could fill a pool beyond the limit for its tenants.

@@ -68,7 +68,7 @@ func violations(t *testing.T, name, source string) (found []string) {
 
 func TestAllSeedsComeFromHere(t *testing.T) {
 	t.Parallel()
-	const root = "../.."
+	const root = "../../.."
 	checked := 0
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {

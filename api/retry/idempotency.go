@@ -1,6 +1,6 @@
-// Package idempotency has the conventions by which clients, load balancers and servers repeat an API request safely.
+// Package retry has the conventions by which clients, load balancers and servers repeat an API request safely.
 // An attempt is one transmission of a request. docs/api/retries.md describes the rules.
-package idempotency
+package retry
 
 import "strings"
 

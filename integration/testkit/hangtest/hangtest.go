@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A Drive is a loop device with ext4. Its file is on an outer file system, which can be frozen.

@@ -16,8 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/memnet"
-	"github.com/localsnap/localsnap/internal/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // counts is an Observer.

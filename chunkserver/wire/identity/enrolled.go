@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/cluster/durable"
+	"github.com/localsnap/localsnap/internal/durable"
 )
 
 // This file maintains the certificate directory of a machine whose certificate comes from an Issuer.

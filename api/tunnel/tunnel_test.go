@@ -19,7 +19,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
-	"github.com/localsnap/localsnap/internal/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/memnet"
 )
 
 func dialerFor(t *testing.T, servers ...http.HandlerFunc) *Dialer {

@@ -61,7 +61,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
-	"github.com/localsnap/localsnap/cluster/local"
+	"github.com/localsnap/localsnap/internal/local"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
