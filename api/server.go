@@ -89,7 +89,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
@@ -286,7 +286,7 @@ func (s *service) awaitRequests(ctx context.Context) {
 	defer cancel()
 
 	idle := func() (bool, error) { return len(s.slots) == 0, nil }
-	_ = poll.Until(ctx, pollInterval, idle) // the shutdown continues after a timeout too
+	_ = sleep.Until(ctx, pollInterval, idle) // the shutdown continues after a timeout too
 }
 
 // methods are the HTTP methods that reach the actions. In the Curve form, all have the same meaning.

@@ -14,7 +14,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -35,7 +34,7 @@ const (
 
 // keepRegistered maintains a session with the metadata leader until the server stops.
 func (s *Server) keepRegistered() {
-	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
+	delays := sleep.Backoff{Min: minBackoff, Max: maxBackoff}
 	var lastRejection string
 	var duplicateSince time.Time
 	for s.ctx.Err() == nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // This file connects the margin.Lender to the metadata leader.
@@ -25,7 +25,7 @@ func (s *Server) repayLoans() {
 	for {
 		var nextCheck <-chan time.Time
 		if !s.lender.Idle() {
-			nextCheck = time.After(poll.UntilNext(loanPeriod))
+			nextCheck = time.After(sleep.UntilNext(loanPeriod))
 		}
 
 		select {

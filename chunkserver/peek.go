@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // In-sync members look at each other's replicas to restore lost index records (restore.go) and to
@@ -113,7 +113,7 @@ const catchUpPause = time.Millisecond
 func (c *copyset) whenPassed(ctx context.Context, w *watch, lsn chunk.LSN, fn func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	return poll.Until(ctx, catchUpPause, func() (bool, error) { return c.ifPassed(w, lsn, fn) })
+	return sleep.Until(ctx, catchUpPause, func() (bool, error) { return c.ifPassed(w, lsn, fn) })
 }
 
 func (c *copyset) ifPassed(w *watch, lsn chunk.LSN, fn func() error) (passed bool, err error) {

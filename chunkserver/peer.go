@@ -11,8 +11,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/internal/relay"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -76,7 +74,7 @@ func (p *peer) move(address string) {
 func (p *peer) run() {
 	s := p.server
 	defer s.unlinked(p)
-	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
+	delays := sleep.Backoff{Min: minBackoff, Max: maxBackoff}
 	for p.ctx.Err() == nil {
 		conn, err := p.dial()
 		if err != nil {
@@ -126,7 +124,7 @@ func (p *peer) sendPing(conn *wire.Conn) {
 // The wall clock numbers the periods. Chunkservers whose clocks agree therefore ping each other at the same moment,
 // and each wakes once for all those pings. Clocks that differ cost only more wakeups.
 func (s *Server) watchPeers() {
-	for sleep.For(s.ctx, poll.UntilNext(pingPeriod)) == nil {
+	for sleep.For(s.ctx, sleep.UntilNext(pingPeriod)) == nil {
 		period := int(time.Now().UnixNano() / int64(pingPeriod) % seldom)
 
 		// Peers may have become silent, or have passed on a configuration with new members.

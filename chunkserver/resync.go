@@ -10,7 +10,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -70,7 +69,7 @@ func (p *pull) run(ctx context.Context) {
 	}
 
 	slots := s.pulling[p.urgency]
-	delays := backoff.Delays{Min: minBackoff, Max: maxBackoff}
+	delays := sleep.Backoff{Min: minBackoff, Max: maxBackoff}
 	for {
 		if slots.Acquire(ctx, 1) != nil {
 			return

@@ -9,7 +9,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/resync"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -20,7 +19,7 @@ const shedPeriod = 2 * time.Second
 // measure polls the free space, the speed of the drive and the client load until the server stops, so that requests need
 // not compute them.
 func (s *Server) measure() {
-	for sleep.For(s.ctx, poll.UntilNext(pingPeriod)) == nil {
+	for sleep.For(s.ctx, sleep.UntilNext(pingPeriod)) == nil {
 		s.usage()
 		s.measureSpeed()
 		s.pace.sample(s.writes.Seen().Total, s.clients.Seen().Reads)

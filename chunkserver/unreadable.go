@@ -16,7 +16,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -156,7 +155,7 @@ func (s *Server) publishDamage(ctx context.Context) error {
 		return err
 	}
 	s.triggerHeartbeat()
-	return poll.Until(ctx, deliveryPause, func() (bool, error) { return s.unreadable.delivered.Load() >= number, nil })
+	return sleep.Until(ctx, deliveryPause, func() (bool, error) { return s.unreadable.delivered.Load() >= number, nil })
 }
 
 // addGaps adds the gaps of one replica to a report. partial means that the replica has further gaps.

@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/flock"
-	"github.com/localsnap/localsnap/internal/gunzip"
 )
 
 // restoreDir is where Bootstrap builds a member's files. It is inside the member's directory, which
@@ -286,7 +285,7 @@ func copyBackup(to, from string) error {
 		return err
 	}
 	defer source.Close()
-	content, err := gunzip.IfCompressed(source)
+	content, err := fsm.Unpack(source)
 	if err != nil {
 		return fmt.Errorf("unpack %s: %w", from, err)
 	}

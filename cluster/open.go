@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/cluster/internal/raftguard"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Open starts the member that config describes. With an empty directory it becomes a member of a
@@ -121,7 +121,7 @@ func (n *Node) drain() {
 func (n *Node) await(ctx context.Context, limit time.Duration, done func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_ = poll.Until(ctx, n.config.Timeout/100, func() (bool, error) { return done(), nil })
+	_ = sleep.Until(ctx, n.config.Timeout/100, func() (bool, error) { return done(), nil })
 }
 
 // leave starts shutting down Raft, without waiting.

@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/internal/memfile"
+	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
 // A bbolt file keeps its largest size, and the kernel cannot drop the free pages of a memory file. So a server
@@ -28,7 +28,7 @@ func (db database) compacted() database {
 		return db
 	}
 
-	file, err := memfile.New(db.file.Name())
+	file, err := bolt.NewMemoryFile(db.file.Name())
 	if err != nil {
 		return db
 	}
@@ -64,7 +64,7 @@ func (db database) copyTo(target database) error {
 
 // withoutReceipts verifies db, and copies all its records but the receipts into a new database.
 func (db database) withoutReceipts(ctx context.Context) (database, error) {
-	file, err := memfile.New(db.file.Name())
+	file, err := bolt.NewMemoryFile(db.file.Name())
 	if err != nil {
 		return database{}, err
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/memfile"
 )
 
 // A database is a state in a memory file. bbolt maps its file, and trusts every page. On a disk, a page
@@ -27,7 +26,7 @@ var ErrNewerFormat = errors.New("a newer version has written it")
 
 // newDatabase returns the initial state of a new cluster. Errors call it name.
 func newDatabase(name string) (database, error) {
-	file, err := memfile.New(name)
+	file, err := bolt.NewMemoryFile(name)
 	if err != nil {
 		return database{}, err
 	}
@@ -80,7 +79,7 @@ func loadSealed(name string, r io.Reader) (database, error) {
 }
 
 func readIntoMemory(name string, r io.Reader) (*os.File, error) {
-	file, err := memfile.New(name)
+	file, err := bolt.NewMemoryFile(name)
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +157,7 @@ func checkFormat(name string, tx *bbolt.Tx) error {
 // openDatabase runs bbolt on a memory file, and takes ownership of that file.
 func openDatabase(file *os.File) (database, error) {
 	db, err := bolt.Open(file.Name(), 0o600, &bbolt.Options{
-		OpenFile:        memfile.Opener(file),
+		OpenFile:        bolt.OpenerOf(file),
 		InitialMmapSize: mappingSize(),
 		FreelistType:    bbolt.FreelistMapType,
 		NoFreelistSync:  true,

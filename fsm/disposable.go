@@ -7,7 +7,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/phrase"
-	"github.com/localsnap/localsnap/internal/purpose"
 )
 
 // A disposable clone expires even if it has clients or snapshots, because a crashed job leaves both behind.
@@ -59,7 +58,7 @@ func (s *State) checkDisposal(v Volume) error {
 	// Only a connected backup counts, because a killed one leaves its reservation behind.
 	for _, a := range s.AttachmentsOf(v.ID) {
 		r, reserved := load[Reservation](s, a.Reservation[:])
-		if reserved && r.ReadOnly && strings.HasPrefix(r.Device, purpose.BackupDevice) {
+		if reserved && r.ReadOnly && strings.HasPrefix(r.Device, phrase.BackupDevice) {
 			return refuse(Occupied, "a backup is reading %s", v.Path)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // Hold protects a snapshot for a client, such as a backup that is reading it or will diff against
@@ -19,7 +19,7 @@ type Hold struct {
 }
 
 // byUser reports whether the holder is not a backup.
-func (h Hold) byUser() bool { return !strings.HasPrefix(h.Owner, purpose.BackupHold) }
+func (h Hold) byUser() bool { return !strings.HasPrefix(h.Owner, phrase.BackupHold) }
 
 const (
 	// maxHolds is the maximum number of holds per snapshot.

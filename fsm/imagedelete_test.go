@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 var deleteWithImages = Delete{User: "ann", Path: cachePath, Images: true}
@@ -16,7 +16,7 @@ func withdraw(n Snapshot) DeleteSnapshot {
 }
 
 func holdForBackup(n Snapshot) HoldSnapshot {
-	return HoldSnapshot{User: "ann", UUID: n.UUID, Owner: purpose.BackupHold + "r", Time: sceneHour}
+	return HoldSnapshot{User: "ann", UUID: n.UUID, Owner: phrase.BackupHold + "r", Time: sceneHour}
 }
 
 // wantWarning applies c, whose warning must contain a text. If the text is empty, c must not warn.

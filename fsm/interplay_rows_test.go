@@ -2,7 +2,7 @@ package fsm
 
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // This file lists what TestInterplay crosses. A new state needs a row in lifetimes or conditions, and a line in
@@ -109,8 +109,8 @@ var conditions = []act{
 	fixed("guest-recycled", takeImage, shareImage, cloneAsGuest, recycleGuest),
 	fixed("guest-hidden", takeImage, shareImage, cloneAsGuest, recycleGuest, deleteImage),
 	fixed("held", HoldSnapshot{User: "ann", UUID: sceneSnapshot, Owner: "audit", Time: maxHoldTime}),
-	fixed("backed-up", HoldSnapshot{User: "ann", UUID: sceneSnapshot, Owner: purpose.BackupHold + "/mnt", Time: maxHoldTime}),
-	fixed("backing-up", Reserve{User: "ann", Path: "/v", Snapshot: "s", Machine: "m", Device: purpose.BackupDevice + "1", UUID: sceneDisk}, Claim{Reservation: sceneDisk}),
+	fixed("backed-up", HoldSnapshot{User: "ann", UUID: sceneSnapshot, Owner: phrase.BackupHold + "/mnt", Time: maxHoldTime}),
+	fixed("backing-up", Reserve{User: "ann", Path: "/v", Snapshot: "s", Machine: "m", Device: phrase.BackupDevice + "1", UUID: sceneDisk}, Claim{Reservation: sceneDisk}),
 	fixed("cloned", cloneChild),
 	fixed("clone-recycled", cloneChild, recycleChild),
 	fixed("hidden-base", cloneChild, recycleChild, DeleteSnapshot{User: "ann", UUID: sceneSnapshot, Deferred: true}),

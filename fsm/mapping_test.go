@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/memfile"
+	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
 // A limit on the address space holds for a whole process, so the test runs itself again with one.
@@ -32,7 +32,7 @@ func TestMappingFitsTheAddressSpace(t *testing.T) {
 		t.Errorf("a mapping has %d bytes", size)
 	}
 	for range 4 { // the state, and the copies of a backup, of a snapshot and of a restore
-		file, err := memfile.New("state")
+		file, err := bolt.NewMemoryFile("state")
 		must(err)
 		db, err := openDatabase(file)
 		must(err)

@@ -1,6 +1,6 @@
 package fsm
 
-import "github.com/localsnap/localsnap/internal/size"
+import "github.com/localsnap/localsnap/internal/bytesize"
 
 // Account holds the usage and quotas of a user. It exists for each user who has volumes or a quota, or is disabled.
 type Account struct {
@@ -101,7 +101,7 @@ func (s *State) sizes() map[string]uint64 {
 func (s *State) checkQuota(user string, more uint64) error {
 	if a := s.account(user); a.outOfSpace() {
 		return refuse(OverQuota, "%s uses %s of disk space and has a quota of %s: delete volumes or snapshots, or ask an administrator to raise the quota%s",
-			user, size.About(a.Space), size.Exact(a.SpaceQuota), s.nameLingering(user))
+			user, bytesize.About(a.Space), bytesize.Text(a.SpaceQuota), s.nameLingering(user))
 	}
 	return s.checkSizeQuota(user, more)
 }
@@ -119,10 +119,10 @@ func (s *State) checkSizeQuota(user string, more uint64) error {
 		return nil
 	case more == 0:
 		return refuse(OverQuota, "%s has provisioned %s and has a quota of %s: delete volumes, or ask an administrator to raise the quota%s",
-			user, size.About(total), size.Exact(a.Quota), s.nameLingering(user))
+			user, bytesize.About(total), bytesize.Text(a.Quota), s.nameLingering(user))
 	}
 	return refuse(OverQuota, "%s has provisioned %s, and %s more would exceed the quota of %s: delete volumes, or ask an administrator to raise the quota%s",
-		user, size.About(total), size.Exact(more), size.Exact(a.Quota), s.nameLingering(user))
+		user, bytesize.About(total), bytesize.Text(more), bytesize.Text(a.Quota), s.nameLingering(user))
 }
 
 // maxPinnedOverQuota is the number of pinned system snapshots of one kind at which a volume whose

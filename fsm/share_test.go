@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // withImage returns a state in which ann shares /gold@v1 with bob.
@@ -120,7 +120,7 @@ func TestDeferredDeletionOfAnImageOvertakesABackup(t *testing.T) {
 		return HoldSnapshot{User: Root, Path: "/gold", Name: "v1", Owner: owner, Time: maxHoldTime}
 	}
 	retire := DeleteSnapshot{User: "ann", Path: "/gold", Name: "v1", Deferred: true}
-	reader := do(t, f, hold(purpose.BackupHold+"/mnt"), hold("audit"), Attach{Path: "/gold", Snapshot: "v1", ReadOnly: true}).(Grant)
+	reader := do(t, f, hold(phrase.BackupHold+"/mnt"), hold("audit"), Attach{Path: "/gold", Snapshot: "v1", ReadOnly: true}).(Grant)
 	rejects(t, f, retire, SnapshotInUse)
 
 	do(t, f, ReleaseSnapshot{User: Root, UUID: id(1), Owner: "audit"})
@@ -129,7 +129,7 @@ func TestDeferredDeletionOfAnImageOvertakesABackup(t *testing.T) {
 	rejects(t, f, Delete{User: "ann", Path: "/gold"}, Occupied)
 
 	// The backup of the next image has yet to connect.
-	do(t, f, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(2)}, hold(purpose.BackupHold+"/mnt"))
+	do(t, f, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(2)}, hold(phrase.BackupHold+"/mnt"))
 	rejects(t, f, retire, SnapshotInUse)
 	do(t, f, ShareSnapshot{User: "ann", UUID: id(2), All: true}, retire)
 

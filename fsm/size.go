@@ -2,7 +2,7 @@ package fsm
 
 import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/size"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A size is exact if it is not a multiple of 1 GiB. Servers of every format store and apply such a
@@ -30,7 +30,7 @@ func (s *State) checkSize(bytes uint64) error {
 		limits.MinSize = min(limits.MinSize, minExactSize)
 	}
 	if bytes < limits.MinSize || bytes > limits.MaxSize {
-		return refuse(InvalidArgument, "the size of a volume must be %s to %s", size.Exact(limits.MinSize), size.Exact(limits.MaxSize))
+		return refuse(InvalidArgument, "the size of a volume must be %s to %s", bytesize.Text(limits.MinSize), bytesize.Text(limits.MaxSize))
 	}
 	if bytes%chunk.BlockSize != 0 {
 		return refuse(InvalidArgument, "size of %d bytes: must be a multiple of %d", bytes, chunk.BlockSize)

@@ -8,7 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/size"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // DefaultPool is the pool of volumes that do not specify one. It is valid even before it has
@@ -424,7 +424,7 @@ func (c Extend) apply(s *State) (any, error) {
 	case v.Image.On:
 		return nil, v.checkOrdinary("be resized outside a draft")
 	case c.Size < v.Size:
-		return nil, refuse(InvalidArgument, "%s has %s and cannot shrink to %s", c.Path, size.Exact(v.Size), size.Exact(c.Size))
+		return nil, refuse(InvalidArgument, "%s has %s and cannot shrink to %s", c.Path, bytesize.Text(v.Size), bytesize.Text(c.Size))
 	case v.Flattening:
 		return nil, refuse(BadStatus, "%s is being flattened", c.Path)
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // TestNodeJobs follows the manual: it replaces a dead machine of three, puts one in maintenance, restarts
@@ -77,7 +77,7 @@ func (m *manual) manage(ctx context.Context, hosts ...string) (stop func()) {
 	managing, cancel := context.WithCancel(ctx)
 	var manager sync.WaitGroup
 	manager.Go(func() {
-		_ = poll.Until(managing, 500*time.Millisecond, func() (bool, error) {
+		_ = sleep.Until(managing, 500*time.Millisecond, func() (bool, error) {
 			for _, host := range hosts {
 				// A node that does not start fails the restart.
 				_ = m.run(ctx, host, `test "$(systemctl is-active localsnap-node)" = active || systemctl start localsnap-node`)

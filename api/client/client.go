@@ -58,7 +58,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/transient"
 )
 
 const (
@@ -94,7 +93,7 @@ type Client struct {
 	servers  []string               // as given to New; see urlOf
 	current  atomic.Uint64          // index of the server to try first, modulo len(servers)
 	format   atomic.Uint64          // of the cluster's metadata, as last seen; see hasFormat
-	foreign  transient.Rule         // judges the replies that are not the API's
+	foreign  retry.Rule             // judges the replies that are not the API's
 }
 
 // New returns a client for the given metadata servers, each written as host:port or as a URL. The

@@ -10,7 +10,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // maxResyncDelay is how long a replica may wait for its resync before that is a message.
@@ -59,7 +58,7 @@ func (e *examination) inPools(g group) string {
 // share describes g as a part of the data in its pools. It is an estimate, which assumes that the
 // copysets of a pool hold equal amounts.
 func (e *examination) share(g group) string {
-	var share percent.Weighted
+	var share WeightedPercent
 	for name, affected := range g.pools {
 		p := client.Pool{Unmeasured: true}
 		if i := slices.IndexFunc(e.Pools.Pools, func(p client.Pool) bool { return p.Name == name }); i >= 0 {

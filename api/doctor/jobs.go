@@ -10,7 +10,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -173,7 +172,7 @@ func checkMoves(e *examination) {
 		if p.Moving > 0 && !p.Unconfirmed && !p.Narrowed { // those wait for the operator, and say so
 			e.checkCopying(stall{
 				key: key("stalled-move", p.Name), name: "the move of " + poolKey(p), progress: fmt.Sprint(p.Moving),
-				effect: percent.Of(p.Moving, p.Copysets) + " of its data has a replica too many, or one in another class.",
+				effect: Percent(p.Moving, p.Copysets) + " of its data has a replica too many, or one in another class.",
 			})
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -130,7 +129,7 @@ func checkSpread(e *examination, class string, copysets []client.Copyset, kind s
 		}
 		e.add(Finding{
 			Key: k, Severity: Warning, Title: "replicas needlessly share a " + kind,
-			What:    fmt.Sprintf("%s of the data in class %s has replicas that needlessly share a %s", percent.Of(colocated, len(copysets)), cmp.Or(class, "default"), kind),
+			What:    fmt.Sprintf("%s of the data in class %s has replicas that needlessly share a %s", Percent(colocated, len(copysets)), cmp.Or(class, "default"), kind),
 			Why:     fmt.Sprintf("If that %s fails, I/O may block.", kind),
 			Actions: steps(watchMoves, e.addDrive(fmt.Sprintf("in the other %ss if some remain, because those are then out of space", kind))),
 		}).absorbedBy(cause).quiet(e.whileCopying()).quietFor(maxResyncDelay)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/bytesize"
-	"github.com/localsnap/localsnap/internal/percent"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -53,7 +52,7 @@ func checkPools(e *examination) {
 			blocked := p.Waiting + p.Unavailable
 			e.add(Finding{
 				Key: k, Severity: Problem, Title: k + " is unavailable",
-				What: fmt.Sprintf("%s is unavailable: %s of its data accepts no writes", k, percent.Of(blocked, p.Copysets)),
+				What: fmt.Sprintf("%s is unavailable: %s of its data accepts no writes", k, Percent(blocked, p.Copysets)),
 				Why:  "I/O on its volumes waits until enough replicas are back.", Actions: append(e.complete(e.blockedIn(p)), listDrives),
 			})
 		case p.Health == client.PoolFull:
@@ -127,7 +126,7 @@ func checkRedundancy(e *examination) {
 			e.add(Finding{
 				Key: key("degraded-pool", p.Name), Severity: Warning, Title: poolKey(p) + " is degraded",
 				What: fmt.Sprintf("%s is degraded: %s of its data has fewer than %s in sync",
-					poolKey(p), percent.Of(p.Degraded, p.Copysets), english.Plural(p.Replicas, "replica", "")),
+					poolKey(p), Percent(p.Degraded, p.Copysets), english.Plural(p.Replicas, "replica", "")),
 				Why: "Its volumes tolerate fewer failures until all replicas are in sync.", Actions: steps(watchResync),
 			}).absorbedBy(cause).quietFor(stallLimit)
 		}
@@ -154,7 +153,7 @@ func checkColocated(e *examination, p client.Pool, outage string) {
 	}
 	f := Finding{
 		Key: k, Severity: Warning, Title: poolKey(p) + " would not survive the loss of a machine",
-		What: fmt.Sprintf("%s of the data in %s has replicas that share a machine", percent.Of(p.Colocated, p.Copysets), poolKey(p)),
+		What: fmt.Sprintf("%s of the data in %s has replicas that share a machine", Percent(p.Colocated, p.Copysets), poolKey(p)),
 		Why:  e.reassure(noLoss, "I/O on the pool may block if that machine fails."), Actions: steps(watchMoves),
 	}
 	short := e.filter(func(c client.Chunkserver) bool { return c.Class == p.Class && tight(c) })

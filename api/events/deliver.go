@@ -8,7 +8,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/internal/webhook"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -23,7 +22,7 @@ const (
 // deliver sends the undelivered events while this server is the leader.
 func (w *Watcher) deliver(ctx context.Context) {
 	var sent time.Time
-	delays := backoff.Delays{Min: period, Max: maxRetryPause}
+	delays := sleep.Backoff{Min: period, Max: maxRetryPause}
 	for sleep.For(ctx, delays.Next()) == nil {
 		url, events := w.undelivered()
 		var err error

@@ -11,7 +11,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // Cluster is the status of a cluster at one point in time.
@@ -106,12 +105,12 @@ func degraded(e *doctor.Evidence) (n int) {
 // DegradedShare returns the part of the data that has too few replicas in sync, as in "40%". It assumes that
 // the copysets of a pool hold equal amounts.
 func (c *Cluster) DegradedShare() string {
-	var share percent.Weighted
+	var share doctor.WeightedPercent
 	for _, p := range c.Pools {
 		share.Add(p.Waiting+p.Unavailable+p.Degraded, p.Copysets, p.Used, !p.Unmeasured)
 	}
 	if len(c.Pools) == 0 {
-		return percent.Of(c.Degraded, c.Copysets)
+		return doctor.Percent(c.Degraded, c.Copysets)
 	}
 	return share.String()
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/percent"
 )
 
 // shown replaces each invisible character in name with U+FFFD.
@@ -64,7 +63,7 @@ func parse() map[string]*template.Template {
 		"host":         hosts.Of,
 		"version":      shortVersion,
 		"failing":      failing,
-		"share":        percent.Of,
+		"share":        doctor.Percent,
 		"device":       describeDevice,
 		"badge":        driveBadge,
 		"journalBadge": journalBadge,

@@ -17,7 +17,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/localsnap/localsnap/internal/transient"
+	"github.com/localsnap/localsnap/api/retry"
 )
 
 // dialTimeout bounds the attempt with one server. It exceeds the time for which that server waits for a leader.
@@ -35,7 +35,7 @@ type Dialer struct {
 	ReloadToken func() (string, error) // optional; its result replaces Token
 	Log         *slog.Logger           // nil means slog.Default()
 
-	foreign    transient.Rule // judges the replies that are not the API's
+	foreign    retry.Rule // judges the replies that are not the API's
 	attempts   atomic.Uint64
 	unreported atomic.Uint32 // corrupt tunnels; see corruptHeader
 	warned     sync.Once     // about a tunnel without checksums
@@ -156,7 +156,7 @@ func (d *Dialer) explain(server string, reply *http.Response) error {
 	_ = json.NewDecoder(reply.Body).Decode(&body) // balancers send other formats
 
 	status := reply.StatusCode
-	retryable := transient.Status(status)
+	retryable := retry.IsTransient(status)
 	if fromAPI := body.Code != ""; !fromAPI {
 		retryable = d.foreign.Retries(server, status)
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -38,7 +37,7 @@ func newSession(ctx context.Context, api *client.Client, export func(connection 
 	}
 	s := &session{connections: reconnect.Session[*nbd.Remote]{
 		Open: open, Unavailable: nbd.ErrShutdown, Wait: awaitCluster, OneDialer: true,
-		Delays: backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second},
+		Delays: sleep.Backoff{Min: 20 * time.Millisecond, Max: time.Second},
 	}}
 	s.life, s.end = context.WithCancelCause(ctx)
 	return s

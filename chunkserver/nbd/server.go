@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -116,7 +115,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // accept returns the next connection. It retries with backoff until ctx ends or the listener is
 // closed.
 func accept(ctx context.Context, l net.Listener, log *slog.Logger) (net.Conn, error) {
-	delays := backoff.Delays{Min: 5 * time.Millisecond, Max: maxAcceptPause}
+	delays := sleep.Backoff{Min: 5 * time.Millisecond, Max: maxAcceptPause}
 	for {
 		conn, err := l.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) {

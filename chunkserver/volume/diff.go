@@ -11,7 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -225,7 +225,7 @@ func (s *Session) remember(d *Diff) {
 
 // diff queries the chunkservers, retrying like a chunkRequest. base may be nil.
 func (v *Volume) diff(ctx context.Context, base *Volume, from, until uint32) (found chunk.Diff, err error) {
-	pause := backoff.Delays{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
+	pause := sleep.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	timeout := v.session.timeout
 	waiting := v.waits.begin()
 	defer waiting.end()

@@ -18,7 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // once injects a fault into the first operation only.
@@ -60,7 +60,7 @@ func TestUnansweredRequestIsRepeated(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout = backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
+	s.timeout = sleep.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestUnansweredRequestMovesWithThePrimary(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	s := c.session()
-	s.timeout = backoff.Delays{Min: time.Hour, Max: time.Hour}
+	s.timeout = sleep.Backoff{Min: time.Hour, Max: time.Hour}
 	v, err := s.Attach(t.Context(), wire.Open{Path: "/v"})
 	if err != nil {
 		t.Fatal(err)

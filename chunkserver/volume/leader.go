@@ -13,7 +13,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -31,7 +30,7 @@ const (
 // keepConnected maintains a connection to the leader until the session ends. Each new
 // connection first resumes all attachments.
 func (s *Session) keepConnected() {
-	pause := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
+	pause := sleep.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 	warnOfStranger := rate.Sometimes{Interval: strangerReminder}
 	for s.ctx.Err() == nil {
 		conn, err := s.findLeader()
@@ -245,7 +244,7 @@ func since(t time.Time) time.Duration {
 // withLeader calls do with a connection to the leader. It retries while the leader is
 // unreachable, has changed or is temporarily unavailable.
 func (s *Session) withLeader(ctx context.Context, do func(*wire.Conn) error) error {
-	pause := backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second}
+	pause := sleep.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := s.awaitLeader(ctx)
 		if err != nil {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // chunkRequest is a request about one chunk. It is sent to the primary of the chunk's copyset
@@ -29,7 +29,7 @@ type chunkRequest struct {
 	// retried is set once an attempt has failed.
 	retried bool
 
-	pause, timeout backoff.Delays
+	pause, timeout sleep.Backoff
 
 	// State of the latest attempt.
 	sent     bool // to a chunkserver that may apply it
@@ -50,7 +50,7 @@ func (v *Volume) newRequest(kind wire.Kind, index, off, n uint32, op *chunk.Op) 
 		// There is no notification when a new primary is ready, so the pause adds to failover
 		// latency. But each attempt carries all data, so during a long outage the pause grows
 		// slowly from 100 ms to 1 s.
-		pause:   backoff.Delays{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond},
+		pause:   sleep.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond},
 		timeout: v.session.timeout,
 	}
 }

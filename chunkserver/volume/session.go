@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // errSessionClosed ends volumes and fails calls after Close.
@@ -62,8 +62,8 @@ type Session struct {
 
 	mapCache mapCache
 	links    links
-	timeout  backoff.Delays // timeout for a chunkserver's reply before a retry, possibly elsewhere
-	lease    time.Duration  // how long readers continue without a reply from the leader
+	timeout  sleep.Backoff // timeout for a chunkserver's reply before a retry, possibly elsewhere
+	lease    time.Duration // how long readers continue without a reply from the leader
 
 	deposit func(chunk.CopysetID, chunk.Epoch, []byte) (wire.PayloadID, bool) // see Config
 
@@ -132,7 +132,7 @@ func Connect(cfg Config) (*Session, error) {
 		s.dial = wire.DialTCP
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.timeout = backoff.Delays{Min: 3 * time.Second, Max: 30 * time.Second}
+	s.timeout = sleep.Backoff{Min: 3 * time.Second, Max: 30 * time.Second}
 	s.lease, s.machineCluster = readersLease, cfg.Cluster
 	s.secondary, s.localLease, s.localTimeout = cfg.Secondary, localLease, localTimeout
 	s.divertTimeout = divertTimeout

@@ -11,7 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A zero or discard first asks the primaries which of its pieces already read as zeros, and omits those. One query
@@ -95,7 +95,7 @@ type trimQuery struct {
 // neededPieces returns the pieces of a trim that the primaries do not permit it to omit. It retries like a
 // chunkRequest.
 func (v *Volume) neededPieces(ctx context.Context, pieces []piece) (needed []piece, err error) {
-	pause := backoff.Delays{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
+	pause := sleep.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	timeout := v.session.timeout
 	waiting := v.waits.begin()
 	defer waiting.end()

@@ -7,7 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // addressProbeTimeout bounds the wait for the nodes' probes. Each needs two reports and the probe itself.
@@ -63,7 +63,7 @@ func (m *machines) checkAddressFree(ctx context.Context, job inventory.Job) erro
 
 	ctx, cancel := context.WithTimeout(ctx, addressProbeTimeout)
 	defer cancel()
-	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, CheckProbe refuses
+	_ = sleep.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, CheckProbe refuses
 		v, err := m.view(false)
 		return err == nil && v.Probed(*probe), err
 	})

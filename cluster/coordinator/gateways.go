@@ -15,7 +15,6 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -347,7 +346,7 @@ func (e unfencedError) Is(target error) bool { return target == wire.ErrOccupied
 // those that gateway by may override.
 func (gs *gateways) awaitDetached(ctx context.Context, req wire.Open, by lease.Gateway) (waited bool, err error) {
 	copysets := gs.chunkservers.firstRange()
-	delays := backoff.Delays{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	delays := sleep.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for {
 		var vacant, soon bool
 		var writer fsm.Attachment

@@ -13,7 +13,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -60,7 +59,7 @@ func (ws *writers) snapshotGroup(ctx context.Context, c fsm.CreateSnapshots, wra
 	waiting, leave := ws.waits.enter(ctx, queue, cluster.ErrBusy)
 	defer leave()
 
-	delays := backoff.Delays{Min: minRecovery, Max: maxRecovery}
+	delays := sleep.Backoff{Min: minRecovery, Max: maxRecovery}
 	for {
 		value, err := ws.trySnapshotGroup(ctx, waiting, c, wrap)
 		pause := absencePause

@@ -12,7 +12,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -184,7 +183,7 @@ func (t *term) onceVerified(ctx context.Context, attempt func() (any, error)) (a
 
 	waiting, leave := t.waits.enter(ctx, obstacleQueue, &timebudget.WaitError{Detail: err.Error(), Err: err})
 	defer leave()
-	delays := backoff.Delays{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
+	delays := sleep.Backoff{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 	for refused(err, fsm.Unverified) {
 		if sleep.For(waiting, delays.Next()) != nil {
 			return nil, context.Cause(waiting)

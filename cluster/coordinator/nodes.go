@@ -14,7 +14,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/internal/nodes"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/hosts"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -283,7 +283,7 @@ func (m *machines) start(ctx context.Context, job inventory.Job) error {
 func (m *machines) awaitView(ctx context.Context, condition func(*nodes.View) bool) {
 	ctx, cancel := context.WithTimeout(ctx, nodes.Silence+busyPeriod)
 	defer cancel()
-	_ = poll.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, the checks of the job decide
+	_ = sleep.Until(ctx, busyPeriod, func() (bool, error) { // after a timeout, the checks of the job decide
 		v, err := m.view(false)
 		return err == nil && condition(v), err
 	})

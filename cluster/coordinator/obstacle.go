@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -73,7 +72,7 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 	defer leave()
 
 	attachedSince := time.Now()
-	delays := backoff.Delays{Min: time.Millisecond, Max: 25 * time.Millisecond}
+	delays := sleep.Backoff{Min: time.Millisecond, Max: 25 * time.Millisecond}
 	for found.Exists() {
 		if !found.attached {
 			attachedSince = time.Now()

@@ -11,7 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // acceptPause is the delay before a chunkserver that was not ready is asked again to accept older blocks.
@@ -52,7 +52,7 @@ func acceptOlder(ctx context.Context, conn *wire.Conn, req wire.AcceptOlder) err
 	for {
 		var next wire.Continued
 		step, cancel := context.WithTimeout(ctx, callTimeout)
-		err := poll.Until(step, acceptPause, func() (bool, error) {
+		err := sleep.Until(step, acceptPause, func() (bool, error) {
 			err := wire.Ask(step, conn, wire.KindAcceptOlder, req, &next)
 			if errors.Is(err, chunk.ErrNotReady) {
 				return false, nil

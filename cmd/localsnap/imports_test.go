@@ -69,14 +69,14 @@ const (
 	// metadataServers run Raft or the API.
 	metadataServers = "cluster cluster/coordinator cluster/internal/... api api/internal/... "
 	// clocks make a caller wait in real time.
-	clocks = "internal/sleep internal/poll "
+	clocks = "internal/sleep "
 )
 
 var bans = []ban{
 	{
 		reason:   "outside programs link it, so it may need only the standard library",
-		packages: "api/client internal/hosts api/retry internal/transient",
-		banned:   "...", except: "internal/hosts api/retry internal/transient",
+		packages: "api/client internal/hosts api/retry",
+		banned:   "...", except: "internal/hosts api/retry",
 	},
 	{
 		reason:   "it is an ordinary client, which uses the cluster only through the API and NBD",

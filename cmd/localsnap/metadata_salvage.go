@@ -9,7 +9,6 @@ import (
 
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/gunzip"
 )
 
 // salvage restores or describes a directory that may be damaged, by way of a temporary backup.
@@ -81,7 +80,7 @@ func endOfBackup(path string, salvaged cluster.Salvaged) (end metadataEnd, err e
 		return end, err
 	}
 	defer file.Close()
-	content, err := gunzip.IfCompressed(file)
+	content, err := fsm.Unpack(file)
 	if err != nil {
 		return end, fmt.Errorf("unpack %s: %w", path, err)
 	}

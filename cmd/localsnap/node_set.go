@@ -16,7 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/node/netpath"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // storageNetwork holds the flag that names a machine's addresses on a storage network.
@@ -113,7 +113,7 @@ func (c *nodeSet) Run(ctx context.Context, k *kong.Context) error {
 func awaitPeers(ctx context.Context, node netpath.Client) (status netpath.Status, err error) {
 	pending := func(r netpath.Reach) bool { return r.Probes && !r.Down && (!r.Main || len(r.Storage) == 0) }
 	deadline := time.Now().Add(reachTimeout)
-	err = poll.Until(ctx, 200*time.Millisecond, func() (done bool, err error) {
+	err = sleep.Until(ctx, 200*time.Millisecond, func() (done bool, err error) {
 		status, err = node.Status(ctx)
 		return status.Announced && !slices.ContainsFunc(status.Peers, pending) || time.Now().After(deadline), err
 	})

@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/bytesize"
-	"github.com/localsnap/localsnap/internal/percent"
 )
 
 type poolCmd struct {
@@ -143,7 +142,7 @@ func poolUsed(p client.Pool) string {
 func poolState(p client.Pool) string {
 	state := []string{string(p.Health)}
 	if p.Moving > 0 {
-		state = append(state, percent.Of(p.Moving, p.Copysets)+" to move")
+		state = append(state, doctor.Percent(p.Moving, p.Copysets)+" to move")
 	}
 	if p.Narrowed {
 		state = append(state, "class too narrow")
@@ -215,7 +214,7 @@ func (c *poolSet) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	if left := unplaced(p); left > 0 {
-		return a.say(p, "pool %s has %s; %s of its data is still to be changed: see localsnap pool list", p.Name, poolSettings(p), percent.Of(left, p.Copysets))
+		return a.say(p, "pool %s has %s; %s of its data is still to be changed: see localsnap pool list", p.Name, poolSettings(p), doctor.Percent(left, p.Copysets))
 	}
 	return a.say(p, "pool %s has %s", p.Name, poolSettings(p))
 }

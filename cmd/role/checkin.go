@@ -12,7 +12,6 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/node/enroll"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/durable"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
@@ -32,7 +31,7 @@ const (
 func (n *Node) checkInPeriodically(ctx context.Context) {
 	var logged time.Time
 	// The pause starts short, because the cluster may be starting too, and servers may be joining.
-	delays := backoff.Delays{Min: checkInPeriod / 64, Max: checkInPeriod}
+	delays := sleep.Backoff{Min: checkInPeriod / 64, Max: checkInPeriod}
 	for sleep.For(ctx, delays.Next()) == nil {
 		if !n.Identity.Enrolled() {
 			continue

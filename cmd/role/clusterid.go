@@ -9,7 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver"
 	"github.com/localsnap/localsnap/chunkserver/inventory"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A rebuilt machine can create a second cluster with the same CA, at the address of one of the first cluster's servers.
@@ -55,7 +55,7 @@ func (n *Node) awaitClusterID(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, driveWait)
 	defer cancel()
 	opened := func() (bool, error) { return n.serverCluster.Load() != nil || n.serverDamage.current() != nil, nil }
-	_ = poll.Until(ctx, 10*time.Millisecond, opened) // after a timeout, the drives decide
+	_ = sleep.Until(ctx, 10*time.Millisecond, opened) // after a timeout, the drives decide
 	if id := n.serverCluster.Load(); id == nil {
 		n.awaitDrives(ctx)
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -127,7 +126,7 @@ func (d *drive) resumeJournalDevice(ctx context.Context) {
 		return
 	}
 	d.recordJournalDevice(ctx, d.set.journals.of(server.JournalStatus().Dir))
-	delays := backoff.Delays{Min: minRestartPause, Max: maxResumePause}
+	delays := sleep.Backoff{Min: minRestartPause, Max: maxResumePause}
 	for pause := time.Duration(0); sleep.For(ctx, pause) == nil; {
 		err := d.set.journals.exclusively(ctx, func() error {
 			status := server.JournalStatus() // a command may have moved the journal meanwhile

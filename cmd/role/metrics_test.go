@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // scrapeRoles returns the metrics of one instance of each role.
@@ -102,7 +102,7 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	var chunkserver, gateway scrape.Metrics
 	// The flatten, the measurement of used space and the health checks run in the background.
 	// Each check scrapes five roles, so polltest.Await would check too often.
-	must(poll.Until(ctx, 500*time.Millisecond, func() (bool, error) {
+	must(sleep.Until(ctx, 500*time.Millisecond, func() (bool, error) {
 		leader, chunkserver, gateway = scrapeRoles(t, d)
 		if leader.Sum("localsnap_raft_term") != term {
 			return true, nil

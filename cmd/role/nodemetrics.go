@@ -16,7 +16,6 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -72,7 +71,7 @@ func (n *Node) serveMetrics(ctx context.Context) {
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/metrics", n.writeMetrics)
-	delays := backoff.Delays{Min: time.Second, Max: time.Minute}
+	delays := sleep.Backoff{Min: time.Second, Max: time.Minute}
 	for logged := ""; ; {
 		l, err := n.network().listen(bindAddress(n.Metrics, n.AllAddresses))
 		if err == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The delay before a failed role is restarted doubles from minRestartPause to maxRestartPause. A missing
@@ -79,7 +79,7 @@ func (s *supervisor) supervise(ctx context.Context) error {
 		},
 		joined: func() { s.update(func(r *roleState) { r.Joined = true }) },
 	}
-	delays := backoff.Delays{Min: minRestartPause, Max: maxRestartPause}
+	delays := sleep.Backoff{Min: minRestartPause, Max: maxRestartPause}
 	for first := true; ; first = false {
 		began := time.Now()
 		err := s.run(ctx, next)
@@ -122,7 +122,7 @@ func (s *supervisor) stopError(err error) error {
 
 // failed records and logs the end of a run. The result fires when the next run is due, and is nil if
 // that needs a reload.
-func (s *supervisor) failed(err error, delays *backoff.Delays) <-chan time.Time {
+func (s *supervisor) failed(err error, delays *sleep.Backoff) <-chan time.Time {
 	before := s.current()
 	if before.State == inventory.Serving {
 		select {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The setup "clones" measures what clones and snapshots cost a volume, beside qcow2 files with the same history.
@@ -250,7 +250,7 @@ func (l *localsnap) flatten(ctx context.Context, clone string) error {
 	if err := l.api.Flatten(ctx, client.FlattenRequest{User: user, File: clone}); err != nil {
 		return err
 	}
-	return poll.Until(ctx, 10*time.Millisecond, func() (bool, error) {
+	return sleep.Until(ctx, 10*time.Millisecond, func() (bool, error) {
 		files, err := l.api.ListFile(ctx, client.ListFileRequest{User: user, File: clone})
 		return len(files.FileInfos) == 1 && files.FileInfos[0].Status == client.FileDone, err
 	})

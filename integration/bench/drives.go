@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // modelSetups returns the setups with model drives: three nodes on 1 GbE.
@@ -91,7 +91,7 @@ func (m *modelDrives) begin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
 	var before work
-	err := poll.Until(ctx, 500*time.Millisecond, func() (bool, error) {
+	err := sleep.Until(ctx, 500*time.Millisecond, func() (bool, error) {
 		now, err := workOf(m.mounted)
 		rested := now == before
 		before = now

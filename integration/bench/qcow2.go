@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // qcow2 is a cloner whose volumes are files. A clone has a backing file, and a snapshot is internal.
@@ -65,7 +65,7 @@ func (q *qcow2) export(ctx context.Context, volume string) (string, error) {
 	starting, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	uri := socketURI(socket, "")
-	err := poll.Until(starting, 5*time.Millisecond, func() (bool, error) {
+	err := sleep.Until(starting, 5*time.Millisecond, func() (bool, error) {
 		responds := execute(starting, "nbdinfo", "--size", uri) == nil
 		return responds, nil
 	})

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // rebuild replaces the model drive of the last machine with an empty one, and measures how fast the idle
@@ -32,7 +32,7 @@ func (l *localsnap) rebuild(ctx context.Context) (r result, err error) {
 		return r, err
 	}
 	began := time.Now()
-	err = poll.Until(ctx, 100*time.Millisecond, func() (bool, error) {
+	err = sleep.Until(ctx, 100*time.Millisecond, func() (bool, error) {
 		reply, err := l.api.ListCopysets(ctx, client.ListCopysetsRequest{})
 		return !slices.ContainsFunc(reply.Copysets, func(set client.Copyset) bool { return !rebuilt(set, old) }), err
 	})
@@ -70,7 +70,7 @@ func (c *cluster) replaceDrive(ctx context.Context, last int) (old uint64, err e
 	if err := c.boot(ctx, last); err != nil {
 		return 0, err
 	}
-	err = poll.Until(ctx, 200*time.Millisecond, func() (bool, error) {
+	err = sleep.Until(ctx, 200*time.Millisecond, func() (bool, error) {
 		nodes, _ := c.api.ListNodes(ctx, client.ListNodesRequest{}) // fails during an election
 		for _, n := range nodes.Nodes {
 			if slices.ContainsFunc(n.Drives, func(d client.Drive) bool { return d.State == client.DriveMissing }) {

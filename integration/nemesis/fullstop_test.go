@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -198,7 +198,7 @@ func (f *fleet) interruptConversion(p *process) {
 	// Poll often, so that the kill arrives before the conversion ends.
 	ctx, cancel := context.WithTimeout(f.t.Context(), patient)
 	defer cancel()
-	err := poll.Until(ctx, time.Millisecond, func() (bool, error) {
+	err := sleep.Until(ctx, time.Millisecond, func() (bool, error) {
 		_, err := os.Stat(p.dir + "/index.db")
 		return err == nil, nil
 	})

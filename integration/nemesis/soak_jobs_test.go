@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A job performs round n of some work. The soak test repeats it until the time is up.
@@ -279,7 +279,7 @@ func (s *soak) deleteVolume(ctx context.Context, path string) error {
 
 // awaitJob calls done until it returns true or an error, or ctx ends.
 func awaitJob(ctx context.Context, what string, done func() (bool, error)) error {
-	if err := poll.Until(ctx, 50*time.Millisecond, done); err != nil {
+	if err := sleep.Until(ctx, 50*time.Millisecond, done); err != nil {
 		return fmt.Errorf("waiting for %s: %w", what, err)
 	}
 	return nil

@@ -6,8 +6,6 @@ import (
 	"math/big"
 	"regexp"
 	"strings"
-
-	"github.com/localsnap/localsnap/internal/size"
 )
 
 // GiB is a size in gibibytes, the API's unit. Its text form is like 10G, 2.2G or 512M, or a byte
@@ -99,10 +97,3 @@ func parse(text string) (bytes uint64, ok bool) {
 }
 
 func (g GiB) String() string { return Text(uint64(g) << 30) }
-
-// Text formats a size exactly, so that it can be parsed back. It uses the largest unit that needs at most
-// two decimal places: 1.5 GiB, but 2111 GiB. Use it for sizes that a user has chosen.
-func Text(bytes uint64) string { return size.Exact(bytes) }
-
-// About rounds a size to one decimal place. Use it for measured values and for sums.
-func About(bytes uint64) string { return size.About(bytes) }

@@ -1,7 +1,10 @@
-// Package phrase holds the parts of error messages that recommend a flag of a command. Backup jobs and the Proxmox
-// plugin get the same errors, but have no such flags, so they remove or replace these parts. It also holds
-// the messages about repositories that commands, jobs and doctor share.
+// Package phrase has the texts on which servers and clients of all versions agree, because one side recognizes what
+// the other has written.
 package phrase
+
+// These parts of error messages recommend a flag of a command. Backup jobs and the Proxmox plugin get the same errors,
+// but have no such flags, so they remove or replace these parts. Commands, jobs and doctor share the messages about
+// repositories.
 
 const (
 	// Fill ends the refusal of a copy that would fit if it could fill a pool beyond the limit for its tenants.

@@ -1,4 +1,4 @@
-// Package sleep provides a sleep that a context can cancel.
+// Package sleep has the ways to wait that a context can cancel: for a time, between retries, and for a condition.
 package sleep
 
 import (

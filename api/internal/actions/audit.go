@@ -10,7 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // An auditor returns the describer of a request, or nil if the request leaves no note. The handler has parsed p.
@@ -150,8 +150,8 @@ func isRoutine(r fsm.Reservation, v fsm.Volume) bool {
 		return true
 	}
 
-	backsUp := r.Snapshot != uuid.Nil && strings.HasPrefix(r.Device, purpose.BackupDevice)
-	fills := strings.HasPrefix(r.Purpose, purpose.Restore) || strings.HasPrefix(r.Purpose, purpose.Import)
+	backsUp := r.Snapshot != uuid.Nil && strings.HasPrefix(r.Device, phrase.BackupDevice)
+	fills := strings.HasPrefix(r.Purpose, phrase.Restore) || strings.HasPrefix(r.Purpose, phrase.Import)
 	completed := fills && v.Mark != fsm.Restoring // otherwise a user cancels it
 	return backsUp || completed || v.Restored.State == fsm.Standby
 }

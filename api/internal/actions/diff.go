@@ -14,8 +14,8 @@ import (
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/poll"
-	"github.com/localsnap/localsnap/internal/size"
+	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -165,7 +165,7 @@ func refuseUnreadable(ctx context.Context, m Metadata, in fsm.Content) *client.E
 	var ranges []client.UnreadableRange
 	ctx, cancel := context.WithTimeout(ctx, reportTime)
 	defer cancel()
-	_ = poll.Until(ctx, reportTime/20, func() (bool, error) { // after an error, the message only lacks the range
+	_ = sleep.Until(ctx, reportTime/20, func() (bool, error) { // after an error, the message only lacks the range
 		presences, err := m.Presences()
 		if err != nil {
 			return false, err
@@ -178,7 +178,7 @@ func refuseUnreadable(ctx context.Context, m Metadata, in fsm.Content) *client.E
 	})
 	where := ""
 	if len(ranges) > 0 {
-		where = fmt.Sprintf(" (%s at offset %d)", size.About(ranges[0].Length), ranges[0].Offset)
+		where = fmt.Sprintf(" (%s at offset %d)", bytesize.About(ranges[0].Length), ranges[0].Offset)
 	}
 	return apierror.New(client.InvalidStatus, "%s has unreadable data%s, because its index is corrupt on all replicas: run localsnap doctor", in.Volume.Path, where)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/quote"
-	"github.com/localsnap/localsnap/internal/size"
 )
 
 // A claim is the space that later copies leave for an unfinished one. Only a copy that runs has one, or a move that
@@ -120,7 +120,7 @@ func describeClaims(claims []claim, user string) string {
 	slices.SortStableFunc(visible, func(a, b claim) int { return cmp.Compare(b.bytes, a.bytes) })
 	var parts []string
 	for _, c := range visible[:min(len(visible), maxNamedClaims)] {
-		parts = append(parts, fmt.Sprintf("%s for %s", size.About(c.bytes), quote.Argument(c.named().Path)))
+		parts = append(parts, fmt.Sprintf("%s for %s", bytesize.About(c.bytes), quote.Argument(c.named().Path)))
 	}
 	if more := len(visible) - len(parts); more > 0 {
 		parts = append(parts, fmt.Sprint(more, " more"))

@@ -13,8 +13,8 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/phrase"
-	"github.com/localsnap/localsnap/internal/size"
 )
 
 // destination is the part of a pool that a copy writes to.
@@ -112,9 +112,9 @@ func (to destination) check(m Leader, s *fsm.State, need copyNeed) error {
 	if need.bytes <= free(limit) {
 		return nil
 	}
-	text := fmt.Sprintf("%s needs %s in pool %s, which has %s free", need.name, size.About(need.bytes), to.pool.Name, size.About(free(limit)))
+	text := fmt.Sprintf("%s needs %s in pool %s, which has %s free", need.name, bytesize.About(need.bytes), to.pool.Name, bytesize.About(free(limit)))
 	if others > 0 {
-		text += fmt.Sprintf(" beside the %s that %s yet to write", size.About(claimed), english.Plural(others, "unfinished copy has", "unfinished copies have"))
+		text += fmt.Sprintf(" beside the %s that %s yet to write", bytesize.About(claimed), english.Plural(others, "unfinished copy has", "unfinished copies have"))
 		text += " (" + describeClaims(rivals, need.user) + ")"
 	}
 	if limit == copyspace.Tenants {

@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/size"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A swap deletes the source of a move, so it waits while the target is known to have unreadable data. The
@@ -21,7 +21,7 @@ const maxRepaired = 256
 type DamagedCopyError fsm.ByteRange
 
 func (e DamagedCopyError) Error() string {
-	return fmt.Sprintf("the copy has unreadable data: %s at offset %d", size.About(e.Length), e.Offset)
+	return fmt.Sprintf("the copy has unreadable data: %s at offset %d", bytesize.About(e.Length), e.Offset)
 }
 
 // CheckSwap returns an Occupied error if a fault of the new pool would make the volume less available or less

@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
@@ -70,7 +69,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	defer surveys.Wait()
 	surveys.Go(func() { m.surveyPeers(ctx) })
 
-	retries := backoff.Delays{Min: leaderPoll, Max: timebudget.PulsePeriod}
+	retries := sleep.Backoff{Min: leaderPoll, Max: timebudget.PulsePeriod}
 	for {
 		pause := timebudget.PulsePeriod
 		switch err := m.beat(ctx); {

@@ -8,7 +8,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -50,7 +50,7 @@ type Router struct {
 
 type pause struct {
 	until   time.Time
-	lengths backoff.Delays
+	lengths sleep.Backoff
 }
 
 // NewRouter returns the router of one incarnation of a chunkserver.
@@ -70,7 +70,7 @@ func (r *Router) Pause(member chunk.ChunkserverID) time.Duration {
 	defer r.mu.Unlock()
 	p := r.pauses[member]
 	if p == nil || time.Since(p.until) > maxPause {
-		p = &pause{lengths: backoff.Delays{Min: minPause, Max: maxPause}}
+		p = &pause{lengths: sleep.Backoff{Min: minPause, Max: maxPause}}
 		r.pauses[member] = p
 	}
 	if time.Now().Before(p.until) {

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A Connection is an open export, such as an *nbd.Remote.
@@ -42,7 +42,7 @@ type Session[C Connection] struct {
 	Open func(ctx context.Context, number uint64) (C, error)
 	// Unavailable is the error after which an attempt is repeated.
 	Unavailable error
-	Delays      backoff.Delays
+	Delays      sleep.Backoff
 	// Wait waits for the pause of an outage, or returns the error with which the request fails.
 	Wait func(context.Context, Outage) error
 	// OneDialer lets one request repeat the attempts to connect, while the others wait for it. That spares the

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 var errDown, errGaveUp = errors.New("down"), errors.New("gave up")
@@ -31,7 +31,7 @@ func (c *connection) Close(done bool) error {
 // newSession returns a session whose attempts to connect fail for the given numbers.
 func newSession(t *testing.T, failing ...uint64) *Session[*connection] {
 	return &Session[*connection]{
-		Unavailable: errDown, Delays: backoff.Delays{Min: time.Second, Max: time.Second},
+		Unavailable: errDown, Delays: sleep.Backoff{Min: time.Second, Max: time.Second},
 		Open: func(_ context.Context, number uint64) (*connection, error) {
 			if slices.Contains(failing, number) {
 				return nil, errDown

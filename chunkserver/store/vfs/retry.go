@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // Patience configures the retry of an open when the process or the machine is out of file
@@ -29,7 +29,7 @@ const (
 // minute.
 func Patiently[T any](p Patience, open func() (T, error)) (T, error) {
 	began, logged := time.Now(), false
-	delays := backoff.Delays{Min: time.Millisecond, Max: maxPause}
+	delays := sleep.Backoff{Min: time.Millisecond, Max: maxPause}
 	for {
 		opened, err := open()
 		if !WantsDescriptor(err) || time.Since(began) > descriptorTimeout {

@@ -16,7 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/internal/bytesize"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // validName matches the volume names that Docker allows.
@@ -177,7 +177,7 @@ func (p *Plugin) awaitOtherMachine(ctx context.Context, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, draftGrace)
 	defer cancel()
 
-	err := poll.Until(ctx, draftGrace/20, func() (bool, error) {
+	err := sleep.Until(ctx, draftGrace/20, func() (bool, error) {
 		_, err := p.lookup(ctx, name, requestTimeout)
 		return err == nil, nil
 	})

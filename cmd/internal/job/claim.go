@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -127,7 +126,7 @@ func (h *Holder) claimDraft(ctx context.Context, name string) (c claim, err erro
 	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 
-	delays := backoff.Delays{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+	delays := sleep.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 	for announced := false; ; {
 		c.Reservation, err = h.beginDraft(ctx, request)
 		if err == nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/local"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
@@ -131,7 +130,7 @@ func newServedDisk(gateway nbd.Client, export string, patience time.Duration) *s
 	working, fail := context.WithCancelCause(context.Background())
 	return &servedDisk{working: working, fail: fail, connections: reconnect.Session[*nbd.Remote]{
 		Open: open, Unavailable: nbd.ErrShutdown, Wait: wait,
-		Delays: backoff.Delays{Min: 20 * time.Millisecond, Max: time.Second},
+		Delays: sleep.Backoff{Min: 20 * time.Millisecond, Max: time.Second},
 	}}
 }
 

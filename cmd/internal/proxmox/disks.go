@@ -15,7 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/proxmox/lvm"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -44,7 +44,7 @@ func (s *Storage) lock(ctx context.Context, name string) (*os.File, error) {
 	}
 	hash := fnv.New64a()
 	hash.Write([]byte(v.path))
-	err = poll.Until(ctx, retryPause, func() (bool, error) {
+	err = sleep.Until(ctx, retryPause, func() (bool, error) {
 		err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(hash.Sum64() >> 2), Len: 1})
 		if errors.Is(err, unix.EAGAIN) {
 			return false, nil

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // snapshotOf parses the volume of a request that must name one of the guest's snapshots.
@@ -39,7 +39,7 @@ func (s *Storage) snapshot(ctx context.Context, r Request) (none Reply, err erro
 // for a predecessor that is being deleted: container backups always use the same name.
 func (s *Storage) createSnapshot(ctx context.Context, v volume, name string) error {
 	deleting := false
-	err := poll.Until(ctx, retryPause, func() (bool, error) {
+	err := sleep.Until(ctx, retryPause, func() (bool, error) {
 		old, err := s.findSnapshot(ctx, v, name)
 		switch {
 		case missing(err):

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The origin is the volume that the cycles clone. It has 1 GiB, with one block of data in each 16 MiB.
@@ -66,7 +66,7 @@ func (n *nodes) cycle(ctx context.Context) error {
 
 	// Version 0.7.0 rejects the deletion until the gateway has reported the disconnect.
 	var refusal error
-	err := poll.Until(ctx, time.Millisecond, func() (bool, error) {
+	err := sleep.Until(ctx, time.Millisecond, func() (bool, error) {
 		refusal = n.callAPI(ctx, n.balancer(), "DeleteFile&File="+clone)
 		return refusal == nil, nil
 	})

@@ -13,7 +13,6 @@ import (
 
 	"github.com/localsnap/localsnap/integration/internal/columns"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -195,5 +194,5 @@ func cpuOf(used syscall.Rusage) time.Duration {
 
 // until repeats a check of a step until it is true, or fails.
 func until(ctx context.Context, done func() (bool, error)) error {
-	return poll.Until(ctx, time.Second, done)
+	return sleep.Until(ctx, time.Second, done)
 }

@@ -16,7 +16,6 @@ import (
 
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/internal/launch"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -92,7 +91,7 @@ func (p *processes) await(ctx context.Context, steps ...operation) error {
 	defer cancel()
 	for _, step := range steps {
 		var failure error
-		err := poll.Until(ctx, 100*time.Millisecond, func() (bool, error) {
+		err := sleep.Until(ctx, 100*time.Millisecond, func() (bool, error) {
 			failure = step(ctx)
 			return failure == nil, p.checkRunning()
 		})

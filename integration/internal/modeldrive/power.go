@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // MakeForgetful lets [Drive.CyclePower] undo the writes from now on. Call it right after Mount. Each write then takes
@@ -51,7 +51,7 @@ func (d *Drive) dropCache() error {
 
 // whileBusy repeats try for as long as it returns EBUSY.
 func whileBusy(ctx context.Context, try func() error) error {
-	return poll.Until(ctx, 20*time.Millisecond, func() (bool, error) {
+	return sleep.Until(ctx, 20*time.Millisecond, func() (bool, error) {
 		if err := try(); !errors.Is(err, syscall.EBUSY) {
 			return true, err
 		}

@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/bytesize"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The chunkservers. The first two hold the data, and the first is the primary of all copysets.
@@ -135,7 +135,7 @@ func (s *session) Handle(r *wire.Request) {
 func (c *cluster) await(what string, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
 	defer cancel()
-	err := poll.Until(ctx, 5*time.Millisecond, func() (bool, error) {
+	err := sleep.Until(ctx, 5*time.Millisecond, func() (bool, error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return ok(), nil

@@ -13,7 +13,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/localsnap/localsnap/internal/memfile"
+	"github.com/localsnap/localsnap/chunkserver/bolt"
 )
 
 // A Kind is one way in which a disk changes a file.
@@ -144,7 +144,7 @@ func livePages(content []byte) (live []int) {
 
 // view opens a copy of an intact bbolt file.
 func view(content []byte, fn func(*bbolt.Tx) error) error {
-	file, err := memfile.New("copy")
+	file, err := bolt.NewMemoryFile("copy")
 	if err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func view(content []byte, fn func(*bbolt.Tx) error) error {
 		return err
 	}
 
-	db, err := bbolt.Open("copy", 0, &bbolt.Options{OpenFile: memfile.Opener(file), ReadOnly: true, PreLoadFreelist: true})
+	db, err := bbolt.Open("copy", 0, &bbolt.Options{OpenFile: bolt.OpenerOf(file), ReadOnly: true, PreLoadFreelist: true})
 	if err != nil {
 		return err
 	}

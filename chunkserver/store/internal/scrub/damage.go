@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/internal/backoff"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // damage tracks a store's known corrupt blocks. The zero value has none. They include the missing ones, which
@@ -23,8 +23,8 @@ type damage struct {
 	blocks map[Block]int // unrepaired blocks, each with the last pass that found it
 	before uint64        // unrepaired count from before the restart, until a pass completes
 
-	again  time.Time      // time of the next repair attempt
-	delays backoff.Delays // between repair attempts
+	again  time.Time     // time of the next repair attempt
+	delays sleep.Backoff // between repair attempts
 }
 
 // A Block identifies a block that needs a repair.
@@ -82,7 +82,7 @@ func (t *Tracker) MarkMissing(id chunk.LayerID, block int) {
 	t.anyDamage.Store(true)
 	if len(d.blocks) == 0 {
 		d.blocks = make(map[Block]int)
-		d.delays = backoff.Delays{Min: firstRetry, Max: lastRetry}
+		d.delays = sleep.Backoff{Min: firstRetry, Max: lastRetry}
 		d.again = time.Now().Add(d.delays.Next())
 	}
 	if len(d.blocks) < maxDamaged {

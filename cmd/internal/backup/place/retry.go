@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -61,7 +60,7 @@ func (p *retrier) Delete(ctx context.Context, name string) error {
 
 func (p *retrier) try(ctx context.Context, do func(context.Context) error) error {
 	began := time.Now()
-	delays := backoff.Delays{Min: minPause, Max: maxPause}
+	delays := sleep.Backoff{Min: minPause, Max: maxPause}
 	for {
 		limited, cancel := context.WithTimeout(ctx, tryTimeout)
 		err := do(limited)

@@ -18,8 +18,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/backoff"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -244,7 +243,7 @@ func beside(volume, name string) string {
 // whileOccupied repeats do, for up to c.Patience, while a gateway has not yet closed the volume.
 func (c *Cluster) whileOccupied(ctx context.Context, do func() error) error {
 	began := time.Now()
-	delays := backoff.Delays{Min: 10 * time.Millisecond, Max: maxPause}
+	delays := sleep.Backoff{Min: 10 * time.Millisecond, Max: maxPause}
 	for {
 		err := do()
 		if !client.Refused(err, client.Occupied) || time.Since(began) > c.Patience {
@@ -304,7 +303,7 @@ func (c *Cluster) probeGateway(ctx context.Context, s client.Snapshot, key, why 
 		return r, err
 	}
 	r, err = get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
-		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: purpose.BackupDevice + key, Purpose: why,
+		User: c.User, File: s.File, Name: s.Name, Machine: machine, Device: phrase.BackupDevice + key, Purpose: why,
 	})
 	if err != nil {
 		return r, err

@@ -17,7 +17,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
 	"github.com/localsnap/localsnap/cluster/copyspace"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
@@ -36,7 +35,7 @@ func (c *Cluster) open(export string) *device {
 	d := &device{cluster: c, export: export}
 	d.connections = reconnect.Session[*nbd.Remote]{
 		Open: d.connect, Unavailable: nbd.ErrShutdown, Wait: d.awaitGateway,
-		Delays: backoff.Delays{Min: minPause, Max: maxPause},
+		Delays: sleep.Backoff{Min: minPause, Max: maxPause},
 	}
 	return d
 }

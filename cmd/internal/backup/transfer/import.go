@@ -12,7 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 // An import uses the mark of a restore, so the cluster lets only its reservation open the volume. The
@@ -136,7 +136,7 @@ func (job *importJob) reserve(ctx context.Context, o ImportOptions) (err error) 
 	}
 	job.reservation, err = get(ctx, c, c.API.CreateReservation, client.CreateReservationRequest{
 		User: c.User, File: path, Machine: job.machine, Device: fmt.Sprintf(importDevice, os.Getpid(), uuid.NewString()),
-		Purpose: fitName(fmt.Sprintf("%s%+q", purpose.Import, o.Source)), Mark: client.Restoring,
+		Purpose: fitName(fmt.Sprintf("%s%+q", phrase.Import, o.Source)), Mark: client.Restoring,
 	})
 	if err != nil || job.earlier > 0 {
 		return err

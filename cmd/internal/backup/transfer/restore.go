@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -111,7 +111,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		}
 	}
 	request := client.CreateReservationRequest{
-		User: c.User, File: volume, Machine: machine, Device: deviceName(b), Purpose: fitName(purpose.Restore + b.String()), Mark: client.Restoring,
+		User: c.User, File: volume, Machine: machine, Device: deviceName(b), Purpose: fitName(phrase.Restore + b.String()), Mark: client.Restoring,
 	}
 	state, err := c.targetState(ctx, request)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/internal/size"
+	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A restore gives each flattened clone its own copy of the blocks that it shared, so it can need many times the space
@@ -39,7 +39,7 @@ func (c *Cluster) stateNeeds(ctx context.Context, all needs) {
 
 	for _, pool := range slices.Sorted(maps.Keys(all)) {
 		n := all[pool]
-		text := fmt.Sprintf("restoring %s needs at least %s per replica in pool %s", english.Plural(n.volumes, "new volume", ""), size.About(n.bytes), pool)
+		text := fmt.Sprintf("restoring %s needs at least %s per replica in pool %s", english.Plural(n.volumes, "new volume", ""), bytesize.About(n.bytes), pool)
 		if i := slices.IndexFunc(found.Pools, func(p client.Pool) bool { return p.Name == pool }); i >= 0 {
 			text += describeFree(found.Pools[i].Free, n.bytes)
 		}
@@ -49,9 +49,9 @@ func (c *Cluster) stateNeeds(ctx context.Context, all needs) {
 
 func describeFree(free, needed uint64) string {
 	if free < needed {
-		return fmt.Sprintf(", which has only %s free: the volumes that do not fit will fail, so add drives and repeat the command", size.About(free))
+		return fmt.Sprintf(", which has only %s free: the volumes that do not fit will fail, so add drives and repeat the command", bytesize.About(free))
 	}
-	return fmt.Sprintf(", which has %s free", size.About(free))
+	return fmt.Sprintf(", which has %s free", bytesize.About(free))
 }
 
 // announce states the space that the new volumes need, and announces the work for all volumes. It counts nothing for a

@@ -13,7 +13,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/internal/phrase"
-	"github.com/localsnap/localsnap/internal/purpose"
 )
 
 // RestoreAll restores each volume as a standby volume (see [client.Restored]), in steps that each apply
@@ -540,7 +539,7 @@ func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation,
 	request := client.CreateStandbyRequest{
 		User: r.User, File: v.Path, Owner: v.Owner, Cluster: r.catalog.Cluster, Source: v.ID, FromShare: v.FromShare,
 		Bytes: s.backup.Size, StripeUnit: v.StripeUnit, StripeCount: v.StripeCount, Poolset: r.pool(v.Pool),
-		Machine: r.machine, Device: s.device(fillDevice), Purpose: fitName(purpose.Restore + s.backup.String()),
+		Machine: r.machine, Device: s.device(fillDevice), Purpose: fitName(phrase.Restore + s.backup.String()),
 	}
 	parent, err := r.parent(ctx, min(s.backup.Size, r.latest.Size))
 	if err != nil {
@@ -611,7 +610,7 @@ func (r *volumeRestore) reserveFor(ctx context.Context, s step) (held client.Res
 	reserve := func() (err error) {
 		held, err = get(ctx, r.Cluster, r.API.CreateReservation, client.CreateReservationRequest{
 			User: r.User, File: r.file.File, Mark: client.Restoring,
-			Machine: r.machine, Device: s.device(updateDevice), Purpose: fitName(purpose.Restore + s.backup.String()),
+			Machine: r.machine, Device: s.device(updateDevice), Purpose: fitName(phrase.Restore + s.backup.String()),
 		})
 		return err
 	}

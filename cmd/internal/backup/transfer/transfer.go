@@ -24,7 +24,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/internal/paths"
-	"github.com/localsnap/localsnap/internal/purpose"
+	"github.com/localsnap/localsnap/internal/phrase"
 	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
@@ -146,7 +146,7 @@ func (c *Cluster) backUpSnapshot(ctx context.Context, v client.FileInfo, name st
 	if err != nil {
 		return made, err
 	}
-	h := hold{c, s.UUID, fitName(purpose.BackupHold + to.String())}
+	h := hold{c, s.UUID, fitName(phrase.BackupHold + to.String())}
 	if err := h.begin(ctx, holdTime); err != nil {
 		return made, err
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
@@ -121,7 +121,7 @@ func (c controller) deleteSnapshot(ctx context.Context, id string) error {
 	}
 	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
 	if err == nil {
-		err = poll.Until(ctx, deletionPoll, func() (bool, error) {
+		err = sleep.Until(ctx, deletionPoll, func() (bool, error) {
 			_, err := c.snapshot(ctx, id)
 			return false, err
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // probeTime is how long a device may stay open before it counts as in use. udev opens devices briefly.
@@ -55,7 +55,7 @@ func (d Device) CheckUnused(ctx context.Context) error {
 	}
 	brief, cancel := context.WithTimeout(ctx, probeTime)
 	defer cancel()
-	_ = poll.Until(brief, probeTime/10, func() (bool, error) { // err has the result
+	_ = sleep.Until(brief, probeTime/10, func() (bool, error) { // err has the result
 		err = d.checkClosed()
 		return err == nil, nil
 	})

@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -155,7 +155,7 @@ func (m Machine) uninstall(ctx context.Context, e entry) error {
 func awaitRelease(ctx context.Context, try func() error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()
-	_ = poll.Until(ctx, releasePoll, func() (bool, error) { // err has the result
+	_ = sleep.Until(ctx, releasePoll, func() (bool, error) { // err has the result
 		err = try()
 		return err == nil, nil
 	})

@@ -15,8 +15,8 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/blockdev"
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/internal/durable"
-	"github.com/localsnap/localsnap/internal/poll"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -97,7 +97,7 @@ func (m Machine) await(ctx context.Context, e entry, log *slog.Logger) {
 	var examined sync.Map // the devices that are being read, or have another file system; by path and fingerprint
 	var mounting sync.Mutex
 	began, warn := time.Now(), sync.OnceFunc(func() { log.Warn("waiting for a drive", "uuid", e.UUID, "source", e.Source) })
-	_ = poll.Until(ctx, scanPeriod, func() (bool, error) { // fails only if ctx ends
+	_ = sleep.Until(ctx, scanPeriod, func() (bool, error) { // fails only if ctx ends
 		if mounted, _ := blockdev.Mounted(m.mountPoint(e)); mounted {
 			log.Info("the drive is mounted")
 			return true, nil

@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
@@ -105,7 +105,7 @@ func Watch(ctx context.Context) error {
 
 		interval = nextInterval(available, b.busy())
 		select {
-		case <-time.After(poll.UntilNext(interval)):
+		case <-time.After(sleep.UntilNext(interval)):
 		case <-ctx.Done():
 			return nil
 		}

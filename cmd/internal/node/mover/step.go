@@ -18,7 +18,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -76,7 +75,7 @@ func (m *Mover) round(ctx context.Context) error {
 	if err := m.API.SnapshotMove(limited, m.run); err != nil {
 		return err
 	}
-	delays := backoff.Delays{Min: 10 * time.Millisecond, Max: 5 * time.Second}
+	delays := sleep.Backoff{Min: 10 * time.Millisecond, Max: 5 * time.Second}
 	for done, progressed := "", time.Now(); ; {
 		next, err := call(ctx, m, m.API.AdvanceMove, client.AdvanceMoveRequest{MoveRun: m.run, Done: done})
 		if err != nil || next.Reservation == "" {

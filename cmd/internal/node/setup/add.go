@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/role"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // AddDrive makes a device or directory a drive of the running node, and waits until it serves. The class may be empty.
@@ -165,7 +165,7 @@ func (n *localNode) announce(ctx context.Context, p *drivesetup.Plan, dir string
 	var drive drives.Running
 	var listed *client.Drive
 	failures := 0
-	err := poll.Until(limited, drivePoll, func() (bool, error) {
+	err := sleep.Until(limited, drivePoll, func() (bool, error) {
 		status, err := n.admin.Status(limited)
 		if err != nil {
 			return false, err

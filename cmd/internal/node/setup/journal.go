@@ -17,7 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
 	"github.com/localsnap/localsnap/internal/bytesize"
-	"github.com/localsnap/localsnap/internal/poll"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // JournalRequest is what the forms of localsnap drive journal share.
@@ -78,7 +78,7 @@ func (n *localNode) awaitListing(ctx context.Context) {
 		}
 		return local.Dir != listed.Journal.Dir || string(local.State) != string(listed.Journal.State)
 	}
-	_ = poll.Until(ctx, drivePoll, func() (bool, error) { // the journals are in place whatever the result
+	_ = sleep.Until(ctx, drivePoll, func() (bool, error) { // the journals are in place whatever the result
 		if err := n.refresh(ctx); err != nil {
 			return false, err
 		}
@@ -208,7 +208,7 @@ func (n *localNode) resumeJournals(ctx context.Context, plan drivesetup.JournalP
 func (n *localNode) awaitStart(ctx context.Context, d drives.Running) error {
 	limited, cancel := context.WithTimeout(ctx, n.Timeout)
 	defer cancel()
-	err := poll.Until(limited, drivePoll, func() (bool, error) {
+	err := sleep.Until(limited, drivePoll, func() (bool, error) {
 		err := n.refresh(limited)
 		return n.status.At(d.Dir).State == inventory.Serving, err
 	})

@@ -13,12 +13,11 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/nbd/reconnect"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // retryDelays are the pauses between the attempts of a connection or of a request.
-var retryDelays = backoff.Delays{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
+var retryDelays = sleep.Backoff{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // An upstream is a disk's connection to the cluster. It reconnects even without requests, because a refused connection
 // is how an idle disk learns that its reservation has ended.

@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/readahead"
-	"github.com/localsnap/localsnap/internal/backoff"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -141,7 +140,7 @@ func (r *Relay) newCache(diskSize int64) *readahead.Cache {
 // dial tries to reach the server for up to dialPatience.
 func (r *Relay) dial(ctx context.Context) (net.Conn, error) {
 	began := time.Now()
-	delays := backoff.Delays{Min: 50 * time.Millisecond, Max: time.Second}
+	delays := sleep.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := r.Dial(ctx)
 		retryable := err != nil && !isPermanent(err)

@@ -1,4 +1,4 @@
-package size
+package bytesize
 
 import "testing"
 
@@ -16,7 +16,7 @@ func TestFormats(t *testing.T) {
 		20 << 40:      {"20 TiB", "20.0 TiB"},
 		1<<64 - 1<<50: {"16383 PiB", "16383.0 PiB"},
 	} {
-		if got := [2]string{Exact(bytes), About(bytes)}; got != want {
+		if got := [2]string{Text(bytes), About(bytes)}; got != want {
 			t.Errorf("%d is formatted as %q, want %q", bytes, got, want)
 		}
 	}

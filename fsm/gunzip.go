@@ -1,5 +1,4 @@
-// Package gunzip reads a file that may or may not be compressed with gzip, such as a backup of the metadata.
-package gunzip
+package fsm
 
 import (
 	"bufio"
@@ -9,8 +8,8 @@ import (
 
 const magic = "\x1f\x8b"
 
-// IfCompressed returns the content of r, which it unpacks if r begins like a gzip file.
-func IfCompressed(r io.Reader) (io.Reader, error) {
+// Unpack returns the content of r, which it unpacks if r begins like a gzip file.
+func Unpack(r io.Reader) (io.Reader, error) {
 	buffered := bufio.NewReader(r)
 	head, _ := buffered.Peek(len(magic)) // the caller's next read meets the same error
 	if string(head) != magic {

@@ -1,6 +1,4 @@
-// Package size formats byte counts in powers of 1024. It is separate from internal/bytesize, which exports it,
-// so that the layers below the API can use it.
-package size
+package bytesize
 
 import (
 	"fmt"
@@ -9,9 +7,10 @@ import (
 
 var units = []string{"B", "KiB", "MiB", "GiB", "TiB", "PiB"}
 
-// Exact formats a size without rounding, in the largest unit in which it is at least 1 and needs at
+// Text formats a size without rounding, in the largest unit in which it is at least 1 and needs at
 // most two decimal places: 1.5 GiB, but 2111 GiB.
-func Exact(bytes uint64) string {
+// Use it for sizes that a user has chosen.
+func Text(bytes uint64) string {
 	for i := len(units) - 1; i > 0; i-- {
 		unit := uint64(1) << (10 * i)
 		if bytes >= unit && bytes%(unit/4) == 0 { // of the binary fractions, only quarters have two decimal places
@@ -22,9 +21,10 @@ func Exact(bytes uint64) string {
 }
 
 // About formats a size with one decimal place, or as whole bytes if it is below 1 KiB.
+// Use it for measured values and for sums.
 func About(bytes uint64) string {
 	if bytes < 1024 {
-		return Exact(bytes)
+		return Text(bytes)
 	}
 	value, i := float64(bytes), 0
 	for value >= 1023.95 && i < len(units)-1 { // would be rounded to 1024.0

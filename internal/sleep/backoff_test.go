@@ -1,4 +1,4 @@
-package backoff
+package sleep
 
 import (
 	"testing"
@@ -6,7 +6,7 @@ import (
 )
 
 func TestDelaysDoubleUpToMax(t *testing.T) {
-	d := Delays{Min: 10, Max: 45}
+	d := Backoff{Min: 10, Max: 45}
 	for range 2 {
 		for i, want := range []time.Duration{10, 20, 40, 45, 45} {
 			if got := d.Next(); got != want {

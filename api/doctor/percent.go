@@ -1,27 +1,26 @@
-// Package percent formats the extent of a fault, so that findings, commands and pages agree on it.
-package percent
+package doctor
 
 import (
 	"fmt"
 	"math"
 )
 
-// Of formats part as a percentage of all. It rounds up, so that a small fault does not read as 0%.
-func Of(part, all int) string {
+// Percent formats part as a percentage of all. It rounds up, so that a small fault does not read as 0%.
+func Percent(part, all int) string {
 	all = max(all, part, 1)
 	return fmt.Sprintf("%d%%", (100*part+all-1)/all)
 }
 
-// Weighted is the affected part of several pools' data. It counts bytes, so that an empty pool has no weight.
+// WeightedPercent is the affected part of several pools' data. It counts bytes, so that an empty pool has no weight.
 // If a pool's bytes are unknown, or all pools are empty, it counts copysets.
-type Weighted struct {
+type WeightedPercent struct {
 	copysets, allCopysets int
 	bytes, allBytes       float64
 	unmeasured            bool
 }
 
 // Add adds a pool with some affected copysets, which is assumed to spread its bytes evenly.
-func (w *Weighted) Add(affected, copysets int, bytes uint64, measured bool) {
+func (w *WeightedPercent) Add(affected, copysets int, bytes uint64, measured bool) {
 	if copysets == 0 {
 		return
 	}
@@ -32,9 +31,9 @@ func (w *Weighted) Add(affected, copysets int, bytes uint64, measured bool) {
 	w.unmeasured = w.unmeasured || !measured
 }
 
-func (w Weighted) String() string {
+func (w WeightedPercent) String() string {
 	if w.unmeasured || w.allBytes == 0 {
-		return Of(w.copysets, w.allCopysets)
+		return Percent(w.copysets, w.allCopysets)
 	}
-	return Of(int(math.Ceil(w.bytes)), int(w.allBytes))
+	return Percent(int(math.Ceil(w.bytes)), int(w.allBytes))
 }

@@ -1,6 +1,7 @@
-// Package purpose defines the texts by which the API recognizes the reservations of backups, restores and imports.
+package phrase
+
+// The API recognizes the reservations of backups, restores and imports by their texts.
 // The transfers of released versions write them too, so they cannot change.
-package purpose
 
 // The prefixes of a reservation's Device or Purpose.
 const (

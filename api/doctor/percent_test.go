@@ -1,4 +1,4 @@
-package percent
+package doctor
 
 import "testing"
 
@@ -8,8 +8,8 @@ func TestOf(t *testing.T) {
 		part, all int
 		want      string
 	}{{0, 0, "0%"}, {0, 64, "0%"}, {1, 32768, "1%"}, {32, 64, "50%"}, {64, 64, "100%"}, {65, 64, "100%"}} {
-		if got := Of(c.part, c.all); got != c.want {
-			t.Errorf("Of(%d, %d) = %s, want %s", c.part, c.all, got, c.want)
+		if got := Percent(c.part, c.all); got != c.want {
+			t.Errorf("Percent(%d, %d) = %s, want %s", c.part, c.all, got, c.want)
 		}
 	}
 }

@@ -1,5 +1,4 @@
-// Package poll waits for a condition that sends no notification.
-package poll
+package sleep
 
 import (
 	"context"

@@ -1,12 +1,12 @@
-// Package transient decides whether a client repeats a request that a load balancer has answered instead of the API.
-// The API's client and tunnels share this rule.
-package transient
+package retry
 
 import (
 	"net/http"
 	"sync"
 	"time"
 )
+
+// A load balancer can answer a request instead of the API. The API's client and its tunnels then share one rule for a retry.
 
 // notFoundPatience is how long a balancer may answer with 404, as some do while they start or reload.
 const notFoundPatience = time.Minute
@@ -31,8 +31,8 @@ func (r *Rule) Answered(server string) {
 	r.answered[server] = notFound{}
 }
 
-// Status reports whether an HTTP status calls for another attempt, regardless of its sender.
-func Status(status int) bool {
+// IsTransient reports whether an HTTP status calls for another attempt, regardless of its sender.
+func IsTransient(status int) bool {
 	overloaded := status == http.StatusRequestTimeout || status == http.StatusTooManyRequests
 	return overloaded || status >= http.StatusInternalServerError
 }
@@ -41,7 +41,7 @@ func Status(status int) bool {
 // that has never answered as the API is final, because that address is probably wrong.
 func (r *Rule) Retries(server string, status int) bool {
 	if status != http.StatusNotFound {
-		return Status(status)
+		return IsTransient(status)
 	}
 
 	r.mu.Lock()

@@ -1,9 +1,9 @@
-package percent
+package doctor
 
 import "testing"
 
 func TestEmptyPoolHasNoWeight(t *testing.T) {
-	var w Weighted
+	var w WeightedPercent
 	w.Add(32, 64, 1<<30, true)
 	w.Add(0, 64, 0, true)
 	if got := w.String(); got != "50%" {
