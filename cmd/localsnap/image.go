@@ -6,238 +6,161 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
-	"syscall"
-	"time"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/backup/image"
-	"github.com/localsnap/localsnap/cmd/internal/backup/nbdserve"
-	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
-	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
-// imageTransfer holds the flags that import, export and move share.
-type imageTransfer struct {
-	Gateway  gatewayAddress `env:"LOCALSNAP_GATEWAY" placeholder:"PATH" help:"Gateway socket or HOST:PORT. Default: the socket of the installed gateway, or of localsnap dev (env ${env})."`
-	Patience time.Duration  `default:"10m" help:"How long to retry an unreachable gateway or metadata server during the copy. The gateway's first response may take 10s. Default: ${default}."`
+type imageCmd struct {
+	access `embed:""`
+
+	List    imageList    `cmd:"" help:"List image volumes with their newest images and drafts."`
+	Enable  imageEnable  `cmd:"" help:"Make an idle volume an image volume, to which jobs can save."`
+	Disable imageDisable `cmd:"" help:"Make an image volume an ordinary one, with the content of its newest image."`
+	Confirm imageConfirm `cmd:"" help:"Declare an image intact after a restore of the metadata."`
 }
 
-// filling holds the flag of the commands that copy data into a pool.
-type filling struct {
-	Fill bool `help:"Continue until the pool is full. Otherwise the copy stops at 90% of the fullest drive while other volumes are open for writing."`
+type imageList struct {
+	Shared bool `help:"List the images that other users share with you."`
+	window
 }
 
-// cluster returns the connection for the copy. It first looks up path within --timeout, so that a wrong
-// address does not take all of --patience to fail.
-func (f imageTransfer) cluster(ctx context.Context, a *access, path string) (*transfer.Cluster, error) {
-	if _, err := a.volume(ctx, path); err != nil && !client.Refused(err, client.NotExist) {
-		return nil, err
-	}
-	return a.transfers(f.Gateway, repository{Waiting: f.Patience})
+func (*imageList) Help() string {
+	return "The last save is the time of the newest image. The last use is when a job or a clone last began from an image. " +
+		"localsnap snapshot list VOLUME shows all images of one volume. For example:\n\n  localsnap image list\n  localsnap image list --shared"
 }
 
-// imageCluster is cluster for an import or export, which needs no gateway if it has a data token.
-func (f imageTransfer) imageCluster(ctx context.Context, a *access, path string) (*transfer.Cluster, error) {
-	cluster, err := f.cluster(ctx, a, path)
-	if err != nil {
-		return nil, err
+func (c *imageList) Run(ctx context.Context, a *access) error {
+	if c.Shared {
+		return c.listShared(ctx, a)
 	}
 
-	remote, err := a.remoteAccess(ctx, f.Gateway)
-	if remote != nil {
-		cluster.Remote, cluster.Gateway.Address = true, f.Gateway.configured()
-	}
-	return cluster, err
-}
-
-type volumeImport struct {
-	imageTransfer `embed:""`
-	filling       `embed:""`
-
-	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
-	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
-
-	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, any file is copied unchanged, and is not unpacked. Default: detected from the content."`
-	AllowExternal bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
-	Pool          string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
-	Exact         bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
-	Size          bytesize.Bytes `placeholder:"SIZE" help:"Size of the volume, which must hold the image. Implies --exact, and makes that faster for a pipe or a compressed image."`
-}
-
-func (*volumeImport) Help() string {
-	return `The volume has the size of the image, rounded up to whole GiB, and zeros take no space. It cannot be opened until it is complete. Formats other than raw need
-qemu-img. If such an image is compressed or comes from a pipe, it is first stored in $TMPDIR, or /var/tmp. A file that is incomplete, or does not
-look like a disk, is refused. For example:
-
-  localsnap volume import debian.qcow2.xz /golden
-  localsnap volume import appliance.ova /appliance
-  ssh old cat /dev/sdb | localsnap volume import - /disk`
-}
-
-func (c *volumeImport) Run(ctx context.Context, a *access) error {
-	cluster, err := c.imageCluster(ctx, a, c.Path)
-	if err != nil {
-		return err
-	}
-	cluster.Fill = c.Fill
-	limit := int64(image.MaxSize)
-	if c.Size != 0 {
-		limit = min(limit, int64(c.Size.Volume(true)))
-	}
-	in, err := image.Open(ctx, c.File, c.Format, c.AllowExternal, limit)
-	if errors.Is(err, image.ErrTooLarge) && c.Size != 0 {
-		return errImageTooLarge
-	}
-	if errors.Is(err, image.ErrExternal) {
-		err = fmt.Errorf("%w; if you trust the image, use --allow-external to import that data too", err)
-	}
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	var p image.Progress
-	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Exact: c.Exact, Pool: c.Pool, Source: streamName(c.File, "standard input"), Data: in}
-	if c.Size != 0 {
-		options.Size, options.Exact = int64(c.Size), true
-		if in.Size > int64(c.Size.Volume(true)) {
-			return errImageTooLarge
-		}
-	}
-	var size bytesize.Bytes
-	err = showProgress(a.err, "import of "+options.Source, p.Get, func() error {
-		return cluster.Import(ctx, options, func(to *transfer.Disk) error {
-			defer func() { size = bytesize.Bytes(to.Size()) }()
-			if c.Size != 0 {
-				return in.CopyTo(ctx, fixedDisk{to}, &p)
-			}
-			return in.CopyTo(ctx, to, &p)
-		})
+	list, err := collect(c.window, func(p client.Page) ([]client.FileInfo, error) {
+		reply, err := get(ctx, a, a.api.ListImageVolumes, client.ImageVolumesRequest{User: a.User, Page: p})
+		return reply.FileInfos, err
 	})
 	if err != nil {
-		return unmade(advise(commandError{a.command, err}, c.Path), c.Path)
-	}
-	for _, note := range in.Notes() {
-		fmt.Fprintln(a.err, "note:", plain(note))
-	}
-	if c.Size == 0 && in.Size != 0 && in.Size != int64(size) {
-		fmt.Fprintf(a.err, "note: the image has %s, which is rounded up to %v\n", bytesize.About(uint64(in.Size)), size)
-	}
-	a.warnAboutSpace(ctx, c.Path, 0)
-	return a.sayVolume(ctx, c.Path, "imported %s to %s, %v", options.Source, c.Path, size)
-}
-
-var errImageTooLarge = errors.New("the image is larger than --size: raise that, or omit it")
-
-// fixedDisk is the destination of an import with --size.
-type fixedDisk struct{ *transfer.Disk }
-
-func (fixedDisk) Grow(context.Context, int64) error { return errImageTooLarge }
-
-// streamName returns the name of a file for messages. The file "-" is the given standard stream.
-func streamName(file, stream string) string {
-	if file == "-" {
-		return stream
-	}
-	return file
-}
-
-type volumeExport struct {
-	imageTransfer `embed:""`
-	diskState     `embed:""`
-
-	Volume source `arg:"" help:"The volume, or VOLUME@SNAPSHOT."`
-	File   string `arg:"" help:"Image file to create, or - for a raw image on standard output."`
-
-	Format image.Format `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. Default: the file's extension, or else raw."`
-}
-
-func (*volumeExport) Help() string {
-	return `A volume is exported from a temporary snapshot, so it can stay in use. The file is sparse, and appears only when it is complete. Formats other than raw need
-qemu-img. For example:
-
-  localsnap volume export /db@monday db.qcow2
-  localsnap volume export /db - | zstd >db.raw.zst`
-}
-
-func (c *volumeExport) Run(ctx context.Context, a *access) error {
-	to, err := createImage(c.File, cmp.Or(c.Format, image.FormatOf(c.File)), a)
-	if err != nil {
 		return err
 	}
-	defer to.close()
-	cluster, err := c.imageCluster(ctx, a, c.Volume.file)
-	if err != nil {
-		return err
-	}
-	cluster.Frozen = c.local(a).Frozen
-	var p image.Progress
-	result := struct {
-		Source, File string
-		Format       image.Format
-		Size         int64
-	}{Source: c.Volume.String(), File: c.File, Format: to.format}
-	err = showProgress(a.err, "export of "+result.Source, p.Get, func() error {
-		return cluster.Export(ctx, c.Volume.file, c.Volume.name, func(from *transfer.Disk) error {
-			result.Size = from.Size()
-			return to.write(ctx, from, &p)
+
+	return a.show(list, func(w io.Writer) error {
+		return table(w, "VOLUME\tOWNER\tNEWEST IMAGE\tSTATE\tLAST SAVE\tLAST USE", len(list), func(i int) row {
+			f := list[i]
+			return row{f.File, f.User, cmp.Or(f.Image.Newest, "-"), imageState(*f.Image), timeOrDash(f.Image.LastSave), timeOrDash(f.Image.LastUse)}
 		})
 	})
+}
+
+// listShared lists the images of which the caller is a guest, by volume and newest first.
+func (c *imageList) listShared(ctx context.Context, a *access) error {
+	images, err := collect(window{}, func(p client.Page) ([]client.Snapshot, error) {
+		reply, err := get(ctx, a, a.api.ListShares, client.ListSharesRequest{User: a.User, Page: p})
+		return reply.Snapshots, err
+	})
 	if err != nil {
-		return advise(commandError{a.command, err}, c.Volume.file)
-	}
-	return to.say(result, "exported %s to %s", result.Source, streamName(c.File, "standard output"))
-}
-
-// imageOutput is an image file that a command creates, or its standard output.
-type imageOutput struct {
-	printer // for the result; prints on standard error if the image goes to standard output
-	format  image.Format
-	file    *image.Output // nil for standard output
-	stream  io.Writer
-}
-
-// createImage starts an image in a file or, for "-", on standard output. The caller must call close.
-func createImage(name string, format image.Format, a *access) (o *imageOutput, err error) {
-	o = &imageOutput{printer: printer{JSON: a.JSON, out: a.out, err: a.err}, format: format}
-	switch misnamed := image.CheckOutputName(name); {
-	case misnamed != nil:
-		err = usage("localsnap "+a.command, misnamed.Error())
-	case name != "-":
-		o.file, err = image.Create(name, format)
-	case format != image.Raw:
-		err = usage("localsnap "+a.command, fmt.Sprintf("a %s image cannot be written to standard output: give the path of a file", format))
-	case isTerminal(a.out):
-		err = usage("localsnap "+a.command, "standard output is a terminal: redirect it, or give the path of a file")
-	default:
-		o.stream, o.out = a.out, a.err
-	}
-	return o, err
-}
-
-// write writes and completes the image.
-func (o *imageOutput) write(ctx context.Context, from nbdserve.Disk, p *image.Progress) error {
-	if o.file == nil {
-		defer survivePipe()()
-		return image.Stream(ctx, from, o.stream, p)
-	}
-	if err := o.file.CopyFrom(ctx, from, p); err != nil {
 		return err
 	}
-	return o.file.Commit()
-}
 
-func (o *imageOutput) close() {
-	if o.file != nil {
-		o.file.Close()
+	images = slices.DeleteFunc(images, func(s client.Snapshot) bool { return s.User == a.User })
+	slices.SortStableFunc(images, func(x, y client.Snapshot) int {
+		return cmp.Or(cmp.Compare(x.File, y.File), cmp.Compare(y.Time, x.Time))
+	})
+	images = images[min(c.Offset, uint64(len(images))):]
+	if c.Limit > 0 {
+		images = images[:min(c.Limit, uint64(len(images)))]
 	}
+
+	return a.show(images, func(w io.Writer) error {
+		return table(w, "VOLUME\tOWNER\tIMAGE\tSTATE\tSAVED", len(images), func(i int) row {
+			s := images[i]
+			return row{s.File, s.User, s.Name, imageState(client.ImageVolume{Doubtful: s.Doubtful}), timeText(s.Time)}
+		})
+	})
 }
 
-// survivePipe makes a write to a closed standard output fail instead of killing the process, so that the
-// command can clean up. It returns a function that undoes this.
-func survivePipe() (undo func()) {
-	ignored := make(chan os.Signal, 1)
-	signal.Notify(ignored, syscall.SIGPIPE)
-	return func() { signal.Stop(ignored) }
+func timeOrDash(micros uint64) string {
+	if micros == 0 {
+		return "-"
+	}
+	return timeText(micros)
+}
+
+// saveText reports a save. It names the guests, so that a job's log shows when a share has ended.
+func saveText(image client.Snapshot) string {
+	return fmt.Sprintf("saved %s@%s (%s)", image.File, image.Name, shareText(image, len(image.SharedWith)))
+}
+
+func imageState(v client.ImageVolume) string {
+	switch {
+	case v.Draft != nil:
+		return "draft on " + v.Draft.Machine + " since " + timeText(v.Draft.Time)
+	case v.Doubtful:
+		return "awaits a confirmation"
+	case v.Kept:
+		return "keeps a deleted image"
+	}
+	return "ready"
+}
+
+type imageEnable struct {
+	Volume source `arg:"" help:"VOLUME, or VOLUME@NAME to name its first image."`
+}
+
+func (*imageEnable) Help() string {
+	return "The current content becomes the first image, which no save deletes. From then on, only localsnap run --save can change the volume. " +
+		"For example:\n\n  localsnap image enable /db/golden"
+}
+
+func (c *imageEnable) Run(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.EnableImages, client.EnableImagesRequest{User: a.User, File: c.Volume.file, Name: c.Volume.name})
+	switch {
+	case err != nil:
+		return advise(err, c.Volume.file)
+	case len(reply.Snapshots) == 0:
+		return a.say(reply.Snapshots, "%s already is an image volume", c.Volume.file)
+	}
+	return a.say(reply.Snapshots, "%s is an image volume, and its first image is %s", c.Volume.file, reply.Snapshots[0].Name)
+}
+
+type imageDisable struct {
+	Volume string `arg:"" help:"Volume path."`
+}
+
+func (*imageDisable) Help() string {
+	return "Its images stay as snapshots. For example:\n\n  localsnap image disable /db/golden"
+}
+
+func (c *imageDisable) Run(ctx context.Context, a *access) error {
+	if err := tell(ctx, a, a.api.DisableImages, client.DisableImagesRequest{User: a.User, File: c.Volume}); err != nil {
+		return advise(err, c.Volume)
+	}
+	return a.say(struct{ File string }{c.Volume}, "%s is an ordinary volume", c.Volume)
+}
+
+type imageConfirm struct {
+	Image   source `arg:"" help:"VOLUME@NAME, or VOLUME with --current."`
+	Current bool   `help:"Make the volume's current content a new image. It is a corrupt mixture if any draft since the metadata's backup was discarded, was only partly uploaded, was fresh or began from an older image, or if a user has deleted the newest image since."`
+}
+
+func (*imageConfirm) Help() string {
+	return "Restored metadata may lack the newest images, and may list withdrawn ones. Jobs use only the images that you confirm. " +
+		"If the volume has a backup, restoring that is safer. For example:\n\n  localsnap image confirm /db/golden@first"
+}
+
+func (c *imageConfirm) Validate() error {
+	if named := c.Image.name != ""; named == c.Current {
+		return errors.New("give either VOLUME@NAME, or VOLUME with --current")
+	}
+	return nil
+}
+
+func (c *imageConfirm) Run(ctx context.Context, a *access) error {
+	reply, err := get(ctx, a, a.api.ConfirmImage, client.ConfirmImageRequest{User: a.User, File: c.Image.file, Name: c.Image.name, Current: c.Current})
+	if err != nil {
+		return advise(err, c.Image.String())
+	}
+	if len(reply.Snapshots) != 1 {
+		return fmt.Errorf("the leader has confirmed %d images of %s instead of one", len(reply.Snapshots), c.Image.file)
+	}
+	return a.say(reply.Snapshots[0], "confirmed %s@%s", c.Image.file, reply.Snapshots[0].Name)
 }
