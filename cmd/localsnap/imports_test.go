@@ -27,37 +27,6 @@ var apiOrder = []string{
 	"api",
 }
 
-// upward lists the imports that violate order. Released packages cannot move, so these remain.
-// Do not add to the list.
-var upward = map[string][]string{
-	"cmd/internal/apitest": {
-		"cmd/role",
-		"integration",
-	},
-	"chunkserver": {
-		"internal/durable",
-	},
-	"cmd/internal/backup/transfer": {
-		"api/client",
-	},
-	"cmd/internal/disk": {
-		"api/client",
-		"internal/durable",
-	},
-	"chunkserver/gateway": {
-		"chunkserver/wire/identity",
-		"internal/local",
-		"fsm",
-	},
-	"chunkserver/wire": {
-		"chunkserver/wire/identity",
-	},
-	"fsm": {
-		"internal/durable",
-		"fsm/retention",
-	},
-}
-
 // A ban keeps some packages from importing others. Its lists are separated by spaces, and "/..." includes the
 // packages below a folder.
 type ban struct{ reason, packages, banned, except string }
@@ -209,8 +178,8 @@ func checkOrder(t *testing.T, pkg goPackage) {
 			up = append(up, imported)
 		}
 	}
-	if !slices.Equal(up, upward[name]) {
-		t.Errorf("%s imports %v from higher folders; its exceptions are %v", name, up, upward[name])
+	if len(up) > 0 {
+		t.Errorf("%s imports %v from higher folders", name, up)
 	}
 }
 
