@@ -283,7 +283,7 @@ func TestReturnedVoterCatchesUp(t *testing.T) {
 		r.stop(r.place(1))
 		time.Sleep(13 * time.Second)
 		r.start(r.place(1))
-		r.until("a heartbeat", func() bool { return r.member(1).HasFollowed() })
+		r.until("a heartbeat", func() bool { return r.member(1).hasFollowed() })
 		if !r.catchingUp(1) || r.catchingUp(0) || r.catchingUp(2) {
 			t.Errorf("the members are %+v", r.member(0).Members(t.Context()))
 		}

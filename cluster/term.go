@@ -143,5 +143,5 @@ func (n *Node) watch() {
 	}
 }
 
-// HasFollowed reports whether this member has heard from a leader or a candidate since it was opened.
-func (n *Node) HasFollowed() bool { return !n.raft.LastContact().IsZero() }
+// hasFollowed reports whether this member has heard from a leader or a candidate since it was opened.
+func (n *Node) hasFollowed() bool { return !n.raft.LastContact().IsZero() }

@@ -41,7 +41,7 @@ func TestCompactBackupIgnoresRequests(t *testing.T) {
 
 func compactBackup(f *FSM) []byte {
 	var file bytes.Buffer
-	must(f.CompactBackup(&file))
+	must(f.compactBackup(&file))
 	return file.Bytes()
 }
 

@@ -63,8 +63,8 @@ const (
 )
 
 const (
-	// MaxBackupJobs is the number of jobs that a cluster can have.
-	MaxBackupJobs = 32
+	// maxBackupJobs is the number of jobs that a cluster can have.
+	maxBackupJobs = 32
 	// MaxLocation is the length of the longest location of a repository, in bytes.
 	MaxLocation = 400
 
@@ -166,8 +166,8 @@ func (c SetBackupJob) apply(s *State) (any, error) {
 		return nil, err
 	}
 	j, exists := load[BackupJob](s, []byte(c.Name))
-	if !exists && len(s.BackupJobs()) >= MaxBackupJobs {
-		return nil, refuse(BadStatus, "the cluster has %d backup jobs, which is the limit: remove one", MaxBackupJobs)
+	if !exists && len(s.BackupJobs()) >= maxBackupJobs {
+		return nil, refuse(BadStatus, "the cluster has %d backup jobs, which is the limit: remove one", maxBackupJobs)
 	}
 	p := c.Plan
 	if p.Directory != j.Directory && !p.Follow { // a follow job creates its directory

@@ -51,16 +51,16 @@ func TestRunPassesToAnotherRunner(t *testing.T) {
 	if w.claim("a", 1, 10) != 1 || w.claim("a", 1, 11) != 1 || w.claim("a", 2, 12) != 0 {
 		t.Fatalf("a claim, its retry, and a rival: %+v", w.job("a"))
 	}
-	if w.update("a", 1, RunLease, RunRunning) != 0 || w.claim("a", 2, 2*RunLease-1) != 0 {
+	if w.update("a", 1, runLease, RunRunning) != 0 || w.claim("a", 2, 2*runLease-1) != 0 {
 		t.Fatalf("a renewed lease was taken: %+v", w.job("a"))
 	}
-	if w.claim("a", 2, 2*RunLease) != 1 || w.update("a", 1, 2*RunLease, RunSucceeded) != NotExist {
+	if w.claim("a", 2, 2*runLease) != 1 || w.update("a", 1, 2*runLease, RunSucceeded) != NotExist {
 		t.Fatalf("after the lease has lapsed: %+v", w.job("a"))
 	}
-	if w.update("a", 2, 3*RunLease, RunSucceeded) != 0 || w.update("a", 2, 4*RunLease, RunSucceeded) != 0 || w.claim("a", 3, 4*RunLease) != 0 {
+	if w.update("a", 2, 3*runLease, RunSucceeded) != 0 || w.update("a", 2, 4*runLease, RunSucceeded) != 0 || w.claim("a", 3, 4*runLease) != 0 {
 		t.Fatalf("the end, its retry, and a late claim: %+v", w.job("a"))
 	}
-	if j := w.job("a"); j.Last.Attempts != 2 || j.Last.Updated != 3*RunLease || j.Succeeded != 10 {
+	if j := w.job("a"); j.Last.Attempts != 2 || j.Last.Updated != 3*runLease || j.Succeeded != 10 {
 		t.Errorf("the last run is %+v", j.Last)
 	}
 }
@@ -68,7 +68,7 @@ func TestRunPassesToAnotherRunner(t *testing.T) {
 func TestRunThatKillsItsRunnersIsAbandoned(t *testing.T) {
 	w := newJobWorld(t)
 	for i := range uint64(maxAttempts + 1) {
-		w.claim("a", i+1, (i+1)*RunLease)
+		w.claim("a", i+1, (i+1)*runLease)
 	}
 	if j := w.job("a"); len(j.Open) != 0 || j.Last.State != RunAbandoned {
 		t.Errorf("after %d claims: %+v", maxAttempts, j)

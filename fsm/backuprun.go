@@ -87,8 +87,8 @@ const (
 )
 
 const (
-	// RunLease is how long a claim lasts without a renewal, in microseconds.
-	RunLease = 30 * 1_000_000
+	// runLease is how long a claim lasts without a renewal, in microseconds.
+	runLease = 30 * 1_000_000
 	// MaxFound is the number of backups that one RunFind returns.
 	MaxFound = 100
 
@@ -106,7 +106,7 @@ func (BackupRun) entries() []indexEntry { return nil }
 
 // Leased reports whether a runner holds the run at a time.
 func (r BackupRun) Leased(now uint64) bool {
-	return r.State == RunRunning && distance(r.Updated, now) < RunLease
+	return r.State == RunRunning && distance(r.Updated, now) < runLease
 }
 
 // distance returns the time between two readings of a clock that may have been set back.

@@ -58,7 +58,7 @@ func compressedBackupSize(f *FSM) uint64 {
 	var compressed bytes.Buffer
 	w, err := gzip.NewWriterLevel(&compressed, gzip.BestSpeed)
 	must(err)
-	must(f.CompactBackup(w))
+	must(f.compactBackup(w))
 	must(w.Close())
 	return uint64(compressed.Len())
 }

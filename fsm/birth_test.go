@@ -129,7 +129,7 @@ func TestNewRequestsPassAfterARestore(t *testing.T) {
 	do(t, f, born(t, f, "ann", "kept", nothing))
 
 	var backup bytes.Buffer
-	must(f.CompactBackup(&backup))
+	must(f.compactBackup(&backup))
 	must(CheckBackup(&backup, func(s *State) error {
 		request := once("ann", "new", nothing)
 		request.Birth, _ = s.ReceiptNumbers()

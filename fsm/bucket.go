@@ -151,7 +151,7 @@ func (b *bucket) seek(key []byte) (stored []byte) {
 // before returns the last key that is less than key, or nil. It verifies the records on both sides.
 func (b *bucket) before(key []byte) []byte {
 	b.finder.verified(b.finder.rawSeek(key))
-	previous, _ := b.finder.Prev()
+	previous, _ := b.finder.prev()
 	return previous
 }
 
@@ -209,8 +209,8 @@ func (b *bucket) cursor() bucketCursor { return bucketCursor{bucket: b, raw: b.r
 func (c *bucketCursor) First() (key, value []byte) { return c.verified(c.rawSeek(nil)) }
 func (c *bucketCursor) Next() (key, value []byte)  { return c.verified(c.rawNext()) }
 
-// Prev stops at an emptied page before format 11, as it does on the servers of older versions. See recountSpans.
-func (c *bucketCursor) Prev() (key, value []byte) {
+// prev stops at an emptied page before format 11, as it does on the servers of older versions. See recountSpans.
+func (c *bucketCursor) prev() (key, value []byte) {
 	if c.bucket.tx.format < exactSpansFormat {
 		c.guardStep()
 		return c.verified(c.moved(c.raw.Prev()))

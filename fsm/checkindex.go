@@ -87,7 +87,7 @@ func (c *checker) indexes(index *expectedIndex) {
 
 // compareEntries walks the stored index beside the expected one, which is sorted.
 func (c *checker) compareEntries(expected []expectedEntry) {
-	must(c.bucket(bucketIndex).ForEach(func(k, v []byte) error {
+	must(c.bucket(bucketIndex).forEach(func(k, v []byte) error {
 		for ; len(expected) > 0 && expected[0].fullKey() < string(k); expected = expected[1:] {
 			c.fail("index entry %q is missing", expected[0].fullKey())
 		}
@@ -116,7 +116,7 @@ func (c *checker) compareCounts(expected []expectedEntry) {
 		}
 	})
 
-	must(c.bucket(bucketCounts).ForEach(func(k, v []byte) error {
+	must(c.bucket(bucketCounts).forEach(func(k, v []byte) error {
 		if n := int(fromNumber(v)); n != counts[string(k)] {
 			c.fail("count of %q is %d, want %d", k, n, counts[string(k)])
 		}

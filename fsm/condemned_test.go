@@ -88,7 +88,7 @@ func TestLargeDeletionFinishesInLaterCommands(t *testing.T) {
 
 			// The work survives the loss of all servers.
 			var backup bytes.Buffer
-			must(f.CompactBackup(&backup))
+			must(f.compactBackup(&backup))
 			must(CheckBackup(&backup, func(s *State) error {
 				if !s.TrashIsBehind() {
 					t.Error("a backup does not have the remaining work")

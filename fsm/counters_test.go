@@ -47,7 +47,7 @@ func accessCounters(s *State, r *rand.Rand) (results []string) {
 		case 2:
 			c := counts.cursor()
 			record(c.Seek(key))
-			record(c.Prev())
+			record(c.prev())
 		default:
 			must(counts.Put(key, []byte(number(r.Uint64()))))
 		}

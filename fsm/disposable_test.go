@@ -79,7 +79,7 @@ func TestBackupsOfDisposableClones(t *testing.T) {
 	f := openGolden(t)
 	wantMissing := func(when string, want int) {
 		t.Helper()
-		gaps := ask(t, f, func(s *State) (BackupGaps, error) { return s.BackupGaps(2 * DefaultBackupAge), nil })
+		gaps := ask(t, f, func(s *State) (BackupGaps, error) { return s.BackupGaps(2 * defaultBackupAge), nil })
 		if len(gaps.Missing) != want || gaps.Pending != 0 {
 			t.Errorf("%s: %+v, want %d missing", when, gaps, want)
 		}

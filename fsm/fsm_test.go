@@ -90,7 +90,7 @@ func dump(f *FSM) (all map[string]string) {
 func contents(s *State) map[string]string {
 	all := map[string]string{}
 	for _, name := range bucketsOf(s.Format()) {
-		s.bucket(name).ForEach(func(k, v []byte) error {
+		s.bucket(name).forEach(func(k, v []byte) error {
 			all[name+" "+string(k)] = string(v)
 			return nil
 		})

@@ -194,7 +194,7 @@ func TestClonesOfDeletedImagesAreReportedEarly(t *testing.T) {
 		}
 
 		c := crowded[0]
-		if saves != 514 || c.Clones != saves-DefaultKeep || c.Oldest[0] != first.Path {
+		if saves != 514 || c.Clones != saves-defaultKeep || c.Oldest[0] != first.Path {
 			t.Errorf("after %d saves: %+v", saves, c)
 		}
 		return

@@ -11,13 +11,13 @@ import (
 // rememberedKeepFormat is the first format with that rule. Before it, each draft has a number.
 const rememberedKeepFormat = 16
 
-// DefaultKeep is the number of saved images that a new image volume keeps.
-const DefaultKeep = 3
+// defaultKeep is the number of saved images that a new image volume keeps.
+const defaultKeep = 3
 
 // draftKeep returns the Draft.Keep for the Keep of a BeginDraft.
 func (s *State) draftKeep(given int) int {
 	if s.Format() < rememberedKeepFormat {
-		return cmp.Or(given, DefaultKeep)
+		return cmp.Or(given, defaultKeep)
 	}
 	return given
 }
@@ -30,15 +30,15 @@ func (s *State) decideKeep(v *Volume, draft Draft) int {
 	}
 
 	// The count is remembered too. Otherwise each save that finds the oldest image held would raise the number.
-	v.Image.Keep = cmp.Or(draft.Keep, v.Image.Keep, max(DefaultKeep, len(s.savedImages(*v))))
+	v.Image.Keep = cmp.Or(draft.Keep, v.Image.Keep, max(defaultKeep, len(s.savedImages(*v))))
 	return v.Image.Keep
 }
 
-// dropDefaultKeeps removes DefaultKeep from the running drafts during the upgrade to rememberedKeepFormat, because
+// dropDefaultKeeps removes defaultKeep from the running drafts during the upgrade to rememberedKeepFormat, because
 // their jobs may have given no number.
 func (s *State) dropDefaultKeeps() {
 	for _, id := range s.uuids(byDraft, "") {
-		if r := s.reservation(id); r.Draft.Keep == DefaultKeep {
+		if r := s.reservation(id); r.Draft.Keep == defaultKeep {
 			r.Draft.Keep = 0
 			put(s, r)
 		}

@@ -14,9 +14,9 @@ import (
 // its backups. The absence of a volume proves no deletion: a revived state lacks the newer volumes.
 
 const (
-	// DefaultBackupAge is the age at which a backup is overdue, in microseconds. It tolerates a
+	// defaultBackupAge is the age at which a backup is overdue, in microseconds. It tolerates a
 	// nightly backup that starts late and takes long.
-	DefaultBackupAge uint64 = 48 * 3600 * 1_000_000
+	defaultBackupAge uint64 = 48 * 3600 * 1_000_000
 	// NoBackup is the maximum backup age of a volume that needs no backups.
 	NoBackup uint64 = math.MaxUint64
 
@@ -75,7 +75,7 @@ func (d Deletion) entries() []indexEntry {
 
 // MaxBackupAge returns the age at which the volume's last backup is overdue, in microseconds, or
 // NoBackup.
-func (v Volume) MaxBackupAge() uint64 { return cmp.Or(v.BackupAge, DefaultBackupAge) }
+func (v Volume) MaxBackupAge() uint64 { return cmp.Or(v.BackupAge, defaultBackupAge) }
 
 // BackupDue returns the time after which the volume's next backup is overdue. The first backup has
 // as long from the creation of the volume.

@@ -12,20 +12,20 @@ func (login) table() string         { return "logins" }
 func (login) entries() []indexEntry { return nil }
 
 const (
-	// LoginLifetime is how long a login can be redeemed, in microseconds of the wall clock.
-	LoginLifetime = 3600 * 1_000_000
+	// loginLifetime is how long a login can be redeemed, in microseconds of the wall clock.
+	loginLifetime = 3600 * 1_000_000
 	// SessionLifetime is how long the token from a login is valid at most.
 	SessionLifetime = 30 * 24 * 3600 * 1_000_000
 	maxLogins       = 1024
 )
 
-func (l login) expired(now uint64) bool { return now >= l.Time+LoginLifetime || l.Token.Expired(now) }
+func (l login) expired(now uint64) bool { return now >= l.Time+loginLifetime || l.Token.Expired(now) }
 
 // Logins lists the login links that can still be redeemed. The Expires of each is that of the link.
 func (s *State) Logins(now uint64) (links []Token) {
 	for _, l := range all[login](s) {
 		if !l.expired(now) && l.Redeemed == (TokenHash{}) {
-			l.Expires = stricter(l.Expires, l.Time+LoginLifetime)
+			l.Expires = stricter(l.Expires, l.Time+loginLifetime)
 			links = append(links, l.Token)
 		}
 	}

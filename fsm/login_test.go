@@ -15,7 +15,7 @@ func TestLoginWorksOnce(t *testing.T) {
 		t.Errorf("the link's secret is a token: %+v", got)
 	}
 	refused(t, f, CreateLogin{Token{Hash: link, User: "bob"}}, Exists)
-	refused(t, f, RedeemLogin{Login: link, Hash: first, Time: 5 + LoginLifetime}, NotOwner)
+	refused(t, f, RedeemLogin{Login: link, Hash: first, Time: 5 + loginLifetime}, NotOwner)
 	refused(t, f, RedeemLogin{Login: link, Hash: link, Time: 6}, InvalidArgument)
 	refused(t, f, RedeemLogin{Login: link, Time: 6}, InvalidArgument)
 
@@ -30,7 +30,7 @@ func TestLoginWorksOnce(t *testing.T) {
 		t.Errorf("a retry restored the revoked token %+v", got)
 	}
 
-	do(t, f, CreateLogin{Token{Hash: second, User: "bob", Time: 5 + LoginLifetime}})
+	do(t, f, CreateLogin{Token{Hash: second, User: "bob", Time: 5 + loginLifetime}})
 	if left := ask(t, f, func(s *State) ([]login, error) { return all[login](s), nil }); len(left) != 1 {
 		t.Errorf("the expired login was not dropped: %+v", left)
 	}

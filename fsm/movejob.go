@@ -61,7 +61,7 @@ func (s *State) MoveState(m *Move, now uint64) MoveState {
 		return MoveFailed
 	case j.Stopped, m.Revived != s.Revived():
 		return MoveStopped
-	case j.Updated != 0 && distance(j.Updated, now) < RunLease:
+	case j.Updated != 0 && distance(j.Updated, now) < runLease:
 		return MoveRunning
 	case j.ByNodes:
 		return MoveQueued

@@ -7,7 +7,7 @@ import (
 	"github.com/google/uuid"
 )
 
-const moveEpoch = 1000 * RunLease
+const moveEpoch = 1000 * runLease
 
 func (m *mover) queue() {
 	m.do(BeginMove{Path: "/v", Pool: "fast", Mover: uuid.New(), ByNodes: true, Time: moveEpoch})
@@ -37,17 +37,17 @@ func TestMoveLease(t *testing.T) {
 	}
 	first := m.MoveRun
 	m.queue() // a second command only waits
-	m.do(RenewMove{MoveRun: first, Time: moveEpoch + RunLease/2})
-	if m.claim(moveEpoch + RunLease) {
+	m.do(RenewMove{MoveRun: first, Time: moveEpoch + runLease/2})
+	if m.claim(moveEpoch + runLease) {
 		t.Error("a node has claimed a move whose lease was renewed")
 	}
-	if !m.claim(moveEpoch + 2*RunLease) {
+	if !m.claim(moveEpoch + 2*runLease) {
 		t.Fatal("no node can claim a move whose lease has lapsed")
 	}
 	refused(t, m.f, RenewMove{MoveRun: first}, NotExist)
 	m.do(StopMove{Target: first.Target, Mover: first.Mover, MoveEnd: MoveEnd{Stopped: true, Failure: "late"}})
 	m.do(StopMove{Target: m.Target, Mover: m.Mover})
-	if !m.claim(moveEpoch + 2*RunLease) {
+	if !m.claim(moveEpoch + 2*runLease) {
 		t.Fatal("no node can claim a released move")
 	}
 	m.round()
@@ -71,7 +71,7 @@ func TestMovesThatNodesLeaveAlone(t *testing.T) {
 		"in restored metadata":        {func(m *mover) { m.do(Revive{Time: 1 << 50, Chunkservers: 3}) }, MoveStopped},
 		"its nodes keep dying": {func(m *mover) {
 			for i := range uint64(maxAttempts) {
-				m.claim(moveEpoch + (i+1)*RunLease)
+				m.claim(moveEpoch + (i+1)*runLease)
 			}
 		}, MoveFailed},
 	} {

@@ -11,9 +11,9 @@ import (
 // chunk changes its copyset. An ID is never reused.
 
 const (
-	// MaxRange is the largest number of copysets in an added range. Its configurations must fit in
+	// maxRange is the largest number of copysets in an added range. Its configurations must fit in
 	// one Raft log entry.
-	MaxRange = 1 << 12
+	maxRange = 1 << 12
 
 	// maxInUse bounds the copysets of all pools together, so that the map of copysets fits in one
 	// message to a gateway.
@@ -94,8 +94,8 @@ func (s *State) FirstRange() chunk.CopysetRange {
 // RangeOf returns the copysets that store a volume.
 func (s *State) RangeOf(v Volume) chunk.CopysetRange { return v.Range.OrFirst(s.FirstRange().Count) }
 
-// RootRanges maps the Root of every volume outside the first range to its range.
-func (s *State) RootRanges() map[chunk.VolumeID]chunk.CopysetRange {
+// rootRanges maps the Root of every volume outside the first range to its range.
+func (s *State) rootRanges() map[chunk.VolumeID]chunk.CopysetRange {
 	ranges := make(map[chunk.VolumeID]chunk.CopysetRange)
 	for _, v := range all[Volume](s) {
 		if v.Range != (chunk.CopysetRange{}) {
@@ -132,7 +132,7 @@ func (s *State) NextRange() (first chunk.CopysetID, epoch chunk.Epoch, limit int
 	for _, u := range s.Unused() {
 		inUse -= u.Range.Count
 	}
-	return first, chunk.Epoch(s.Revived() + 1), min(MaxRange, maxInUse-inUse, maxCopysets-int(first))
+	return first, chunk.Epoch(s.Revived() + 1), min(maxRange, maxInUse-inUse, maxCopysets-int(first))
 }
 
 // CheckNewRange returns an error if the cluster cannot add a range now.

@@ -152,7 +152,7 @@ const exactSpansFormat = 11
 // recountSpans corrects the counts of the spans from the index.
 func (s *State) recountSpans() {
 	entries, stored := map[string]indexEntry{}, map[string]int{}
-	must(s.bucket(bucketCounts).ForEach(func(span, n []byte) error {
+	must(s.bucket(bucketCounts).forEach(func(span, n []byte) error {
 		level, i, group := span[0], index(span[1]), string(span[2:])
 		if level != wholeGroup {
 			stored[string(span)] = int(fromNumber(n))

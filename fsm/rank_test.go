@@ -70,7 +70,7 @@ func (r *ranks) check(t *testing.T, step int) {
 func (r *ranks) counts() map[string]string {
 	return maps.Collect(func(yield func(string, string) bool) {
 		r.f.View(func(s *State) error {
-			return s.bucket(bucketCounts).ForEach(func(k, v []byte) error {
+			return s.bucket(bucketCounts).forEach(func(k, v []byte) error {
 				yield(string(k), string(v))
 				return nil
 			})

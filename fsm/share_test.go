@@ -105,7 +105,7 @@ func TestDeferredVolumeNeedsNoBackup(t *testing.T) {
 		Delete{User: "ann", Path: "/new", Deferred: true})
 
 	must(f.View(func(s *State) error {
-		for _, now := range []uint64{20, 2 * DefaultBackupAge} {
+		for _, now := range []uint64{20, 2 * defaultBackupAge} {
 			if gaps := s.BackupGaps(now); len(slices.Concat(gaps.Stale, gaps.Missing)) > 0 || gaps.Pending != 0 {
 				t.Errorf("the gaps at %d are %+v", now, gaps)
 			}

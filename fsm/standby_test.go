@@ -19,7 +19,7 @@ func wantRefusal(t *testing.T, f *FSM, want Kind, c Command) {
 func TestBackupGaps(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	const day = DefaultBackupAge / 2
+	const day = defaultBackupAge / 2
 	do(t, f, Upgrade{Format: 5}, CreateVolume{User: "ann", Path: "/a", Size: gib}, CreateVolume{User: "ann", Path: "/b", Size: gib, Time: day},
 		CreateSnapshot{User: "ann", Path: "/a", Name: "old", UUID: id(1), Time: day}, CreateSnapshot{User: "ann", Path: "/a", Name: "new", UUID: id(2), Time: 2 * day},
 		CreateSnapshot{User: "ann", Path: "/a", Name: "future", UUID: id(3), Time: 99 * day}, Upgrade{Format: Format})
@@ -45,7 +45,7 @@ func TestBackupGaps(t *testing.T) {
 func TestHealedBackupsAreReportedForAWeek(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	const day = DefaultBackupAge / 2
+	const day = defaultBackupAge / 2
 	do(t, f, Upgrade{Format: Format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1), Time: day},
 		RecordBackup{User: "ann", Time: day, Snapshot: id(1), Healed: 99 * day}, RecordBackup{User: "ann", Time: day, Snapshot: id(1)})
 	for now, want := range map[uint64]int{day: 1, 8 * day: 1, 9 * day: 0} {

@@ -54,7 +54,7 @@ func (t table) before(key []byte) []byte {
 	return nil
 }
 
-func (t table) ForEach(fn func(key, value []byte) error) error {
+func (t table) forEach(fn func(key, value []byte) error) error {
 	c := t.cursor()
 	for key, value := c.First(); key != nil; key, value = c.Next() {
 		if err := fn(key, value); err != nil {
@@ -101,9 +101,9 @@ func (c *cursor) Next() (key, value []byte) {
 	return c.at(c.i + 1)
 }
 
-func (c *cursor) Prev() (key, value []byte) {
+func (c *cursor) prev() (key, value []byte) {
 	if c.memory == nil {
-		return c.bolt.Prev()
+		return c.bolt.prev()
 	}
 	return c.at(c.i - 1)
 }

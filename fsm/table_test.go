@@ -34,7 +34,7 @@ func TestMemory(t *testing.T) {
 				same("seek", func(_ table, c *cursor) string {
 					k, v := c.Seek(key)
 					text := fmt.Sprintf("%q: %q", k, v)
-					for _, step := range []func() ([]byte, []byte){c.Next, c.Next, c.Prev, c.First, c.Next, c.Prev} {
+					for _, step := range []func() ([]byte, []byte){c.Next, c.Next, c.prev, c.First, c.Next, c.prev} {
 						if k != nil {
 							k, v = step()
 							text += fmt.Sprintf(", %q: %q", k, v)

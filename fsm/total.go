@@ -89,7 +89,7 @@ func (c *checker) totals() {
 	if c.Format() >= 10 {
 		want = c.sumShares(c.Volumes())
 	}
-	must(c.bucket(bucketMeta).ForEach(func(k, _ []byte) error {
+	must(c.bucket(bucketMeta).forEach(func(k, _ []byte) error {
 		key := string(k)
 		begins := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
 		if slices.ContainsFunc([]string{metaLingering(""), metaMoving(""), metaVolumes("")}, begins) {

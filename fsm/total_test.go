@@ -75,7 +75,7 @@ func TestFormat10KeepsTheResults(t *testing.T) {
 				applyAll(scans, Upgrade{Format: 9})
 				applyAll(indexes, Upgrade{Format: 10})
 			}
-			now := uint64(step+1) * RunLease / 20
+			now := uint64(step+1) * runLease / 20
 			c := ask(t, scans, func(s *State) (Command, error) { return randomBinOrMoveCommand(rng, s, now), nil })
 			outcome := func(f *FSM) string {
 				r := applyAll(f, c)[0]

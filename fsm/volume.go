@@ -96,7 +96,7 @@ type Volume struct {
 
 	BackedUp  uint64   `json:",omitempty"` // time of the snapshot of the last backup; see RecordBackup
 	Healed    uint64   `json:",omitempty"` // see RecordBackup
-	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for DefaultBackupAge
+	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for defaultBackupAge
 	Restored  Restored `json:",omitzero"`
 
 	// See move.go and tombstone.go.

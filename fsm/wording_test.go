@@ -41,7 +41,7 @@ func TestWordingDoesNotMakeServersDiffer(t *testing.T) {
 	lapses := []Command{register(1, ""), register(2, "ssd"), CreatePool{Name: DefaultPool, Copysets: rangeOn(1, 0, 1, 1)},
 		AddPool{Name: "fast", Class: "ssd", Replicas: 1, Copysets: rangeOn(2, 1, 1, 1)}, create, BeginMove{Path: "/a", Pool: "fast", Mover: id(2), ByNodes: true, Time: 1}}
 	for i := range uint64(maxAttempts + 1) {
-		lapses = append(lapses, ClaimMove{Node: "n", Mover: id(100 + i), Time: (i + 1) * 2 * RunLease})
+		lapses = append(lapses, ClaimMove{Node: "n", Mover: id(100 + i), Time: (i + 1) * 2 * runLease})
 	}
 
 	for text, c := range map[string]struct{ before, after []Command }{

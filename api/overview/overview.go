@@ -95,7 +95,7 @@ func degraded(e *doctor.Evidence) (n int) {
 		return n
 	}
 	for _, s := range e.Pool.Copysets {
-		if Lacking(s) {
+		if lacking(s) {
 			n++
 		}
 	}
@@ -115,8 +115,8 @@ func (c *Cluster) DegradedShare() string {
 	return share.String()
 }
 
-// Lacking reports whether one of a copyset's replicas is not in sync.
-func Lacking(s client.Copyset) bool {
+// lacking reports whether one of a copyset's replicas is not in sync.
+func lacking(s client.Copyset) bool {
 	return slices.ContainsFunc(s.Members, func(m client.CopysetMember) bool { return m.State != client.MemberInSync })
 }
 

@@ -81,7 +81,7 @@ func (c *checkedConn) Read(p []byte) (n int, err error) {
 
 	for n == 0 && c.failure == nil {
 		n, c.failure = c.readRecord(p)
-		if errors.Is(c.failure, ErrCorrupt) {
+		if errors.Is(c.failure, errCorrupt) {
 			c.onCorrupt(c.failure)
 			Abort(c.Conn)
 		}

@@ -152,7 +152,7 @@ func TestCorruptingProxy(t *testing.T) {
 			if !bytes.HasPrefix(sent, got.Bytes()) {
 				t.Fatalf("round %d: the reader got wrong bytes, and then %v", round, err)
 			}
-			if errors.Is(err, ErrCorrupt) {
+			if errors.Is(err, errCorrupt) {
 				detected++
 			}
 		})
@@ -179,11 +179,11 @@ func TestRecordsInOtherMessages(t *testing.T) {
 	}{
 		"joined":       {[][]byte{slices.Concat(first, second)}, "abcd", nil},
 		"split":        {slices.Collect(slices.Chunk(slices.Concat(first, second), 3)), "abcd", nil},
-		"repeated":     {[][]byte{first, first, second}, "ab", ErrCorrupt},
-		"swapped":      {[][]byte{second, first}, "", ErrCorrupt},
-		"last is lost": {[][]byte{first}, "ab", ErrCorrupt},
-		"end is lost":  {[][]byte{encode(strings.Repeat("a", maxPayload), 0)[:5000]}, "", ErrCorrupt},
-		"too long":     {[][]byte{tooLong}, "", ErrCorrupt},
+		"repeated":     {[][]byte{first, first, second}, "ab", errCorrupt},
+		"swapped":      {[][]byte{second, first}, "", errCorrupt},
+		"last is lost": {[][]byte{first}, "ab", errCorrupt},
+		"end is lost":  {[][]byte{encode(strings.Repeat("a", maxPayload), 0)[:5000]}, "", errCorrupt},
+		"too long":     {[][]byte{tooLong}, "", errCorrupt},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			writer, reader := newCheckedServer(t).connect(t)

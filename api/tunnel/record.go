@@ -25,8 +25,8 @@ const (
 	maxPayload = 256 << 10
 )
 
-// ErrCorrupt means that the bytes of a checked stream have changed between its ends.
-var ErrCorrupt = errors.New("the stream was corrupted in transit")
+// errCorrupt means that the bytes of a checked stream have changed between its ends.
+var errCorrupt = errors.New("the stream was corrupted in transit")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -71,7 +71,7 @@ func (h header) verify(payload []byte) error {
 }
 
 func corruptAt(position uint64, fault string) error {
-	return fmt.Errorf("%w: the record at byte %d %s", ErrCorrupt, position, fault)
+	return fmt.Errorf("%w: the record at byte %d %s", errCorrupt, position, fault)
 }
 
 // encodeRecords returns the records that carry all, which it does not copy, and the position after them. If all has

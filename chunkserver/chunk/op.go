@@ -124,8 +124,8 @@ func (o *Op) AppendHeader(b []byte) []byte {
 	return b
 }
 
-// EncodedLen returns the length of the encoding of o, including Data.
-func (o *Op) EncodedLen() int {
+// encodedLen returns the length of the encoding of o, including Data.
+func (o *Op) encodedLen() int {
 	n := opFixed + 4*len(o.Sums) + len(o.Data)
 	for _, v := range o.Views {
 		n += len(v.key)

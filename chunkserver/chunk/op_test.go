@@ -84,8 +84,8 @@ func TestOpRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		b := encode(&o)
-		if len(b) != o.EncodedLen() {
-			t.Fatalf("%d bytes, EncodedLen says %d", len(b), o.EncodedLen())
+		if len(b) != o.encodedLen() {
+			t.Fatalf("%d bytes, EncodedLen says %d", len(b), o.encodedLen())
 		}
 		got, err := ParseOp(b)
 		if err != nil {

@@ -23,13 +23,13 @@ type Cost struct {
 
 // WriteCost returns the cost of a write. views lists all views of the volume, with the head first. If it is nil, a
 // snapshot may read any block of an older layer. WriteCost does not wait for the disk: it starts to read the index
-// records that are not cached, and returns [ErrNotReady].
+// records that are not cached, and returns [errNotReady].
 func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err error) {
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
 		g, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks, views)
 		if errors.Is(err, index.ErrWouldBlock) {
 			s.queuePrefetch(prefetch{ref: op.Ref, parts: partsOf(op)})
-			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", ErrNotReady, op.Ref)
+			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", errNotReady, op.Ref)
 		}
 		if err != nil { // a write replaces a lost record
 			g = index.Growth{New: blocks}
@@ -44,8 +44,8 @@ func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err err
 	return cost, nil
 }
 
-// Growth returns the bytes of a write that need new space, if snapshots read all older layers. See [Store.WriteCost].
-func (s *Store) Growth(op *chunk.Op) (bytes uint64, err error) {
+// growth returns the bytes of a write that need new space, if snapshots read all older layers. See [Store.WriteCost].
+func (s *Store) growth(op *chunk.Op) (bytes uint64, err error) {
 	cost, err := s.WriteCost(op, nil)
 	return cost.Growth, err
 }

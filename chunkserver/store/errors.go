@@ -10,7 +10,7 @@ import (
 var (
 	ErrDamaged  = chunk.ErrDamaged
 	ErrNoSpace  = chunk.ErrNoSpace
-	ErrNotReady = chunk.ErrNotReady
+	errNotReady = chunk.ErrNotReady
 	ErrStopped  = chunk.ErrStopped
 )
 

@@ -19,8 +19,8 @@ func TestGrowth(t *testing.T) {
 		var got uint64
 		var err error
 		polltest.Await(t, "the index records", func() bool {
-			got, err = r.Growth(&op)
-			return !errors.Is(err, ErrNotReady)
+			got, err = r.growth(&op)
+			return !errors.Is(err, errNotReady)
 		})
 		if err != nil || got != blocks*chunk.BlockSize {
 			t.Errorf("%s grows by %d bytes, %v; want %d blocks", what, got, err, blocks)

@@ -81,7 +81,7 @@ func ParsePullAll(b []byte) (p PullAll, err error) {
 		if n >= pullLen {
 			n = min(n, pullLen+bits.OnesCount64(binary.LittleEndian.Uint64(b[44:]))*len(chunk.Hash{}))
 		}
-		part, err := ParsePull(b[:n])
+		part, err := parsePull(b[:n])
 		if err != nil {
 			return PullAll{}, err
 		}

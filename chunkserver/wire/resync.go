@@ -84,8 +84,8 @@ func (p *Pull) Append(b []byte) []byte {
 	return b
 }
 
-// ParsePull decodes a Pull.
-func ParsePull(b []byte) (p Pull, err error) {
+// parsePull decodes a Pull.
+func parsePull(b []byte) (p Pull, err error) {
 	if len(b) < pullLen {
 		return p, fmt.Errorf("%w: pull of %d bytes", chunk.ErrInvalid, len(b))
 	}

@@ -15,7 +15,7 @@ func TestPullIsWhatWasEncoded(t *testing.T) {
 		Has:    chunk.Outline{Data: 0b101, Zero: 0b010, Hashes: []chunk.Hash{{1}, {2}}},
 	}
 	b := want.Append(nil)
-	got, err := ParsePull(b)
+	got, err := parsePull(b)
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("ParsePull: %+v, %v, want %+v", got, err, want)
 	}
@@ -27,7 +27,7 @@ func TestPullIsWhatWasEncoded(t *testing.T) {
 		"volume 0":        func(b []byte) []byte { b[20] = 0; return b },
 		"a hash too many": func(b []byte) []byte { return append(b, make([]byte, 16)...) },
 	} {
-		if _, err := ParsePull(spoil(want.Append(nil))); !errors.Is(err, chunk.ErrInvalid) {
+		if _, err := parsePull(spoil(want.Append(nil))); !errors.Is(err, chunk.ErrInvalid) {
 			t.Errorf("%s: ParsePull: %v", name, err)
 		}
 	}

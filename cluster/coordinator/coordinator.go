@@ -55,11 +55,11 @@ type Config struct {
 	Log  *slog.Logger
 
 	// Patience is how long a chunkserver may be silent before its copysets continue without it,
-	// provided that enough replicas remain. The default is DefaultPatience.
+	// provided that enough replicas remain. The default is defaultPatience.
 	Patience time.Duration
 
 	// ReplaceAfter is how long a chunkserver may be down, across leader changes, before its
-	// replicas are rebuilt elsewhere. The default is DefaultReplaceAfter.
+	// replicas are rebuilt elsewhere. The default is defaultReplaceAfter.
 	ReplaceAfter time.Duration
 
 	// KeepSlowDisks leaves a disk in service although it is much slower than the others of its class.
@@ -78,11 +78,11 @@ type Config struct {
 	StateLimit uint64
 }
 
-// DefaultReplaceAfter is longer than a machine takes to reboot.
-const DefaultReplaceAfter = 10 * time.Minute
+// defaultReplaceAfter is longer than a machine takes to reboot.
+const defaultReplaceAfter = 10 * time.Minute
 
-// DefaultPatience is four heartbeat intervals.
-const DefaultPatience = timebudget.Patience
+// defaultPatience is four heartbeat intervals.
+const defaultPatience = timebudget.Patience
 
 // Coordinator runs the leader's work on this server. Its methods may be called at any time. Those
 // that need leadership return cluster.ErrNotLeader without it.
@@ -102,8 +102,8 @@ type Coordinator struct {
 
 // New returns a Coordinator. The caller must call Run.
 func New(cfg Config) *Coordinator {
-	cfg.Patience = cmp.Or(cfg.Patience, DefaultPatience)
-	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, DefaultReplaceAfter)
+	cfg.Patience = cmp.Or(cfg.Patience, defaultPatience)
+	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, defaultReplaceAfter)
 	cfg.StateLimit = cmp.Or(cfg.StateLimit, MaxStateLimit)
 	return &Coordinator{Membership: cfg.Node, cfg: cfg, node: cfg.Node, log: cfg.Log, copyLedger: copyspace.NewLedger()}
 }

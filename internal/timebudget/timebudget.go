@@ -2,7 +2,7 @@
 // of a machine only if the cluster notices that failure, recovers from it and commits the request's command in time:
 //
 //  1. The leader's machine fails, with its drives and its gateway.
-//  2. After an [Election], another server leads. It counts the silence of drives and gateways from then on.
+//  2. After an [election], another server leads. It counts the silence of drives and gateways from then on.
 //  3. After [Patience], the copysets continue without the machine's drives. Purges and fences succeed again.
 //  4. After [WriterLease] and a [LeaseReview], the leader fences the writers of the machine's gateway.
 //  5. [CommitTime] before the end of its [Request] time, a request stops waiting.
@@ -34,8 +34,8 @@ const (
 const (
 	// ElectionTimeout is how long a follower waits for its leader.
 	ElectionTimeout = 400 * time.Millisecond
-	// Election is the usual longest time from the failure of a leader until another server leads.
-	Election = 3 * ElectionTimeout
+	// election is the usual longest time from the failure of a leader until another server leads.
+	election = 3 * ElectionTimeout
 	// StalledLeader is how long a quorum waits for the leader's disk before that leader gives way.
 	StalledLeader = 5 * ElectionTimeout
 

@@ -12,7 +12,7 @@ func TestOrder(t *testing.T) {
 	const (
 		wait = Request - CommitTime
 		// A vote can split, so each recovery allows for a second election.
-		elections = 2 * Election
+		elections = 2 * election
 		// retry is the pause after which the leader repeats a purge or a fence that has failed.
 		retry = time.Second
 	)

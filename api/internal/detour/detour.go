@@ -34,8 +34,8 @@ const (
 	refusalMemory = 10 * time.Minute
 )
 
-// ErrUnreachable is the reason to interrupt and refuse a disk that no server can serve.
-var ErrUnreachable = errors.New("no server reaches a drive of this volume: run localsnap doctor")
+// errUnreachable is the reason to interrupt and refuse a disk that no server can serve.
+var errUnreachable = errors.New("no server reaches a drive of this volume: run localsnap doctor")
 
 // A Server is another metadata server.
 type Server struct{ ID, Address string }
@@ -72,7 +72,7 @@ type Stream struct {
 	Disk string // identifies the disk across its connections; empty for a snapshot
 	// Waits returns for how long requests have been retried, by copyset.
 	Waits func() map[chunk.CopysetID]time.Duration
-	// Interrupt gets a [Moved] or [ErrUnreachable], possibly several times. It must not block.
+	// Interrupt gets a [Moved] or [errUnreachable], possibly several times. It must not block.
 	Interrupt func(error)
 }
 
@@ -134,7 +134,7 @@ func (p *Planner) Drives() []chunk.ChunkserverID {
 	return slices.DeleteFunc(drives, func(id chunk.ChunkserverID) bool { return id == 0 })
 }
 
-// Admit returns ErrUnreachable if a disk must stay disconnected.
+// Admit returns errUnreachable if a disk must stay disconnected.
 func (p *Planner) Admit(disk string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,7 +145,7 @@ func (p *Planner) Admit(disk string) error {
 	}
 	r.tried = time.Now()
 	p.refused[disk] = r
-	return ErrUnreachable
+	return errUnreachable
 }
 
 // Answer probes some copysets for another server. It adds those that are blocked here, because the other server's
@@ -213,7 +213,7 @@ func (p *Planner) adopt(next plan) {
 				s.Interrupt(Moved{next.detour})
 			case next.blocked.has(id) && diskIsStuck:
 				p.refused[s.Disk] = refusal{copyset: id, tried: time.Now()}
-				s.Interrupt(ErrUnreachable)
+				s.Interrupt(errUnreachable)
 			}
 		}
 	}

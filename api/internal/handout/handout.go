@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// PartSize is the length of each part but the last, in bytes. In base64, a part stays below the 1 MiB up to
+	// partSize is the length of each part but the last, in bytes. In base64, a part stays below the 1 MiB up to
 	// which a follower can repeat a request.
-	PartSize = 512 << 10
+	partSize = 512 << 10
 	// maxIdle is how long a file stays without a request for it. It exceeds the pause of a failover behind a balancer.
 	maxIdle = 20 * time.Second
 	// maxWait is how long one request waits for its file.
@@ -133,13 +133,13 @@ func (d *Desk) drop(f *file) {
 // Write appends to the file. It fills one part after the other, because a single growing slice would need twice the memory.
 func (f *file) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0; {
-		needsPart := len(f.parts) == 0 || len(f.parts[len(f.parts)-1]) == PartSize
+		needsPart := len(f.parts) == 0 || len(f.parts[len(f.parts)-1]) == partSize
 		if needsPart {
-			f.parts = append(f.parts, make([]byte, 0, PartSize))
+			f.parts = append(f.parts, make([]byte, 0, partSize))
 		}
 
 		last := &f.parts[len(f.parts)-1]
-		n := min(len(rest), PartSize-len(*last))
+		n := min(len(rest), partSize-len(*last))
 		*last = append(*last, rest[:n]...)
 		rest = rest[n:]
 	}

@@ -61,7 +61,7 @@ func fetch(t *testing.T, d *Desk, source Source) (content []byte) {
 }
 
 func TestSlowFileIsMadeOnce(t *testing.T) {
-	for _, size := range []int{1, PartSize, 2*PartSize + 1} {
+	for _, size := range []int{1, partSize, 2*partSize + 1} {
 		synctest.Test(t, func(t *testing.T) {
 			source := newSource(size, 5*maxIdle)
 			got := fetch(t, new(Desk), source.write)
@@ -75,7 +75,7 @@ func TestSlowFileIsMadeOnce(t *testing.T) {
 func TestNextClientWaitsOnlyForAnUnfinishedFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var d Desk
-		source := newSource(3*PartSize, 0)
+		source := newSource(3*partSize, 0)
 		began := time.Now()
 		fetch(t, &d, source.write)
 		fetch(t, &d, source.write)
@@ -117,7 +117,7 @@ func TestFailedFileYieldsNoPart(t *testing.T) {
 		var d Desk
 		fault := errors.New("damaged")
 		failing := func(_ context.Context, w io.Writer) error {
-			w.Write(make([]byte, 2*PartSize))
+			w.Write(make([]byte, 2*partSize))
 			return fault
 		}
 		if part, _, err := d.Part(t.Context(), uuid.New(), 0, failing); part != nil || err != fault {

@@ -15,8 +15,8 @@ const (
 	pageSize = 4 << 10
 	slotSize = 128 << 10
 
-	// MaxSize is the size that the file cannot exceed.
-	MaxSize = slots * slotSize
+	// maxSize is the size that the file cannot exceed.
+	maxSize = slots * slotSize
 )
 
 // offsetOf returns the position in the file of a slot's page.

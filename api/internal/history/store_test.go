@@ -73,8 +73,8 @@ func TestTiersFillTheFile(t *testing.T) {
 		}
 		next += tier.slots
 	}
-	if end := offsetOf(next-1, slotSize/pageSize-1) + pageSize; end != MaxSize || MaxSize != 256<<20 {
-		t.Errorf("the last page ends at %d, and MaxSize is %d", end, MaxSize)
+	if end := offsetOf(next-1, slotSize/pageSize-1) + pageSize; end != maxSize || maxSize != 256<<20 {
+		t.Errorf("the last page ends at %d, and MaxSize is %d", end, maxSize)
 	}
 }
 
@@ -288,7 +288,7 @@ func TestInterruptedFlush(t *testing.T) {
 			expect(t, v.ID, v.Rate, writing(2))
 		}
 
-		syncs := limit(s, MaxSize)
+		syncs := limit(s, maxSize)
 		now = record(s, now, time.Minute, Step, sampleOf(3, 0))
 		if err := s.Flush(); err != nil || *syncs != 1 {
 			t.Fatalf("the next flush has synced %d times, and returned %v", *syncs, err)

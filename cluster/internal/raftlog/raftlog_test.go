@@ -404,7 +404,7 @@ func TestLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := newPath(t)
 		older := openAsOlderVersion(t, path, 0)
-		if _, err := Open(path); !errors.Is(err, ErrLocked) {
+		if _, err := Open(path); !errors.Is(err, errLocked) {
 			t.Errorf("beside an older version: %v", err)
 		}
 

@@ -27,8 +27,8 @@ func (r *Repository) HasDefaultRetention(ctx context.Context) bool {
 	return place.HasDefaultRetention(ctx, r.backend)
 }
 
-// CheckProtection is [place.CheckProtection] for the repository's backend.
-func (r *Repository) CheckProtection(ctx context.Context) error {
+// checkProtection is [place.checkProtection] for the repository's backend.
+func (r *Repository) checkProtection(ctx context.Context) error {
 	return place.CheckProtection(ctx, r.backend)
 }
 

@@ -21,8 +21,8 @@ import (
 // backup compares the blocks that the cursor has passed since the base. The shares of successive
 // backups therefore adjoin, however often they run, and no state is stored.
 
-// DefaultCheckPeriod is the usual [Work.CheckPeriod].
-const DefaultCheckPeriod = 30 * 24 * time.Hour
+// defaultCheckPeriod is the usual [Work.CheckPeriod].
+const defaultCheckPeriod = 30 * 24 * time.Hour
 
 // errMismatch means that a backup must start over, and compare the entire volume.
 var errMismatch = errors.New("blocks that were reported as unchanged differ from the previous backup, so the entire volume is compared")

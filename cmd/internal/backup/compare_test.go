@@ -68,13 +68,13 @@ func TestSharesCoverTheVolume(t *testing.T) {
 		seen, b := make([]int, (first.Size+blockSize-1)/blockSize), first
 		grows := rapid.Bool().Draw(t, "grows")
 		// After growth, the cursor is further on at the same phase, so one period still covers the first size.
-		for b.Time.Sub(first.Time) < DefaultCheckPeriod {
+		for b.Time.Sub(first.Time) < defaultCheckPeriod {
 			base := b
 			b.Time = b.Time.Add(time.Duration(rapid.IntRange(60, 40*24*60).Draw(t, "minutes")) * time.Minute)
 			if grows {
 				b.Size += rapid.Uint64Range(0, 100).Draw(t, "growth") * 512
 			}
-			for _, s := range spansByRegion(share(base, b, DefaultCheckPeriod), 0, regionSize)[0] {
+			for _, s := range spansByRegion(share(base, b, defaultCheckPeriod), 0, regionSize)[0] {
 				for at := s.at; at < min(s.at+s.count, len(seen)); at++ {
 					seen[at]++
 				}

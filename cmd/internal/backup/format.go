@@ -20,8 +20,8 @@ const (
 // manifest, even if it opened the repository before the upgrade, or has replaced a lost marker.
 const exactPrefix = "format 2 "
 
-// ErrOldFormat means that a repository needs [Repository.Upgrade] before it can store a volume.
-var ErrOldFormat = errors.New("has format 1, which stores only volumes of whole GiB")
+// errOldFormat means that a repository needs [Repository.Upgrade] before it can store a volume.
+var errOldFormat = errors.New("has format 1, which stores only volumes of whole GiB")
 
 func needsFormat2(size uint64) bool { return size%regionSize != 0 }
 
@@ -39,10 +39,10 @@ func formatFor(existing []Backup) string {
 	return format2
 }
 
-// CheckSize returns ErrOldFormat if the repository cannot store a volume of size bytes.
+// CheckSize returns errOldFormat if the repository cannot store a volume of size bytes.
 func (r *Repository) CheckSize(size uint64) error {
 	if needsFormat2(size) && !r.upgraded.Load() {
-		return fmt.Errorf("%v %w: upgrade all programs that use it, and then run localsnap backup upgrade", r, ErrOldFormat)
+		return fmt.Errorf("%v %w: upgrade all programs that use it, and then run localsnap backup upgrade", r, errOldFormat)
 	}
 	return nil
 }

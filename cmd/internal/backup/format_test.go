@@ -48,7 +48,7 @@ func TestUpgrade(t *testing.T) {
 	must(at.Delete(ctx, marker))
 	r := open(t, at, nil)
 	b := exact.snapshot()
-	if _, err := r.Create(ctx, b, exact.source(b), new(Work)); !errors.Is(err, ErrOldFormat) {
+	if _, err := r.Create(ctx, b, exact.source(b), new(Work)); !errors.Is(err, errOldFormat) {
 		t.Fatalf("before the upgrade: %v", err)
 	}
 	wantFormat(t, at, format1)

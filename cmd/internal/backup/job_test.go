@@ -67,7 +67,7 @@ func TestJobPrunesOnlyItsOwnMetadata(t *testing.T) {
 	for i, j := range []Job{{Cluster: b, Name: "j"}, {Cluster: a, Name: "k"}, {Cluster: a, Name: "j"}, {Cluster: a, Name: "j"}} {
 		check(t, r.PutMetadata(t.Context(), j, began.Add(time.Duration(i)*time.Second), []byte{byte(i)}))
 	}
-	check(t, r.PruneMetadata(t.Context(), Job{Cluster: a, Name: "j"}, keepLast(1)))
+	check(t, r.pruneMetadata(t.Context(), Job{Cluster: a, Name: "j"}, keepLast(1)))
 	all, err := r.ListMetadata(t.Context())
 	check(t, err)
 	var left []byte
@@ -97,8 +97,8 @@ func TestFurtherRunsDisplaceNoGoodBackup(t *testing.T) {
 		for range 14 {
 			backUpAs(t, r, db, j.Cluster, j.Name)
 			check(t, r.PutMetadata(t.Context(), j, time.Now(), []byte("copy")))
-			check(t, omitting(r, metadata+"/"+j.Cluster+"/2000-01-02t19").PruneMetadata(t.Context(), j, keepLast(1)))
-			check(t, r.PruneMetadata(t.Context(), j, keepLast(1)))
+			check(t, omitting(r, metadata+"/"+j.Cluster+"/2000-01-02t19").pruneMetadata(t.Context(), j, keepLast(1)))
+			check(t, r.pruneMetadata(t.Context(), j, keepLast(1)))
 			_, err := r.PruneWith(t.Context(), PruneOptions{Keep: keepLast(1), Job: &j})
 			check(t, err)
 			time.Sleep(5 * time.Hour)

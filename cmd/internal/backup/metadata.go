@@ -142,8 +142,8 @@ func (r *Repository) VerifyMetadata(ctx context.Context, m Metadata, check Metad
 	return err
 }
 
-// PruneMetadata is [Repository.PruneVerifiedMetadata] for a caller that trusts all copies.
-func (r *Repository) PruneMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool) error {
+// pruneMetadata is [Repository.PruneVerifiedMetadata] for a caller that trusts all copies.
+func (r *Repository) pruneMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool) error {
 	return r.PruneVerifiedMetadata(ctx, j, keep, func(Metadata) error { return nil })
 }
 

@@ -72,7 +72,7 @@ func TestMetadataInPartsIsKilledAtEachStep(t *testing.T) {
 			return nil
 		}
 		if _, err = putInParts(t, r, partsJob, 2); err == nil {
-			err = r.PruneMetadata(t.Context(), partsJob, keepLast(1))
+			err = r.pruneMetadata(t.Context(), partsJob, keepLast(1))
 		}
 		memory.On = nil
 		if copies, _ := intactCopies(t, r); copies == 0 {
@@ -80,7 +80,7 @@ func TestMetadataInPartsIsKilledAtEachStep(t *testing.T) {
 		}
 
 		_, next := putInParts(t, r, partsJob, 0)
-		check(t, errors.Join(next, r.PruneMetadata(t.Context(), partsJob, keepLast(1))))
+		check(t, errors.Join(next, r.pruneMetadata(t.Context(), partsJob, keepLast(1))))
 		if copies, objects := intactCopies(t, r); copies != 1 || objects != 4 {
 			t.Fatalf("after %d steps, the next run leaves %d copies in %d objects, want 1 in 4", steps, copies, objects)
 		}
@@ -108,7 +108,7 @@ func TestOnlyOrphanedPartsArePruned(t *testing.T) {
 	}
 
 	_, before := intactCopies(t, r)
-	check(t, omitting(r, unlisted.object()).PruneMetadata(t.Context(), partsJob, keepLast(9)))
+	check(t, omitting(r, unlisted.object()).pruneMetadata(t.Context(), partsJob, keepLast(9)))
 	if _, after := intactCopies(t, r); after != before {
 		t.Errorf("%d of %d objects are left", after, before)
 	}
@@ -181,7 +181,7 @@ func TestFailedCopyLeavesNoParts(t *testing.T) {
 			t.Errorf("without room for %s, %d objects are left, want %d", c.refused, objects, c.left)
 		}
 
-		check(t, r.PruneMetadata(t.Context(), partsJob, keepLast(1)))
+		check(t, r.pruneMetadata(t.Context(), partsJob, keepLast(1)))
 		if _, objects := intactCopies(t, r); objects != 0 {
 			t.Errorf("without a later copy, a prune leaves %d old parts", objects)
 		}

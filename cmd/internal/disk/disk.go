@@ -118,7 +118,7 @@ type Machine struct {
 	Name string
 
 	// Timeout limits each request to the cluster or the gateway, including retries, and the
-	// wait for a disk's lock. Zero means DefaultTimeout.
+	// wait for a disk's lock. Zero means defaultTimeout.
 	Timeout time.Duration
 
 	// Dir holds the disk records and must survive a reboot. Empty means DefaultDir.
@@ -141,7 +141,7 @@ type Machine struct {
 	fakeHost host // nil, except in tests
 }
 
-func (m *Machine) timeout() time.Duration { return cmp.Or(m.Timeout, DefaultTimeout) }
+func (m *Machine) timeout() time.Duration { return cmp.Or(m.Timeout, defaultTimeout) }
 
 func (m *Machine) log() *slog.Logger { return cmp.Or(m.Log, slog.New(slog.DiscardHandler)) }
 
@@ -157,16 +157,16 @@ type Disks interface {
 // DefaultDir is the default of Machine.Dir.
 const DefaultDir = "/var/lib/localsnap/disks"
 
-// DefaultTimeout is the default of Machine.Timeout.
-const DefaultTimeout = 30 * time.Second
+// defaultTimeout is the default of Machine.Timeout.
+const defaultTimeout = 30 * time.Second
 
 // DefaultPatience is the default of Wish.Patience.
 const DefaultPatience = 10 * time.Minute
 
-// AttachOptions specifies a disk to attach.
-type AttachOptions = Wish
+// attachOptions specifies a disk to attach.
+type attachOptions = Wish
 
-// Wish specifies a disk to attach. New code should use the alias [AttachOptions].
+// Wish specifies a disk to attach. New code should use the alias [attachOptions].
 type Wish struct {
 	Volume   string        // PATH or PATH@SNAPSHOT
 	Name     string        // the disk's name; empty means NameOf(Volume)

@@ -52,7 +52,7 @@ func Open(dir vfs.FS, name string, db *kv.DB, create bool, log *slog.Logger) (*S
 		err = db.View(s.restore)
 	}
 	if err == nil {
-		err = s.Measure()
+		err = s.measure()
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -60,9 +60,9 @@ func Open(dir vfs.FS, name string, db *kv.DB, create bool, log *slog.Logger) (*S
 	return s, nil
 }
 
-// Measure marks all free slots within the files as spare, because a crash or another allocator may
+// measure marks all free slots within the files as spare, because a crash or another allocator may
 // have left data in them.
-func (s *Space) Measure() error {
+func (s *Space) measure() error {
 	end, err := s.end()
 	if err != nil {
 		return err

@@ -23,8 +23,8 @@ func (b Block) isSame(other Block) bool {
 	return b.Location.isShareable() && b.Location == other.Location && b.Sum == other.Sum
 }
 
-// Mask returns the bitmap of n blocks of a part, starting at first.
-func Mask(first, n int) uint64 { return (1<<n - 1) << first }
+// mask returns the bitmap of n blocks of a part, starting at first.
+func mask(first, n int) uint64 { return (1<<n - 1) << first }
 
 // Locate fills blocks with the blocks of a view, starting at block first of a chunk. It returns
 // [ErrWouldBlock] unless it may wait for the disk or did not have to.
@@ -34,7 +34,7 @@ func (t *Table) Locate(view *chunk.View, index uint32, first int, blocks []Block
 		some := blocks[:min(len(blocks), chunk.PartBlocks-in)]
 		removals := t.removalsAt(index).Load()
 		clear(some)
-		err := t.resolve(view, index, first/chunk.PartBlocks, Mask(in, len(some)), wait, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
+		err := t.resolve(view, index, first/chunk.PartBlocks, mask(in, len(some)), wait, func(volume chunk.VolumeID, e rawEntry, shown uint64) {
 			e.each(shown, func(i int, at Location, sum uint32) { some[i-in] = Block{volume, e.seq, at, sum} })
 		})
 		if err != nil {
@@ -205,7 +205,7 @@ func PartsOf(off, n uint32) func(yield func(part int, blocks uint64) bool) {
 	return func(yield func(int, uint64) bool) {
 		for first, end := int(off/chunk.BlockSize), int((off+n)/chunk.BlockSize); first < end; {
 			in := first % chunk.PartBlocks
-			blocks := Mask(in, min(end-first, chunk.PartBlocks-in))
+			blocks := mask(in, min(end-first, chunk.PartBlocks-in))
 			if !yield(first/chunk.PartBlocks, blocks) {
 				return
 			}

@@ -440,8 +440,8 @@ func (d *Disk) Leave(free int64) {
 	d.capacity = d.pages + free/chunk.BlockSize
 }
 
-// LimitFiles bounds the number of files and directories.
-func (d *Disk) LimitFiles(n int) {
+// limitFiles bounds the number of files and directories.
+func (d *Disk) limitFiles(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.inodes = n

@@ -114,7 +114,7 @@ func (s *results) end(err error) ([]Result, error) {
 
 // stopsAll reports whether err would fail every other volume too.
 func stopsAll(ctx context.Context, err error) bool {
-	return err != nil && (ctx.Err() != nil || errors.Is(err, ErrWrongGateway) || errors.Is(err, errNoGateway))
+	return err != nil && (ctx.Err() != nil || errors.Is(err, errWrongGateway) || errors.Is(err, errNoGateway))
 }
 
 // each calls do for the volumes of one stage after another, and stops at the first error.
@@ -255,8 +255,8 @@ func (c *Cluster) whileOccupied(ctx context.Context, do func() error) error {
 	}
 }
 
-// ErrWrongGateway means that the gateway does not serve the cluster of the metadata servers.
-var ErrWrongGateway = errors.New("belongs to another cluster than the metadata servers")
+// errWrongGateway means that the gateway does not serve the cluster of the metadata servers.
+var errWrongGateway = errors.New("belongs to another cluster than the metadata servers")
 
 // checkGateway verifies that the gateway knows a reservation. Unlike a path, that cannot exist in
 // another cluster as well.
@@ -268,7 +268,7 @@ func (c *Cluster) checkGateway(ctx context.Context, d *device, r client.Reservat
 	if _, ended := get(ctx, c, c.API.GetReservations, client.ReservationsRequest{User: c.User, UUID: r.UUID}); ended != nil {
 		return ended
 	}
-	return fmt.Errorf("the gateway at %s %w: name one of theirs with --gateway", c.Gateway.Address, ErrWrongGateway)
+	return fmt.Errorf("the gateway at %s %w: name one of theirs with --gateway", c.Gateway.Address, errWrongGateway)
 }
 
 // checkGatewayOf is checkGateway with a brief reservation of a snapshot. If the process is killed

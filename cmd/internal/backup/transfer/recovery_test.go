@@ -563,7 +563,7 @@ func testSingleRestore(t *testing.T, a, b *site) {
 		"restore":              mixed.Restore(ctx, made, a.repo, "/single/copy", new(backup.Work)),
 		"overwrite":            failed(mixed.RestoreAll(ctx, a.repo, RestoreAllOptions{Follow: true, Overwrite: true}, new(backup.Work))),
 	} {
-		if !errors.Is(err, ErrWrongGateway) {
+		if !errors.Is(err, errWrongGateway) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

@@ -75,16 +75,16 @@ func (c *Cluster) Restore(ctx context.Context, b backup.Backup, from *backup.Rep
 	return err
 }
 
-// RestorePartial is like Restore, but completes the volume even if the backup is damaged. It then
+// restorePartial is like Restore, but completes the volume even if the backup is damaged. It then
 // returns the damage and a nil error. The missing ranges read as zeros.
-func (c *Cluster) RestorePartial(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) (*backup.DamageError, error) {
+func (c *Cluster) restorePartial(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) (*backup.DamageError, error) {
 	return c.RestoreWith(ctx, b, from, volume, RestoreOptions{Partial: true}, w)
 }
 
 // RestoreOptions controls [Cluster.RestoreWith].
 type RestoreOptions struct {
 	Pool    string // of the new volume; empty for the default
-	Partial bool   // see RestorePartial
+	Partial bool   // see restorePartial
 	Machine string // restores with the same name resume each other; empty for the host name
 
 	group string // that the volume joins before it is complete
@@ -133,7 +133,7 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	defer pin.Suspend() // after a failure, the backup must remain so that the restore can be resumed
 	r, err := c.reserve(ctx, request, state, spec)
 	if err != nil {
-		if _, rejected := errors.AsType[*client.Error](err); (rejected || errors.Is(err, ErrWrongGateway)) && state != resumable {
+		if _, rejected := errors.AsType[*client.Error](err); (rejected || errors.Is(err, errWrongGateway)) && state != resumable {
 			pin.Release(ctx) // there is nothing to resume
 		}
 		return nil, err

@@ -20,8 +20,8 @@ import (
 	"github.com/localsnap/localsnap/internal/program"
 )
 
-// Label is the label of the file systems that [Device.Format] creates.
-const Label = "localsnap"
+// label is the label of the file systems that [Device.Format] creates.
+const label = "localsnap"
 
 // Signature is a file system, partition table, RAID superblock or similar structure on a device.
 type Signature struct{ Type, UUID, Label string }
@@ -141,7 +141,7 @@ func (d Device) Format(ctx context.Context, id uuid.UUID) error {
 	}
 	// A store has few files, and no other user needs reserved blocks. Without -b, the type largefile takes
 	// the page size as its block size, and a kernel with smaller pages could not mount the drive.
-	_, _, err := run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-T", "largefile", "-L", Label, "-U", id.String(), d.Path)
+	_, _, err := run(ctx, "mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-T", "largefile", "-L", label, "-U", id.String(), d.Path)
 	return err
 }
 
