@@ -70,9 +70,9 @@ func testGroup(t *testing.T, a, b *site) {
 // newMember creates a small volume in the group name, whose first block has the value 1.
 func (s *site) newMember(volume, name string) {
 	s.t.Helper()
-	s.must(s.API.CreateFile(s.t.Context(), client.CreateFileRequest{User: "ann", File: volume, Bytes: 17 << 20, Encrypted: true}),
+	s.must(s.API.CreateFile(s.t.Context(), client.CreateFileRequest{User: "ann", File: volume, Bytes: 17 << 20}),
 		s.API.GroupFile(s.t.Context(), client.GroupFileRequest{User: "ann", File: volume, Group: name}))
-	s.write(volume, 0, 1, 1)
+	s.encrypt(volume)
 }
 
 // A group that cannot be snapshotted still gets backups. They neither count as a set nor displace the last one.
