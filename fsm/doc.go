@@ -70,5 +70,4 @@
 //   - The cluster: settings.go, clock.go, server.go, node.go, nodejob.go
 //   - Credentials: token.go, suspension.go, user.go, username.go, login.go, machine.go
 //   - Events: event.go, eventrepeats.go, activity.go
-//   - Deprecated names: v01.go
 package fsm
