@@ -110,8 +110,8 @@ type changes struct {
 	differ extents
 }
 
-func (c changes) Status(ctx context.Context, off, n int64) ([]nbd.Status, error) {
-	runs, err := c.differ.Extents(ctx, uint64(off), uint64(n))
+func (c changes) Status(ctx context.Context, off, n int64, limit int) ([]nbd.Status, error) {
+	runs, err := c.differ.Extents(ctx, uint64(off), uint64(n), limit)
 	if err != nil {
 		return nil, nbdError(err)
 	}

@@ -48,7 +48,7 @@ func TestChangedSince(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := c.Status(ctx, 0, 30)
+	got, err := c.Status(ctx, 0, 30, nbd.MaxExtents)
 	if diff := cmp.Diff([]nbd.Status{{Length: 10, Flags: 1}, {Length: 20}}, got); diff != "" || err != nil {
 		t.Error(diff, err)
 	}

@@ -282,8 +282,8 @@ func (d *Disk) Zero(ctx context.Context, off, n uint64) error {
 	return d.serve(ctx, func(v attached) error { return v.Zero(ctx, off, n) })
 }
 
-func (d *Disk) Extents(ctx context.Context, off, n uint64) (extents []volume.Extent, err error) {
-	err = d.serve(ctx, func(v attached) (err error) { extents, err = v.Extents(ctx, off, n); return err })
+func (d *Disk) Extents(ctx context.Context, off, n uint64, limit int) (extents []volume.Extent, err error) {
+	err = d.serve(ctx, func(v attached) (err error) { extents, err = v.Extents(ctx, off, n, limit); return err })
 	return extents, err
 }
 

@@ -54,7 +54,7 @@ type volumes interface {
 
 // extents describes a volume, as volume.Diff does.
 type extents interface {
-	Extents(ctx context.Context, off, n uint64) ([]volume.Extent, error)
+	Extents(ctx context.Context, off, n uint64, limit int) ([]volume.Extent, error)
 }
 
 // attached is an open volume. See volume.Volume.

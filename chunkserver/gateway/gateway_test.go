@@ -189,7 +189,7 @@ func (v *fakeVolume) Zero(_ context.Context, off, n uint64) error {
 	return v.err
 }
 
-func (v *fakeVolume) Extents(context.Context, uint64, uint64) ([]volume.Extent, error) {
+func (v *fakeVolume) Extents(context.Context, uint64, uint64, int) ([]volume.Extent, error) {
 	return []volume.Extent{{Len: 10, Data: true}, {Len: 20}}, v.err
 }
 

@@ -155,7 +155,7 @@ type use interface {
 	Sync(ctx context.Context) error
 	Discard(ctx context.Context, off, n uint64) error
 	Zero(ctx context.Context, off, n uint64) error
-	Extents(ctx context.Context, off, n uint64) ([]volume.Extent, error)
+	Extents(ctx context.Context, off, n uint64, limit int) ([]volume.Extent, error)
 	Pace(ctx context.Context, bytes uint64) error
 	ShortOfSpace() bool
 }
@@ -220,8 +220,8 @@ func (d device) Zero(ctx context.Context, off, n int64, _ bool) error {
 	return nbdError(d.use.Zero(ctx, uint64(off), uint64(n)))
 }
 
-func (d device) Extents(ctx context.Context, off, n int64) ([]nbd.Extent, error) {
-	runs, err := d.use.Extents(ctx, uint64(off), uint64(n))
+func (d device) Extents(ctx context.Context, off, n int64, limit int) ([]nbd.Extent, error) {
+	runs, err := d.use.Extents(ctx, uint64(off), uint64(n), limit)
 	if err != nil {
 		return nil, nbdError(err)
 	}

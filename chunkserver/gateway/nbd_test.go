@@ -37,7 +37,7 @@ func TestDevice(t *testing.T) {
 	if diff := cmp.Diff(nbd.Info{Size: 4096}, d.Info()); diff != "" {
 		t.Error(diff)
 	}
-	extents, err := d.Extents(ctx, 0, 30)
+	extents, err := d.Extents(ctx, 0, 30, nbd.MaxExtents)
 	if diff := cmp.Diff([]nbd.Extent{{Length: 10}, {Length: 20, Hole: true, Zero: true}}, extents); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
@@ -57,7 +57,7 @@ func TestDevice(t *testing.T) {
 	if d.(nbd.Durable).Flushed() {
 		t.Error("a flush would succeed, although Sync fails")
 	}
-	_, extentsErr := d.Extents(ctx, 0, 30)
+	_, extentsErr := d.Extents(ctx, 0, 30, nbd.MaxExtents)
 	_, readErr := d.Read(ctx, 0, 1)
 	for i, err := range []error{extentsErr, readErr, d.WriteAt(ctx, nil, 0),
 		d.Discard(ctx, 0, 1), d.Zero(ctx, 0, 1, true), d.Flush(ctx)} {

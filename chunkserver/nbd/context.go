@@ -24,11 +24,14 @@ type Describer interface {
 
 // Context is an open metadata context of a device. It is closed before the device.
 type Context interface {
-	// Status describes n bytes at off, in order and without gaps. It may stop early, after at
-	// least one Status. The rules for calling a Device's methods apply.
-	Status(ctx context.Context, off, n int64) ([]Status, error)
+	// Status describes n bytes at off, like the Extents of a Device. The rules for calling a
+	// Device's methods apply.
+	Status(ctx context.Context, off, n int64, limit int) ([]Status, error)
 	Close() error
 }
+
+// MaxExtents is the most extents in a reply to BLOCK_STATUS, which may cover less than the request.
+const MaxExtents = 4096
 
 // Status is a run of bytes with the same flags.
 type Status struct {
@@ -39,8 +42,8 @@ type Status struct {
 // allocation is the context base:allocation of a device.
 type allocation struct{ device Device }
 
-func (a allocation) Status(ctx context.Context, off, n int64) ([]Status, error) {
-	extents, err := a.device.Extents(ctx, off, n)
+func (a allocation) Status(ctx context.Context, off, n int64, limit int) ([]Status, error) {
+	extents, err := a.device.Extents(ctx, off, n, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -159,12 +162,12 @@ func (s *session) close(done bool) error {
 
 // blockStatus queries each selected context for the request's range.
 func (t *transmission) blockStatus(ctx context.Context, r *request) error {
-	limit := maxExtents
+	limit := MaxExtents
 	if r.flags&flagReqOne != 0 {
 		limit = 1
 	}
 	for i, c := range t.contexts {
-		runs, err := c.Status(ctx, int64(r.offset), int64(r.length))
+		runs, err := c.Status(ctx, int64(r.offset), int64(r.length), limit)
 		if err != nil {
 			return err
 		}

@@ -43,7 +43,7 @@ type even struct {
 	number uint32
 }
 
-func (e even) Status(context.Context, int64, int64) ([]Status, error) {
+func (e even) Status(context.Context, int64, int64, int) ([]Status, error) {
 	return []Status{{60, e.number}, {40, e.number}, {5, 0}}, nil
 }
 

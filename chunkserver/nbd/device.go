@@ -56,8 +56,9 @@ type Device interface {
 	Zero(ctx context.Context, off, n int64, punch bool) error
 
 	// Extents describes n bytes at off, in order and without gaps.
-	// It may stop early, after at least one extent.
-	Extents(ctx context.Context, off, n int64) ([]Extent, error)
+	// It may stop early, after at least one extent. The caller uses only the first limit extents.
+	// QEMU asks for one at a time, so a device that ignores the limit takes quadratic time for a scan.
+	Extents(ctx context.Context, off, n int64, limit int) ([]Extent, error)
 
 	// Close is called after every other call has returned. done reports that the client
 	// disconnected cleanly, with DISC.

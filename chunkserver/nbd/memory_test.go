@@ -247,7 +247,7 @@ func (m *memory) zero(off, n int64, punch bool) {
 	}
 }
 
-func (h *handle) Extents(ctx context.Context, off, n int64) ([]Extent, error) {
+func (h *handle) Extents(ctx context.Context, off, n int64, _ int) ([]Extent, error) {
 	end, err := h.begin(ctx, "extents", off, n, false)
 	defer end()
 	if err != nil {

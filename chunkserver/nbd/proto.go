@@ -140,6 +140,5 @@ const (
 
 	maxOption     = 64 << 10       // option data that is parsed
 	maxDiscard    = 2 * maxPayload // rejected data that is skipped; more ends the connection
-	maxExtents    = 4096           // per BLOCK_STATUS reply, which may cover less than requested
 	readAheadSize = 64 << 10       // bytes that one system call may fetch
 )

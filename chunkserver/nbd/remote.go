@@ -44,6 +44,7 @@ type Remote struct {
 // done is closed.
 type call struct {
 	offset  uint64
+	flags   uint16 // of the request
 	data    []byte // destination of a READ, from package buffer
 	got     int    // bytes of data received so far
 	extents []Extent
@@ -116,12 +117,16 @@ func (r *Remote) Zero(ctx context.Context, off, n int64, _ bool) error {
 	return r.roundTrip(ctx, &call{offset: uint64(off)}, cmdWriteZeroes, n, nil)
 }
 
-// Extents returns the allocation status of [off, off+n), or of a prefix of that range.
-func (r *Remote) Extents(ctx context.Context, off, n int64) ([]Extent, error) {
+// Extents returns the allocation status of [off, off+n), or of a prefix of that range. The protocol can
+// only limit a reply to one extent, so a higher limit has no effect.
+func (r *Remote) Extents(ctx context.Context, off, n int64, limit int) ([]Extent, error) {
 	if r.allocation == nil {
 		return []Extent{{Length: n}}, nil
 	}
 	c := &call{offset: uint64(off)}
+	if limit == 1 {
+		c.flags = flagReqOne
+	}
 	if err := r.roundTrip(ctx, c, cmdBlockStatus, n, nil); err != nil {
 		return nil, err
 	}
@@ -166,7 +171,7 @@ func (r *Remote) roundTrip(ctx context.Context, c *call, command uint16, n int64
 	}
 	c.done = make(chan struct{})
 	cookie := r.expect(c)
-	r.send(ctx, request{command: command, cookie: cookie, offset: c.offset, length: uint32(n)}, data)
+	r.send(ctx, request{flags: c.flags, command: command, cookie: cookie, offset: c.offset, length: uint32(n)}, data)
 	<-r.sending
 	if r.life.Err() != nil {
 		<-r.gone

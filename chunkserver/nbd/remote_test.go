@@ -150,7 +150,7 @@ func TestRemoteWithQemu(t *testing.T) {
 	}
 	t.Cleanup(func() { qemu.Process.Kill(); qemu.Wait() })
 	r := reach(t, Client{Address: socket, ConditionalReads: true}, "disk")
-	extents, err := r.Extents(t.Context(), 0, int64(len(content)))
+	extents, err := r.Extents(t.Context(), 0, int64(len(content)), MaxExtents)
 	if err != nil || len(extents) < 3 || !extents[0].Hole || extents[0].Length != 1<<20 || extents[1].Hole || extents[1].Length != 3<<20 {
 		t.Errorf("extents %+v, %v", extents, err)
 	}

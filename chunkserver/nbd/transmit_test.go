@@ -195,16 +195,16 @@ func TestDeviceErrors(t *testing.T) {
 func TestBlockStatus(t *testing.T) {
 	t.Parallel()
 	const block, hole = memoryBlock, allocationHole | allocationZero
-	disk := newMemory(3 * maxExtents * block)
+	disk := newMemory(3 * MaxExtents * block)
 	disk.use(2*block, 3*block)                          // blocks 2, 3, 4
-	for b := int64(100); b < 100+2*maxExtents; b += 2 { // every other one
+	for b := int64(100); b < 100+2*MaxExtents; b += 2 { // every other one
 		disk.use(b*block, block)
 	}
 	var answers atomic.Pointer[[]Extent]
 	odd := newMemory(1 << 20)
 	address, _ := serve(t, &Server{Exports: extentsOf{
 		shelf: newShelf(t, map[string]*memory{"disk": disk, "odd": odd}),
-		odd:   func() []Extent { return *answers.Load() },
+		odd:   func(int) []Extent { return *answers.Load() },
 	}})
 	descriptors := func(export string, flags uint16, offset uint64, length uint32) (pairs []uint32, errno uint32) {
 		c := open(t, address, export, true)
@@ -232,8 +232,8 @@ func TestBlockStatus(t *testing.T) {
 			t.Errorf("%s: errno %d, descriptors (-want +got):\n%s", test.name, errno, diff)
 		}
 	}
-	if got, _ := descriptors("disk", 0, 100*block, 2*maxExtents*block); len(got) != 2*maxExtents {
-		t.Errorf("%d descriptors of a fragmented range, want the %d that a reply may have", len(got)/2, maxExtents)
+	if got, _ := descriptors("disk", 0, 100*block, 2*MaxExtents*block); len(got) != 2*MaxExtents {
+		t.Errorf("%d descriptors of a fragmented range, want the %d that a reply may have", len(got)/2, MaxExtents)
 	}
 
 	for _, test := range []struct {
@@ -255,15 +255,32 @@ func TestBlockStatus(t *testing.T) {
 	}
 }
 
+// A Remote's limit of one extent reaches the server's device, which can then stop early.
+func TestBlockStatusPassesTheLimit(t *testing.T) {
+	t.Parallel()
+	address, _ := serve(t, &Server{Exports: extentsOf{
+		shelf: newShelf(t, map[string]*memory{"odd": newMemory(1 << 20)}),
+		odd:   func(limit int) []Extent { return []Extent{{Length: int64(limit)}} },
+	}})
+	r := reach(t, Client{Address: address}, "odd")
+
+	for _, limit := range []int{1, MaxExtents} {
+		got, err := r.Extents(t.Context(), 0, 1<<20, limit)
+		if err != nil || got[0].Length != int64(limit) {
+			t.Errorf("limit %d: the device replied with %v, %v", limit, got, err)
+		}
+	}
+}
+
 // extentsOf has a device "odd" that answers Extents as a test says.
 type extentsOf struct {
 	*shelf
-	odd func() []Extent
+	odd func(limit int) []Extent
 }
 
 type oddDevice struct {
 	Device
-	extents func() []Extent
+	extents func(limit int) []Extent
 }
 
 func (e extentsOf) Open(ctx context.Context, name string) (Device, error) {
@@ -274,8 +291,8 @@ func (e extentsOf) Open(ctx context.Context, name string) (Device, error) {
 	return d, err
 }
 
-func (d oddDevice) Extents(context.Context, int64, int64) ([]Extent, error) {
-	return d.extents(), nil
+func (d oddDevice) Extents(_ context.Context, _, _ int64, limit int) ([]Extent, error) {
+	return d.extents(limit), nil
 }
 
 // TestWrongRequestsEndTheConnection lists the inputs that lose protocol synchronization.

@@ -109,10 +109,10 @@ func (a *answer) reach(l chunk.Layout, off, end uint64) uint64 {
 	return max(off, min(end, l.Begin(a.unchanged(first, until))))
 }
 
-// extents describes a cached range. It may stop early.
-func (a *answer) extents(l chunk.Layout, off, end uint64) (extents []Extent) {
+// extents describes a cached range. It stops early once it has limit extents.
+func (a *answer) extents(l chunk.Layout, off, end uint64, limit int) (extents []Extent) {
 	for at, n := range a.diff.Load().Ranges(l, off) {
-		if at >= end || len(extents) >= maxExtents {
+		if at >= end || len(extents) >= limit {
 			break
 		}
 		if at > off {
@@ -121,7 +121,7 @@ func (a *answer) extents(l chunk.Layout, off, end uint64) (extents []Extent) {
 		off = min(at+n, end)
 		extents = append(extents, Extent{off - at, true})
 	}
-	if off < end && len(extents) < maxExtents {
+	if off < end && len(extents) < limit {
 		extents = append(extents, Extent{end - off, false})
 	}
 	return extents
@@ -138,8 +138,8 @@ func (d *Diff) lacks(index uint32) bool {
 }
 
 // Extents describes n bytes at off, in order and without gaps. Data marks the bytes that may
-// differ. It may stop early, after at least one extent.
-func (d *Diff) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
+// differ. It may stop early, after at least one extent. The caller needs only the first limit extents.
+func (d *Diff) Extents(ctx context.Context, off, n uint64, limit int) ([]Extent, error) {
 	end, err := d.of.begin(off, n)
 	if err != nil {
 		return nil, fmt.Errorf("extents of %d bytes at %d: %w", n, off, err)
@@ -148,7 +148,7 @@ func (d *Diff) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 	if d.base != nil && d.base.volume.PredatesLoss && n > 0 { // the caller's copy of the base may differ anywhere
 		return []Extent{{n, true}}, nil
 	}
-	extents, err := d.extents(ctx, off, end)
+	extents, err := d.extents(ctx, off, end, min(limit, maxExtents))
 	if err == nil && d.base != nil {
 		err = d.base.vouch(ctx, 0)
 	}
@@ -158,12 +158,12 @@ func (d *Diff) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
 	return extents, nil
 }
 
-func (d *Diff) extents(ctx context.Context, off, end uint64) ([]Extent, error) {
+func (d *Diff) extents(ctx context.Context, off, end uint64, limit int) ([]Extent, error) {
 	l := d.of.volume.Layout
 	a := d.latest.Load()
 	if to := a.reach(l, off, end); to > off {
 		index, _, _ := l.Locate(off)
-		return a.extents(l, off, to), d.of.vouch(ctx, index)
+		return a.extents(l, off, to, limit), d.of.vouch(ctx, index)
 	}
 	if end-off >= minQueried {
 		a, err := d.ask(ctx, off)
@@ -171,7 +171,7 @@ func (d *Diff) extents(ctx context.Context, off, end uint64) ([]Extent, error) {
 			return nil, err
 		}
 		if to := a.reach(l, off, end); to > off {
-			return a.extents(l, off, to), nil
+			return a.extents(l, off, to, limit), nil
 		}
 	}
 	return d.look(ctx, off, end)

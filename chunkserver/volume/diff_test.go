@@ -50,7 +50,7 @@ func TestHolesCostNothing(t *testing.T) {
 		c.mu.Lock()
 		c.reads, c.maps = 0, 0
 		c.mu.Unlock()
-		got, calls := walk(t, size, func(off, n uint64) ([]Extent, error) { return v.Extents(t.Context(), off, n) })
+		got, calls := walk(t, size, func(off, n uint64) ([]Extent, error) { return v.Extents(t.Context(), off, n, maxExtents) })
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("%+v (-want +got):\n%s", layout, diff)
 		}
@@ -62,6 +62,23 @@ func TestHolesCostNothing(t *testing.T) {
 			t.Errorf("%+v: %d calls sent diff queries for %d chunks, and %d per-chunk queries", layout, calls, c.diffs, c.reads)
 		}
 		c.mu.Unlock()
+	}
+}
+
+// A caller that needs one extent gets a complete one, and does not pay for the later ones.
+func TestExtentsStopAtTheLimit(t *testing.T) {
+	t.Parallel()
+	const size, run = 8 * chunk.Size, 2 * chunk.BlockSize
+	v := newCluster(t, size, chunk.Layout{}).attach()
+	for i := range uint64(10) {
+		write(t, v, pattern(1, run), 2*i*run)
+	}
+
+	for i := range uint64(19) {
+		got, err := v.Extents(t.Context(), i*run, size-i*run, 1)
+		if want := (Extent{run, i%2 == 0}); err != nil || len(got) > 2 || got[0] != want {
+			t.Errorf("extent %d: got %v, %v; want %v and at most one more", i, got, err, want)
+		}
 	}
 }
 
@@ -110,7 +127,7 @@ func TestWritesInvalidateCachedExtents(t *testing.T) {
 		mu.Lock()
 		from, before := uint64(rng.IntN(48))*chunk.Size, asked
 		mu.Unlock()
-		extents, err := v.Extents(t.Context(), from, 8*chunk.Size)
+		extents, err := v.Extents(t.Context(), from, 8*chunk.Size, maxExtents)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -141,11 +158,11 @@ func TestHolesOfLostVolumes(t *testing.T) {
 	t.Parallel()
 	for name, use := range map[string]func(*Volume) error{
 		"read":    func(v *Volume) error { _, err := readAt(t.Context(), v, chunk.Size, chunk.MaxOp); return err },
-		"extents": func(v *Volume) error { _, err := v.Extents(t.Context(), 0, 8*chunk.Size); return err },
+		"extents": func(v *Volume) error { _, err := v.Extents(t.Context(), 0, 8*chunk.Size, maxExtents); return err },
 	} {
 		c := newCluster(t, 64*chunk.Size, chunk.Layout{})
 		v := c.attach()
-		if _, err := v.Extents(t.Context(), 0, 8*chunk.Size); err != nil || !v.data.lacks(1) {
+		if _, err := v.Extents(t.Context(), 0, 8*chunk.Size, maxExtents); err != nil || !v.data.lacks(1) {
 			t.Fatalf("a hole is not known as such: %v", err)
 		}
 		c.attach()
@@ -197,7 +214,7 @@ func TestDiffFromSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, _ := walk(t, size, func(off, n uint64) ([]Extent, error) { return d.Extents(t.Context(), off, n) })
+	got, _ := walk(t, size, func(off, n uint64) ([]Extent, error) { return d.Extents(t.Context(), off, n, maxExtents) })
 	want := []Extent{{chunk.BlockSize, false}, {chunk.BlockSize, true}, {9*chunk.Size - 2*chunk.BlockSize, false}, {chunk.BlockSize, true}, {55*chunk.Size - chunk.BlockSize, false}}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -207,7 +224,7 @@ func TestDiffFromSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := d.Extents(t.Context(), 0, size); err != nil || !slices.Equal(got, []Extent{{size, true}}) {
+	if got, err := d.Extents(t.Context(), 0, size, maxExtents); err != nil || !slices.Equal(got, []Extent{{size, true}}) {
 		t.Errorf("from a snapshot that predates a loss: %v, %v", got, err)
 	}
 	if _, err := v.DiffFrom(base); !errors.Is(err, chunk.ErrInvalid) {

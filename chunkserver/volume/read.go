@@ -105,9 +105,9 @@ func (v *Volume) vouched() bool {
 }
 
 // Extents reports where the n bytes at off hold data, in order and without gaps. It may stop
-// early, after at least one extent.
-func (v *Volume) Extents(ctx context.Context, off, n uint64) ([]Extent, error) {
-	return v.data.Extents(ctx, off, n)
+// early, after at least one extent. The caller needs only the first limit extents.
+func (v *Volume) Extents(ctx context.Context, off, n uint64, limit int) ([]Extent, error) {
+	return v.data.Extents(ctx, off, n, limit)
 }
 
 // look queries each chunk of a range, or of a prefix of it. That is cheaper for a short range.

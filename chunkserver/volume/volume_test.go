@@ -66,7 +66,7 @@ func TestExtents(t *testing.T) {
 		v := newCluster(t, 64*mib, layout).attach()
 		write(t, v, pattern(1, 8192), 32<<10)
 		write(t, v, pattern(1, 100), 63<<10)
-		got, err := v.Extents(t.Context(), 1000, 127<<10)
+		got, err := v.Extents(t.Context(), 1000, 127<<10, maxExtents)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +84,7 @@ func TestExtentsMayStopEarly(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{Unit: 4096, Count: 2})
 	v := c.attach()
-	got, err := v.Extents(t.Context(), 0, minQueried-chunk.BlockSize) // so that they are asked about each chunk
+	got, err := v.Extents(t.Context(), 0, minQueried-chunk.BlockSize, maxExtents) // so that they are asked about each chunk
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestRangeOutsideTheVolume(t *testing.T) {
 	v := newCluster(t, 8*mib, chunk.Layout{}).attach()
 	ctx := t.Context()
 	for _, r := range []struct{ off, n uint64 }{{8 * mib, 1}, {8*mib - 1, 2}, {1 << 63, 1}, {^uint64(0), 2}} {
-		_, extents := v.Extents(ctx, r.off, r.n)
+		_, extents := v.Extents(ctx, r.off, r.n, maxExtents)
 		_, read := readAt(ctx, v, r.off, r.n)
 		for what, err := range map[string]error{
 			"read":    read,

@@ -229,7 +229,7 @@ func mapping(b *testing.B, n int) float64 {
 		g.must(err)
 		began, found := time.Now(), 0
 		for off, size := int64(0), int64(n)*gib; off < size; {
-			extents, err := r.Extents(g.ctx, off, min(size-off, most))
+			extents, err := r.Extents(g.ctx, off, min(size-off, most), nbd.MaxExtents)
 			g.must(err)
 			for _, e := range extents {
 				off += e.Length

@@ -379,7 +379,7 @@ func (r *pairRound) run(disks [2]*gateway.Disk) {
 
 // use is one client of a disk.
 func (r *pairRound) use(ctx context.Context, d *gateway.Disk, rng *rand.Rand) {
-	if _, err := d.Extents(ctx, 0, d.Size()); err != nil { // caches the holes
+	if _, err := d.Extents(ctx, 0, d.Size(), 1); err != nil { // caches the holes
 		r.fail("extents: %v", err)
 	}
 	for range 8 {

@@ -232,7 +232,7 @@ func (device) Flush(context.Context) error { return nil }
 
 func (device) Read(_ context.Context, _, n int64) ([]byte, error) { return buffer.Take(int(n)), nil }
 
-func (d device) Extents(_ context.Context, off, n int64) ([]nbd.Extent, error) {
+func (d device) Extents(_ context.Context, off, n int64, _ int) ([]nbd.Extent, error) {
 	if d.data < off || d.data >= off+n {
 		return []nbd.Extent{{Length: n, Hole: true, Zero: true}}, nil
 	}

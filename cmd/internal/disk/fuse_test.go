@@ -50,7 +50,7 @@ func (d countingDevice) Read(ctx context.Context, off, n int64) ([]byte, error) 
 	return d.device.Read(ctx, off, n)
 }
 
-func (d countingDevice) Extents(_ context.Context, _, n int64) ([]nbd.Extent, error) {
+func (d countingDevice) Extents(_ context.Context, _, n int64, _ int) ([]nbd.Extent, error) {
 	d.gateway.queries.Add(1)
 	return []nbd.Extent{{Length: n}}, nil
 }

@@ -158,9 +158,9 @@ func (d *servedDisk) Read(ctx context.Context, off, n int64) (data []byte, err e
 	return data, err
 }
 
-func (d *servedDisk) Extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
+func (d *servedDisk) Extents(ctx context.Context, off, n int64, limit int) (extents []nbd.Extent, err error) {
 	err = d.do(ctx, func(remote *nbd.Remote) (err error) {
-		extents, err = remote.Extents(ctx, off, n)
+		extents, err = remote.Extents(ctx, off, n, limit)
 		return err
 	})
 	return extents, err

@@ -57,7 +57,7 @@ func testSocket(t *testing.T, store disk.LocalStore) {
 		must(t, remote.Flush(ctx))
 		got, err = remote.Read(ctx, 0, 3*block)
 		must(t, err)
-		extents, err = remote.Extents(ctx, 1<<29, block)
+		extents, err = remote.Extents(ctx, 1<<29, block, nbd.MaxExtents)
 		must(t, err)
 		return discardDisk
 	}))

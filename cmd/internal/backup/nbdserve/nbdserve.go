@@ -140,10 +140,9 @@ func (d *device) Zero(ctx context.Context, off, n int64, _ bool) error {
 }
 
 // Extents stops at the next GiB boundary, so that a request needs at most one block list of a backup.
-func (d *device) Extents(ctx context.Context, off, n int64) (all []nbd.Extent, err error) {
+func (d *device) Extents(ctx context.Context, off, n int64, limit int) (all []nbd.Extent, err error) {
 	const gib = 1 << 30
-	end := min(off+n, off/gib*gib+gib)
-	ranges, err := d.Disk.Allocated(ctx, off, end-off)
+	ranges, end, err := d.firstRanges(ctx, off, min(off+n, off/gib*gib+gib), limit)
 	if err != nil {
 		return nil, d.record(ctx, err)
 	}
@@ -157,4 +156,17 @@ func (d *device) Extents(ctx context.Context, off, n int64) (all []nbd.Extent, e
 		off = r.Offset + r.Length
 	}
 	return all, nil
+}
+
+// firstRanges returns the allocated ranges of [off, end), a prefix of [off, last) that is either all of it or has more than
+// limit ranges. It tries ever longer prefixes, so that its cost depends on the limit, and not on the ranges beyond it.
+func (d *device) firstRanges(ctx context.Context, off, last int64, limit int) (ranges []backup.Range, end int64, err error) {
+	const firstLength, growth = 256 << 10, 16
+	for length := int64(firstLength); ; length *= growth {
+		end = min(off+length, last)
+		ranges, err = d.Disk.Allocated(ctx, off, end-off)
+		if err != nil || end == last || len(ranges) > limit {
+			return ranges, end, err
+		}
+	}
 }

@@ -127,7 +127,7 @@ func (d *device) extents(ctx context.Context, off, n int64) (ranges []backup.Ran
 	for end := off + n; off < end; {
 		var found []nbd.Extent
 		err := d.do(ctx, func(r *nbd.Remote) (err error) {
-			found, err = r.Extents(ctx, off, min(end-off, 1<<30)) // an NBD request has a length of 32 bits
+			found, err = r.Extents(ctx, off, min(end-off, 1<<30), nbd.MaxExtents) // an NBD request has a length of 32 bits
 			return err
 		})
 		if err != nil {

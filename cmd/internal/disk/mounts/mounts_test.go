@@ -388,7 +388,7 @@ func (m *machine) search(name string, files ...string) map[string]bool {
 	const readSize = 1 << 20
 	found := make(map[string]bool)
 	for at, size := int64(0), r.Info().Size; at < size; {
-		extents, err := r.Extents(ctx, at, size-at)
+		extents, err := r.Extents(ctx, at, size-at, nbd.MaxExtents)
 		m.must(err)
 		for _, e := range extents {
 			end := at + e.Length

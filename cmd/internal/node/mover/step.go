@@ -292,7 +292,7 @@ func (s *step) write(ctx context.Context, data []byte, off int64) error {
 		return s.twin.WriteAt(ctx, data, off)
 	}
 	for len(data) > 0 {
-		extents, err := s.snapshot.Extents(ctx, off, int64(len(data)))
+		extents, err := s.snapshot.Extents(ctx, off, int64(len(data)), nbd.MaxExtents)
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ const (
 // An Export is an open NBD export, such as an *nbd.Remote.
 type Export interface {
 	Info() nbd.Info
-	Extents(ctx context.Context, off, n int64) ([]nbd.Extent, error)
+	Extents(ctx context.Context, off, n int64, limit int) ([]nbd.Extent, error)
 }
 
 // Allocated returns the sorted ranges of an export that it does not report as holes. It calls progress after each reply.
@@ -45,7 +45,7 @@ func Allocated(ctx context.Context, export Export, progress func()) ([]Range, er
 
 func allocatedIn(ctx context.Context, export Export, r Range, progress func()) (allocated []Range, err error) {
 	for at := r.Start; at < r.End; {
-		extents, err := export.Extents(ctx, at, r.End-at)
+		extents, err := export.Extents(ctx, at, r.End-at, nbd.MaxExtents)
 		if err != nil {
 			return nil, err
 		}

@@ -16,7 +16,7 @@ var errUnreadable = errors.New("unreadable")
 
 func (fakeExport) Info() nbd.Info { return nbd.Info{Size: 2*window + 100} }
 
-func (f fakeExport) Extents(_ context.Context, off, n int64) ([]nbd.Extent, error) {
+func (f fakeExport) Extents(_ context.Context, off, n int64, _ int) ([]nbd.Extent, error) {
 	extents, found := f[off]
 	switch {
 	case !found:

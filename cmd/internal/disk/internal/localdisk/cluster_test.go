@@ -124,7 +124,7 @@ func (c *fakeCluster) Read(_ context.Context, off, n int64) ([]byte, error) {
 	return data, nil
 }
 
-func (c *fakeCluster) Extents(ctx context.Context, off, n int64) ([]nbd.Extent, error) {
+func (c *fakeCluster) Extents(ctx context.Context, off, n int64, _ int) ([]nbd.Extent, error) {
 	data, err := c.Read(ctx, off, n)
 	return []nbd.Extent{{Length: n, Hole: isZero(data), Zero: isZero(data)}}, err
 }

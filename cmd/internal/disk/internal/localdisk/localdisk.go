@@ -110,17 +110,17 @@ func (e export) Read(ctx context.Context, off, n int64) ([]byte, error) {
 }
 
 // Extents describes the start of a range. It takes at most one round trip, however many changes the range has.
-func (e export) Extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
+func (e export) Extents(ctx context.Context, off, n int64, limit int) (extents []nbd.Extent, err error) {
 	base := []nbd.Extent{{Length: n}}
 	if state, end := e.disk.SpanAt(off, off+n); state != overlay.Unchanged {
 		base[0].Length = end - off
-	} else if base, err = e.disk.upstream.extents(ctx, off, n); err != nil {
+	} else if base, err = e.disk.upstream.extents(ctx, off, n, limit); err != nil {
 		return nil, err
 	}
 
 	for _, unchanged := range base {
-		for limit := off + unchanged.Length; off < limit; {
-			state, end := e.disk.SpanAt(off, limit)
+		for last := off + unchanged.Length; off < last; {
+			state, end := e.disk.SpanAt(off, last)
 			extents = append(extents, extentOf(state, unchanged, end-off))
 			off = end
 		}

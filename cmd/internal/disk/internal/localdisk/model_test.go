@@ -174,7 +174,7 @@ func (j *modelJob) compare(off, end int) {
 		j.t.Errorf("the bytes from %d to %d differ from the model", off, end)
 	}
 
-	extents, err := device.Extents(j.t.Context(), int64(off), int64(end-off))
+	extents, err := device.Extents(j.t.Context(), int64(off), int64(end-off), nbd.MaxExtents)
 	if !j.succeeded(err) {
 		return
 	}

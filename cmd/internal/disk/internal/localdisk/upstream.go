@@ -141,9 +141,9 @@ func (u *upstream) Read(ctx context.Context, off, n int64) (data []byte, err err
 }
 
 // extents describes the start of a range. Unlike an NBD server, it never reports more than that range.
-func (u *upstream) extents(ctx context.Context, off, n int64) (extents []nbd.Extent, err error) {
+func (u *upstream) extents(ctx context.Context, off, n int64, limit int) (extents []nbd.Extent, err error) {
 	err = u.do(ctx, func(ctx context.Context, remote *nbd.Remote) (err error) {
-		extents, err = remote.Extents(ctx, off, n)
+		extents, err = remote.Extents(ctx, off, n, limit)
 		return err
 	})
 

@@ -127,7 +127,7 @@ func TestBlockStatusPasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, r := startVolume(t, mib, cacheSize, nil, link(time.Millisecond))
 
-		extents, err := r.connect().Extents(t.Context(), 0, mib)
+		extents, err := r.connect().Extents(t.Context(), 0, mib, nbd.MaxExtents)
 		if err != nil || len(extents) != 1 || extents[0].Length != mib {
 			t.Errorf("got %v, %v", extents, err)
 		}

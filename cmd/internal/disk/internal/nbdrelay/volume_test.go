@@ -195,7 +195,7 @@ func (a attachment) Flush(ctx context.Context) error {
 	return a.serve(ctx, call{command: cmdFlush}, func(bool) {})
 }
 
-func (a attachment) Extents(_ context.Context, _, length int64) ([]nbd.Extent, error) {
+func (a attachment) Extents(_ context.Context, _, length int64, _ int) ([]nbd.Extent, error) {
 	return []nbd.Extent{{Length: length}}, nil
 }
 

@@ -86,7 +86,7 @@ func isEmpty(ctx context.Context, remote *nbd.Remote, from int64) (bool, error) 
 // checkHoles returns errAllocated unless a range has only holes.
 func checkHoles(ctx context.Context, remote *nbd.Remote, at, end int64) error {
 	for at < end {
-		extents, err := remote.Extents(ctx, at, end-at)
+		extents, err := remote.Extents(ctx, at, end-at, nbd.MaxExtents)
 		if err != nil {
 			return err
 		}
