@@ -14,14 +14,7 @@ func (s *State) Children(user, path, name string) ([]Volume, error) {
 	return clones, err
 }
 
-// trashedChildren is like Children, but returns the clones in /RecycleBin. Deleting the snapshot
-// that such a clone depends on, or that snapshot's volume, purges the clone.
-func (s *State) trashedChildren(user, path, name string) ([]Volume, error) {
-	clones, _, err := s.ChildrenPage(ChildFilter{User: user, Path: path, Name: name, Trashed: true}, Page{Limit: math.MaxInt})
-	return clones, err
-}
-
-// ChildFilter has the arguments of Children or, with Trashed, of trashedChildren.
+// ChildFilter has the arguments of Children. With Trashed, it selects the clones in /RecycleBin.
 type ChildFilter struct {
 	User, Path, Name string
 	Trashed          bool

@@ -94,17 +94,6 @@ func (s *State) FirstRange() chunk.CopysetRange {
 // RangeOf returns the copysets that store a volume.
 func (s *State) RangeOf(v Volume) chunk.CopysetRange { return v.Range.OrFirst(s.FirstRange().Count) }
 
-// rootRanges maps the Root of every volume outside the first range to its range.
-func (s *State) rootRanges() map[chunk.VolumeID]chunk.CopysetRange {
-	ranges := make(map[chunk.VolumeID]chunk.CopysetRange)
-	for _, v := range all[Volume](s) {
-		if v.Range != (chunk.CopysetRange{}) {
-			ranges[v.Root] = v.Range
-		}
-	}
-	return ranges
-}
-
 // rangeForNew returns the Volume.Range of a new volume in a pool.
 func (s *State) rangeForNew(name string) chunk.CopysetRange {
 	if p, _ := s.pool(name); len(p.Added) > 0 {

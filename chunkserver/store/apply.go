@@ -53,13 +53,13 @@ func (s *Store) applyDurable(r *journal.Record) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	err := s.apply(r)
-	if err != nil && !errors.Is(err, errNotReady) {
+	if err != nil && !errors.Is(err, chunk.ErrNotReady) {
 		s.fail(err)
 	}
 	return err
 }
 
-// apply applies a record, either when it becomes durable or during replay. errNotReady means that
+// apply applies a record, either when it becomes durable or during replay. chunk.ErrNotReady means that
 // the record's precondition does not hold and no layer was changed. applying must be held.
 func (s *Store) apply(r *journal.Record) error {
 	var err error
@@ -69,7 +69,7 @@ func (s *Store) apply(r *journal.Record) error {
 			return fmt.Errorf("%v of chunk %v, entry %d of copyset %d: %w", r.Op.Kind, r.Op.Ref, r.LSN, r.Copyset, err)
 		}
 	case r.Copied != nil:
-		if err = s.replace(r, s.stampOfCopy(r.Copyset)); err != nil && !errors.Is(err, errNotReady) {
+		if err = s.replace(r, s.stampOfCopy(r.Copyset)); err != nil && !errors.Is(err, chunk.ErrNotReady) {
 			return fmt.Errorf("copy of %v, of copyset %d: %w", r.Copied.Part, r.Copyset, err)
 		}
 	case r.Kind == journal.KindDrop:

@@ -23,13 +23,13 @@ type Cost struct {
 
 // WriteCost returns the cost of a write. views lists all views of the volume, with the head first. If it is nil, a
 // snapshot may read any block of an older layer. WriteCost does not wait for the disk: it starts to read the index
-// records that are not cached, and returns [errNotReady].
+// records that are not cached, and returns [chunk.ErrNotReady].
 func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err error) {
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
 		g, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks, views)
 		if errors.Is(err, index.ErrWouldBlock) {
 			s.queuePrefetch(prefetch{ref: op.Ref, parts: partsOf(op)})
-			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", errNotReady, op.Ref)
+			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", chunk.ErrNotReady, op.Ref)
 		}
 		if err != nil { // a write replaces a lost record
 			g = index.Growth{New: blocks}

@@ -56,7 +56,7 @@ func TestWriteCost(t *testing.T) {
 		var err error
 		polltest.Await(t, "the index records", func() bool {
 			got, err = r.WriteCost(&op, views)
-			return !errors.Is(err, errNotReady)
+			return !errors.Is(err, chunk.ErrNotReady)
 		})
 		if err != nil || got != want {
 			t.Errorf("%s costs %+v, %v; want %+v", what, got, err, want)

@@ -8,10 +8,9 @@ import (
 
 // Aliases of the errors in package chunk that callers of a store handle.
 var (
-	ErrDamaged  = chunk.ErrDamaged
-	ErrNoSpace  = chunk.ErrNoSpace
-	errNotReady = chunk.ErrNotReady
-	ErrStopped  = chunk.ErrStopped
+	ErrDamaged = chunk.ErrDamaged
+	ErrNoSpace = chunk.ErrNoSpace
+	ErrStopped = chunk.ErrStopped
 )
 
 // DamageError is an [ErrDamaged] that identifies the corrupt block for [Store.Repair].

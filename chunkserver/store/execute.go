@@ -201,7 +201,7 @@ func (s *Store) shareable(of chunk.Part, blocks uint64, entry *index.Entry) erro
 // shares.
 func (s *Store) replace(r *journal.Record, by index.Stamp) error {
 	err := s.freeing(func() error { return s.install(r.Copied, r.Placed, by) })
-	if errors.Is(err, errNotReady) {
+	if errors.Is(err, chunk.ErrNotReady) {
 		for _, a := range r.Placed {
 			s.index.Discard(blockspace.Addr(a))
 		}
@@ -221,7 +221,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		sums := from.Sums
 		for j := range index.Each(from.Blocks) {
 			if source.Data>>j&1 == 0 || source.Sums[j] != sums[0] {
-				unmet := fmt.Errorf("%w: copy of %v shares blocks that %v does not have", errNotReady, c.Part, from.From)
+				unmet := fmt.Errorf("%w: copy of %v shares blocks that %v does not have", chunk.ErrNotReady, c.Part, from.From)
 				if source.Lost { // this may be the replay of a copy that succeeded
 					return cmp.Or(s.setLost(c.Part, 0, by), unmet)
 				}
@@ -235,7 +235,7 @@ func (s *Store) install(c *chunk.Copy, placed []uint64, by index.Stamp) error {
 		return err
 	}
 	if missing := c.Data &^ c.Sent &^ c.Lost &^ shared.Data &^ source.Data; missing != 0 {
-		return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", errNotReady, c.Part, missing)
+		return fmt.Errorf("%w: copy of %v omits blocks %x, which this replica does not have", chunk.ErrNotReady, c.Part, missing)
 	}
 	stale := s.Whole(by.Copyset) == 0
 	if stale && c.Lost != 0 {

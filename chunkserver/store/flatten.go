@@ -89,5 +89,5 @@ func (s *Store) lostSource(ref chunk.Ref, views []*chunk.View) error {
 			}
 		}
 	}
-	return fmt.Errorf("%w: a source of chunk %v was repaired during the call", errNotReady, ref)
+	return fmt.Errorf("%w: a source of chunk %v was repaired during the call", chunk.ErrNotReady, ref)
 }

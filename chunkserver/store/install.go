@@ -48,7 +48,7 @@ func (s *Store) SharedCopies(parts []chunk.Part) map[chunk.Part]chunk.Copy {
 }
 
 // Install is like [Store.Copy] for several parts, which it applies in order. It calls done once,
-// with the first error. A part fails with [errNotReady], and stays unchanged, if a block that it
+// with the first error. A part fails with [chunk.ErrNotReady], and stays unchanged, if a block that it
 // omits is missing or a block that it shares has another checksum. The other parts are applied.
 //
 // Content of about a part or more is written once, to slots, like a large write.

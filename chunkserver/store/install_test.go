@@ -45,7 +45,7 @@ func TestInstall(t *testing.T) {
 	}
 	from.flatten(2, frozen(1, 5, nil))
 	clone := from.export(chunk.Ref{Volume: 2}, to.Store)
-	if err := to.install(clone); !errors.Is(err, errNotReady) {
+	if err := to.install(clone); !errors.Is(err, chunk.ErrNotReady) {
 		t.Errorf("Install of a clone without its source = %v", err)
 	}
 	journaled := to.journal.Written()

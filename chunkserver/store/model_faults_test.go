@@ -231,7 +231,7 @@ func (r *run) loseValue() {
 
 // lostRecord reports whether a damaged index explains err. That must not stop the store.
 func (r *run) lostRecord(err error) bool {
-	return r.incomplete && (errors.Is(err, ErrDamaged) || errors.Is(err, errNotReady)) && !errors.Is(err, ErrStopped) && !r.excuses(err)
+	return r.incomplete && (errors.Is(err, ErrDamaged) || errors.Is(err, chunk.ErrNotReady)) && !errors.Is(err, ErrStopped) && !r.excuses(err)
 }
 
 // resync restores the lost index records from the twin, as the cluster does after a scrub. It

@@ -169,7 +169,7 @@ func (s *Store) replay(saved *metadb.Checkpoint, pending backlog, damage *journa
 			reported = percent
 			s.opts.Replayed(percent)
 		}
-		if err := s.apply(r); !errors.Is(err, errNotReady) {
+		if err := s.apply(r); !errors.Is(err, chunk.ErrNotReady) {
 			return err
 		}
 		return nil // the record was rejected the first time too

@@ -62,7 +62,7 @@ func (s *Store) Whole(copyset chunk.CopysetID) chunk.Epoch {
 }
 
 // Copy sets a part to the state that c describes, in order with appended entries, and calls done as
-// Append does. If c omits a block that the store does not have, done receives [chunk.errNotReady]
+// Append does. If c omits a block that the store does not have, done receives [chunk.ErrNotReady]
 // and nothing changes. The caller must have verified c, and must not modify it before done is
 // called.
 func (s *Store) Copy(ctx context.Context, copyset chunk.CopysetID, c *chunk.Copy, done func(error)) error {

@@ -20,7 +20,7 @@ func TestGrowth(t *testing.T) {
 		var err error
 		polltest.Await(t, "the index records", func() bool {
 			got, err = r.growth(&op)
-			return !errors.Is(err, errNotReady)
+			return !errors.Is(err, chunk.ErrNotReady)
 		})
 		if err != nil || got != blocks*chunk.BlockSize {
 			t.Errorf("%s grows by %d bytes, %v; want %d blocks", what, got, err, blocks)

@@ -27,11 +27,6 @@ func (r *Repository) HasDefaultRetention(ctx context.Context) bool {
 	return place.HasDefaultRetention(ctx, r.backend)
 }
 
-// checkProtection is [place.checkProtection] for the repository's backend.
-func (r *Repository) checkProtection(ctx context.Context) error {
-	return place.CheckProtection(ctx, r.backend)
-}
-
 // Probe is [place.Probe] for the repository's backend.
 func (r *Repository) Probe(ctx context.Context) (tested []string, err error) {
 	return place.Probe(ctx, r.backend)

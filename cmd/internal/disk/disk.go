@@ -163,10 +163,7 @@ const defaultTimeout = 30 * time.Second
 // DefaultPatience is the default of Wish.Patience.
 const DefaultPatience = 10 * time.Minute
 
-// attachOptions specifies a disk to attach.
-type attachOptions = Wish
-
-// Wish specifies a disk to attach. New code should use the alias [attachOptions].
+// Wish specifies a disk to attach.
 type Wish struct {
 	Volume   string        // PATH or PATH@SNAPSHOT
 	Name     string        // the disk's name; empty means NameOf(Volume)

@@ -440,13 +440,6 @@ func (d *Disk) Leave(free int64) {
 	d.capacity = d.pages + free/chunk.BlockSize
 }
 
-// limitFiles bounds the number of files and directories.
-func (d *Disk) limitFiles(n int) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.inodes = n
-}
-
 // Names lists a directory, bypassing fault injection.
 func (d *Disk) Names(dir string) []string {
 	d.mu.Lock()

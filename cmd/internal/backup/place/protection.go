@@ -21,12 +21,6 @@ import (
 	"github.com/minio/minio-go/v7/pkg/signer"
 )
 
-// CheckProtection is [Probe] without its report.
-func CheckProtection(ctx context.Context, b Backend) error {
-	_, err := Probe(ctx, b)
-	return err
-}
-
 // Probe fails unless b is a versioned bucket, and its credentials fail to destroy a version in each way that Probe
 // knows. It tries them on a small object that it uploads under a new name, and touches no other object. It returns
 // one sentence for each attempt, with the result that it has observed.

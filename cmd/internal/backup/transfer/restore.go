@@ -75,16 +75,10 @@ func (c *Cluster) Restore(ctx context.Context, b backup.Backup, from *backup.Rep
 	return err
 }
 
-// restorePartial is like Restore, but completes the volume even if the backup is damaged. It then
-// returns the damage and a nil error. The missing ranges read as zeros.
-func (c *Cluster) restorePartial(ctx context.Context, b backup.Backup, from *backup.Repository, volume string, w *backup.Work) (*backup.DamageError, error) {
-	return c.RestoreWith(ctx, b, from, volume, RestoreOptions{Partial: true}, w)
-}
-
 // RestoreOptions controls [Cluster.RestoreWith].
 type RestoreOptions struct {
 	Pool    string // of the new volume; empty for the default
-	Partial bool   // see restorePartial
+	Partial bool   // complete the volume even if the backup is damaged; the missing ranges read as zeros
 	Machine string // restores with the same name resume each other; empty for the host name
 
 	group string // that the volume joins before it is complete
