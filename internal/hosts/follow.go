@@ -6,12 +6,14 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
-// A Listener is a TCP listener whose Accept can be interrupted with a deadline.
+// A Listener is a TCP listener whose Accept can be interrupted with a deadline. Its socket is accessible.
 type Listener interface {
 	net.Listener
+	syscall.Conn
 	SetDeadline(time.Time) error
 }
 
@@ -109,6 +111,9 @@ func (f *follower) SetDeadline(deadline time.Time) error {
 	f.deadline = deadline
 	return f.socket.SetDeadline(deadline)
 }
+
+// SyscallConn implements syscall.Conn, so that a server can empty the queue of the present socket.
+func (f *follower) SyscallConn() (syscall.RawConn, error) { return f.current().SyscallConn() }
 
 // Close implements net.Listener.
 func (f *follower) Close() error {

@@ -19,6 +19,9 @@ func TestListenerFollowsItsName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+	if _, ok := l.(Listener); !ok {
+		t.Error("a server could not empty the queue of this listener")
+	}
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	accepted := make(chan error)
 	accept := func() {

@@ -9,9 +9,12 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/hosts"
 )
 
 // A Listener limits the number of open connections. At that limit, it closes the one that has been idle the longest.
@@ -80,7 +83,7 @@ func (l *Listener) Close() error {
 // Reset ensures that the server executes no request that has reached this machine so far. It marks all connections
 // as stale, and closes those that carry no stream. On TCP, it also closes the connections that wait to be accepted.
 func (l *Listener) Reset() {
-	if tcp, ok := l.Listener.(*net.TCPListener); ok {
+	if tcp, ok := l.Listener.(hosts.Listener); ok {
 		_ = tcp.SetDeadline(time.Unix(1, 0)) // interrupts Accept; it fails only on a closed listener
 		l.accepting <- struct{}{}
 		defer func() { <-l.accepting }()
@@ -105,7 +108,7 @@ const maxQueue = 1 << 16
 
 // emptyQueue closes the connections that wait to be accepted. New ones cannot keep it busy, because the queue is
 // first in, first out, and it stops after maxQueue.
-func emptyQueue(l *net.TCPListener) {
+func emptyQueue(l syscall.Conn) {
 	raw, err := l.SyscallConn()
 	if err != nil {
 		return // a closed listener has no queue
