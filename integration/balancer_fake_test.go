@@ -29,8 +29,9 @@ type fakeServers struct {
 	// adjust, if not nil, changes the balancer's setup.
 	adjust func(*balancer.Setup)
 
-	name, host string // replace the right values in the certificates
-	foreign    bool   // the balancer trusts another CA
+	name, host string        // replace the right values in the certificates
+	role       identity.Role // likewise
+	foreign    bool          // the balancer trusts another CA
 }
 
 // A front is a running load balancer with fake servers.
@@ -81,7 +82,7 @@ func (s fakeServers) startServers(t *testing.T, kind balancer.Kind) *front {
 func (s fakeServers) start(t *testing.T, ca, name string) *httptest.Server {
 	t.Helper()
 	dir := t.TempDir()
-	holder := identity.Holder{Name: cmp.Or(s.name, name), Roles: []identity.Role{identity.Server}}
+	holder := identity.Holder{Name: cmp.Or(s.name, name), Roles: []identity.Role{cmp.Or(s.role, identity.Server)}}
 	if err := identity.Issue(ca, dir, holder, []string{cmp.Or(s.host, "127.0.0.1")}, time.Hour); err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
+	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/internal/launch"
 )
@@ -125,5 +126,36 @@ func TestHAProxyResolvesNames(t *testing.T) {
 	})
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// nginx serves with servers that it lists by a DNS name or an IPv6 address. It accepts only a server's certificate there.
+func TestNginxBalancerTakesNamesAndIPv6(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("nginx runs in make test-long")
+	}
+	need(t, "nginx")
+
+	for _, c := range []struct {
+		listed, certified string
+		role              identity.Role
+		want              int
+	}{
+		{"localhost", "localhost", identity.Server, http.StatusOK},
+		{"localhost", "127.0.0.1", identity.Server, http.StatusOK},
+		{"::ffff:127.0.0.1", "127.0.0.1", identity.Server, http.StatusOK},
+		{"localhost", "localhost", identity.Chunkserver, http.StatusServiceUnavailable},
+	} {
+		list := func(s *balancer.Setup) {
+			for i, server := range s.Servers {
+				_, port, _ := net.SplitHostPort(server)
+				s.Servers[i] = net.JoinHostPort(c.listed, port)
+			}
+		}
+		front := fakeServers{host: c.certified, role: c.role, adjust: list}.startBehind(t, balancer.Nginx)
+		if status, body, err := front.get(front.ctx, "/"); status != c.want {
+			t.Errorf("%+v: status %d: %s, %v", c, status, body, err)
+		}
 	}
 }

@@ -130,11 +130,7 @@ func showCertificates(k *kong.Context, dir string, asJSON bool) error {
 	var all []certificate
 	for _, file := range slices.Sorted(maps.Keys(found)) {
 		for _, cert := range found[file] {
-			hosts := append([]string{}, cert.DNSNames...)
-			for _, ip := range cert.IPAddresses {
-				hosts = append(hosts, ip.String())
-			}
-			all = append(all, certificate{file, identity.HolderOf(cert), hosts, cert.NotAfter, fmt.Sprintf("%x", cert.SerialNumber)})
+			all = append(all, certificate{file, identity.HolderOf(cert), identity.HostsOf(cert), cert.NotAfter, fmt.Sprintf("%x", cert.SerialNumber)})
 		}
 	}
 	return show(k.Stdout, asJSON, all, func(w io.Writer) error {

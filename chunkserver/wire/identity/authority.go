@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"math/big"
-	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -97,14 +96,7 @@ func (h Holder) template(hosts []string, valid time.Duration) (*x509.Certificate
 	if h.serves() {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
-	for _, host := range hosts {
-		if ip := net.ParseIP(host); ip != nil {
-			template.IPAddresses = append(template.IPAddresses, ip)
-		} else {
-			template.DNSNames = append(template.DNSNames, host)
-		}
-	}
-	return template, nil
+	return template, h.setHosts(template, hosts)
 }
 
 func newTemplate(valid time.Duration) (*x509.Certificate, error) {

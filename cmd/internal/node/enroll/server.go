@@ -296,14 +296,11 @@ func holderOf(p fsm.Profile) identity.Holder {
 
 func profileOf(cert *x509.Certificate) fsm.Profile {
 	h := identity.HolderOf(cert)
-	p := fsm.Profile{Name: h.Name, Addresses: slices.Clone(cert.DNSNames)}
+	p := fsm.Profile{Name: h.Name, Addresses: identity.HostsOf(cert)}
 	for _, role := range fsm.MachineRoles() {
 		if h.Is(identity.Role(role)) {
 			p.Roles = append(p.Roles, role)
 		}
-	}
-	for _, ip := range cert.IPAddresses {
-		p.Addresses = append(p.Addresses, ip.String())
 	}
 	return p
 }
