@@ -59,7 +59,7 @@ type formKey struct{}
 func (s *service) claimForms(ui http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
-			form := actions.Copy{Birth: s.birth(), Claim: newClaim(r)}
+			form := actions.Copy{Birth: s.birthOf(r), Claim: newClaim(r)}
 			form.Claim.Form = true
 			r = r.WithContext(context.WithValue(r.Context(), formKey{}, form))
 		}

@@ -11,8 +11,9 @@ import (
 const leaderPath = "/leader"
 
 // healthz succeeds as long as the process is running.
-func (s *service) healthz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+func (s *service) healthz(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	s.nameCluster(w.Header())
+	s.tellUnchecked(w.Header(), r)
 	fmt.Fprintln(w, "ok")
 }
 
@@ -30,8 +31,11 @@ func (s *service) ready() error {
 // readyz reports whether this server can serve requests. If its Metadata has a Ready method, the
 // server is not ready while that returns an error. It stays ready during an election that is
 // shorter than the request timeout, because it holds requests until there is a leader.
-func (s *service) readyz(w http.ResponseWriter, _ *http.Request, _ httprouter.Params) {
+func (s *service) readyz(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	s.nameCluster(w.Header())
+	s.tellBirth(w.Header(), r)
+	s.checkers.note(r)
+
 	if err := s.ready(); err != nil {
 		s.reportHealth(w, false, err.Error())
 		return

@@ -17,7 +17,8 @@ const (
 	// headerForwardedKey replaces headerIdempotencyKey between servers. net/http would repeat a POST that has
 	// the standard header, and dispatch must know of each attempt.
 	headerForwardedKey = "Localsnap-Idempotency-Key"
-	// headerBirth carries the birth of a forwarded request.
+	// headerBirth carries the birth of a forwarded request. A load balancer can learn one from the reply to its health
+	// check, and then passes it on with each request.
 	headerBirth = "Localsnap-Birth"
 	// headerOutdated marks the refusal of a request for its birth. The follower must not repeat that request.
 	headerOutdated = "Localsnap-Outdated"
@@ -36,7 +37,7 @@ func (s *service) copyOf(r *http.Request, action actions.Action, forwarded bool)
 		c.Birth, _ = strconv.ParseUint(r.Header.Get(headerBirth), 10, 64)
 		c.Claim = decodeClaim(r.Header.Get(headerClaim))
 	default:
-		c.Birth, c.Claim = s.birth(), newClaim(r)
+		c.Birth, c.Claim = s.birthOf(r), newClaim(r)
 	}
 
 	if !c.Claim.AppliesTo(action) {
@@ -46,7 +47,26 @@ func (s *service) copyOf(r *http.Request, action actions.Action, forwarded bool)
 	return c, err
 }
 
-// birth returns the birth of a request that this server has just read, or 0 if it knows none.
+// birthOf returns the birth of a request that this server has just read. The request may have waited in its load
+// balancer, which then knows an earlier birth.
+func (s *service) birthOf(r *http.Request) uint64 {
+	own := s.birth()
+	given, _ := strconv.ParseUint(r.Header.Get(headerBirth), 10, 64) // 0 if it is missing
+	if own == 0 || given == 0 {
+		return max(own, given)
+	}
+	return min(own, given)
+}
+
+// tellBirth adds this server's birth to the reply of a health check that asks for it. It also sends 0, because the
+// balancer would otherwise keep its last number.
+func (s *service) tellBirth(header http.Header, r *http.Request) {
+	if r.Header.Get(headerBirth) == "?" {
+		header.Set(headerBirth, strconv.FormatUint(s.birth(), 10))
+	}
+}
+
+// birth returns the birth of a new request, or 0 if this server knows none.
 func (s *service) birth() uint64 {
 	if s.pulse == nil {
 		return 0

@@ -284,6 +284,48 @@ func TestWokenServerEndsItsConnections(t *testing.T) {
 	}
 }
 
+// A paused balancer repeats a request on a new connection, with the birth that it had learned before.
+func TestBalancersBirthRevealsALateCopy(t *testing.T) {
+	t.Parallel()
+	for server := range 2 {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTrio(t, fsm.Format)
+			born := func(id, birth string) []string { return append(stamped(id), headerBirth+": "+birth) }
+			early := c.checkHealth(c.connect(server))
+			expect(t, exchange(c.connect(2), deleteVolume, born("a", early)...), client.OK, "")
+			expect(t, exchange(c.connect(2), makeVolume), client.OK, "")
+			pass(timebudget.PulseTimeout)
+			c.dropReceipts()
+			pass(timebudget.PulseTimeout)
+
+			expect(t, exchange(c.connect(server), deleteVolume, born("a", early)...), client.Stopped, "another copy of it")
+			c.world.volume(t, "/v")
+
+			// After a restore, or in a new cluster, the balancer's number can also be too high.
+			for _, birth := range []string{c.checkHealth(c.connect(server)), "0", "", "999999999999"} {
+				expect(t, exchange(c.connect(server), deleteVolume, born("new"+birth, birth)...), client.OK, "")
+			}
+		})
+	}
+}
+
+// checkHealth returns the birth that a load balancer's health check learns on conn.
+func (c *trio) checkHealth(conn net.Conn) string {
+	return c.askHeader(conn, "/readyz", headerBirth)
+}
+
+// askHeader sends a GET that asks for a header, and returns that header of the reply.
+func (c *trio) askHeader(conn net.Conn, path, header string, others ...string) string {
+	lines := append([]string{"GET " + path + " HTTP/1.1", "Host: localhost", header + ": ?"}, others...)
+	fmt.Fprint(conn, strings.Join(lines, "\r\n"), "\r\n\r\n")
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	body(c.t, response)
+	return response.Header.Get(header)
+}
+
 // A number that stuck would refuse every change, but only once the first receipts have expired.
 func TestNewRequestsPassAfterReceiptsAreDropped(t *testing.T) {
 	t.Parallel()

@@ -28,6 +28,8 @@
 //     numbers, and each change gets a birth: the next number, as it was known before the request arrived. The receipt of
 //     any other copy has at least that number. The state remembers the highest number that it has dropped. If that has
 //     reached the birth, it refuses the request, unless it finds the receipt. That needs no clock.
+//     A balancer can be paused too. So HAProxy passes on the birth that its last health check has learned, and the
+//     server takes the lower of the two.
 //   - A few times a second, each server asks the leader for those two numbers. The answers are its pulse (package
 //     pulse). A server is ready only if it has had a pulse lately.
 //   - A server without a pulse may hand a stamped request back: it closes the connection, so that the balancer tries
@@ -314,6 +316,7 @@ func (s *service) routes() http.Handler {
 	router.GET(tunnel.Path, s.data.route(s.data.serveNBD))
 	tokensRoute.register(router, s.data)
 	probeRoute.register(router, s.data)
+	checkersRoute.register(router, s.data)
 	reportRoute.register(router, s.data)
 	router.Handle(http.MethodPost, inventory.Path, s.serveReport)
 	router.Handle(http.MethodPost, inventory.NoticePath, s.serveReport)

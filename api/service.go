@@ -59,6 +59,8 @@ type service struct {
 	forwards chan struct{}      // semaphore for maxBriefForwards
 	pulse    *pulse.Monitor     // nil unless Run serves
 
+	checkers *checkerLog // the load balancers that check this server
+
 	data    *dataService
 	uses    *access.UseRecorder
 	cluster atomic.Pointer[string]    // caches a non-empty result of clusterID
@@ -87,6 +89,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 		uses:     new(access.UseRecorder),
 		slots:    make(chan struct{}, cmp.Or(s.MaxRequests, defaultMaxRequests)),
 		forwards: make(chan struct{}, maxBriefForwards),
+		checkers: newCheckerLog(),
 	}
 	api.data = newDataService(s, api)
 	return api

@@ -146,20 +146,34 @@ func TestHAProxyRepeatsDuringASoftStop(t *testing.T) {
 	if err := process.Signal(syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	err := wait(front.ctx, "HAProxy to close its listener", func() (bool, error) {
-		conn, err := net.Dial("tcp", front.address)
+	front.awaitClosedListener()
+
+	held.release()
+	if response := front.receive(running); response.StatusCode != http.StatusOK {
+		t.Errorf("the running request has got %s", response.Status)
+	}
+}
+
+func (f *front) awaitClosedListener() {
+	f.t.Helper()
+	err := wait(f.ctx, "the balancer to close its listener", func() (bool, error) {
+		conn, err := net.Dial("tcp", f.address)
 		if err != nil {
 			return true, nil
 		}
 		return false, conn.Close()
 	})
 	if err != nil {
-		t.Fatal(err)
+		f.t.Fatal(err)
 	}
+}
 
-	held.release()
-	if response := front.receive(running); response.StatusCode != http.StatusOK {
-		t.Errorf("the running request has got %s", response.Status)
+// A client connects long before it sends its request. It would take any reply that is already waiting for its own.
+func TestHAProxySendsNoReplyToASilentClient(t *testing.T) {
+	t.Parallel()
+	conn := fakeServers{}.startBehind(t, balancer.HAProxy).dial()
+	if reply, err := io.ReadAll(conn); len(reply) > 0 || err != nil {
+		t.Errorf("the client got %q, %v", reply, err)
 	}
 }
 

@@ -15,6 +15,9 @@ type Dialed struct {
 	Address  string
 	Clusters []string // the IDs of the clusters that have replied there; a load balancer can lead to several
 
+	// Unchecked has the metadata servers that a load balancer there does not check, although it checks others.
+	Unchecked []string
+
 	// The validity period of the certificate there, if it is that of a load balancer.
 	ValidFrom, ValidUntil time.Time
 	Public                bool // the cluster's CA has not issued that certificate
@@ -39,7 +42,23 @@ func checkDialed(e *examination) {
 		if d.isBalancer() {
 			checkBalancerCertificate(e, d)
 		}
+		checkBalancerList(e, d)
 	}
+}
+
+// checkBalancerList reports a load balancer whose list of servers is out of date.
+func checkBalancerList(e *examination, d Dialed) {
+	if len(d.Unchecked) == 0 {
+		return
+	}
+
+	title := "the load balancer at " + d.Address + " omits servers"
+	e.add(Finding{
+		Key: key("balancer-list", d.Address), Severity: Warning, Title: title,
+		What:    title + ": it does not check " + english.WordSeries(d.Unchecked, "and"),
+		Why:     "It sends them no requests. If the servers that it knows fail, its clients fail too, although the cluster still works.",
+		Actions: steps(hand("add them to the load balancer's list, or let it reach them: see docs/install/balancer.md")),
+	})
 }
 
 // checkOneCluster reports addresses that lead to different clusters.

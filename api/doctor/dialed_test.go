@@ -25,6 +25,8 @@ func TestDialedAddresses(t *testing.T) {
 		},
 		"two clusters at one address": {[]Dialed{{Address: front, Clusters: []string{"a", "b"}}}, Problem, "different clusters"},
 
+		"an outdated list": {[]Dialed{{Address: front, Unchecked: []string{"m3:5555", "m4:5555"}}}, Warning, "does not check m3:5555 and m4:5555"},
+
 		"a new certificate":        {dialed: balancer(day, 364*day, false)},
 		"expires soon":             {balancer(day, 10*day, false), Warning, "the load balancer at " + front + " expires on 2027-01-11"},
 		"expired":                  {balancer(365*day, -day, false), Problem, "expired on 2026-12-31"},

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/google/uuid"
@@ -54,7 +55,30 @@ func (a *access) probeAddress(ctx context.Context, address string) doctor.Dialed
 			d.Clusters = append(d.Clusters, cluster.String())
 		}
 	}
+	if len(d.Clusters) == 1 {
+		d.Unchecked = a.askForUnchecked(ctx, address)
+	}
 	return d
+}
+
+// askForUnchecked returns the servers that a load balancer at address does not check. Only an administrator gets them.
+func (a *access) askForUnchecked(ctx context.Context, address string) []string {
+	const header = "Localsnap-Unchecked"
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, a.urlOf(address)+"/healthz", nil)
+	if err != nil {
+		return nil
+	}
+	request.Header.Set(header, "?")
+	if a.api.Token != "" {
+		request.Header.Set("Authorization", "Bearer "+a.api.Token)
+	}
+
+	reply, err := a.api.HTTP.Do(request)
+	if err != nil {
+		return nil // the other checks report an address that fails
+	}
+	defer reply.Body.Close()
+	return strings.Fields(reply.Header.Get(header))
 }
 
 // recordBalancer adds a certificate to d, unless it is that of a metadata server, which has a check of its own.
@@ -69,7 +93,7 @@ func recordBalancer(d *doctor.Dialed, certificate *x509.Certificate) {
 
 // probeHealth requests the health check at a base URL, which needs no credentials and no leader. It returns the cluster
 // that the reply names, and the peer's certificate, even an expired one. Each is zero if it is unknown: the other
-// checks report an address that fails, and servers before 0.12.0 name no cluster.
+// checks report an address that fails.
 func probeHealth(ctx context.Context, c *http.Client, base string) (uuid.UUID, *x509.Certificate) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/healthz", nil)
 	if err != nil {
