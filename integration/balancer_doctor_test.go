@@ -1,0 +1,27 @@
+package integration
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/localsnap/localsnap/integration/internal/balancer"
+)
+
+func TestDoctorNamesTheServersThatHAProxyOmits(t *testing.T) {
+	t.Parallel()
+	r := startRoles(t)
+	setup := balancer.Setup{Kind: balancer.HAProxy, Listen: r.address(45), Servers: []string{r.address(0), r.address(1)}}
+	service := launchBalancerService(t, setup, r.balancerLog())
+
+	ctx := testContext(t, 2*time.Minute)
+	doctorSays := func(text string) bool {
+		out, _ := exec.CommandContext(ctx, binary, "doctor", "--user=root", "--servers="+setup.Listen).CombinedOutput() // it fails after a finding
+		return strings.Contains(string(out), text)
+	}
+	r.await(ctx, "doctor to name the third server", func() (bool, error) { return doctorSays("does not check " + r.address(2)), nil })
+
+	service.Reload(append(setup.Servers, r.address(2)))
+	r.await(ctx, "doctor to accept the full list", func() (bool, error) { return !doctorSays("does not check"), nil })
+}
