@@ -47,7 +47,7 @@ func TestDisaster(t *testing.T) {
 		m.await(ctx, "10.0.0.1", "qemu-img compare -f raw -F raw /mnt/backup/image "+volume)
 	}
 	fill()
-	m.do(ctx, "reference/older-ways.md", "Restart by hand")
+	m.do(ctx, "operate/upgrade.md", "Restart by hand")
 	m.do(ctx, "install/client.md", "NBD clients")
 	compare()
 	// Who uses the socket of that section notices nothing when the gateway is restarted, nor of what follows.
@@ -56,10 +56,10 @@ func TestDisaster(t *testing.T) {
 
 	m.on(ctx, "10.0.0.1", "mkdir /var/lib/localsnap/chunkserver2") // stands for the mounted disk
 	m.do(ctx, "operate/scaling.md", "Add a machine")
-	m.do(ctx, "reference/older-ways.md", "Drives that you mount yourself")
+	m.do(ctx, "operate/drives.md", "Name drives in the node's flags")
 	m.await(ctx, yours, commander+"test $(localsnap chunkserver list | grep -c connected) = 5")
 	fill()
-	m.do(ctx, "reference/older-ways.md", "Timer for the metadata")
+	m.do(ctx, "protect/backup.md", "Back up the metadata with a timer")
 	fill()
 
 	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 | ssh root@10.0.0.2 'cat >/mnt/backup/token'")

@@ -18,7 +18,7 @@ var gatewayUnits = map[string]string{"a": "localsnap-node", "b": "localsnap-gate
 // libvirtHosts are two hosts with libvirtd and a gateway each. Host a is the cluster's only node.
 type libvirtHosts struct {
 	*testHosts
-	page string // docs/use/libvirt.md, followed by the older ways
+	page string // docs/use/libvirt.md
 }
 
 // TestLibvirt runs the commands and definitions of docs/use/libvirt.md with the real libvirtd and
@@ -161,11 +161,7 @@ func newLibvirtHosts(t *testing.T) *libvirtHosts {
 	if err != nil {
 		t.Fatal(err)
 	}
-	older, err := os.ReadFile("../docs/reference/older-ways.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	h := &libvirtHosts{newHosts(t), string(page) + string(older)}
+	h := &libvirtHosts{newHosts(t), string(page)}
 	// The hosts share a network namespace, and reach each other's libvirtd under /hosts instead
 	// of by SSH. In a container, libvirt cannot use control groups or mount namespaces.
 	h.run(`create a localsnap-node libvirtd
