@@ -27,6 +27,16 @@
 // quorum. A removed member learns of its removal and stops, and its directory cannot be opened
 // again. Each member announces its own address (addresses.go).
 //
+// A join and a leave take these steps:
+//
+//  1. The new server asks a member for the cluster's ID, opens an empty log, and calls JoinServer (cmd/role/server.go).
+//  2. The leader checks the server's cluster, format and directory, and adds it without a vote (change.go). The
+//     quorum therefore does not wait for its copy of the state.
+//  3. The leader makes it a voter once it has caught up (maintain.go). A balancer uses it as soon as it passes /readyz.
+//  4. On RemoveServer, the leader checks that the other voters have caught up, and form a quorum (change.go). To leave
+//     itself, it hands over the leadership, and forwards the request to its successor.
+//  5. The removed server stops, and closes the connections of the requests that a balancer has stamped.
+//
 // Every connection starts with a handshake (handshake.go) that carries the IDs of the cluster and of
 // the member's directory. A member that has lost its directory has lost its votes and acknowledged
 // entries, so it is not recognized and must join as a new member.
@@ -52,7 +62,8 @@
 //   - The log contains only entries that every member has reported it supports (see [fsm.Upgrade]).
 //   - A snapshot is exactly the state at its index. It is verified before the log is cut.
 //   - A Read waits for a quorum to accept a heartbeat or an entry that was sent after the call, so a
-//     leader that was paused serves no stale state (confirm.go).
+//     leader that was paused serves no stale state (confirm.go). It also waits for the commands that their
+//     callers may have abandoned, so it shows the outcome of a change that has timed out (pending.go).
 //   - A disk write that fails or hangs is the last. The member acknowledges nothing after it,
 //     disconnects, and reports the error on [Node.Failed]. Otherwise its heartbeats, which need no
 //     disk, would keep it leader indefinitely.

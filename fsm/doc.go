@@ -16,6 +16,22 @@
 // its record is removed after its last chunk. A deleted snapshot keeps its name until its data is
 // purged, and stays readable for clients that have it open.
 //
+// # The path of a save
+//
+//  1. [BeginDraft] resets an image volume's head to its newest image, and gives the job a reservation
+//     that expires, the draft (draft.go).
+//  2. The job renews the draft and writes through it, at once or in one upload at its end. Nothing
+//     else can open the head or take a snapshot of it (image.go).
+//  3. The leader refuses a draft whose upload is not declared complete (localwrites.go), and cuts the
+//     writer. [SaveDraft] then takes the snapshot, shares it, ends the draft and deletes old images.
+//  4. The leader fences the writer, however the draft has ended. The command that records the fence
+//     resets the head to the newest image, and a purge frees the unsaved writes (imagehead.go).
+//
+// Deleting the newest image resets the head too (imagedelete.go). Two heads are not reset, because
+// each may be the only copy of saved content: the head after a restore of the metadata (doubt.go), and
+// a head that keeps the content of the deleted last image. Even an emptied head of a clone sees layers
+// 0 and 1, which a flatten fills (flattenlayer.go).
+//
 // # Invariants
 //
 // [FSM.Check] verifies the following, and every test ends by calling it.

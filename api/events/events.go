@@ -6,6 +6,14 @@
 // (deliver.go), and a third calls the heartbeat URL (heartbeat.go). The log and the position of the
 // delivery are in the metadata, so the next leader continues. A message can therefore arrive twice.
 // A server that knows no leader reports that by itself (quorum.go).
+//
+// # The path of a finding
+//
+//  1. The leader collects the evidence every five seconds. localsnap doctor collects the same through the API. The health
+//     of drives comes from a timer that runs smartctl as root, through a file that each node reads (package smart).
+//  2. Package doctor turns the evidence into findings.
+//  3. The leader records each finding that differs from the event log, through Raft.
+//  4. The leader posts the undelivered events to the webhook.
 package events
 
 import (

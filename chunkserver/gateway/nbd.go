@@ -213,7 +213,7 @@ func (d device) Discard(ctx context.Context, off, n int64) error {
 	return nbdError(d.use.Discard(ctx, uint64(off), uint64(n)))
 }
 
-// Zero frees the space even without punch (see docs/reference/guarantees.md). QEMU omits punch by default,
+// Zero frees the space even without punch (see docs/reference/limits.md). QEMU omits punch by default,
 // so writing zeros would be slow and fill disks. It would also guarantee nothing: after the next
 // snapshot, a write needs new space anyway.
 func (d device) Zero(ctx context.Context, off, n int64, _ bool) error {

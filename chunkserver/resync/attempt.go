@@ -7,6 +7,15 @@
 // of layers or free space, and this one nothing of epochs or streams, so each can be read and
 // tested alone.
 //
+// # The path of a resync
+//
+//  1. The primary sends the member the end of its history and its tokens, and from then on each new entry (package replica).
+//  2. The member's store compares the marks of both histories (package ancestry). They prove whether the member
+//     has only missed writes, even if lost writes have made the cluster reuse LSNs and epochs.
+//  3. The member waits until the primary has copied the blocks that it needs for its own repairs (chunkserver/rescue.go).
+//  4. The member makes an attempt. Without the proof, it also pulls each layer whose digests differ.
+//  5. The primary commits nothing more without the member, and reports that. The leader names the member as in sync.
+//
 // # Attempts
 //
 // An attempt has three phases. Any failure ends it, and the chunkserver starts another after a

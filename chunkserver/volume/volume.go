@@ -40,6 +40,18 @@
 // A read goes to an in-sync secondary instead of the primary if that is in the same process
 // (local.go).
 //
+// A read takes the steps below. A local secondary takes the second and the third, but leaves blocks with
+// uncommitted writes to the primary. Random reads avoid a local hard disk that has the longer queue (balance.go).
+//
+//  1. The reader of the NBD connection splits the request by chunk, and sends each piece with the volume's
+//     view to the primary. Within one process, that is a direct call.
+//  2. The primary's store finds each block in the newest layer that the view sees. The connection's reader
+//     serves a small read from the page cache, or submits it to io_uring. A read that is large or may block gets
+//     its own goroutine. While clients write, a slow drive gets only a few reads at a time (package diskload).
+//  3. The primary verifies each block's checksum, and repairs a corrupt block from another replica. After the
+//     read it checks its epoch and the token, so a deposed primary or a fenced gateway gets no newer data.
+//  4. The reader of the chunkserver connection receives the data, and queues the NBD reply.
+//
 // Chunks are read and written in blocks. A change to part of a block is a read-modify-write
 // under the block's lock.
 package volume

@@ -12,6 +12,14 @@
 // commits them if the metadata has not changed meanwhile, and then sends them to the chunkservers
 // ([Fleet.Tell]).
 //
+// A decision takes these steps:
+//
+//  1. The heartbeats form an outlook, in which each member of a copyset is judged once (outlook.go, member.go).
+//  2. The planner chooses the primary and the in-sync members (failover.go), and starts the resyncs of
+//     the others (repair.go). A copyset without a fault may move a replica instead (plan.go).
+//  3. The guard compares each step with the replicas' reports, and drops one that would endanger data (guard.go).
+//  4. Package fsm checks that the configuration may follow the last one.
+//
 // # Invariants
 //
 //   - Every change to an existing configuration passes the guard (guard.go), which drops a step that
@@ -37,8 +45,7 @@
 // A chunkserver has failed if its port refuses connections, or if it has been silent for two
 // seconds of the current term (watch.go). Chunkservers also report unreachable peers, because one
 // that is partitioned from the others may still reach the leader. All this forms an outlook
-// (outlook.go). A decision judges each member once (member.go), chooses the primary and the in-sync
-// members (failover.go), and then starts or ends the resyncs of the others (repair.go).
+// (outlook.go).
 //
 // When an out member returns, the primary resyncs it and reports when it is in sync. Of three
 // replicas, writes need two. If one of the last two is down, hung or partitioned for 15 seconds, the

@@ -1,5 +1,12 @@
 // Package recorder fills one server's history of I/O, latency and used space. The leader takes a sample from the
 // latest heartbeats, and each follower copies the samples from the leader. Package history stores them.
+//
+// # The path of a sample
+//
+//  1. The leader reads the counters every 15 seconds, and package history turns them into a frame. Gateways repeat their
+//     longest waits in 60 heartbeats (package latency), so a new leader can record an outage that preceded it.
+//  2. Followers copy the frames that they are missing. Each server writes its frames to its own file once a minute, without Raft.
+//  3. The leader serves the series from its file (actions/history.go), and package page draws them.
 package recorder
 
 import (

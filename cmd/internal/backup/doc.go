@@ -40,6 +40,20 @@
 // Scattered changes are packed into pieces of their own: changing 1% of a database uploads 1%, not
 // every 4 MiB that was touched. plan.go bounds the resulting fragmentation and wasted space.
 //
+// # Evidence for deletions
+//
+// A backend can return an empty, partial or stale listing without an error. So each automatic deletion
+// needs evidence that such a listing cannot fake. If the listing hides the evidence, the data stays.
+//
+//	backups, by retention       newer readable backups; each recorded manifest is listed, or recorded as deleted
+//	bases                       the same; no pin, catalog or retained backup names the base; its catalog is requested by name
+//	a deleted volume's backups  the same manifests, and the cluster's record of the deletion, with no later backup
+//	pieces and departures       the same manifests, and the block lists of all that stay; Prune's own lock is listed
+//	expired locks and pins      their age, requested by name
+//	copies of the metadata      newer copies that pass verification
+//	snapshots of backups        a newer complete backup, or no manifest under the snapshot's name
+//	a standby volume's content  a newer backup, or the recorded deletion of the backup that the volume has
+//
 // # Invariants
 //
 //   - A manifest is published only after all pieces that it references are stored.

@@ -1,9 +1,17 @@
 // Package job gives one command a disk of its own, for localsnap run.
 //
-// A job has up to four processes:
+// A job has up to four processes, and those of its disk:
 //
-//	run ── reaper ── command
-//	 └──── holder
+//	run ──── reaper ──── command ───> mount <─── keeper
+//	 │                                  │
+//	 └────── holder          ┌──────────┴─────────────┐
+//	           │      with --local-dir             without it
+//	           │        loop device         nbd driver, or loop device,
+//	           │             │                 nbdfuse and qemu-nbd
+//	           │       localsnap-disk                 │
+//	           │       overlay, cache       relay, or the local gateway
+//	           │ API         │ NBD                    │ NBD
+//	           └─────────────┴────── cluster ─────────┘
 //
 // run is the process that the user has started, and keeps the user's identity. It passes signals and results between
 // the others (this file). The holder claims a private copy or a draft, mounts or serves it, renews it, and at last saves
@@ -16,6 +24,19 @@
 // If run is killed, the reaper and the holder each see the end of a pipe. The reaper then kills the command, and the
 // holder discards the disk. If the holder is killed too, the next job ends its claim. It finds the claim through the disk's
 // record, or through an intent if the disk has no record yet (intent.go).
+//
+// # The path of a job
+//
+//  1. run starts the holder, through sudo -n if necessary.
+//  2. The holder holds the directory, which needs no cluster. It then claims a private copy or a draft, and mounts it
+//     (disk/job.go). Each renewal outlasts any outage for which the disk's I/O would wait.
+//  3. The reaper starts the command. run asks for a save only if no signal has canceled the job, and the reaper had to kill nothing.
+//  4. The keeper watches a draft for failed writes. When the disk fails, the keeper shuts the file system down, because ext4
+//     would read unwritten files as zeros (disk/failure.go). It is a process of its own, because a job with separate steps has no holder.
+//  5. The holder fails the job if its disk has failed. Otherwise it asks the keeper whether a write has failed, unmounts,
+//     trims, flushes, and tells localsnap-disk to upload. It then asks the leader to save (see package fsm).
+//
+// With --socket, the holder runs the packages of localsnap-disk itself.
 package job
 
 import (

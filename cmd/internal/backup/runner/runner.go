@@ -4,6 +4,13 @@
 // It opens only the repositories on its machine's allow-list (allow.go), and reports to the leader which
 // of them work (probe.go). It claims the runs that wait for one of those, and renews their leases
 // (lease.go) while package transfer does the work (work.go). It has no state of its own.
+//
+// # The path of a run
+//
+//  1. A job's run waits in the metadata, so it survives a change of leader.
+//  2. A runner that can open the repository claims the run, and renews its lease while it works.
+//  3. The runner reads the snapshots, writes them to the repository, and reports the result. If its lease
+//     expires, another runner can claim the run.
 package runner
 
 import (

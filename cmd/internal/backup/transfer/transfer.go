@@ -7,6 +7,14 @@
 //
 // [Cluster.BackupAll] also writes a catalog of the volumes and their settings (catalog.go), which
 // [Cluster.RestoreAll] recreates or follows in another cluster (standby.go).
+//
+// A run uploads shared data a few times at most. It compares a base with the volume's backup that is nearest in time,
+// and a new clone with its own base. If it cannot save that base, as with an owner's token, it compares the new clones
+// of a volume with each other. It compares a flattened clone's first backup with that of a relative, and the drives
+// report which blocks the two still share.
+//
+// A backup of an image records its guests. A restore uses them only if the backup is newer than the catalog, and has
+// the same owner. Otherwise it uses the catalog's shares.
 package transfer
 
 import (

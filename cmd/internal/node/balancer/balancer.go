@@ -7,6 +7,14 @@
 // systemd starts that unit when the request exists. The two restart independently, so a node's restart does not move
 // the address.
 //
+// # The path of the address
+//
+//  1. The leader answers the report of each node that has a server with a plan: the setting from the metadata, the members,
+//     and whether the node must step aside (cluster/internal/nodes/address.go).
+//  2. The agent signs a certificate, creates the plain port's tokens, and writes the request.
+//  3. The supervisor checks the request, and runs HAProxy and keepalived. It turns its checks through HAProxy into a VRRP priority.
+//  4. keepalived elects the holder, without the leader.
+//
 // # Invariants
 //
 //   - The supervisor does not trust the request. It takes only values that [Request.Check] accepts, and never a path,

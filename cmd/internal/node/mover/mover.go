@@ -5,6 +5,18 @@
 // the volume. Further rounds catch up with the writer until one is short, and the last runs while the writer is
 // paused. The mover has no durable state, so it can be killed at any point and resumed on any machine.
 // A [Worker] runs the moves that the operator has left to the nodes.
+//
+// # The path of a move
+//
+//  1. The leader creates a hidden target volume in the new pool, and hands out one step for each snapshot (fsm/move.go).
+//  2. A node claims the move under a lease (fsm/movejob.go), or localsnap volume move runs it. The mover copies the changed
+//     ranges at the snapshot's own sequence number, so every lineage of the source is valid for the target. It writes only
+//     bytes that the leader has granted (package copyspace). It copies ranges again that become unreadable in the
+//     target (fsm/moverepair.go).
+//  3. The leader makes the disk yield, as in a live migration (coordinator/move.go). After the last copy, one command gives
+//     the volume the target's internal ID. Clients keep seeing its first ID.
+//  4. The leader stores a tombstone in both pools, admits the disk again, and purges the old data. Restored metadata
+//     finds the moved volume through those tombstones (fsm/tombstone.go).
 package mover
 
 import (
