@@ -1,21 +1,33 @@
 // Package client is a Go client for the localsnap HTTP API.
 //
-// Each action of the API is a method of [Client] that takes a request struct. The struct's fields
-// are the action's parameters; docs/api/README.md describes them in full. Paths are absolute. The User
-// field names the owner of the object, or "root", who may access all objects.
+// Most programs need only these calls:
 //
-//	c := client.New("10.0.0.1:5555", "10.0.0.2:5555", "10.0.0.3:5555")
-//	err := c.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/v", Size: 10})
-//	if client.Refused(err, client.Exists) { ... }
+//	c, err := client.Open(invitation) // the line from "localsnap token create --invite"
 //
-// Any metadata server accepts any request: followers forward it to the leader. Package
-// volumeio reads and writes the content of volumes.
+//	err = c.CreateFile(ctx, client.CreateFileRequest{File: "/db", Size: 10})
+//	_, err = c.CreateSnapshot(ctx, client.CreateSnapshotRequest{File: "/db", Name: "monday"})
+//	_, err = c.Clone(ctx, client.CloneRequest{File: "/db", Name: "monday", Destination: "/staging"})
+//	err = c.Flatten(ctx, client.FlattenRequest{File: "/staging"})
+//	err = c.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{File: "/db", Name: "monday"})
+//	err = c.DeleteFile(ctx, client.DeleteFileRequest{File: "/db"})
+//
+// A flatten runs in the background, so call [Client.WaitForFlatten] before you delete the snapshot. [Client.Recover] rolls
+// a volume back, [Client.Files] lists a directory, and [Refused] checks the code of an error. Package volumeio reads and
+// writes the content of volumes.
+//
+// Each other action of the API is a method of [Client] too. The fields of its request are the action's parameters, which
+// docs/api/README.md describes in full. Paths are absolute. Any metadata server accepts any request.
 //
 // # Authentication
 //
-// A cluster that uses TLS is addressed by https URLs and requires a client certificate or a token.
-// Set [Client.Token], or load the certificate that "localsnap cert user" creates into the transport
-// of [Client.HTTP], as the example for [New] shows.
+// [Open] and [OpenLogin] set up the servers, TLS and the token. [New] takes only addresses, which is enough for
+// "localsnap dev". To use it with another cluster, set [Client.Token], or load the certificate that "localsnap cert user"
+// creates into the transport of [Client.HTTP], as its example shows.
+//
+// The User field of a request names the owner of the object, or "root", who may access all objects. An empty User
+// defaults to the user of the client's token. The token of an administrator or of root has no default, so that a
+// forgotten tenant is an error. Neither has a filter, such as [SnapshotListRequest],
+// in which an empty User selects all users.
 //
 // # Retries
 //
@@ -89,11 +101,12 @@ type Client struct {
 	// Warn, if set, receives each warning about a volume, such as that a clone is no longer disposable.
 	Warn func(warning string)
 
-	reloaded atomic.Pointer[string] // replaces Token
-	servers  []string               // as given to New; see urlOf
-	current  atomic.Uint64          // index of the server to try first, modulo len(servers)
-	format   atomic.Uint64          // of the cluster's metadata, as last seen; see hasFormat
-	foreign  retry.Rule             // judges the replies that are not the API's
+	reloaded atomic.Pointer[string]      // replaces Token
+	user     atomic.Pointer[defaultUser] // as last seen; see userOfToken
+	servers  []string                    // as given to New; see urlOf
+	current  atomic.Uint64               // index of the server to try first, modulo len(servers)
+	format   atomic.Uint64               // of the cluster's metadata, as last seen; see hasFormat
+	foreign  retry.Rule                  // judges the replies that are not the API's
 }
 
 // New returns a client for the given metadata servers, each written as host:port or as a URL. The
@@ -217,7 +230,7 @@ func (c *Client) CheckRecover(ctx context.Context, r CheckRecoverRequest) error 
 }
 
 // Flatten starts to make a clone independent of its parent. The work continues in the background;
-// [FileInfo.Progress] reports it. Flattening an independent volume succeeds and does nothing.
+// [Client.WaitForFlatten] follows it. Flattening an independent volume succeeds and does nothing.
 func (c *Client) Flatten(ctx context.Context, r FlattenRequest) error {
 	return c.do(ctx, "Flatten", r, new(Reply))
 }
@@ -261,12 +274,16 @@ func get[R any, P interface {
 
 // do makes one call.
 func (c *Client) do(ctx context.Context, action string, request any, reply headed) error {
+	request, err := c.withUser(ctx, request)
+	if err != nil {
+		return fmt.Errorf("%s: %w", action, err)
+	}
 	if err := c.checkFormat(ctx, action, reflect.ValueOf(request)); err != nil {
 		return err
 	}
 
 	var made attempts
-	err := c.sendWithToken(ctx, &made, action, request, reply)
+	err = c.sendWithToken(ctx, &made, action, request, reply)
 	if retry.IsQuery(action) {
 		return err
 	}

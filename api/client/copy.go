@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"fmt"
 	"time"
 )
 
@@ -32,14 +31,10 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 		return FileInfo{}, err
 	}
 
-	found, err := c.ListFile(ctx, ListFileRequest{User: r.User, File: r.Destination})
+	made, err := c.file(ctx, ListFileRequest{User: r.User, File: r.Destination})
 	if err != nil {
 		return FileInfo{}, err
 	}
-	if len(found.FileInfos) != 1 {
-		return FileInfo{}, fmt.Errorf("the server returned %d entries for %s, want 1", len(found.FileInfos), r.Destination)
-	}
-	made := found.FileInfos[0]
 	if length := max(r.Size<<30, r.Bytes); made.FileLength < length {
 		if err := c.Extend(ctx, ExtendRequest{User: r.User, File: r.Destination, Size: r.Size, Bytes: r.Bytes}); err != nil {
 			return made, err

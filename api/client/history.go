@@ -86,7 +86,7 @@ type HistoryMark struct {
 
 // RankingRequest is the request of [Client.GetRanking].
 type RankingRequest struct {
-	User string // administrators may omit it
+	User string `user:"filter"` // administrators may omit it
 	HistoryPeriod
 	Limit uint64 `query:"omitzero"` // the length of each list, at most 500; 0 means 10
 

@@ -145,7 +145,7 @@ type SnapshotInfoRequest struct {
 // SnapshotListRequest is a filter for [Client.GetFileSnapshotList]. Empty fields match everything.
 // Made has the same meaning as in [SnapshotInfoRequest].
 type SnapshotListRequest struct {
-	User   string
+	User   string `user:"filter"`
 	UUID   string
 	File   string
 	Status *SnapshotStatus
@@ -241,7 +241,7 @@ type CleanCloneTaskRequest struct {
 
 // CloneTaskListRequest is a filter for [Client.GetCloneTaskList]. Empty fields match everything.
 type CloneTaskListRequest struct {
-	User        string
+	User        string `user:"filter"`
 	UUID        string
 	Source      string
 	Destination string

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
@@ -26,9 +27,9 @@ func TestTrialBesideLogin(t *testing.T) {
 	}
 
 	logIn := func(server string) {
-		path, err := login.Path()
-		invitation := login.Invitation{Servers: []string{server}, Token: "secret"}
-		if err := errors.Join(err, invitation.Save(path, func(login.Saved) error { return nil })); err != nil {
+		path, err := client.LoginPath()
+		invitation := client.Invitation{Servers: []string{server}, Token: "secret"}
+		if err := errors.Join(err, login.Save(invitation, path, func(login.Saved) error { return nil })); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -43,11 +43,11 @@ func (c *loginCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	invitation, err := login.Parse(text)
+	invitation, err := client.ParseInvitation(text)
 	if err != nil {
 		return err
 	}
-	path, err := login.Path()
+	path, err := client.LoginPath()
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (c *loginCmd) Run(ctx context.Context) error {
 }
 
 // accept saves the invitation with the authorities that verify its servers: those of the system, or the cluster's CA.
-func (c *loginCmd) accept(ctx context.Context, invitation login.Invitation, path string) (client.CallerReply, error) {
+func (c *loginCmd) accept(ctx context.Context, invitation client.Invitation, path string) (client.CallerReply, error) {
 	if !invitation.MayBePublic() {
 		return c.save(ctx, invitation, path)
 	}
@@ -84,8 +84,8 @@ func (c *loginCmd) accept(ctx context.Context, invitation login.Invitation, path
 }
 
 // save stores the invitation as the login at path, if the cluster accepts its token.
-func (c *loginCmd) save(ctx context.Context, invitation login.Invitation, path string) (who client.CallerReply, err error) {
-	err = invitation.Save(path, func(saved login.Saved) (err error) {
+func (c *loginCmd) save(ctx context.Context, invitation client.Invitation, path string) (who client.CallerReply, err error) {
+	err = login.Save(invitation, path, func(saved login.Saved) (err error) {
 		a := &access{Timeout: loginTimeout, err: c.err, command: "login"}
 		a.useLogin(saved)
 		if _, err := a.connect(); err != nil {
@@ -118,7 +118,7 @@ var encodedText = regexp.MustCompile(`[\w-]{40,}`)
 func invitationParts(args []string) []string {
 	words := strings.Fields(strings.Join(args, " "))
 	first := slices.IndexFunc(words, func(word string) bool {
-		return strings.Contains(word, login.Prefix) || words[0] == "login" && encodedText.MatchString(word) && !strings.Contains(word, "/")
+		return strings.Contains(word, client.InvitationPrefix) || words[0] == "login" && encodedText.MatchString(word) && !strings.Contains(word, "/")
 	})
 	if first < 0 {
 		return nil
@@ -128,7 +128,7 @@ func invitationParts(args []string) []string {
 
 // read returns the text of the invitation.
 func (c *loginCmd) read(ctx context.Context) (string, error) {
-	if strings.Contains(c.Invitation, login.Prefix) {
+	if strings.Contains(c.Invitation, client.InvitationPrefix) {
 		return c.Invitation, nil
 	}
 	if c.Invitation == "" || c.Invitation == "-" {
@@ -181,7 +181,7 @@ func (a *access) useLogin(saved login.Saved) {
 
 // useSavedLogin directs a to the user's saved login, if there is one. The caller has found no other server.
 func (a *access) useSavedLogin(here setup.Dirs) {
-	path, err := login.Path()
+	path, err := client.LoginPath()
 	if err != nil || a.TLS != "" || a.hasToken() {
 		return
 	}
@@ -206,7 +206,7 @@ func hasOtherCluster(here setup.Dirs, servers []address.Server) bool {
 }
 
 // invitation returns the servers and the CA of a's cluster. If balancer is not nil, it replaces the servers.
-func (a *access) invitation(ctx context.Context, balancer *login.Endpoint) (i login.Invitation, err error) {
+func (a *access) invitation(ctx context.Context, balancer *login.Endpoint) (i client.Invitation, err error) {
 	if i.Servers, err = a.invitedServers(ctx, balancer); err != nil {
 		return i, err
 	}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/role"
@@ -67,9 +68,9 @@ func TestCommandsThatNeedNoCluster(t *testing.T) {
 			mustSucceed(t, os.WriteFile("token", []byte("secret"), 0o600))
 		},
 		"saved login": func(t *testing.T) {
-			path, err := login.Path()
+			path, err := client.LoginPath()
 			mustSucceed(t, err)
-			mustSucceed(t, login.Invitation{Servers: []string{lost.URL}, Token: "secret"}.Save(path, func(login.Saved) error { return nil }))
+			mustSucceed(t, login.Save(client.Invitation{Servers: []string{lost.URL}, Token: "secret"}, path, func(login.Saved) error { return nil }))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -5,19 +5,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-)
 
-func TestParse(t *testing.T) {
-	text := Invitation{Servers: []string{"127.0.0.1:5555"}, CA: "ca", Token: "secret"}.Text()
-	if i, err := Parse("\ufeff" + text[:30] + "\r\n " + text[30:] + "\r\n"); err != nil || i.Token != "secret" {
-		t.Errorf("a wrapped line yields %+v, %v", i, err)
-	}
-	for n := range len(text) {
-		if _, err := Parse(text[:n]); err == nil {
-			t.Errorf("the first %d bytes are accepted", n)
-		}
-	}
-}
+	"github.com/localsnap/localsnap/api/client"
+)
 
 // Until a new login has worked, the old one stays whole. So does it if the process dies before that.
 func TestSaveReplacesAtomically(t *testing.T) {
@@ -32,7 +22,7 @@ func TestSaveReplacesAtomically(t *testing.T) {
 		}
 	}
 	save := func(token string, try func(Saved) error) error {
-		return Invitation{Servers: []string{"127.0.0.1:5555"}, Token: token}.Save(path, try)
+		return Save(client.Invitation{Servers: []string{"127.0.0.1:5555"}, Token: token}, path, try)
 	}
 	if err := save("first", func(Saved) error { return nil }); err != nil {
 		t.Fatal(err)

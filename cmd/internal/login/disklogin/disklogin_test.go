@@ -33,7 +33,7 @@ type runner struct {
 	asked  chan string // the tokens that the cluster has seen
 }
 
-var firstLogin = login.Invitation{Servers: []string{"https://disks.test"}, CA: "ca", Token: "first"}
+var firstLogin = client.Invitation{Servers: []string{"https://disks.test"}, CA: "ca", Token: "first"}
 
 func newRunner(t *testing.T) *runner {
 	r := &runner{T: t, link: filepath.Join(t.TempDir(), "login"), asked: make(chan string, 100)}
@@ -65,8 +65,8 @@ func (r *runner) must(err error) {
 	}
 }
 
-func (r *runner) logIn(i login.Invitation) {
-	r.must(i.Save(r.link, func(login.Saved) error { return nil }))
+func (r *runner) logIn(i client.Invitation) {
+	r.must(login.Save(i, r.link, func(login.Saved) error { return nil }))
 }
 
 func (r *runner) wantToken(l *Login, want string) {
@@ -105,7 +105,7 @@ func TestDiskIgnoresOtherLogins(t *testing.T) {
 		}
 	}
 
-	for _, next := range []login.Invitation{
+	for _, next := range []client.Invitation{
 		{Servers: []string{"https://other.test"}, CA: "ca", Token: "second"},
 		{Servers: firstLogin.Servers, CA: "other", Token: "second"},
 		{Servers: firstLogin.Servers, Token: "second"},
