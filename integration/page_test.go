@@ -192,7 +192,7 @@ func TestPageInABrowser(t *testing.T) {
 			holds(`getSelection().selectAllChildren(document.querySelector(".copy code")), getSelection().toString().includes("attach '/a  b' --fs")`),
 		}},
 		{"use a phone", []chromedp.Action[chromedp.Void]{
-			chromedp.EmulateViewport(390, 844), fits("/cluster"), fits("/volumes"), fits("/volume?file=/db"), fits("/schedules"), fits("/quotas"), fits("/pools"),
+			chromedp.EmulateViewport(390, 844), fits("/nodes"), fits("/volumes"), fits("/volume?file=/db"), fits("/schedules"), fits("/quotas"), fits("/pools"),
 			fits("/nodes"), fits("/events"), fits("/tokens"), fits("/settings"), fits("/roles"), fits("/volumes?dir=/RecycleBin"),
 			fits("/backups"), fits("/do/create-pool"), fits("/do/limit?File=/db"),
 			open("/nodes"), followAndFit(".node h2 a"), followAndFit("td a"),

@@ -18,7 +18,7 @@ func TestOverviewShowsRebuild(t *testing.T) {
 	}}
 	body := newOverview(&overview.Cluster{Rebuild: e.Fleet.Rebuild, Pools: []client.Pool{{Name: "ssd", Health: client.PoolDegraded, Degraded: 9, Copysets: 64}}}, e)
 	w := httptest.NewRecorder()
-	new(page).show(w, httptest.NewRequest(http.MethodGet, "/cluster", nil), http.StatusOK, "overview", view{Visitor: &visitor{Admin: true}, Body: body})
+	new(page).show(w, httptest.NewRequest(http.MethodGet, "/nodes", nil), http.StatusOK, "overview", view{Visitor: &visitor{Admin: true}, Body: body})
 	for _, want := range []string{body.Progress.What + ": 25%", "about 10 min left", "limited to 8 MiB/s", "15% missing a replica"} {
 		if n := strings.Count(w.Body.String(), want); n != 1 {
 			t.Errorf("the page contains %q %d times:\n%s", want, n, w.Body)

@@ -159,9 +159,9 @@ func (s *extremeSite) showAll(u *extremeUser) {
 	}
 	file := url.Values{"File": {u.volume}, "file": {u.volume}}.Encode()
 	for _, page := range []string{
-		"/cluster", "/volumes", "/volumes?q=a&sort=-size", "/volumes?dir=/RecycleBin", "/volumes?dir=" + url.QueryEscape(u.dir),
+		"/nodes", "/volumes", "/volumes?q=a&sort=-size", "/volumes?dir=/RecycleBin", "/volumes?dir=" + url.QueryEscape(u.dir),
 		"/volume?" + file, "/volume?file=" + url.QueryEscape(u.clone), "/volume?file=" + url.QueryEscape(u.standby),
-		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools", "/nodes", "/events", "/tokens", "/users", "/shares",
+		"/do/snapshot?" + file, "/do/schedule?" + file, "/schedules", "/backups", "/quotas", "/pools", "/events", "/tokens", "/users", "/shares",
 	} {
 		reply, err := s.api.HTTP.Get("http://" + s.server + page)
 		s.must(err)
