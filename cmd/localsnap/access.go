@@ -42,11 +42,12 @@ type access struct {
 	command  string // command name without arguments, such as "volume list"
 	noServer error  // set if no request can be sent, as when no server was specified and none runs locally
 
-	warnedOfProxy bool           // the user knows that the proxy's URL is invalid
-	delegates     bool           // a subcommand makes the requests, so this process needs no User
-	userGiven     bool           // User comes from a flag or the environment
-	hasGateway    bool           // the servers are those of this machine's node, which has a gateway
-	joined        *joinedCluster // set if this machine is a node whose server, if any, is not running
+	warnedOfProxy  bool           // the user knows that the proxy's URL is invalid
+	delegates      bool           // a subcommand makes the requests, so this process needs no User
+	hasCertificate bool           // the client shows the servers a certificate
+	userGiven      bool           // User comes from a flag or the environment
+	hasGateway     bool           // the servers are those of this machine's node, which has a gateway
+	joined         *joinedCluster // set if this machine is a node whose server, if any, is not running
 
 	diskProxy func() transport.Proxy // the recorded proxy of the command's disk; may be nil
 	isRelay   bool                   // the environment is that of whichever command has started the relay, so its proxy does not count
@@ -141,7 +142,7 @@ func (a *access) connect() (name string, err error) {
 	if err != nil {
 		return name, err
 	}
-	a.api.Warn = a.warn
+	a.api.Warn, a.hasCertificate = a.warn, name != ""
 	a.noServer = cmp.Or(a.noServer, a.checkTokenVariable())
 	return name, nil
 }
@@ -220,6 +221,9 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if a.trustsSystem() && unknownAuthority(err) {
 		return fmt.Errorf("%w; set SSL_CERT_FILE to that authority's certificate or, if it is the cluster's CA, use --tls", err)
 	}
+	if a.hasCertificate && needsAuthentication(err) { // a server would have seen the certificate
+		return fmt.Errorf("%w; a load balancer does not pass your certificate on, so use a token: run localsnap login, or add --token-file", err)
+	}
 	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
 		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
 	}
@@ -236,6 +240,12 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 func namesWrongOwner(err error) bool {
 	refused, ok := errors.AsType[*client.Error](err)
 	return ok && refused.Code == client.InvalidUser && strings.Contains(refused.Detail, " does not belong to ")
+}
+
+// needsAuthentication reports whether err says that a request has arrived without any credential.
+func needsAuthentication(err error) bool {
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && strings.HasPrefix(refused.Detail, "authentication required")
 }
 
 // mayActAsOthers reports whether --user has an effect: the caller is an administrator, or needs no authentication.
@@ -377,7 +387,7 @@ func advise(err error, object string) error {
 		advice = "" // ask has named --user, if the caller can use it
 	case refused.Code == client.InvalidUser && hadCredentials:
 		advice = "" // the caller has used those flags, and only an administrator can use --user
-	case strings.HasPrefix(refused.Detail, "authentication required"):
+	case needsAuthentication(err):
 		advice = "the flags are --token-file, --tls and --socket"
 	case strings.HasPrefix(refused.Detail, "the token "), strings.HasPrefix(refused.Detail, "your token "):
 		advice = "" // the token is revoked, expired or read-only, so another --user would not help

@@ -19,8 +19,8 @@ type clusterCmd struct {
 	Status       clusterStatus       `cmd:"" help:"Show the health and failure tolerance of the metadata servers."`
 	Set          clusterSet          `cmd:"" help:"Name the cluster, or set how long deleted volumes are kept."`
 	Address      clusterAddress      `cmd:"" help:"Give the cluster one address, with a load balancer on its nodes."`
-	Join         clusterJoin         `cmd:"" help:"Admit a metadata server that is waiting to join."`
-	Leave        clusterLeave        `cmd:"" help:"Remove a running metadata server."`
+	Join         clusterJoin         `cmd:"" help:"Admit a metadata server that is waiting to join. To add a machine, use node join."`
+	Leave        clusterLeave        `cmd:"" help:"Remove a running metadata server. To remove a machine, use node retire."`
 	Transfer     clusterTransfer     `cmd:"" help:"Transfer leadership to another server."`
 	RemoveDead   clusterRemoveDead   `cmd:"" help:"Remove a permanently lost metadata server." advanced:""`
 	Restart      clusterRestart      `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
@@ -80,6 +80,12 @@ func printServers(w io.Writer, servers []client.Server) error {
 	})
 }
 
+// People who look for node join and node retire often try cluster join and cluster leave first.
+const (
+	toAddMachine    = "to add a machine, use localsnap node token and localsnap node join"
+	toRemoveMachine = "to remove a machine, use localsnap node retire"
+)
+
 type clusterJoin struct {
 	waiting `embed:""`
 
@@ -88,7 +94,7 @@ type clusterJoin struct {
 
 func (*clusterJoin) Help() string {
 	return `A server started with --join requests admission itself. This command lets an administrator do so on its behalf.
-It is for separate roles: to add a node, use localsnap node token. For example:
+It is for separate roles. To add a machine, run localsnap node token, and then localsnap node join on that machine. For example:
 
   localsnap server --id s4 --data ./s4 --server s4=127.0.0.1:5558 --join 127.0.0.1:5555 &
   localsnap cluster join s4=127.0.0.1:5558 --wait`
@@ -97,8 +103,10 @@ It is for separate roles: to add a node, use localsnap node token. For example:
 func (c *clusterJoin) Run(ctx context.Context, a *access) error {
 	s := c.Server.Server()
 	if err := tell(ctx, a, a.api.JoinServer, client.JoinServerRequest{ID: s.ID, RaftAddress: s.Raft}); err != nil {
-		return err
+		return fmt.Errorf("%w; %s", err, toAddMachine)
 	}
+	fmt.Fprintln(a.err, "note: this admits only a metadata server;", toAddMachine)
+
 	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
 	if err != nil {
 		return err
@@ -156,7 +164,7 @@ func known(ctx context.Context, a *access, id string) error {
 		ids = append(ids, s.ID)
 	}
 	if !slices.Contains(ids, id) {
-		return fmt.Errorf("there is no server %s; there are %s", id, strings.Join(ids, ", "))
+		return fmt.Errorf("there is no server %s; there are %s; %s", id, strings.Join(ids, ", "), toRemoveMachine)
 	}
 	return nil
 }

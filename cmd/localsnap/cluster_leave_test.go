@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -56,8 +58,11 @@ func TestNodeWorksAfterLeave(t *testing.T) {
 		reports := slices.ContainsFunc(nodes.Nodes, func(n client.Node) bool { return n.Server == "m2" && n.Reports })
 		return reports && role.AwaitNode(ctx, second.Dir) == nil
 	})
-	if err := (&clusterLeave{ID: "m2"}).Run(ctx, admin); err != nil || !strings.Contains(warnings.String(), "attached at boot") {
+	if err := (&clusterLeave{ID: "m2"}).Run(ctx, admin); err != nil || !strings.Contains(warnings.String(), "localsnap node retire m2") {
 		t.Fatalf("cluster leave: %v, with the warnings %q", err, &warnings)
+	}
+	if strings.Contains(warnings.String(), "TLS") {
+		t.Errorf("a cluster without TLS got the warnings %q", &warnings)
 	}
 	polltest.Await(t, "the server to leave", func() bool { return role.ServerLeft(ctx, here.DataDir) })
 
@@ -75,5 +80,24 @@ func TestNodeWorksAfterLeave(t *testing.T) {
 			t.Errorf("on the %s node, doctor examines the server that has left", state)
 		}
 		running.Stop()
+	}
+}
+
+func TestLeaveWarnsOfCredentialsWithTLS(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ dir, certificates string }{
+		"the caller has the CA":            {"/tls", `{}`},
+		"the leader has seen certificates": {"", `{"m1:5555":1}`},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, `{"Code":"0","Message":"-","Nodes":[{"Name":"m2","Server":"m2","Gateway":"m2","Reports":true}],"Certificates":`+test.certificates+`}`)
+		}))
+		defer server.Close()
+
+		var warnings strings.Builder
+		a := &access{api: client.New(server.URL), Timeout: time.Minute, err: &warnings, credentials: credentials{TLS: test.dir}}
+		if err := a.warnOfLeave(t.Context(), "m2"); err != nil || !strings.Contains(warnings.String(), "with TLS, commands, disks that are attached at boot") {
+			t.Errorf("%s: %v, with the warnings %q", name, err, &warnings)
+		}
 	}
 }

@@ -36,6 +36,12 @@ var guesses = map[string][]string{
 	"token remove":     {"token revoke HASH"},
 }
 
+// usageHints has the text that ends the usage errors of a command which people mistake for another one.
+var usageHints = map[string]string{
+	"localsnap cluster join":  "; " + toAddMachine,
+	"localsnap cluster leave": "; " + toRemoveMachine,
+}
+
 // synonyms maps a word to the one that stands for it in guesses.
 var synonyms = map[string]string{"rm": "remove", "delete": "remove", "unmount": "umount", "disks": "disk"}
 

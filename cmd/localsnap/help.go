@@ -38,7 +38,8 @@ Look after the cluster:
 `
 
 const connectionHelp = `Commands find their cluster by themselves. They use the first of these that exists: the one that flags or variables name,
-the server on this machine, localsnap dev, the cluster that this machine has joined, and the one saved by localsnap login.`
+the server on this machine, localsnap dev, the cluster that this machine has joined, and the one saved by localsnap login.
+These flags can stand before or after the command.`
 
 // connectionFlags are the flags of access that each command's help leaves to the topic "connection".
 var connectionFlags = []string{"servers", "user", "tls", "token-file", "socket", "timeout"}

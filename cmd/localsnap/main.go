@@ -38,6 +38,7 @@ func main() {
 // execute runs one command line and returns its exit code.
 func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	defer logqueue.Stderr.Drain() // also after a panic
+	args = moveLeadingFlags(args)
 	err := run(ctx, args, stdout, stderr)
 	code, silent := jobExitCode(args, err)
 	if !silent && err != errNoCommand {
@@ -156,7 +157,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if meant := guess(parser.Model.Node, args); meant != nil {
 			return fmt.Errorf("nothing was done. Did you mean:\n  localsnap %s\nSee localsnap %w", strings.Join(meant, "\n  localsnap "), errUsage)
 		}
-		return usage(name, strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got"))
+		why := strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got")
+		return usage(name, why+usageHints[name])
 	}
 	if err := checkNonEmpty(command); err != nil {
 		return err

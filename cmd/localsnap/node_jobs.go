@@ -48,8 +48,13 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 		header += "\tSTORAGE\tPATHS"
 	}
 	return a.show(list, func(w io.Writer) error {
-		return table(w, header, len(list), func(i int) row {
-			m, until, version, status := list[i], "-", "-", "-"
+		rows, spare := cutSpareTokens(list)
+		for _, m := range spare {
+			fmt.Fprintf(a.err, "note: %s has joined, and has another join token that is valid until %s\n", plain(m.Name), timeText(m.Expires))
+		}
+
+		return table(w, header, len(rows), func(i int) row {
+			m, until, version, status := rows[i], "-", "-", "-"
 			if m.Expires != 0 {
 				until = timeText(m.Expires)
 			}
@@ -86,6 +91,28 @@ func listNodes(machines []client.Machine, nodes client.NodesReply) []listedNode 
 		list[i].Node = &n
 	}
 	return list
+}
+
+// cutSpareTokens separates the unused join tokens of nodes that have joined from the other lines.
+func cutSpareTokens(list []listedNode) (others, spare []listedNode) {
+	joined := make(map[string]bool)
+	for _, m := range list {
+		joined[m.Name] = joined[m.Name] || m.isMember()
+	}
+
+	for _, m := range list {
+		if m.State == client.MachineInvited && joined[m.Name] {
+			spare = append(spare, m)
+		} else {
+			others = append(others, m)
+		}
+	}
+	return others, spare
+}
+
+func (m listedNode) isMember() bool {
+	retired := m.Node != nil && m.Node.State == client.NodeRetired
+	return m.State != client.MachineInvited && m.State != client.MachineRevoked && !retired
 }
 
 func rolesOf(n client.Node) []string {

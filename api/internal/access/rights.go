@@ -52,7 +52,7 @@ func (c Caller) Authorize(action string, rights Rights, user string) error {
 	case c.User == "" && c.Token != "":
 		return apierror.Unauthenticated("the token is unknown or revoked")
 	case c.User == "":
-		return apierror.Unauthenticated("authentication required: use a token (Authorization: Bearer ...), a client certificate or the admin socket of a server (admin.sock in its data directory)")
+		return apierror.Unauthenticated("authentication required: use a token (Authorization: Bearer ...), a client certificate (not through a load balancer) or the admin socket of a server (admin.sock in its data directory)")
 	case !rights.Include(Owners | AnyUser):
 		return apierror.New(client.InvalidUser, "%s requires an administrator, but you are authenticated as user %s", action, c.User)
 	case user == "" && rights.Include(AnyUser):
