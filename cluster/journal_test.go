@@ -57,12 +57,12 @@ func crashSingle(t *testing.T) *trio {
 	return c
 }
 
-// While one member is older, the directories stay as that version needs them. From the first journal on, an older
+// While the cluster is older, a new member's directory stays as that version needs it. From the first journal on, an older
 // version takes them for those of another server.
 func TestJournalWaitsForFormat(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newTrio(t)
-		c.config[1].format = journalFormat - 1
+		c.config[1].format, c.config[2].format = journalFormat-1, journalFormat-1
 		c.startAll()
 		c.put(1, "one")
 		time.Sleep(5 * time.Second)
@@ -77,9 +77,11 @@ func TestJournalWaitsForFormat(t *testing.T) {
 		}
 		check(false)
 
-		c.stop(1)
-		c.config[1].format = fsm.Format
-		c.start(1)
+		for _, i := range []int{1, 2} {
+			c.stop(i)
+			c.config[i].format = fsm.Format
+			c.start(i)
+		}
 		for i := range c.node {
 			c.awaitJournal(i)
 		}
