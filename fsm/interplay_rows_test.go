@@ -222,6 +222,7 @@ func operations(v Volume) []act {
 // automaticSteps are the steps that no user confirms.
 var automaticSteps = []act{
 	{"retention", (*scene).runSchedule},
+	{"retention in a large group", (*scene).pruneAll},
 	fixed("the first tick after an hour", Tick{Clock: sceneHour + 1}),
 	{"ticks and fences until two hours have passed", func(s *scene) {
 		s.do(Tick{Clock: sceneHour + 1})

@@ -298,6 +298,16 @@ func (s *scene) runSchedule() {
 	}
 }
 
+// pruneAll names each snapshot of the volume for deletion. The command must spare those that are in use.
+func (s *scene) pruneAll() {
+	v, _ := s.current(s.v)
+	var prune PruneSets
+	for _, n := range s.State().snapshotsOf(v) {
+		prune.Sets = append(prune.Sets, []uuid.UUID{n.UUID})
+	}
+	s.do(prune)
+}
+
 func (s *scene) finishMove() {
 	v, _ := s.current(s.v)
 	if v.Move == nil {

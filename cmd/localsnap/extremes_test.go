@@ -144,7 +144,8 @@ func (s *extremeSite) showAll(u *extremeUser) {
 		{"snapshot", "diff", u.snapshot}, {"clone", "list", u.volume}, {"task", "list", "--all"}, {"task", "show", u.task},
 		{"image", "list"}, {"schedule", "list"}, {"reservation", "list"}, {"quota", "list"}, {"token", "list"}, {"pool", "list"}, {"node", "list"},
 		{"drive", "list"}, {"notify", "show"}, {"backup", "job", "list"}, {"group", "list"}, {"user", "list"},
-		{"copyset", "list"}, {"chunkserver", "list"}, {"cluster", "status"}, {"status"}, {"top", "--once"}, {"doctor", "--data=" + s.t.TempDir()},
+		{"copyset", "list"}, {"chunkserver", "list"}, {"cluster", "status"}, {"cluster", "address", "show"},
+		{"status"}, {"top", "--once"}, {"doctor", "--data=" + s.t.TempDir()},
 	} {
 		s.run(args...)
 		s.run(append(args, "--json")...)

@@ -27,12 +27,13 @@ func (n *Node) newBalancer() *agent.Agent {
 
 // balancerFigures emits nothing unless the node has a part in the cluster's address.
 func (n *Node) balancerFigures(f figures) {
-	plan := n.balancer.Plan()
-	if plan == nil {
-		return
+	if plan := n.balancer.Plan(); plan != nil {
+		report := n.balancer.Report()
+		addressFigures(f, plan.IP.String(), report.Holds, report.Fault == "")
 	}
+}
 
-	report, address := n.balancer.Report(), plan.IP.String()
-	f.by("address", address, "localsnap_address_held", "1 if this node holds the cluster's address.", boolValue(report.Holds))
-	f.by("address", address, "localsnap_address_ready", "1 if this node could serve the cluster's address.", boolValue(report.Fault == ""))
+func addressFigures(f figures, address string, held, ready bool) {
+	f.by("address", address, "localsnap_address_held", "1 if this node holds the cluster's address.", boolValue(held))
+	f.by("address", address, "localsnap_address_ready", "1 if this node could serve the cluster's address.", boolValue(ready))
 }

@@ -156,7 +156,8 @@ func metricsAreRight(t *testing.T) (steady bool) {
 	slices.Sort(documented)
 	all := []string{"localsnap_certificate_expiry_timestamp_seconds", "localsnap_certificate_troubles"} // see TestSecuredCluster
 	all = append(all, "localsnap_store_conversion_ratio")                                               // exported only during a conversion
-	for _, role := range []scrape.Metrics{leader, chunkserver, gateway, scrapeDrives(t)} {
+	holder := scrapeFigures(t, func(f figures) { addressFigures(f, "10.0.0.50", true, true) })
+	for _, role := range []scrape.Metrics{leader, chunkserver, gateway, scrapeDrives(t), holder} {
 		for name := range role {
 			if ownMetric.MatchString(name) {
 				all = append(all, name)
@@ -178,8 +179,13 @@ func scrapeDrives(t *testing.T) scrape.Metrics {
 	drives := []inventory.Drive{{Number: 1, Health: &inventory.Health{BadSectors: 8, Wear: new(91)}}, {Number: 2}}
 	drives[0].Serial, drives[1].Serial = "S1", "S\xff"
 	drives[1].Journal = &inventory.Journal{Dir: "/j", Hardware: inventory.Hardware{Serial: "J\xff"}, State: inventory.JournalOK, Health: &inventory.Health{Wear: new(12)}}
+	return scrapeFigures(t, func(f figures) { driveFigures(f, "m1", drives) })
+}
+
+func scrapeFigures(t *testing.T, emit func(figures)) scrape.Metrics {
+	t.Helper()
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collector(func(f figures) { driveFigures(f, "m1", drives) }))
+	registry.MustRegister(collector(emit))
 	server := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	defer server.Close()
 	m, err := scrape.Role(t.Context(), server.Client(), server.URL)
