@@ -86,7 +86,7 @@ func (c ActivateStandby) activate(s *State, v Volume) {
 		s.pauseFollowers(v.Path, c.Time)
 	}
 	if v.Schedule != nil {
-		v.Schedule = &Schedule{Every: v.Schedule.Every, Keep: v.Schedule.Keep, Next: c.Time, Late: s.Clock(), Last: v.Schedule.Last}
+		v.Schedule = new(v.Schedule.dueAt(c.Time, s.Clock()))
 	}
 	if v.Restored.Deleting {
 		// Without clones it would be purged, although a user has just asked for its restore.

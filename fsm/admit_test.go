@@ -18,6 +18,7 @@ func TestOlderFormatsRefuseEssentialFields(t *testing.T) {
 		Clone{ExpiresIn: 1}:            11,
 		Delete{Permanent: true}:        11,
 		DeleteSnapshot{Deferred: true}: 11,
+		SetSchedule{At: "00:00"}:       16,
 	} {
 		if _, err := admit(c, format-1); kind(t, err) != Unsupported {
 			t.Errorf("format %d admits %#v", format-1, c)

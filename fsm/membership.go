@@ -136,7 +136,7 @@ func (c GroupVolume) apply(s *State) (any, error) {
 	}
 	put(s, v)
 	if shared != nil {
-		s.shareSchedule(v, Schedule{Every: shared.Every, Keep: shared.Keep, Next: c.Time, Late: s.Clock(), Last: shared.Last})
+		s.shareSchedule(v, shared.dueAt(c.Time, s.Clock()))
 	}
 	return value, nil
 }

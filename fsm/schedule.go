@@ -20,7 +20,7 @@ import (
 // missed runs.
 //
 // A run is due by the wall clock, at a per-volume offset that staggers volumes with the same
-// interval. It is also due when it is overdue by the cluster clock, so a former leader whose wall
+// interval (scheduletime.go). It is also due when it is overdue by the cluster clock, so a former leader whose wall
 // clock was ahead cannot delay it for long.
 //
 // A run takes no snapshot if the volume has had no writer since the last one. Retention therefore
@@ -30,6 +30,10 @@ import (
 type Schedule struct {
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
+
+	// At is the time of day, as HH:MM in UTC, that the runs follow within ten minutes. If it is empty, the volume's ID
+	// selects any time.
+	At string `json:",omitempty"`
 
 	Next uint64 // time of the next run in microseconds since the epoch
 	Late uint64 // cluster clock time at which the next run is overdue
@@ -56,6 +60,8 @@ type SetSchedule struct {
 	Every uint64 // microseconds
 	Keep  string // a retention.Policy
 	Clock uint64 // the leader's reading of the cluster clock
+
+	At string `json:",omitempty" since:"16,refuse"` // see Schedule.At
 
 	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
 }
@@ -214,11 +220,17 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	case c.Every < minEvery || c.Every > maxEvery:
 		return nil, refuse(InvalidArgument, "interval of %v: must be %v to %v", duration(c.Every), duration(minEvery), duration(maxEvery))
 	}
+	at, err := normalTimeOfDay(c.At, c.Every)
+	if err != nil {
+		return nil, err
+	}
+	settings := Schedule{Every: c.Every, Keep: c.Keep, At: at}
+
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
 		return nil, err
 	}
-	if had := v.Schedule; had != nil && had.Every == c.Every && had.Keep == c.Keep {
+	if v.Schedule != nil && settings.same(v.Schedule) {
 		return v, nil
 	}
 	if err := cmp.Or(v.checkOrdinary("have a schedule"), s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule")); err != nil {
@@ -229,7 +241,7 @@ func (c SetSchedule) apply(s *State) (any, error) {
 			return nil, err
 		}
 	}
-	next := Schedule{Every: c.Every, Keep: c.Keep, Next: c.Time, Late: max(s.Clock(), c.Clock)}
+	next := settings.dueAt(c.Time, max(s.Clock(), c.Clock))
 	if v.Schedule != nil {
 		next.Last = v.Schedule.Last
 	}
@@ -250,7 +262,15 @@ func (s *State) shareSchedule(v Volume, d Schedule) {
 }
 
 // same reports whether two schedules have the same settings.
-func (d Schedule) same(other *Schedule) bool { return d.Every == other.Every && d.Keep == other.Keep }
+func (d Schedule) same(other *Schedule) bool {
+	return d.Every == other.Every && d.Keep == other.Keep && d.At == other.At
+}
+
+// dueAt returns the schedule with another next run, given by the wall clock and the cluster clock. No run is missed.
+func (d Schedule) dueAt(wall, clock uint64) Schedule {
+	d.Next, d.Late, d.Missed = wall, clock, 0
+	return d
+}
 
 func (c RemoveSchedule) apply(s *State) (any, error) {
 	v, err := s.liveVolume(c.User, c.Path)
@@ -382,13 +402,13 @@ func (d Schedule) policy() retention.Policy {
 // after returns the schedule that follows a run. The next run is at the volume's own offset within
 // the interval.
 func (d Schedule) after(id chunk.VolumeID, wall, clock uint64) Schedule {
-	const spread = 0x9e3779b97f4a7c15 // Fibonacci hashing, which spreads consecutive IDs evenly
-	next := wall - wall%d.Every + uint64(id)*spread%d.Every
+	next := wall - wall%d.Every + d.offset(id)
 	if next <= wall {
 		next += d.Every
 	}
-	// Late passes without a run only if the wall clock was set back.
-	return Schedule{Every: d.Every, Keep: d.Keep, Next: next, Late: clock + d.Every + d.Every/8, Last: wall}
+
+	d.Last = wall
+	return d.dueAt(next, clock+d.Every+d.Every/8) // Late passes without a run only if the wall clock was set back
 }
 
 // madeBy returns a volume's system snapshots of one kind that are not being deleted, newest first.

@@ -132,7 +132,7 @@ func TestStandby(t *testing.T) {
 	g := do(t, f, reserve(2), begin(2, 3*gib), Claim{Reservation: id(2), Gateway: "g"}).(Grant)
 	wantRefusal(t, f, Occupied, commit(2, 3*gib))
 	first := do(t, f, Detach{Attachment: g.Attachment.ID}, commit(2, 3*gib)).(Snapshot)
-	do(t, f, SetSchedule{User: Root, Path: "/a", Every: minEvery, Keep: "1"})
+	do(t, f, SetSchedule{User: Root, Path: "/a", Every: minEvery, Keep: "1", At: "02:00"})
 	wantRefusal(t, f, SnapshotInUse, DeleteSnapshot{User: Root, UUID: first.UUID})
 	second := do(t, f, reserve(3), begin(3, gib), commit(3, gib)).(Snapshot)
 	wantSnapshots(base.UUID, second.UUID)
@@ -153,6 +153,9 @@ func TestStandby(t *testing.T) {
 	do(t, f, ActivateStandby{User: Root, Path: "/a", Failover: true}, reserve(6))
 	if due() != 1 {
 		t.Error("the schedule is not due after the failover")
+	}
+	if at := volume(t, f, "/a").Schedule.At; at != "02:00" {
+		t.Errorf("after the failover, the schedule has the time %q", at)
 	}
 	wantRefusal(t, f, BadStatus, begin(6, gib))
 	overwrite := begin(6, gib)

@@ -46,6 +46,8 @@ func TestTaskPages(t *testing.T) {
 	m.on(ctx, yours, "localsnap snapshot create /db@monday")
 	m.check(ctx, "protect/schedules.md", "Set a schedule")
 	m.on(ctx, yours, "localsnap schedule set /db --keep 1 2>&1 | grep 'will delete 1 snapshot of /db'; localsnap schedule set /db --keep 24h,7d,4w")
+	m.check(ctx, "protect/schedules.md", "Choose the time of day")
+	m.on(ctx, yours, "localsnap schedule set /db --every 1h --at none")
 	m.check(ctx, "protect/undo.md", "Roll back")
 	m.check(ctx, "protect/groups.md", "Create a group")
 	m.check(ctx, "protect/groups.md", "Snapshot and roll back")

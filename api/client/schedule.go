@@ -32,6 +32,10 @@ type SetScheduleRequest struct {
 	// hours, 7 days and 4 weeks that have one. The units are min, h, d, w, mo (or m) and y, and
 	// periods are in UTC. A count without a unit retains that many of the newest snapshots.
 	Keep string
+
+	// At is a time of day in UTC, such as "02:00". The runs then follow that time by less than ten minutes, and Every
+	// must divide a day or be whole days. If At is empty, the cluster selects the time.
+	At string `since:"16"`
 }
 
 // RemoveScheduleRequest is the request of [Client.RemoveSchedule].
@@ -55,10 +59,11 @@ type SchedulesReply struct {
 	Schedules  []Schedule
 }
 
-// SnapshotSchedule is the interval and retention policy of a schedule.
+// SnapshotSchedule is the interval, retention policy and time of day of a schedule.
 type SnapshotSchedule struct {
 	Every uint64 // interval in seconds
 	Keep  string // see SetScheduleRequest.Keep
+	At    string `json:",omitempty"` // see SetScheduleRequest.At
 }
 
 // Schedule is the state of a volume's schedule. A run takes no snapshot if the volume has not been

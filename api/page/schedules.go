@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -48,6 +49,7 @@ var scheduleAction = action{
 	Says: "The first snapshot is taken immediately. Later runs are skipped unless the volume has been open for writing. The schedule deletes only its own snapshots.",
 	Fields: []field{
 		{Name: "Every", Label: "Take a snapshot every", Value: "3600"},
+		{Name: "At", Label: "At (UTC)", Optional: true, Hint: "A time of day, such as 02:00. The snapshots follow it within ten minutes. Without it, the cluster selects the time."},
 		{Name: "Keep", Label: "Keep", Value: "24h,7d,4w", Hint: "24h,7d,4w keeps the newest snapshot of each of the last 24 hours, 7 days and 4 weeks. " +
 			"The units are min, h, d, w, mo and y. A plain 10 keeps the newest 10."},
 	},
@@ -56,6 +58,7 @@ var scheduleAction = action{
 		every := uint64(hour)
 		if s := info.Schedule; s != nil {
 			every = s.Every
+			form.field("At").Value = s.At
 			form.field("Keep").Value = retention.Display(s.Keep)
 		}
 		form.field("Every").offerPeriods(every, 5*minute, 15*minute, 30*minute, hour, 4*hour, 12*hour, day, week)
@@ -68,7 +71,8 @@ var scheduleAction = action{
 			return "", err
 		}
 		file := form.Get("File")
-		return volumePage(file), v.api.SetSchedule(ctx, client.SetScheduleRequest{User: v.user(), File: file, Every: every, Keep: keep.String()})
+		request := client.SetScheduleRequest{User: v.user(), File: file, Every: every, Keep: keep.String(), At: strings.TrimSpace(form.Get("At"))}
+		return volumePage(file), v.api.SetSchedule(ctx, request)
 	},
 }
 

@@ -26,7 +26,8 @@ type scheduleCmd struct {
 
 type scheduleSet struct {
 	Volume string   `arg:"" help:"Volume path."`
-	Every  interval `placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: the current one, or 1h."`
+	Every  interval `placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: the current one, or else 1h, or 1d with --at."`
+	At     string   `nonempty:"" placeholder:"HH:MM" help:"Time of day in UTC, which the snapshots follow within ten minutes. The interval must then divide a day, or be whole days. none removes the time. Default: the current one, or none."`
 	Keep   keepFlag `placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: the current one, or 24h,7d,4w."`
 }
 
@@ -35,25 +36,45 @@ func (*scheduleSet) Help() string {
 The schedule deletes only its own snapshots, and none that is cloned, open or held. An existing schedule retains the settings that you omit. For example:
 
   localsnap schedule set /db --every 1h --keep 24h,7d,4w
+  localsnap schedule set /archive --every 1d --at 02:00 --keep 7d
   localsnap snapshot list /db`
 }
 
-// defaultSchedule has the settings that a new schedule gets for omitted flags.
-var defaultSchedule = client.SnapshotSchedule{Every: 3600, Keep: "24h,7d,4w"}
+// noTimeOfDay is the value of --at that removes a schedule's time.
+const noTimeOfDay = "none"
+
+// settings returns the schedule that the flags make of the former one, which may be nil.
+func (c *scheduleSet) settings(former *client.SnapshotSchedule) client.SnapshotSchedule {
+	s := client.SnapshotSchedule{Keep: "24h,7d,4w"}
+	if former != nil {
+		s = *former
+	}
+
+	s.At, s.Keep = cmp.Or(c.At, s.At), cmp.Or(c.Keep.String(), s.Keep)
+	if s.At == noTimeOfDay {
+		s.At = ""
+	}
+
+	usual := time.Hour
+	if s.At != "" {
+		usual = day
+	}
+	s.Every = cmp.Or(uint64(c.Every), s.Every, uint64(usual.Seconds()))
+	return s
+}
 
 func (c *scheduleSet) Run(ctx context.Context, a *access) error {
 	f, err := a.volume(ctx, c.Volume)
 	if err != nil {
 		return err
 	}
-	former := cmp.Or(f.Schedule, &defaultSchedule)
-	next := client.SnapshotSchedule{Every: cmp.Or(uint64(c.Every), former.Every), Keep: cmp.Or(c.Keep.String(), former.Keep)}
+	next := c.settings(f.Schedule)
 	effect, err := retentionEffect(ctx, a, f, next.Keep)
 	if err != nil {
 		return advise(err, c.Volume)
 	}
 
-	err = tell(ctx, a, a.api.SetSchedule, client.SetScheduleRequest{User: a.User, File: c.Volume, Every: next.Every, Keep: next.Keep})
+	err = tell(ctx, a, a.api.SetSchedule, client.SetScheduleRequest{User: a.User, File: c.Volume, Every: next.Every, Keep: next.Keep, At: next.At})
 	if err != nil {
 		return advise(err, c.Volume)
 	}
@@ -142,7 +163,7 @@ func (c *scheduleList) Run(ctx context.Context, a *access) error {
 			if s.Trouble != "" {
 				state += ": " + s.Trouble
 			}
-			return row{s.File, interval(s.Every), retention.Display(s.Keep), last, timeText(s.Next), state}
+			return row{s.File, interval(s.Every).String() + atSuffix(s.At), retention.Display(s.Keep), last, timeText(s.Next), state}
 		})
 	})
 }
@@ -164,12 +185,20 @@ func (c *scheduleRemove) Run(ctx context.Context, a *access) error {
 	return a.sayVolume(ctx, c.Volume, "%s has no schedule%s", c.Volume, a.groupNote(ctx, c.Volume, ", nor has its group "))
 }
 
-// scheduleText formats a schedule for a table cell, as in "1h:24h,7d".
+// scheduleText formats a schedule for a table cell, as in "1h:24h,7d" or "1d:7d@02:00".
 func scheduleText(s *client.SnapshotSchedule) string {
 	if s == nil {
 		return "-"
 	}
-	return fmt.Sprintf("%v:%s", interval(s.Every), retention.Display(s.Keep))
+	return fmt.Sprintf("%v:%s%s", interval(s.Every), retention.Display(s.Keep), atSuffix(s.At))
+}
+
+// atSuffix formats a time of day, which may be empty, for the end of a table cell. It adds no column.
+func atSuffix(at string) string {
+	if at == "" {
+		return ""
+	}
+	return "@" + at
 }
 
 // scheduleWords describes a schedule in a sentence.
@@ -181,7 +210,11 @@ func scheduleWords(s *client.SnapshotSchedule) string {
 	if policy, err := retention.Parse(s.Keep); err == nil {
 		keep = policy.Describe()
 	}
-	return fmt.Sprintf("a snapshot every %s, keeping %s", interval(s.Every).words(), keep)
+	when := interval(s.Every).words()
+	if s.At != "" {
+		when += " at " + s.At + " UTC"
+	}
+	return fmt.Sprintf("a snapshot every %s, keeping %s", when, keep)
 }
 
 // interval is the time between two runs of a schedule, in seconds.

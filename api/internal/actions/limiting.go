@@ -26,6 +26,7 @@ var limiting = map[string][]string{
 	"BeginDraft":        {"Name", "Fresh", "Keep", "With"},
 	"CreateReservation": {"Name", "Exclusive", "Mark"},
 	"DeleteReservation": {"Park"},
+	"SetSchedule":       {"At"},
 	"Recover":           {"Undo"},
 	"RecoverGroup":      {"Undo"},
 	"CommitUpdate":      {"Stage"},

@@ -15,7 +15,7 @@ import (
 const maxKeep = 6 << 10
 
 func setSchedule(p *params) operation {
-	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File"), Keep: p.required("Keep")}
+	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File"), Keep: p.required("Keep"), At: p.optional("At")}
 	if len(c.Keep) > maxKeep {
 		p.fail("parameter Keep has %d bytes; the limit is %d", len(c.Keep), maxKeep)
 	}
@@ -65,7 +65,7 @@ func renderSchedules(volumes []fsm.Volume, total int, late func(fsm.Volume) bool
 	for i, v := range volumes {
 		d := v.Schedule
 		schedules[i] = client.Schedule{
-			File: v.Path, User: v.User, SnapshotSchedule: client.SnapshotSchedule{Every: d.Every / second, Keep: d.Keep},
+			File: v.Path, User: v.User, SnapshotSchedule: renderSchedule(d),
 			Next: d.Next, Last: d.Last, Late: late(v), Trouble: missReason(v),
 		}
 	}
@@ -85,4 +85,8 @@ var missReasons = map[fsm.Kind]string{
 	fsm.SnapshotLimit: "it has reached the limit of system snapshots",
 	fsm.BadStatus:     "it is still being formatted or restored",
 	fsm.OverQuota:     "its owner is over quota, and too many of its scheduled snapshots are held, cloned or open",
+}
+
+func renderSchedule(d *fsm.Schedule) client.SnapshotSchedule {
+	return client.SnapshotSchedule{Every: d.Every / second, Keep: d.Keep, At: d.At}
 }

@@ -98,7 +98,7 @@ func renderVolume(m Metadata, s *fsm.State, now uint64, v fsm.Volume) client.Fil
 		info.Poolset = v.Pool
 	}
 	if v.Schedule != nil {
-		info.Schedule = &client.SnapshotSchedule{Every: v.Schedule.Every / second, Keep: v.Schedule.Keep}
+		info.Schedule = new(renderSchedule(v.Schedule))
 	}
 	return info
 }

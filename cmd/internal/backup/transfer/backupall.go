@@ -184,7 +184,7 @@ func describeVolume(f client.FileInfo) volumeEntry {
 		v.Deleting, v.Group = true, ""
 	}
 	if s := f.Schedule; s != nil {
-		v.Every, v.Keep = s.Every, s.Keep
+		v.Every, v.Keep, v.At = s.Every, s.Keep, s.At
 	}
 	if l := f.Limit; l != nil {
 		v.IOPS, v.Bandwidth, v.Burst = l.IOPS, l.Bandwidth, l.Burst

@@ -107,6 +107,7 @@ type volumeEntry struct {
 	Group       string  `json:",omitempty"`
 	Every       uint64  `json:",omitempty"` // interval of the schedule, in seconds
 	Keep        string  `json:",omitempty"`
+	At          string  `json:",omitempty"` // time of day of the schedule; version 0.12.0 restores the schedule without it
 	IOPS        uint64  `json:",omitempty"`
 	Bandwidth   uint64  `json:",omitempty"`
 	Burst       uint64  `json:",omitempty"`

@@ -21,7 +21,7 @@ func testGroup(t *testing.T, a, b *site) {
 		a.newVolume(volume, 1)
 		a.must(a.API.GroupFile(ctx, client.GroupFileRequest{User: "ann", File: volume, Group: "pg"}))
 	}
-	a.must(a.API.SetSchedule(ctx, client.SetScheduleRequest{User: "ann", File: log, Every: 86400, Keep: "1"}))
+	a.must(a.API.SetSchedule(ctx, client.SetScheduleRequest{User: "ann", File: log, Every: 86400, Keep: "1", At: "03:00"}))
 	write := func(value byte) {
 		a.write(data, 0, 1, value)
 		a.write(log, 0, 1, value)

@@ -64,7 +64,7 @@ func testMassDeletion(t *testing.T, a, b *site) {
 	a.newVolume(db, 1)
 	a.newVolume(early, 1)
 	a.must(a.API.ChangeOwner(ctx, client.ChangeOwnerRequest{File: dir, Owner: "bob"}),
-		a.API.SetSchedule(ctx, client.SetScheduleRequest{User: root, File: db, Every: 86400, Keep: "9d"}),
+		a.API.SetSchedule(ctx, client.SetScheduleRequest{User: root, File: db, Every: 86400, Keep: "9d", At: "02:00"}),
 		a.API.SetPersistentVolume(ctx, client.SetPersistentVolumeRequest{User: root, File: db, PersistentVolume: client.PersistentVolume{Namespace: "shop", Claim: "orders"}}),
 		a.API.LabelFile(ctx, client.LabelFileRequest{User: root, File: db, Label: "good"}))
 	a.backUp("/deletion")
@@ -143,7 +143,7 @@ func testRewoundGroup(t *testing.T, a, b *site) {
 	b.restore(after[4], map[string]Outcome{db: Skipped, log: Skipped})
 	b.wantFirstBlock(2, db, log)
 
-	a.must(a.API.SetSchedule(ctx, client.SetScheduleRequest{User: root, File: db, Every: 86400, Keep: "9d"}))
+	a.must(a.API.SetSchedule(ctx, client.SetScheduleRequest{User: root, File: db, Every: 86400, Keep: "9d", At: "02:00"}))
 	a.remove(log)
 	a.newVolume(log, 1)
 	a.restore(after[2], map[string]Outcome{db: Skipped, log: Failed})
@@ -151,7 +151,7 @@ func testRewoundGroup(t *testing.T, a, b *site) {
 	text, _ := a.restore(after[2], map[string]Outcome{db: Skipped, log: Restored})
 	a.wantFirstBlock(4, db)
 	a.wantFirstBlock(2, log)
-	if a.info(db).Schedule == nil || !strings.Contains(text, "may not match") {
+	if s := a.info(db).Schedule; s == nil || s.At != "02:00" || !strings.Contains(text, "may not match") {
 		t.Errorf("the other member is %+v after %s", a.info(db), text)
 	}
 }

@@ -233,7 +233,7 @@ func TestRecovery(t *testing.T) {
 		{"sameimage", testEachBackupOfAnImageCounts}, {"deadimages", testDeletedImageVolume}, {"midsave", testSaveDuringRun}, {"guests", testGuestsOfBackups},
 		{"copies", testStandbyDropsImagesOfJobs}, {"wayback", testWayBackWithImages}, {"repeated", testRepeatedRestoreOfImages},
 		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},
-		{"unsureimage", testFailoverKeepsUnknownWritesAsImage}, {"v011", testImagesOfVersion0110},
+		{"unsureimage", testFailoverKeepsUnknownWritesAsImage}, {"v011", testImagesOfVersion0110}, {"timeofday", testStandbyFollowsTimeOfDay},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

@@ -452,11 +452,11 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	}
 	errs = append(errs, job.restorePersistentVolume(ctx, v, f))
 	switch {
-	case have.Every == v.Every && have.Keep == v.Keep && !regroups:
+	case have.schedule() == v.schedule() && !regroups:
 	case v.Every == 0:
 		errs = append(errs, send(ctx, job.Cluster, job.API.RemoveSchedule, client.RemoveScheduleRequest{User: user, File: f.File}))
 	default:
-		errs = append(errs, send(ctx, job.Cluster, job.API.SetSchedule, client.SetScheduleRequest{User: user, File: f.File, Every: v.Every, Keep: v.Keep}))
+		errs = append(errs, job.restoreSchedule(ctx, f.File, v.schedule()))
 	}
 	switch limit := (client.Limit{IOPS: v.IOPS, Bandwidth: v.Bandwidth, Burst: v.Burst}); {
 	case limit == client.Limit{IOPS: have.IOPS, Bandwidth: have.Bandwidth, Burst: have.Burst}:
@@ -470,6 +470,27 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	}
 	errs = append(errs, job.restoreProtection(ctx, v, f))
 	return errors.Join(errs...)
+}
+
+func (v volumeEntry) schedule() client.SnapshotSchedule {
+	return client.SnapshotSchedule{Every: v.Every, Keep: v.Keep, At: v.At}
+}
+
+// restoreSchedule sets a volume's schedule. A cluster whose upgrade is incomplete gets it without its time of day, so
+// that the volume still has snapshots.
+func (job *clusterRestore) restoreSchedule(ctx context.Context, path string, s client.SnapshotSchedule) error {
+	request := client.SetScheduleRequest{User: job.User, File: path, Every: s.Every, Keep: s.Keep, At: s.At}
+	err := send(ctx, job.Cluster, job.API.SetSchedule, request)
+	if s.At == "" || !client.Refused(err, client.NotSupported) {
+		return err
+	}
+
+	request.At = ""
+	if err := send(ctx, job.Cluster, job.API.SetSchedule, request); err != nil {
+		return err
+	}
+	job.Log.Warn("a schedule was restored without its time of day: upgrade all metadata servers, and then use localsnap schedule set --at", "volume", path, "at", s.At)
+	return nil
 }
 
 func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volumeEntry, f client.FileInfo) error {

@@ -181,7 +181,7 @@ func (c *catalog) keepGroupSchedules(files []client.FileInfo) {
 
 	for i, v := range c.Volumes {
 		if member, found := inService[v.group()]; found {
-			c.Volumes[i].Every, c.Volumes[i].Keep = member.Every, member.Keep
+			c.Volumes[i].Every, c.Volumes[i].Keep, c.Volumes[i].At = member.Every, member.Keep, member.At
 		}
 	}
 }
