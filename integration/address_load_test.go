@@ -62,7 +62,7 @@ type addressFigures struct {
 	calls, running int
 	failures       []error
 	slowest        time.Duration // of those that succeeded
-	pause          time.Duration // the longest time between two successes in the interval
+	pause          time.Duration // the longest time without a success that ended in the interval
 }
 
 func (c *addressClient) figures(from, to time.Time) (f addressFigures) {
@@ -72,7 +72,7 @@ func (c *addressClient) figures(from, to time.Time) (f addressFigures) {
 	within := func(t time.Time) bool { return t.After(from) && t.Before(to) }
 	var successes []time.Time
 	for _, call := range c.calls {
-		if call.err == nil && within(call.ended) {
+		if call.err == nil && !call.ended.IsZero() {
 			successes = append(successes, call.ended)
 		}
 		if !within(call.began) {
@@ -92,7 +92,9 @@ func (c *addressClient) figures(from, to time.Time) (f addressFigures) {
 
 	slices.SortFunc(successes, time.Time.Compare)
 	for i := 1; i < len(successes); i++ {
-		f.pause = max(f.pause, successes[i].Sub(successes[i-1]))
+		if within(successes[i]) {
+			f.pause = max(f.pause, successes[i].Sub(successes[i-1]))
+		}
 	}
 	return f
 }

@@ -76,7 +76,7 @@ func shell(t *testing.T, format string, args ...any) {
 const ownAddress = "10.77.0.100"
 
 func createBridge(t *testing.T) {
-	shell(t, "ip link set lo up; ip link add lan type bridge; ip link set lan up; ip addr add %s/24 dev lan", ownAddress)
+	shell(t, "ip link set lo up; ip link add lan address 02:00:00:00:01:00 type bridge; ip link set lan up; ip addr add %s/24 dev lan", ownAddress)
 }
 
 // A lanMachine is a network namespace on the bridge, in which one process of localsnap runs.

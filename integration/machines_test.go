@@ -99,7 +99,7 @@ destroy() {
 build() {
   ip netns add "$NET-yours"
   ip -n "$NET-yours" link set lo up
-  ip -n "$NET-yours" link add switch type bridge
+  ip -n "$NET-yours" link add switch address 02:00:00:00:01:00 type bridge # else it changes with the ports
   ip -n "$NET-yours" addr add 10.0.0.100/24 dev switch
   ip -n "$NET-yours" link set switch up
   for i in 1 2 3 4 10; do assemble "$i"; boot "$i"; done
