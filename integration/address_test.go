@@ -97,6 +97,9 @@ func TestAddress(t *testing.T) {
 	await(`curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"0"'`)
 	do(`localsnap cluster address deny 10.0.0.20; curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"-7"'`)
 
+	// The nodes do not take their own holder for another machine.
+	do("localsnap cluster address remove; localsnap cluster address set 10.0.0.50")
+
 	// doctor names a node that could not take over.
 	do(`ssh root@10.0.0.3 systemctl stop localsnap-balancer.path localsnap-balancer`)
 	await(`(localsnap doctor || true) | grep 'm3.* could not take over'`)

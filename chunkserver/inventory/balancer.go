@@ -8,6 +8,7 @@ type Balancer struct {
 	Subnet  netip.Prefix   `json:",omitzero"`  // its main address, with the length of that subnet
 	Storage []netip.Prefix `json:",omitempty"` // likewise for its storage addresses
 
+	Serves  netip.Addr   `json:",omitzero"`  // the address for which its keepalived runs, also just after a removal
 	Holds   bool         `json:",omitempty"` // its machine has the cluster's address
 	Fault   string       `json:",omitempty"` // why it could not take over; empty if it is ready
 	Version uint64       `json:",omitempty"` // of the setting that it has applied completely

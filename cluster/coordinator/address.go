@@ -1,7 +1,9 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
+	"net/netip"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/inventory"
@@ -10,8 +12,12 @@ import (
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
-// addressProbeTimeout bounds the wait for the nodes' probes. Each needs two reports and the probe itself.
-const addressProbeTimeout = 7 * time.Second
+const (
+	// addressProbeTimeout bounds the wait for the nodes' probes. Each needs two reports and the probe itself.
+	addressProbeTimeout = 7 * time.Second
+	// addressReleaseTimeout bounds the wait for the nodes to give up an address that was just removed.
+	addressReleaseTimeout = 5 * time.Second
+)
 
 // receiveBalancer registers the new tokens in a report, and adds the node's part in the cluster's address to orders.
 func (m *machines) receiveBalancer(ctx context.Context, r inventory.Report, orders *inventory.Orders) error {
@@ -56,6 +62,10 @@ func (m *machines) checkAddressFree(ctx context.Context, job inventory.Job) erro
 		return err
 	}
 
+	if err := m.awaitRelease(ctx, job.IP); err != nil {
+		return err
+	}
+
 	if !m.probe.CompareAndSwap(nil, probe) {
 		return &fsm.Error{Kind: fsm.BadStatus, Detail: "another request is setting the cluster's address: retry in a few seconds"}
 	}
@@ -73,4 +83,21 @@ func (m *machines) checkAddressFree(ctx context.Context, job inventory.Job) erro
 		return err
 	}
 	return v.CheckProbe(*probe)
+}
+
+// awaitRelease returns an error unless all nodes soon stop serving an address.
+func (m *machines) awaitRelease(ctx context.Context, ip netip.Addr) error {
+	ctx, cancel := context.WithTimeout(ctx, addressReleaseTimeout)
+	defer cancel()
+
+	var refusal error
+	err := sleep.Until(ctx, busyPeriod, func() (bool, error) {
+		v, err := m.view(false)
+		if err != nil {
+			return false, err
+		}
+		refusal = v.CheckReleased(ip)
+		return refusal == nil, nil
+	})
+	return cmp.Or(refusal, err)
 }

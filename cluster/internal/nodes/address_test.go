@@ -64,6 +64,17 @@ func TestAddressChecks(t *testing.T) {
 	}
 }
 
+func TestAddressIsReleasedBeforeItsProbe(t *testing.T) {
+	r := newAddressRig(t)
+	r.reports[1].Balancer.Serves = clusterIP
+	if r.look().CheckReleased(clusterIP) == nil {
+		t.Error("a node still serves the address")
+	}
+	if err := r.look().CheckReleased(clusterIP.Next()); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestAddressProbe(t *testing.T) {
 	r, probe := newAddressRig(t), inventory.Probe{IP: clusterIP, Number: 2}
 	if r.look().CheckProbe(probe) == nil {

@@ -85,6 +85,17 @@ func (v *View) Probe(ip netip.Addr) *inventory.Probe {
 	return p
 }
 
+// CheckReleased returns an error while a node still serves an address that is no longer the cluster's. A probe would
+// take that node for another machine.
+func (v *View) CheckReleased(ip netip.Addr) error {
+	for _, n := range v.nodes {
+		if b := n.balancer(); b != nil && b.Serves == ip {
+			return refuse("node %s is still releasing %s, which takes up to 15 s: retry", n.Name, ip)
+		}
+	}
+	return nil
+}
+
 // Probed reports whether each node that could hold the address of a probe has finished that probe.
 func (v *View) Probed(p inventory.Probe) bool {
 	return !slices.ContainsFunc(v.balancersFor(p.IP), func(b *inventory.Balancer) bool { return b.Probed.Number != p.Number })

@@ -55,6 +55,7 @@ const Heartbeat = time.Second
 // Status is the state of the supervisor.
 type Status struct {
 	Time    time.Time
+	IP      netip.Addr   `json:",omitzero"`  // for which keepalived runs
 	Fault   string       `json:",omitempty"` // why the machine could not take over
 	Version uint64       `json:",omitempty"` // of the request that HAProxy and keepalived have loaded
 	Peers   []netip.Addr `json:",omitempty"` // that keepalived advertises to

@@ -191,11 +191,12 @@ func (a *Agent) follow(ctx context.Context, latest *answer) *inventory.Balancer 
 
 	err := a.updateRequest(ctx, report.Subnet, isolated)
 	a.logOnce(errors.Join(err, a.store()))
+	status := a.status()
+	report.Serves = status.IP
 	if a.settings.Plan == nil {
 		return report
 	}
 
-	status := a.status()
 	report.Offers, report.Fault, report.Version, report.Peers = a.offeredHashes(), status.Fault, status.Version, status.Peers
 	switch {
 	case report.Unfit != "":

@@ -162,7 +162,7 @@ func (s *session) steer(drained bool, failure error) error {
 	if err := errors.Join(s.refusal, failure); err != nil {
 		fault = err.Error()
 	}
-	s.publish(balancer.Status{Fault: fault, Version: s.version, Peers: s.keepalived.peers})
+	s.publish(balancer.Status{IP: s.site.ip, Fault: fault, Version: s.version, Peers: s.keepalived.peers})
 	return s.keepalived.setPriority(priority)
 }
 
