@@ -24,6 +24,10 @@ type prober struct {
 	wanted    signal
 	address   raft.ServerAddress
 	heartbeat raft.AppendEntriesRequest
+
+	// Commit notices (notice.go) have a goroutine of their own, because a follower's reply waits for its disk.
+	noticeWanted signal
+	noticed      uint64 // the commit index of the last one; owned by that goroutine
 }
 
 // prepareProbes makes a request of the library the model of the probes to its receiver.
@@ -38,12 +42,20 @@ func (g *Guards) prepareProbes(id raft.ServerID, address raft.ServerAddress, req
 
 	p := g.probers.of[id]
 	if p == nil {
-		p = &prober{id: id, wanted: newSignal()}
+		p = &prober{id: id, wanted: newSignal(), noticeWanted: newSignal()}
 		g.probers.of[id] = p
 		g.running.Go(func() { g.onSignal(p.wanted, func() { g.sendProbe(p) }) })
+		g.running.Go(func() { g.onSignal(p.noticeWanted, func() { g.sendNotice(p) }) })
 	}
 	p.address = address
 	p.heartbeat = raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
+}
+
+// modelOf returns the address of a prober's member, and a heartbeat for it.
+func (g *Guards) modelOf(p *prober) (raft.ServerAddress, raft.AppendEntriesRequest) {
+	g.probers.mu.Lock()
+	defer g.probers.mu.Unlock()
+	return p.address, p.heartbeat
 }
 
 // requestProbes starts probes to the voters among members, and does not wait for them.
@@ -60,9 +72,7 @@ func (g *Guards) requestProbes(members []raft.Server) {
 // sendProbe sends a probe, and records an acceptance in g.acks. The library learns of a rejection from its own next
 // request.
 func (g *Guards) sendProbe(p *prober) {
-	g.probers.mu.Lock()
-	address, heartbeat := p.address, p.heartbeat
-	g.probers.mu.Unlock()
+	address, heartbeat := g.modelOf(p)
 	if g.Raft.State() != raft.Leader { // a heartbeat would delay the election
 		return
 	}

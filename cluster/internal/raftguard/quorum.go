@@ -55,11 +55,15 @@ func (a *acks) record(id raft.ServerID, next ack) {
 	}
 }
 
-// watch registers a waiter for the requests that are sent from now on. The caller must call forget.
+// watch registers a waiter for the requests that are sent from now on, unless it needs none. The caller must call forget.
 func (a *acks) watch(w *waiter) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	w.after = a.sent.Load()
+	if w.enough(nil) {
+		close(w.satisfied)
+		return
+	}
 	a.waiters[w] = true
 }
 
