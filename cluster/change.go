@@ -17,7 +17,8 @@ import (
 
 // Join implements Membership.
 func (n *Node) Join(ctx context.Context, s Server) error {
-	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
+	isNew := false
+	err := n.reconfigure(ctx, func(seats []raftMember) (change, error) {
 		to := raftMember{ID: raft.ServerID(s.ID), Address: raft.ServerAddress(s.Raft)}
 		if s.ID == n.self.ID && s.Raft != n.self.Raft { // probeAt would not contact that address
 			return nil, refuse(fsm.Exists, "server %s is the leader, at %s: give the server at %s another ID", s.ID, n.self.Raft, s.Raft)
@@ -52,8 +53,18 @@ func (n *Node) Join(ctx context.Context, s Server) error {
 		if err := n.recordDirectories(ctx, map[string]uuid.UUID{s.ID: r.Directory}); err != nil {
 			return nil, err
 		}
+		isNew = !moves
 		return func() raft.Future { return n.raft.AddNonvoter(to.ID, to.Address, 0, 0) }, nil
 	})
+	if err != nil || !isNew {
+		return err
+	}
+
+	select {
+	case n.admitted <- struct{}{}:
+	default:
+	}
+	return nil
 }
 
 // Remove implements Membership.

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // maintain updates member addresses, directories, votes and the format for the duration of a term.
@@ -19,7 +19,14 @@ func (n *Node) maintain(term context.Context) {
 		_ = n.updateMembers(term, n.raft.CommitIndex()) // the loop retries
 	}
 	for before := n.raft.CommitIndex(); term.Err() == nil; {
-		sleep.For(term, n.config.Timeout)
+		select {
+		case <-term.Done():
+		case <-time.After(n.config.Timeout):
+		case <-n.admitted: // with a small state, the new server catches up at once
+			before = n.raft.CommitIndex()
+			n.poll(term, slices.DeleteFunc(n.raftMembers(), raftMember.votes), n.config.Timeout, before)
+		}
+
 		now := n.raft.CommitIndex()
 		if err := errors.Join(n.relocate(term), n.updateMembers(term, before)); err != nil {
 			n.config.Log.Debug("cluster: membership maintenance failed, retrying", "err", err)

@@ -166,17 +166,22 @@ func (n *Node) poll(ctx context.Context, seats []raftMember, timeout time.Durati
 	replies := make(map[raft.ServerID]reply)
 	for _, s := range seats {
 		calls.Go(func() {
+			lag := sleep.Backoff{Min: time.Millisecond, Max: n.config.Timeout / 10}
 			for ctx.Err() == nil {
 				r, err := n.probe(ctx, s)
-				if err == nil {
-					mu.Lock()
-					replies[s.ID] = r
-					mu.Unlock()
+				if err != nil {
+					sleep.For(ctx, lag.Max)
+					continue
 				}
-				if err == nil && r.Health.Applied >= entry {
+
+				mu.Lock()
+				replies[s.ID] = r
+				mu.Unlock()
+				if r.Health.Applied >= entry {
 					return
 				}
-				sleep.For(ctx, n.config.Timeout/10)
+				n.guards.ShareCommit(s.ID)
+				sleep.For(ctx, lag.Next())
 			}
 		})
 	}

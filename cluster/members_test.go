@@ -141,6 +141,27 @@ func TestGrowAndShrink(t *testing.T) {
 	})
 }
 
+func TestJoinAndLeaveWaitForNoTick(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		const tick = 50 * time.Millisecond // the shortest: an idle leader repeats its commit index
+		c := startTrio(t)
+		c.welcome("d")
+		leader := c.node[c.leader()]
+
+		c.join("d")
+		time.Sleep(tick / 2)
+		if d, _ := leader.raftMember("d"); !d.votes() {
+			t.Error("the new server is no voter yet")
+		}
+
+		began := time.Now()
+		if err := leader.Remove(t.Context(), "d", false); err != nil || time.Since(began) > tick/2 {
+			t.Errorf("the removal returned %v after %v", err, time.Since(began))
+		}
+		c.expelled(3)
+	})
+}
+
 // A server that crashes while joining does no harm, and resumes when it restarts.
 func TestJoinerDies(t *testing.T) {
 	virtual(t, func(t *testing.T) {

@@ -162,8 +162,9 @@ type Node struct {
 	// changing is full while the membership is changed. A wait for a mutex would stop the virtual
 	// clock of a test, and the holder may be waiting for a timeout.
 	changing  chan struct{}
-	lastEnds  sync.Map // member ID -> the farewell that it last sent
-	strangers sync.Map // Raft address -> the ID of another cluster, if the last dial has reached one there
+	admitted  chan struct{} // full if Join has added a server since maintain has last looked
+	lastEnds  sync.Map      // member ID -> the farewell that it last sent
+	strangers sync.Map      // Raft address -> the ID of another cluster, if the last dial has reached one there
 
 	missingFile atomic.Pointer[string] // see Health
 	serves      atomic.Bool            // see Serves

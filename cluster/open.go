@@ -52,6 +52,7 @@ func Open(config Config) (n *Node, err error) {
 		slots:    make(chan struct{}, maxInFlight),
 		closing:  make(chan struct{}),
 		changing: make(chan struct{}, 1),
+		admitted: make(chan struct{}, 1),
 		failed:   make(chan error, 1),
 		notify:   make(chan bool),
 		leaders:  make(chan raft.Observation, 16),

@@ -94,6 +94,7 @@ func (n *Node) askVoters(ctx context.Context, q purgeQuestion) error {
 
 	var errs []error
 	for _, voter := range voters {
+		n.guards.ShareCommit(voter.ID)
 		answer, err := n.askVoter(ctx, raftMember(voter), q)
 		switch {
 		case err != nil:
@@ -135,7 +136,10 @@ func (n *Node) answerPurge(q purgeQuestion) (purgeAnswer, error) {
 	if err != nil || answer.Confirmed {
 		return answer, err
 	}
-	n.await(n.stream.ctx, n.config.Timeout, func() bool { return n.state.Applied() >= q.Entry })
+
+	ctx, cancel := context.WithTimeout(n.stream.ctx, n.config.Timeout)
+	defer cancel()
+	n.machine.awaitEntry(ctx, q.Entry)
 	return n.checkPurge(q.Order)
 }
 

@@ -159,6 +159,19 @@ func TestBusyVolumeIsPurgedDespiteLag(t *testing.T) {
 	})
 }
 
+// The follower must neither wait for the leader's next request, nor poll its own state. Virtual time passes only in such waits.
+func TestPurgeAfterDeletionWaitsForNoTimer(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := startPurgeRig(newTrio(t))
+		r.do(fsm.DeleteSnapshot{User: fsm.Root, Path: "/v", Name: "keep"})
+
+		began := time.Now()
+		if err := r.confirm(r.order()); err != nil || time.Since(began) > 0 {
+			t.Errorf("the confirmation returned %v after %v", err, time.Since(began))
+		}
+	})
+}
+
 func TestPurgeNeedsAnotherVoter(t *testing.T) {
 	for name, c := range map[string]struct {
 		ids     []string

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -28,6 +29,34 @@ type machine struct {
 	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
 
 	bytesSinceSnapshot atomic.Uint64 // of the commands that this process has applied
+
+	advanced atomic.Pointer[chan struct{}] // closed when the state has more entries; nil while no goroutine waits
+}
+
+// awaitEntry waits until the state includes the command at index, or until ctx ends.
+func (m *machine) awaitEntry(ctx context.Context, index uint64) {
+	for ctx.Err() == nil {
+		m.advanced.CompareAndSwap(nil, new(make(chan struct{})))
+		advanced := m.advanced.Load()
+		if m.state.Applied() >= index {
+			return
+		}
+		if advanced == nil { // the state has just advanced
+			continue
+		}
+
+		select {
+		case <-*advanced:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// wakeWaiters wakes the callers of awaitEntry.
+func (m *machine) wakeWaiters() {
+	if advanced := m.advanced.Swap(nil); advanced != nil {
+		close(*advanced)
+	}
 }
 
 // Apply implements raft.FSM.
@@ -62,6 +91,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	}
 	m.changed.Store(new(time.Now()))
 	results := m.state.Apply(entries)
+	m.wakeWaiters()
 	if err := fatalResult(results); err != nil {
 		m.disk.fail(m.disk.checkState(fmt.Errorf("apply commands: %w", err)))
 		return responses
@@ -122,6 +152,7 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		return err
 	}
 	m.changed.Store(new(time.Now()))
+	m.wakeWaiters()
 	m.recent.forget()
 	m.reached = m.state.Applied()
 	m.disk.commits(m.reached)
