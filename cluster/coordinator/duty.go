@@ -51,7 +51,7 @@ func (l *leader) duties() []duty {
 		{name: "start_flattens", period: time.Second, wakeup: l.onChange(), pass: l.flattens.begin},
 		{name: "start_purges", period: time.Second, wakeup: l.onChange(), pass: l.purges.begin},
 		{name: "finish_moves", period: time.Second, wakeup: l.onChange(), pass: l.moves.begin},
-		{name: "measure_space", period: spacePeriod, pause: l.spaces.pause, pass: l.spaces.measure},
+		{name: "measure_space", period: spacePeriod, wakeup: l.spaces.wanted, pause: l.spaces.pause, pass: l.spaces.measure},
 		{name: "fence_dead_ids", period: rangeFencePause, pause: l.maintenance.rangeFences.pause, pass: l.maintenance.fenceIfDue},
 		{name: "verify_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.maintenance.verifyRestored},
 		{name: "fence_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.gateways.fenceRestored},

@@ -22,6 +22,12 @@ const (
 	spacePeriod = 2 * time.Second
 	// spacePauseFactor is the pause after each measurement, as a multiple of its duration.
 	spacePauseFactor = 2
+	// A request starts a measurement only after a rest of spaceRestFactor times the duration of the last one, and of at
+	// least minSpaceRest. So requests cannot keep the leader or the chunkservers busy.
+	spaceRestFactor = 20
+	minSpaceRest    = 50 * time.Millisecond
+	// spacePatience is how long a request waits for that measurement.
+	spacePatience = 250 * time.Millisecond
 	// recordPeriod is the interval at which the usage of users with a space quota is recorded.
 	recordPeriod = 10 * time.Second
 	// maxMeasured is the maximum number of volumes per measurement.
@@ -30,13 +36,17 @@ const (
 	volumesPerScan = 1024
 )
 
-// spaces measures the volumes that package usage selects, so that queries of space cost the chunkservers nothing.
+// spaces measures the volumes that package usage selects, so that queries of space need no query of their own.
 type spaces struct {
 	*term
 	chunkservers *chunkservers
+	wanted       chan struct{} // full if a request waits for the next measurement
 
-	mu     sync.Mutex
-	ledger *usage.Ledger
+	mu        sync.Mutex
+	ledger    *usage.Ledger
+	measuring bool
+	restedAt  time.Time     // from then on, a request may start a measurement
+	measured  chan struct{} // closed, and replaced, when a measurement ends
 
 	// Owned by measure.
 	recorded []fsm.Growth                // as in the metadata
@@ -57,7 +67,65 @@ type source struct {
 }
 
 func newSpaces(t *term, cs *chunkservers) *spaces {
-	return &spaces{term: t, chunkservers: cs, ledger: usage.New(time.Now()), families: make(map[chunk.VolumeID]bool)}
+	return &spaces{
+		term: t, chunkservers: cs, ledger: usage.New(time.Now()), families: make(map[chunk.VolumeID]bool),
+		wanted: make(chan struct{}, 1), measured: make(chan struct{}),
+	}
+}
+
+// RefreshSpace measures the volumes that have changed, so that Space includes the writes before the call. It returns
+// without that if the leader is measuring or has just done so, and if the measurement is slow.
+func (c *Coordinator) RefreshSpace(ctx context.Context) {
+	l, err := c.current()
+	if err != nil {
+		return
+	}
+	measured, started := l.spaces.request()
+	if !started {
+		return
+	}
+
+	select {
+	case <-measured:
+	case <-time.After(spacePatience):
+	case <-ctx.Done():
+	}
+}
+
+// request starts a measurement if the rest after the last one is over. Concurrent requests share it.
+func (s *spaces) request() (measured <-chan struct{}, started bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.measuring || time.Now().Before(s.restedAt) {
+		return nil, false
+	}
+
+	select {
+	case s.wanted <- struct{}{}:
+	default:
+	}
+	return s.measured, true
+}
+
+// beginMeasuring makes the measurement that begins serve all requests so far. The caller must call end.
+func (s *spaces) beginMeasuring() (end func()) {
+	began := time.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.measuring = true
+	select {
+	case <-s.wanted:
+	default:
+	}
+
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.measuring = false
+		s.restedAt = time.Now().Add(max(minSpaceRest, spaceRestFactor*time.Since(began)))
+		close(s.measured)
+		s.measured = make(chan struct{})
+	}
 }
 
 // Space returns the lifetimes of a volume's blocks and the age of that result. known is false until
@@ -121,6 +189,8 @@ func (s *spaces) weighRanges() {
 
 // measure measures one batch of volumes. It records the growth and the users' usage when those are due.
 func (s *spaces) measure(ctx context.Context) error {
+	defer s.beginMeasuring()()
+
 	s.hurries = false
 	if !s.loaded {
 		if err := s.loadGrowth(); err != nil {

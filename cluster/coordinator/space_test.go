@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -20,6 +21,7 @@ type takings struct {
 	more    map[chunk.VolumeID]uint64
 	altered chunk.VolumeID // the latest one
 	as      uint64
+	polls   int // of the primary of copyset 0
 }
 
 // answer reports each volume in two parts.
@@ -28,6 +30,9 @@ func (k *takings) answer(q wire.Space) (a wire.Spaced) {
 	defer k.mu.Unlock()
 	if a.As = k.as; q.Since < k.as {
 		a.Altered = []chunk.VolumeID{k.altered}
+	}
+	if len(q.Volumes) == 0 && q.Copysets[0] == 0 {
+		k.polls++
 	}
 	for i, v := range q.Volumes {
 		lives := make(space.Lives)
@@ -47,6 +52,44 @@ func (k *takings) answer(q wire.Space) (a wire.Spaced) {
 		}
 	}
 	return a
+}
+
+// A request gets the space as of now, but a flood of requests starts few measurements.
+func TestRefreshSpace(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r, k := newRig(t), &takings{asked: make(map[chunk.VolumeID]int), more: make(map[chunk.VolumeID]uint64)}
+		r.pool.takes = k.answer
+		c, _ := r.lead()
+		id := r.do(c, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30}).(fsm.Volume).ID
+		r.await("the first measurement", func() bool {
+			_, known := c.Taken()
+			return known
+		})
+
+		for written := range uint64(3) {
+			time.Sleep(2 * minSpaceRest)
+			k.mu.Lock()
+			k.altered, k.as, k.more[id], k.polls = id, k.as+1, written, 0
+			k.mu.Unlock()
+
+			c.RefreshSpace(t.Context())
+			lives, _, _ := c.Space(id)
+			if blocks, _, _ := lives.Blocks(); blocks != uint64(id)+written {
+				t.Errorf("the volume takes %d blocks, want %d", blocks, uint64(id)+written)
+			}
+		}
+
+		const rests = 10
+		for range rests * minSpaceRest / time.Millisecond {
+			c.RefreshSpace(t.Context())
+			time.Sleep(time.Millisecond)
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if k.polls > rests+1 {
+			t.Errorf("the requests have caused %d polls, want one for each of %d rests", k.polls, rests)
+		}
+	})
 }
 
 // Each leader asks about all volumes, and then about those that have altered. So no caller is kept

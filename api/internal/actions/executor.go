@@ -15,6 +15,7 @@ var OptionalInterfaces = []reflect.Type{
 	reflect.TypeFor[dutyLister](),
 	reflect.TypeFor[fencer](),
 	reflect.TypeFor[moveHost](),
+	reflect.TypeFor[spaceRefresher](),
 	reflect.TypeFor[nodeKeeper](),
 	reflect.TypeFor[plainTextFinder](),
 	reflect.TypeFor[serverLister](),
