@@ -90,6 +90,8 @@ func (w *world) Recorder() *Recorder { return w.recorder }
 
 func (w *world) RunsMoves() bool { return w.movers }
 
+func (w *world) WakeMover() {}
+
 // PauseMove finds the move, which has no writer.
 func (w *world) PauseMove(_ context.Context, run fsm.MoveRun, _ bool) error {
 	return w.ReadLocal(func(s *fsm.State) error {

@@ -14,6 +14,14 @@ import (
 // RunsMoves reports whether this server's process runs queued moves.
 func (m *metadata) RunsMoves() bool { return m.runsMoves }
 
+// WakeMover makes this server's worker look for a queued move.
+func (m *metadata) WakeMover() {
+	select {
+	case m.moveQueued <- struct{}{}:
+	default:
+	}
+}
+
 // runMoves runs queued moves until ctx ends, if the server's process has a gateway.
 func (s *Server) runMoves(ctx context.Context, api *client.Client) {
 	if s.gatewaySocket == "" {
@@ -24,7 +32,7 @@ func (s *Server) runMoves(ctx context.Context, api *client.Client) {
 		gateway.Address = "./" + gateway.Address // without a slash, it would be a TCP address
 	}
 	w := mover.Worker{
-		Node: s.ID, API: api, Queued: s.hasQueuedMove, Log: s.log,
+		Node: s.ID, API: api, Queued: s.hasQueuedMove, Wakeup: s.metadata.moveQueued, Log: s.log,
 		Open: func(ctx context.Context, export string) (nbd.Device, error) { return gateway.Open(ctx, export) },
 	}
 	if s.machine != nil {

@@ -28,11 +28,12 @@ type metadata struct {
 	*serverGateway
 	streamReports
 
-	runsMoves bool
-	watcher   *events.Watcher
-	recorder  *api.Recorder
-	ready     chan struct{}         // closed when startup has finished
-	delayed   atomic.Pointer[error] // why startup is delayed; nil if it is not
+	runsMoves  bool
+	moveQueued chan struct{} // see WakeMover
+	watcher    *events.Watcher
+	recorder   *api.Recorder
+	ready      chan struct{}         // closed when startup has finished
+	delayed    atomic.Pointer[error] // why startup is delayed; nil if it is not
 }
 
 // Watch returns what this server has observed as the leader.

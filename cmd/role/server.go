@@ -178,7 +178,10 @@ func (s *Server) open(ctx context.Context) (err error) {
 		Node: s.node, Log: s.log, Patience: s.Patience, ReplaceAfter: s.ReplaceAfter, Gather: s.Gather, Undo: s.Undo,
 		KeepSlowDisks: s.KeepSlowDisks, StateLimit: s.StateLimit,
 	})
-	s.metadata = &metadata{Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}), runsMoves: s.gatewaySocket != ""}
+	s.metadata = &metadata{
+		Coordinator: s.coordinator, Credentials: s.node, ready: make(chan struct{}),
+		runsMoves: s.gatewaySocket != "", moveQueued: make(chan struct{}, 1),
+	}
 	s.metadata.serverGateway = &serverGateway{server: s}
 	s.metadata.recorder = api.NewRecorder(filepath.Join(s.Dir, historyFile), s.log)
 	s.metadata.watcher = &events.Watcher{Server: s.ID, OnNode: s.machine != nil, Page: "http://" + self.At.String(), Metadata: s.metadata, Log: s.log}

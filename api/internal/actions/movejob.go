@@ -16,7 +16,11 @@ import (
 // This file has the actions with which nodes run moves, and reports the state of all moves.
 
 // moveHost is implemented by a Metadata whose process may run moves.
-type moveHost interface{ RunsMoves() bool }
+type moveHost interface {
+	RunsMoves() bool
+	// WakeMover makes the process look for a queued move now, unless it is running one.
+	WakeMover()
+}
 
 func queueMove(p *params) operation {
 	start := startMove(fsm.BeginMove{Path: p.required("File"), Pool: p.required("Pool"), Mover: uuid.New(), ByNodes: true, Fill: p.flag("Fill"), Time: p.now})
@@ -24,7 +28,12 @@ func queueMove(p *params) operation {
 		if err := checkMoveHosts(m); err != nil {
 			return nil, err
 		}
-		return start(ctx, m)
+
+		begun, err := start(ctx, m)
+		if host, ok := m.(moveHost); ok && err == nil {
+			host.WakeMover()
+		}
+		return begun, err
 	}
 }
 

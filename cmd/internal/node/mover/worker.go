@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// pollPeriod is the interval between two looks for a queued move.
+	// pollPeriod is the interval between two looks for a queued move. Only the leader's worker is woken earlier.
 	pollPeriod = 250 * time.Millisecond
 	// claimPause follows a claim that has failed.
 	claimPause = 5 * time.Second
@@ -26,13 +26,23 @@ type Worker struct {
 	Node   string
 	API    *client.Client // with the rights of an administrator
 	Open   func(ctx context.Context, export string) (nbd.Device, error)
-	Queued func() bool // whether a move waits for a node; it must be cheap, and may be out of date
+	Queued func() bool     // whether a move waits for a node; it must be cheap, and may be out of date
+	Wakeup <-chan struct{} // starts the next look early
 	Log    *slog.Logger
 }
 
 // Run works until ctx ends. It then gives up its lease, so that another node continues at once.
 func (w *Worker) Run(ctx context.Context) {
-	for sleep.For(ctx, pollPeriod) == nil {
+	for {
+		select {
+		case <-ctx.Done():
+		case <-w.Wakeup:
+		case <-time.After(pollPeriod):
+		}
+		if ctx.Err() != nil {
+			return
+		}
+
 		if !w.Queued() {
 			continue
 		}
