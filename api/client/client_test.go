@@ -267,6 +267,7 @@ func TestRemoveWaitsForFlattening(t *testing.T) {
 		refused bool
 	}{
 		{[]answer{status(Flattening), occupied, status(FileDone), done}, false},
+		{[]answer{status(Flattening), occupied, status(Flattening), status(Flattening), status(FileDone), done}, false},
 		{[]answer{status(FileDone), occupied}, true},
 	} {
 		p := newPeer(t, test.answers...)

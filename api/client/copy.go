@@ -47,25 +47,34 @@ func (c *Client) Copy(ctx context.Context, r CopyRequest) (FileInfo, error) {
 	return made, c.Flatten(ctx, FlattenRequest{User: r.User, File: r.Destination})
 }
 
-// flattenedPoll is the interval at which Remove retries.
-const flattenedPoll = 200 * time.Millisecond
+// maxPollPause is the longest pause between two polls of a flatten.
+const maxPollPause = 200 * time.Millisecond
+
+// pollPause returns the pause before the next poll of a flatten, which may take a millisecond or minutes.
+func pollPause(began time.Time) time.Duration {
+	return min(max(time.Since(began)/4, time.Millisecond), maxPollPause)
+}
 
 // Remove is like [Client.DeleteFile], but waits if the volume is being flattened, as it is after
 // [Client.Copy]. If ctx ends first, Remove returns the error of the last attempt.
 func (c *Client) Remove(ctx context.Context, r DeleteFileRequest) error {
-	for {
+	var refusal error
+	for began := time.Now(); ; sleep(ctx, pollPause(began)) {
 		found, err := c.ListFile(ctx, ListFileRequest{User: r.User, File: r.File})
+		if refusal != nil && ctx.Err() != nil {
+			return refusal
+		}
 		if err != nil {
 			return err
 		}
-		err = c.DeleteFile(ctx, r)
-		if !Refused(err, Occupied) || len(found.FileInfos) != 1 || found.FileInfos[0].Status != Flattening {
-			return err
+
+		flattening := len(found.FileInfos) == 1 && found.FileInfos[0].Status == Flattening
+		if flattening && refusal != nil { // another attempt would only fill the log
+			continue
 		}
-		select {
-		case <-time.After(flattenedPoll):
-		case <-ctx.Done():
-			return err
+		refusal = c.DeleteFile(ctx, r)
+		if !flattening || !Refused(refusal, Occupied) {
+			return refusal
 		}
 	}
 }

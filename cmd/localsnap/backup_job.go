@@ -197,7 +197,7 @@ func (c *backupJobRun) Run(ctx context.Context, a *access) error {
 	}
 	c.began = time.Now()
 	bar := progress{w: a.err, what: "job " + c.Name, terminal: isTerminal(a.err), next: time.Now().Add(waitLine)}
-	err = sleep.Until(ctx, jobPoll, func() (done bool, err error) {
+	err = sleep.Poll(ctx, jobPoll, func() (done bool, err error) {
 		if r, err = c.examine(ctx, a, r); err != nil || r.Ended != 0 {
 			return true, err
 		}

@@ -320,7 +320,7 @@ func onRootFileSystem(location string) bool {
 // awaitRunners returns the job once the runners have had the time to report on its repository.
 func (c *backupJobSet) awaitRunners(ctx context.Context, a *access) (j client.BackupJob, err error) {
 	began := time.Now()
-	err = sleep.Until(ctx, jobPoll, func() (bool, error) {
+	err = sleep.Poll(ctx, jobPoll, func() (bool, error) {
 		j, err = getJob(ctx, a, c.Name)
 		return c.Place == "" || len(j.Runners) > 0 || time.Since(began) > runnerWait, err
 	})

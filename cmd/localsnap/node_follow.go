@@ -36,7 +36,7 @@ type jobProgress struct {
 func (j nodeJob) follow(ctx context.Context, a *access) error {
 	bar, most, reached := progress{w: a.err, what: plain(j.what), terminal: isTerminal(a.err)}, 0, time.Now()
 	defer bar.end()
-	err := sleep.Until(ctx, jobPoll, func() (bool, error) {
+	err := sleep.Poll(ctx, jobPoll, func() (bool, error) {
 		reply, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
 		if errors.Is(err, errUnreachable) && time.Since(reached) < j.outage {
 			return false, nil

@@ -31,7 +31,7 @@ const measuring = 10 * time.Second
 // measured polls the volume's space usage until the leader reports it or measuring elapses.
 func (c *volumeSpace) measured(ctx context.Context, a *access) (reply client.SpaceReply, err error) {
 	began := time.Now()
-	err = sleep.Until(ctx, waitPoll, func() (done bool, err error) {
+	err = sleep.Poll(ctx, waitPoll, func() (done bool, err error) {
 		reply, err = get(ctx, a, a.api.GetSpace, client.SpaceRequest{User: a.User, File: c.Path})
 		return reply.Space != nil || time.Since(began) > measuring, err
 	})

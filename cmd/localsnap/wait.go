@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 const (
-	// waitPoll is the polling interval for background operations.
+	// waitPoll is the longest pause between two polls of a background operation.
 	waitPoll = 100 * time.Millisecond
 	// waitLine is the interval between progress lines when stderr is not a terminal.
 	waitLine = 5 * time.Second
@@ -29,27 +31,19 @@ type waiting struct {
 // continues and that the command again shows its state.
 func (a *access) follow(ctx context.Context, what, again string, poll func(context.Context) (percent int, done bool, err error)) error {
 	bar := progress{w: a.err, what: plain(what), terminal: isTerminal(a.err)}
-	tick := time.NewTicker(waitPoll)
-	defer tick.Stop()
-	for {
+	defer bar.end()
+
+	err := sleep.Poll(ctx, waitPoll, func() (bool, error) {
 		percent, done, err := poll(ctx)
-		if err != nil && ctx.Err() == nil {
-			bar.end()
-			return err
-		}
 		if err == nil {
 			bar.at(percent, done)
 		}
-		if done {
-			return nil
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			bar.end()
-			return fmt.Errorf("%s continues in the background; check it with: localsnap %s", what, again)
-		}
+		return done, err
+	})
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%s continues in the background; check it with: localsnap %s", what, again)
 	}
+	return err
 }
 
 // progress draws a progress bar on a terminal, and prints periodic lines elsewhere.

@@ -40,6 +40,24 @@ func TestUntil(t *testing.T) {
 	}
 }
 
+func TestPollBacksOff(t *testing.T) {
+	const period = 100 * time.Millisecond
+	for _, wait := range []time.Duration{time.Microsecond, 10 * time.Millisecond, time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			began, calls := time.Now(), 0
+			err := Poll(t.Context(), period, func() (bool, error) {
+				calls++
+				return time.Since(began) >= wait, nil
+			})
+
+			late, extraCalls := time.Since(began)-wait, calls-int(wait/period)
+			if err != nil || late > min(time.Millisecond+wait/4, period) || extraCalls > 25 {
+				t.Errorf("a wait of %v returned %v, %v late and after %d further calls", wait, err, late, extraCalls)
+			}
+		})
+	}
+}
+
 func TestUntilChecksBeforeTheContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

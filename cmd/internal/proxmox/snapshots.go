@@ -39,7 +39,7 @@ func (s *Storage) snapshot(ctx context.Context, r Request) (none Reply, err erro
 // for a predecessor that is being deleted: container backups always use the same name.
 func (s *Storage) createSnapshot(ctx context.Context, v volume, name string) error {
 	deleting := false
-	err := sleep.Until(ctx, retryPause, func() (bool, error) {
+	err := sleep.Poll(ctx, retryPause, func() (bool, error) {
 		old, err := s.findSnapshot(ctx, v, name)
 		switch {
 		case missing(err):

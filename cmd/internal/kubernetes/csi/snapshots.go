@@ -121,7 +121,7 @@ func (c controller) deleteSnapshot(ctx context.Context, id string) error {
 	}
 	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
 	if err == nil {
-		err = sleep.Until(ctx, deletionPoll, func() (bool, error) {
+		err = sleep.Poll(ctx, deletionPoll, func() (bool, error) {
 			_, err := c.snapshot(ctx, id)
 			return false, err
 		})

@@ -57,25 +57,28 @@ func (f *Follower) Wait(ctx context.Context) (Result, error) {
 }
 
 // await polls the move until it ends.
-func (f *Follower) await(ctx context.Context) (Result, error) {
+func (f *Follower) await(ctx context.Context) (result Result, err error) {
 	var noted string
 	var skipped uint64
-	for claimed, first := time.Now(), true; ; first = false {
+	claimed, first := time.Now(), true
+	err = sleep.Poll(ctx, pollPeriod, func() (done bool, err error) {
 		found, err := f.get(ctx)
 		if err != nil {
-			return Result{}, err
+			return false, err
 		}
 		note := found.Move.Note
 		switch found.Move.State {
 		case client.MoveDone:
-			return Result{Moved: true, Pause: time.Duration(found.Pause) * time.Microsecond}, nil
+			result = Result{Moved: true, Pause: time.Duration(found.Pause) * time.Microsecond}
+			return true, nil
 		case client.MoveFailed:
-			return Result{}, unfinishedError{failureError{found.Move}}
+			return false, unfinishedError{failureError{found.Move}}
 		case client.MoveStopped:
-			return Result{}, unfinishedError{errors.New("the move was stopped")}
+			return false, unfinishedError{errors.New("the move was stopped")}
 		case client.MoveRunning:
 			claimed = time.Now()
 		}
+
 		if time.Since(claimed) > claimTime {
 			note = "waiting for a node: each one with a metadata server and a gateway runs one move at a time"
 		}
@@ -83,18 +86,18 @@ func (f *Follower) await(ctx context.Context) (Result, error) {
 			f.Note(note)
 		}
 		noted = note
+
 		if first {
-			skipped = found.Done
+			skipped, first = found.Done, false
 		}
 		if found.Total > 0 { // after the swap, the leader reports no sizes
 			f.mu.Lock()
 			f.total, f.done = found.Total-min(found.Total, skipped), found.Done-min(found.Done, skipped)
 			f.mu.Unlock()
 		}
-		if err := sleep.For(ctx, pollPeriod); err != nil {
-			return Result{}, err
-		}
-	}
+		return false, nil
+	})
+	return result, err
 }
 
 func (f *Follower) get(ctx context.Context) (client.MoveReply, error) {
