@@ -31,6 +31,7 @@ type Presence struct {
 	Boot       string        // boot ID of its kernel; empty if the operator has named the host
 	Build      string        // program version
 	Traffic    meter.Amounts // client I/O since its process started
+	Recent     RecentTraffic // the latest part of that
 	Stored     meter.Amounts // writes to its replicas since then, as the primary or not
 	Disk       DiskTimes     // times of its drive's reads and syncs since its process started
 	Damaged    uint64        // corrupt blocks that its scrubs have found since then
@@ -177,6 +178,19 @@ type Stranger struct {
 	CopyOf  uint64 // ID of the chunkserver of whose directory it has an older copy, or 0
 }
 
+// RecentTraffic is the client I/O between two recent heartbeats. It is zero until the leader has received both.
+type RecentTraffic struct {
+	Period time.Duration
+	meter.Amounts
+}
+
+// GatewayCounters has the counters of one heartbeat of a gateway, by attachment.
+type GatewayCounters struct {
+	Traffic map[uint64]meter.Amounts
+	Timings map[uint64]latency.Timings
+	Renewed time.Time // when they arrived
+}
+
 // Gateway is the leader's view of a gateway.
 type Gateway struct {
 	Connected bool
@@ -185,6 +199,7 @@ type Gateway struct {
 	Timings   map[uint64]latency.Timings // latencies per attachment since it began
 	Worst     map[uint64]latency.Worst   // longest waits per attachment
 	Renewed   time.Time                  // when those three arrived
+	Previous  GatewayCounters            // of the heartbeat before; zero if the leader has received only one
 	Host      string                     // address of its host, if it is Connected from another host than the leader's
 	Build     string                     // program version
 

@@ -157,6 +157,8 @@ type Chunkserver struct {
 	Forgetful bool   // it was found to have lost acknowledged writes during this leader's term
 	Traffic          // client I/O since its process started
 
+	Recent *Recent `json:",omitempty"` // the latest part of Traffic
+
 	// Margin is the value of Free below which volumes grow only by small portions.
 	Margin uint64 `json:",omitempty"`
 
@@ -235,6 +237,13 @@ type Traffic struct {
 	Reads, ReadBytes, Writes, WrittenBytes uint64
 }
 
+// Recent is the client I/O between two recent heartbeats, from which one reply yields rates. It is absent until
+// the leader has received both, and while the leader runs version 0.12.0.
+type Recent struct {
+	Period uint64 // in microseconds
+	Traffic
+}
+
 // AttachmentsReply is the reply of [Client.ListAttachments].
 type AttachmentsReply struct {
 	Reply
@@ -265,7 +274,9 @@ type Attachment struct {
 
 	Reservation string `json:",omitempty"` // UUID of the reservation that it serves, if any
 
-	Timings *Timings `json:",omitempty"` // like Traffic
+	Timings       *Timings `json:",omitempty"` // like Traffic
+	Recent        *Recent  `json:",omitempty"` // the latest part of Traffic
+	RecentTimings *Timings `json:",omitempty"` // of the same period
 }
 
 // Timings counts how long the reads and writes of an attachment have taken at its gateway. All times are microseconds.

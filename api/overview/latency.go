@@ -39,7 +39,11 @@ func (o *Observer) addLatencies(c *Cluster, received time.Time) {
 		if a.Timings == nil || !a.Connected {
 			continue
 		}
-		t := o.timed[a.ID].advance(heartbeatTime(received, a.Silent), *a.Timings)
+		last, known := o.timed[a.ID]
+		t := last.advance(heartbeatTime(received, a.Silent), *a.Timings)
+		if !known && isCurrent(a.Recent, a.Silent) && a.RecentTimings != nil {
+			t.recent = latency.Timings(*a.RecentTimings)
+		}
 		next[a.ID], c.Attachments[i].Latency = t, latencyOf(t.recent)
 		sum.Add(t.recent)
 	}

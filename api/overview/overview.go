@@ -71,10 +71,10 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	}
 	o.mu.Lock()
 	for _, s := range e.Fleet.Chunkservers {
-		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic), drives[s.ID]})
+		now.Chunkservers = append(now.Chunkservers, Chunkserver{s, o.rate(fmt.Sprint("chunkserver ", s.ID), when.chunkservers, s.Silent, s.Traffic, s.Recent), drives[s.ID]})
 	}
 	for _, a := range e.Open.Attachments {
-		rate := o.rate(fmt.Sprint("attachment ", a.ID), when.attachments, a.Silent, a.Traffic)
+		rate := o.rate(fmt.Sprint("attachment ", a.ID), when.attachments, a.Silent, a.Traffic, a.Recent)
 		now.Attachments = append(now.Attachments, Attachment{Attachment: a, Rate: rate, Node: nodes[a.Gateway]})
 	}
 	o.addLatencies(now, when.attachments)
@@ -84,6 +84,13 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	var err error
 	now.Jobs, err = jobs(ctx, c)
 	return now, e, err
+}
+
+// NeedsSecondLook reports whether the first result of an Observer lacks rates, because the leader is new or runs
+// version 0.12.0. A second call of Look finds them after the gateways' next heartbeat.
+func (c *Cluster) NeedsSecondLook() bool {
+	return slices.ContainsFunc(c.Chunkservers, func(s Chunkserver) bool { return s.Connected && s.Recent == nil }) ||
+		slices.ContainsFunc(c.Attachments, func(a Attachment) bool { return a.Connected && a.Recent == nil })
 }
 
 // degraded counts the copysets with too few replicas in sync.

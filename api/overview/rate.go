@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/meter"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // Rate is client I/O per second.
@@ -47,33 +49,41 @@ func heartbeatTime(received time.Time, silent uint64) time.Time {
 	return received.Add(-time.Duration(silent) * time.Microsecond)
 }
 
-// rate records a sample and returns the latest rate, which is zero until the second sample. The
+// maxRecentAge is the silence after which a source's recent I/O no longer describes the present.
+const maxRecentAge = 2 * timebudget.GatewayHeartbeat
+
+// isCurrent reports whether the leader has reported recent I/O of a source that is still sending heartbeats.
+func isCurrent(r *client.Recent, silent uint64) bool {
+	return r != nil && r.Period > 0 && time.Duration(silent)*time.Microsecond < maxRecentAge
+}
+
+// rateOf returns the rate of the I/O in a period.
+func rateOf(a meter.Amounts, period time.Duration) Rate {
+	per := func(n uint64) float64 { return float64(n) / period.Seconds() }
+	return Rate{per(a.Reads), per(a.ReadBytes), per(a.Writes), per(a.WrittenBytes)}
+}
+
+// rate records a sample and returns the latest rate. Until the second sample, that is the rate of recent, or zero. The
 // sample dates from the source's last heartbeat, silent microseconds before received. mu must be held.
-func (o *Observer) rate(who string, received time.Time, silent uint64, t client.Traffic) Rate {
+func (o *Observer) rate(who string, received time.Time, silent uint64, t client.Traffic, recent *client.Recent) Rate {
 	if o.counts == nil {
 		o.counts = make(map[string]*count)
 	}
 	last, known := o.counts[who]
 	next := &count{heartbeatTime(received, silent), t, Rate{}, true}
 	if !known {
+		if isCurrent(recent, silent) {
+			next.rate = rateOf(meter.Amounts(recent.Traffic), time.Duration(recent.Period)*time.Microsecond)
+		}
 		o.counts[who] = next
-		return Rate{}
+		return next.rate
 	}
 	last.seen = true
 	passed := next.at.Sub(last.at)
 	if passed < sameHeartbeat {
 		return last.rate
 	}
-	per := func(now, before uint64) float64 {
-		if now < before { // the source restarted
-			return 0
-		}
-		return float64(now-before) / passed.Seconds()
-	}
-	next.rate = Rate{
-		per(t.Reads, last.traffic.Reads), per(t.ReadBytes, last.traffic.ReadBytes),
-		per(t.Writes, last.traffic.Writes), per(t.WrittenBytes, last.traffic.WrittenBytes),
-	}
+	next.rate = rateOf(meter.Amounts(t).Since(meter.Amounts(last.traffic)), passed)
 	o.counts[who] = next
 	return next.rate
 }

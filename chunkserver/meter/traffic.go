@@ -36,3 +36,12 @@ type Amounts struct {
 func (a Amounts) Plus(b Amounts) Amounts {
 	return Amounts{a.Reads + b.Reads, a.ReadBytes + b.ReadBytes, a.Writes + b.Writes, a.WrittenBytes + b.WrittenBytes}
 }
+
+// Since returns the amounts that were added after an earlier snapshot. A counter that has restarted yields 0.
+func (a Amounts) Since(earlier Amounts) Amounts {
+	added := func(now, before uint64) uint64 { return now - min(now, before) }
+	return Amounts{
+		added(a.Reads, earlier.Reads), added(a.ReadBytes, earlier.ReadBytes),
+		added(a.Writes, earlier.Writes), added(a.WrittenBytes, earlier.WrittenBytes),
+	}
+}

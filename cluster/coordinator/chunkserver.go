@@ -47,7 +47,8 @@ type chunkserver struct {
 
 	// Guarded by of.mu.
 	*fleet.Session
-	heard time.Time // when its last message has arrived
+	heard   time.Time // when its last message has arrived
+	traffic recentTraffic
 }
 
 // Handle dispatches the chunkserver's requests.
@@ -69,6 +70,7 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 	cs := s.of
 	cs.mu.Lock()
 	news := cs.fleet.Heartbeat(s.Session, sign)
+	s.traffic.add(time.Now(), sign.Traffic)
 	limits, verify, lostWrites := cs.limits, cs.fleet.Verify(s.Session), cs.fleet.LostWrites(s.Session)
 	cs.mu.Unlock()
 	if news {

@@ -33,12 +33,13 @@ type gateway struct {
 	of *gateways
 
 	// Guarded by of.mu.
-	conn    *wire.Conn                 // nil while not connected
-	build   string                     // program version; empty if not reported
-	traffic map[uint64]meter.Amounts   // by attachment, as of the last heartbeat
-	timings map[uint64]latency.Timings // likewise
-	worst   map[uint64]latency.Worst   // likewise
-	renewed time.Time                  // when that heartbeat arrived
+	conn     *wire.Conn                 // nil while not connected
+	build    string                     // program version; empty if not reported
+	traffic  map[uint64]meter.Amounts   // by attachment, as of the last heartbeat
+	timings  map[uint64]latency.Timings // likewise
+	worst    map[uint64]latency.Worst   // likewise
+	renewed  time.Time                  // when that heartbeat arrived
+	previous cluster.GatewayCounters    // of the heartbeat before
 
 	reported bool          // it has sent wire.Held
 	tooOld   error         // see refuse
@@ -102,6 +103,7 @@ func (g *gateway) renew(ctx context.Context, sign wire.Renew) (answer wire.Renew
 	}
 	g.of.mu.Lock()
 	defer g.of.mu.Unlock()
+	g.previous = cluster.GatewayCounters{Traffic: g.traffic, Timings: g.timings, Renewed: g.renewed}
 	g.traffic, g.timings = sign.Traffic, sign.Timings
 	g.worst, g.renewed = sign.Worst, arrived
 	g.clients = sign.Clients

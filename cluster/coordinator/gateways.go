@@ -124,7 +124,7 @@ func (gs *gateways) known() map[string]cluster.Gateway {
 	for run, g := range gs.runs {
 		seen := cluster.Gateway{
 			Connected: g.conn != nil, Silent: time.Since(gs.lessor.Heard(run)), Build: g.build,
-			Traffic: g.traffic, Timings: g.timings, Worst: g.worst, Renewed: g.renewed,
+			Traffic: g.traffic, Timings: g.timings, Worst: g.worst, Renewed: g.renewed, Previous: g.previous,
 		}
 		for _, c := range g.clients {
 			seen.Clients = append(seen.Clients, cluster.GatewayClient(c))

@@ -15,9 +15,18 @@ func (c *Coordinator) Presences() (map[chunk.ChunkserverID]cluster.Presence, err
 	if err != nil {
 		return nil, err
 	}
-	l.chunkservers.mu.Lock()
-	defer l.chunkservers.mu.Unlock()
-	return Presences(l.chunkservers.fleet, time.Now()), nil
+	cs := l.chunkservers
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+
+	presences := Presences(cs.fleet, time.Now())
+	for id, p := range presences {
+		if session := cs.chunkserver(id); session != nil {
+			p.Recent = session.traffic.recent
+			presences[id] = p
+		}
+	}
+	return presences, nil
 }
 
 // Copysets returns the configurations of all copysets, indexed by ID. The caller must not modify them.

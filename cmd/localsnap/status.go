@@ -62,10 +62,11 @@ type status struct {
 func (c *statusCmd) Run(ctx context.Context, a *access) error {
 	var observer overview.Observer
 	var s status
+	lacksRates := false
 	look := func(ctx context.Context) error {
 		now, evidence, err := observer.Look(ctx, a.api)
 		if err == nil {
-			s = newStatus(now, evidence)
+			s, lacksRates = newStatus(now, evidence), now.NeedsSecondLook()
 		}
 		return err
 	}
@@ -76,7 +77,7 @@ func (c *statusCmd) Run(ctx context.Context, a *access) error {
 		}
 		return a.ownStatus(ctx)
 	}
-	if err == nil && s.Attachments > 0 { // rates need two samples
+	if err == nil && s.Attachments > 0 && lacksRates {
 		if err = sleep.For(ctx, topPeriod+topPeriod/10); err == nil {
 			err = a.ask(ctx, look)
 		}

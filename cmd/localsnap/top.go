@@ -49,11 +49,13 @@ func (c *topCmd) Run(ctx context.Context, a *access) error {
 		a.watch(ctx, now, observer)
 		return nil
 	}
-	if sleep.For(ctx, topPeriod+topPeriod/10) != nil { // rates need two samples
-		return nil
-	}
-	if now, err = a.overview(ctx, observer); err != nil {
-		return err
+	if now.NeedsSecondLook() {
+		if sleep.For(ctx, topPeriod+topPeriod/10) != nil {
+			return nil
+		}
+		if now, err = a.overview(ctx, observer); err != nil {
+			return err
+		}
 	}
 	return a.show(now, func(w io.Writer) error { return printOverview(w, now) })
 }

@@ -3,11 +3,14 @@ package role
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"testing"
+	"time"
 
 	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -37,6 +40,32 @@ func (v *views) told(what, path string, used, shared uint64, now string, snapsho
 			got.Snapshots[cmp.Or(string(n.MadeBy), n.Name)] = fmt.Sprint(n.Used/mib, n.Shared/mib, n.Current/mib)
 		}
 		return gocmp.Equal(got, want)
+	})
+}
+
+// One request shows the space of a write, and one look shows its rate and latency.
+func TestReportsNeedNoSecondRequest(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		v := startViews(t)
+		v.create("/v", 1)
+		v.fill("/v", 0, 1, 1)
+		v.told("after the first write", "/v", 1, 0, "1 0", map[string]string{})
+
+		time.Sleep(200 * time.Millisecond) // the leader rests, but its next periodic measurement is not due
+		v.fill("/v", 1, 1, 1)
+		reply, err := v.users.GetSpace(v.ctx, client.SpaceRequest{User: "ann", File: "/v"})
+		v.must(err, "space")
+		if reply.Space.Used != 2*mib {
+			t.Errorf("the volume uses %d bytes after a write of its second MiB", reply.Space.Used)
+		}
+
+		v.await("rates in a first look", func() bool {
+			v.fill("/v", 0, 1, 2)
+			now, _, err := new(overview.Observer).Look(v.ctx, v.users)
+			v.must(err, "look")
+			drivesWrite := slices.ContainsFunc(now.Chunkservers, func(s overview.Chunkserver) bool { return s.WritesPerSecond > 0 })
+			return !now.NeedsSecondLook() && drivesWrite && now.Attachments[0].WritesPerSecond > 0 && now.Latency != nil
+		})
 	})
 }
 

@@ -67,6 +67,7 @@ func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[
 			Connected: gateway.Connected, Silent: uint64(gateway.Silent / time.Microsecond), Traffic: client.Traffic(gateway.Traffic[a.ID]),
 			Reservation: given(a.Reservation),
 		}
+		rendered[i].Recent, rendered[i].RecentTimings = recentOf(gateway, a.ID)
 		if timings, reported := gateway.Timings[a.ID]; reported {
 			rendered[i].Timings = new(client.Timings(timings))
 		}
@@ -82,6 +83,20 @@ func renderAttachments(s *fsm.State, attachments []fsm.Attachment, gateways map[
 		}
 	}
 	return rendered, nil
+}
+
+// recentOf returns the I/O of an attachment between its gateway's last two heartbeats, or nil if there was only one.
+func recentOf(g cluster.Gateway, attachment uint64) (recent *client.Recent, timings *client.Timings) {
+	before := g.Previous
+	if before.Renewed.IsZero() {
+		return nil, nil
+	}
+
+	if all, reported := g.Timings[attachment]; reported {
+		timings = new(client.Timings(all.Since(before.Timings[attachment])))
+	}
+	traffic := g.Traffic[attachment].Since(before.Traffic[attachment])
+	return &client.Recent{Period: uint64(g.Renewed.Sub(before.Renewed).Microseconds()), Traffic: client.Traffic(traffic)}, timings
 }
 
 // volumeWithID returns the volume of a user whose measure.FileID is id. It may be in the recycle bin.

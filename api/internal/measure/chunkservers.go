@@ -59,7 +59,7 @@ func (c Cluster) Chunkservers(strangers []cluster.Stranger) client.ChunkserversR
 			Crowded: p.Crowded, Churning: p.Churning, Slow: p.Slow, Forgetful: p.Forgetful || p.ForgetfulDrive || p.ForgetfulJournal,
 			FreeFiles: p.FreeFiles, Files: p.Files, Search: (*client.Search)(p.Search), Unreachable: unreachable, Behind: behind, Links: links,
 			Format: p.Format, Converting: p.Converting, Converted: p.Converted,
-			Traffic: client.Traffic(p.Traffic), LastCopies: lastCopyPaths(c.state, p.LastCopies),
+			Traffic: client.Traffic(p.Traffic), Recent: renderRecent(p.Recent), LastCopies: lastCopyPaths(c.state, p.LastCopies),
 			Latency: uint64(p.Latency.Microseconds()), UsualLatency: uint64(p.UsualLatency.Microseconds()), Hung: uint64(p.Hung.Microseconds()),
 			ReadLatency: uint64(p.ReadLatency.Microseconds()), ResyncDelay: client.ResyncDelay(p.ResyncDelay), ResyncIn: uint64(p.ResyncIn.Microseconds()),
 			JournalDevice: p.JournalDevice, Gaps: p.Gaps, Unscrubbed: p.Unscrubbed,
@@ -67,4 +67,12 @@ func (c Cluster) Chunkservers(strangers []cluster.Stranger) client.ChunkserversR
 		})
 	}
 	return answer
+}
+
+// renderRecent returns nil while the recent I/O is unknown.
+func renderRecent(r cluster.RecentTraffic) *client.Recent {
+	if r.Period == 0 {
+		return nil
+	}
+	return &client.Recent{Period: uint64(r.Period.Microseconds()), Traffic: client.Traffic(r.Amounts)}
 }
