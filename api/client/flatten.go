@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // ErrNotFlattening is wrapped by the error of [Client.WaitForFlatten] if the clone has no flatten in progress.
@@ -22,7 +23,7 @@ type WaitForFlattenRequest struct {
 // flatten continues in the cluster.
 func (c *Client) WaitForFlatten(ctx context.Context, r WaitForFlattenRequest) error {
 	selected := ListFileRequest{User: r.User, File: r.File}
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	for began := time.Now(); ; {
 		clone, err := c.file(ctx, selected)
 		if err != nil {
 			return fmt.Errorf("wait for the flatten of %s: %w", r.File, err)
@@ -39,7 +40,7 @@ func (c *Client) WaitForFlatten(ctx context.Context, r WaitForFlattenRequest) er
 		}
 
 		selected = ListFileRequest{User: r.User, ID: clone.ID} // another volume may take the path between two polls
-		sleep(ctx, pause)
+		sleep(ctx, pollPause(began))
 	}
 }
 
