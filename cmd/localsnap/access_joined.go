@@ -38,7 +38,7 @@ func readNode(s setup.Dirs) (*nodeServe, error) {
 // parseServe parses flags as the node's unit would.
 func parseServe(dataDir string, flags []string) (*nodeServe, error) {
 	var c commands
-	parser, err := newParser(&c, kong.Writers(io.Discard, io.Discard), kong.Exit(func(int) {}))
+	parser, err := newParser(&c, kong.IgnoreFields(commandsOtherThan("node")...), kong.Writers(io.Discard, io.Discard), kong.Exit(func(int) {}))
 	if err != nil {
 		return nil, err
 	}

@@ -7,14 +7,12 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/signal"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -97,10 +95,10 @@ type commands struct {
 	CSI          csiCmd          `cmd:"" name:"csi" help:"Run the Kubernetes CSI driver." example:"--listen /csi/csi.sock"`
 	Operator     operatorCmd     `cmd:"" help:"Run the Kubernetes operator of the Helm chart." example:"--namespace localsnap --template storage --dir /run/localsnap"`
 	Proxmox      proxmoxCmd      `cmd:"" hidden:"" help:"Run an operation of the Proxmox VE storage plugin."`
-	CheckNode    checkNodeCmd    `cmd:"" hidden:"" help:"Report what a Kubernetes node lacks to use volumes."`
+	CheckNode    checkNodeCmd    `cmd:"" name:"check-node" hidden:"" help:"Report what a Kubernetes node lacks to use volumes."`
 	Probe        probeCmd        `cmd:"" hidden:"" help:"Succeed if a Unix socket accepts connections."`
-	LibvirtSetup libvirtSetupCmd `cmd:"" help:"Set this machine up to run libvirt's virtual machines on volumes."`
-	LibvirtHook  libvirtHookCmd  `cmd:"" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
+	LibvirtSetup libvirtSetupCmd `cmd:"" name:"libvirt-setup" help:"Set this machine up to run libvirt's virtual machines on volumes."`
+	LibvirtHook  libvirtHookCmd  `cmd:"" name:"libvirt-hook" help:"Move reservations when a virtual machine migrates. Called by libvirt."`
 
 	Login loginCmd `cmd:"" help:"Save access to a cluster, from an administrator's invitation."`
 	Token tokenCmd `cmd:"" help:"Manage authentication tokens."`
@@ -137,7 +135,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	exited := false
 	args = expandShortcut(args)
-	parser, err := newParser(new(commands), kong.IgnoreFields(otherCommands(args)...),
+	parser, err := newParser(new(commands), kong.IgnoreFields(unusedFields(args)...),
 		kong.Writers(stdout, stderr), kong.Exit(func(int) { exited = true }), kong.BindTo(ctx, (*context.Context)(nil)), kong.Bind(ofJob))
 	if err != nil {
 		return err
@@ -165,30 +163,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	queueLogOfService(command)
 	return withCode(command.Run(), command)
-}
-
-// otherCommands returns patterns for the fields of commands that a command line cannot select. Building
-// the parser for all of them would take most of the time of a short command.
-func otherCommands(args []string) []string {
-	if args[0] == "complete" || args[0] == "help" { // which list the others
-		return nil
-	}
-	var others []string
-	selected := false
-	for field := range reflect.TypeFor[commands]().Fields() {
-		_, command := field.Tag.Lookup("cmd")
-		switch {
-		case !command:
-		case cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) == args[0]:
-			selected = true
-		default:
-			others = append(others, field.Name)
-		}
-	}
-	if !selected {
-		return nil
-	}
-	return []string{`^commands\.(` + strings.Join(others, "|") + `)$`}
 }
 
 func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err error) {
