@@ -12,9 +12,12 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"iter"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Format is an image format, by its usual extension.
@@ -74,35 +77,44 @@ func (p *Progress) Get() (total, done uint64) {
 	return total, done
 }
 
-const (
-	blockSize = 4096
-	// chunkSize is the size of one read, and chunksAtOnce the number of chunks in flight.
-	chunkSize    = 4 << 20
-	chunksAtOnce = 8
-)
+const blockSize = 4096
 
 // writeFunc stores p at off.
 type writeFunc = func(ctx context.Context, p []byte, off int64) error
 
 var zeros [chunkSize]byte
 
-// writeSparse writes the blocks of p that are not zeros.
+// writeSparse writes the blocks of p that are not zeros. All writes have ended when it returns.
 func writeSparse(ctx context.Context, write writeFunc, p []byte, off int64) error {
-	start := 0 // of the pending run of data
-	for i := 0; i < len(p); {
-		n := min(len(p)-i, blockSize-int((off+int64(i))%blockSize))
-		if bytes.Equal(p[i:i+n], zeros[:n]) {
-			if start < i {
-				if err := write(ctx, p[start:i], off+int64(start)); err != nil {
-					return err
-				}
+	writes, inner := errgroup.WithContext(ctx)
+	writes.SetLimit(writesPerChunk)
+	for start, end := range dataRuns(p, off) {
+		writes.Go(func() error {
+			if err := inner.Err(); err != nil {
+				return err
 			}
-			start = i + n
+			return write(inner, p[start:end], off+int64(start))
+		})
+	}
+	return writes.Wait()
+}
+
+// dataRuns iterates over the start and end of each run of blocks that are not zeros. p begins at the offset off of its disk.
+func dataRuns(p []byte, off int64) iter.Seq2[int, int] {
+	return func(yield func(start, end int) bool) {
+		start := 0 // of the pending run
+		for i := 0; i < len(p); {
+			n := min(len(p)-i, blockSize-int((off+int64(i))%blockSize))
+			if bytes.Equal(p[i:i+n], zeros[:n]) {
+				if start < i && !yield(start, i) {
+					return
+				}
+				start = i + n
+			}
+			i += n
 		}
-		i += n
+		if start < len(p) {
+			yield(start, len(p))
+		}
 	}
-	if start == len(p) {
-		return nil
-	}
-	return write(ctx, p[start:], off+int64(start))
 }

@@ -63,11 +63,16 @@ func copySparse(ctx context.Context, from nbdserve.Disk, write writeFunc, p *Pro
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(chunksAtOnce)
+	budget := newReadBudget()
 	err = eachRange(ctx, from, func(r backup.Range) error {
-		for off, end := r.Offset, r.Offset+r.Length; off < end && inner.Err() == nil; off += chunkSize {
+		for off, end := r.Offset, r.Offset+r.Length; off < end; off += chunkSize {
+			n := int(min(chunkSize, end-off))
+			if err := budget.take(inner, n); err != nil {
+				return err
+			}
 			group.Go(func() error {
-				data := buffer.Take(int(min(chunkSize, end-off)))
+				defer budget.give(n)
+				data := buffer.Take(n)
 				defer buffer.Give(data)
 				if err := from.ReadAt(inner, data, off); err != nil {
 					return err
@@ -76,7 +81,7 @@ func copySparse(ctx context.Context, from nbdserve.Disk, write writeFunc, p *Pro
 				return writeSparse(inner, write, data, off)
 			})
 		}
-		return inner.Err()
+		return nil
 	})
 	if failure := group.Wait(); failure != nil {
 		return failure
@@ -95,18 +100,23 @@ func Stream(ctx context.Context, from nbdserve.Disk, w io.Writer, p *Progress) e
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var readers errgroup.Group
-	queue := make(chan chunk, chunksAtOnce)
+	queue := make(chan chunk, readsAtOnce)
+	budget := newReadBudget()
 	readers.Go(func() error {
 		defer close(queue)
 		var at int64
 		err := eachRange(ctx, from, func(r backup.Range) error {
-			for off, end := r.Offset, r.Offset+r.Length; off < end && ctx.Err() == nil; off += chunkSize {
-				c := chunk{off - at, buffer.Take(int(min(chunkSize, end-off))), make(chan error, 1)}
+			for off, end := r.Offset, r.Offset+r.Length; off < end; off += chunkSize {
+				n := int(min(chunkSize, end-off))
+				if err := budget.take(ctx, n); err != nil {
+					return err
+				}
+				c := chunk{off - at, buffer.Take(n), make(chan error, 1)}
 				readers.Go(func() error { c.err <- from.ReadAt(ctx, c.data, off); return nil })
 				at = off + int64(len(c.data))
 				queue <- c
 			}
-			return ctx.Err()
+			return nil
 		})
 		if err == nil {
 			queue <- chunk{hole: from.Size() - at}
@@ -128,6 +138,7 @@ func Stream(ctx context.Context, from nbdserve.Disk, w io.Writer, p *Progress) e
 			if err == nil {
 				err = write(c.data)
 			}
+			budget.give(len(c.data))
 			buffer.Give(c.data)
 		}
 		if err != nil {
