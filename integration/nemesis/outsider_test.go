@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
@@ -45,6 +46,8 @@ func newOutsider(f *fleet, kind balancer.Kind) *outsider {
 	testneed.Devices(t, "/dev/fuse", "/dev/loop-control")
 	o := &outsider{fleet: f}
 	o.whole(patient)
+	o.api = client.New(o.api.URLs()...) // they say http://, without which it would not send a token
+	t.Cleanup(o.api.HTTP.CloseIdleConnections)
 	o.api.Token = o.administer("token", "create", "root", "--admin")
 	authority := o.startSecureBalancer(kind)
 
