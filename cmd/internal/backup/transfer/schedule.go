@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
@@ -17,6 +18,7 @@ import (
 type unit struct {
 	volumes []volumeEntry
 	work    uint64 // estimated bytes to read
+	small   bool   // all its volumes are; see isSmall
 
 	// after has the units of the volumes from which these were cloned, and those of their siblings.
 	// A clone waits for them, because its first backup then reads only what differs from theirs.
@@ -37,7 +39,18 @@ func (job *clusterBackup) schedule(ctx context.Context) []*unit {
 		estimates[v.ID] = job.estimate(ctx, job.files[v.ID], job.to, job.work)
 		job.work.Expect(v.ID, estimates[v.ID])
 	}
-	return orderByWork(parentsFirst, func(v volumeEntry) uint64 { return estimates[v.ID] })
+
+	units := orderByWork(parentsFirst, func(v volumeEntry) uint64 { return estimates[v.ID] })
+	for _, u := range units {
+		u.small = !slices.ContainsFunc(u.volumes, func(v volumeEntry) bool { return !isSmall(job.files[v.ID]) })
+	}
+	return units
+}
+
+// isSmall reports whether a volume has so little data that its block lists take little memory. Its backup then
+// consists mostly of round trips and flushes. The space of a clone omits the data of its parent.
+func isSmall(f client.FileInfo) bool {
+	return f.Space != nil && f.Space.Used < smallVolume && f.Status == client.FileDone
 }
 
 // orderByWork divides volumes into units, and sorts those by their work, so that a large volume does not
@@ -114,12 +127,24 @@ func (c *Cluster) estimate(ctx context.Context, f client.FileInfo, to *backup.Re
 	return used
 }
 
+// smallPerVolume is the number of small units that run in the place of one other unit.
+const smallPerVolume = 4
+
 // runInOrder calls do for a few units at a time, and stops at the first error.
 func runInOrder(ctx context.Context, units []*unit, do func(context.Context, []volumeEntry) error) error {
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(volumesAtOnce)
+	places := semaphore.NewWeighted(volumesAtOnce * smallPerVolume)
 	for _, u := range units {
+		needed := int64(smallPerVolume)
+		if u.small {
+			needed = 1
+		}
+		if places.Acquire(inner, needed) != nil {
+			break
+		}
+
 		group.Go(func() error {
+			defer places.Release(needed)
 			defer close(u.done)
 			for _, parent := range u.after {
 				<-parent.done // it has begun, and ends with inner at the latest

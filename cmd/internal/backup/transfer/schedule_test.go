@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -14,6 +15,39 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
+
+func TestMoreSmallVolumesRunAtOnce(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name string
+		file client.FileInfo
+		want int32
+	}{
+		{"small", client.FileInfo{Space: &client.Space{Used: 1 << 20}}, volumesAtOnce * smallPerVolume},
+		{"large", client.FileInfo{Space: &client.Space{Used: smallVolume}}, volumesAtOnce},
+		{"unmeasured", client.FileInfo{}, volumesAtOnce},
+		{"cloned", client.FileInfo{Space: new(client.Space), Status: client.Unflattened}, volumesAtOnce},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			job := &clusterBackup{Cluster: new(Cluster), work: new(backup.Work), catalog: new(catalog), files: make(map[string]client.FileInfo)}
+			for i := range 2 * test.want {
+				id := fmt.Sprint(i)
+				job.catalog.Volumes, job.files[id] = append(job.catalog.Volumes, volumeEntry{ID: id}), test.file
+			}
+
+			var begun atomic.Int32
+			go runInOrder(t.Context(), job.schedule(t.Context()), func(ctx context.Context, _ []volumeEntry) error {
+				begun.Add(1)
+				<-ctx.Done()
+				return nil
+			})
+			synctest.Wait()
+			if n := begun.Load(); n != test.want {
+				t.Errorf("%d %s volumes run at once, want %d", n, test.name, test.want)
+			}
+		})
+	}
+}
 
 // Large volumes, which could occupy all workers, delay only their own clones.
 func TestLargeVolumesDelayNoOthers(t *testing.T) {
