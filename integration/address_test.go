@@ -98,7 +98,8 @@ func TestAddress(t *testing.T) {
 	do(`localsnap cluster address deny 10.0.0.20; curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"-7"'`)
 
 	// The nodes do not take their own holder for another machine.
-	do("localsnap cluster address remove; localsnap cluster address set 10.0.0.50")
+	do(`localsnap cluster address remove
+		until localsnap cluster address set 10.0.0.50 2>refusal; do grep 'still releasing' refusal || exit 1; done`)
 
 	// doctor names a node that could not take over.
 	do(`ssh root@10.0.0.3 systemctl stop localsnap-balancer.path localsnap-balancer`)

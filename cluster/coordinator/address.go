@@ -16,7 +16,7 @@ const (
 	// addressProbeTimeout bounds the wait for the nodes' probes. Each needs two reports and the probe itself.
 	addressProbeTimeout = 7 * time.Second
 	// addressReleaseTimeout bounds the wait for the nodes to give up an address that was just removed.
-	addressReleaseTimeout = 5 * time.Second
+	addressReleaseTimeout = 6 * time.Second
 )
 
 // receiveBalancer registers the new tokens in a report, and adds the node's part in the cluster's address to orders.

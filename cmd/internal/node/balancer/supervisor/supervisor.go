@@ -58,7 +58,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 		if err != nil {
 			s.publish(balancer.Status{Fault: err.Error()})
 		}
-		if sleep.For(ctx, balancer.Heartbeat) != nil {
+		if s.withdrawn || sleep.For(ctx, balancer.Heartbeat) != nil {
 			break
 		}
 	}
