@@ -186,8 +186,17 @@ func TestBlockedEndsBackoff(t *testing.T) {
 	scenario(t, 4, func(w *world) {
 		w.beginOn(3, 4, 3, 1)
 		second, third := w.chunkservers[1], w.chunkservers[2]
-		third.slow = hanging
-		w.load(10*time.Minute, nil)
+		is := func(state chunk.MemberState) func(chunk.Copyset) bool {
+			return func(config chunk.Copyset) bool { return config.Member(third.id).State == state }
+		}
+		for range 6 {
+			third.slow = 0
+			w.all(10*time.Minute, "resync the third member", is(chunk.InSync))
+			third.slow = hanging
+			w.all(5*time.Minute, "drop the third member", is(chunk.Out))
+		}
+		w.load(20*time.Second, nil)
+
 		second.die()
 		third.slow = 0
 		w.endRebuildLimit(third)

@@ -13,7 +13,7 @@ func TestReplicaMutants(t *testing.T) {
 
 var replicaMutants = []mutants.Mutant{
 	// Replica counts.
-	{Name: "wait for the failed one of two replicas", File: "failover.go",
+	{Name: "wait for the failed one of two replicas", File: "failover.go", By: "TestSurvivorOfTwoGoesOnAtOnce",
 		Old: "min(config.WriteMinimum(), countInSync(config))", New: "min(config.Redundancy(), countInSync(config))"},
 	{Name: "raise the write minimum before the replicas are in sync", File: "replicas.go",
 		Old: "reached := min(o.wanted(config), countInSync(config))", New: "reached := o.wanted(config)"},

@@ -118,6 +118,17 @@ func (w *world) beginOn(replicas, copysets, machines, disks int) {
 	w.run(w.now+resumed, nil)
 }
 
+// One of two replicas suffices for writes, so the other does not wait for a dead one.
+func TestSurvivorOfTwoGoesOnAtOnce(t *testing.T) {
+	scenario(t, 4, func(w *world) {
+		w.beginOn(2, 4, 2, 1)
+		dead := w.chunkservers[w.rng.IntN(2)]
+		dead.die()
+		w.all(10*time.Second, "go on with one replica", func(config chunk.Copyset) bool { return config.Member(dead.id).State == chunk.Out })
+		w.recoverAll()
+	})
+}
+
 // TestCutBetweenTwoMachines cuts the link between two machines that both reach the leader. Their
 // disks notice at different times, and the leader may change in between.
 func TestCutBetweenTwoMachines(t *testing.T) {
