@@ -27,6 +27,14 @@ func TestDoubtfulBackups(t *testing.T) {
 	}
 }
 
+// A restored cluster lists no replicas of a drive until that drive has reported them.
+func TestAwaitedDriveMayHoldReplicas(t *testing.T) {
+	t.Parallel()
+	if risk := (&examination{Evidence: new(Evidence)}).risk(client.Chunkserver{ID: 1, Awaited: true}); !strings.Contains(risk, "may be the only current ones") {
+		t.Errorf("the risk is %q", risk)
+	}
+}
+
 func TestDataLoss(t *testing.T) {
 	t.Parallel()
 	empty := client.Chunkserver{Address: "a:1", Connected: true}

@@ -270,6 +270,8 @@ func (e *examination) risk(down ...client.Chunkserver) string {
 		}
 	}
 	switch {
+	case slices.ContainsFunc(down, func(c client.Chunkserver) bool { return c.Awaited }):
+		return "The cluster was restored, and does not know yet which replicas it holds. They may be the only current ones."
 	case blocked.copysets > 0:
 		return "I/O on " + e.share(blocked) + " waits, because too few replicas are left."
 	case alone.copysets > 0:
