@@ -349,7 +349,8 @@ func (c *Client) send(ctx context.Context, made *attempts, action, key string, r
 		if IsSuspended(err) {
 			c.replaceToken(c.token())
 		}
-		if last == nil || ctx.Err() == nil {
+		explainsMore := IsSuspended(err) || !IsSuspended(last) // a server that is down must not hide a suspension
+		if last == nil || ctx.Err() == nil && explainsMore {
 			last = again.err
 		}
 		tlsFailures++
