@@ -189,12 +189,22 @@ func (c *snapshotRollback) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	undo := ""
-	if t.Undo != "" {
-		undo = "; to undo it: localsnap snapshot rollback " + argument(c.Snapshot.file+"@"+t.Undo)
-	}
+	undo := a.undoNote(ctx, snapshotName{file: c.Snapshot.file, name: t.Undo})
 	others := a.groupNote(ctx, c.Snapshot.file, ", but not the other volumes of group ")
 	return a.say(t, "rolled %s back to %v%s%s", c.Snapshot.file, c.Snapshot, others, undo)
+}
+
+// undoNote says how to get at the content that a rollback has retained. It is empty if the snapshot has no name.
+func (a *access) undoNote(ctx context.Context, retained snapshotName) string {
+	if retained.name == "" {
+		return ""
+	}
+
+	name := argument(retained.file + "@" + retained.name)
+	if n, err := a.snapshot(ctx, retained); err == nil && n.Status == client.SnapshotError {
+		return "; to read the previous content: localsnap volume rescue " + name
+	}
+	return "; to undo it: localsnap snapshot rollback " + name
 }
 
 type snapshotDelete struct {

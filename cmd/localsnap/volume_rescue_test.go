@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -11,14 +12,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// A snapshot and a volume are deleted after the backup of the metadata. After the restore, the commands refuse both
-// until they are rescued or deleted.
+// A snapshot and a volume are deleted after the backup of the metadata, and another volume is rolled back. After the
+// restore, the commands refuse them until they are rescued, rolled back or deleted.
 func TestRescueCommand(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -47,6 +49,14 @@ func TestRescueCommand(t *testing.T) {
 	o.run("snapshot", "create", "/gone@lost")
 	o.run("cluster", "backup", in("backup"))
 
+	o.run("snapshot", "rollback", "/db@kept")
+	disk, err := nbd.Client{Address: in("nbd.sock")}.Open(ctx, "/db")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(disk.WriteAt(ctx, []byte("newer"), 0), disk.Close(true)); err != nil {
+		t.Fatal(err)
+	}
 	o.run("snapshot", "delete", "/gone@lost")
 	polltest.Await(t, "the snapshot to be gone", func() bool { return !strings.Contains(o.run("snapshot", "list", "/gone"), "lost") })
 	o.run("volume", "delete", "/gone", "--now")
@@ -72,6 +82,11 @@ func TestRescueCommand(t *testing.T) {
 	o.run("volume", "rescue", "/gone")
 	if list := o.run("volume", "list"); !strings.Contains(list, "error: deleted, read-only") {
 		t.Errorf("the list does not show the rescue:\n%s", list)
+	}
+
+	polltest.Await(t, "the mark of /db", func() bool { return strings.Contains(o.run("volume", "list"), "error: rolled") })
+	if said := o.run("snapshot", "rollback", "/db@kept"); !strings.Contains(said, "volume rescue /db@") {
+		t.Errorf("the rollback of an affected volume says %q", said)
 	}
 
 	o.run("snapshot", "delete", "/gone@lost")
