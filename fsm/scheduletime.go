@@ -30,7 +30,7 @@ func normalTimeOfDay(text string, every uint64) (string, error) {
 	repeatsDaily := microsPerDay%every == 0 || every%microsPerDay == 0
 	if !repeatsDaily {
 		return "", refuse(InvalidArgument, "an interval of %v would drift away from %s: it must divide a day or be whole days; "+
-			"choose another one, or remove the time with localsnap schedule set --at none", duration(every), text)
+			"choose another one, or remove the time by adding --at none", duration(every), text)
 	}
 	return at.Format(timeOfDayLayout), nil
 }
