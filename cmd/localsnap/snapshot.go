@@ -200,11 +200,11 @@ func (a *access) undoNote(ctx context.Context, retained snapshotName) string {
 		return ""
 	}
 
-	name := argument(retained.file + "@" + retained.name)
+	name := retained.file + "@" + retained.name
 	if n, err := a.snapshot(ctx, retained); err == nil && n.Status == client.SnapshotError {
-		return "; to read the previous content: localsnap volume rescue " + name
+		return "; to read the previous content: localsnap volume rescue " + argument(name)
 	}
-	return "; to undo it: localsnap snapshot rollback " + name
+	return "; to undo it: localsnap snapshot rollback " + argument(name)
 }
 
 type snapshotDelete struct {
