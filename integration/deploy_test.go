@@ -217,7 +217,8 @@ func TestContainers(t *testing.T) {
 	ready := func() {
 		t.Helper()
 		if err := wait(ctx, "the cluster to be ready", func() (bool, error) {
-			return api.CreateFile(ctx, client.CreateFileRequest{User: user, File: "/v", Size: 1}) == nil, nil
+			err := api.CreateFile(ctx, client.CreateFileRequest{User: user, File: "/v", Size: 1})
+			return err == nil || client.Refused(err, client.Exists), nil // after the restart, the volume has data
 		}); err != nil {
 			t.Fatal(err)
 		}
