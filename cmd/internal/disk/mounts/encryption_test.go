@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 )
 
@@ -58,8 +59,9 @@ func TestMissingKey(t *testing.T) {
 			_, err = f.mount("db", "1")
 			m.wantError("mount", err, "needs its key")
 			m.checkDetached("db")
-			if len(m.search("db", "anything")) > 0 {
-				t.Error("the volume has allocated blocks")
+			allocated, err := api.GetChangedRanges(t.Context(), client.ChangedRangesRequest{User: user, File: m.volume("db")})
+			if err != nil || len(allocated.Ranges) > 0 {
+				t.Errorf("the volume has the allocated blocks %v: %v", allocated.Ranges, err)
 			}
 		})
 	}
@@ -102,7 +104,13 @@ func TestTakeOverWithoutKey(t *testing.T) {
 	m := newMachine(t, "", "plain")
 	m.encrypted = true
 	m.must(commandLine{m}.create("db"))
-	m.openElsewhere("db", "other", "")
+	formats := client.CreateReservationRequest{User: user, File: m.volume("db"), Machine: "other", Device: "d", Mark: client.Formatting}
+	reservation, err := api.CreateReservation(t.Context(), formats)
+	m.must(err)
+	remote, err := nbd.Client{Address: *gateway}.Open(t.Context(), reservation.Export())
+	m.must(err)
+	defer remote.Close(false)
+
 	m.wantError("attach", m.run("attach", driverFlag(), "--take-over", m.volume("db")), "needs its key")
 	if held := m.reservations("db"); len(held) != 1 || held[0].Machine != "other" || len(m.attached()) > 0 {
 		t.Errorf("reservations: %+v; attached: %v", held, m.attached())
