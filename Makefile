@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run cluster demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run cluster demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-lifecycle bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -402,6 +402,9 @@ ETCD ?= $(or $(shell command -v etcd),bin/etcd)
 
 bench-metadata: build deps $(ETCD) ## compare the metadata's reads and writes with etcd, and time the cycle of a clone, as root also on model SSDs; BASELINE=/path/binary adds another build
 	$(GO) run ./integration/internal/metabench -binary $(BIN) -etcd $(ETCD) $(if $(BASELINE),-baseline $(BASELINE)) $(METAFLAGS)
+
+bench-lifecycle: build ## time create, snapshot, clone, flatten, rollback and delete, through the API and the command line; CEPH=/path/ceph.conf adds RBD
+	$(GO) run ./integration/internal/metabench -binary $(BIN) -lifecycle -rounds 5 $(if $(CEPH),-ceph $(CEPH)) $(METAFLAGS)
 
 # Installing Debian's package would start a server, so this only unpacks the program.
 bin/etcd:

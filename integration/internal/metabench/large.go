@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -180,10 +179,9 @@ func (c *largeCluster) awaitService(ctx context.Context) error {
 
 // command runs a command of localsnap as root, and returns the resources that it has used.
 func (c *largeCluster) command(ctx context.Context, args ...string) (used syscall.Rusage, err error) {
-	cmd := exec.CommandContext(ctx, c.binary, args...)
-	cmd.Env = []string{"HOME=" + c.dir, "LOCALSNAP_USER=root", "LOCALSNAP_SERVERS=" + c.balancer()}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return used, fmt.Errorf("%v: %w: %s", args, err, out)
+	cmd := c.nodes.command(ctx, c.balancer(), args...)
+	if err := execute(cmd); err != nil {
+		return used, err
 	}
 	return *cmd.ProcessState.SysUsage().(*syscall.Rusage), nil
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -61,10 +60,7 @@ func (c *largeCluster) awaitFences(ctx context.Context) (string, error) {
 
 // awaitPurges waits for the purges of the layers that the lost history may have left.
 func (c *largeCluster) awaitPurges(ctx context.Context) (string, error) {
-	return "", until(ctx, func() (bool, error) {
-		metrics, err := get(ctx, http1, "http://"+c.address(c.leader, 0)+"/metrics")
-		return bytes.Contains(metrics, []byte(`localsnap_job_volumes{kind="purge"} 0`+"\n")), err
-	})
+	return "", until(ctx, func() (bool, error) { return c.purgesAreDone(ctx) })
 }
 
 // joining returns a step in which a node starts its metadata server without a state.

@@ -6,6 +6,7 @@
 // the medians of the rounds.
 //
 // With -records, it measures the work that depends on the size of the state instead (large.go).
+// With -lifecycle, it compares the operations on a volume with those of Ceph RBD instead (lifecycle.go).
 package main
 
 import (
@@ -34,6 +35,8 @@ type settings struct {
 	only                   regexp.Regexp
 	length                 time.Duration
 	rounds, records        int
+	lifecycle              bool
+	ceph                   string
 }
 
 func main() {
@@ -52,6 +55,8 @@ func main() {
 	flag.DurationVar(&s.length, "time", 2*time.Second, "length of one round of one system")
 	flag.IntVar(&s.rounds, "rounds", 3, "rounds of each load")
 	flag.IntVar(&s.records, "records", 0, "instead of the loads, measure the work on a state with this many records, at least 1000")
+	flag.BoolVar(&s.lifecycle, "lifecycle", false, "instead of the loads, time create, snapshot, clone, flatten, rollback and delete")
+	flag.StringVar(&s.ceph, "ceph", "", "compare -lifecycle with Ceph RBD, using this ceph.conf `file` of a running cluster with a pool named rbd")
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -79,6 +84,10 @@ func (s *settings) run(ctx context.Context) error {
 	if s.rounds < 1 || s.length <= 0 || s.flush <= 0 {
 		return errors.New("-rounds, -time and -flush must be positive")
 	}
+	if s.lifecycle {
+		return s.measureLifecycles(ctx)
+	}
+
 	setups := strings.Split(s.setups, ",")
 	for _, setup := range setups {
 		if setup != ownDisk && setup != modelSSD {

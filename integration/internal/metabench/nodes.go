@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,23 @@ type nodes struct {
 	writer    *nbd.Remote // keeps the origin open, as a database would
 }
 
+// start runs the nodes and their balancer, and fills the origin.
 func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary string) error {
+	if err := n.startMembers(ctx, on, binary); err != nil {
+		return err
+	}
+
+	if err := n.launchBalancer(s.balancerConfig); err != nil {
+		return err
+	}
+	if err := n.await(ctx, n.openOrigin, n.findLeader); err != nil {
+		return err
+	}
+	return n.fillOrigin(ctx)
+}
+
+// startMembers runs only the nodes, and waits until all have joined.
+func (n *nodes) startMembers(ctx context.Context, on *storage, binary string) error {
 	if err := n.prepare(on); err != nil {
 		return err
 	}
@@ -44,17 +61,7 @@ func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary stri
 			return err
 		}
 	}
-	if err := n.await(ctx, n.checkComplete); err != nil {
-		return err
-	}
-
-	if err := n.launchBalancer(s.balancerConfig); err != nil {
-		return err
-	}
-	if err := n.await(ctx, n.openOrigin, n.findLeader); err != nil {
-		return err
-	}
-	return n.fillOrigin(ctx)
+	return n.await(ctx, n.checkComplete)
 }
 
 // nodeCommand returns the command that runs a member. It has all roles, unless a flag selects some.
@@ -136,6 +143,19 @@ func (n *nodes) callAPI(ctx context.Context, address, action string) error {
 
 	_, err = send(http1, request)
 	return err
+}
+
+// command returns a command of localsnap that acts as root at the given servers, and ignores the caller's settings.
+func (n *nodes) command(ctx context.Context, servers string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, n.binary, args...)
+	cmd.Env = []string{"HOME=" + n.dir, "LOCALSNAP_USER=root", "LOCALSNAP_SERVERS=" + servers}
+	return cmd
+}
+
+// purgesAreDone reports whether the leader has no purge left to do.
+func (n *nodes) purgesAreDone(ctx context.Context) (bool, error) {
+	metrics, err := get(ctx, http1, "http://"+n.address(n.leader, 0)+"/metrics")
+	return bytes.Contains(metrics, []byte(`localsnap_job_volumes{kind="purge"} 0`+"\n")), err
 }
 
 // saveProfile writes a member's CPU profile of the next seconds to a file.

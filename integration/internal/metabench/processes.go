@@ -78,6 +78,14 @@ func (p *processes) startProcess(cmd *exec.Cmd, position int) (*launch.Process, 
 	return launch.Start(cmd, p.logFile(position))
 }
 
+// execute runs a command to its end. Its error has the command's output.
+func execute(cmd *exec.Cmd) error {
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", cmd, err, out)
+	}
+	return nil
+}
+
 // stop kills the processes.
 func (p *processes) stop() {
 	for _, process := range p.running {
