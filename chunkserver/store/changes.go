@@ -55,13 +55,14 @@ func (s *Store) survey(ref chunk.Ref, trusted chunk.LSN) ([]chunk.LayerSurvey, e
 	for n := 0; n < len(layers) && layers[n].Seq <= 1; n++ {
 		l := &layers[n]
 		for i := range index.Each(l.Fresh) {
-			shares, _ := kin.Shares(l.Seq, i) // only an estimate needs them
-			if len(shares) > 0 && l.Shared == nil {
+			shared, _ := kin.SharedBlocks(l.Seq, i) // only an estimate needs them
+			if shared == 0 {
+				continue
+			}
+			if l.Shared == nil {
 				l.Shared = make([]byte, len(l.Sizes))
 			}
-			for _, from := range shares {
-				l.Shared[bits.OnesCount64(l.Fresh&(1<<i-1))] += byte(len(from.Sums))
-			}
+			l.Shared[bits.OnesCount64(l.Fresh&(1<<i-1))] = byte(bits.OnesCount64(shared))
 		}
 	}
 	return layers, err

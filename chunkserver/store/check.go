@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/bits"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -97,16 +98,11 @@ func (s *Store) checkInPass(ctx context.Context, ref chunk.Ref, verified *verifi
 	var batch []storedBlock
 	counter, skipped := s.data.Counter(), 0
 	unreadable := s.index.Walk(ref, func(i int, entry *index.Entry) (err error) {
-		for j := range index.Each(entry.Data) {
-			a, stored := entry.Locations[j].Addr()
-			shared := stored && counter.Count(a) > 1
-			if shared && verified.has(a) {
-				skipped++
-				continue
-			}
-
-			batch = append(batch, storedBlock{entry.Locations[j], entry.Sums[j], int32(i*chunk.PartBlocks + j), entry.Seq, shared})
-			if stored {
+		shared, done := verified.among(entry, counter)
+		skipped += bits.OnesCount64(done)
+		for j := range index.Each(entry.Data &^ done) {
+			batch = append(batch, storedBlock{entry.Locations[j], entry.Sums[j], int32(i*chunk.PartBlocks + j), entry.Seq, shared>>j&1 != 0})
+			if a, stored := entry.Locations[j].Addr(); stored {
 				if err := counter.Confirm(a); err != nil {
 					report(Finding{Block: -1, Reason: err.Error()})
 				}

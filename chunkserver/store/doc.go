@@ -166,8 +166,8 @@
 //     record until Store.Reclaim.
 //   - Layers are never merged. With rotating snapshots, a part's record grows until each block has an
 //     entry of its own.
-//   - A flattened clone has its own index records, which take about a thousandth of the data that it shares. A resync
-//     copies them, and the scrub reads them.
+//   - Flattened clones share index pages, but each has its own directories and references. A flatten, a resync and the
+//     scrub therefore process each clone's records. A corrupt shared page costs the records of all its chunks.
 //   - A repair gives the layer its own copy of a shared block. So does the restored record of a
 //     volume whose clones share its blocks.
 //   - Every read verifies checksums, even from the page cache. For a cached 1 MiB read, that takes

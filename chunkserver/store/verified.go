@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 )
 
 // verifiedBlocks lists the shared blocks that one pass over many chunks has found intact, so that it reads each of them
@@ -23,9 +24,17 @@ func newVerifiedBlocks(skip func(context.Context, int) error) *verifiedBlocks {
 	return &verifiedBlocks{skip: skip, bitmaps: make(map[blockspace.Addr]*[bitmapBlocks / 64]uint64)}
 }
 
-func (v *verifiedBlocks) has(a blockspace.Addr) bool {
-	bitmap := v.bitmaps[a/bitmapBlocks]
-	return bitmap != nil && bitmap[a%bitmapBlocks/64]>>(a%64)&1 != 0
+// among returns the shared blocks of an entry, and those of them that are listed.
+func (v *verifiedBlocks) among(entry *index.Entry, counter *blockspace.Counter) (shared, listed uint64) {
+	for span := range entry.Spans() {
+		shared |= span.Among(counter.Shared(span.Slot))
+
+		first := blockspace.First(span.Slot)
+		if bitmap := v.bitmaps[first/bitmapBlocks]; bitmap != nil {
+			listed |= span.Among(bitmap[first%bitmapBlocks/64])
+		}
+	}
+	return shared, shared & listed
 }
 
 func (v *verifiedBlocks) add(a blockspace.Addr) {

@@ -30,6 +30,8 @@ const (
 	writesPerClone = 4
 	// indexShare is about the inverse of the size of a volume's index, as a fraction of its data.
 	indexShare = 800
+	// cloneRecords is about the size of a clone's directories and its own index pages.
+	cloneRecords = 128 << 10
 	// meteredReserve is the reserve of the drives.
 	meteredReserve = 32 * mib
 	// minUsable is the smallest drive, without its reserve, that receives replicas for balance.
@@ -77,7 +79,7 @@ func startFarm(t *testing.T) *cloneFarm {
 		f.clones, f.image = *flattenedClones, gib
 	}
 	f.distinct = f.image + uint64(f.clones)*writesPerClone*chunk.BlockSize
-	f.usable = max(minUsable, 2*(f.distinct+uint64(f.clones)*f.image/indexShare))
+	f.usable = max(minUsable, 2*(f.distinct+uint64(f.clones)*cloneRecords))
 
 	servers := startServers(t, Server{}, nil)
 	servers.stores, servers.hosts = make(map[int]store.Options), make(map[int]string)
@@ -151,6 +153,20 @@ func (f *cloneFarm) step(name string, reads, writes int64, do func()) {
 		f.t.Errorf("to %s, the drives have read %d MiB and written %d MiB, for %d MiB of distinct data", name, read/mib, written/mib, f.distinct/mib)
 	}
 	f.checkSpace(name)
+	f.checkIndex(name)
+}
+
+// checkIndex checks that the clones share their index pages. A drive may have several copies of the image's pages, as
+// each of its starts makes one, and holes between them.
+func (f *cloneFarm) checkIndex(when string) {
+	f.t.Helper()
+	imagePages := max(f.image/indexShare, gib/chunk.Size*chunk.BlockSize)
+	limit := 6*imagePages + 2*uint64(f.clones)*writesPerClone*chunk.BlockSize
+	for i, d := range f.drives {
+		if pages := d.allocated("index"); pages > limit {
+			f.t.Errorf("at the step %q, the index pages of drive %d take %d bytes, want at most %d", when, i+1, pages, limit)
+		}
+	}
 }
 
 // checkSpace checks that no figure counts shared blocks more than once.

@@ -13,17 +13,29 @@ serve() { # BINARY
 serve "$new"
 await localsnap pool set default --replicas 1 --confirm
 await localsnap volume create /v 1G
+localsnap volume create /image 1G
+await io /image "write -P 99 0 8M"
+localsnap snapshot create /image@v1
 
-# round SIGNAL BINARY changes an old chunk and a new one, restarts the drive, and reads all snapshots.
+# round SIGNAL BINARY changes an old chunk and a new one, restarts the drive, and reads all snapshots. It also flattens
+# three clones, which share index pages in this version. Their other version then changes one and deletes one.
 rounds=0
 round() {
   rounds=$((rounds + 1))
   for at in 0 $((16 * rounds))M; do await io /v "write -P $rounds $at 4k"; done
   localsnap snapshot create "/v@s$rounds"
+  for clone in a b c; do
+    localsnap clone create /image@v1 "/$clone$rounds"
+    localsnap clone flatten --wait "/$clone$rounds"
+  done
   kill "$1" "$drive"
   wait "$drive" || true
   serve "$2"
+  await localsnap volume delete --now "/a$rounds"
+  for part in $(seq 0 9); do await io "/b$rounds" "write -P $rounds $((256 * part))k 256k"; done
   for i in $(seq $rounds); do
+    io "/b$i" "read -P $i 0 2560k" -c "read -P 99 2560k 5632k"
+    io "/c$i" "read -P 99 0 8M"
     for at in 0 $((16 * i))M; do io "/v@s$i" "read -P $i $at 4k" -r; done
   done
 }
@@ -34,4 +46,7 @@ round -TERM "$old"
 round -KILL "$new"
 round -KILL "$old"
 round -TERM "$new"
+kill "$drive"
+wait "$drive" || true
+for binary in "$old" "$new"; do "$binary" store verify /srv/drive; done
 if grep -E 'damage found|is damaged|corrupt|hole|lost' /srv/drive.log; then fail "the drive has taken the other version's files for damaged"; fi

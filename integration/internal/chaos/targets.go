@@ -122,7 +122,7 @@ func targets(releases []string) []target {
 		}),
 		// From 25,000 steps on, TestRandomHistories also checks that each kind of fault has struck.
 		repeated("store-model", 2, 100*time.Second, func(seed uint64) []step {
-			return []step{goTest(store, "TestRandomHistories", "-seed %d -histories 500 -length 50", seed)}
+			return []step{goTest(store, "TestRandomHistories TestRandomFamilies", "-seed %d -histories 500 -length 50", seed)}
 		}),
 		repeated("store-faults", 2, time.Minute, func(seed uint64) []step {
 			return []step{goTest(store, "TestKilledProcess TestMembersAreBroughtTogether TestFlippedBit TestLostDatabasePage TestForgetfulDrive",

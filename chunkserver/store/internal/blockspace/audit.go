@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/store/slots"
 )
 
 // maxRemembered bounds the regions that a Counter keeps in memory.
@@ -29,19 +30,49 @@ func (c *Counter) Outdated() bool { return c.epoch != c.space.Epoch() }
 
 // Count returns the number of references to a block as of a recent checkpoint.
 func (c *Counter) Count(a Addr) int {
-	s, n := c.space, int(a.Slot()/regionSlots)
+	n, _ := c.Alike(a.Slot(), a.bit())
+	return n
+}
+
+// Alike returns the Count of the first of some blocks of a slot, and those of them that have the same.
+func (c *Counter) Alike(slot slots.ID, blocks uint64) (n int, alike uint64) {
+	first, alike := blocks&-blocks, blocks
+	planes := c.planesOf(slot)
+	for k := range planes {
+		if word := planes[k][slot%regionSlots]; word&first != 0 {
+			n, alike = n+1<<k, alike&word
+		} else {
+			alike &^= word
+		}
+	}
+	return n, alike
+}
+
+// Shared returns the blocks of a slot whose Count exceeds 1.
+func (c *Counter) Shared(slot slots.ID) (blocks uint64) {
+	planes := c.planesOf(slot)
+	for k := 1; k < len(planes); k++ {
+		blocks |= planes[k][slot%regionSlots]
+	}
+	return blocks
+}
+
+// planesOf returns the saved counts of a slot's region. There are none if it cannot be read.
+func (c *Counter) planesOf(slot slots.ID) [][regionSlots]uint64 {
+	n := int(slot / regionSlots)
 	saved, known := c.regions[n]
 	if !known {
 		if len(c.regions) == maxRemembered {
 			clear(c.regions)
 		}
-		saved, _ = s.read(n, summary{free: all})
+		saved, _ = c.space.read(n, summary{free: all})
 		c.regions[n] = saved
 	}
+
 	if saved == nil {
-		return 0
+		return nil
 	}
-	return saved.of(a)
+	return saved.planes
 }
 
 // Confirm checks that a block is counted or held. The caller must have found a reference to it

@@ -47,16 +47,6 @@ func (c *counts) used(slot int) (blocks uint64) {
 	return blocks
 }
 
-// of returns the count of the block at a.
-func (c *counts) of(a Addr) (n int) {
-	for k := range c.planes {
-		if c.planes[k][a.Slot()%regionSlots]&a.bit() != 0 {
-			n += 1 << k
-		}
-	}
-	return n
-}
-
 // holes returns the holes of a slot.
 func (c *counts) holes(slot int) uint64 {
 	if used := c.used(slot); used != 0 && c.sparse>>slot&1 == 0 {

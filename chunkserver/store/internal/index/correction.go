@@ -152,14 +152,12 @@ func (t *Table) correction(ref chunk.Ref, turns []space.Turn, owners *blockspace
 	own := make([]space.Layer, len(s.layers))
 	bySharing := map[space.Life][]space.Layer{{}: own}
 	counted, kin := delta{blocks: make(map[lifetime]int64)}, t.Kin(ref)
-	var entry Entry
 	for i, r := range s.parts {
 		counted.count(r, all, 1)
 		for e := (rawEntry{}); r.next(&e); {
 			n, _ := s.find(e.seq)
 			own[n].Data[i], own[n].Zero[i] = e.data, e.zero
-			e.decode(&entry)
-			groups, err := kin.groupShared(&s.directory, &entry, i, owners)
+			groups, err := kin.groupShared(&s.directory, &e, i, owners)
 			if err != nil {
 				return nil, err
 			}
@@ -196,41 +194,36 @@ type sharedGroup struct {
 }
 
 // groupShared returns the shared blocks of an entry in part i of k's chunk, which has the directory d.
-func (k *Kin) groupShared(d *directory, e *Entry, i int, owners *blockspace.Counter) (groups []sharedGroup, err error) {
-	var (
-		counts        [chunk.PartBlocks]uint32
-		shared, later uint64
-	)
-	for j := range Each(e.Data) {
-		if a, stored := e.Locations[j].Addr(); stored {
-			counts[j] = uint32(owners.Count(a))
+func (k *Kin) groupShared(d *directory, e *rawEntry, i int, owners *blockspace.Counter) (groups []sharedGroup, err error) {
+	var shared uint64
+	for s := range k.decode(e).Spans() {
+		for s.Blocks != 0 {
+			count, alike := owners.Alike(s.Slot, s.InSlot())
+			blocks := s.Among(alike)
+			if count > 1 {
+				groups = append(groups, sharedGroup{space.Life{Owners: uint32(count), Rank: space.First}, blocks})
+				shared |= blocks
+			}
+			s.Blocks &^= blocks
 		}
-		if counts[j] > 1 {
-			shared |= 1 << j
-		}
+	}
+	if !d.inherits || e.seq > chunk.FlattenSeq {
+		return groups, nil
 	}
 
-	if d.inherits && e.Seq <= chunk.FlattenSeq {
-		shares, err := k.find(d.copyset, e, i, shared, false)
-		if err != nil {
-			return nil, err
-		}
-		for _, s := range shares {
-			later |= s.Blocks
+	shares, err := k.find(d.copyset, e, i, shared, false)
+	later := blocksOf(shares)
+	for n, g := range groups {
+		switch g.blocks & later {
+		case 0:
+		case g.blocks:
+			groups[n].sharing.Rank = space.Later
+		default:
+			groups[n].blocks &^= later
+			groups = append(groups, sharedGroup{space.Life{Owners: g.sharing.Owners, Rank: space.Later}, g.blocks & later})
 		}
 	}
-
-	for j := range Each(shared) {
-		sharing := space.Life{Owners: counts[j], Rank: space.First}
-		if later>>j&1 != 0 {
-			sharing.Rank = space.Later
-		}
-		if len(groups) == 0 || groups[len(groups)-1].sharing != sharing {
-			groups = append(groups, sharedGroup{sharing: sharing})
-		}
-		groups[len(groups)-1].blocks |= 1 << j
-	}
-	return groups, nil
+	return groups, err
 }
 
 // A recount holds recomputed corrections that are not saved yet.

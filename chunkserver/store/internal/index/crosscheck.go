@@ -11,8 +11,8 @@ import (
 )
 
 // If a drive loses the write of a database page, that page can keep an older directory, whose own checksum is valid.
-// Reads would then return old data. So a chunk's member, which is in another bucket, ends with the checksum of the
-// current directory:
+// Reads would then return old data. So a chunk's member, which is in another bucket, has the checksum of the
+// current directory after its stamps:
 //
 //	0 0 0 | uvarint CRC32C of the directory | 0 0
 //
@@ -34,6 +34,16 @@ func checksumIn(member []byte) (sum uint32, found bool) {
 	}
 	x, _ := uvarint(rest)
 	return uint32(x), true
+}
+
+// afterChecksum returns the bytes of an encoded member that follow the checksum and its two zeros.
+func afterChecksum(member []byte) []byte {
+	rest := eachStamp(member, func(chunk.Seq, layerStamps) {})
+	if len(rest) == 0 {
+		return nil
+	}
+	_, rest = uvarint(rest)
+	return rest[2:]
 }
 
 // confirms reports whether an encoded member, which may be nil, was saved together with an encoded directory.

@@ -24,6 +24,8 @@ type directory struct {
 	layers   []layerParts
 	pages    []pageUse // never modified, only replaced
 	pruned   chunk.LSN // of the last change that removed an entry; see stamps.go
+
+	inherited chunk.LSN // bounds the last change of the entries that have inheritedLSN; see stamps.go
 }
 
 // layerParts lists the parts of a layer. A directory has them in ascending order.
@@ -35,7 +37,8 @@ type layerParts struct {
 }
 
 // A page holds the records of some parts of one chunk, each preceded by its length as a uvarint.
-// It takes one block, unless it holds a single longer record. A page is never rewritten.
+// It takes one block, unless it holds a single longer record. A page is never rewritten. Other chunks may refer to the
+// same blocks (sharedpage.go), each with its own page object.
 type page struct {
 	holds  uint64 // parts
 	length int
@@ -167,6 +170,7 @@ func decodeLayers(b []byte) (d directory, pages []byte) {
 		x[i], b = uvarint(b)
 	}
 	d = directory{copyset: chunk.CopysetID(x[0]), lsn: chunk.LSN(x[1]), blocks: int64(x[2]), inherits: b[0] != 0}
+	d.inherited = d.lsn
 	n, b := uvarint(b[1:])
 	d.layers = make([]layerParts, n)
 	var seq, step uint64

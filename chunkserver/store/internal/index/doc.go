@@ -4,7 +4,8 @@
 // A record has the entries of one part in all layers of a chunk: which blocks hold data or zeros,
 // where, and with which checksums (record.go). Records are packed into immutable 4 KiB pages. A
 // chunk's directory, in bbolt, lists its layers and pages (directory.go). A lookup therefore reads
-// one page, whatever the number of snapshots, and a checkpoint writes only the changed records.
+// one page, whatever the number of snapshots, and a checkpoint writes only the changed records. Flattened
+// clones share the pages of the records that they have in common (sharedpage.go).
 //
 // A purge works by reachability: it lists the remaining views, and removes every block that none of
 // them can read. A location is freed when its last entry is gone (package blockspace).

@@ -230,7 +230,10 @@ func (c *state) updateDirectory(i int, entries []Entry, blocks int64, by Stamp, 
 	if len(c.layers) == 0 {
 		blocks, c.inherits = -c.blocks, false // 0.3.0 also counted the blocks of lost entries
 	}
-	c.inherits = c.inherits || why == inheriting
+	if why == inheriting {
+		c.inherits, c.inherited = true, max(c.inherited, by.LSN)
+		c.inheritedParts |= 1 << i
+	}
 	c.blocks += blocks
 	return blocks
 }

@@ -49,6 +49,10 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 	if !writer {
 		get = func(ref chunk.Ref, i int) (part, error) { return t.lookup(ref, i, true) }
 	}
+	wanted, err := t.partsToResolve(op)
+	if err != nil {
+		return nil, err
+	}
 	parents := make(map[string]*[chunk.Parts]inherited)
 	var main chunk.LayerID
 	guessed := false
@@ -57,7 +61,7 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 			continue
 		}
 		parts := new([chunk.Parts]inherited)
-		for i := range parts {
+		for i := range Each(wanted) {
 			if parts[i], err = inherit(v.Parent(), op.Ref.Index, i, get); err != nil {
 				return nil, err
 			}
@@ -109,6 +113,36 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 		}
 	}
 	return lacks, nil
+}
+
+// partsToResolve returns the parts of the parents that a flatten must examine. If they have several layers or a lost
+// entry, the choice of the main layer needs all parts. Otherwise those in the flatten's range suffice.
+func (t *Table) partsToResolve(op *chunk.Op) (wanted uint64, err error) {
+	var only *chunk.LayerID
+	for _, view := range op.Views {
+		for v := view.Parent(); v != nil; v = v.Parent() {
+			d, err := t.outline(chunk.Ref{Volume: v.Volume(), Index: op.Ref.Index})
+			if err != nil {
+				return 0, err
+			}
+
+			for _, l := range d.layers {
+				if !v.Lineage().Sees(l.seq) {
+					continue
+				}
+				id := chunk.LayerID{Ref: d.ref, Seq: l.seq}
+				if another := only != nil && *only != id; another || l.lost != 0 {
+					return all, nil
+				}
+				only = &id
+			}
+		}
+	}
+
+	for i := range PartsOf(op.Off, op.Len) {
+		wanted |= 1 << i
+	}
+	return wanted, nil
 }
 
 // inherit resolves part i of a view.

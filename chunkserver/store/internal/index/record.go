@@ -105,7 +105,8 @@ func (e *Entry) empty() bool { return e.Data|e.Zero == 0 }
 //	runs that cover the data blocks in order: u8 number of blocks | uvarint base
 //
 // The location of a block is the base of its run plus its position in the part, so a slot remains
-// one run when some of its blocks are freed. See appendSet for the encoding of a set.
+// one run when some of its blocks are freed. See appendSet for the encoding of a set. The LSN may be
+// a placeholder (sharedpage.go).
 type record struct{ head, rest []byte }
 
 func (r record) len() int { return len(r.head) + len(r.rest) }
@@ -158,14 +159,36 @@ func (r record) entries(list []rawEntry) []rawEntry {
 	return list
 }
 
-func (e *rawEntry) lsn() chunk.LSN {
+// lsn returns the LSN of the last change. inherited is that of the entry's directory.
+func (e *rawEntry) lsn(inherited chunk.LSN) chunk.LSN {
 	lsn, _ := uvarint(e.body)
+	if chunk.LSN(lsn) == inheritedLSN {
+		return inherited
+	}
 	return chunk.LSN(lsn)
+}
+
+// blocks returns the encoded checksums and locations.
+func (e *rawEntry) blocks() []byte {
+	_, blocks := uvarint(e.body)
+	return blocks
+}
+
+// isStored reports whether all data blocks are in the data space.
+func (e *rawEntry) isStored() bool {
+	for runs := e.blocks()[4*bits.OnesCount64(e.data):]; len(runs) > 0; {
+		base, rest := uvarint(runs[1:])
+		if Location(base) >= Missing {
+			return false
+		}
+		runs = rest
+	}
+	return true
 }
 
 // each calls fn for the data blocks in wanted, in order.
 func (e *rawEntry) each(wanted uint64, fn func(i int, at Location, sum uint32)) {
-	_, sums := uvarint(e.body)
+	sums := e.blocks()
 	runs := sums[4*bits.OnesCount64(e.data):]
 	var base uint64
 	covered := 0
@@ -180,9 +203,22 @@ func (e *rawEntry) each(wanted uint64, fn func(i int, at Location, sum uint32)) 
 	}
 }
 
-func (e *rawEntry) decode(into *Entry) {
-	into.Seq, into.LSN, into.Data, into.Zero, into.Lost = e.seq, e.lsn(), e.data, e.zero, false
-	e.each(all, func(i int, at Location, sum uint32) { into.Locations[i], into.Sums[i] = at, sum })
+// decode decodes e. For inherited, see lsn.
+func (e *rawEntry) decode(into *Entry, inherited chunk.LSN) {
+	into.Seq, into.LSN, into.Data, into.Zero, into.Lost = e.seq, e.lsn(inherited), e.data, e.zero, false
+
+	sums := e.blocks()
+	runs := sums[4*bits.OnesCount64(e.data):]
+	for left := e.data; left != 0; {
+		length := runs[0]
+		base, next := uvarint(runs[1:])
+		for range length {
+			i := bits.TrailingZeros64(left) % chunk.PartBlocks
+			into.Locations[i], into.Sums[i] = Location(base)+Location(i), binary.LittleEndian.Uint32(sums)
+			left, sums = left&(left-1), sums[4:]
+		}
+		runs = next
+	}
 }
 
 // maxEntryLen bounds the length of an encoded entry.

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"hash/crc32"
 	"maps"
-	"math/bits"
 	"slices"
 	"time"
 
@@ -23,7 +21,7 @@ import (
 const (
 	bucketChunks     kv.Bucket = "chunks"     // chunk -> its directory
 	bucketRelatives  kv.Bucket = "relatives"  // u32 index, u64 volume -> u32 copyset
-	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost, stamps (stamps.go), checksum (crosscheck.go)
+	bucketMembers    kv.Bucket = "members"    // u32 copyset, chunk -> u64 LSN, i64 time of deletion or 0, u8 lost, stamps (stamps.go), checksum (crosscheck.go), one more stamp
 	bucketTombstones kv.Bucket = "tombstones" // i64 time of deletion, u32 copyset, chunk -> nothing
 	bucketLost       kv.Bucket = "lost"       // u32 copyset, chunk -> nothing
 	bucketTable      kv.Bucket = "table"      // "state" -> u64 blocks, u64 unmoved blocks, and each u32 copyset, u64 horizon; "leaks" -> u8 see leaks
@@ -72,7 +70,7 @@ func decodeMember(b []byte) member {
 func New(db *kv.DB, data, pages *blockspace.Space, probe func() error, cacheBytes int64) *Table {
 	return &Table{
 		db: db, data: data, pages: pages, probe: probe, cacheBytes: cacheBytes, suspects: make(chan chunk.Ref, maxSuspects),
-		Corrupt: func(chunk.Ref) {}, tombstones: uncounted,
+		Corrupt: func(chunk.Ref) {}, tombstones: uncounted, hints: make(pageHints),
 		chunks: make(map[chunk.Ref]*state), unsaved: make(map[chunk.VolumeID]map[uint32]*state),
 		horizons: make(map[chunk.CopysetID]chunk.LSN),
 		sums:     make(map[chunk.VolumeID]*sum), counts: make(deltas), altered: make(map[chunk.VolumeID]uint64),
@@ -129,6 +127,7 @@ type captured struct {
 	version
 	of               *state
 	written, purged  uint64
+	inheritedParts   uint64
 	linked, released bool
 	scattered        [len(listBuckets)]uint64
 }
@@ -146,9 +145,12 @@ func (t *Table) Capture() *Capture {
 	u.chunks = make([]captured, 0, t.dirtyCount.Load())
 	for _, of := range t.unsaved {
 		for _, c := range of {
-			u.chunks = append(u.chunks, captured{version: c.clone(), of: c, written: c.written, purged: c.purged, linked: c.linked, released: c.released})
+			u.chunks = append(u.chunks, captured{
+				version: c.clone(), of: c, written: c.written, purged: c.purged, inheritedParts: c.inheritedParts,
+				linked: c.linked, released: c.released,
+			})
 			c.changed, c.saving, c.dirty, c.written, c.purged = false, true, 0, 0, 0
-			c.linked, c.released = false, false
+			c.inheritedParts, c.linked, c.released = 0, false, false
 		}
 	}
 	for _, c := range t.garbage {
@@ -179,12 +181,12 @@ func (t *Table) WritePages(u *Capture) error {
 		}
 	}
 	slices.SortFunc(u.chunks, func(a, b captured) int { return a.ref.Compare(b.ref) })
-	w := pageWriter{table: t, changes: u.pages.Changes, run: buffer.Take(chunk.PartSize)[:0]}
+	w := pageWriter{table: t, changes: u.pages.Changes, sharer: t.newPageSharer(), run: buffer.Take(chunk.PartSize)[:0]}
 	defer buffer.Give(w.run)
 	for i := range u.chunks {
 		c := &u.chunks[i]
 		c.scattered = c.findScattered()
-		if err := w.repack(&c.version); err != nil {
+		if err := w.repack(c); err != nil {
 			return err
 		}
 	}
@@ -223,104 +225,6 @@ func (t *Table) release(u *Capture, v *version) error {
 		d.blocks[l] += n
 	}
 	return nil
-}
-
-// A pageWriter writes new pages, and coalesces adjacent ones.
-type pageWriter struct {
-	table   *Table
-	changes *blockspace.Changes
-	run     []byte // not yet written
-	at      blockspace.Addr
-	content []byte // scratch space
-}
-
-// repack moves the edited records of v to new pages. So that a random write does not cost a page,
-// the other records stay where they are, unless their page is a quarter obsolete or half empty.
-func (w *pageWriter) repack(v *version) error {
-	var records [chunk.Parts]record
-	for i := range Each(v.edited) {
-		records[i] = v.records[rank(v.edited, i)]
-	}
-	var kept []pageUse
-	for _, p := range v.pages {
-		p.live &^= v.edited
-		if p.live != 0 {
-			dense := 4*bits.OnesCount64(p.live) >= 3*bits.OnesCount64(p.holds) && 2*p.length >= chunk.BlockSize
-			var live recordSet
-			if !dense {
-				live, _ = w.table.recordsIn(v.ref, p.page, p.live) // a corrupt page stays, for a writer to find
-			}
-			if live.parts == 0 {
-				kept = append(kept, p)
-				continue
-			}
-			for i := range Each(p.live) {
-				records[i] = live.record(i)
-			}
-		}
-		for _, a := range p.addrs {
-			w.changes.Remove(a)
-		}
-	}
-	left := 0
-	for _, r := range records {
-		if r.len() > 0 {
-			left += r.len() + 2
-		}
-	}
-	for i := 0; left > 0; {
-		share := left / blocksFor(left) // pages of equal length leave room to grow in each
-		p, content := new(page), w.content[:0]
-		for ; i < chunk.Parts && len(content) < share; i++ {
-			r := records[i]
-			if r.len() == 0 {
-				continue
-			}
-			if p.holds != 0 && len(content)+2+r.len() > chunk.BlockSize {
-				break
-			}
-			content = append(append(binary.AppendUvarint(content, uint64(r.len())), r.head...), r.rest...)
-			p.holds, left = p.holds|1<<i, left-r.len()-2
-		}
-		w.content = content
-		if err := w.write(p, content); err != nil {
-			return err
-		}
-		kept = append(kept, pageUse{p, p.holds})
-	}
-	v.pages = kept
-	return nil
-}
-
-var zeroBlock [chunk.BlockSize]byte
-
-func (w *pageWriter) write(p *page, content []byte) (err error) {
-	p.length, p.sum = len(content), crc32.Checksum(content, castagnoli)
-	if p.addrs, err = w.table.pages.Allocate(nil, blocksFor(p.length), false); err != nil {
-		return err
-	}
-	for i, a := range p.addrs {
-		if len(w.run) == chunk.PartSize || a != w.at+blockspace.Addr(len(w.run)/chunk.BlockSize) {
-			if err := w.flush(); err != nil {
-				return err
-			}
-			w.at = a
-		}
-		block := content[i*chunk.BlockSize : min(len(content), (i+1)*chunk.BlockSize)]
-		w.run = append(append(w.run, block...), zeroBlock[len(block):]...)
-		w.changes.Add(a)
-	}
-	w.table.cachePage(p, recordSet{p.holds, bytes.Clone(content)})
-	return nil
-}
-
-func (w *pageWriter) flush() error {
-	if len(w.run) == 0 {
-		return nil
-	}
-	run := w.run
-	w.run = run[:0]
-	return w.table.pages.Write(run, w.at)
 }
 
 // Save adds u to a transaction. If the transaction fails, Save may be called again.
@@ -429,7 +333,7 @@ func (b *batch) addChunk(tx *bbolt.Tx, u *Capture, c *captured, layers layerChan
 		return
 	}
 	encoded := c.encode()
-	b.set(bucketMembers, inCopyset, appendChecksum(member, encoded))
+	b.set(bucketMembers, inCopyset, c.appendInherited(appendChecksum(member, encoded)))
 	b.set(bucketChunks, key, encoded)
 	if value == nil || moved {
 		b.set(bucketRelatives, relativeKey(c.ref), le.AppendUint32(nil, uint32(c.copyset)))

@@ -15,6 +15,10 @@ import (
 //
 // Each stamp is an upper bound. A chunk in memory has only those that were set since it was loaded.
 // The others are 0.
+//
+// The entries in shared pages have no LSN of their own. One stamp of the chunk bounds them all, and is always in memory.
+// It follows the directory's checksum in the member (crosscheck.go), as a uvarint. Version 0.12.0 ignores it, and drops it
+// when it changes the chunk. The chunk's last change then takes its place.
 
 // layerStamps are the stamps of one layer.
 type layerStamps struct {
@@ -112,6 +116,26 @@ func eachStamp(member []byte, fn func(chunk.Seq, layerStamps)) (rest []byte) {
 		fn(seq, layerStamps{chunk.LSN(x[1]), chunk.LSN(x[2])})
 	}
 	return rest
+}
+
+// appendInherited appends the stamp of the entries in shared pages to a member that ends with its checksum.
+func (d *directory) appendInherited(member []byte) []byte {
+	if !d.inherits {
+		return member
+	}
+	return binary.AppendUvarint(member, uint64(d.inherited))
+}
+
+// loadInherited reads that stamp, if it is saved. The member must have confirmed v's directory.
+func (v *version) loadInherited(tx *bbolt.Tx) {
+	if !v.inherits {
+		return
+	}
+
+	if rest := afterChecksum(bucketMembers.Get(tx, memberKey(v.copyset, v.ref))); len(rest) > 0 {
+		lsn, _ := uvarint(rest)
+		v.inherited = chunk.LSN(lsn)
+	}
 }
 
 // raiseStamps assumes that everything in d has changed at lsn.

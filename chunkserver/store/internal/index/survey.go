@@ -30,7 +30,7 @@ func (t *Table) Survey(ref chunk.Ref, trusted chunk.LSN) (layers []chunk.LayerSu
 			for j := range Each(e.zero) {
 				sums[n].Toggle(first+j, true, 0)
 			}
-			changed := e.lsn()
+			changed := e.lsn(s.inherited)
 			if lost&bit != 0 {
 				changed = math.MaxUint64
 			}
@@ -64,7 +64,7 @@ func (t *Table) Walk(ref chunk.Ref, fn func(part int, e *Entry) error) error {
 	var e Entry
 	for i, r := range s.parts {
 		for raw := (rawEntry{}); r.next(&raw); {
-			raw.decode(&e)
+			raw.decode(&e, s.inherited)
 			if err := fn(i, &e); err != nil {
 				return err
 			}
@@ -81,7 +81,7 @@ func (t *Table) Entries(ref chunk.Ref, part, limit int) (entries []Entry, err er
 	p, err := t.lookup(ref, part, true)
 	for raw := (rawEntry{}); len(entries) < limit && p.next(&raw); {
 		entries = append(entries, Entry{})
-		raw.decode(&entries[len(entries)-1])
+		raw.decode(&entries[len(entries)-1], p.inherited)
 	}
 	return entries, err
 }

@@ -31,6 +31,7 @@ type Table struct {
 
 	witnesses  Witnesses // of the last checkpoint; only checkpoints use it
 	tombstones int       // at least the number of saved ones; only checkpoints use it
+	hints      pageHints // only checkpoints use them
 
 	// Only writers use these.
 	references blockspace.Changes // to the data space, since the last Capture
@@ -86,6 +87,7 @@ type state struct {
 	changed          bool   // since the last Capture
 	dirty            uint64 // subset of edited: changed since the last Capture
 	written, purged  uint64 // parts to examine for compaction
+	inheritedParts   uint64 // since the last Capture; their records may be in other chunks' pages
 	linked, released bool   // since the last Capture, it may have begun or ceased to share blocks
 	saving           bool   // a Capture has it
 	hasLost          bool   // some layer may have lost a part
@@ -252,6 +254,7 @@ func (t *Table) load(ref chunk.Ref) (*state, error) {
 	err := t.db.View(func(tx *bbolt.Tx) error {
 		if value := confirmedDirectory(tx, ref); value != nil {
 			c.directory = decodeDirectory(value)
+			c.loadInherited(tx)
 		}
 		return nil
 	})
@@ -299,7 +302,8 @@ func (t *Table) readPage(ref chunk.Ref, p *page, parts uint64, wait bool) (recor
 // A part is the record of a part, and the layers that have lost their entry in it, ascending.
 type part struct {
 	record
-	lost []chunk.Seq
+	lost      []chunk.Seq
+	inherited chunk.LSN // of its directory
 }
 
 func (d *directory) lostIn(i int) (lost []chunk.Seq) {
@@ -332,7 +336,7 @@ func (t *Table) lookup(ref chunk.Ref, i int, wait bool) (found part, err error) 
 				missing = t.worthCaching(p, i)
 			}
 		}
-		found.lost = nil
+		found.lost, found.inherited = nil, c.inherited
 		if c.hasLost {
 			found.lost = c.lostIn(i)
 		}
@@ -451,7 +455,7 @@ func (t *Table) Entry(of chunk.Part) (e Entry, err error) {
 func (p *part) decode(seq chunk.Seq, e *Entry) {
 	e.Seq, e.LSN, e.Data, e.Zero, e.Lost, e.forgot = seq, 0, 0, 0, false, false
 	if raw, ok := p.find(seq); ok {
-		raw.decode(e)
+		raw.decode(e, p.inherited)
 	}
 	for _, lost := range p.lost {
 		e.Lost = e.Lost || lost == seq
