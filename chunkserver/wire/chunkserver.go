@@ -114,7 +114,7 @@ type Heartbeat struct {
 	Positions []Position `json:",omitempty"`
 	// Size is the size of its file system in bytes, less the reserve and the files of other programs; since 0.13.0.
 	Size uint64 `json:",omitempty"`
-	// Index is the size of its index in bytes, which Used omits. With many flattened clones it can exceed Used; since 0.13.0.
+	// Index is the size of its index in bytes, which Used omits; since 0.13.0.
 	Index uint64 `json:",omitempty"`
 	// System means that the store is on the system's own file system, whose size is not meant for replicas.
 	System bool `json:",omitempty"`
