@@ -15,7 +15,7 @@ import (
 
 // command returns a localsnap command that runs against this cluster as user ann.
 func (c *Cluster) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd := exec.CommandContext(ctx, c.binary, args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_SERVERS="+c.Server(0), "LOCALSNAP_GATEWAY="+filepath.Join(c.dir, "nbd.sock"),
 		"LOCALSNAP_USER=ann", "LOCALSNAP_DISKS="+filepath.Join(c.dir, "disks"))
 	return cmd

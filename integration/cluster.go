@@ -36,6 +36,7 @@ type Cluster struct {
 	port    int    // port of the first API server; the other two use the next ports
 	log     string // path of the file that receives the process's output
 	dir     string
+	binary  string // the program that runs the cluster, and so the one for its commands
 	process *launch.Process
 }
 
@@ -46,7 +47,7 @@ func Start(ctx context.Context, binary, dir string) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{port: port, log: filepath.Join(dir, "dev.log"), dir: filepath.Join(dir, "data")}
+	c := &Cluster{port: port, log: filepath.Join(dir, "dev.log"), dir: filepath.Join(dir, "data"), binary: binary}
 	cmd := exec.CommandContext(ctx, binary, "dev", "--data", c.dir,
 		"--api-port", strconv.Itoa(port), "--nbd-port", strconv.Itoa(port+nbdOffset))
 	// Use a separate process group, so that Ctrl-C reaches only the caller, which stops the

@@ -124,7 +124,7 @@ func TestUpgradeOnFullDrive(t *testing.T) {
 		t.Fatal(err)
 	}
 	c = launch(old)
-	c.must(t, "volume", "delete", "/junk", "--permanent")
+	c.must(t, "volume", "delete", "/junk", "--now")
 	err = wait(testContext(t, time.Minute), "the space of the deleted volume", func() (bool, error) {
 		space, err := vfs.Dir(drive).Space()
 		return space.Taken < before.Taken-200<<20, err // the reserve files take some of it
