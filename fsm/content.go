@@ -51,6 +51,23 @@ func (s *State) ContentByUUID(user string, id uuid.UUID, path string) (Content, 
 	return s.contentOf(n)
 }
 
+// ContentOfTarget is like ContentByUUID, but id may also be a draft. The content is then the head that its job writes.
+func (s *State) ContentOfTarget(user string, id uuid.UUID, path string) (Content, error) {
+	r, err := s.Reservation(user, id)
+	if isOwnDraft := err == nil && r.IsDraft(); !isOwnDraft {
+		return s.ContentByUUID(user, id, path)
+	}
+
+	v := s.volume(r.Volume)
+	switch {
+	case path != "" && path != v.Path:
+		return Content{}, refuse(NotExist, "%s has no draft %s", path, id)
+	case r.LocalWrites:
+		return Content{}, refuse(BadStatus, "the job of draft %s keeps its writes on its runner, so the cluster cannot show its content", id)
+	}
+	return Content{Volume: v, View: s.headView(v)}, cmp.Or(v.checkReadable(), v.checkHead())
+}
+
 func (s *State) contentOf(n Snapshot) (Content, error) {
 	if err := n.checkDone(); err != nil {
 		return Content{}, err

@@ -5,7 +5,7 @@ import "context"
 // ChangedRangesRequest is the request of [Client.GetChangedRanges]. It compares a target with the
 // snapshot Base. Without Base it requests the target's allocated ranges.
 //
-// The target is the snapshot with the given UUID (which must belong to File, if File is set), or
+// The target is the snapshot or draft with the given UUID (which must belong to File, if File is set), or
 // else the snapshot Name of the volume File, or else the current content of File. Base is a
 // snapshot's UUID, or the name of a snapshot of the same volume.
 type ChangedRangesRequest struct {

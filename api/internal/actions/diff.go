@@ -58,7 +58,7 @@ func (c compared) same(since compared) bool {
 // find looks up the target and the base.
 func (d diff) find(s *fsm.State) (c compared, err error) {
 	if d.id != uuid.Nil {
-		c.now, err = s.ContentByUUID(d.user, d.id, d.file)
+		c.now, err = s.ContentOfTarget(d.user, d.id, d.file)
 	} else {
 		c.now, err = s.ContentOf(d.user, d.file, d.name)
 	}

@@ -8,19 +8,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fstrim"
-	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A save trims its draft, because a guest can read the blocks of deleted files in an image. The mount option discard does
 // not suffice: ext4 drops its queued discards at the unmount, and whenever it is full for a moment.
-
-// allocationTries is how often a save asks for a draft's allocation. A request to the device interrupts that query.
-const allocationTries = 3
-
-var errNoAllocation = errors.New("a gateway serves one connection of a disk, and the device has it")
 
 // hasMountedExt4 reports whether Mount has mounted an ext4.
 func (d Disk) hasMountedExt4() bool {
@@ -45,7 +40,7 @@ func (c *draftCloser) trimExt4(ctx context.Context) error {
 			return allocated
 		}
 
-		if err != errNoAllocation && ctx.Err() == nil {
+		if ctx.Err() == nil {
 			c.machine.log().Info("trimming all free space, because the disk has not reported its holes", "err", err)
 		}
 		return []fstrim.Range{{End: math.MaxInt64}}
@@ -55,13 +50,13 @@ func (c *draftCloser) trimExt4(ctx context.Context) error {
 // allocation returns the ranges of a draft's device that are no holes. The device must be idle.
 func (c *draftCloser) allocation(ctx context.Context) (allocated []fstrim.Range, err error) {
 	d := c.disk
-	switch {
-	case d.writesLocally():
-		allocated, err = c.askAllocation(ctx, d.overlay().Socket())
-	case d.Remote != nil:
-		allocated, err = c.askRelay(ctx)
-	default:
-		err = errNoAllocation
+	ctx, cancel := context.WithTimeout(ctx, max(c.machine.timeout(), d.Patience))
+	defer cancel()
+
+	if d.writesLocally() {
+		allocated, err = c.askOverlay(ctx)
+	} else {
+		allocated, err = c.askCluster(ctx)
 	}
 	if err != nil || !d.Encrypted {
 		return allocated, err
@@ -74,27 +69,34 @@ func (c *draftCloser) allocation(ctx context.Context) (allocated []fstrim.Range,
 	return allocated, err
 }
 
-// askRelay returns the allocation of a remote disk. Its relay closes the device's connection for that of the query.
-func (c *draftCloser) askRelay(ctx context.Context) (allocated []fstrim.Range, err error) {
-	d := c.disk
-	if !d.Fuse { // qemu-nbd reconnects for its next request
-		defer func() { _, _ = kernel{}.reconnect(ctx, d) }() // the watcher does that too, but seconds later
+// askCluster returns the allocation of a draft from the API. A gateway serves only one connection of a disk, and the
+// device has that.
+func (c *draftCloser) askCluster(ctx context.Context) (allocated []fstrim.Range, err error) {
+	m := c.machine
+	if m.API == nil {
+		return nil, errNoCluster
 	}
 
-	for try := 1; ; try++ {
-		allocated, err = c.askAllocation(ctx, d.Gateway)
-		if !errors.Is(err, nbd.ErrShutdown) || try == allocationTries || sleep.For(ctx, retryPause) != nil {
-			return allocated, err
+	for request := (client.ChangedRangesRequest{User: m.User, UUID: c.disk.Reservation}); ; {
+		page, err := m.API.GetChangedRanges(ctx, request)
+		if err != nil {
+			return nil, err
 		}
+		c.stall.excuse()
+
+		for _, r := range page.Ranges {
+			allocated = append(allocated, fstrim.Range{Start: int64(r.Offset), End: int64(r.Offset + r.Length)})
+		}
+		if page.Next == 0 {
+			return allocated, nil
+		}
+		request.Offset = page.Next
 	}
 }
 
-// askAllocation asks one of the disk's own processes which ranges of the volume are no holes.
-func (c *draftCloser) askAllocation(ctx context.Context, socket string) ([]fstrim.Range, error) {
-	ctx, cancel := context.WithTimeout(ctx, max(c.machine.timeout(), c.disk.Patience))
-	defer cancel()
-
-	remote, err := nbd.Client{Address: socket}.Open(ctx, c.disk.export())
+// askOverlay returns the allocation of a draft from the process that has its local writes.
+func (c *draftCloser) askOverlay(ctx context.Context) ([]fstrim.Range, error) {
+	remote, err := nbd.Client{Address: c.disk.overlay().Socket()}.Open(ctx, c.disk.export())
 	if err != nil {
 		return nil, err
 	}

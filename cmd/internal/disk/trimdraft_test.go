@@ -2,15 +2,22 @@ package disk
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/inprocess"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fstrim"
 )
@@ -38,7 +45,10 @@ func dataOf(t *testing.T, path string) (data []fstrim.Range) {
 	}
 }
 
-func countRows(t *testing.T, image, word string) (n int) {
+func countRows(t *testing.T, image, word string) int { return len(blocksWith(t, image, word)) }
+
+// blocksWith returns a block for each place at which an image has a word.
+func blocksWith(t *testing.T, image, word string) (blocks []fstrim.Range) {
 	f, err := os.Open(image)
 	must(t, err)
 	defer f.Close()
@@ -47,9 +57,13 @@ func countRows(t *testing.T, image, word string) (n int) {
 		data := make([]byte, r.End-r.Start)
 		_, err := f.ReadAt(data, r.Start)
 		must(t, err)
-		n += bytes.Count(data, []byte(word))
+
+		for _, found := range regexp.MustCompile(word).FindAllIndex(data, -1) {
+			at := r.Start + int64(found[0])
+			blocks = append(blocks, fstrim.Range{Start: at, End: at + 4096})
+		}
 	}
-	return n
+	return blocks
 }
 
 func imageOf(t *testing.T, d Disk) string {
@@ -87,6 +101,56 @@ func TestSaveTrimsDeletedFiles(t *testing.T) {
 				t.Errorf("the image has %d blocks of deleted files, and %d of others", private, public)
 			}
 		})
+	}
+}
+
+// pagedRanges is a cluster that lists the allocation of a draft, with one range on each page.
+type pagedRanges struct {
+	draft  string
+	ranges []fstrim.Range
+}
+
+func (p pagedRanges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	reply := client.ChangedRangesReply{Reply: client.Reply{Message: "fake"}}
+	if r.FormValue("Action") != "GetChangedRanges" || r.FormValue("UUID") != p.draft {
+		reply.Code = client.NotExist
+	}
+
+	offset, _ := strconv.ParseInt(r.FormValue("Offset"), 10, 64)
+	remaining := slices.DeleteFunc(slices.Clone(p.ranges), func(r fstrim.Range) bool { return r.Start < offset })
+	reply.Ranges = []client.Range{{Offset: uint64(remaining[0].Start), Length: uint64(remaining[0].End - remaining[0].Start)}}
+	if len(remaining) > 1 {
+		reply.Next = uint64(remaining[1].Start)
+	}
+	json.NewEncoder(w).Encode(reply)
+}
+
+// Each discard takes a round trip, so a save must not send one for each block group of a large volume.
+func TestSaveTrimsOnlyWhatTheClusterLists(t *testing.T) {
+	m, d := loopDraft(t, "ext4", true)
+	d = mountAt(t, m, d, t.TempDir(), "nodiscard")
+	image := imageOf(t, d)
+
+	// Newer kernels trim a free extent beyond the end of the range, so a file that stays follows each deleted one.
+	words := []string{"listed", "kept", "omitted", "kept", "listed", "kept"}
+	for i, word := range words {
+		must(t, os.WriteFile(fmt.Sprint(d.Mount, "/", i), rows(word+" row", 64), 0o600))
+		d.syncFileSystem()
+	}
+	for i := 0; i < len(words); i += 2 {
+		must(t, os.Remove(fmt.Sprint(d.Mount, "/", i)))
+	}
+
+	// The cluster claims that the blocks of one deleted file are holes, so they show what the trim has skipped.
+	listed := blocksWith(t, image, "listed row")
+	d.Reservation = "draft"
+	m.API = client.New("localhost")
+	m.API.HTTP.Transport = inprocess.Transport{Handler: pagedRanges{d.Reservation, listed}}
+
+	closer := &draftCloser{machine: m, disk: d}
+	must(t, closer.close(t.Context()))
+	if left, skipped := countRows(t, image, "listed row"), countRows(t, image, "omitted row"); left != 0 || skipped != 64 {
+		t.Errorf("%d listed and %d other blocks are left, want 0 and 64", left, skipped)
 	}
 }
 
