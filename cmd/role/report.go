@@ -130,11 +130,12 @@ func (n *Node) reportPeriodically(ctx context.Context) (restart bool) {
 	return false
 }
 
-// awaitReport waits for a pause, or until a path has changed. It returns false if ctx has ended.
+// awaitReport waits for a pause, or until a path or the balancer has news. It returns false if ctx has ended.
 func (n *Node) awaitReport(ctx context.Context, pause time.Duration) bool {
 	select {
 	case <-time.After(pause):
 	case <-n.paths.Changed():
+	case <-n.balancer.Progressed():
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil

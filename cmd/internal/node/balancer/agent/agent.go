@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"sync"
@@ -27,6 +28,9 @@ const (
 	isolationDelay = 3 * time.Second
 	// statusLife is the age from which the root unit's status means that it has stopped.
 	statusLife = 10 * balancer.Heartbeat
+	// While the root unit applies a new setting, the agent reads its status each applyPeriod, for at most applyTime.
+	applyPeriod = 100 * time.Millisecond
+	applyTime   = 5 * time.Second
 )
 
 // Config configures an Agent.
@@ -50,6 +54,8 @@ type Agent struct {
 	probed atomic.Pointer[inventory.Probe]
 	wake   chan struct{}
 
+	progressed chan struct{}
+
 	// Run owns these.
 	settings settings
 	stored   []byte                  // the encoding of the settings on disk
@@ -57,6 +63,7 @@ type Agent struct {
 	resolved map[string]time.Time    // when each name was last looked up
 	probing  int64                   // the number of the latest probe that has begun
 	logged   string                  // the latest failure in the log
+	changed  time.Time               // when the plan last had a new version
 }
 
 // An answer is what a server has said about the node's part.
@@ -68,7 +75,10 @@ type answer struct {
 
 // New returns an Agent.
 func New(c Config) *Agent {
-	a := &Agent{Config: c, wake: make(chan struct{}, 1), offers: make(map[netip.Prefix]string), resolved: make(map[string]time.Time)}
+	a := &Agent{
+		Config: c, wake: make(chan struct{}, 1), progressed: make(chan struct{}, 1),
+		offers: make(map[netip.Prefix]string), resolved: make(map[string]time.Time),
+	}
 	a.report.Store(&inventory.Balancer{Fault: "its node is starting"})
 	a.probed.Store(new(inventory.Probe))
 	return a
@@ -81,10 +91,22 @@ func (a *Agent) Learn(orders inventory.Orders) {
 	}
 
 	a.answer.Store(&answer{orders.Balancer, orders.Probe, time.Now()})
+	signal(a.wake)
+}
+
+func signal(c chan<- struct{}) {
 	select {
-	case a.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
+}
+
+// Progressed is signaled when the report has a result that the leader or a command waits for.
+func (a *Agent) Progressed() <-chan struct{} {
+	if a == nil {
+		return nil
+	}
+	return a.progressed
 }
 
 // Report returns the node's report.
@@ -124,15 +146,40 @@ func (a *Agent) Run(ctx context.Context) {
 
 		if latest != nil && latest.probe != nil && latest.probe.Number != a.probing {
 			a.probing = latest.probe.Number
-			probes.Go(func() { a.probed.Store(probe(ctx, *latest.probe)) })
+			probes.Go(func() {
+				a.probed.Store(probe(ctx, *latest.probe))
+				signal(a.progressed)
+			})
 		}
-		a.report.Store(a.follow(ctx, latest))
+		a.publish(a.follow(ctx, latest))
 	}
+}
+
+// publish replaces the report. The reply to each report starts another pass, so a fault whose text changes in each
+// pass must not count as progress.
+func (a *Agent) publish(report *inventory.Balancer) {
+	previous := a.report.Swap(report)
+
+	applied := report.Version != previous.Version || report.Serves != previous.Serves
+	becameReady := report.Fault == "" && previous.Fault != ""
+	if applied || becameReady || !maps.Equal(report.Offers, previous.Offers) {
+		signal(a.progressed)
+	}
+}
+
+// period returns the time until the next pass.
+func (a *Agent) period() time.Duration {
+	plan, report := a.settings.Plan, a.report.Load()
+	pending := plan != nil && (report.Version != plan.Version || report.Fault != "")
+	if pending && time.Since(a.changed) < applyTime {
+		return applyPeriod
+	}
+	return balancer.Heartbeat
 }
 
 func (a *Agent) pause(ctx context.Context) {
 	select {
-	case <-time.After(balancer.Heartbeat):
+	case <-time.After(a.period()):
 	case <-a.wake:
 	case <-ctx.Done():
 	}

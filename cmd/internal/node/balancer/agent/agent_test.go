@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
@@ -175,4 +176,50 @@ func TestNeighbors(t *testing.T) {
 			t.Errorf("a machine at %s: %v", ip, got)
 		}
 	}
+}
+
+func TestOnlyProgressHastensTheReport(t *testing.T) {
+	a := New(Config{})
+	ip, offers := netip.MustParseAddr("10.0.0.50"), map[netip.Prefix]string{curve: "hash"}
+	for _, step := range []struct {
+		name     string
+		report   inventory.Balancer
+		progress bool
+	}{
+		{"another fault", inventory.Balancer{Fault: "try 2 has failed"}, false},
+		{"keepalived runs", inventory.Balancer{Fault: "try 3 has failed", Serves: ip}, true},
+		{"it is ready", inventory.Balancer{Serves: ip}, true},
+		{"it offers a token", inventory.Balancer{Serves: ip, Offers: offers}, true},
+		{"the same offer", inventory.Balancer{Serves: ip, Offers: offers}, false},
+		{"a new version is applied", inventory.Balancer{Serves: ip, Offers: offers, Version: 7}, true},
+	} {
+		a.publish(&step.report)
+		if got := len(a.Progressed()) > 0; got != step.progress {
+			t.Fatalf("%s: progress is %v", step.name, got)
+		}
+		if step.progress {
+			<-a.Progressed()
+		}
+	}
+}
+
+func TestStatusIsReadOftenOnlyWhileASettingIsNew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := New(Config{})
+		expect := func(when string, report inventory.Balancer, want time.Duration) {
+			t.Helper()
+			a.adopt(planWith(""))
+			a.publish(&report)
+			if got := a.period(); got != want {
+				t.Errorf("%s: the period is %v, want %v", when, got, want)
+			}
+		}
+
+		expect("an older version", inventory.Balancer{Version: 6}, applyPeriod)
+		expect("not ready yet", inventory.Balancer{Version: 7, Fault: "starting"}, applyPeriod)
+		expect("applied", inventory.Balancer{Version: 7}, balancer.Heartbeat)
+
+		time.Sleep(applyTime)
+		expect("a lasting fault", inventory.Balancer{Version: 6, Fault: "broken"}, balancer.Heartbeat)
+	})
 }

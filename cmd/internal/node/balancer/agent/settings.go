@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -85,6 +86,10 @@ func (a *Agent) adopt(plan *inventory.BalancerPlan) {
 		a.settings = settings{Addresses: a.settings.Addresses}
 		clear(a.offers)
 		return
+	}
+
+	if previous := a.settings.Plan; previous == nil || previous.Version != plan.Version {
+		a.changed = time.Now()
 	}
 
 	tokens, offers := make(map[netip.Prefix]string), make(map[netip.Prefix]string)
