@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"math"
 	"path"
 	"strconv"
 	"strings"
@@ -12,6 +13,9 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/bytesize"
 )
+
+// namesakesPerPage is the size of a page in the search for a deleted volume. Few volumes have the same name.
+const namesakesPerPage = 100
 
 type volumeRestore struct {
 	Path string `arg:"" help:"The volume's original path, or its path from localsnap volume list /RecycleBin."`
@@ -41,7 +45,7 @@ func (c *volumeRestore) Run(ctx context.Context, a *access) error {
 // findDeleted returns the path in the recycle bin of the only volume that was deleted from original. Otherwise it
 // returns an error that lists the volumes that may be meant, or wraps absent if there are none.
 func (a *access) findDeleted(ctx context.Context, original string, absent error) (string, error) {
-	files, err := a.directory(ctx, fsm.RecycleBin, window{})
+	files, err := a.deletedLike(ctx, path.Base(original))
 	if err != nil {
 		return "", err
 	}
@@ -62,6 +66,38 @@ func (a *access) findDeleted(ctx context.Context, original string, absent error)
 		return "", fmt.Errorf("%w; the recycle bin has volumes of that name:%s", absent, restoreCommands(namesakes))
 	}
 	return "", fmt.Errorf("%w, and the recycle bin has no volume of that name", absent)
+}
+
+// deletedLike returns the part of the recycle bin that has all volumes with a name. The bin is sorted by name.
+func (a *access) deletedLike(ctx context.Context, name string) (files []client.FileInfo, err error) {
+	prefix := fsm.RecycleBin + "/" + trashPrefix(name)
+	request := client.ListFileRequest{User: a.User, Dir: fsm.RecycleBin, After: prefix, Page: client.Page{Limit: namesakesPerPage}}
+	for {
+		page, err := get(ctx, a, a.api.ListFile, request)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, f := range page.FileInfos {
+			if !strings.HasPrefix(f.File, prefix) {
+				return files, nil
+			}
+			files, request.After = append(files, f), f.File
+		}
+		if len(page.FileInfos) < namesakesPerPage {
+			return files, nil
+		}
+	}
+}
+
+// trashPrefix returns how a name begins in the recycle bin, whatever the volume's ID. The longest ID truncates it most.
+func trashPrefix(name string) string {
+	longest := fsm.TrashName(name, math.MaxUint64)
+	kept := longest[:strings.LastIndexByte(longest, '-')]
+	if kept == name {
+		return name + "-"
+	}
+	return kept
 }
 
 // hadName reports whether a volume had the name before its deletion.
