@@ -82,6 +82,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	cluster.Fill = c.Fill
+
 	limit := int64(image.MaxSize)
 	if c.Size != 0 {
 		limit = min(limit, int64(c.Size.Volume(true)))
@@ -97,7 +98,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	defer in.Close()
-	var p image.Progress
+
 	options := transfer.ImportOptions{Volume: c.Path, Size: in.Size, Exact: c.Exact, Pool: c.Pool, Source: streamName(c.File, "standard input"), Data: in}
 	if c.Size != 0 {
 		options.Size, options.Exact = int64(c.Size), true
@@ -105,6 +106,8 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 			return errImageTooLarge
 		}
 	}
+
+	var p image.Progress
 	var size bytesize.Bytes
 	err = showProgress(a.err, "import of "+options.Source, p.Get, func() error {
 		return cluster.Import(ctx, options, func(to *transfer.Disk) error {
@@ -118,6 +121,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return unmade(advise(commandError{a.command, err}, c.Path), c.Path)
 	}
+
 	for _, note := range in.Notes() {
 		fmt.Fprintln(a.err, "note:", plain(note))
 	}

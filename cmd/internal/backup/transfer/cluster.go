@@ -152,7 +152,8 @@ func (c *Cluster) identify(ctx context.Context) (identity, error) {
 // volumes then look ready, but all I/O blocks. Only administrators are told.
 func (c *Cluster) checkReplicas(ctx context.Context) error {
 	found, err := get(ctx, c, c.API.ListPools, client.ListPoolsRequest{})
-	if err != nil || slices.ContainsFunc(found.Pools, func(p client.Pool) bool { return p.Waiting == 0 || p.Waiting < p.Copysets }) {
+	hasReplicas := func(p client.Pool) bool { return p.Waiting == 0 || p.Waiting < p.Copysets }
+	if err != nil || slices.ContainsFunc(found.Pools, hasReplicas) {
 		return err
 	}
 	return errors.New("the cluster was restored from its metadata and has found no replicas, so it can neither read nor store data: run localsnap doctor")
@@ -163,7 +164,7 @@ func (c *Cluster) checkReplicas(ctx context.Context) error {
 func (c *Cluster) walk(ctx context.Context, dir string, unlisted func(dir string, err error)) (all []client.FileInfo, err error) {
 	for f, err := range client.Walk(dir, func(at string, p client.Page) ([]client.FileInfo, error) {
 		found, err := get(ctx, c, c.API.ListFile, client.ListFileRequest{User: c.User, Dir: at, Page: p})
-		if _, rejected := errors.AsType[*client.Error](err); rejected && at != dir && !client.Refused(err, client.NotExist) && !client.Refused(err, client.Stopped) {
+		if at != dir && isUnlistable(err) {
 			unlisted(at, err)
 			return nil, &client.Error{Code: client.NotExist} // which makes Walk skip it
 		}
@@ -177,6 +178,12 @@ func (c *Cluster) walk(ctx context.Context, dir string, unlisted func(dir string
 		}
 	}
 	return all, nil
+}
+
+// isUnlistable reports whether a running server has rejected the listing of a directory that exists.
+func isUnlistable(err error) bool {
+	_, rejected := errors.AsType[*client.Error](err)
+	return rejected && !client.Refused(err, client.NotExist) && !client.Refused(err, client.Stopped)
 }
 
 // maxWalks bounds the listings of walkUntilStable, because a busy cluster may never be stable.
