@@ -92,3 +92,19 @@ func TestCatalogsAreBounded(t *testing.T) {
 		t.Errorf("Catalogs: %v", err)
 	}
 }
+
+func TestDecryptionAllocatesOnce(t *testing.T) {
+	const size = pieceBlocks * blockSize
+	text, err := NewKey()
+	check(t, err)
+	key, err := ParseKey(text)
+	check(t, err)
+	sealed, err := key.encrypt(make([]byte, size))
+	check(t, err)
+
+	var plain []byte
+	used := allocated(func() { plain, err = key.decrypt(sealed) })
+	if err != nil || len(plain) != size || used > size*5/4 {
+		t.Errorf("got %d bytes and %v after allocating %d", len(plain), err, used)
+	}
+}

@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"filippo.io/age"
@@ -83,5 +82,8 @@ func (k *Key) decrypt(data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return io.ReadAll(r)
+
+	plain := bytes.NewBuffer(make([]byte, 0, len(data)+bytes.MinRead)) // it is shorter than data, so this never grows
+	_, err = plain.ReadFrom(r)
+	return plain.Bytes(), err
 }
