@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +26,8 @@ type Output struct {
 	format Format
 	dir    *os.File
 	file   *os.File
+
+	written atomic.Int64 // in bytes; see writeBehind
 }
 
 // Create starts an image file. It never replaces an existing file. The caller must call Close.
@@ -100,8 +103,22 @@ func (o *Output) Resize(size int64) error { return o.file.Truncate(size) }
 
 // WriteAt writes to a raw image. With Written, it implements [backup.Target].
 func (o *Output) WriteAt(_ context.Context, p []byte, off int64) error {
-	_, err := o.file.WriteAt(p, off)
+	n, err := o.file.WriteAt(p, off)
+	o.writeBehind(n)
 	return err
+}
+
+// writeBehindStep is the number of bytes after which an Output starts the next writeback.
+const writeBehindStep = 8 << 20
+
+// writeBehind counts n written bytes. At each step it starts the writeback of the file, and drops the pages that are
+// on disk from the page cache. The disk then works during the copy instead of after it, and a large image does not
+// displace the cache of other programs. This is only advice: Commit flushes the file, and reports failed writebacks.
+func (o *Output) writeBehind(n int) {
+	total := o.written.Add(int64(n))
+	if passedStep := total%writeBehindStep < int64(n); passedStep {
+		_ = unix.Fadvise(int(o.file.Fd()), 0, 0, unix.FADV_DONTNEED)
+	}
 }
 
 // Written returns nothing, because an Output always starts empty.
@@ -110,12 +127,23 @@ func (o *Output) Written(context.Context, int64, int64) ([]backup.Range, error) 
 // CopyFrom writes a disk to the image.
 func (o *Output) CopyFrom(ctx context.Context, from nbdserve.Disk, p *Progress) error {
 	if o.format != Raw {
-		return convert(ctx, from, o.temp(), o.format, p)
+		return convert(ctx, convertedDisk{from, o}, o.temp(), o.format, p)
 	}
 	if err := o.Resize(from.Size()); err != nil {
 		return err
 	}
 	return copySparse(ctx, from, o.WriteAt, p)
+}
+
+// A convertedDisk is a disk that qemu-img writes to an Output. Its reads stand for those writes.
+type convertedDisk struct {
+	nbdserve.Disk
+	to *Output
+}
+
+func (d convertedDisk) ReadAt(ctx context.Context, p []byte, off int64) error {
+	d.to.writeBehind(len(p))
+	return d.Disk.ReadAt(ctx, p, off)
 }
 
 // Commit makes the image durable under its name.
