@@ -122,7 +122,7 @@ func (in *Input) openStream() error {
 	if in.format != Raw || in.given == Raw {
 		return nil
 	}
-	in.stream = &withoutFooter{name: in.name, from: bufio.NewReaderSize(in.stream, chunkSize), required: in.needsFooter()}
+	in.stream = &withoutFooter{name: in.name, from: bufio.NewReaderSize(in.stream, footerBuffer), required: in.needsFooter()}
 	return in.checkStart()
 }
 

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
-
-	"github.com/klauspost/compress/zstd"
 )
 
 // An unpacker returns the content of a compressed file or archive, and the content's name. Its reader
@@ -22,12 +20,6 @@ const (
 	// maxWindow bounds the memory of a decompressor, in bytes. It allows for zstd --long and xz -9.
 	maxWindow = 256 << 20
 )
-
-func unzstd(_ context.Context, name string, packed io.Reader, _ func(string)) (io.Reader, string, error) {
-	// Without concurrency, the decoder starts no goroutine and needs no Close.
-	r, err := zstd.NewReader(packed, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxWindow))
-	return r, uncompressedName(name), err
-}
 
 // unxz runs xz, which is several times faster than the decoders in Go, and can limit its memory.
 func unxz(ctx context.Context, name string, packed io.Reader, _ func(string)) (io.Reader, string, error) {

@@ -41,6 +41,9 @@ func footerLength(name string, tail []byte, size int64, required bool) (int64, e
 	return footerSize, nil
 }
 
+// footerBuffer is the size of the buffer of withoutFooter. Each byte is copied through it, so it should fit the CPU's cache.
+const footerBuffer = 128 << 10
+
 // withoutFooter reads a raw image or a fixed VHD from a stream, and omits the footer.
 type withoutFooter struct {
 	name     string
