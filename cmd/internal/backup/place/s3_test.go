@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 )
@@ -57,6 +59,39 @@ func tryAll(t *testing.T, p place.Backend) map[string]error {
 
 func isTransient(err error) bool {
 	return err != nil && !errors.Is(err, place.ErrNotExist) && !errors.Is(err, place.ErrDenied)
+}
+
+// A backup of many small volumes has dozens of requests in flight. They must not reconnect.
+func TestConcurrentRequestsKeepTheirConnections(t *testing.T) {
+	t.Parallel()
+	const concurrent, rounds = 80, 2
+	arrived, reply := make(chan string, concurrent), make(chan struct{})
+	p := openS3(t, serve(t, func(_ http.ResponseWriter, r *http.Request) {
+		arrived <- r.RemoteAddr
+		<-reply
+	}), nil)
+
+	connections := make(map[string]bool)
+	for range rounds {
+		var puts errgroup.Group
+		for range concurrent {
+			puts.Go(func() error { return p.Put(t.Context(), "x", nil) })
+		}
+		for range concurrent {
+			connections[<-arrived] = true
+		}
+		for range concurrent {
+			reply <- struct{}{}
+		}
+		if err := puts.Wait(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	// The transport may give up a few, if it is slow to notice that their requests are written.
+	if len(connections) > concurrent*3/2 {
+		t.Errorf("%d concurrent requests have used %d connections", concurrent, len(connections))
+	}
 }
 
 // Buckets with Object Lock reject uploads without a checksum.

@@ -17,8 +17,13 @@ import (
 	"github.com/localsnap/localsnap/internal/hosts"
 )
 
-// dialTimeout limits the wait for a connection, as in the client's own transport.
-const dialTimeout = 30 * time.Second
+const (
+	// dialTimeout limits the wait for a connection, as in the client's own transport.
+	dialTimeout = 30 * time.Second
+	// maxIdle is the number of connections that stay open. It exceeds the requests that a backup has in flight, each
+	// of which could otherwise need a TLS handshake.
+	maxIdle = 128
+)
 
 // newTransport returns the HTTP transport for S3 and its credential services.
 func newTransport() (*http.Transport, error) {
@@ -26,6 +31,8 @@ func newTransport() (*http.Transport, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	transport.MaxIdleConnsPerHost = maxIdle
 	transport.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
 		return hosts.Dial(ctx, &net.Dialer{Timeout: dialTimeout}, address)
 	}

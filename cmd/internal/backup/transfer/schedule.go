@@ -127,8 +127,9 @@ func (c *Cluster) estimate(ctx context.Context, f client.FileInfo, to *backup.Re
 	return used
 }
 
-// smallPerVolume is the number of small units that run in the place of one other unit.
-const smallPerVolume = 4
+// smallPerVolume is the number of small units that run in the place of one other unit. Their requests overlap, and the
+// metadata servers commit their commands in common flushes.
+const smallPerVolume = 16
 
 // runInOrder calls do for a few units at a time, and stops at the first error.
 func runInOrder(ctx context.Context, units []*unit, do func(context.Context, []volumeEntry) error) error {
