@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/loopdevice"
 	"github.com/localsnap/localsnap/internal/program"
+	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // A Device is a block device that works without the kernel's nbd driver: nbdfuse presents the export as a file,
@@ -42,8 +43,12 @@ type Device struct {
 	OutageLimit time.Duration // how long a request waits for a connection
 }
 
-// fuseStart limits how long the helper programs may take to open the volume.
-const fuseStart = 40 * time.Second
+const (
+	// fuseStart limits how long the helper programs may take to open the volume.
+	fuseStart = 40 * time.Second
+	// fusePoll is the longest pause between two checks whether they have.
+	fusePoll = 20 * time.Millisecond
+)
 
 // dir returns the mount point of a disk's nbdfuse, which contains one file, "volume".
 func (d Device) dir() string { return "/run/localsnap/disks/" + d.ID }
@@ -194,18 +199,16 @@ func (d Device) image(export string) string {
 func awaitVolume(ctx context.Context, dir string, alive *os.File) error {
 	ctx, cancel := context.WithTimeout(ctx, fuseStart)
 	defer cancel()
-	for ctx.Err() == nil {
+
+	return sleep.Poll(ctx, fusePoll, func() (bool, error) {
 		if _, err := os.Stat(dir + "/volume"); err == nil {
-			return nil
+			return true, nil
 		}
-		if err := alive.SetReadDeadline(time.Now().Add(20 * time.Millisecond)); err != nil {
-			return err
+		if hangups, _ := unix.Poll([]unix.PollFd{{Fd: int32(alive.Fd())}}, 0); hangups > 0 { // the next call repeats a failed poll
+			return false, errors.New("exited during startup")
 		}
-		if _, err := alive.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			return errors.New("exited during startup")
-		}
-	}
-	return ctx.Err()
+		return false, nil
+	})
 }
 
 // Disconnect removes the device. It also kills the helpers, because qemu-nbd would hold in-flight requests for up to
