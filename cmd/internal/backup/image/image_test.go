@@ -270,3 +270,29 @@ func TestDataSize(t *testing.T) {
 		}
 	}
 }
+
+// An import maps each file for its check. Only an image with a backing file needs one more map, for the size of its data.
+func TestImageIsMappedOnce(t *testing.T) {
+	w := newWorkshop(t)
+	w.run(t, `qemu-img create -f qcow2 base.qcow2 4M && qemu-io -c 'write 0 64k' base.qcow2 &&
+		qemu-img create -f qcow2 -F qcow2 -b base.qcow2 top.qcow2 && qemu-io -c 'write 1M 64k' top.qcow2 &&
+		printf '#!/bin/sh\necho $1 >>"$0.log"\nexec %s "$@"\n' "$(command -v qemu-img)" >qemu-img && chmod +x qemu-img`)
+	t.Setenv("PATH", w.dir+":"+os.Getenv("PATH"))
+	log := filepath.Join(w.dir, "qemu-img.log")
+
+	for name, want := range map[string]struct{ maps, bytes int }{"base.qcow2": {1, 64 << 10}, "top.qcow2": {3, 128 << 10}} {
+		check(t, os.WriteFile(log, nil, 0o600))
+		in, err := Open(t.Context(), filepath.Join(w.dir, name), "", true, MaxSize)
+		check(t, err)
+		defer in.Close()
+		size, err := in.DataSize(t.Context(), false)
+		check(t, err)
+		check(t, in.CopyTo(t.Context(), newVolume(t, in.Size), new(Progress)))
+
+		commands, err := os.ReadFile(log)
+		check(t, err)
+		if maps := bytes.Count(commands, []byte("map\n")); maps != want.maps || int(size) != want.bytes {
+			t.Errorf("%s: %d maps have found %d bytes, want %+v", name, maps, size, want)
+		}
+	}
+}

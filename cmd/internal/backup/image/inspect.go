@@ -69,6 +69,10 @@ func (q *qemuImage) inspect(ctx context.Context, limit int64) (size int64, err e
 		}
 		alone.title, alone.path = "the backing file "+l.Path, l.Path
 	}
+
+	if len(chain) == 1 { // the check has mapped the whole disk
+		q.dataSize = alone.dataSize
+	}
 	return chain[0].Size, nil
 }
 

@@ -19,6 +19,8 @@ type qemuImage struct {
 	path     string // absolute, so that qemu-img takes it for neither an option nor a protocol
 	driver   string // the name of its format in qemu-img
 	external bool   // qemu-img may open the backing file
+
+	dataSize *int64 // the result of allocated; nil until eachMapping has succeeded
 }
 
 // jsonName returns a file name in which qemu-img finds block device options.
@@ -47,7 +49,7 @@ type mapping struct {
 	Offset        *int64 // in the file; nil if the data is compressed
 }
 
-// eachMapping calls visit for the output of qemu-img map, which can be too large to hold.
+// eachMapping calls visit for the output of qemu-img map, which can be too large to hold. It sets q.dataSize.
 func (q *qemuImage) eachMapping(ctx context.Context, visit func(mapping) error) (err error) {
 	r, w := io.Pipe()
 	done := make(chan error, 1)
@@ -55,26 +57,35 @@ func (q *qemuImage) eachMapping(ctx context.Context, visit func(mapping) error) 
 		defer w.Close()
 		done <- qemuImg(ctx, w, "map", "--output=json", "-f", q.driver, q.name())
 	}()
+
+	var dataSize int64
 	ranges := json.NewDecoder(r)
 	for _, err = ranges.Token(); err == nil && ranges.More(); {
 		var m mapping
 		if err = ranges.Decode(&m); err == nil {
 			err = visit(m)
 		}
+		if m.Data && !m.Zero {
+			dataSize += m.Length
+		}
 	}
+
 	io.Copy(io.Discard, r) // a pipe's reader cannot fail
-	return cmp.Or(<-done, err)
+	if err := cmp.Or(<-done, err); err != nil {
+		return err
+	}
+	q.dataSize = &dataSize
+	return nil
 }
 
 // allocated returns the size of the ranges that may hold data.
-func (q *qemuImage) allocated(ctx context.Context) (total int64, err error) {
-	err = q.eachMapping(ctx, func(m mapping) error {
-		if m.Data && !m.Zero {
-			total += m.Length
+func (q *qemuImage) allocated(ctx context.Context) (int64, error) {
+	if q.dataSize == nil {
+		if err := q.eachMapping(ctx, func(mapping) error { return nil }); err != nil {
+			return 0, err
 		}
-		return nil
-	})
-	return total, err
+	}
+	return *q.dataSize, nil
 }
 
 func (q *qemuImage) copyTo(ctx context.Context, to Destination, p *Progress) error {
