@@ -94,7 +94,9 @@ func (s *settings) measureLifecycles(ctx context.Context) (err error) {
 		header = append(header, "CEPH MS", "CEPH / LOCALSNAP")
 	}
 
+	fmt.Printf("Medians and ranges of %d rounds:\n", s.rounds)
 	table := [][]string{header}
+	defer func() { columns.Print(os.Stdout, table) }() // an interrupted run has some rows too
 	for _, shape := range shapes {
 		l, err := newLifecycle(on.dir, shape, ours.settle)
 		if err != nil {
@@ -108,9 +110,6 @@ func (s *settings) measureLifecycles(ctx context.Context) (err error) {
 			table = append(table, rows...)
 		}
 	}
-
-	fmt.Printf("Medians and ranges of %d rounds:\n", s.rounds)
-	columns.Print(os.Stdout, table)
 	return nil
 }
 
