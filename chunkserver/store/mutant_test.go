@@ -90,6 +90,14 @@ func TestMutantsOfLostWrites(t *testing.T) {
 			Old: "if r.obscured {", New: "if false {", By: "TestUnknownRecordIsNotSkipped"},
 		{Name: "load a directory that its member does not confirm", File: "internal/index/table.go",
 			Old: "confirmedDirectory(tx, ref)", New: "savedDirectory(tx, ref)", By: "TestOutdatedDirectoryIsNotRead"},
+		{Name: "confirm corruption from the page cache", File: "check.go",
+			Old: "s.data.ReadDirect(scratch, a)", New: "s.data.Read(scratch, a)", By: "TestScrubDistrustsPageCache"},
+	})
+}
+
+// TestMutantsOfSharedPages shows that the tests notice when a clone shares the wrong index page, or the wrong LSN.
+func TestMutantsOfSharedPages(t *testing.T) {
+	mutants.Hunt{}.Catch(t, []mutants.Mutant{
 		{Name: "share a page that is free", File: "internal/index/sharedpage.go",
 			Old: "s.counts.Count(id.addr) > 0;", New: "true;", By: "TestFreedPageIsNotShared"},
 		{Name: "share a page without a reference", File: "internal/index/pagewriter.go",
@@ -98,7 +106,7 @@ func TestMutantsOfLostWrites(t *testing.T) {
 			Old: "bytes.Equal(existing.record(j).rest, records[j].rest)", New: "!bytes.Equal(nil, records[j].rest)", By: "TestWrittenClonesSharePages"},
 		{Name: "hide a write behind the LSN of a flatten", File: "internal/index/sharedpage.go",
 			Old: " || e.lsn(inherited) > inherited", New: "", By: "TestWriteAfterFlattenKeepsItsLSN"},
-		{Name: "confirm corruption from the page cache", File: "check.go",
-			Old: "s.data.ReadDirect(scratch, a)", New: "s.data.Read(scratch, a)", By: "TestScrubDistrustsPageCache"},
+		{Name: "load too low an LSN for the shared entries", File: "internal/index/stamps.go",
+			Old: "v.inherited = chunk.LSN(lsn)", New: "v.inherited = min(1, chunk.LSN(lsn))", By: "TestSharedEntriesHaveTheirClonesLSN"},
 	})
 }

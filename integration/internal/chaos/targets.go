@@ -82,7 +82,7 @@ func targets(releases []string) []target {
 		// No list names the random tests, so this target cannot miss one.
 		fixed("seeds", 25, step{args: []string{"make", "test", "TESTFLAGS=-v"}}).in(everyRun),
 		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
-		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
+		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites TestMutantsOfSharedPages", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants"),
 			goTest("cmd/internal/disk/internal/nbdrelay", "TestMutants", "-mutants"), goTest("cmd/internal/disk/internal/localdisk", "TestMutants", "-mutants")),
