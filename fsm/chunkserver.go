@@ -102,7 +102,7 @@ type RemoveChunkserver struct {
 }
 
 // Chunkservers returns all chunkservers, sorted by ID.
-func (s *State) Chunkservers() []Chunkserver { return allCached[Chunkserver](s) }
+func (s *State) Chunkservers() []Chunkserver { return all[Chunkserver](s) }
 
 // Chunkserver returns a chunkserver.
 func (s *State) Chunkserver(id chunk.ChunkserverID) (Chunkserver, error) {

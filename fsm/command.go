@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"reflect"
 	"slices"
 )
@@ -234,14 +233,9 @@ func decodeSingle(data []byte) (Command, error) {
 	if version != row.version {
 		return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
 	}
-	d := json.NewDecoder(bytes.NewReader(data[header:]))
-	d.DisallowUnknownFields()
 	c := reflect.New(reflect.TypeOf(row.command))
-	if err := d.Decode(c.Interface()); err != nil {
+	if err := unmarshalStrictly(data[header:], c.Interface()); err != nil {
 		return nil, fmt.Errorf("decode %T: %w", row.command, err)
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return nil, fmt.Errorf("decode %T: trailing data", row.command)
 	}
 	return c.Elem().Interface().(Command), nil
 }

@@ -68,7 +68,7 @@
 //
 //   - The log: fsm.go, command.go, trait.go, admit.go, format.go, errors.go, history.go, trial.go, observe.go, interrupt.go
 //   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
-//   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, recordcache.go, copysetcache.go
+//   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go

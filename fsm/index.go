@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"iter"
 	"maps"
@@ -183,20 +182,9 @@ func lookUp[T any](t table, key []byte) (value T, ok bool) {
 			return decodeEntry[T](e), true
 		}
 	} else if data := t.Get(key); data != nil {
-		return parseCached[T](data), true
+		return parse[T](data), true
 	}
 	return value, false
-}
-
-func parse[T any](data []byte) (value T) {
-	must(json.Unmarshal(data, &value))
-	return value
-}
-
-func marshal(value any) []byte {
-	data, err := json.Marshal(value)
-	must(err)
-	return data
 }
 
 // recordsFrom iterates over the records of a type in the order of their keys, starting at a key.
