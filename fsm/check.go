@@ -6,8 +6,10 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"sync"
 
 	"github.com/google/uuid"
+	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -31,8 +33,32 @@ func (f *FSM) Check() error {
 		return fmt.Errorf("check metadata: %w", err)
 	}
 	c := checker{State: &State{tx: tx}}
-	c.run(c.file, c.invariants)
+	c.run(c.file, func() { c.failures = append(c.failures, f.db.checkInvariants()...) })
 	return errors.Join(c.result(), tx.Rollback())
+}
+
+// checkInvariants runs the invariantGroups concurrently, and returns their failures. Each needs a transaction of its
+// own, so the caller must exclude writers.
+func (db database) checkInvariants() []error {
+	failures := make([][]error, len(invariantGroups))
+	var running sync.WaitGroup
+	for i, group := range invariantGroups {
+		running.Go(func() {
+			var c checker
+			err := db.View(func(tx *bbolt.Tx) error {
+				c.State = &State{tx: tx}
+				c.run(func() { group(&c) })
+				return nil
+			})
+			if err != nil {
+				c.fail("%w", err)
+			}
+			failures[i] = c.failures
+		})
+	}
+
+	running.Wait()
+	return slices.Concat(failures...)
 }
 
 type checker struct {
@@ -72,14 +98,20 @@ func (c *checker) file() {
 	}
 }
 
-// invariants decodes each volume and each snapshot only once, because that is most of its work.
-func (c *checker) invariants() {
-	var index expectedIndex
-	snapshots := c.snapshots(&index)
-	c.volumes(&index, snapshots)
-	c.tasks(&index)
-	c.indexes(&index)
+// invariantGroups divides the checks into groups that share no results.
+var invariantGroups = []func(*checker){(*checker).volumesAndSnapshots, (*checker).indexes, (*checker).otherRecords}
 
+// invariants runs all groups, one after the other.
+func (c *checker) invariants() {
+	for _, group := range invariantGroups {
+		group(c)
+	}
+}
+
+func (c *checker) volumesAndSnapshots() { c.volumes(c.snapshots()) }
+
+func (c *checker) otherRecords() {
+	c.tasks()
 	c.directories()
 	c.attachments()
 	c.reservations()
@@ -110,7 +142,7 @@ func (c *checker) directories() {
 }
 
 // volumes checks each volume, and the sums over all. snapshots is the result of the method of that name.
-func (c *checker) volumes(index *expectedIndex, snapshots map[chunk.VolumeID]snapshotCounts) {
+func (c *checker) volumes(snapshots map[chunk.VolumeID]snapshotCounts) {
 	purges := c.Purges(0, math.MaxInt)
 	if _, n := c.Jobs(); n != len(purges) {
 		c.fail("Jobs counts %d volumes to purge, but Purges returns %d", n, len(purges))
@@ -118,7 +150,7 @@ func (c *checker) volumes(index *expectedIndex, snapshots map[chunk.VolumeID]sna
 
 	var sum uint64
 	sizes := make(map[string]uint64)
-	for v := range entered[Volume](c, index) {
+	for v := range c.Volumes() {
 		c.run(func() { // a broken reference ends only the checks of this volume, because a later one may show its cause
 			c.volumeName(v)
 			c.volumeRecord(v)
@@ -272,9 +304,9 @@ type snapshotCounts struct {
 }
 
 // snapshots checks each snapshot, and counts those of each volume.
-func (c *checker) snapshots(index *expectedIndex) map[chunk.VolumeID]snapshotCounts {
+func (c *checker) snapshots() map[chunk.VolumeID]snapshotCounts {
 	counts := make(map[chunk.VolumeID]snapshotCounts)
-	for n := range entered[Snapshot](c, index) {
+	for n := range recordsFrom[Snapshot](c.State, nil) {
 		v, err := c.VolumeByID(n.Volume)
 		if err != nil {
 			c.fail("snapshot %s: %w", n.UUID, err)
@@ -390,13 +422,13 @@ func (c *checker) reservations() {
 	}
 }
 
-func (c *checker) tasks(index *expectedIndex) {
+func (c *checker) tasks() {
 	type taskKey struct {
 		path string
 		kind TaskType
 	}
 	held := map[taskKey]uuid.UUID{}
-	for t := range entered[Task](c, index) {
+	for t := range recordsFrom[Task](c.State, nil) {
 		if t.Number == 0 || t.Number > c.last(counterTask) {
 			c.fail("task %s has the number %d", t.UUID, t.Number)
 		}

@@ -27,9 +27,13 @@ func TestCheckSeesDamage(t *testing.T) {
 		"index entry made up": {func(s *State) { s.bucket(bucketIndex).Put([]byte("n/\x00z"), []byte("v12345678")) }, "index entry"},
 		"count wrong":         {func(s *State) { s.add(span(wholeGroup, byName, "/\x00", ""), 1) }, "count of"},
 		"count lost":          {func(s *State) { s.bucket(bucketCounts).Delete(span(wholeGroup, byName, "/\x00", "")) }, "is missing"},
-		"span wrong":          {func(s *State) { s.add(span(1, byName, "/\x00", ""), -1) }, "count of"},
-		"span made up":        {func(s *State) { s.add(span(2, byName, "/\x00", "a"), 1) }, "count of"},
-		"record not JSON":     {func(s *State) { s.bucket("volumes").Put(Volume{ID: 3}.key(), []byte("{")) }, "unexpected end"},
+		"last count lost": {func(s *State) {
+			last := s.bucket(bucketCounts).before([]byte{0xff})
+			s.bucket(bucketCounts).Delete(last)
+		}, "is missing"},
+		"span wrong":      {func(s *State) { s.add(span(1, byName, "/\x00", ""), -1) }, "count of"},
+		"span made up":    {func(s *State) { s.add(span(2, byName, "/\x00", "a"), 1) }, "count of"},
+		"record not JSON": {func(s *State) { s.bucket("volumes").Put(Volume{ID: 3}.key(), []byte("{")) }, "unexpected end"},
 		"record under another key": {func(s *State) {
 			s.bucket("volumes").Put(Volume{ID: 90}.key(), s.bucket("volumes").Get(Volume{ID: 3}.key()))
 			s.bucket("volumes").Delete(Volume{ID: 3}.key())

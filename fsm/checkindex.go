@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"iter"
+	"bytes"
 	"slices"
 	"strings"
 )
@@ -27,37 +27,30 @@ func (x *expectedIndex) add(e indexEntry) {
 	x.entries.add(expectedEntry{text, int32(groupEnd), int32(groupEnd + len(e.key))})
 }
 
-// entered iterates over all records of a type, and adds their entries to index.
-func entered[R record](c *checker, index *expectedIndex) iter.Seq[R] {
-	return func(yield func(R) bool) {
-		var none R
-		keys := c.bucket(none.table()).cursor()
-		for key, _ := keys.First(); key != nil; key, _ = keys.Next() {
-			r := indexed[R](c.State, key) // a lookup fills the cache, from which the checks of r then get it
-			if string(r.key()) != string(key) {
-				c.fail("record %+v is not under its key", r)
-			}
-			for _, e := range r.entries() {
-				if c.hasIndex(e.index) {
-					index.add(e)
-				}
-			}
-			if !yield(r) {
-				return
+// enter adds the entries of all records of a type to index, and checks that each record is under its key.
+func enter[R record](c *checker, index *expectedIndex) {
+	var none R
+	must(c.bucket(none.table()).forEach(func(key, data []byte) error {
+		r := parse[R](data)
+		if !bytes.Equal(r.key(), key) {
+			c.fail("record %+v is not under its key", r)
+		}
+
+		for _, e := range r.entries() {
+			if c.hasIndex(e.index) {
+				index.add(e)
 			}
 		}
-	}
+		return nil
+	}))
 }
 
-// enter adds the entries of all records of a type to index.
-func enter[R record](c *checker, index *expectedIndex) {
-	for range entered[R](c, index) {
-	}
-}
-
-// indexes compares the stored index and counts with those that the records call for. index already has the entries of
-// volumes, snapshots and tasks.
-func (c *checker) indexes(index *expectedIndex) {
+// indexes compares the stored index and counts with those that the records call for.
+func (c *checker) indexes() {
+	index := new(expectedIndex)
+	enter[Volume](c, index)
+	enter[Snapshot](c, index)
+	enter[Task](c, index)
 	enter[Directory](c, index)
 	enter[Attachment](c, index)
 	enter[Chunkserver](c, index)
@@ -117,13 +110,20 @@ func (c *checker) compareCounts(expected []expectedEntry) {
 	})
 
 	must(c.bucket(bucketCounts).forEach(func(k, v []byte) error {
-		if n := int(fromNumber(v)); n != counts[string(k)] {
-			c.fail("count of %q is %d, want %d", k, n, counts[string(k)])
+		for ; len(counts) > 0 && counts[0].span < string(k); counts = counts[1:] {
+			c.fail("count of %q is missing", counts[0].span)
 		}
-		delete(counts, string(k))
+
+		want := 0
+		if isExpected := len(counts) > 0 && counts[0].span == string(k); isExpected {
+			want, counts = counts[0].entries, counts[1:]
+		}
+		if n := int(fromNumber(v)); n != want {
+			c.fail("count of %q is %d, want %d", k, n, want)
+		}
 		return nil
 	}))
-	for k := range counts {
-		c.fail("count of %q is missing", k)
+	for _, count := range counts {
+		c.fail("count of %q is missing", count.span)
 	}
 }

@@ -234,8 +234,7 @@ func (s *scene) followUp() {
 func (s *scene) checkInvariants() {
 	s.State().setMeta(metaApplied, s.applied)
 	c := checker{State: s.State()}
-	var unused expectedIndex
-	c.run(func() { c.volumes(&unused, c.snapshots(&unused)) }, c.attachments, c.reservations)
+	c.run(c.volumesAndSnapshots, c.attachments, c.reservations)
 	if err := c.result(); err != nil {
 		s.t.Errorf("%s: %v", s.cell, err)
 	}

@@ -114,35 +114,51 @@ func (s *State) countOut(e indexEntry) {
 	}
 }
 
+// A spanCount is the number of entries in a span.
+type spanCount struct {
+	span    string
+	entries int
+}
+
 // countAll computes the counts of all spans from scratch. index must contain complete groups, keyed
 // by fullKey.
 func (s *State) countAll(index map[string]indexEntry) map[string]int {
-	return s.countSorted(func(yield func(indexEntry) bool) {
+	sorted := func(yield func(indexEntry) bool) {
 		for _, k := range slices.Sorted(maps.Keys(index)) {
 			if !yield(index[k]) {
 				return
 			}
 		}
-	})
-}
+	}
 
-// countSorted is countAll for entries in the order of their full keys.
-func (s *State) countSorted(entries iter.Seq[indexEntry]) map[string]int {
 	counts := map[string]int{}
-	spans := map[string]string{} // the current span of each level and group
-	for e := range entries {
-		for level := s.lowest(e); level <= wholeGroup; level++ {
-			group := string(span(level, e.index, e.group, ""))
-			if _, begun := spans[group]; !begun {
-				spans[group] = group
-			}
-			if level <= s.fence(e) {
-				spans[group] = group + e.key
-			}
-			counts[spans[group]]++
-		}
+	for _, count := range s.countSorted(sorted) {
+		counts[count.span] = count.entries
 	}
 	return counts
+}
+
+// countSorted is countAll for entries in the order of their full keys. It returns the spans in the order of their keys.
+func (s *State) countSorted(entries iter.Seq[indexEntry]) []spanCount {
+	var levels [wholeGroup + 1][]spanCount
+	var previous indexEntry
+	for e := range entries {
+		beginsGroup := e.index != previous.index || e.group != previous.group
+		previous = e
+
+		fence := s.fence(e)
+		for level := s.lowest(e); level <= wholeGroup; level++ {
+			switch spans := levels[level]; {
+			case level <= fence:
+				levels[level] = append(spans, spanCount{string(span(level, e.index, e.group, e.key)), 1})
+			case beginsGroup:
+				levels[level] = append(spans, spanCount{string(span(level, e.index, e.group, "")), 1})
+			default:
+				spans[len(spans)-1].entries++
+			}
+		}
+	}
+	return slices.Concat(levels[:]...)
 }
 
 // exactSpansFormat is the first format in which the counts of all spans are right. Before, many deletions in one
