@@ -128,17 +128,7 @@ func checkRestoreComplete(dir string) error {
 // begin revives the saved state, stores it as a Raft snapshot, and creates the member's files from
 // that. It returns the format that the saved state had.
 func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {
-	path := filepath.Join(c.Dir, "saved")
-	save := copyBackup
-	if info, err := os.Stat(from); err != nil {
-		return 0, err
-	} else if info.IsDir() {
-		save = c.saveSurvivor
-	}
-	if err := save(path, from); err != nil {
-		return 0, err
-	}
-	state, err := fsm.Open(path)
+	state, err := c.openSource(from)
 	if err != nil {
 		return 0, err
 	}
@@ -152,7 +142,7 @@ func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {
 	if err == nil {
 		err = moveToSnapshot(c, state)
 	}
-	if err := errors.Join(err, state.Discard(), os.Remove(path)); err != nil {
+	if err := errors.Join(err, state.Discard()); err != nil {
 		return 0, err
 	}
 	f, err := openFiles(c)
@@ -160,6 +150,24 @@ func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {
 		return 0, err
 	}
 	return format, f.Close()
+}
+
+// openSource loads the state of a backup, or of a survivor's directory. The caller must discard it.
+func (c Config) openSource(from string) (*fsm.FSM, error) {
+	info, err := os.Stat(from)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		return openBackup(from)
+	}
+
+	path := filepath.Join(c.Dir, "saved")
+	defer os.Remove(path) // only to free its space early: Bootstrap removes c.Dir
+	if err := c.saveSurvivor(path, from); err != nil {
+		return nil, err
+	}
+	return openBackup(path)
 }
 
 func revive(state *fsm.FSM, revival fsm.Revive) error {
@@ -278,36 +286,34 @@ func (f *files) replayAll(state *fsm.FSM) error {
 	return f.replay(state, max(first, state.Applied()+1), last)
 }
 
-// copyBackup copies a backup. It unpacks one that is compressed, as those of the API and the web UI are.
-func copyBackup(to, from string) error {
-	source, err := os.Open(from)
+// openBackup loads a backup. It unpacks one that is compressed, as those of the API and the web UI are.
+func openBackup(path string) (*fsm.FSM, error) {
+	source, err := os.Open(path)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer source.Close()
+
 	content, err := fsm.Unpack(source)
 	if err != nil {
-		return fmt.Errorf("unpack %s: %w", from, err)
+		return nil, fmt.Errorf("unpack %s: %w", path, err)
 	}
-	return writeNew(to, content)
+	return fsm.OpenBackup("the metadata backup", content)
 }
 
+// copyFile creates and syncs a copy of a file.
 func copyFile(to, from string) error {
 	source, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	return writeNew(to, source)
-}
 
-// writeNew creates and syncs a file.
-func writeNew(path string, content io.Reader) error {
-	target, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	target, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(target, content)
+	_, err = io.Copy(target, source)
 	return errors.Join(err, target.Sync(), target.Close())
 }
 

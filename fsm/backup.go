@@ -57,21 +57,27 @@ func Verify(r io.Reader) error {
 	return db.Close()
 }
 
+// OpenBackup is like [Open], for a copy that Backup has written. Errors call it name. The state has no file, so the
+// caller must end it with [FSM.Discard].
+func OpenBackup(name string, r io.Reader) (*FSM, error) {
+	db, err := loadSealed(name, r)
+	if err != nil {
+		return nil, err
+	}
+	return newFSM(name, db)
+}
+
 // CheckBackup is Verify for a copy that Backup has written. It returns ErrUnsealed if the copy has changed
 // since. It also runs [FSM.Check], which finds much of the damage in formats without checksums. If the
 // backup passes, CheckBackup calls view with its state.
 func CheckBackup(r io.Reader, view func(*State) error) error {
-	db, err := loadSealed("the metadata backup", r)
+	f, err := OpenBackup("the metadata backup", r)
 	if err != nil {
 		return err
 	}
-	f, err := newFSM(db.file.Name(), db)
-	if err != nil {
-		return err
-	}
-	defer db.Close() // f.Close would save a file
+	defer f.Discard()
 
-	err = db.Update(func(tx *bbolt.Tx) error {
+	err = f.db.Update(func(tx *bbolt.Tx) error {
 		if s := (&State{tx: tx}); s.Format() < exactSpansFormat {
 			s.recountSpans() // wrong counts are no damage, and the upgrade after a restore corrects them too
 		}

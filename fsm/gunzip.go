@@ -2,8 +2,9 @@ package fsm
 
 import (
 	"bufio"
-	"compress/gzip"
 	"io"
+
+	"github.com/klauspost/compress/gzip"
 )
 
 const magic = "\x1f\x8b"

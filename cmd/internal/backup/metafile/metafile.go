@@ -3,7 +3,6 @@ package metafile
 
 import (
 	"bytes"
-	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +10,8 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+
+	"github.com/klauspost/compress/gzip"
 
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/durable"
