@@ -9,16 +9,15 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 )
 
 // A load balancer whose list is out of date checks only some of the servers. So each server remembers the machines that
-// keep checking its health. If a request for /healthz comes through one of them and asks, the server reports the
-// peers that this machine omits.
+// keep checking its health. If a request for /healthz comes through one of them with inventory.HeaderUnchecked,
+// the server reports the peers that this machine omits.
 
 const (
-	// headerUnchecked asks for that report with the value "?". In the reply, it has the peers' addresses.
-	headerUnchecked = "Localsnap-Unchecked"
-
 	// A machine counts as a checker if it has sent minChecks health checks, with no pause of checkPause since the first.
 	minChecks  = 3
 	checkPause = 10 * time.Second
@@ -103,7 +102,7 @@ func (peer checkerList) omits(balancer string, own checkerList) bool {
 
 // tellUnchecked adds the peers that the balancer of r omits to the reply, if r asks for them.
 func (s *service) tellUnchecked(header http.Header, r *http.Request) {
-	asks := r.Header.Get(headerUnchecked) == "?" && r.Header.Get(headerBalancerRepeats) != ""
+	asks := r.Header.Get(inventory.HeaderUnchecked) == "?" && r.Header.Get(headerBalancerRepeats) != ""
 	if !asks {
 		return
 	}
@@ -125,5 +124,5 @@ func (s *service) tellUnchecked(header http.Header, r *http.Request) {
 		})
 	}
 	surveys.Wait()
-	header.Set(headerUnchecked, strings.Join(slices.DeleteFunc(peers, func(address string) bool { return address == "" }), " "))
+	header.Set(inventory.HeaderUnchecked, strings.Join(slices.DeleteFunc(peers, func(address string) bool { return address == "" }), " "))
 }

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/inventory"
+
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -25,7 +27,7 @@ func TestServerReportsThePeersThatABalancerOmits(t *testing.T) {
 			if len(checked) == 0 {
 				balancer[1] = c.connect(1) // the server has closed the unused connection
 			}
-			return c.askHeader(balancer[1], "/healthz", headerUnchecked, stamped("a")...)
+			return c.askHeader(balancer[1], "/healthz", inventory.HeaderUnchecked, stamped("a")...)
 		}
 
 		for _, step := range []struct {

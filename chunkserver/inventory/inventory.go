@@ -174,6 +174,10 @@ type Sender struct {
 // of another cluster refuses the request. In the reply to a health check, it has the server's own cluster.
 const HeaderCluster = "Localsnap-Cluster"
 
+// HeaderUnchecked, with the value "?" in a health check, asks for the servers that the request's load balancer does not
+// check. In the reply, it has their addresses.
+const HeaderUnchecked = "Localsnap-Unchecked"
+
 // ServerGatewayPrefix begins the ID of the gateway with which a metadata server serves the API's data routes. That
 // gateway does not count as a role of its node: it has no NBD port, and its clients turn to other servers by themselves.
 const ServerGatewayPrefix = "api:"

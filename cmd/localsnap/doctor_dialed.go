@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -63,22 +64,16 @@ func (a *access) probeAddress(ctx context.Context, address string) doctor.Dialed
 
 // askForUnchecked returns the servers that a load balancer at address does not check. Only an administrator gets them.
 func (a *access) askForUnchecked(ctx context.Context, address string) []string {
-	const header = "Localsnap-Unchecked"
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, a.urlOf(address)+"/healthz", nil)
-	if err != nil {
-		return nil
-	}
-	request.Header.Set(header, "?")
+	header := http.Header{inventory.HeaderUnchecked: {"?"}}
 	if a.api.Token != "" {
-		request.Header.Set("Authorization", "Bearer "+a.api.Token)
+		header.Set("Authorization", "Bearer "+a.api.Token)
 	}
 
-	reply, err := a.api.HTTP.Do(request)
+	reply, err := getHealth(ctx, a.api.HTTP, a.urlOf(address), header)
 	if err != nil {
 		return nil // the other checks report an address that fails
 	}
-	defer reply.Body.Close()
-	return strings.Fields(reply.Header.Get(header))
+	return strings.Fields(reply.Header.Get(inventory.HeaderUnchecked))
 }
 
 // recordBalancer adds a certificate to d, unless it is that of a metadata server, which has a check of its own.
@@ -95,23 +90,34 @@ func recordBalancer(d *doctor.Dialed, certificate *x509.Certificate) {
 // that the reply names, and the peer's certificate, even an expired one. Each is zero if it is unknown: the other
 // checks report an address that fails.
 func probeHealth(ctx context.Context, c *http.Client, base string) (uuid.UUID, *x509.Certificate) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/healthz", nil)
-	if err != nil {
-		return uuid.Nil, nil
-	}
-	reply, err := c.Do(request)
+	reply, err := getHealth(ctx, c, base, nil)
 	if rejected, is := errors.AsType[*tls.CertificateVerificationError](err); is && len(rejected.UnverifiedCertificates) > 0 {
 		return uuid.Nil, rejected.UnverifiedCertificates[0]
 	}
 	if err != nil {
 		return uuid.Nil, nil
 	}
-	defer reply.Body.Close()
-	_, _ = io.CopyN(io.Discard, reply.Body, 4<<10) // lets the next probe use the same connection
 
 	cluster, _ := uuid.Parse(reply.Header.Get(inventory.HeaderCluster))
 	if reply.TLS == nil {
 		return cluster, nil
 	}
 	return cluster, reply.TLS.PeerCertificates[0]
+}
+
+// getHealth requests the health check at a base URL. The body of the reply is already closed.
+func getHealth(ctx context.Context, c *http.Client, base string, header http.Header) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/healthz", nil)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(request.Header, header)
+
+	reply, err := c.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer reply.Body.Close()
+	_, _ = io.CopyN(io.Discard, reply.Body, 4<<10) // lets the next request use the same connection
+	return reply, nil
 }
