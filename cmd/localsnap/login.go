@@ -118,7 +118,8 @@ var encodedText = regexp.MustCompile(`[\w-]{40,}`)
 func invitationParts(args []string) []string {
 	words := strings.Fields(strings.Join(args, " "))
 	first := slices.IndexFunc(words, func(word string) bool {
-		return strings.Contains(word, client.InvitationPrefix) || words[0] == "login" && encodedText.MatchString(word) && !strings.Contains(word, "/")
+		mayBeFragment := words[0] == "login" && encodedText.MatchString(word) && !strings.Contains(word, "/")
+		return strings.Contains(word, client.InvitationPrefix) || mayBeFragment
 	})
 	if first < 0 {
 		return nil
