@@ -57,6 +57,9 @@ func columns(text string) (n int) {
 }
 
 func columnsOf(r rune) int {
+	if r <= unicode.MaxASCII { // spares the lookups in most tables
+		return 1
+	}
 	if unicode.In(r, unicode.Mn, unicode.Me) {
 		return 0 // combining mark
 	}

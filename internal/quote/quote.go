@@ -9,10 +9,14 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 )
 
 // Visible reports whether r is visible when printed.
 func Visible(r rune) bool {
+	if r <= unicode.MaxASCII { // spares the lookups for most names
+		return unicode.IsPrint(r)
+	}
 	return unicode.IsPrint(r) && !unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
@@ -37,7 +41,9 @@ func Text(text string) string {
 // Word returns name in the shell's $'...' quoting if it contains invisible characters or leading or
 // trailing space, and unchanged otherwise.
 func Word(name string) string {
-	if strings.TrimSpace(name) == name && Text(name) == name && !strings.Contains(name, "\n") {
+	invisible := func(r rune) bool { return !Visible(r) }
+	plain := utf8.ValidString(name) && !strings.ContainsFunc(name, invisible) && strings.TrimSpace(name) == name
+	if plain {
 		return name
 	}
 	return "$'" + Text(strings.NewReplacer(`\`, `\\`, `'`, `\'`, "\n", `\n`).Replace(name)) + "'"

@@ -28,3 +28,12 @@ func TestArgumentInShell(t *testing.T) {
 		t.Errorf("the shell read %q, %v; want %q", got, err, want)
 	}
 }
+
+func TestWordQuotesOnlyWhatItMust(t *testing.T) {
+	t.Parallel()
+	for name, plain := range map[string]bool{"/a b~": true, "/数据": true, "a\x7f": false, "a\nb": false, "a\xff": false, "a ": false, "a\ufe0f": false} {
+		if got := Word(name); (got == name) != plain {
+			t.Errorf("Word(%q) = %q", name, got)
+		}
+	}
+}
