@@ -4,6 +4,8 @@ import (
 	"context"
 	"net"
 	"sync"
+
+	"github.com/localsnap/localsnap/chunkserver/turn"
 )
 
 // stream tracks a member's listener and connections. Closing it closes them all, which unblocks
@@ -33,6 +35,10 @@ func (a address) String() string { return string(a) }
 type conn struct {
 	net.Conn
 	stream *stream
+
+	// socket, if not nil, reads and writes without waking the runtime's monitor thread, which would be much of the cost
+	// of a heartbeat. A connection with TLS does that by itself.
+	socket *turn.Socket
 }
 
 func newStream(l net.Listener, self string, dial func(context.Context, string) (net.Conn, error)) *stream {
@@ -103,9 +109,33 @@ func (s *stream) add(c net.Conn) (net.Conn, error) {
 		c.Close()
 		return nil, net.ErrClosed
 	}
-	known := &conn{c, s}
+
+	known := &conn{Conn: c, stream: s}
+	if plain, isPlain := c.(*net.TCPConn); isPlain {
+		known.socket = turn.SocketOf(plain)
+	}
 	s.conns[known] = struct{}{}
 	return known, nil
+}
+
+func (c *conn) Read(p []byte) (int, error) {
+	if c.socket == nil {
+		return c.Conn.Read(p)
+	}
+	return c.socket.Read(p)
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	if c.socket == nil {
+		return c.Conn.Write(p)
+	}
+
+	rest := c.socket.Write(net.Buffers{p})
+	if len(rest) == 0 {
+		return len(p), nil
+	}
+	n, err := c.Conn.Write(rest[0])
+	return len(p) - len(rest[0]) + n, err
 }
 
 func (c *conn) Close() error {

@@ -7,8 +7,10 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -82,4 +84,55 @@ func TestRaftLog(t *testing.T) {
 		}
 	}
 	raftLog(slog.New(slog.NewTextHandler(io.Discard, nil))).Info("not asked for")
+}
+
+// connectedStream returns both ends of a TCP connection without TLS.
+func connectedStream(t *testing.T) (dialed, accepted net.Conn) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := newStream(l, l.Addr().String(), Config{}.withDefaults().Dial)
+	t.Cleanup(func() { s.Close() })
+
+	if dialed, err = s.connect(t.Context(), l.Addr().String()); err != nil {
+		t.Fatal(err)
+	}
+	if accepted, err = s.Accept(); err != nil {
+		t.Fatal(err)
+	}
+	return dialed, accepted
+}
+
+func TestConnWritesMoreThanItsBuffer(t *testing.T) {
+	dialed, accepted := connectedStream(t)
+	sent := bytes.Repeat([]byte("0123456789a"), 2<<20)
+	received := make(chan []byte)
+	go func() {
+		all, _ := io.ReadAll(accepted) // the comparison shows a failure
+		received <- all
+	}()
+
+	if n, err := dialed.Write(sent); n != len(sent) || err != nil {
+		t.Errorf("wrote %d of %d bytes: %v", n, len(sent), err)
+	}
+	dialed.Close()
+	if got := <-received; !bytes.Equal(got, sent) {
+		t.Errorf("the %d received bytes differ from the %d sent ones", len(got), len(sent))
+	}
+}
+
+// Raft's transport and the handshake bound each wait with a deadline.
+func TestConnObeysDeadline(t *testing.T) {
+	dialed, _ := connectedStream(t)
+	if err := dialed.SetDeadline(time.Unix(1, 0)); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := dialed.Write([]byte{1}); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("write: %v", err)
+	}
+	if _, err := dialed.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("read: %v", err)
+	}
 }
