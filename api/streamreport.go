@@ -37,7 +37,7 @@ func (d *dataService) receiveReport(_ context.Context, report client.ServerStrea
 
 // sendReports reports until ctx ends, but only while there is a fault. The leader forgets a report that is not repeated.
 func (d *dataService) sendReports(ctx context.Context) {
-	for sleep.For(ctx, streamReportInterval) == nil {
+	for sleep.For(ctx, sleep.UntilNext(streamReportInterval)) == nil {
 		report := d.streamReport()
 		if len(report.Unreachable) == 0 && len(report.RefusedUsers) == 0 {
 			continue

@@ -28,7 +28,7 @@ const (
 func (w *Watcher) beat(ctx context.Context) {
 	var due, nextEarly, allowed time.Time // allowed follows the monitor's Retry-After
 	led := false
-	for sleep.For(ctx, electionPoll) == nil {
+	for sleep.For(ctx, sleep.UntilNext(electionPoll)) == nil {
 		now, leads, vigilant := time.Now(), w.leads(), w.vigilant()
 		if vigilant {
 			nextEarly = now

@@ -51,7 +51,7 @@ func (w *Watcher) trackQuorum(ctx context.Context) {
 		w.mu.Lock()
 		w.isolation = last
 		w.mu.Unlock()
-		if sleep.For(ctx, quorumPeriod) != nil {
+		if sleep.For(ctx, sleep.UntilNext(quorumPeriod)) != nil {
 			return
 		}
 	}

@@ -19,7 +19,7 @@ func (n *Node) watchAddress(ctx context.Context) {
 	if n.AllAddresses || n.Address.Host == "" { // the address of such a node need not be one of its machine
 		return
 	}
-	for sleep.For(ctx, addressPeriod) == nil {
+	for sleep.For(ctx, sleep.UntilNext(addressPeriod)) == nil {
 		l, err := listen(address.HostPort{Host: n.Address.Host})
 		if err == nil {
 			l.Close()

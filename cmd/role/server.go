@@ -460,7 +460,7 @@ func (s *Server) close() error {
 
 // expectMembers resolves the names of the members until ctx ends. A follower may not dial them before an election.
 func (s *Server) expectMembers(ctx context.Context) {
-	for sleep.For(ctx, time.Second) == nil {
+	for sleep.For(ctx, sleep.UntilNext(time.Second)) == nil {
 		for _, member := range s.node.Servers() {
 			hosts.Expect(member.Raft, member.API)
 		}

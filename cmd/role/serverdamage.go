@@ -81,7 +81,7 @@ func (r *damageRecord) announce(ctx context.Context, member func() cluster.Confi
 
 // announcePeriodically calls announce until ctx ends.
 func (r *damageRecord) announcePeriodically(ctx context.Context, member func() cluster.Config) {
-	for sleep.For(ctx, announcePeriod) == nil {
+	for sleep.For(ctx, sleep.UntilNext(announcePeriod)) == nil {
 		r.announce(ctx, member)
 	}
 }

@@ -162,7 +162,7 @@ func (p *Planner) current() plan {
 
 // Run plans until ctx ends. It sends nothing while no request waits and no copyset is blocked.
 func (p *Planner) Run(ctx context.Context) {
-	for sleep.For(ctx, interval) == nil {
+	for sleep.For(ctx, sleep.UntilNext(interval)) == nil {
 		next, err := p.survey(ctx, p.suspects())
 		if err == nil { // otherwise there is no leader, and the streams end with their leases
 			p.adopt(next)

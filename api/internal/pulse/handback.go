@@ -97,7 +97,7 @@ func (m *Monitor) firstTryLocked(id string) bool {
 // surveyPeers asks the peers while the pulse is late, and reviews the requests after each survey, until ctx ends.
 // It begins before the pulse counts as lost, so that the first result is there in time.
 func (m *Monitor) surveyPeers(ctx context.Context) {
-	for sleep.For(ctx, timebudget.PulsePeriod) == nil {
+	for sleep.For(ctx, sleep.UntilNext(timebudget.PulsePeriod)) == nil {
 		m.mu.Lock()
 		last, late := m.last, m.silenceLocked() >= timebudget.PulseTimeout-timebudget.PulsePeriod
 		m.mu.Unlock()

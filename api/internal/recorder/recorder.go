@@ -89,7 +89,7 @@ func Run(ctx context.Context, m Leader, api *client.Client, store *history.Store
 
 // watchLeader has its own goroutine, so that a slow flush does not look like a time without a leader.
 func (r *recording) watchLeader(ctx context.Context, m Leader) {
-	for sleep.For(ctx, leaderPeriod) == nil {
+	for sleep.For(ctx, sleep.UntilNext(leaderPeriod)) == nil {
 		if _, self, known := m.Leader(); known {
 			r.leadership.Observe(time.Now(), self)
 		}
