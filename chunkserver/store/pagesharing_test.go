@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // imageMiB is the size of the image in these tests. Its records fill imagePages pages.
@@ -116,7 +117,7 @@ func TestFreedPageIsNotShared(t *testing.T) {
 
 func TestCrashDuringSharing(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(8) {
+	for seed := range testseed.Range(t, 8) {
 		r := newImage(t)
 		r.flatten(2, frozen(1, 1, nil))
 		r.save()

@@ -1,16 +1,16 @@
 package index
 
 import (
-	"math/rand/v2"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
 
 // Spans cover each stored block once, also if a run crosses the end of a slot.
 func TestSpansLocateEachBlock(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 0))
+	rng := testseed.Rand(t, 0)
 	for range 2000 {
 		var e, decoded Entry
 		var base Location
