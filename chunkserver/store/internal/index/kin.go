@@ -31,7 +31,7 @@ type listing int
 
 const (
 	noRelatives    listing = iota
-	oldestRelative         // all its clones then use the same cached records
+	oldestRelative         // it is usually the image, so all clones use the same cached records
 	nearRelatives          // clones of one snapshot tend to have adjacent IDs
 	allRelatives
 )
@@ -86,7 +86,7 @@ func (k *Kin) search(seq chunk.Seq, part int) (own rawEntry, shares []chunk.Shar
 	return own, shares, err
 }
 
-// decode returns the blocks of an entry. The result is valid until the next call, and its LSN is not.
+// decode returns the blocks of an entry. The result is valid until the next call. Its LSN may be wrong.
 func (k *Kin) decode(e *rawEntry) *Entry {
 	e.decode(&k.entry, 0)
 	return &k.entry

@@ -26,7 +26,7 @@ func (r record) withPlaceholders(inherited chunk.LSN, memory *arena) (record, bo
 	var placeholder [binary.MaxVarintLen64]byte
 	lsn := binary.AppendUvarint(placeholder[:0], uint64(inheritedLSN))
 
-	b := memory.spare(r.len() + 2*len(lsn)) // enough for the layers that inherit
+	b := memory.spare(r.len() + 2*len(lsn)) // the record has at most two entries, and each gets a longer LSN
 	for e := (rawEntry{}); r.next(&e); {
 		if e.seq > chunk.FlattenSeq || e.lsn(inherited) > inherited {
 			return record{}, false
@@ -114,7 +114,7 @@ func (s *pageSharer) share(c *captured, records *[chunk.Parts]record) (shared []
 	}
 
 	for i := range Each(wanted) {
-		if wanted>>i&1 == 0 { // an earlier page has it
+		if wanted>>i&1 == 0 { // a page that was found for an earlier part has this record too
 			continue
 		}
 		id, existing := s.find(hintKey(i, records[i]))

@@ -12,7 +12,7 @@ import (
 // one span, so a lookup per span costs a 64th of one per block.
 type Span struct {
 	Slot   slots.ID
-	Blocks uint64 // by position in the part
+	Blocks uint64 // bitmap of the blocks, by their position in the part
 	shift  int    // the position in the slot minus that in the part
 }
 

@@ -27,7 +27,7 @@ type Output struct {
 	dir    *os.File
 	file   *os.File
 
-	written atomic.Int64 // in bytes; see writeBehind
+	written atomic.Int64 // bytes written to the image so far; see writeBehind
 }
 
 // Create starts an image file. It never replaces an existing file. The caller must call Close.

@@ -35,7 +35,7 @@ const (
 // It validates nothing. Whatever it cannot parse reaches the decoder unchanged.
 type zeroExpander struct {
 	packed *bufio.Reader
-	part   io.Reader // the unread rest of the current frame header or block; nil between two
+	part   io.Reader // the unread rest of the current frame header or block; nil if none has begun
 
 	inFrame     bool // the next part is a block
 	hasChecksum bool // the frame ends with one
@@ -96,6 +96,6 @@ func (z *zeroExpander) block(head []byte) io.Reader {
 		return io.LimitReader(z.packed, blockHeaderSize+1+trailer)
 	}
 	rawHeader := []byte{head[0] &^ blockTypeBits, head[1], head[2]}
-	z.packed.Discard(blockHeaderSize + 1) // cannot fail: they are buffered
+	z.packed.Discard(blockHeaderSize + 1) // cannot fail, because Peek has buffered these bytes
 	return io.MultiReader(bytes.NewReader(rawHeader), bytes.NewReader(zeros[:size]), io.LimitReader(z.packed, trailer))
 }
