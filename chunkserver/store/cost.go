@@ -28,7 +28,7 @@ func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err err
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
 		g, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks, views)
 		if errors.Is(err, index.ErrWouldBlock) {
-			s.queuePrefetch(prefetch{ref: op.Ref, parts: partsOf(op)})
+			s.queuePrefetch(prefetch{ref: op.Ref, parts: index.TouchedParts(op)})
 			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", chunk.ErrNotReady, op.Ref)
 		}
 		if err != nil { // a write replaces a lost record
@@ -54,7 +54,7 @@ func (s *Store) growth(op *chunk.Op) (bytes uint64, err error) {
 // frees nothing. TrimCost may wait for the disk.
 func (s *Store) TrimCost(copyset chunk.CopysetID, op *chunk.Op) (bytes uint64, useful bool) {
 	present, err := s.index.LayerParts(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq})
-	if err == nil && partsOf(op)&^present == 0 {
+	if err == nil && index.TouchedParts(op)&^present == 0 {
 		return 0, true
 	}
 	found, err := s.index.MayHaveData(copyset, op.Ref)
@@ -65,4 +65,4 @@ func (s *Store) TrimCost(copyset chunk.CopysetID, op *chunk.Op) (bytes uint64, u
 const entryBytes = 320
 
 // FlattenCost returns the bytes that an OpFlatten may add to the index. It adds no data.
-func FlattenCost(op *chunk.Op) uint64 { return uint64(bits.OnesCount64(partsOf(op))) * entryBytes }
+func FlattenCost(op *chunk.Op) uint64 { return uint64(bits.OnesCount64(index.TouchedParts(op))) * entryBytes }

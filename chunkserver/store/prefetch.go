@@ -29,18 +29,10 @@ type prefetch struct {
 func (s *Store) prefetch(op *chunk.Op) {
 	switch op.Kind {
 	case chunk.OpWrite, chunk.OpZero:
-		s.prefetchParts(op.Ref, partsOf(op))
+		s.prefetchParts(op.Ref, index.TouchedParts(op))
 	case chunk.OpPurge, chunk.OpFlatten:
 		s.queuePrefetch(prefetch{op: &chunk.Op{Kind: op.Kind, Ref: op.Ref, Off: op.Off, Len: op.Len, Views: op.Views, UpTo: op.UpTo}})
 	}
-}
-
-// partsOf returns the bitmap of the parts that an operation's range touches.
-func partsOf(op *chunk.Op) (parts uint64) {
-	for i := range index.PartsOf(op.Off, op.Len) {
-		parts |= 1 << i
-	}
-	return parts
 }
 
 // prefetchAll reads the records of some parts of each chunk, and waits for that. It reads many at a

@@ -7,6 +7,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/files"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/blockspace"
+	"github.com/localsnap/localsnap/chunkserver/store/internal/index"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/metadb"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
@@ -119,7 +120,7 @@ func (s *Store) scanBacklog(saved *metadb.Checkpoint) (backlog, error) {
 	scan, err := scanJournal(s.fs, s.mover.Devices(), s.format.Get(), saved, func(r *journal.Record) {
 		b.records++
 		if r.Op != nil && r.Op.Kind == chunk.OpWrite {
-			b.written[r.Op.Ref] |= partsOf(r.Op)
+			b.written[r.Op.Ref] |= index.TouchedParts(r.Op)
 		}
 		for _, slot := range r.Slots {
 			s.data.Hold(slot, allBlocks)

@@ -26,24 +26,16 @@ func appendChecksum(member, directory []byte) []byte {
 	return append(member, 0, 0)
 }
 
-// checksumIn returns the checksum of the directory in an encoded member, if it has one.
-func checksumIn(member []byte) (sum uint32, found bool) {
+// cutChecksum returns the checksum of the directory in an encoded member, if it has one, and the bytes that follow
+// the checksum's two zeros.
+func cutChecksum(member []byte) (sum uint32, after []byte, found bool) {
 	rest := eachStamp(member, func(chunk.Seq, layerStamps) {})
 	if len(rest) == 0 {
-		return 0, false
+		return 0, nil, false
 	}
-	x, _ := uvarint(rest)
-	return uint32(x), true
-}
 
-// afterChecksum returns the bytes of an encoded member that follow the checksum and its two zeros.
-func afterChecksum(member []byte) []byte {
-	rest := eachStamp(member, func(chunk.Seq, layerStamps) {})
-	if len(rest) == 0 {
-		return nil
-	}
-	_, rest = uvarint(rest)
-	return rest[2:]
+	x, rest := uvarint(rest)
+	return uint32(x), rest[2:], true
 }
 
 // confirms reports whether an encoded member, which may be nil, was saved together with an encoded directory.
@@ -51,7 +43,7 @@ func confirms(member, directory []byte) bool {
 	if member == nil {
 		return false
 	}
-	if sum, found := checksumIn(member); found {
+	if sum, _, found := cutChecksum(member); found {
 		return sum == crc32.Checksum(directory, castagnoli)
 	}
 

@@ -117,30 +117,20 @@ func (t *Table) Lacks(op *chunk.Op, writer bool) (lacks []Lack, err error) {
 
 // partsToResolve returns the parts of the parents that a flatten must examine. If they have several layers or a lost
 // entry, the choice of the main layer needs all parts. Otherwise those in the flatten's range suffice.
-func (t *Table) partsToResolve(op *chunk.Op) (wanted uint64, err error) {
+func (t *Table) partsToResolve(op *chunk.Op) (uint64, error) {
+	wanted := TouchedParts(op)
 	var only *chunk.LayerID
-	for _, view := range op.Views {
-		for v := view.Parent(); v != nil; v = v.Parent() {
-			d, err := t.outline(chunk.Ref{Volume: v.Volume(), Index: op.Ref.Index})
-			if err != nil {
-				return 0, err
-			}
-
-			for _, l := range d.layers {
-				if !v.Lineage().Sees(l.seq) {
-					continue
-				}
-				id := chunk.LayerID{Ref: d.ref, Seq: l.seq}
-				if another := only != nil && *only != id; another || l.lost != 0 {
-					return all, nil
-				}
-				only = &id
-			}
+	widen := func(id chunk.LayerID, l layerParts) {
+		if another := only != nil && *only != id; another || l.lost != 0 {
+			wanted = all
 		}
+		only = &id
 	}
 
-	for i := range PartsOf(op.Off, op.Len) {
-		wanted |= 1 << i
+	for _, view := range op.Views {
+		if err := t.visible(view.Parent(), op.Ref.Index, widen); err != nil {
+			return 0, err
+		}
 	}
 	return wanted, nil
 }

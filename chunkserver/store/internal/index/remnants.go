@@ -153,7 +153,7 @@ func (r *remnant) recoverDirectory(candidates [][]byte) {
 	if len(r.directories) > 0 || len(r.members) != 1 {
 		return
 	}
-	if _, found := checksumIn(r.members[0]); !found { // the LSN alone does not identify a directory
+	if _, _, found := cutChecksum(r.members[0]); !found { // the LSN alone does not identify a directory
 		return
 	}
 	if i := slices.IndexFunc(candidates, func(d []byte) bool { return confirms(r.members[0], d) }); i >= 0 {

@@ -132,7 +132,7 @@ func (v *version) loadInherited(tx *bbolt.Tx) {
 		return
 	}
 
-	if rest := afterChecksum(bucketMembers.Get(tx, memberKey(v.copyset, v.ref))); len(rest) > 0 {
+	if _, rest, _ := cutChecksum(bucketMembers.Get(tx, memberKey(v.copyset, v.ref))); len(rest) > 0 {
 		lsn, _ := uvarint(rest)
 		v.inherited = chunk.LSN(lsn)
 	}

@@ -86,7 +86,7 @@ func (p *part) newestLost(lineage chunk.Lineage) (seq chunk.Seq, ok bool) {
 }
 
 // visible calls fn for the layers of a chunk that a view sees.
-func (t *Table) visible(view *chunk.View, index uint32, fn func(id chunk.LayerID, parts uint64)) error {
+func (t *Table) visible(view *chunk.View, index uint32, fn func(chunk.LayerID, layerParts)) error {
 	for v := view; v != nil; v = v.Parent() {
 		c, err := t.lock(chunk.Ref{Volume: v.Volume(), Index: index}, true)
 		if err != nil {
@@ -94,7 +94,7 @@ func (t *Table) visible(view *chunk.View, index uint32, fn func(id chunk.LayerID
 		}
 		for _, l := range c.layers {
 			if v.Lineage().Sees(l.seq) {
-				fn(chunk.LayerID{Ref: c.ref, Seq: l.seq}, l.parts)
+				fn(chunk.LayerID{Ref: c.ref, Seq: l.seq}, l)
 			}
 		}
 		t.unlock()
@@ -119,7 +119,7 @@ func (t *Table) HasData(view *chunk.View, index, off, n uint32) (bool, error) {
 
 func (t *Table) hasData(view *chunk.View, index, off, n uint32) (found bool, err error) {
 	var present uint64
-	err = t.visible(view, index, func(_ chunk.LayerID, parts uint64) { present |= parts })
+	err = t.visible(view, index, func(_ chunk.LayerID, l layerParts) { present |= l.parts })
 	if err != nil || present == 0 {
 		return false, err
 	}
@@ -154,11 +154,11 @@ func (t *Table) locationEpoch() uint64 { return t.data.Epoch() + t.settles.Load(
 
 func (t *Table) diff(view, base *chunk.View, index uint32, parts uint64) (differ chunk.BlockSet, err error) {
 	only := make(map[chunk.LayerID]uint64)
-	toggle := func(id chunk.LayerID, parts uint64) {
+	toggle := func(id chunk.LayerID, l layerParts) {
 		if _, both := only[id]; both {
 			delete(only, id)
 		} else {
-			only[id] = parts
+			only[id] = l.parts
 		}
 	}
 	for _, v := range []*chunk.View{view, base} {
@@ -212,4 +212,12 @@ func PartsOf(off, n uint32) func(yield func(part int, blocks uint64) bool) {
 			first += bits.OnesCount64(blocks)
 		}
 	}
+}
+
+// TouchedParts returns the bitmap of the parts that an operation's range touches.
+func TouchedParts(op *chunk.Op) (parts uint64) {
+	for i := range PartsOf(op.Off, op.Len) {
+		parts |= 1 << i
+	}
+	return parts
 }

@@ -92,7 +92,7 @@ func (r *remnant) checksum() (sum uint32, known bool) {
 	case directory != nil:
 		return crc32.Checksum(directory, castagnoli), true
 	case member != nil:
-		return checksumIn(member)
+		sum, _, known = cutChecksum(member)
 	}
-	return 0, false
+	return sum, known
 }
