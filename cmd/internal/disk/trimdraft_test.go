@@ -154,6 +154,27 @@ func TestSaveTrimsOnlyWhatTheClusterLists(t *testing.T) {
 	}
 }
 
+// A cluster of 0.12.0 does not know the UUID of a draft. Its refusal must not count as a list without ranges.
+func TestSaveTrimsAllIfTheClusterRefuses(t *testing.T) {
+	m, d := loopDraft(t, "ext4", true)
+	d = mountAt(t, m, d, t.TempDir(), "nodiscard")
+	image := imageOf(t, d)
+
+	must(t, os.WriteFile(d.Mount+"/dump", rows("private", 64), 0o600))
+	d.syncFileSystem()
+	must(t, os.Remove(d.Mount+"/dump"))
+
+	d.Reservation = "draft"
+	m.API = client.New("localhost")
+	m.API.HTTP.Transport = inprocess.Transport{Handler: pagedRanges{"another draft", blocksWith(t, image, "private")}}
+
+	closer := &draftCloser{machine: m, disk: d}
+	must(t, closer.close(t.Context()))
+	if left := countRows(t, image, "private"); left != 0 {
+		t.Errorf("%d blocks of a deleted file are left", left)
+	}
+}
+
 func TestTrimSkipsOnlyHoles(t *testing.T) {
 	const files = 200
 	for name, options := range map[string][]string{"default": nil, "small blocks": {"-b", "1024"}, "bigalloc": {"-O", "bigalloc", "-C", "16384"}} {
