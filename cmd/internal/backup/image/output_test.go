@@ -31,6 +31,15 @@ func cachedBytes(t *testing.T, f *os.File) int {
 	return bytes.Count(pages, []byte{1}) * os.Getpagesize()
 }
 
+// diskDir returns a temporary directory on a disk. That of t.TempDir may be in memory, where no page leaves the cache.
+func diskDir(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/var/tmp", "localsnap-test-")
+	check(t, err)
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
+}
+
 // A flushingDisk is full of data. Each read flushes a file, as if that file's disk were faster than the copy.
 type flushingDisk struct {
 	size int64
@@ -56,7 +65,7 @@ func TestOutputLeavesThePageCache(t *testing.T) {
 			if format != Raw {
 				testneed.Programs(t, "qemu-img")
 			}
-			o, err := Create(filepath.Join(t.TempDir(), "disk"), format)
+			o, err := Create(filepath.Join(diskDir(t), "disk"), format)
 			check(t, err)
 			defer o.Close()
 
@@ -68,7 +77,7 @@ func TestOutputLeavesThePageCache(t *testing.T) {
 			check(t, o.file.Sync())
 			check(t, unix.Fadvise(int(o.file.Fd()), 0, 0, unix.FADV_DONTNEED))
 			if cachedBytes(t, o.file) >= size {
-				t.Skip("the temporary directory is in memory")
+				t.Skip("/var/tmp is in memory")
 			}
 			t.Error("the whole image has stayed in the page cache")
 		})
