@@ -436,6 +436,9 @@ func (c *Client) read(server string, response *http.Response, reply headed) erro
 	return c.parse(server, response.StatusCode, body, reply)
 }
 
+// ErrNeedsTLS is wrapped by the error of a request that has reached the TLS port of a server over plain HTTP.
+var ErrNeedsTLS = errors.New("requires TLS: use an https:// URL and a client that trusts its certificate")
+
 // parse decodes body into reply. It returns an *Error if the reply's code is not OK.
 func (c *Client) parse(server string, status int, body []byte, reply headed) error {
 	head := reply.Head()
@@ -445,7 +448,7 @@ func (c *Client) parse(server string, status int, body []byte, reply headed) err
 	if !decoded || lacksCode {
 		err := fmt.Errorf("%s is not a localsnap API server: HTTP status %d", server, status)
 		if status == http.StatusBadRequest && bytes.Contains(body, []byte("HTTPS")) { // net/http's reply to plain HTTP on a TLS port
-			err = fmt.Errorf("%s requires TLS: use an https:// URL and a client that trusts its certificate", server)
+			err = fmt.Errorf("%s %w", server, ErrNeedsTLS)
 		}
 		if c.foreign.Retries(server, status) {
 			return &retryable{err}

@@ -214,7 +214,7 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if err == nil {
 		return nil
 	}
-	err = commandError{a.command, err}
+	err = a.adviseAnonymous(commandError{a.command, err})
 	if a.hasToken() || a.TLS != "" {
 		err = credentialsError{err}
 	}
