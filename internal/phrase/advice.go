@@ -10,7 +10,7 @@ const (
 	// Fill ends the refusal of a copy that would fit if it could fill a pool beyond the limit for its tenants.
 	Fill = ", or lift that limit with --fill"
 	// Gateway ends the error of a transfer that cannot reach its gateway.
-	Gateway = ", or name another one with --gateway"
+	Gateway = ", or name another one with --gateway. If this machine has none, run the command on a node"
 	// Overwrite ends the refusal to update a volume that has changed or is in service.
 	Overwrite = "add --overwrite"
 )

@@ -2,6 +2,8 @@ package transfer
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -22,7 +24,12 @@ func (c *Cluster) reach(ctx context.Context) (*Cluster, error) {
 	if c.Remote {
 		c = c.throughServers()
 	}
-	return c, c.reachGateway(ctx)
+
+	err := c.reachGateway(ctx)
+	if errors.Is(err, errNoGateway) && !c.Remote {
+		err = fmt.Errorf("%w, or use a token from localsnap token create --data", err)
+	}
+	return c, err
 }
 
 // routeTo returns the Cluster through which to open an export. Its name must contain a UUID, which the gateway of

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,7 +89,10 @@ func testNoGateway(t *testing.T, a, _ *site) {
 	errs["restore"] = c.Restore(ctx, made, a.repo, "/gateway/new", new(backup.Work))
 	for what, err := range errs {
 		if !errors.Is(err, errNoGateway) {
-			t.Errorf("%s: %v", what, err)
+			t.Fatalf("%s: %v", what, err)
+		}
+		if worksWithToken := what == "import" || what == "export"; strings.Contains(err.Error(), "token create --data") != worksWithToken {
+			t.Errorf("%s has the wrong advice: %v", what, err)
 		}
 	}
 	if files, err := a.walk(ctx, "/gateway", nil); err != nil || len(files) != 1 {
