@@ -50,7 +50,7 @@ func (*nodeList) Run(ctx context.Context, a *access) error {
 	return a.show(list, func(w io.Writer) error {
 		rows, spare := cutSpareTokens(list)
 		for _, m := range spare {
-			fmt.Fprintf(a.err, "note: %s has joined, and has another join token that is valid until %s\n", plain(m.Name), timeText(m.Expires))
+			fmt.Fprintf(a.err, "note: %s has joined, and has another join token: keep that secret until it expires at %s\n", plain(m.Name), timeText(m.Expires))
 		}
 
 		return table(w, header, len(rows), func(i int) row {
