@@ -107,6 +107,12 @@ func TestAddress(t *testing.T) {
 	do(`ssh root@10.0.0.3 systemctl start localsnap-balancer.path`)
 	s.holder(3)
 
+	// A colleague sends the page's request with the files of a login.
+	s.do(s.ctx, "install/machines.md", "4. Add users")
+	do(`unset XDG_CONFIG_HOME; export HOME=$PWD/bob; localsnap login bob.invitation
+		grep -w LOGIN '` + absolute(t, "../docs/install/machines.md") + `' | bash | grep '"Code":"0"'
+		(env -u LOCALSNAP_TLS localsnap volume list --servers 10.0.0.50:5555 --timeout 2s 2>&1 || true) | grep 'your login has this address'`)
+
 	// Without a quorum, a machine that boots uses its last settings.
 	s.handle(addressTools + "for i in 1 2 3; do cut_power $i; done; replug 2; boot 2")
 	await(`curl -fsS -m 2 --cacert admin/ca-cert.pem https://10.0.0.50:5555/healthz`)
