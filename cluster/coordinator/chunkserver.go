@@ -28,13 +28,14 @@ type chunkservers struct {
 	mu       sync.Mutex
 	fleet    *fleet.Fleet                    // status of chunkservers and copysets
 	sessions map[*fleet.Session]*chunkserver // registered sessions
+	calls    map[*primaryCall]struct{}       // in flight
 	limits   wire.RebuildLimits              // cached from the metadata
 }
 
 func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
 	return &chunkservers{
 		term: t, patience: cfg.Patience, warnOfOld: rate.Sometimes{Interval: time.Minute},
-		fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver),
+		fleet: fleet.New(cfg), sessions: make(map[*fleet.Session]*chunkserver), calls: make(map[*primaryCall]struct{}),
 	}
 }
 

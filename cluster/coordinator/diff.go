@@ -50,14 +50,15 @@ func (cs *chunkservers) diff(ctx context.Context, r chunk.CopysetRange, question
 }
 
 func (cs *chunkservers) tryDiff(ctx context.Context, r chunk.CopysetRange, question wire.Diff) (chunk.Diff, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	cs.mu.Lock()
 	copysets := r.Of(cs.fleet.Copysets())
 	cs.mu.Unlock()
 	if len(copysets) == 0 {
 		return chunk.Diff{}, fmt.Errorf("%w: the copysets are not known yet", wire.ErrUnavailable)
 	}
+
+	ctx, end := cs.untilFailover(ctx, copysets...)
+	defer end()
 	return question.Ask(ctx, copysets, func(_ context.Context, id chunk.ChunkserverID) (*wire.Conn, error) {
 		cs.mu.Lock()
 		defer cs.mu.Unlock()

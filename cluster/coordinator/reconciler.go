@@ -137,6 +137,7 @@ func (r *reconciler) reload() error {
 		r.limits = wire.RebuildLimits(state.RebuildLimits())
 		if r.fleet.Learn(time.Now(), state) {
 			r.gateways.setMap(r.encodeMap())
+			r.endFailedOverCalls()
 		}
 		return nil
 	})

@@ -106,8 +106,9 @@ func (cs *chunkservers) callPrimary(ctx context.Context, copyset chunk.CopysetID
 	if primary == nil {
 		return fmt.Errorf("%w: chunkserver %d, primary of copyset %d, is disconnected", wire.ErrUnavailable, config.Primary, copyset)
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+
+	ctx, end := cs.untilFailover(ctx, config)
+	defer end()
 	return call(ctx, primary.conn, config.Epoch)
 }
 

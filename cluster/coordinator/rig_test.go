@@ -168,6 +168,9 @@ type fakePool struct {
 	// carried out. With an error the operation is refused instead.
 	submitted func(context.Context, chunk.Op) error
 
+	// diff, if it is set, returns the error for a request to compare two views.
+	diff func(context.Context) error
+
 	// record answers a request to store a liveness record.
 	record func(wire.StoreLiveness) error
 }
@@ -370,6 +373,12 @@ func (f fakeChunkserver) Handle(r *wire.Request) {
 			return
 		}
 		wire.Answer(r, f.clean)
+	case wire.KindDiff:
+		if f.diff == nil {
+			wire.RejectAll{}.Handle(r)
+			return
+		}
+		r.Go(func(ctx context.Context) { r.Refuse(f.diff(ctx)) })
 	case wire.KindSpace:
 		f.mu.Lock()
 		takes := f.takes
