@@ -65,4 +65,6 @@ func (s *Store) TrimCost(copyset chunk.CopysetID, op *chunk.Op) (bytes uint64, u
 const entryBytes = 320
 
 // FlattenCost returns the bytes that an OpFlatten may add to the index. It adds no data.
-func FlattenCost(op *chunk.Op) uint64 { return uint64(bits.OnesCount64(index.TouchedParts(op))) * entryBytes }
+func FlattenCost(op *chunk.Op) uint64 {
+	return uint64(bits.OnesCount64(index.TouchedParts(op))) * entryBytes
+}
