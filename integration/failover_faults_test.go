@@ -1,10 +1,12 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
@@ -194,8 +196,14 @@ func (c *securedCluster) fillSystemDisk(m *lanMachine) (end func()) {
 	return end
 }
 
+// faultLimit bounds the wait until a fault stops a server. A full disk does that only when the load has used up the
+// space that Raft's log had allocated, which can take 30,000 requests.
+const faultLimit = 5 * time.Minute
+
 func (c *securedCluster) awaitServerStop(m *lanMachine) {
-	c.await("the server of "+m.name+" to stop", func() bool { return !c.passes(m, "/healthz") })
+	ctx, cancel := context.WithTimeout(c.t.Context(), faultLimit)
+	defer cancel()
+	c.must(wait(ctx, "the server of "+m.name+" to stop", func() (bool, error) { return !c.passes(m, "/healthz"), nil }))
 }
 
 // reloadBalancer lets clients reuse their connections only behind a balancer that keeps those open.
