@@ -144,7 +144,10 @@ func (t *fullTable) overwrites() {
 		cause.do()
 		t.tripwire.set(1+t.rng.IntN(8), closeConn)
 		t.overwriteAll("an overwrite after " + cause.name)
-		time.Sleep(3 * time.Second) // for the purge and a heartbeat, but far less than the time between two sweeps
+
+		// On a drive with shared blocks, freed space counts as used until the next checkpoint. So wait for the purge,
+		// a checkpoint and a heartbeat, but far less than the time between two sweeps.
+		time.Sleep(8 * time.Second)
 		if grown := t.usedByAll() - before; grown > mib {
 			t.t.Errorf("the overwrite after %s still takes %d KiB", cause.name, grown>>10)
 		}
