@@ -28,7 +28,7 @@ type chunkservers struct {
 	mu       sync.Mutex
 	fleet    *fleet.Fleet                    // status of chunkservers and copysets
 	sessions map[*fleet.Session]*chunkserver // registered sessions
-	calls    map[*primaryCall]struct{}       // in flight
+	calls    map[*primaryCall]struct{}       // the calls to primaries that are in flight
 	limits   wire.RebuildLimits              // cached from the metadata
 }
 

@@ -17,7 +17,7 @@ var errFailedOver = fmt.Errorf("%w: a copyset has a new primary", wire.ErrUnavai
 
 // A primaryCall is a call in flight to the primaries of some copysets.
 type primaryCall struct {
-	copysets []chunk.Copyset // as they were when the call began
+	copysets []chunk.Copyset // their configurations when the call began
 	cancel   context.CancelCauseFunc
 }
 

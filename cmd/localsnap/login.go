@@ -30,7 +30,7 @@ type loginCmd struct {
 
 func (*loginCmd) Help() string {
 	return `Later commands use the saved login, unless flags or variables select a cluster, or this machine has its own. It is stored in
-~/.config/localsnap: delete that directory to log out. To attach, import or export on a machine that is no node, your token needs --data. For example:
+~/.config/localsnap: delete that directory to log out. To attach, import or export on a machine outside the cluster, your token needs --data. For example:
 
   localsnap login ann.invitation`
 }
