@@ -22,14 +22,20 @@ type Cost struct {
 }
 
 // WriteCost returns the cost of a write. views lists all views of the volume, with the head first. If it is nil, a
-// snapshot may read any block of an older layer. WriteCost does not wait for the disk: it starts to read the index
-// records that are not cached, and returns [chunk.ErrNotReady].
+// snapshot may read any block of an older layer.
+//
+// WriteCost does not wait for the disk. If it needs index records that are not cached, or reference counts that only
+// a checkpoint updates, it starts that work and returns [chunk.ErrNotReady].
 func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err error) {
 	for i, blocks := range index.PartsOf(op.Off, op.Len) {
 		g, err := s.index.Growth(partOf(chunk.LayerID{Ref: op.Ref, Seq: op.Token.Seq}, i), blocks, views)
 		if errors.Is(err, index.ErrWouldBlock) {
 			s.queuePrefetch(prefetch{ref: op.Ref, parts: index.TouchedParts(op)})
 			return Cost{}, fmt.Errorf("%w: the index records of chunk %v are being read", chunk.ErrNotReady, op.Ref)
+		}
+		if errors.Is(err, index.ErrUncounted) {
+			s.demandCheckpoint()
+			return Cost{}, fmt.Errorf("%w: the shared blocks of chunk %v are being counted", chunk.ErrNotReady, op.Ref)
 		}
 		if err != nil { // a write replaces a lost record
 			g = index.Growth{New: blocks}
@@ -42,12 +48,6 @@ func (s *Store) WriteCost(op *chunk.Op, views []*chunk.View) (cost Cost, err err
 		}
 	}
 	return cost, nil
-}
-
-// growth returns the bytes of a write that need new space, if snapshots read all older layers. See [Store.WriteCost].
-func (s *Store) growth(op *chunk.Op) (bytes uint64, err error) {
-	cost, err := s.WriteCost(op, nil)
-	return cost.Growth, err
 }
 
 // TrimCost returns the bytes that an OpZero may add to the index. useful is false only if the trim certainly hides and

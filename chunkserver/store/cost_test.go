@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
@@ -45,6 +46,18 @@ func TestReadsZeros(t *testing.T) {
 	expect("a part that has never had a record", head(2), 0, 64, true)
 }
 
+// awaitCost repeats WriteCost until the store knows the cost, as a gateway repeats its write.
+func (r *rig) awaitCost(op chunk.Op, views []*chunk.View) (cost Cost) {
+	r.t.Helper()
+	var err error
+	polltest.Await(r.t, "the cost of a write", func() bool {
+		cost, err = r.WriteCost(&op, views)
+		return !errors.Is(err, chunk.ErrNotReady)
+	})
+	must(r.t, err)
+	return cost
+}
+
 // An overwrite in a new layer replaces the blocks that only the head reads.
 func TestWriteCost(t *testing.T) {
 	t.Parallel()
@@ -52,14 +65,8 @@ func TestWriteCost(t *testing.T) {
 	const block = chunk.BlockSize
 	expect := func(what string, op chunk.Op, views []*chunk.View, want Cost) {
 		t.Helper()
-		var got Cost
-		var err error
-		polltest.Await(t, "the index records", func() bool {
-			got, err = r.WriteCost(&op, views)
-			return !errors.Is(err, chunk.ErrNotReady)
-		})
-		if err != nil || got != want {
-			t.Errorf("%s costs %+v, %v; want %+v", what, got, err, want)
+		if got := r.awaitCost(op, views); got != want {
+			t.Errorf("%s costs %+v, want %+v", what, got, want)
 		}
 	}
 	op := writeOp(ref10, 3, 0, stamped(9, 4))
@@ -84,6 +91,58 @@ func TestWriteCost(t *testing.T) {
 	r.apply(deletion(ref10))
 	r.save()
 	expect("the same without the parent", inClone, ofClone, Cost{Replaced: 2 * block})
+}
+
+// Layer 1 of a flattened clone has both inherited blocks and the clone's own. Until a checkpoint has counted the
+// flatten's references, both look unshared. An overwrite of either must still get its true cost.
+func TestWriteCostRightAfterAFlatten(t *testing.T) {
+	t.Parallel()
+	const block, own, inLayer0, inLayer1 = chunk.BlockSize, 9, 1, 0
+	clone, parent := chunk.Ref{Volume: 2}, frozen(1, 2, nil)
+	onlyHead := []*chunk.View{frozen(clone.Volume, 2, nil)}
+	onlyOnDemand := func(o *Options) { o.CheckpointBytes, o.FreeEvery = 1<<30, time.Hour }
+
+	for _, c := range []struct {
+		name  string
+		seq   chunk.Seq
+		block int
+		want  Cost
+	}{
+		{"its own block", 1, own, Cost{}},
+		{"its own block from a new layer", 2, own, Cost{Replaced: block}},
+		{"a block that layer 1 has inherited", 1, inLayer1, Cost{Growth: block}},
+		{"a block that layer 0 has inherited", 2, inLayer0, Cost{Growth: block, Covers: true}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r := newRig(t, onlyOnDemand)
+			defer r.Close()
+			r.apply(writeOp(ref10, 1, inLayer0, stamped(1, 4)))
+			r.apply(writeOp(ref10, 2, inLayer1, stamped(2, 1))) // the parent's smaller layer goes to layer 1
+			r.apply(writeOp(clone, 1, own, stamped(3, 1)))
+			r.save()
+			r.flatten(clone.Volume, parent)
+
+			if got := r.awaitCost(writeOp(clone, c.seq, c.block, stamped(4, 1)), onlyHead); got != c.want {
+				t.Errorf("the overwrite costs %+v, want %+v", got, c.want)
+			}
+		})
+	}
+}
+
+// A flatten neither delays the overwrites in other chunks, nor makes them count as growth.
+func TestWriteCostBesideAFlatten(t *testing.T) {
+	t.Parallel()
+	r, clone, parent := newRig(t), chunk.Ref{Volume: 2}, frozen(1, 1, nil)
+	r.apply(writeOp(ref10, 1, 0, stamped(1, 1)))
+	r.flatten(clone.Volume, parent)
+	r.save()
+
+	overwrite := writeOp(clone, 1, 9, stamped(2, 1))
+	r.apply(overwrite)
+	r.flatten(clone.Volume+1, parent)
+	if got, err := r.WriteCost(&overwrite, nil); got != (Cost{}) || err != nil {
+		t.Errorf("the overwrite of a flattened clone's own block costs %+v, %v", got, err)
+	}
 }
 
 // Without a view, a trim is useless only if neither its volume nor a possible parent has data in the chunk.

@@ -1,13 +1,11 @@
 package store
 
 import (
-	"errors"
 	"testing"
 	"testing/synctest"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
-	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // A write needs no space only for the blocks that its own layer holds, and shares with no other.
@@ -16,14 +14,8 @@ func TestGrowth(t *testing.T) {
 	r, clone := newRig(t), chunk.Ref{Volume: 2}
 	expect := func(what string, op chunk.Op, blocks uint64) {
 		t.Helper()
-		var got uint64
-		var err error
-		polltest.Await(t, "the index records", func() bool {
-			got, err = r.growth(&op)
-			return !errors.Is(err, chunk.ErrNotReady)
-		})
-		if err != nil || got != blocks*chunk.BlockSize {
-			t.Errorf("%s grows by %d bytes, %v; want %d blocks", what, got, err, blocks)
+		if got := r.awaitCost(op, nil).Growth; got != blocks*chunk.BlockSize {
+			t.Errorf("%s grows by %d bytes, want %d blocks", what, got, blocks)
 		}
 	}
 	r.apply(writeOp(ref10, 1, 62, stamped(1, 4)))
@@ -38,7 +30,6 @@ func TestGrowth(t *testing.T) {
 	// The flatten puts the blocks of the parent's smaller layer into layer 1, which the clone also writes to.
 	r.apply(writeOp(ref10, 2, 0, stamped(3, 1)))
 	r.flatten(clone.Volume, frozen(1, 2, nil))
-	expect("an overwrite of a block that a flatten has just shared", writeOp(clone, 1, 0, stamped(4, 1)), 1)
 	r.save()
 	expect("an overwrite of a shared block", writeOp(clone, 1, 0, stamped(4, 1)), 1)
 	r.apply(deletion(ref10))

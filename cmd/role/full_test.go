@@ -159,6 +159,38 @@ func TestRestartInFullPool(t *testing.T) {
 	})
 }
 
+// In a full pool, a flattened clone overwrites its own blocks right after any flatten, although it gets no new space.
+func TestOverwriteAfterFlattenInFullPool(t *testing.T) {
+	skipIfShort(t)
+	virtual(t, func(t *testing.T) {
+		const inherited, own = 0, mib // in one chunk
+
+		v, _ := startSmall(t, 48, 48, 48)
+		v.places = []uint64{inherited, own}
+		v.create("/image", 1)
+		v.write("/image", inherited)
+		v.snapshot("/image", "s")
+		for _, clone := range []string{"/old", "/new"} {
+			v.clone("/image", "s", clone)
+			v.write(clone, own)
+		}
+		v.flatten("/old")
+		v.flattened("/old")
+
+		// Use up the whole portion of /old. Its writes have then waited so long that the next refusal is final.
+		v.grow("/old", 200*mib)
+		for off := uint64(2 * own); v.attach("/old").writer.WriteAt(v.ctx, block(1), off) == nil; {
+			off += chunk.BlockSize
+		}
+
+		v.flatten("/new")
+		v.flattened("/new")
+		v.write("/old", own)
+		v.write("/new", own)
+		v.compare()
+	})
+}
+
 // A disk's write that waits for space ends in the pool to which its volume moves.
 func TestMoveEndsTheWaitForSpace(t *testing.T) {
 	skipIfShort(t)

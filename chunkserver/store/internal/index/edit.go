@@ -60,7 +60,7 @@ func (t *Table) edit(of chunk.Part, by Stamp, why cause, shared uint64, fn func(
 // Overwritable reports whether a writer may replace the content of a location that an entry has.
 func (t *Table) Overwritable(at Location) bool {
 	a, stored := at.Addr()
-	return stored && !t.linking.Load() && !t.savingLinks.Load() && t.data.Overwritable(a)
+	return stored && t.links.allCounted() && t.data.Overwritable(a)
 }
 
 // Source is like [Table.Entry] for a writer: it marks the entries of a corrupt page as lost.
@@ -203,8 +203,7 @@ func (t *Table) markSharing(c *state, e effect, why cause) {
 		t.freeing.Store(true)
 	}
 	if why == inheriting || e.unmoved < 0 {
-		c.linked = true
-		t.linking.Store(true)
+		c.linked, c.lastLink = true, t.links.add()
 	}
 }
 

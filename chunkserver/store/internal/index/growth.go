@@ -1,6 +1,7 @@
 package index
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -16,8 +17,12 @@ type Growth struct {
 	First  bool // the chunk has no layer yet, and so no page in the index
 }
 
+// ErrUncounted means that only a checkpoint can tell whether a chunk shares some blocks.
+var ErrUncounted = errors.New("the references to the blocks are not counted yet")
+
 // Growth classifies some blocks of a part that are about to be written. views is nil, or lists all views of the volume
-// with the head first. Growth returns [ErrWouldBlock] if the part's record is not cached.
+// with the head first. Growth returns [ErrWouldBlock] if the part's record is not cached. It returns [ErrUncounted] if
+// a block looks unshared, but the chunk may have inherited it since the last checkpoint.
 func (t *Table) Growth(of chunk.Part, blocks uint64, views []*chunk.View) (Growth, error) {
 	p, err := t.lookup(of.Ref, int(of.Part), false)
 	if err != nil {
@@ -27,48 +32,60 @@ func (t *Table) Growth(of chunk.Part, blocks uint64, views []*chunk.View) (Growt
 	if err != nil {
 		return Growth{}, err
 	}
-	inherits := c.inherits
+	mayBeShared := c.inherits && of.Seq <= chunk.FlattenSeq
+	recentlyInherited := c.inherits && !t.links.isCounted(c.lastLink)
 	g := Growth{New: blocks, First: len(c.layers) == 0}
 	t.unlock()
 
 	var e Entry
 	p.decode(of.Seq, &e)
 	alone := func(at Location) bool { return at < Missing || at >= Buffered }
-	if inherits && of.Seq <= 1 {
-		alone = t.unshared(true)
+	if mayBeShared {
+		alone = t.unshared()
 	}
 	for j := range Each(blocks & e.Data) {
 		if alone(e.Locations[j]) {
 			g.New &^= 1 << j
 		}
 	}
+	if someLookAlone := g.New != blocks; someLookAlone && mayBeShared && recentlyInherited {
+		return Growth{}, ErrUncounted
+	}
+
 	absent := blocks &^ (e.Data | e.Zero)
 	if absent == 0 {
 		return g, nil
 	}
 	entries := p.entries(nil)
 	if len(views) > 0 && len(p.lost) == 0 {
-		g.Replaced = t.headOnly(entries, absent, views, inherits)
+		g.Replaced = t.headOnly(entries, absent, views)
 		g.New &^= g.Replaced
 	}
+	replacesInherited := func(older rawEntry) bool { return older.seq <= chunk.FlattenSeq && older.data&g.Replaced != 0 }
+	if recentlyInherited && slices.ContainsFunc(entries, replacesInherited) {
+		return Growth{}, ErrUncounted
+	}
+
 	g.Covers = slices.ContainsFunc(entries, func(older rawEntry) bool { return older.data&absent&g.New != 0 })
 	return g, nil
 }
 
-// headOnly returns those of some blocks whose data the head reads, but no other view and no other volume.
-func (t *Table) headOnly(entries []rawEntry, blocks uint64, views []*chunk.View, inherits bool) (only uint64) {
+// headOnly returns those of some blocks whose data the head reads, but no other view and no other volume. It misses
+// the references of a clone that was flattened since the last checkpoint. That rarely matters, because the snapshot
+// from which the clone was made is among the views until it is deleted.
+func (t *Table) headOnly(entries []rawEntry, blocks uint64, views []*chunk.View) (only uint64) {
 	byHead, byOthers := make([]uint64, len(entries)), make([]uint64, len(entries))
 	reach(entries, views[0].Lineage(), byHead)
 	for _, v := range views[1:] {
 		reach(entries, v.Lineage(), byOthers)
 	}
+
+	alone := t.unshared()
 	for n, e := range entries {
 		candidates := blocks & e.data & byHead[n] &^ byOthers[n]
 		if candidates == 0 {
 			continue
 		}
-		// A flatten shares the blocks of any other layer only while a snapshot holds them.
-		alone := t.unshared(inherits && e.seq <= 1)
 		e.each(candidates, func(j int, at Location, _ uint32) {
 			if alone(at) {
 				only |= 1 << j
@@ -78,13 +95,8 @@ func (t *Table) headOnly(entries []rawEntry, blocks uint64, views []*chunk.View,
 	return only
 }
 
-// unshared returns a function that reports whether a location has one reference at most. The counts lack the
-// references that flattens have added since the last checkpoint. If inherited is set, the location may have such a
-// reference, so it counts as shared until then.
-func (t *Table) unshared(inherited bool) func(Location) bool {
-	if linking := t.linking.Load() || t.savingLinks.Load(); linking && inherited {
-		return func(Location) bool { return false }
-	}
+// unshared returns a function that reports whether a location had one reference at most at the last checkpoint.
+func (t *Table) unshared() func(Location) bool {
 	counter := t.data.Counter()
 	return func(at Location) bool {
 		a, stored := at.Addr()

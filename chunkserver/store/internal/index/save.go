@@ -110,6 +110,7 @@ type Capture struct {
 	// Now is the time of the checkpoint.
 	Now time.Time
 
+	number          uint64     // see links
 	chunks          []captured // in ascending order
 	garbage         []version
 	blocks, unmoved int64
@@ -166,7 +167,7 @@ func (t *Table) Capture() *Capture {
 	t.arena.allocated = 0
 	t.arenaBytes.Store(0)
 	t.freeing.Store(false)
-	t.savingLinks.Store(t.linking.Swap(false))
+	u.number = t.links.capture()
 	return u
 }
 
@@ -377,7 +378,7 @@ func (t *Table) Saved(u *Capture) {
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
 	t.savedDuplicates()
-	t.savingLinks.Store(false) // the space now knows which blocks are shared
+	t.links.counted.Store(u.number) // the space now knows which blocks are shared
 	t.leaks.saved.Store(u.losses)
 	t.savedCounts(u)
 }

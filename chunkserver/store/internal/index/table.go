@@ -40,19 +40,19 @@ type Table struct {
 	before     []Entry
 	arena      arena
 
-	blocks               atomic.Int64       // with data, in all layers
-	unmoved              atomic.Int64       // of these, in layer files
-	removals             [256]atomic.Uint64 // see removalsAt
-	settles              atomic.Uint64      // completed calls of Settle
-	dirtyBytes           atomic.Int64       // memory of the changes since the last Capture
-	arenaBytes           atomic.Int64       // allocated since then, including replaced records
-	dirtyCount           atomic.Int64       // chunks changed since the last Capture
-	dbBytes              atomic.Int64       // pages in use in the database
-	linking, savingLinks atomic.Bool        // blocks may have been shared since the last Capture, or in it
-	freeing              atomic.Bool        // a checkpoint would free or share blocks
-	leaks                leaks
-	pageReads            atomic.Uint64
-	stalls               atomic.Uint64
+	blocks     atomic.Int64       // with data, in all layers
+	unmoved    atomic.Int64       // of these, in layer files
+	removals   [256]atomic.Uint64 // see removalsAt
+	settles    atomic.Uint64      // completed calls of Settle
+	dirtyBytes atomic.Int64       // memory of the changes since the last Capture
+	arenaBytes atomic.Int64       // allocated since then, including replaced records
+	dirtyCount atomic.Int64       // chunks changed since the last Capture
+	dbBytes    atomic.Int64       // pages in use in the database
+	freeing    atomic.Bool        // a checkpoint would free or share blocks
+	links      links
+	leaks      leaks
+	pageReads  atomic.Uint64
+	stalls     atomic.Uint64
 
 	counting sync.Mutex // acquired before mu
 	sums     map[chunk.VolumeID]*sum
@@ -89,6 +89,7 @@ type state struct {
 	written, purged  uint64 // parts to examine for compaction
 	inheritedParts   uint64 // since the last Capture; their records may be in other chunks' pages
 	linked, released bool   // since the last Capture, it may have begun or ceased to share blocks
+	lastLink         uint64 // see links
 	saving           bool   // a Capture has it
 	hasLost          bool   // some layer may have lost a part
 	cached           int64  // size in chunkCache; 0 if it is not listed there
