@@ -214,9 +214,11 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if err == nil {
 		return nil
 	}
-	err = a.adviseAnonymous(commandError{a.command, err})
-	if a.hasToken() || a.TLS != "" {
+	err = commandError{a.command, err}
+	if hasCredentials := a.hasToken() || a.TLS != ""; hasCredentials {
 		err = credentialsError{err}
+	} else if a.Socket == "" {
+		err = a.adviseAnonymous(err)
 	}
 	if a.trustsSystem() && unknownAuthority(err) {
 		return fmt.Errorf("%w; set SSL_CERT_FILE to that authority's certificate or, if it is the cluster's CA, use --tls", err)

@@ -17,10 +17,6 @@ import (
 
 // adviseAnonymous adds the next step to an error that the lack of TLS or of a token may have caused.
 func (a *access) adviseAnonymous(err error) error {
-	if hasCredentials := a.TLS != "" || a.Socket != "" || a.hasToken(); hasCredentials {
-		return err
-	}
-
 	wasClosed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	mayNeedTLS := wasClosed || errors.Is(err, client.ErrNeedsTLS)
 	mayNeedLogin := mayNeedTLS || needsAuthentication(err)
