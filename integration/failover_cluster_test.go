@@ -151,7 +151,12 @@ func (c *securedCluster) must(err error) {
 
 func (c *securedCluster) await(what string, done func() bool) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), recoveryLimit)
+	c.awaitWithin(recoveryLimit, what, done)
+}
+
+func (c *securedCluster) awaitWithin(limit time.Duration, what string, done func() bool) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), limit)
 	defer cancel()
 	c.must(wait(ctx, what, func() (bool, error) { return done(), nil }))
 }

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -201,9 +200,7 @@ func (c *securedCluster) fillSystemDisk(m *lanMachine) (end func()) {
 const faultLimit = 5 * time.Minute
 
 func (c *securedCluster) awaitServerStop(m *lanMachine) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), faultLimit)
-	defer cancel()
-	c.must(wait(ctx, "the server of "+m.name+" to stop", func() (bool, error) { return !c.passes(m, "/healthz"), nil }))
+	c.awaitWithin(faultLimit, "the server of "+m.name+" to stop", func() bool { return !c.passes(m, "/healthz") })
 }
 
 // reloadBalancer lets clients reuse their connections only behind a balancer that keeps those open.
