@@ -25,6 +25,9 @@ const (
 	// growthStep is the size of the writes that use up a portion.
 	growthStep = 64 << 10
 
+	// settleTime is how long an idle store takes to return its free slots. That needs several periodic checkpoints.
+	settleTime = 30 * time.Second
+
 	nbdTimeout  = 5 * time.Second
 	diskTimeout = 20 * time.Second
 )
@@ -41,6 +44,13 @@ func (s *fillStory) assertTable() {
 		d.Leave(smallReserve + 256*mib)
 	}
 	s.awaitPool("default", "to recover", inPlace)
+
+	// While a drive is full, frequent sweeps free the blocks that attached volumes have replaced. That could take a
+	// drive out of its margin during a row. A detach frees those blocks now.
+	for _, path := range s.written() {
+		s.detach(path)
+	}
+
 	s.images["/db"] = new(image)
 	for _, path := range []string{"/db", "/slow", "/busy"} {
 		s.create(path, 1)
@@ -49,6 +59,7 @@ func (s *fillStory) assertTable() {
 	t.overwriteAll("the first write")
 	s.must(s.attach("/busy").writer.WriteAt(s.ctx, stamped(1, ownedBytes/chunk.BlockSize), 0), "write /busy")
 	s.await("the purges", s.idle)
+	time.Sleep(settleTime)
 
 	rows := []func(){t.needsNewSpace, t.busyWithSnapshots, t.attachedAgain, t.getsNoSpace, t.writeWaits, t.overwrites, t.trims}
 	for _, row := range rows {
