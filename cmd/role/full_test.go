@@ -73,12 +73,18 @@ func stamped(stamp uint64, n int) []byte { return bytes.Repeat(block(stamp), n) 
 // grow appends to a volume in steps of 256 KiB until a write fails, and returns the end of its data.
 func (v *views) grow(path string, from uint64) (end uint64) {
 	v.t.Helper()
-	for end = from; ; end += chunk.PartSize {
-		err := v.attach(path).writer.WriteAt(v.ctx, stamped(1, chunk.PartBlocks), end)
+	return from + v.appendUntilFull(v.attach(path).writer, from, chunk.PartSize)
+}
+
+// appendUntilFull appends steps to a volume from an offset until a write fails, and returns the bytes that it has added.
+func (v *views) appendUntilFull(writer *volume.Volume, from, step uint64) (added uint64) {
+	v.t.Helper()
+	for ; ; added += step {
+		err := writer.WriteAt(v.ctx, stamped(1, int(step/chunk.BlockSize)), from+added)
 		if errors.Is(err, chunk.ErrNoSpace) {
-			return end
+			return added
 		}
-		v.must(err, "write %s at %d", path, end)
+		v.must(err, "append at %d", from+added)
 	}
 }
 
@@ -179,9 +185,7 @@ func TestOverwriteAfterFlattenInFullPool(t *testing.T) {
 
 		// Use up the whole portion of /old. Its writes have then waited so long that the next refusal is final.
 		v.grow("/old", 200*mib)
-		for off := uint64(2 * own); v.attach("/old").writer.WriteAt(v.ctx, block(1), off) == nil; {
-			off += chunk.BlockSize
-		}
+		v.appendUntilFull(v.attach("/old").writer, 2*own, chunk.BlockSize)
 
 		v.flatten("/new")
 		v.flattened("/new")

@@ -12,7 +12,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/gateway"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/chunkserver/volume"
 )
 
 // This file asserts the table in the section "A full pool" of docs/reference/behavior.md, with one method for each row.
@@ -98,18 +97,6 @@ func (t *fullTable) enterMargins() {
 	}
 	t.least, t.most = slices.Min(portions), slices.Max(portions)
 	t.awaitPool("default", "to be full", func(p client.Pool) bool { return p.Health == client.PoolFull && p.Free == 0 })
-}
-
-// appendUntilFull appends steps to a volume from an offset until a write fails, and returns the bytes that it has added.
-func (t *fullTable) appendUntilFull(writer *volume.Volume, from, step uint64) (added uint64) {
-	t.t.Helper()
-	for ; ; added += step {
-		err := writer.WriteAt(t.ctx, stamped(1, int(step/chunk.BlockSize)), from+added)
-		if errors.Is(err, chunk.ErrNoSpace) {
-			return added
-		}
-		t.must(err, "append at %d", from+added)
-	}
 }
 
 // expectPortions checks that a volume has added n portions.
