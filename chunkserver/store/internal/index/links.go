@@ -8,10 +8,10 @@ import "sync/atomic"
 // links records which links the reference counts include. It identifies a link by the number of the first Capture after
 // it. The first Capture has the number 1.
 type links struct {
-	captures uint64 // so far; only writers use it
+	captures uint64 // the number of Captures so far; only writers use it
 
-	newest  atomic.Uint64 // the last link of any chunk
-	counted atomic.Uint64 // the last Capture that is saved
+	newest  atomic.Uint64 // the number of the newest link in the table
+	counted atomic.Uint64 // the number of the last saved Capture; the reference counts include the links up to it
 }
 
 // add records a new link, and returns its number. It is a writer.

@@ -110,7 +110,7 @@ type Capture struct {
 	// Now is the time of the checkpoint.
 	Now time.Time
 
-	number          uint64     // see links
+	number          uint64     // this Capture's position in the sequence of all, from 1; see links
 	chunks          []captured // in ascending order
 	garbage         []version
 	blocks, unmoved int64
@@ -378,7 +378,7 @@ func (t *Table) Saved(u *Capture) {
 	t.data.Saved(&u.data)
 	t.pages.Saved(&u.pages)
 	t.savedDuplicates()
-	t.links.counted.Store(u.number) // the space now knows which blocks are shared
+	t.links.counted.Store(u.number) // the reference counts now include the links that u has captured
 	t.leaks.saved.Store(u.losses)
 	t.savedCounts(u)
 }

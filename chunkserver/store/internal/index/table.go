@@ -89,7 +89,7 @@ type state struct {
 	written, purged  uint64 // parts to examine for compaction
 	inheritedParts   uint64 // since the last Capture; their records may be in other chunks' pages
 	linked, released bool   // since the last Capture, it may have begun or ceased to share blocks
-	lastLink         uint64 // see links
+	lastLink         uint64 // the number of the chunk's newest link to shared blocks, or 0; see links
 	saving           bool   // a Capture has it
 	hasLost          bool   // some layer may have lost a part
 	cached           int64  // size in chunkCache; 0 if it is not listed there
