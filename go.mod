@@ -1,6 +1,6 @@
 module github.com/localsnap/localsnap
 
-go 1.26.0
+go 1.27.0
 
 require (
 	filippo.io/age v1.4.0
@@ -21,7 +21,7 @@ require (
 	github.com/hashicorp/raft v1.7.3 // 1.8.0 does not build with raft-boltdb 2.3.1
 	github.com/hashicorp/raft-boltdb/v2 v2.3.1
 	github.com/julienschmidt/httprouter v1.3.0
-	github.com/klauspost/compress v1.21.0
+	github.com/klauspost/compress v1.21.1
 	github.com/kubernetes-csi/csi-test/v5 v5.7.0
 	github.com/mdlayher/genetlink v1.4.0
 	github.com/mdlayher/netlink v1.11.2
@@ -46,7 +46,7 @@ require (
 	golang.org/x/tools v0.54.0
 	google.golang.org/grpc v1.86.0
 	google.golang.org/protobuf v1.36.12
-	k8s.io/kubelet v0.37.4 // 0.38 needs Go 1.27
+	k8s.io/kubelet v0.38.0
 	pgregory.net/rapid v1.3.0
 )
 
@@ -93,7 +93,7 @@ require (
 	golang.org/x/crypto v0.62.0 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20260811152304-ee035b5b010f // indirect
 	golang.org/x/mod v0.44.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260921155816-b14227669459 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261202194610-22e8acf14972 // indirect
 	gopkg.in/ini.v1 v1.67.3 // indirect
 	gopkg.in/yaml.v2 v2.4.0 // indirect
 	honnef.co/go/tools v0.8.2 // indirect

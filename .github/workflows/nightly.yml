@@ -25,7 +25,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       # The tests need root for loop devices and network namespaces. Consecutive seeds rotate through all targets of chaos.
       - run: sudo env "PATH=$PATH" CI=true make deps ${{ matrix.target }} SEED=${{ github.run_number }}

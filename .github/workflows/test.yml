@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       # The tests need root for loop devices and network namespaces.
       - run: sudo env "PATH=$PATH" CI=true make test

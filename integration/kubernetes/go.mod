@@ -1,7 +1,7 @@
 // Kubernetes' programs, its storage tests and Helm. They are a module of their own, as only their make targets need them.
 module localsnap.invalid/kubernetes
 
-go 1.26.0
+go 1.27.0
 
 godebug default=go1.26
 
