@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
 )
 
-// busyFS has logs that cannot begin a write at once. Each Begin waits for a token.
+// busyFS has logs whose Begin waits for a token.
 type busyFS struct {
 	vfs.FS
 	tokens chan struct{}

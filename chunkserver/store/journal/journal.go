@@ -225,9 +225,8 @@ type Duties struct {
 // [Journal.Refuse] has been called and the queue is empty. It applies each batch while the disk
 // writes the next.
 //
-// If the journal is idle, the appending goroutine submits the write itself, which is faster than
-// waking Run. It never makes a submission that may wait for the drive, because it may have work
-// for other drives; see submitDeferred.
+// If the journal is idle, the appending goroutine forms the batch, and submitDeferred submits it. The appender has
+// work for other drives too, and any submission can wait, for example while the file system is frozen.
 func (j *Journal) Run(do Duties) {
 	j.serve(&do)
 	defer j.serve(nil)
@@ -304,13 +303,13 @@ func (j *Journal) ended(since time.Time, durable bool) []*item {
 	return items
 }
 
-// maxInline is the largest batch, in bytes, that an appending goroutine submits itself.
-const maxInline = 256 << 10
+// maxFirstBatch is the largest batch, in bytes, that an appending goroutine forms for an idle journal.
+const maxFirstBatch = 256 << 10
 
-// beginNext submits the first queued records if the journal is idle.
-func (j *Journal) beginNext() { j.beginBatch(maxInline) }
+// beginNext starts the write of the first queued records if the journal is idle.
+func (j *Journal) beginNext() { j.beginBatch(maxFirstBatch) }
 
-// beginBatch submits a batch of up to limit bytes if the journal is idle. It never blocks.
+// beginBatch passes a batch of up to limit bytes to submitDeferred if the journal is idle. It never blocks.
 func (j *Journal) beginBatch(limit int64) {
 	w := &j.writer
 	for j.queue.fresh.Load() && j.gathering.Load() == 0 && j.writing.TryLock() {
@@ -324,8 +323,6 @@ func (j *Journal) beginBatch(limit int64) {
 		case !more, !j.fits(bytes):
 			w.segment.log.Rouse()
 		case bytes == 0:
-		case vfs.BeginsAtOnce(w.segment.log, bytes):
-			j.submitForRun()
 		default:
 			select {
 			case j.deferred <- struct{}{}:
@@ -336,7 +333,7 @@ func (j *Journal) beginBatch(limit int64) {
 	}
 }
 
-// submitDeferred submits the batches that beginBatch cannot submit at once, until stop is closed. They must not wait
+// submitDeferred submits the batches of beginBatch, until stop is closed. They must not wait
 // for Run, which may be applying the previous batch for as long as a step of a write-back takes.
 func (j *Journal) submitDeferred(stop <-chan struct{}) {
 	w := &j.writer
@@ -351,20 +348,14 @@ func (j *Journal) submitDeferred(stop <-chan struct{}) {
 		switch {
 		case !unsubmitted: // Run has already submitted the batch
 		case j.fits(batchBytes(w.inFlight)):
-			j.submitForRun()
+			if w.err = j.submit(); w.err != nil {
+				w.segment.log.Rouse()
+			}
 		default: // the journal has begun to move to another device, and only Run may change the segment
 			w.segment.log.Rouse()
 		}
 		j.writing.Unlock()
 		j.beginNext() // submit the records that appenders queued while this goroutine held writing
-	}
-}
-
-// submitForRun is submit on another goroutine than that of Run. writing must be held.
-func (j *Journal) submitForRun() {
-	w := &j.writer
-	if w.err = j.submit(); w.err != nil {
-		w.segment.log.Rouse()
 	}
 }
 

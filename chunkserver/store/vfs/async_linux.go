@@ -49,33 +49,21 @@ func newAsyncWrites() (*asyncWrites, error) {
 	return w, nil
 }
 
-// begin starts a write with the RWF_* flags how.
+// begin starts a write with the RWF_* flags how. It may wait for the drive or its file system.
 func (w *asyncWrites) begin(fd uintptr, off int64, p []byte, how uint32) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.prepare(opcodePwrite, fd, off, p, how)
-	return w.submitBlocking()
+	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
+	return asError(errno)
 }
 
-// beginRaw is begin with a raw system call, which the caller's driveQueue must allow.
-func (w *asyncWrites) beginRaw(fd uintptr, off int64, p []byte) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.prepare(opcodePwrite, fd, off, p, unix.RWF_NOWAIT)
-	return w.submitRaw()
-}
-
-// beginSync starts an fdatasync. The call never waits for the drive, because the kernel passes the work to a
+// beginSync starts an fdatasync. The system call may be raw, because the kernel only passes the work to a
 // thread of its own.
 func (w *asyncWrites) beginSync(fd uintptr) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.prepare(opcodeFdsync, fd, 0, nil, 0)
-	return w.submitRaw()
-}
-
-// submitRaw submits the request with a raw system call. mu must be held.
-func (w *asyncWrites) submitRaw() error {
 	_, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
 	return asError(errno)
 }
@@ -88,51 +76,18 @@ func (w *asyncWrites) prepare(opcode uint16, fd uintptr, off int64, p []byte, ho
 	r.fd, r.buffer, r.length, r.offset = uint32(fd), uint64(uintptr(unsafe.Pointer(unsafe.SliceData(p)))), uint64(len(p)), off
 }
 
-// submitBlocking submits the request without RWF_NOWAIT. mu must be held.
-func (w *asyncWrites) submitBlocking() error {
-	w.request.how &^= unix.RWF_NOWAIT
-	_, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, w.context.id(), 1, uintptr(unsafe.Pointer(&w.list)))
-	return asError(errno)
-}
-
 // await waits until the request has ended, or until rouse is called.
 func (w *asyncWrites) await() (ended bool, err error) {
-	for {
-		if err := w.signal.await(w.look); err != nil {
-			return false, err
-		}
-		if !w.found {
-			return false, nil
-		}
-		again, err := w.outcome()
-		if !again {
-			return true, err
-		}
+	if err := w.signal.await(w.look); err != nil || !w.found {
+		return false, err
 	}
+	return true, w.result()
 }
 
-// outcome returns the error of a request that has completed. If the kernel has refused it, outcome submits it
-// again and reports true.
-func (w *asyncWrites) outcome() (again bool, err error) {
+// result returns the error of a request that has ended.
+func (w *asyncWrites) result() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.refused() {
-		return false, w.result()
-	}
-	err = w.submitBlocking()
-	return err == nil, err
-}
-
-// refused reports whether the kernel has ended the write because it would have had to wait. mu must be held.
-func (w *asyncWrites) refused() bool {
-	n := w.event.result
-	// ext4 reports EOPNOTSUPP if it uses the page cache in spite of O_DIRECT, as with data=journal.
-	wouldBlock := n == -int64(unix.EAGAIN) || n == -int64(unix.EOPNOTSUPP)
-	return wouldBlock && w.request.how&unix.RWF_NOWAIT != 0
-}
-
-// result returns the error of a request that has ended. mu must be held.
-func (w *asyncWrites) result() error {
 	switch n := w.event.result; {
 	case n < 0:
 		return unix.Errno(-n)

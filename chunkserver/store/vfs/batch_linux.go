@@ -17,6 +17,9 @@ type Write struct {
 // which shares the disk's queue.
 const batchDepth = 64
 
+// smallBatch is the size, in bytes, of the largest batch during which WriteBatch pauses.
+const smallBatch = 256 << 10
+
 // A batchContext is an AIO context for batchDepth writes.
 type batchContext struct {
 	ring     *aioRing
@@ -63,53 +66,34 @@ func WriteBatch(direct File, writes []Write, pause func()) (left []Write) {
 	defer c.giveBack()
 	c.signals = pause == nil
 	queue := queueOf(direct)
+	if len(writes) > batchDepth {
+		pause = nil
+	}
+
 	for some := range slices.Chunk(writes, batchDepth) {
-		requests, submitted := int64(len(some)), queueClock()
-		hasRoom := queue.enter(requests)
-		isSmallStep := pause != nil && len(writes) <= batchDepth
-		if isSmallStep && hasRoom && queue.responds() {
-			some = c.writeRaw(fd, some, pause)
-		}
-		some = c.write(fd, some)
-		queue.leave(requests)
-		if len(some) == 0 {
-			queue.completed(submitted)
-		}
-		left = append(left, some...)
+		queue.enter(int64(len(some)))
+		left = append(left, c.write(fd, some, pause)...)
+		queue.leave(int64(len(some)))
 	}
 	return left
 }
 
-// writeRaw submits writes with a raw system call, unless they are large, and calls pause. It returns those
-// that are not written, which include all that allocate space.
-func (c *batchContext) writeRaw(fd uintptr, writes []Write, pause func()) (left []Write) {
-	bytes := c.prepare(fd, writes, unix.RWF_NOWAIT)
-	if bytes > maxRawBytes {
-		return writes
-	}
-	inFlight, _, errno := unix.RawSyscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(writes)), uintptr(unsafe.Pointer(&c.list)))
-	if errno != 0 {
-		return writes
-	}
-	pause()
-	return c.await(writes, int(inFlight))
-}
-
-// write executes up to batchDepth writes, and returns those that failed.
-func (c *batchContext) write(fd uintptr, writes []Write) (left []Write) {
-	if len(writes) == 0 {
-		return nil
-	}
-	c.prepare(fd, writes, 0)
+// write executes up to batchDepth writes, and returns those that failed. pause may be nil.
+func (c *batchContext) write(fd uintptr, writes []Write, pause func()) (left []Write) {
+	bytes := c.prepare(fd, writes)
 	inFlight, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, c.ring.id(), uintptr(len(writes)), uintptr(unsafe.Pointer(&c.list)))
 	if errno != 0 {
 		return writes
+	}
+
+	if pause != nil && bytes <= smallBatch {
+		pause()
 	}
 	return c.await(writes, int(inFlight))
 }
 
 // prepare fills in the requests for up to batchDepth writes, and returns their total length.
-func (c *batchContext) prepare(fd uintptr, writes []Write, how uint32) (bytes int64) {
+func (c *batchContext) prepare(fd uintptr, writes []Write) (bytes int64) {
 	c.vectors = c.vectors[:0]
 	for i, w := range writes {
 		c.lengths[i] = 0
@@ -123,7 +107,7 @@ func (c *batchContext) prepare(fd uintptr, writes []Write, how uint32) (bytes in
 	vectors := c.vectors
 	for i, w := range writes {
 		c.requests[i] = iocb{
-			index: uint64(i), how: how, opcode: opcodePwritev, fd: uint32(fd), offset: w.Off,
+			index: uint64(i), opcode: opcodePwritev, fd: uint32(fd), offset: w.Off,
 			buffer: uint64(uintptr(unsafe.Pointer(&vectors[0]))), length: uint64(len(w.Buffers)),
 		}
 		if c.signals {

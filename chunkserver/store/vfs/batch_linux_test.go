@@ -11,7 +11,6 @@ import (
 func TestWriteBatch(t *testing.T) {
 	t.Parallel()
 	t.Run("large", func(t *testing.T) { testWriteBatch(t, 2*batchDepth+5, batchDepth+3) })
-	// The kernel rejects the nonblocking attempt, because the range is cached.
 	t.Run("small", func(t *testing.T) { testWriteBatch(t, 9, 8) })
 }
 
@@ -70,7 +69,7 @@ func testWriteBatch(t *testing.T, writes, failing int) {
 	if err := cached.Sync(); err != nil {
 		t.Fatal(err)
 	}
-	cached.Uncache(0, 0) // now the kernel accepts a nonblocking overwrite
+	cached.Uncache(0, 0)
 	batch[0].Buffers[0][2], want[2] = 7, 7
 	left = WriteBatch(direct, batch[:2], func() {})
 	if err := cached.ReadAt(got, 0); err != nil || !bytes.Equal(got, want) || len(left) > 0 {

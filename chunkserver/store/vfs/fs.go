@@ -67,20 +67,13 @@ type Space struct {
 // single goroutine awaits them.
 type Log interface {
 	// Begin starts writing p at off. For O_DIRECT, p must be whole blocks from [Buffer]. It must
-	// not change until Await returns. Begin may wait for the disk, unless [BeginsAtOnce] says otherwise.
+	// not change until Await returns. Begin may wait for the drive or its file system.
 	Begin(off int64, p []byte) error
 	// Await blocks until the current or next write is durable. It reports false if Rouse woke it
 	// first.
 	Await() (ended bool, err error)
 	Rouse()
 	Close() error
-}
-
-// BeginsAtOnce reports whether a log can now begin a write of n bytes without waiting for the disk. A Log that
-// can tell has a method BeginsAtOnce.
-func BeginsAtOnce(log Log, n int64) bool {
-	prompt, ok := log.(interface{ BeginsAtOnce(n int64) bool })
-	return ok && prompt.BeginsAtOnce(n)
 }
 
 // File is an open file. Offsets and lengths are in bytes.

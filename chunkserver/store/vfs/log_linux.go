@@ -3,9 +3,6 @@ package vfs
 import (
 	"os"
 	"sync/atomic"
-	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // asyncLog is a Log that writes with Linux AIO and waits in the network poller. A goroutine in a
@@ -16,37 +13,19 @@ type asyncLog struct {
 	queue  *driveQueue
 	writes *asyncWrites
 
-	// These describe the write in flight.
-	requests  atomic.Int64 // the number of drive requests that the write has added to queue
-	submitted atomic.Int64 // the queueClock at which the write was submitted
-}
-
-func (l *asyncLog) BeginsAtOnce(n int64) bool {
-	if n > maxRawBytes || l.queue.alwaysWaits.Load() {
-		return false
-	}
-	return l.queue.hasRoom() && l.queue.responds()
+	requests atomic.Int64 // the number of drive requests that the write in flight has added to queue
 }
 
 func (l *asyncLog) Begin(off int64, p []byte) error {
-	raw, requests := l.BeginsAtOnce(int64(len(p))), requestsFor(len(p))
+	requests := requestsFor(len(p))
 	l.queue.enter(requests)
 	l.requests.Store(requests)
-	l.submitted.Store(int64(queueClock()))
-	if raw {
-		err := l.writes.beginRaw(l.file.Fd(), off, p)
-		if err != unix.EOPNOTSUPP {
-			return l.failed(err)
-		}
-		l.queue.alwaysWaits.Store(true)
-	}
 	return l.failed(l.writes.begin(l.file.Fd(), off, p, 0))
 }
 
 func (l *asyncLog) Await() (ended bool, err error) {
 	ended, err = l.writes.await()
 	if ended && err == nil {
-		l.queue.completed(time.Duration(l.submitted.Load()))
 		l.queue.leave(l.requests.Swap(0))
 	}
 	return ended, l.failed(err)

@@ -246,14 +246,14 @@ func (o osFile) ReadAt(p []byte, off int64) error {
 	return err
 }
 
-// ReadCached uses a raw system call; see driveQueue. It needs room, because some kernels start to read a missing page.
+// ReadCached needs room in the drive's queue, because some kernels start to read a missing page.
 func (o osFile) ReadCached(p []byte, off int64) bool {
 	if !o.queue.hasRoom() {
 		return false
 	}
 	into := unix.Iovec{Base: unsafe.SliceData(p)}
 	into.SetLen(len(p))
-	n, _, errno := unix.RawSyscall6(unix.SYS_PREADV2, o.f.Fd(), uintptr(unsafe.Pointer(&into)), 1, uintptr(off), uintptr(off>>32), unix.RWF_NOWAIT)
+	n, _, errno := unix.Syscall6(unix.SYS_PREADV2, o.f.Fd(), uintptr(unsafe.Pointer(&into)), 1, uintptr(off), uintptr(off>>32), unix.RWF_NOWAIT)
 	return errno == 0 && int(n) == len(p)
 }
 

@@ -6,32 +6,21 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// A driveQueue follows the requests that a store has in flight on its drive. It decides whether the next
-// one may be submitted with a raw system call.
+// A driveQueue counts the requests that a store has in flight on its drive. The block layer makes a read wait for a free
+// place in the drive's queue, also with RWF_NOWAIT or io_uring. So a goroutine that has work for other drives starts a
+// read only if the queue has room. It can still wait if requests that the store does not see fill the queue, or if
+// the file system must read an extent tree.
 //
-// An ordinary system call wakes the runtime's monitor thread, which costs about a tenth of a small read or
-// write. A raw call avoids that, but the garbage collector cannot stop the world until it returns. So if
-// a raw call waits for a drive that hangs, the whole process soon stops, with its other drives and its gateway.
-//
-// Neither RWF_NOWAIT nor io_uring prevents these two waits:
-//
-//   - The block layer waits for a free place in the drive's queue. So a raw call needs room; see enter.
-//   - A write updates the file's timestamp, for which ext4 may wait until its own journal is written. So a raw
-//     write also needs a drive that has just responded; see responds. Reads update no timestamp (O_NOATIME).
-//
-// A raw call can still block if requests that the store does not see fill the queue, if the file system must read
-// an extent tree, or if ext4 is writing its journal at the moment when the drive begins to hang.
+// No system call that reads or writes a file may be raw, although that would save about a tenth of a small request. The
+// garbage collector cannot stop the world until a raw call returns, so one that waits soon stops the whole process.
+// RWF_NOWAIT does not prevent that: a read still starts readahead, and a write waits for a frozen file system.
 type driveQueue struct {
 	limit    int64
 	requests atomic.Int64
-	alive    atomic.Int64 // when the latest completed write was submitted, as queueClock gives it
-
-	alwaysWaits atomic.Bool // the file system does not support RWF_NOWAIT
 }
 
 const (
@@ -39,20 +28,11 @@ const (
 	sataQueue = 64
 	// requestBytes is a size up to which nearly all drives take a transfer as one request.
 	requestBytes = 256 << 10
-	// maxRawBytes is the largest write that is submitted with a raw system call.
-	maxRawBytes = 256 << 10
-	// maxSilence is the time for which a response shows that the drive works. It exceeds the
-	// flush of a hard disk, and is short beside the five seconds between two writes of ext4's journal.
-	maxSilence = 20 * time.Millisecond
 )
 
 // newDriveQueue returns a driveQueue for a kernel queue of the given length. It leaves a quarter of that to
 // requests that it does not see, such as readahead.
-func newDriveQueue(length int) *driveQueue {
-	q := &driveQueue{limit: int64(length) * 3 / 4}
-	q.alive.Store(int64(-maxSilence))
-	return q
-}
+func newDriveQueue(length int) *driveQueue { return &driveQueue{limit: int64(length) * 3 / 4} }
 
 // queueLength returns the length of the kernel's queue for the drive that holds a file. It returns sataQueue if
 // the device has no queue of its own, as with LVM, RAID and btrfs.
@@ -99,19 +79,3 @@ func (q *driveQueue) leave(n int64) { q.requests.Add(-n) }
 
 // hasRoom reports whether the drive's queue has room for one more request.
 func (q *driveQueue) hasRoom() bool { return q.requests.Load() < q.limit }
-
-var processStart = time.Now()
-
-// queueClock returns a monotonic time that fits in an atomic variable.
-func queueClock() time.Duration { return time.Since(processStart) }
-
-// completed records that the drive has completed a write that was submitted at the given queueClock. The time of
-// the completion itself is unknown, because the caller may have been late to notice it.
-func (q *driveQueue) completed(submitted time.Duration) {
-	if int64(submitted) > q.alive.Load() { // a race loses only a little time
-		q.alive.Store(int64(submitted))
-	}
-}
-
-// responds reports whether the drive has worked within maxSilence.
-func (q *driveQueue) responds() bool { return queueClock()-time.Duration(q.alive.Load()) < maxSilence }

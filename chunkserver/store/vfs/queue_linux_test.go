@@ -41,6 +41,11 @@ func createUncached(t *testing.T, fs FS, name string) File {
 }
 
 func TestHangingDriveStopsOnlyItsWriters(t *testing.T) {
+	t.Run("the device hangs", func(t *testing.T) { testStopsOnlyWriters(t, (*hangtest.Drive).WhileHanging) })
+	t.Run("the file system is frozen", func(t *testing.T) { testStopsOnlyWriters(t, (*hangtest.Drive).WhileFrozen) })
+}
+
+func testStopsOnlyWriters(t *testing.T, during func(*hangtest.Drive, func())) {
 	d, fs := mountDrive(t)
 	createUncached(t, fs, "log")
 	log, err := fs.OpenLog("log")
@@ -61,10 +66,7 @@ func TestHangingDriveStopsOnlyItsWriters(t *testing.T) {
 	}
 	writeLog() // the drive has responded once
 	var writers sync.WaitGroup
-	d.WhileHanging(func() {
-		if BeginsAtOnce(log, chunk.BlockSize) {
-			t.Error("the log claims that it can begin a write")
-		}
+	during(d, func() {
 		writers.Go(writeLog)
 		writers.Go(func() {
 			if left := WriteBatch(slots, []Write{{Buffers: [][]byte{block}}}, func() {}); len(left) > 0 {

@@ -118,7 +118,7 @@ func (r *Ring) submitInTurn() {
 		r.mu.Unlock()
 		return
 	}
-	r.submit(true)
+	r.submit()
 }
 
 // submitDeferred submits the pending reads that submitInTurn has left.
@@ -132,18 +132,18 @@ func (r *Ring) submitDeferred() {
 	r.submitting.Lock()
 	r.mu.Lock()
 	r.deferred = false
-	r.submit(false)
+	r.submit()
 }
 
 // submit submits the pending reads, and handles those that complete immediately. submitting and mu must
 // be held, and submit unlocks both.
-func (r *Ring) submit(raw bool) {
+func (r *Ring) submit() {
 	for _, read := range r.pending {
 		r.queues.put(read)
 	}
 	r.pending = r.pending[:0]
 	r.mu.Unlock()
-	refused := r.queues.submit(raw)
+	refused := r.queues.submit()
 	r.submitting.Unlock()
 	for _, c := range refused {
 		r.mu.Lock()

@@ -147,17 +147,13 @@ func (q *queues) put(s submission) {
 // submit passes the submissions to the kernel, and returns failed completions for those that it did
 // not accept. The eventfd is disabled during the call, so the caller must check for completions.
 // The call never waits for data, but it may wait for room in the drive's queue.
-func (q *queues) submit(raw bool) (refused []completion) {
+func (q *queues) submit() (refused []completion) {
 	tail := q.submitTail.Load()
 	if tail == q.submitHead.Load() {
 		return nil
 	}
 	q.endFlags.Store(flagNoEventfd)
-	if count := uintptr(tail - q.submitHead.Load()); raw {
-		unix.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), count, 0, 0, 0, 0)
-	} else {
-		unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), count, 0, 0, 0, 0)
-	}
+	unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(q.fd), uintptr(tail-q.submitHead.Load()), 0, 0, 0, 0)
 	q.endFlags.Store(0)
 	head := q.submitHead.Load()
 	for i := head; i != tail; i++ {

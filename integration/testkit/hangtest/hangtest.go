@@ -58,21 +58,33 @@ const settleTime = 200 * time.Millisecond
 // WhileHanging makes the drive hang while ext4 commits the inodes of all files in Dir. It then calls start, and
 // runs the garbage collector. The test fails if either waits for the drive. The drive works again afterward.
 func (d *Drive) WhileHanging(start func()) {
+	d.run(`touch inner/*`)
+	commit := d.command(`sync inner/*`)
+	d.whileFrozen("outer", func() {
+		d.must(commit.Start())
+		time.Sleep(settleTime)
+		start()
+	})
+	d.must(commit.Wait())
+}
+
+// WhileFrozen is like WhileHanging, but freezes the drive's file system, as backup software does.
+func (d *Drive) WhileFrozen(start func()) { d.whileFrozen("inner", start) }
+
+func (d *Drive) whileFrozen(mountPoint string, start func()) {
 	// A process that is stuck cannot thaw the drive. So another one does that when its input ends, or after 20 s.
-	thaw := d.command(`timeout 20 cat || stuck=yes; fsfreeze --unfreeze outer; test -z "$stuck"`)
+	thaw := d.command(`timeout 20 cat || stuck=yes; fsfreeze --unfreeze ` + mountPoint + `; test -z "$stuck"`)
 	input, err := thaw.StdinPipe()
 	d.must(err)
-	d.run(`touch inner/*; fsfreeze --freeze outer`)
 	d.must(thaw.Start())
-	commit := d.command(`sync inner/*`)
-	d.must(commit.Start())
-	time.Sleep(settleTime)
+	d.run(`fsfreeze --freeze ` + mountPoint)
+
 	start()
 	time.Sleep(settleTime)
 	runtime.GC()
+
 	input.Close()
 	if err := thaw.Wait(); err != nil {
 		d.t.Errorf("the process was stuck until the drive returned: %v", err)
 	}
-	d.must(commit.Wait())
 }

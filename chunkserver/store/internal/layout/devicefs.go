@@ -68,8 +68,6 @@ type deviceLog struct {
 	on deviceFS
 }
 
-func (l *deviceLog) BeginsAtOnce(n int64) bool { return vfs.BeginsAtOnce(l.Log, n) }
-
 func (l *deviceLog) Begin(off int64, p []byte) error { return l.on.failed(l.Log.Begin(off, p)) }
 
 func (l *deviceLog) Await() (ended bool, err error) {

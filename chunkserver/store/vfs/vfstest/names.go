@@ -69,8 +69,6 @@ type diskLog struct {
 	begun, roused chan struct{}
 }
 
-func (l *diskLog) BeginsAtOnce(n int64) bool { return n <= chunk.PartSize }
-
 func (l *diskLog) Begin(off int64, p []byte) error {
 	if !vfs.IsWhole(p) || off%chunk.BlockSize != 0 {
 		return fmt.Errorf("%w: %d bytes at %d are not whole blocks", unix.EINVAL, len(p), off)
