@@ -7,9 +7,16 @@ const RootUser = "root"
 
 // SplitSnapshot splits PATH@NAME into a volume path and a snapshot name. The name is empty if the
 // last path element has no @; directory names may contain one.
+//
+// A trailing @ stays in the path, which then names no volume. Otherwise a script with an unset
+// variable in "/db@$NAME" would get the live volume instead of a snapshot.
 func SplitSnapshot(text string) (path, snapshot string) {
-	if at := strings.LastIndexByte(text, '@'); at >= 0 && !strings.Contains(text[at:], "/") {
-		return text[:at], text[at+1:]
+	at := strings.LastIndexByte(text, '@')
+	if at <= strings.LastIndexByte(text, '/') || OmitsSnapshot(text) {
+		return text, ""
 	}
-	return text, ""
+	return text[:at], text[at+1:]
 }
+
+// OmitsSnapshot reports whether text is PATH@ without a name.
+func OmitsSnapshot(text string) bool { return strings.HasSuffix(text, "@") }

@@ -184,6 +184,10 @@ func (g *Gateway) Stat(ctx context.Context, c Client, called string) (wire.Volum
 }
 
 func (g *Gateway) stat(ctx context.Context, c Client, n name) (wire.Volume, error) {
+	if chunk.OmitsSnapshot(n.path) {
+		return wire.Volume{}, fmt.Errorf("%w: %v has no snapshot name after its @", wire.ErrNotExist, n)
+	}
+
 	v, err := g.volumes.Stat(ctx, n.path, n.snapshot)
 	if err == nil && !c.mayUse(v) {
 		return wire.Volume{}, fmt.Errorf("%v %w than %s", n, errForbidden, c.User)

@@ -338,6 +338,19 @@ func TestNameChangesHandsWhileOpening(t *testing.T) {
 	})
 }
 
+// With an unset variable, "/a@$NAME" must not open the live volume.
+func TestTrailingAtOpensNothing(t *testing.T) {
+	t.Parallel()
+	g := newGateway(newFakeVolumes(), time.Minute)
+	for _, name := range []string{"/a@", "a@", "/d@1/a@"} {
+		_, statErr := g.Stat(t.Context(), Client{User: "ann"}, name)
+		_, openErr := g.Open(t.Context(), Client{User: "ann"}, name)
+		if !errors.Is(statErr, wire.ErrNotExist) || !errors.Is(openErr, wire.ErrNotExist) {
+			t.Errorf("%s: Stat returns %v, and Open %v", name, statErr, openErr)
+		}
+	}
+}
+
 // Users can list and open only their own volumes.
 func TestOwners(t *testing.T) {
 	t.Parallel()

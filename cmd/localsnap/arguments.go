@@ -71,7 +71,7 @@ func (s snapshotName) String() string { return s.file + "@" + s.name }
 type source struct{ file, name string }
 
 func (s *source) UnmarshalText(text []byte) error {
-	if file, _ := chunk.SplitSnapshot(string(text)); file == string(text) {
+	if file, name := chunk.SplitSnapshot(string(text)); name == "" && !chunk.OmitsSnapshot(file) {
 		*s = source{file: file}
 		return nil
 	}

@@ -106,7 +106,7 @@ type attachCmd struct {
 	access `embed:""`
 	disks  `embed:""`
 
-	Volume      string        `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
+	Volume      string        `arg:"" atName:"" help:"A volume, or VOLUME@SNAPSHOT."`
 	Mount       string        `placeholder:"DIR" help:"Also mount the file system at DIR. A snapshot is mounted read-only."`
 	AllowSetuid bool          `help:"Honor the setuid programs and device files of the file system. Its author can then become root on this machine. Default: mount with nosuid and nodev."`
 	FS          string        `name:"fs" placeholder:"KIND" help:"Create this file system if the volume is empty: ext4, xfs or btrfs."`

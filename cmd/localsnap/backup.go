@@ -190,7 +190,7 @@ type backupCreate struct {
 	diskState  `embed:""`
 	repository `embed:""`
 
-	Volume     string `arg:"" optional:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
+	Volume     string `arg:"" optional:"" atName:"" help:"The volume, VOLUME@SNAPSHOT, or a directory of volumes. Omit it with --all."`
 	Place      string `arg:"" optional:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 	All        bool   `help:"Back up all volumes, with a catalog of their directories, owners and settings."`
 	Init       bool   `help:"Create the repository if there is none. Its directory or bucket must exist. Without this flag, an unmounted backup disk is an error."`
@@ -369,7 +369,7 @@ type existing struct {
 
 	Timeout time.Duration `placeholder:"DURATION" help:"Same as --patience."` // create and restore get this flag from access
 
-	Place string `arg:"" nonempty:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
+	Place string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
 }
 
 func (e *existing) backups(ctx context.Context, k *kong.Context) (*backup.Repository, error) {
@@ -422,7 +422,7 @@ type backupRestore struct {
 	filling    `embed:""`
 
 	Place  string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup string `arg:"" optional:"" nonempty:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
+	Backup string `arg:"" optional:"" atName:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest. VOLUME alone, or the leading fields of TIME, selects the latest match. With --all, optionally a directory."`
 	Volume string `arg:"" optional:"" help:"Path of the new volume."`
 
 	ToFile string `placeholder:"FILE" help:"Write an image file instead of a volume, without a cluster. It is raw unless its name ends in .qcow2, .vmdk, .vhd or .vhdx. Use - for standard output."`

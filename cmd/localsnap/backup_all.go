@@ -106,7 +106,7 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 type backupFailover struct {
 	access `embed:""`
 
-	Directory string `arg:"" default:"/" nonempty:"" help:"Fail over only the volumes below this directory. Default: all."`
+	Directory string `arg:"" default:"/" help:"Fail over only the volumes below this directory. Default: all."`
 }
 
 func (*backupFailover) Help() string {

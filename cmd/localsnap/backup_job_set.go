@@ -41,7 +41,7 @@ type backupJobSet struct {
 	At        string    `placeholder:"HH:MM" help:"Time of day. Default: 02:00."`
 	Zone      string    `placeholder:"ZONE" help:"Time zone of --at, such as Europe/Berlin. Default: this machine's."`
 	Every     interval  `placeholder:"DURATION" help:"Interval between runs, which must divide a day. Default: 1d, or 15min with --follow."`
-	Directory string    `placeholder:"PATH" nonempty:"" help:"Only the volumes below this directory. Default: all."`
+	Directory string    `placeholder:"PATH" help:"Only the volumes below this directory. Default: all."`
 	Limit     *jobLimit `placeholder:"SIZE" help:"Maximum throughput per second, such as 50M, or none. Default: none."`
 
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume. Default: 7d,4w,12mo."`

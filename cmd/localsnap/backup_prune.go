@@ -19,7 +19,7 @@ import (
 
 type backupPrune struct {
 	existing
-	Volume string `arg:"" optional:"" nonempty:"" help:"Delete only backups of this volume."`
+	Volume string `arg:"" optional:"" help:"Delete only backups of this volume."`
 
 	DryRun        bool       `help:"List the backups that would be deleted, and change nothing."`
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume, such as 7d,4w,12mo: the newest backup of each of that many UTC hours, days, weeks, months or years that have one."`
@@ -107,7 +107,7 @@ func (c *backupPrune) summary(done backup.Pruned) string {
 
 type backupDelete struct {
 	existing
-	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest."`
+	Backup string `arg:"" atName:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest."`
 }
 
 func (*backupDelete) Help() string {

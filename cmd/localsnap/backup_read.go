@@ -46,7 +46,7 @@ func withBackup(ctx context.Context, r *backup.Repository, name string, use func
 // oneBackup holds the arguments of serve and mount.
 type oneBackup struct {
 	existing
-	Backup string `arg:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest."`
+	Backup string `arg:"" atName:"" help:"VOLUME@TIME as printed by localsnap backup list, or VOLUME@latest."`
 }
 
 // read calls use with a reader of the backup, which is pinned meanwhile.

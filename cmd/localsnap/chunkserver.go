@@ -50,7 +50,7 @@ type chunkserverServe struct {
 // chunkserverSettings holds the flags that localsnap chunkserver and localsnap node share.
 type chunkserverSettings struct {
 	Host  string `placeholder:"NAME" help:"Name of this machine. Replicas are placed on different machines. Default: the host of its address."`
-	Zone  string `placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
+	Zone  string `mayBeEmpty:"" placeholder:"NAME" help:"Failure domain of this machine, such as a rack. Takes effect once every chunkserver has a zone."`
 	Class string `placeholder:"NAME" help:"Kind of disk, such as ssd or hdd. Only pools of this class use the chunkserver. Default: the class named default."`
 
 	CacheSize   bytesize.Bytes     `placeholder:"SIZE" help:"Memory for the index and buffered writes of each data directory. Default: 1/32 of the machine's memory. All directories together get at most 1/4 of it, or of the cgroup's limit."`
@@ -265,7 +265,7 @@ type chunkserverRemove struct {
 
 	ID   uint64 `arg:"" help:"Chunkserver ID from localsnap chunkserver list, or 0 with --lost for all unknown chunkservers."`
 	Lost bool   `help:"After a cluster restore, declare the chunkserver permanently lost. Writes that only it holds are lost."`
-	Pool string `placeholder:"NAME" nonempty:"" help:"With ID 0 and --lost, let only this pool continue."`
+	Pool string `placeholder:"NAME" help:"With ID 0 and --lost, let only this pool continue."`
 }
 
 func (*chunkserverRemove) Help() string {

@@ -37,7 +37,7 @@ func (c *completionCmd) Run(k *kong.Context) error {
 
 // completeCmd prints completions for the last word of a command line.
 type completeCmd struct {
-	Words []string `arg:"" optional:""` // without the program's name
+	Words []string `arg:"" optional:"" mayBeEmpty:""` // without the program's name
 }
 
 func (c *completeCmd) Run(k *kong.Context) error {

@@ -255,7 +255,7 @@ type groupRestore struct {
 	filling    `embed:""`
 
 	Place     string `arg:"" name:"repository" help:"A directory, or s3://BUCKET/FOLDER."`
-	Backup    string `arg:"" help:"A backup of any member, as for backup restore. Of several matches, the latest with a complete set is used."`
+	Backup    string `arg:"" atName:"" help:"A backup of any member, as VOLUME@TIME; see backup restore. Of several matches, the latest with a complete set is used."`
 	Directory string `arg:"" help:"Directory of the new volumes. It is created if necessary."`
 	Pool      string `placeholder:"NAME" help:"Pool of the new volumes. Default: the default pool."`
 }

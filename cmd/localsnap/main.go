@@ -158,18 +158,15 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		why := strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got")
 		return usage(name, why+usageHints[name])
 	}
-	if err := checkNonEmpty(command); err != nil {
-		return err
-	}
 	queueLogOfService(command)
 	return withCode(command.Run(), command)
 }
 
 func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err error) {
 	options = append(options, unitMappers(func() io.Writer { return parser.Stderr })...)
-	return kong.New(c, append(options,
+	parser, err = kong.New(c, append(options,
 		kong.Name("localsnap"),
-		kong.Description("Replicated block volumes with snapshots, clones and backups.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+
+		kong.Description("Replicated block volumes with snapshots, clones and backups.\n\nTo start a local cluster, run: localsnap dev\n\n"+shortcutsHelp+"\n\n"+unitsHelp+"\n\n"+emptyHelp+"\n\n"+
 			"Exit codes: 0 success, 1 failure, 2 usage error, 3 no server reachable, 4 this server was removed from its cluster. run exits with the status of its command, or with 125."),
 		kong.Vars{"version": version, "apiPort": strconv.Itoa(defaultAPIPort), "devDir": defaultDevDir},
 		kong.PostBuild(func(k *kong.Kong) error { addAliases(k.Model.Node); return nil }),
@@ -177,4 +174,8 @@ func newParser(c *commands, options ...kong.Option) (parser *kong.Kong, err erro
 		kong.PostBuild(func(k *kong.Kong) error { addExamples(k.Model.Node); return nil }),
 		kong.Help(printHelp),
 	)...)
+	if err != nil {
+		return nil, err
+	}
+	return parser, refuseEmptyValues(parser) // after kong.New has put the names of the variables into the help
 }

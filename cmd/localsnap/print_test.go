@@ -77,7 +77,7 @@ func TestMisleadingCertificates(t *testing.T) {
 			t.Errorf("%+q is not shown as %s:\n%s", name, shown, text)
 		}
 	}
-	for _, name := range []string{"root ", "root\u200b", "\x1b[2J", ""} {
+	for _, name := range []string{"root ", "root\u200b", "\x1b[2J"} {
 		if _, text := localsnap(t, 1, "cert", "user", name, "--ca", ca, "--out", dir); !strings.Contains(text, "name") {
 			t.Errorf("a certificate for %+q: %s", name, text)
 		}

@@ -33,7 +33,7 @@ are for virtual machines; localsnap attach manages its own reservations. For exa
 }
 
 type reservationCreate struct {
-	Volume   string      `arg:"" help:"A volume, or VOLUME@SNAPSHOT."`
+	Volume   string      `arg:"" atName:"" help:"A volume, or VOLUME@SNAPSHOT."`
 	ReadOnly bool        `help:"Reserve for reading only. Other readers are allowed."`
 	For      string      `placeholder:"TEXT" help:"Purpose of the disk, shown in listings and errors."`
 	VM       bool        `name:"vm" help:"Print an export vm:KEY for libvirt, which stays the same when the virtual machine migrates."`

@@ -20,7 +20,7 @@ type runCmd struct {
 	disks  `embed:""`
 
 	Volume  source   `arg:"" help:"VOLUME for its newest image, or VOLUME@NAME for another."`
-	Command []string `arg:"" optional:"" passthrough:"partial" help:"The command and its arguments, after --."`
+	Command []string `arg:"" optional:"" mayBeEmpty:"" passthrough:"partial" help:"The command and its arguments, after --."`
 
 	Mount     string `placeholder:"DIR" xor:"place" help:"Mount the disk at DIR."`
 	NBDSocket string `name:"nbd-socket" placeholder:"PATH" xor:"place" help:"Serve a private copy by NBD at this Unix socket, instead of mounting it. This needs no root."`
@@ -33,14 +33,14 @@ type runCmd struct {
 	Fresh   bool          `help:"When saving, begin with an empty file system instead of an image."`
 	FreshAt percentage    `placeholder:"PERCENT" help:"With --try-save, do without the image if it uses more of its blocks or inodes than this, such as 80%. A draft then begins empty."`
 	Keep    *int          `placeholder:"N" help:"Number of saved images to keep, including the new one. The volume remembers it. Default: the remembered number; at first 3, or the present count if that is larger."`
-	With    []string      `nonempty:"" placeholder:"USER" help:"Users with whom to share the new image. Default: those of the previous image."`
+	With    []string      `placeholder:"USER" help:"Users with whom to share the new image. Default: those of the previous image."`
 	Wait    time.Duration `default:"15m" help:"How long --save waits for the draft of another job, and for other sandboxes to release its mount. Default: ${default}."`
 
 	Background bool          `help:"Mount the disk and return, without a command. localsnap detach DIR ends the job."`
 	ExpiresIn  time.Duration `placeholder:"DURATION" help:"With --background, when the disk expires unless it was detached, such as 2h."`
 
-	LocalDir  string       `placeholder:"DIR" env:"LOCALSNAP_LOCAL_DIR" help:"Keep the job's writes in DIR until it saves, and keep what it has read there for the next job (env ${env})."`
-	LocalSize optionalSize `placeholder:"SIZE" env:"LOCALSNAP_LOCAL_SIZE" help:"Limit of all read caches in --local-dir together. Default: a quarter of the space that would be free without them (env ${env})."`
+	LocalDir  string         `mayBeEmpty:"" placeholder:"DIR" env:"LOCALSNAP_LOCAL_DIR" help:"Keep the job's writes in DIR until it saves, and keep what it has read there for the next job (env ${env})."`
+	LocalSize bytesize.Bytes `placeholder:"SIZE" env:"LOCALSNAP_LOCAL_SIZE" help:"Limit of all read caches in --local-dir together. Default: a quarter of the space that would be free without them (env ${env})."`
 
 	KeyFile  string        `placeholder:"FILE" help:"Key of an encrypted image. An empty draft becomes encrypted. Default for an encrypted image: its volume's file in /etc/localsnap/keys."`
 	Patience time.Duration `default:"10m" aliases:"io-timeout" help:"How long I/O waits during an outage, or for space in a full pool, before it fails. Alias: --io-timeout. Default: ${default}."`

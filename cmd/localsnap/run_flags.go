@@ -5,8 +5,6 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-
-	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
 // A percentage is the value of a flag such as --fresh-at 80%.
@@ -34,14 +32,4 @@ func (c *runCmd) likelyMistakes() (mistakes []string) {
 		mistakes = append(mistakes, fmt.Sprintf("--mount creates a directory named %s, because the shell has not expanded it: write $HOME instead", first))
 	}
 	return mistakes
-}
-
-// An optionalSize is 0 if its text is empty. CI systems set a variable like that if its value is missing.
-type optionalSize bytesize.Bytes
-
-func (s *optionalSize) UnmarshalText(text []byte) error {
-	if len(text) == 0 {
-		return nil
-	}
-	return (*bytesize.Bytes)(s).UnmarshalText(text)
 }

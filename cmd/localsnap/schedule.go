@@ -27,7 +27,7 @@ type scheduleCmd struct {
 type scheduleSet struct {
 	Volume string   `arg:"" help:"Volume path."`
 	Every  interval `placeholder:"DURATION" help:"Interval between snapshots, such as 15min, 1h30m or 7d. Default: the current one, or else 1h, or 1d with --at."`
-	At     string   `nonempty:"" placeholder:"HH:MM" help:"Time of day in UTC, which the snapshots follow within ten minutes. The interval must then divide a day, or be whole days. none removes the time. Default: the current one, or none."`
+	At     string   `placeholder:"HH:MM" help:"Time of day in UTC, which the snapshots follow within ten minutes. The interval must then divide a day, or be whole days. none removes the time. Default: the current one, or none."`
 	Keep   keepFlag `placeholder:"PERIODS" help:"Retention policy: keep the newest snapshot of each of the last N minutes (min), hours (h), days (d), weeks (w), months (mo) or years (y), in UTC. A plain N keeps the newest N. Default: the current one, or 24h,7d,4w."`
 }
 

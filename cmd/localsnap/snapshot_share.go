@@ -47,7 +47,7 @@ func (c *snapshotShare) Run(ctx context.Context, a *access) error {
 
 type snapshotUnshare struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
-	With     []string     `nonempty:"" placeholder:"USER" help:"Users to remove from the share. Default: all."`
+	With     []string     `placeholder:"USER" help:"Users to remove from the share. Default: all."`
 }
 
 func (c *snapshotUnshare) Run(ctx context.Context, a *access) error {

@@ -110,18 +110,14 @@ func (a *access) volume(ctx context.Context, path string) (client.FileInfo, erro
 }
 
 type volumeList struct {
-	Directory string  `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
-	Recursive bool    `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
-	Label     *string `placeholder:"TEXT" help:"List your volumes that have this label instead, in all directories except /RecycleBin."`
+	Directory string `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
+	Recursive bool   `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
+	Label     string `placeholder:"TEXT" help:"List your volumes that have this label instead, in all directories except /RecycleBin."`
 	window
 }
 
 func (c *volumeList) Validate() error {
-	switch {
-	case c.Label == nil:
-	case *c.Label == "":
-		return errors.New("--label must not be empty")
-	case c.Directory != "/":
+	if c.Label != "" && c.Directory != "/" {
 		return errors.New("--label searches all directories: omit the directory")
 	}
 	return nil
@@ -134,8 +130,8 @@ func (*volumeList) Help() string {
 
 func (c *volumeList) Run(ctx context.Context, a *access) error {
 	list, of := a.directory, c.Directory
-	if c.Label != nil {
-		list, of = a.labeled, *c.Label
+	if c.Label != "" {
+		list, of = a.labeled, c.Label
 	} else if c.Recursive {
 		list = a.tree
 	}
@@ -227,11 +223,11 @@ func (c *volumeRename) Run(ctx context.Context, a *access) error {
 }
 
 type volumeDelete struct {
-	Path   string  `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
-	Now    bool    `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
-	Force  bool    `help:"Do not ask before a permanent deletion destroys its clones in /RecycleBin."`
-	Images bool    `help:"Also delete the images of an image volume. A restore from /RecycleBin brings the newest one back."`
-	ID     *string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
+	Path   string `arg:"" help:"Volume or empty directory. A volume in /RecycleBin is deleted permanently."`
+	Now    bool   `aliases:"permanent" help:"Bypass /RecycleBin: delete the volume permanently and start freeing its space. Alias: --permanent."`
+	Force  bool   `help:"Do not ask before a permanent deletion destroys its clones in /RecycleBin."`
+	Images bool   `help:"Also delete the images of an image volume. A restore from /RecycleBin brings the newest one back."`
+	ID     string `placeholder:"ID" help:"Delete only the volume with this ID, which clone create --json prints."`
 }
 
 func (*volumeDelete) Help() string {
@@ -246,8 +242,8 @@ func (c *volumeDelete) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	if c.ID != nil && (*c.ID == "" || *c.ID != info.ID) {
-		return fmt.Errorf("%s does not have the ID %.64q, so nothing was deleted", c.Path, *c.ID)
+	if c.ID != "" && c.ID != info.ID {
+		return fmt.Errorf("%s does not have the ID %.64q, so nothing was deleted", c.Path, c.ID)
 	}
 	if err := c.confirm(ctx, a, info); err != nil {
 		return err

@@ -32,7 +32,7 @@ sub untaint {
     return $clean;
 }
 
-sub token_dir { return untaint($ENV{LOCALSNAP_PROXMOX_CONFIG} // '/etc/pve') . '/priv/storage' }
+sub token_dir { return untaint($ENV{LOCALSNAP_PROXMOX_CONFIG} || '/etc/pve') . '/priv/storage' }
 
 sub token_file {
     my ($storeid) = @_;
@@ -51,8 +51,8 @@ sub store_token {
     return;
 }
 
-# Runs an operation and returns its reply. The flags that are undefined are omitted, and %io goes to
-# run_command. No shell is involved, and localsnap validates every argument.
+# Runs an operation and returns its reply. The flags that are undefined or empty are omitted, and %io
+# goes to run_command. No shell is involved, and localsnap validates every argument.
 sub call {
     my ($storeid, $scfg, $operation, $flags, %io) = @_;
     my %flags = (
@@ -68,7 +68,7 @@ sub call {
         $flags{'token-file'} = token_file($storeid);
         $flags{tls}          = $NODE_TLS if -e "$NODE_TLS/ca-cert.pem";
     }
-    my @flags = map { untaint("--$_=$flags{$_}") } grep { defined $flags{$_} } sort keys %flags;
+    my @flags = map { untaint("--$_=$flags{$_}") } grep { length $flags{$_} } sort keys %flags;
     my ($reply, $notes) = (q{}, q{});
     $io{outfunc} = sub { $reply .= shift } if !$io{output};
     my $done = eval {

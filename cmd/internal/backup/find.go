@@ -18,6 +18,9 @@ const fraction = ".000000"
 // matches reports whether text selects b; see [Repository.Find].
 func (b Backup) matches(text string, local *time.Location) bool {
 	when, ok := strings.CutPrefix(text, b.Volume+"@")
+	if ok && when == "" { // as from an unset variable; the empty prefix would match all times
+		return false
+	}
 	if !ok || when == latestName {
 		return ok || text == b.Volume
 	}

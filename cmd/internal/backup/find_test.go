@@ -26,7 +26,7 @@ func TestFind(t *testing.T) {
 		"/db@" + early.Time.Local().Format(time.DateTime): {early, true},
 		"/db@1999-12-20T03:01:00+02:00":                   {},
 		"/d":                                              {}, "/db@2027": {}, "/dbx": {}, "/d@latest": {}, "/db@late": {},
-		"/db@1999-12-2": {}, "/db@1999-1": {}, "/db@1999-12-20T0": {}, "/db@1999-12-20T03:0": {}, "": {},
+		"/db@1999-12-2": {}, "/db@1999-1": {}, "/db@1999-12-20T0": {}, "/db@1999-12-20T03:0": {}, "": {}, "/db@": {},
 	} {
 		var got Backup
 		found, err := r.Find(t.Context(), text)

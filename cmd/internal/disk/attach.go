@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/blockdevice"
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/signature"
@@ -25,7 +26,7 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	if err := cmp.Or(CheckFileSystem(w.FileSystem), checkSectorSize(w.SectorSize), w.checkPairing()); err != nil {
 		return Disk{}, err
 	}
-	_, snapshot := SplitSnapshot(w.Volume)
+	_, snapshot := chunk.SplitSnapshot(w.Volume)
 	w.Name = cmp.Or(w.Name, NameOf(w.Volume))
 	w.Copy = w.Copy && snapshot != ""
 	isCopy := w.Copy || w.Reservation != ""

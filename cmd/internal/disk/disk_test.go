@@ -52,20 +52,6 @@ func TestNames(t *testing.T) {
 	}
 }
 
-func TestSnapshotsHaveNamesAtTheEnd(t *testing.T) {
-	t.Parallel()
-	for volume, want := range map[string][2]string{
-		"/db":           {"/db", ""},
-		"/db@monday":    {"/db", "monday"},
-		"/d@1/db":       {"/d@1/db", ""},
-		"/d@1/db@first": {"/d@1/db", "first"},
-	} {
-		if file, snapshot := SplitSnapshot(volume); file != want[0] || snapshot != want[1] {
-			t.Errorf("%s is snapshot %q of %q, want %q", volume, snapshot, file, want)
-		}
-	}
-}
-
 // The lock on a record is exclusive, also when its holder removes the record.
 func TestRecordsAreLocked(t *testing.T) {
 	t.Parallel()

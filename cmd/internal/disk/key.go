@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // The limits of a key, in bytes. The lower one applies only to new volumes, whose keys are not stretched.
@@ -48,7 +50,7 @@ func FindKey(dir, volume string) (string, error) {
 	if dir == "" {
 		return "", fmt.Errorf("%s %w", volume, ErrNoKey)
 	}
-	file, _ := SplitSnapshot(volume)
+	file, _ := chunk.SplitSnapshot(volume)
 	var names []string
 	for at := path.Clean("/" + file); at != "/"; at = path.Dir(at) {
 		names = append(names, filepath.Join(dir, at+".key"))

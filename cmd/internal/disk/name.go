@@ -68,15 +68,6 @@ func plain(r rune) bool {
 		'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("#+-.:=@_", r)
 }
 
-// SplitSnapshot splits PATH@SNAPSHOT. For a plain path, snapshot is empty. An @ in a directory
-// name is not a separator.
-func SplitSnapshot(volume string) (file, snapshot string) {
-	if at := strings.LastIndexByte(volume, '@'); at > strings.LastIndexByte(volume, '/') {
-		return volume[:at], volume[at+1:]
-	}
-	return volume, ""
-}
-
 // linkPath returns the stable path of a disk. Version 0.2 recorded names without shortening them.
 func linkPath(name string) string { return links + "/" + shorten(name) }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
@@ -25,7 +26,7 @@ func (m *Machine) reserve(ctx context.Context, r *record, w Wish) (reserved clie
 	if err := r.write(); err != nil { // before the cluster learns the disk's ID
 		return reserved, err
 	}
-	volume, snapshot := SplitSnapshot(w.Volume)
+	volume, snapshot := chunk.SplitSnapshot(w.Volume)
 	if r.disk.Copy != "" {
 		clone := client.CloneRequest{User: m.User, File: volume, Name: snapshot, Destination: r.disk.Copy}
 		if r.disk.kind().isPrivate() {
@@ -84,7 +85,7 @@ func snapshotSuffix(name string) string {
 
 // reservationsOf yields the reservations of PATH or PATH@SNAPSHOT, and none if it does not exist.
 func (m *Machine) reservationsOf(ctx context.Context, volume string) iter.Seq2[client.Reservation, error] {
-	file, snapshot := SplitSnapshot(volume)
+	file, snapshot := chunk.SplitSnapshot(volume)
 	return func(yield func(client.Reservation, error) bool) {
 		if file == "" { // would list the reservations of all volumes
 			return
@@ -158,7 +159,7 @@ func (m *Machine) reservationFor(ctx context.Context, d Disk, volume string) (cl
 		}
 		return reserved, nil
 	}
-	file, snapshot := SplitSnapshot(volume)
+	file, snapshot := chunk.SplitSnapshot(volume)
 	clones, err := call(ctx, m, m.API.Children, client.ChildrenRequest{User: m.User, File: file, Name: snapshot})
 	if err == nil && !slices.ContainsFunc(clones.FileInfos, func(f client.FileInfo) bool { return f.File == reserved.File }) {
 		err = fmt.Errorf("the source of %s %w, or its copy was flattened: detach it first", d.Volume, ErrRenamed)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/internal/bytesize"
 	"github.com/localsnap/localsnap/internal/sleep"
@@ -228,7 +229,7 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 // file system is flushed first and frozen during the call.
 func (p *Plugin) frozen(ctx context.Context, source string, do func() error) error {
 	m, ok := p.Disks.(machine)
-	if _, snapshot := disk.SplitSnapshot(source); !ok || snapshot != "" {
+	if _, snapshot := chunk.SplitSnapshot(source); !ok || snapshot != "" {
 		return do()
 	}
 	return m.Frozen(ctx, source, do)
@@ -237,7 +238,7 @@ func (p *Plugin) frozen(ctx context.Context, source string, do func() error) err
 // source resolves the from option to a volume's path or a snapshot's UUID, and
 // returns its length and encryption.
 func (p *Plugin) source(ctx context.Context, from string) (source string, content client.FileInfo, err error) {
-	file, name := disk.SplitSnapshot(from)
+	file, name := chunk.SplitSnapshot(from)
 	if name == "" {
 		found, err := p.API.ListFile(ctx, client.ListFileRequest{User: p.User, File: from})
 		if err != nil || len(found.FileInfos) != 1 {

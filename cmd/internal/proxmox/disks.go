@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/cmd/internal/proxmox/lvm"
 	"github.com/localsnap/localsnap/internal/sleep"
@@ -217,7 +218,7 @@ func (s *Storage) planClear(ctx context.Context, v volume, selects selection) (c
 		return c, err
 	}
 	for _, d := range disks {
-		if file, snapshot := disk.SplitSnapshot(d.Volume); file == v.path && selects(snapshot) {
+		if file, snapshot := chunk.SplitSnapshot(d.Volume); file == v.path && selects(snapshot) {
 			c.local = append(c.local, d)
 			all = slices.DeleteFunc(all, func(r client.Reservation) bool { return r.Device == d.ID })
 		}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
 // groupPrefix starts the ID of a group snapshot. That ID is also the name of each of its snapshots.
@@ -95,7 +95,7 @@ func checkMembers(group string, snapshots []string) error {
 		return refuse(codes.InvalidArgument, "snapshot_ids are required")
 	}
 	for _, id := range snapshots {
-		if _, name := disk.SplitSnapshot(id); name != group {
+		if _, name := chunk.SplitSnapshot(id); name != group {
 			return refuse(codes.InvalidArgument, fmt.Sprintf("snapshot %q is not in the group %q", id, group))
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -67,7 +67,7 @@ func render(s client.Snapshot) *csi.Snapshot {
 // snapshot returns the snapshot with the given ID.
 func (c controller) snapshot(ctx context.Context, id string) (client.Snapshot, error) {
 	missing := refuse(codes.NotFound, fmt.Sprintf("snapshot %q not found", id))
-	file, name := disk.SplitSnapshot(id)
+	file, name := chunk.SplitSnapshot(id)
 	if name == "" || !strings.HasPrefix(file, "/") {
 		return client.Snapshot{}, missing
 	}
@@ -107,7 +107,7 @@ func (c controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReq
 	if r.SnapshotId == "" {
 		return nil, refuse(codes.InvalidArgument, "snapshot_id is required")
 	}
-	if _, name := disk.SplitSnapshot(r.SnapshotId); groupOf(name) != "" {
+	if _, name := chunk.SplitSnapshot(r.SnapshotId); groupOf(name) != "" {
 		return nil, refuse(codes.InvalidArgument, r.SnapshotId+" is part of a group snapshot: delete the group")
 	}
 	return &csi.DeleteSnapshotResponse{}, c.deleteSnapshot(ctx, r.SnapshotId)
@@ -115,7 +115,7 @@ func (c controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReq
 
 // deleteSnapshot deletes a snapshot, if it exists, and waits until it is purged.
 func (c controller) deleteSnapshot(ctx context.Context, id string) error {
-	file, name := disk.SplitSnapshot(id)
+	file, name := chunk.SplitSnapshot(id)
 	if name == "" || !strings.HasPrefix(file, "/") {
 		return nil
 	}
