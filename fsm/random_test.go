@@ -12,9 +12,10 @@ import (
 
 	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
+	"pgregory.net/rapid"
+
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
-	"pgregory.net/rapid"
 )
 
 var seedFlag = testseed.Flag("seed", "of the random logs")
@@ -711,6 +712,7 @@ func (p *player) compareSnapshots(s *State) {
 		_, n, _ = s.Snapshots(SnapshotFilter{Path: path, Made: true}, everything)
 		all += n
 	}
+	checkListOfMade(p.t, s, slices.Collect(maps.Keys(p.m.volumes)))
 	_, total, _ := s.Snapshots(SnapshotFilter{}, everything)
 	if total != visible || byUser != visible || byPath != visible || all != visible+made {
 		p.t.Fatalf("%d snapshots, %d by user, %d by volume, want %d; %d including system snapshots, want %d more", total, byUser, byPath, visible, all, made)

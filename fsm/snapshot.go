@@ -165,7 +165,7 @@ type SnapshotFilter struct {
 	UUID   uuid.UUID
 	Path   string
 	Status *SnapshotStatus
-	Made   bool // with a Path: include system snapshots
+	Made   bool // include system snapshots
 }
 
 // Snapshot returns a snapshot by the path of its volume and its name. It must
@@ -243,6 +243,10 @@ func (s *State) snapshots(f SnapshotFilter, p Page) (snapshots []Snapshot, total
 		return page(s, bySeq, visible(v.ID), p, get, match)
 	}
 
+	if f.Made {
+		return s.snapshotsByVolume(f, p)
+	}
+
 	i, group := byVolume, ""
 	if f.User != "" {
 		i, group = byOwner, text(f.User)
@@ -311,6 +315,62 @@ func (s *State) allSnapshots(v Volume, f SnapshotFilter, p Page) ([]Snapshot, in
 		found[i].Path = v.Path
 	}
 	return found, total
+}
+
+// snapshotsByVolume returns the matching snapshots of all volumes, including system snapshots. No index has those in
+// one group. So it counts each volume's snapshots in the indexes, and loads only the volumes of the page.
+func (s *State) snapshotsByVolume(f SnapshotFilter, p Page) (snapshots []Snapshot, total int) {
+	snapshots = []Snapshot{}
+	for _, id := range s.volumesOf(f.User) {
+		count := s.countListed(id, f.Status)
+		rest := Page{Offset: max(0, p.Offset-total), Limit: p.Limit - len(snapshots)}
+		if rest.Offset < count && rest.Limit > 0 {
+			found, _ := s.allSnapshots(s.volume(id), f, rest)
+			snapshots = append(snapshots, found...)
+		}
+		total += count
+	}
+	return snapshots, total
+}
+
+// volumesOf returns the sorted IDs of a user's live and deleted volumes, or those of all users if user is empty.
+func (s *State) volumesOf(user string) (ids []chunk.VolumeID) {
+	i, prefix := byName, ""
+	if user != "" && s.hasIndex(byPossession) {
+		i, prefix = byPossession, text(user)
+	}
+
+	s.scan(i, prefix, "", func(_, ref []byte) bool {
+		if ref[0] == isVolume {
+			ids = append(ids, chunk.VolumeID(fromNumber(ref[1:])))
+		}
+		return true
+	})
+	if user != "" && i == byName {
+		ids = slices.DeleteFunc(ids, func(id chunk.VolumeID) bool { return s.volume(id).User != user })
+	}
+
+	slices.Sort(ids)
+	return ids
+}
+
+// countListed counts a volume's user and system snapshots with a status, or with any status if that is nil.
+func (s *State) countListed(id chunk.VolumeID, status *SnapshotStatus) int {
+	all := s.count(bySnapshot, number(id))
+	if status == nil || all == 0 {
+		return all
+	}
+
+	deleting, failed := s.count(byDeletion, number(id)), len(s.uuids(byRestore, inError+number(id)))
+	switch *status {
+	case SnapshotDone:
+		return all - deleting - failed
+	case SnapshotDeleting:
+		return deleting
+	case SnapshotError:
+		return failed
+	}
+	return 0
 }
 
 func (f SnapshotFilter) match(n *Snapshot) bool {

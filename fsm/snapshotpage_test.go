@@ -47,3 +47,23 @@ func TestPagesByStatusMatchAScan(t *testing.T) {
 		return nil
 	})
 }
+
+// checkListOfMade compares the list of all snapshots, including system snapshots, with the lists of the volumes.
+func checkListOfMade(t failer, s *State, paths []string) {
+	for _, f := range []SnapshotFilter{{}, {User: "ann"}, {Status: new(SnapshotDone)}, {User: "bob", Status: new(SnapshotDeleting)}} {
+		f.Made = true
+		var want []Snapshot
+		for _, path := range paths {
+			found, _ := s.snapshots(SnapshotFilter{User: f.User, Path: path, Status: f.Status, Made: true}, everything)
+			want = append(want, found...)
+		}
+		slices.SortStableFunc(want, func(a, b Snapshot) int { return int(a.Volume) - int(b.Volume) })
+
+		page := Page{Offset: len(want) / 3, Limit: 3}
+		got, total := s.snapshots(f, page)
+		same := func(a, b Snapshot) bool { return a.UUID == b.UUID && a.Path == b.Path }
+		if total != len(want) || !slices.EqualFunc(got, PageOf(want, page), same) {
+			t.Fatalf("%+v, %+v: got %+v of %d, want a page of %+v", f, page, got, total, want)
+		}
+	}
+}

@@ -138,7 +138,7 @@ func (c *snapshotList) Run(ctx context.Context, a *access) error {
 			return reply.Snapshots, err
 		}
 		if c.All {
-			reply, err := get(ctx, a, a.api.GetFileSnapshotList, client.SnapshotListRequest{File: c.Volume, Made: true, Page: p})
+			reply, err := get(ctx, a, a.api.GetFileSnapshotList, client.SnapshotListRequest{File: c.Volume, Made: c.Volume != "", Page: p})
 			return reply.Snapshots, err
 		}
 		reply, err := get(ctx, a, a.api.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: a.User, File: c.Volume, Made: true, Page: p})
