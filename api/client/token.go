@@ -131,8 +131,10 @@ type RedeemLoginRequest struct {
 
 // RevokeTokenRequest is the request of [Client.RevokeToken].
 type RevokeTokenRequest struct {
-	Hash string // or the token itself
+	Hash string // or the token itself; sent in a header, which proxies do not log
 }
+
+func (RevokeTokenRequest) private() {}
 
 // ListTokensRequest is the request of [Client.ListTokens]. It has no parameters.
 type ListTokensRequest struct{}
