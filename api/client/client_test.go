@@ -239,8 +239,9 @@ func TestEncode(t *testing.T) {
 		"User=ann&File=%2Fa%20b%2B%26%3D%E5%8D%B7&Size=18446744073709551615": ExtendRequest{
 			User: "ann", File: "/a b+&=卷", Size: 1<<64 - 1},
 		"User=ann&Dir=%2F&Limit=5&Offset=10": ListFileRequest{User: "ann", Dir: "/", Page: Page{5, 10}},
-		"User=ann&File=%2Fv&Name=s&Readonly=true&Lazy=false&Destination=%2Fc": CloneRequest{
+		"User=ann&File=%2Fv&Name=s&Readonly=true&Destination=%2Fc": CloneRequest{
 			User: "ann", File: "/v", Name: "s", Readonly: true, Destination: "/c"},
+		"Readonly=false&Source=%2Fv&Lazy=false":       CloneRequest{Source: "/v"},
 		"Readonly=false&Source=%2Fv&Lazy=true":        CloneRequest{Source: "/v", Lazy: true},
 		"Status=0&Made=false&Offset=0":                SnapshotListRequest{Status: &zero},
 		"Status=2&Made=false&Limit=1&Offset=0":        SnapshotListRequest{Status: &deleting, Page: Page{Limit: 1}},

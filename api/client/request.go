@@ -143,7 +143,7 @@ type SnapshotInfoRequest struct {
 }
 
 // SnapshotListRequest is a filter for [Client.GetFileSnapshotList]. Empty fields match everything.
-// Made has the same meaning as in [SnapshotInfoRequest].
+// Made includes the snapshots of schedules, rollbacks and backups, also without File.
 type SnapshotListRequest struct {
 	User   string `user:"filter"`
 	UUID   string
@@ -166,7 +166,7 @@ type CloneRequest struct {
 	Name        string
 	Readonly    bool // only with File and Name
 	Source      string
-	Lazy        bool // only with Source
+	Lazy        bool `query:"with=Source"` // only with Source
 	Destination string
 	Poolset     string // must be empty or the source's poolset
 
@@ -201,7 +201,7 @@ type RecoverRequest struct {
 	File        string
 	Name        string
 	Source      string
-	Destination string // only with Source
+	Destination string // required with Source; beside File, it must be equal to that
 	Lazy        bool   // only with Source; recorded in the task but has no effect
 
 	// Undo is the time, in seconds, for which a snapshot retains the content from before the
@@ -267,7 +267,7 @@ const version = "1.5"
 
 // encode returns the query string of a request. Zero and false are values, so numbers and bools
 // are always sent unless the field is tagged query:"omitzero", or query:"or=FIELD" while FIELD is set.
-// Empty strings and nil pointers are omitted.
+// Empty strings and nil pointers are omitted, and so is a field with the tag query:"with=FIELD" while FIELD is not set.
 func encode(action string, request any) string {
 	query := "Action=" + action + "&Version=" + version
 	v := reflect.ValueOf(request)
@@ -277,6 +277,9 @@ func encode(action string, request any) string {
 		optional := kind == reflect.String || kind == reflect.Pointer || field.Tag.Get("query") == "omitzero"
 		if other, ok := strings.CutPrefix(field.Tag.Get("query"), "or="); ok {
 			optional = !v.FieldByName(other).IsZero()
+		}
+		if other, ok := strings.CutPrefix(field.Tag.Get("query"), "with="); ok && v.FieldByName(other).IsZero() {
+			continue
 		}
 		if field.Anonymous || optional && value.IsZero() {
 			continue

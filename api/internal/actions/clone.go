@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// clone creates a lazy clone of the snapshot given by File and one of Name, Newest and Image, or else clones Source.
+// clone creates a clone of the snapshot given by File and one of Name, Newest and Image, or else clones Source.
 func clone(p *params) operation {
 	c := fsm.Clone{
 		User: p.required("User"), Time: p.now, Destination: p.required("Destination"), Pool: p.filled("Poolset"),
@@ -43,16 +43,39 @@ func clone(p *params) operation {
 			p.fail("parameter %s excludes Name and Source: give the volume as File", selector)
 		}
 		c.Path = p.required("File")
-		c.Lazy, c.ReadOnly = true, p.flag("Readonly")
+		c.Lazy, c.ReadOnly = lazyByDefault(p), p.flag("Readonly")
 	case bySource(p):
 		c.Snapshot, c.Path = source(p)
 		p.required("Lazy")
 		c.Lazy = p.flag("Lazy")
+		return matchingFile(p, c, namingFile(c.Destination, createClone(c)))
 	default:
 		c.Path, c.Name = p.required("File"), p.required("Name")
-		c.Lazy, c.ReadOnly = true, p.flag("Readonly")
+		c.Lazy, c.ReadOnly = lazyByDefault(p), p.flag("Readonly")
 	}
 	return namingFile(c.Destination, createClone(c))
+}
+
+// lazyByDefault returns Lazy for a clone of File. Beside a Source, Lazy belongs to the form that File overrides.
+func lazyByDefault(p *params) bool { return p.has("Source") || !p.has("Lazy") || p.flag("Lazy") }
+
+// matchingFile guards the clone of a Source. If the request also has File, that must be the source's volume.
+func matchingFile(p *params, c fsm.Clone, do operation) operation {
+	file := p.optional("File")
+	if file == "" || file == c.Path {
+		return do
+	}
+	if c.Snapshot == uuid.Nil {
+		p.fail("parameters File and Source name different volumes: give File with Name, or only Source")
+	}
+
+	return guarded(func(s *fsm.State) error {
+		_, err := s.ListedSnapshot(c.User, c.Snapshot, file, "")
+		if refusal, refused := errors.AsType[*fsm.Error](err); refused && refusal.Kind == fsm.NotExist {
+			return nil // the command recognizes a repeat, whose snapshot may be gone
+		}
+		return err
+	}, do)
 }
 
 // createClone returns the operation that executes c, and replies with the task and the volume's ID.
@@ -72,9 +95,11 @@ func createClone(c fsm.Clone) operation {
 	}
 }
 
-// bySource reports whether a snapshot is named by Source rather than by File
-// and Name.
+// bySource reports whether a snapshot is named by Source rather than by File and Name.
 func bySource(p *params) bool {
+	if p.has("Source") && p.has("Name") && !p.has("File") {
+		p.fail("parameter Name needs File, and does not select a snapshot of Source: give the volume as File, or omit Name")
+	}
 	return p.has("Source") && !(p.has("File") && p.has("Name"))
 }
 

@@ -2,6 +2,7 @@ package actions
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -65,10 +66,31 @@ func (p *params) refuseEmptyLimits(a Action) {
 	}
 }
 
-// refuseUnreadLimits fails if the request sets a flag of alwaysLimiting that the handler has not read.
-func (p *params) refuseUnreadLimits(a Action) {
-	for _, name := range alwaysLimiting {
-		if _, takes := a.Shapes[name]; takes && !p.read[name] && p.flag(name) {
+// ignorable has the only parameters that a form of their action may leave unread. Most belong to a second form, over
+// which a complete first form takes precedence, as in Curve.
+var ignorable = map[string][]string{
+	"Clone":           {"Source", "Lazy"},
+	"Recover":         {"Source", "Lazy"},
+	"Flatten":         {"UUID"},
+	"DeleteSnapshot":  {"UUID"},
+	"HoldSnapshot":    {"UUID"},
+	"ReleaseSnapshot": {"UUID"},
+	"ShareSnapshot":   {"UUID"},
+	"UnshareSnapshot": {"UUID"},
+	"ListFile":        {"After"}, // a single entry has no pages
+}
+
+// refuseUnread fails if the request sets a parameter of the action that the handler has not read. Such a request
+// mixes two forms, and would act on other data than it names.
+func (p *params) refuseUnread(a Action) {
+	for _, parameter := range a.Parameters {
+		name := parameter.Name()
+		if p.read[name] || !p.has(name) || slices.Contains(ignorable[a.Name], name) {
+			continue
+		}
+
+		isOff := parameter.Type.Kind() == reflect.Bool && !p.flag(name) // the Go client sends each flag
+		if !isOff {
 			p.fail("parameter %s has no effect together with the other parameters of this request: see the reference of %s", name, a.Name)
 		}
 	}

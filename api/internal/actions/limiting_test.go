@@ -1,6 +1,8 @@
 package actions
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -70,4 +72,64 @@ func TestEmptyJSONLimitsAreRefused(t *testing.T) {
 			t.Errorf("%s: got %v, want a refusal", with, err)
 		}
 	}
+}
+
+// Each combination of an action's parameters is refused, or has an effect, or loses only an ignorable parameter.
+func TestNoFormDropsAParameter(t *testing.T) {
+	t.Parallel()
+	const maxGiven = 4 // parameters in a request beside the required ones
+
+	requests, accepted := 0, 0
+	for _, a := range All() {
+		dropped := make(map[string]bool)
+		var walk func(given []Parameter, from int)
+		walk = func(given []Parameter, from int) {
+			requests++
+			if p := parseSample(a, given); p.err == nil {
+				accepted++
+				for _, parameter := range given {
+					if name := parameter.Name(); p.has(name) && !p.read[name] {
+						dropped[name] = true
+					}
+				}
+			}
+			for i := from; i < len(a.Parameters) && len(given) < maxGiven; i++ {
+				walk(append(given, a.Parameters[i]), i+1)
+			}
+		}
+		walk(nil, 0)
+
+		got, want := slices.Sorted(maps.Keys(dropped)), slices.Sorted(slices.Values(ignorable[a.Name]))
+		if !slices.Equal(got, want) {
+			t.Errorf("%s ignores %v, want %v", a.Name, got, want)
+		}
+	}
+	t.Logf("%d actions, %d requests, %d accepted", len(All()), requests, accepted)
+}
+
+// parseSample parses a request with sample values for the given parameters, and for those that they require.
+func parseSample(a Action, given []Parameter) *params {
+	query := "Action=" + a.Name
+	add := func(name string) {
+		value := "1"
+		if name == "UUID" || name == "Source" {
+			value = "26ffe85b-55e8-46c4-8823-0104fcf9b362"
+		}
+		query += "&" + name + "=" + value
+	}
+
+	for _, parameter := range given {
+		if parameter.Shape == arguments.Numbered {
+			add(parameter.Spelling + ".1")
+		} else {
+			add(parameter.Spelling)
+		}
+	}
+	for _, name := range a.Missing(arguments.ParseCurve(query)) {
+		add(name)
+	}
+
+	p := parse(query)
+	_, _ = newRequest(a, p) // p has the error
+	return p
 }

@@ -2,6 +2,7 @@ package actions
 
 import (
 	"github.com/google/uuid"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -19,6 +20,15 @@ func recoverVolume(p *params) operation {
 	} else {
 		c.Path, c.Name = p.required("File"), p.required("Name")
 	}
+
+	file, destination := p.optional("File"), p.optional("Destination")
+	switch {
+	case file != "" && destination != "" && file != destination:
+		p.fail("parameter Destination differs from File, but Recover rolls a volume back in place: to copy a snapshot to another path, use Clone")
+	case p.has("Source"): // only two complete forms have a precedence
+		p.required("Destination")
+	}
+
 	c.Undo = undoTime(p)
 	return change(c, renderTaskUUID)
 }

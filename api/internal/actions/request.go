@@ -48,7 +48,7 @@ func newRequest(action Action, p *params) (Request, error) {
 	name := p.required("Action")
 	do := table[name].handle(p)
 	p.refuseEmptyLimits(action)
-	p.refuseUnreadLimits(action)
+	p.refuseUnread(action)
 	do = concealing(audited(name, p, do))
 	user := p.optional("User")
 
