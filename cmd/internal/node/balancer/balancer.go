@@ -1,4 +1,5 @@
-// Package balancer defines the two files through which a node and its root unit serve the cluster's address.
+// Package balancer defines the two files through which a node and its root unit serve the cluster's address, and
+// the request that tests that address.
 //
 //	leader ── plan ──> agent ── Request ──> supervisor ──> HAProxy, keepalived
 //	       <─ report ─       <── Status ───
@@ -14,6 +15,7 @@
 //  2. The agent signs a certificate, creates the plain port's tokens, and writes the request.
 //  3. The supervisor checks the request, and runs HAProxy and keepalived. It turns its checks through HAProxy into a VRRP priority.
 //  4. keepalived elects the holder, without the leader.
+//  5. The other agents [Try] the address, and the leader's doctor reports an outage.
 //
 // # Invariants
 //
@@ -59,6 +61,7 @@ type Status struct {
 	Fault   string       `json:",omitempty"` // why the machine could not take over
 	Version uint64       `json:",omitempty"` // of the request that HAProxy and keepalived have loaded
 	Peers   []netip.Addr `json:",omitempty"` // that keepalived advertises to
+	Moving  bool         `json:",omitempty"` // the machine holds the address, and ignores new connections until it has passed it on
 }
 
 // maxFile is the size limit of both files, in bytes.

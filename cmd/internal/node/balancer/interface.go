@@ -7,19 +7,19 @@ import (
 )
 
 // Locate returns the interface of this machine that has ip, and ip with the length of its subnet.
-func Locate(ip netip.Addr) (name string, subnet netip.Prefix, err error) {
+func Locate(ip netip.Addr) (device net.Interface, subnet netip.Prefix, err error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
-		return "", subnet, err
+		return device, subnet, err
 	}
 
 	for _, i := range interfaces {
 		addresses, _ := i.Addrs() // the interface may have gone since
 		if subnet, found := find(addresses, ip); found {
-			return i.Name, subnet, nil
+			return i, subnet, nil
 		}
 	}
-	return "", subnet, fmt.Errorf("no interface of the machine has the address %s", ip)
+	return device, subnet, fmt.Errorf("no interface of the machine has the address %s", ip)
 }
 
 // Holds reports whether this machine has ip as a single address, which is how keepalived adds it.

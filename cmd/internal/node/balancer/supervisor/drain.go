@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"time"
 )
@@ -51,8 +52,8 @@ func (d *drain) finished() bool {
 	}
 
 	d.quiet++
-	table, err := d.stats.ask("show stat -1 2 -1") // the backends
-	if hasRequests(table) {
+	sessions, err := d.stats.ask("show sess") // a stopping HAProxy 2.4 omits its backends from "show stat"
+	if hasRequests(sessions) {
 		d.quiet = 0
 	}
 	if err == nil && d.quiet < quietSteps && time.Now().Before(d.deadline) {
@@ -77,24 +78,26 @@ func (d *drain) end() {
 	}
 }
 
-// hasRequests reports whether a backend other than that of the streams has a session, in HAProxy's CSV statistics.
-func hasRequests(table string) bool {
-	const name, kind, sessions = 0, 1, 4
-	for line := range strings.Lines(table) {
-		fields := strings.Split(strings.TrimSpace(line), ",")
-		isBackend := len(fields) > sessions && fields[kind] == "BACKEND"
-		if isBackend && fields[name] != "streams" && fields[sessions] != "0" {
+// hasRequests reports whether HAProxy's list of sessions has one that is neither a stream nor that of the command line.
+func hasRequests(sessions string) bool {
+	for line := range strings.Lines(sessions) {
+		fields := strings.Fields(line)
+		if slices.Contains(fields, "fe=api") && !slices.Contains(fields, "be=streams") {
 			return true
 		}
 	}
 	return false
 }
 
+const (
+	// prompt ends each reply. A reply can contain ">" too, as in "be=<NONE>", but not at the start of a line.
+	prompt = "\n> "
+	// maxReply bounds one reply, in bytes. HAProxy has at most 4,096 sessions, each with a line of about 300 bytes.
+	maxReply = 16 << 20
+)
+
 // A statsSession is a connection to HAProxy's command line.
-type statsSession struct {
-	net.Conn
-	replies *bufio.Reader
-}
+type statsSession struct{ net.Conn }
 
 func openStats(socket string) (*statsSession, error) {
 	conn, err := net.DialTimeout("unix", socket, checkTimeout)
@@ -102,8 +105,7 @@ func openStats(socket string) (*statsSession, error) {
 		return nil, err
 	}
 
-	const maxReplies = 16 << 20 // bytes; a whole drain needs far less
-	s := &statsSession{conn, bufio.NewReader(io.LimitReader(conn, maxReplies))}
+	s := &statsSession{conn}
 	if _, err := s.ask("prompt"); err != nil { // keeps the connection open between commands
 		conn.Close()
 		return nil, err
@@ -119,5 +121,14 @@ func (s *statsSession) ask(command string) (string, error) {
 	if _, err := io.WriteString(s, command+"\n"); err != nil {
 		return "", err
 	}
-	return s.replies.ReadString('>')
+
+	var reply strings.Builder
+	for input := bufio.NewReader(io.LimitReader(s, maxReply)); !strings.HasSuffix(reply.String(), prompt); {
+		b, err := input.ReadByte()
+		if err != nil {
+			return "", err
+		}
+		reply.WriteByte(b)
+	}
+	return reply.String(), nil
 }

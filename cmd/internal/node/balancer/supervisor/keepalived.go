@@ -35,7 +35,7 @@ type keepalived struct {
 func startKeepalived(dir directory, s site, r balancer.Request) (*keepalived, error) {
 	k := &keepalived{dir: dir, site: s, started: time.Now(), config: renderKeepalived(dir, s, r), peers: s.peers(r)}
 	err := errors.Join(
-		dir.write(claimFile, fmt.Appendln(nil, s.ip, s.device)),
+		dir.write(claimFile, fmt.Appendln(nil, s.ip)),
 		dir.write(priorityFile, renderPriority(priorityNone)),
 		dir.write(keepalivedFile, k.config))
 	if err != nil {
@@ -91,17 +91,18 @@ func release(dir directory) error {
 		return err
 	}
 
-	text, device, _ := strings.Cut(strings.TrimSpace(string(claim)), " ")
+	text, _, _ := strings.Cut(strings.TrimSpace(string(claim)), " ") // version 0.13.0 adds the interface
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
 		return fmt.Errorf("%s: %w", dir.join(claimFile), err)
 	}
 
-	if balancer.Holds(ip) {
+	// The interface may have been renamed since the claim.
+	if device, subnet, err := balancer.Locate(ip); err == nil && subnet.IsSingleIP() {
 		ctx, cancel := context.WithTimeout(context.Background(), exitWait)
 		defer cancel()
-		if out, err := exec.CommandContext(ctx, "ip", "address", "delete", text+"/32", "dev", device).CombinedOutput(); err != nil {
-			return fmt.Errorf("delete the address %s from %s: %w: %s", ip, device, err, bytes.TrimSpace(out))
+		if out, err := exec.CommandContext(ctx, "ip", "address", "delete", text+"/32", "dev", device.Name).CombinedOutput(); err != nil {
+			return fmt.Errorf("delete the address %s from %s: %w: %s", ip, device.Name, err, bytes.TrimSpace(out))
 		}
 	}
 	return os.Remove(dir.join(claimFile))

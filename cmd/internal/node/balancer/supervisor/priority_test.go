@@ -63,10 +63,3 @@ func TestSilentNode(t *testing.T) {
 		}
 	}
 }
-
-func TestStreamsDoNotDelayADrain(t *testing.T) {
-	const idle = "# pxname,svname,qcur,qmax,scur,smax\nstreams,BACKEND,0,0,4,4\nleaderless,BACKEND,0,0,0,1\n"
-	if hasRequests(idle) || !hasRequests(idle+"servers,BACKEND,0,0,1,9\n") {
-		t.Error("only the backends of requests must count")
-	}
-}

@@ -23,12 +23,12 @@ const (
 	tokensFile      = "curve-tokens"
 	keepalivedFile  = "keepalived.conf"
 	priorityFile    = "priority"
-	claimFile       = "claim" // the address and interface, for release
+	claimFile       = "claim" // the address, for release
 )
 
 // haproxySettings has the descriptors in the order of worker.spawn.
 const haproxySettings = `global
-    stats socket fd@6 level user
+    stats socket fd@6 level operator
     setenv LOCALSNAP_BIND fd@3,fd@5
     setenv LOCALSNAP_CURVE_BIND fd@4
     setenv LOCALSNAP_CURVE_TOKENS %s

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
-	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -14,44 +12,14 @@ import (
 	"github.com/localsnap/localsnap/internal/vip"
 )
 
-// stepPeriod is the interval at which a session looks at the request, the address and its processes.
-const stepPeriod = 100 * time.Millisecond
-
-// A site is the place of the address on this machine.
-type site struct {
-	ip     netip.Addr
-	device string
-	subnet netip.Prefix // the node's own address, with the length of its subnet
-}
-
-var deviceName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
-
-// locate checks a request against the machine's network.
-func locate(r balancer.Request) (site, error) {
-	device, subnet, err := balancer.Locate(r.Self)
-	_, present, absent := balancer.Locate(r.IP)
-	switch {
-	case err != nil:
-		return site{}, err
-	case !deviceName.MatchString(device):
-		return site{}, fmt.Errorf("keepalived cannot use the interface %q: rename it", device)
-	case !vip.OnSubnet(subnet, r.IP):
-		return site{}, fmt.Errorf("%s is not on the subnet of %s", r.IP, subnet)
-	case absent == nil:
-		return site{}, fmt.Errorf("the machine already has the address %s for another purpose: remove it there, or choose another one", present)
-	}
-	return site{r.IP, device, subnet}, nil
-}
-
-// peers returns the other servers' addresses on the subnet.
-func (s site) peers(r balancer.Request) (peers []netip.Addr) {
-	for _, server := range r.Servers {
-		if ip := server.Address.Addr(); ip != r.Self && vip.OnSubnet(s.subnet, ip) {
-			peers = append(peers, ip)
-		}
-	}
-	return peers
-}
+const (
+	// stepPeriod is the interval at which a session looks at the request, the address and its processes.
+	stepPeriod = 100 * time.Millisecond
+	// sitePeriod is the interval at which it looks at the node's interface.
+	sitePeriod = 500 * time.Millisecond
+	// siteDoubt is how long that interface may seem to be gone. Linux can omit one from a list while others change.
+	siteDoubt = 3 * stepPeriod
+)
 
 // A session serves one address at one site.
 type session struct {
@@ -60,6 +28,8 @@ type session struct {
 	haproxy    *haproxy
 	keepalived *keepalived
 	health     health
+
+	located time.Time // when the site was last seen to exist
 
 	version uint64 // of the request that both programs have loaded
 	holds   bool
@@ -71,7 +41,7 @@ func (s *Supervisor) serve(ctx context.Context) (err error) {
 	if err := release(s.dir); err != nil {
 		return err
 	}
-	session := &session{Supervisor: s}
+	session := &session{Supervisor: s, located: time.Now()}
 	if session.site, err = locate(s.request); err != nil {
 		return err
 	}
@@ -108,6 +78,9 @@ func (s *session) run(ctx context.Context) error {
 		if s.keepalived.exited() {
 			return errors.New("keepalived has exited: see journalctl -u localsnap-balancer")
 		}
+		if err := s.checkSite(); err != nil {
+			return err
+		}
 		s.read()
 		s.observeAddress()
 
@@ -127,6 +100,20 @@ func (s *session) run(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// checkSite returns an error soon after the node's interface has changed. The next session then starts a keepalived
+// for the new one. A running keepalived may keep the old interface, on which it hears no peer.
+func (s *session) checkSite() error {
+	unseen := time.Since(s.located)
+	switch {
+	case unseen < sitePeriod:
+	case s.site.exists():
+		s.located = time.Now()
+	case unseen > sitePeriod+siteDoubt:
+		return fmt.Errorf("its interface %s, or the address of that, has just changed", s.site.device)
+	}
+	return nil
 }
 
 func (s *session) observeAddress() {
@@ -162,7 +149,7 @@ func (s *session) steer(drained bool, failure error) error {
 	if err := errors.Join(s.refusal, failure); err != nil {
 		fault = err.Error()
 	}
-	s.publish(balancer.Status{IP: s.site.ip, Fault: fault, Version: s.version, Peers: s.keepalived.peers})
+	s.publish(balancer.Status{IP: s.site.ip, Fault: fault, Version: s.version, Peers: s.keepalived.peers, Moving: s.drain != nil})
 	return s.keepalived.setPriority(priority)
 }
 

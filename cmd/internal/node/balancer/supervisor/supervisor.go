@@ -104,7 +104,8 @@ func (s *Supervisor) read() {
 // publish writes the status if it has changed, or if a heartbeat is due.
 func (s *Supervisor) publish(status balancer.Status) {
 	changed := status.Fault != s.published.Fault
-	if !changed && status.Version == s.published.Version && time.Since(s.published.Time) < balancer.Heartbeat {
+	progressed := status.Version != s.published.Version || status.Moving != s.published.Moving
+	if !changed && !progressed && time.Since(s.published.Time) < balancer.Heartbeat {
 		return
 	}
 
