@@ -75,8 +75,20 @@ type Balancer struct {
 	Reports   bool   // otherwise the remaining fields are unknown
 	OffSubnet bool   `json:",omitempty"` // it is on another subnet, so it never holds the address
 	Holds     bool   `json:",omitempty"`
+	Moving    bool   `json:",omitempty"` // it holds the address, and ignores new connections until it has passed it on
 	Current   bool   `json:",omitempty"` // it has applied the latest setting
 	Fault     string `json:",omitempty"` // why it could not take over
+
+	Tried AddressTries `json:",omitzero"`
+}
+
+// AddressTries is the result of the requests that a node sends through the cluster's address, every ten seconds.
+type AddressTries struct {
+	Tries   bool   `json:",omitempty"` // false for the holder, a node on another subnet, and one of version 0.13.0
+	Reaches bool   `json:",omitempty"` // its latest request has passed
+	Failure string `json:",omitempty"` // why a request has failed; empty once ten have passed in a row
+	Outage  bool   `json:",omitempty"` // no move of the address explains the failures
+	Foreign bool   `json:",omitempty"` // a machine that is not of this cluster has answered
 }
 
 // Ready reports whether the node could serve the address.

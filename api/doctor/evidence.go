@@ -48,6 +48,8 @@ type Evidence struct {
 
 	Dialed []Dialed // the caller's addresses, and those of the servers
 
+	AddressTry *AddressTry // nil unless the caller has tried the cluster's address
+
 	Damaged []client.ServerDamage // the metadata servers on this machine that cannot use their directories
 
 	Installed   string // the version of the program on this machine, if it is a node

@@ -60,6 +60,12 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"two holders": func(e *Evidence) {
 		e.withBalancers(client.Balancer{Reports: true, Holds: true}, client.Balancer{Reports: true, Holds: true})
 	},
+	"a dead address": func(e *Evidence) {
+		e.withBalancers(client.Balancer{Reports: true, Holds: true}, client.Balancer{Reports: true, Tried: client.AddressTries{Tries: true, Failure: "nothing answers", Outage: true}})
+	},
+	"a foreign machine at the address": func(e *Evidence) {
+		e.withBalancers(client.Balancer{Reports: true, Holds: true}, client.Balancer{Reports: true, Tried: client.AddressTries{Tries: true, Failure: "x", Outage: true, Foreign: true}})
+	},
 	"an unready balancer": func(e *Evidence) {
 		e.withBalancers(client.Balancer{Reports: true, Fault: "its HAProxy does not answer"}, client.Balancer{Reports: true, Holds: true})
 	},

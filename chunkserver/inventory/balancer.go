@@ -10,6 +10,7 @@ type Balancer struct {
 
 	Serves  netip.Addr   `json:",omitzero"`  // the address for which its keepalived runs, also just after a removal
 	Holds   bool         `json:",omitempty"` // its machine has the cluster's address
+	Moving  bool         `json:",omitempty"` // it is passing the address on
 	Fault   string       `json:",omitempty"` // why it could not take over; empty if it is ready
 	Version uint64       `json:",omitempty"` // of the setting that it has applied completely
 	Peers   []netip.Addr `json:",omitempty"` // that receive its VRRP advertisements
@@ -17,6 +18,15 @@ type Balancer struct {
 	// Offers has the hashes of its new tokens for clients of the plain port, until a plan confirms them.
 	Offers map[netip.Prefix]string `json:",omitempty"`
 	Probed Probe                   `json:",omitzero"` // the latest one that it has finished
+
+	Tried AddressTries `json:",omitzero"` // zero for the holder, and for version 0.13.0
+}
+
+// AddressTries is the result of a node's requests through the cluster's address. client.AddressTries documents the fields.
+type AddressTries struct {
+	Tries, Reaches  bool   `json:",omitempty"`
+	Failure         string `json:",omitempty"`
+	Outage, Foreign bool   `json:",omitempty"`
 }
 
 // A Probe asks the nodes whether a machine answers at an address.
@@ -65,7 +75,8 @@ type PlainClient struct {
 
 // BalancerStatus is the state of a node's balancer.
 type BalancerStatus struct {
-	Name                               string
-	Reports, OffSubnet, Holds, Current bool
-	Fault                              string
+	Name                                       string
+	Reports, OffSubnet, Holds, Moving, Current bool
+	Fault                                      string
+	Tried                                      AddressTries
 }

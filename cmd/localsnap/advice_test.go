@@ -210,6 +210,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 
 	o.follow("localsnap pool set %s --replicas 3", "default")
 	o.follow("localsnap cluster address show")
+	o.run(append(o.cover("localsnap cluster address set"), "--help")...) // TestAddress in package integration runs it
 
 	// The advice for a token comes last, because the cluster then needs authentication.
 	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}

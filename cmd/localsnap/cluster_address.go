@@ -84,6 +84,8 @@ func balancerState(n client.Balancer) string {
 		return "does not report"
 	case n.OffSubnet:
 		return "on another subnet"
+	case n.Tried.Outage:
+		return "cannot use the address: " + n.Tried.Failure
 	case n.Holds && n.Fault != "":
 		return "holder, but " + n.Fault
 	case n.Holds:
@@ -101,22 +103,23 @@ type addressSet struct {
 
 func (*addressSet) Help() string {
 	return `The nodes with a metadata server need the packages haproxy and keepalived, and must accept IP protocol 112 (VRRP) from each other.
-The command succeeds once exactly one node holds the address, and a request has passed through it. Otherwise it restores
-the previous setting. For example:
+The command succeeds once exactly one node holds the address, and requests have passed through it from another node and
+from this machine. Otherwise it restores the previous setting. For example:
 
   localsnap cluster address set 10.0.0.50 --host disks.example.com`
 }
 
 func (c *addressSet) Run(ctx context.Context, a *access) error {
-	previous, err := a.clusterAddress(ctx)
+	nodes, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
 	if err != nil {
 		return err
 	}
+	previous := nodes.Address
 	if err := tell(ctx, a, a.api.SetAddress, client.SetAddressRequest{Address: c.Address.String(), Host: c.Host}); err != nil {
 		return err
 	}
 
-	address, err := a.awaitAddress(ctx)
+	address, err := a.awaitAddress(ctx, nodes.Cluster)
 	switch {
 	case errors.As(err, new(unservedError)):
 		return c.undo(ctx, a, previous, err)

@@ -1,18 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net/http"
+	"net/netip"
 	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/internal/login"
+	"github.com/localsnap/localsnap/cmd/internal/node/balancer"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/vip"
 )
@@ -54,8 +55,9 @@ func (a *access) awaitSetting(ctx context.Context, check func(*client.ClusterAdd
 	}
 }
 
-// awaitAddress waits until all nodes are ready, one of them has held the address for a while, and a request passes.
-func (a *access) awaitAddress(ctx context.Context) (*client.ClusterAddress, error) {
+// awaitAddress waits until all nodes are ready, one of them has held the address for a while, and requests pass
+// from another node and from this machine.
+func (a *access) awaitAddress(ctx context.Context, cluster string) (*client.ClusterAddress, error) {
 	unsettled := time.Now()
 	return a.awaitSetting(ctx, func(address *client.ClusterAddress) error {
 		if err := checkServed(address); err != nil {
@@ -65,8 +67,41 @@ func (a *access) awaitAddress(ctx context.Context) (*client.ClusterAddress, erro
 		if time.Since(unsettled) < addressSettling {
 			return fmt.Errorf("no node holds %s for long: see journalctl -u localsnap-balancer on the nodes", address.Address)
 		}
-		return a.requestThrough(ctx, address.Address)
+		if err := checkReached(address); err != nil {
+			return err
+		}
+
+		try, err := a.addressTrier(cluster, address)
+		if err != nil {
+			return err
+		}
+		if err := try(ctx); err != nil {
+			return fmt.Errorf("this machine cannot use %s: %s; open TCP port %d there, or run the command on a node", address.Address, plain(err.Error()), vip.Port)
+		}
+		return nil
 	})
+}
+
+// checkReached returns an error unless a node other than the holder has reached the address, or no such node can try.
+// This machine's own request does not show that, because it may be the holder.
+func checkReached(address *client.ClusterAddress) (err error) {
+	reached := false
+	for _, n := range address.Nodes {
+		failure := fmt.Errorf("node %s cannot use %s: %s", word(n.Name), address.Address, plain(cmp.Or(n.Tried.Failure, "it has not tried yet")))
+		switch {
+		case n.Tried.Foreign:
+			return fmt.Errorf("%w; choose a free address", failure)
+		case n.Tried.Reaches:
+			reached = true
+		case n.Tried.Tries:
+			err = fmt.Errorf("%w; let the firewalls pass TCP port %d to that address", failure, vip.Port)
+		}
+	}
+
+	if reached {
+		return nil
+	}
+	return err
 }
 
 // checkApplied returns an error unless each node that could serve the address has the latest setting.
@@ -98,33 +133,13 @@ func checkServed(address *client.ClusterAddress) error {
 	return checkApplied(address)
 }
 
-// requestThrough sends a health check through the cluster's address. It carries no credentials.
-func (a *access) requestThrough(ctx context.Context, ip string) error {
-	config, err := a.trustBalancer()
+// addressTrier returns a function that sends a health check from this machine through the cluster's address.
+func (a *access) addressTrier(cluster string, address *client.ClusterAddress) (try func(context.Context) error, err error) {
+	ip, err := netip.ParseAddr(address.Address)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	url := fmt.Sprintf("https://%s:%d/readyz", ip, vip.Port)
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	direct := http.Client{Timeout: dialTimeout, Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}
-	response, err := direct.Do(request)
-	if err != nil {
-		return fmt.Errorf("this machine cannot use the address: %w; open TCP port %d at %s, or run the command on a node", err, vip.Port, ip)
-	}
-	defer response.Body.Close()
-
-	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s returns %s: run localsnap doctor", url, response.Status)
-	}
-	return nil
-}
-
-// trustBalancer returns a configuration that accepts only certificates from the cluster's CA.
-func (a *access) trustBalancer() (*tls.Config, error) {
 	dir := a.certificateDir()
 	if dir == "" {
 		return nil, errors.New("this command lacks the cluster's CA certificate, so it cannot verify the address: add --tls, or run it on a node")
@@ -134,9 +149,11 @@ func (a *access) trustBalancer() (*tls.Config, error) {
 		return nil, err
 	}
 
-	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	authorities := x509.NewCertPool()
 	for _, ca := range certificates[login.CAFile] {
-		config.RootCAs.AddCert(ca)
+		authorities.AddCert(ca)
 	}
-	return config, nil
+	return func(ctx context.Context) error {
+		return balancer.Try(ctx, netip.AddrPortFrom(ip, vip.Port), cluster, authorities)
+	}, nil
 }

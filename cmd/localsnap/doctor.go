@@ -141,6 +141,7 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 			e.SilentLeader = view.Leader
 		})
 	}
+	others.Go(func() { e.AddressTry = a.tryAddress(ctx, e.Nodes) })
 	others.Go(func() { e.Dialed = a.probeAddresses(asking, addresses) })
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()

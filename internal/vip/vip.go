@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
+	"time"
 )
 
 // The ports at the cluster's address.
@@ -22,6 +23,10 @@ const (
 	MaxClients = 128
 	MaxServers = 7 // that haproxy.cfg can list
 )
+
+// LongestMove bounds the time for which the address ignores new connections when it moves. The holder waits 15 s for
+// running requests, and its successor takes over within four seconds.
+const LongestMove = 20 * time.Second
 
 // OwnBalancer is the advice for a cluster that cannot have an address.
 const OwnBalancer = "use a load balancer of your own, as docs/install/balancer.md describes"

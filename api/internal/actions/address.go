@@ -56,7 +56,10 @@ func renderAddress(a *inventory.AddressStatus) *client.ClusterAddress {
 		rendered.Clients = append(rendered.Clients, client.PlainClient{Client: vip.ClientText(c.Network), For: c.User, Admin: c.Admin})
 	}
 	for _, n := range a.Nodes {
-		rendered.Nodes = append(rendered.Nodes, client.Balancer(n))
+		rendered.Nodes = append(rendered.Nodes, client.Balancer{
+			Name: n.Name, Reports: n.Reports, OffSubnet: n.OffSubnet, Holds: n.Holds, Moving: n.Moving, Current: n.Current,
+			Fault: n.Fault, Tried: client.AddressTries(n.Tried),
+		})
 	}
 	return rendered
 }

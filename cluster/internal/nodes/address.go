@@ -149,6 +149,8 @@ func (v *View) addressStatus() *inventory.AddressStatus {
 		if b := n.balancer(); b != nil {
 			s.Reports, s.Holds, s.Current, s.Fault = true, b.Holds, b.Version == v.address.Version, shorten(b.Fault)
 			s.OffSubnet = b.Subnet.IsValid() && !vip.OnSubnet(b.Subnet, v.address.IP)
+			s.Moving, s.Tried = b.Moving, b.Tried
+			s.Tried.Failure = shorten(s.Tried.Failure)
 		}
 		if n.server != nil || s.Holds {
 			status.Nodes = append(status.Nodes, s)

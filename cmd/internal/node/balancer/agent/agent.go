@@ -1,5 +1,6 @@
 // Package agent is the node's part in the cluster's address. It turns the leader's plan into the request that package
-// balancer defines, with a certificate and tokens of its own, and reports how the root unit fares.
+// balancer defines, with a certificate and tokens of its own, and reports how the root unit fares. It also tries the address
+// while another node holds it.
 package agent
 
 import (
@@ -49,10 +50,11 @@ type Config struct {
 type Agent struct {
 	Config
 
-	answer atomic.Pointer[answer] // the latest; nil before the first
-	report atomic.Pointer[inventory.Balancer]
-	probed atomic.Pointer[inventory.Probe]
-	wake   chan struct{}
+	answer  atomic.Pointer[answer] // the latest; nil before the first
+	report  atomic.Pointer[inventory.Balancer]
+	probed  atomic.Pointer[inventory.Probe]
+	watched atomic.Pointer[watch] // nil before the first look
+	wake    chan struct{}
 
 	progressed chan struct{}
 
@@ -72,6 +74,9 @@ type answer struct {
 	probe *inventory.Probe
 	at    time.Time
 }
+
+// isStale reports whether the node has lost contact with the leader. a may be nil.
+func (a *answer) isStale() bool { return a == nil || time.Since(a.at) > isolationDelay }
 
 // New returns an Agent.
 func New(c Config) *Agent {
@@ -119,6 +124,9 @@ func (a *Agent) Report() *inventory.Balancer {
 	report.Probed = *a.probed.Load()
 	if plan := a.Plan(); plan != nil {
 		report.Holds = balancer.Holds(plan.IP)
+		if !report.Holds {
+			report.Tried = a.tries(plan, report.Subnet)
+		}
 	}
 	return &report
 }
@@ -135,6 +143,7 @@ func (a *Agent) Plan() *inventory.BalancerPlan {
 func (a *Agent) Run(ctx context.Context) {
 	var probes sync.WaitGroup
 	defer probes.Wait()
+	probes.Go(func() { a.watchAddress(ctx) })
 	a.load()
 
 	for began := time.Now(); ctx.Err() == nil; a.pause(ctx) {
@@ -234,12 +243,11 @@ func (a *Agent) follow(ctx context.Context, latest *answer) *inventory.Balancer 
 		a.adopt(latest.plan)
 	}
 	report := a.describe(ctx)
-	isolated := latest == nil || time.Since(latest.at) > isolationDelay
 
-	err := a.updateRequest(ctx, report.Subnet, isolated)
+	err := a.updateRequest(ctx, report.Subnet, latest.isStale())
 	a.logOnce(errors.Join(err, a.store()))
 	status := a.status()
-	report.Serves = status.IP
+	report.Serves, report.Moving = status.IP, status.Moving
 	if a.settings.Plan == nil {
 		return report
 	}
