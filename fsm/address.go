@@ -26,6 +26,9 @@ type PlainClient struct {
 	Tokens  map[string]TokenHash `json:",omitempty"` // by node; an administrator may have revoked one since
 }
 
+// ActsForAll reports whether the client can access the volumes of all users.
+func (c PlainClient) ActsForAll() bool { return c.Admin || c.User == Root }
+
 var keyAddress = []byte("address")
 
 // Address returns the setting of the cluster's address.
@@ -39,6 +42,17 @@ func (s *State) putAddress(a Address) { must(s.bucket(bucketMeta).Put(keyAddress
 
 func (a Address) findClient(network netip.Prefix) (i int, found bool) {
 	return slices.BinarySearchFunc(a.Clients, network, func(c PlainClient, n netip.Prefix) int { return c.Network.Compare(n) })
+}
+
+// ClientsByToken names the client of each token that a node has registered.
+func (a Address) ClientsByToken() map[TokenHash]string {
+	names := make(map[TokenHash]string)
+	for _, client := range a.Clients {
+		for _, hash := range client.Tokens {
+			names[hash] = vip.ClientText(client.Network)
+		}
+	}
+	return names
 }
 
 // SetAddress sets the cluster's address and its names. Without IP, it removes the address and its clients.

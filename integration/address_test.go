@@ -38,6 +38,13 @@ cut_power() { unplug "$1"; power_off "$1"; ip -n "$NET-$1" address flush to 10.0
 freeze() { echo "$2" >"$(find /sys/fs/cgroup -maxdepth 3 -path "*/$NET-$1/cgroup.freeze")"; }
 stall() { for i in 1 2 3; do ssh root@10.0.0.$i systemctl kill -s STOP localsnap-node; done; sleep 1; } # requests pile up
 resume() { for i in 1 2 3; do if test "$i" != "$1"; then ssh root@10.0.0.$i systemctl kill -s CONT localsnap-node; fi; done; }
+standbys() { seq 3 | grep -v "$h"; }
+links() { local i=$1; shift; printf '%s\n' "$@" | ip -n "$NET-$i" -batch -; }
+add_bridge() { links "$1" "${@:2}" 'link add br0 type bridge' 'link set eth0 master br0' "address add 10.0.0.$1/24 dev br0" 'link set br0 up'; }
+move_to_bridge() { add_bridge "$1" "address delete 10.0.0.$1/24 dev eth0"; }
+restart_bridge() { add_bridge "$1" 'link delete br0'; }
+rename_bridge() { links "$1" 'link set br0 down' 'link set br0 name lan' 'link set lan up'; }
+change_prefix() { links "$1" "address add 10.0.0.$1/23 dev lan" "address delete 10.0.0.$1/24 dev lan"; }
 curve() { curl -sS -m 5 --interface "$1" "http://10.0.0.50:5556/SnapshotCloneService?Version=1.5&User=ann&Action=$2"; }
 refused() { local text=$1 out; shift; if out=$("$@" 2>&1); then echo "accepted: $out"; return 1; fi; echo "$out"; grep -e "$text" <<<"$out"; }
 `
@@ -93,9 +100,23 @@ func TestAddress(t *testing.T) {
 		ssh root@10.0.0.2 'test "$(ps -o user:32= -C haproxy | sort -u)" = localsnap-balancer; test $(cat /proc/sys/net/ipv4/ip_nonlocal_bind) = 0'`)
 
 	// A node replaces a revoked token, and the operator locks a client out.
-	do(`for hash in $(localsnap token list --json | jq -r '.. | select(.Name? == "plain-port") | .Hash'); do localsnap token revoke $hash; done`)
+	do(`for hash in $(localsnap token list --json | jq -r '.. | select(.Name? == "plain-port") | .Hash'); do
+		refused 'address deny 10.0.0.20' localsnap token revoke $hash; done`)
 	await(`curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"0"'`)
 	do(`localsnap cluster address deny 10.0.0.20; curve 10.0.0.20 'ListFile&File=/curve' | grep '"Code":"-7"'`)
+
+	// A client on a node counts as that node, also while it is the holder.
+	do(`h=$(holders); ask() { ssh root@10.0.0.$h "curl -sS -m 5 'http://10.0.0.50:5556/SnapshotCloneService?Version=1.5&User=ann&Action=ListFile&File=/curve'"; }
+		localsnap cluster address allow 10.0.0.48/28 --as ann; ask | grep '"Code":"-7"'
+		localsnap cluster address allow 10.0.0.$h --as ann; ask | grep '"Code":"0"'`)
+
+	// The plain port knows the names, and those stay until the operator removes them.
+	do(`by_name() { curl -sS -m 5 -H "Host: $1:5556" 'http://10.0.0.50:5556/SnapshotCloneService?Version=1.5&User=ann&Action=ListFile&File=/curve'; }
+		localsnap cluster address allow 10.0.0.100 --as ann
+		localsnap cluster address set 10.0.0.50
+		by_name disks.example.com | grep '"Code":"0"'; by_name other.example | grep 'DNS rebinding'
+		localsnap cluster address set 10.0.0.50 --host none; by_name disks.example.com | grep 'DNS rebinding'
+		refused 'write 10.0.0.50' localsnap cluster address set 10.0.0.50/24`)
 
 	// The nodes do not take their own holder for another machine.
 	do(`localsnap cluster address remove
@@ -134,6 +155,46 @@ func TestAddress(t *testing.T) {
 	await(`test -z "$(holders)"; for i in 1 2 4; do ssh root@10.0.0.$i '! systemctl is-active localsnap-balancer'; done`)
 }
 
+// TestAddressOutages breaks the address while each node is ready. The webhook must report that within a minute.
+func TestAddressOutages(t *testing.T) {
+	s := newAddressSite(t)
+	do := func(script string) { t.Helper(); s.admin(addressTools + script) }
+	const (
+		block   = `for i in 1 2 3; do ssh root@10.0.0.$i "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; add rule ip wall in iifname eth0 ip daddr 10.0.0.50 drop'"; done`
+		unblock = `for i in 1 2 3; do ssh root@10.0.0.$i nft delete table ip wall; done`
+	)
+	awaitMessage := func(text string) {
+		t.Helper()
+		began := time.Now()
+		s.awaitAdmin(`ssh root@10.0.0.10 'grep "` + text + `" messages && : >messages'`)
+		took := time.Since(began)
+		t.Logf("the webhook got %q after %.0f s", text, took.Seconds())
+		if took > time.Minute {
+			t.Error("that took more than a minute")
+		}
+	}
+
+	// m1 becomes the holder, so its own request would pass.
+	do(block + `; refused 'cannot use 10.0.0.50: nothing answers.*removed again' ssh root@10.0.0.1 localsnap cluster address set 10.0.0.50; ` + unblock)
+	s.awaitAdmin("localsnap cluster address set 10.0.0.50")
+	s.setUpWebhook()
+
+	do(block)
+	awaitMessage("address does not work")
+	do(`refused 'does not work: from node m., nothing answers.*from this machine' localsnap doctor; ` + unblock)
+	awaitMessage("address works again")
+
+	// Another cluster's balancer claims the address too.
+	s.on(s.ctx, clientHost, `localsnap cert ca other; localsnap cert node stranger --ca other --role balancer --host 10.0.0.50 --out stranger
+		cat stranger/server-cert.pem stranger/server-key.pem >stranger.pem
+		printf 'frontend f\nbind 0.0.0.0:5555 ssl crt %s/stranger.pem\n' "$PWD" >stranger.cfg; systemd-run haproxy -f "$PWD/stranger.cfg"
+		printf 'vrrp_instance own {\ninterface eth0\nvirtual_router_id 51\ngarp_master_refresh 1\nvirtual_ipaddress {\n10.0.0.50\n}\n}\n' >/etc/keepalived/keepalived.conf
+		systemctl restart keepalived`)
+	awaitMessage("foreign machine answers")
+	do(`refused 'certificate for "stranger"' localsnap doctor; ssh root@10.0.0.10 systemctl stop keepalived`)
+	awaitMessage("address works again")
+}
+
 // An addressFault happens to the holder, whose number is $h in its scripts.
 type addressFault struct {
 	name       string
@@ -153,6 +214,15 @@ var addressFaults = []addressFault{
 	{name: "reload", begin: "admin localsnap cluster address allow 10.0.0.21 --as ann", readyAfter: 3},
 	{name: "rolling restart", begin: "admin localsnap cluster restart", readyAfter: 3},
 	{name: "maintenance", begin: "admin localsnap node maintenance m$h", end: "admin localsnap node maintenance m$h --end", moves: true, readyAfter: 3},
+	// The address moves only if the standby nodes have followed the same change of their own interfaces.
+	{name: "bridge: standbys", begin: "for i in $(standbys); do move_to_bridge $i; done", readyAfter: 3},
+	{name: "bridge: holder", begin: "move_to_bridge $h", moves: true, open: 10, readyAfter: 3},
+	{name: "restart: standbys", begin: "for i in $(standbys); do restart_bridge $i; done", readyAfter: 3},
+	{name: "restart: holder", begin: "restart_bridge $h", moves: true, open: 10, readyAfter: 3},
+	{name: "rename: standbys", begin: "for i in $(standbys); do rename_bridge $i; done", readyAfter: 3},
+	{name: "rename: holder", begin: "rename_bridge $h", moves: true, open: 10, readyAfter: 3},
+	{name: "prefix: standbys", begin: "for i in $(standbys); do change_prefix $i; done", readyAfter: 3},
+	{name: "prefix: holder", begin: "change_prefix $h", moves: true, open: 10, readyAfter: 3},
 	{name: "join", begin: "admin localsnap node token m4 --address 10.0.0.4 | ssh root@10.0.0.4 localsnap node join --drive /dev/sdb", readyAfter: 4},
 	{name: "leave", begin: "admin localsnap node retire m$h", moves: true, readyAfter: 3},
 }
@@ -190,6 +260,7 @@ func TestAddressFailover(t *testing.T) {
 			s.judge(fault, c, c.figures(times[i], times[i+1]))
 		}
 	}
+	s.admin(`localsnap events --json | tee events | grep 'address was set'; if grep -E 'address does not work|foreign machine' events; then exit 1; fi`)
 }
 
 // suffer causes a fault and ends it. It returns the holder afterward.

@@ -79,8 +79,9 @@ type week struct {
 	expected []string // the headlines so far
 }
 
-func (w *week) setUpWebhook() {
-	w.on(w.ctx, clientHost, `cat >receiver <<'EOF'
+// setUpWebhook makes the clients' machine append each message to its file "messages".
+func (o *operator) setUpWebhook() {
+	o.on(o.ctx, clientHost, `cat >receiver <<'EOF'
 while read -r name value && test -n "$value"; do
   if test "$name" = Content-Length:; then length=${value%?}; fi
 done
@@ -88,8 +89,8 @@ echo "$(head -c "$length")" >>messages
 printf 'HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n'
 EOF
 		systemd-run --same-dir systemd-socket-activate --listen=10.0.0.10:8080 --accept --inetd bash receiver`)
-	w.awaitAdmin("localsnap notify set http://10.0.0.10:8080/hook")
-	w.on(w.ctx, clientHost, ": >messages") // that was the test message
+	o.awaitAdmin("localsnap notify set http://10.0.0.10:8080/hook")
+	o.on(o.ctx, clientHost, ": >messages") // that was the test message
 }
 
 // eventStart matches the time with which each event in a message begins.

@@ -121,7 +121,10 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 			w.Header()["Mark"] = r.Header["Localsnap-Plain-Port"]
 		},
 		adjust: func(s *balancer.Setup) {
-			s.Variables = map[string]string{"LOCALSNAP_CURVE_BIND": loopback(port), "LOCALSNAP_CURVE_TOKENS": tokens}
+			s.Variables = map[string]string{
+				"LOCALSNAP_CURVE_BIND": loopback(port), "LOCALSNAP_CURVE_TOKENS": tokens, "LOCALSNAP_CURVE_HOSTS": "a.example.com b.example.com",
+				"LOCALSNAP_VIRTUAL_IP": "127.0.0.50", "LOCALSNAP_OWN_IP": "127.0.0.20",
+			}
 		},
 	}.startBehind(t, balancer.HAProxy)
 	send := func(from, to string, request rawRequest) (response *http.Response, copies int) {
@@ -158,6 +161,24 @@ func TestHAProxyGuardsThePlainPort(t *testing.T) {
 		if malformed := response.StatusCode == http.StatusBadRequest; !malformed {
 			checkRefusal(t, request, response, client.InvalidUser)
 		}
+	}
+
+	for host, accepted := range map[string]bool{
+		"10.0.0.50": true, "10.0.0.50:5556": true, "[fd00::50]:5556": true, "disks:5556": true, "a.example.com": true, "B.example.com.:5556": true,
+		"other.example:5556": false, "a.example.com.other.example": false, "10.0.0.50.other.example": false, "example.com": false,
+	} {
+		request := rawRequest{line: "GET " + curve, host: host}
+		response, copies := send("127.0.0.20", loopback(port), request)
+		if accepted != (copies > 0) {
+			t.Errorf("Host %s: %s after %d copies", host, response.Status, copies)
+		}
+		if !accepted {
+			checkRefusal(t, request, response, client.InvalidUser)
+		}
+	}
+
+	if response, _ := send("127.0.0.50", loopback(port), rawRequest{line: "GET " + curve}); response.Header.Get("Received") != "Bearer "+token {
+		t.Errorf("a client on the holder of the virtual address gets %s", response.Status)
 	}
 
 	claim := rawRequest{line: "GET " + curve, header: "X-Forwarded-For: 127.0.0.20\r\nAuthorization: Bearer own\r\n"}

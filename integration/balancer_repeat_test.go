@@ -2,6 +2,7 @@ package integration
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -58,6 +59,7 @@ func (l *copyLog) dropFirst(_ http.ResponseWriter, r *http.Request) {
 // A rawRequest is sent exactly as it is written.
 type rawRequest struct {
 	line    string // the method and the target
+	host    string // by default localhost
 	header  string // complete lines
 	body    string
 	chunked bool
@@ -69,7 +71,7 @@ func (r rawRequest) String() string {
 
 // text returns the bytes of the request.
 func (r rawRequest) text() string {
-	head := r.line + " HTTP/1.1\r\nHost: localhost\r\n" + r.header
+	head := r.line + " HTTP/1.1\r\nHost: " + cmp.Or(r.host, "localhost") + "\r\n" + r.header
 	switch {
 	case r.chunked:
 		return fmt.Sprintf("%sTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", head, len(r.body), r.body)

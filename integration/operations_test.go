@@ -56,6 +56,16 @@ func (o *operator) admin(script string) {
 	o.on(o.ctx, yours, commander+script)
 }
 
+// adminOutput is admin, and returns the script's output.
+func (o *operator) adminOutput(script string) string {
+	o.t.Helper()
+	out, err := o.output(o.ctx, yours, commander+script)
+	if err != nil {
+		o.t.Fatalf("%s: %v", script, err)
+	}
+	return out
+}
+
 // awaitAdmin runs a script on the operator's machine until it succeeds.
 func (o *operator) awaitAdmin(script string) {
 	o.t.Helper()

@@ -19,15 +19,21 @@ func (c *Client) AllowClient(ctx context.Context, r AllowClientRequest) error {
 	return c.do(ctx, "AllowClient", r, new(Reply))
 }
 
-// DenyClient undoes [Client.AllowClient], and revokes that client's tokens. Only administrators may call it.
+// DenyClient undoes [Client.AllowClient], and revokes that client's tokens. It fails if a wider entry would then give the
+// client other rights. [Client.Warn] receives the entries that still admit it. Only administrators may call it.
 func (c *Client) DenyClient(ctx context.Context, r DenyClientRequest) error {
-	return c.do(ctx, "DenyClient", r, new(Reply))
+	var reply Reply
+	err := c.do(ctx, "DenyClient", r, &reply)
+	if err == nil && reply.Warnings != "" && c.Warn != nil {
+		c.Warn(reply.Warnings)
+	}
+	return err
 }
 
 // SetAddressRequest is the request of [Client.SetAddress].
 type SetAddressRequest struct {
 	Address string   // a free IPv4 address on the nodes' subnet
-	Host    []string // DNS names for its certificate
+	Host    []string // DNS names for its certificate and its plain port; they replace the earlier ones
 }
 
 // RemoveAddressRequest is the request of [Client.RemoveAddress]. It has no parameters.
@@ -37,7 +43,7 @@ type RemoveAddressRequest struct{}
 type AllowClientRequest struct {
 	Client string // an IPv4 address, or a network such as 10.0.1.0/28
 	For    string // the user as which it acts
-	Admin  bool   // it may act for any user
+	Admin  bool   // it may act for any user; required for root
 }
 
 // DenyClientRequest is the request of [Client.DenyClient].

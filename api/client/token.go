@@ -162,4 +162,8 @@ type Token struct {
 	LastUsed uint64 `json:",omitempty"` // the start of the hour of its last use, like Time; 0 if none is recorded
 
 	Suspended bool `json:",omitempty"` // see [Client.AcceptRestoredAccess]
+
+	// PlainClient is the client of the plain port for which a node has created the token. If the token is revoked,
+	// that node creates another. Only [Client.DenyClient] locks the client out.
+	PlainClient string `json:",omitempty"`
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/vip"
 )
 
 var tokenColumns = columns[client.Token]{
@@ -82,6 +83,20 @@ var createTokenAction = action{
 var revokeTokenAction = action{
 	Title: "Revoke the token", Says: "Clients and browsers that use this token are rejected from now on.", Danger: true, done: "Token revoked.", home: "/tokens",
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-		return "/tokens", v.api.RevokeToken(ctx, client.RevokeTokenRequest{Hash: form.Get("Name")})
+		listed, err := v.api.ListTokens(ctx, client.ListTokensRequest{})
+		if err != nil {
+			return "/tokens", err
+		}
+		hash := form.Get("Name")
+		if err := v.api.RevokeToken(ctx, client.RevokeTokenRequest{Hash: hash}); err != nil {
+			return "/tokens", err
+		}
+
+		for _, t := range listed.Tokens {
+			if t.Hash == hash && t.PlainClient != "" {
+				return "/tokens", errors.New(vip.StillAdmitted(t.PlainClient))
+			}
+		}
+		return "/tokens", nil
 	},
 }

@@ -97,8 +97,37 @@ func balancerState(n client.Balancer) string {
 }
 
 type addressSet struct {
-	Address netip.Addr `arg:"" help:"A free IPv4 address on the nodes' subnet."`
-	Host    []string   `placeholder:"NAME" help:"DNS name of the address, for its certificate and for invitations. Repeat for each."`
+	Address clusterIP `arg:"" help:"A free IPv4 address on the nodes' subnet, such as 10.0.0.50."`
+	Host    []string  `placeholder:"NAME" help:"DNS name of the address, for its certificate, its plain port and invitations. Repeat for each. The names replace the present ones, and \"none\" removes those. Default: keep them."`
+}
+
+// clusterIP is the cluster's address on the command line.
+type clusterIP struct{ netip.Addr }
+
+func (c *clusterIP) UnmarshalText(text []byte) (err error) {
+	c.Addr, err = vip.ParseIP(string(text))
+	return err
+}
+
+// noHosts is the value of --host that removes the names.
+const noHosts = "none"
+
+func (c *addressSet) Validate() error {
+	if len(c.Host) > 1 && slices.Contains(c.Host, noHosts) {
+		return errors.New("--host none removes all names: give either that or the names to keep")
+	}
+	return nil
+}
+
+// hosts returns the names that the address gets. previous may be nil.
+func (c *addressSet) hosts(previous *client.ClusterAddress) []string {
+	switch {
+	case slices.Contains(c.Host, noHosts):
+		return nil
+	case len(c.Host) == 0 && previous != nil:
+		return previous.Hosts
+	}
+	return c.Host
 }
 
 func (*addressSet) Help() string {
@@ -115,7 +144,7 @@ func (c *addressSet) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	previous := nodes.Address
-	if err := tell(ctx, a, a.api.SetAddress, client.SetAddressRequest{Address: c.Address.String(), Host: c.Host}); err != nil {
+	if err := tell(ctx, a, a.api.SetAddress, client.SetAddressRequest{Address: c.Address.String(), Host: c.hosts(previous)}); err != nil {
 		return err
 	}
 
@@ -126,7 +155,15 @@ func (c *addressSet) Run(ctx context.Context, a *access) error {
 	case err != nil:
 		return fmt.Errorf("the address is set, but not verified: %w; check it with localsnap cluster address show", err)
 	}
-	return a.say(address, "the cluster's address is %s\nAPI and web UI: https://%s", addressText(address), netip.AddrPortFrom(c.Address, vip.Port))
+
+	if previous != nil {
+		for _, name := range previous.Hosts {
+			if !slices.Contains(address.Hosts, name) {
+				fmt.Fprintf(a.err, "note: clients can no longer use the name %s\n", plain(name))
+			}
+		}
+	}
+	return a.say(address, "the cluster's address is %s\nAPI and web UI: https://%s", addressText(address), netip.AddrPortFrom(c.Address.Addr, vip.Port))
 }
 
 // undo restores the previous setting, because several holders would do more harm than none. It returns failure with the outcome.
@@ -137,7 +174,7 @@ func (c *addressSet) undo(ctx context.Context, a *access, previous *client.Clust
 	case previous == nil:
 		outcome = "the address was removed again"
 		err = tell(ctx, a, a.api.RemoveAddress, client.RemoveAddressRequest{})
-	case previous.Address == c.Address.String() && slices.Equal(previous.Hosts, c.Host):
+	case previous.Address == c.Address.String() && slices.Equal(previous.Hosts, c.hosts(previous)):
 		return failure
 	default:
 		err = tell(ctx, a, a.api.SetAddress, client.SetAddressRequest{Address: previous.Address, Host: previous.Hosts})
@@ -163,13 +200,14 @@ func (*addressRemove) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.RemoveAddress, client.RemoveAddressRequest{}); err != nil {
 		return err
 	}
-	return a.say(address, "removed the address %s; its holder releases it after at most 15 s for running requests", address.Address)
+	return a.say(address, "removed the address %s; its holder releases it after at most 15 s for running requests\n"+
+		"tokens and certificates still work at the servers' own addresses", address.Address)
 }
 
 type addressAllow struct {
 	Client string `arg:"" help:"IPv4 address of the client, or a network such as 10.0.1.0/28."`
 	As     string `required:"" placeholder:"USER" help:"User as which the client acts."`
-	Admin  bool   `help:"Let the client act for any user. It can then delete the volumes of all users."`
+	Admin  bool   `help:"Let the client act for any user. It can then delete the volumes of all users. The user root requires it."`
 }
 
 func (*addressAllow) Help() string {
@@ -195,9 +233,14 @@ type addressDeny struct {
 	Client string `arg:"" help:"Address or network, as it was allowed."`
 }
 
+func (*addressDeny) Help() string {
+	return `The command names the other entries that still admit the client, or part of the network. It fails if a wider entry would
+give the client another user or more rights.`
+}
+
 func (c *addressDeny) Run(ctx context.Context, a *access) error {
 	if err := tell(ctx, a, a.api.DenyClient, client.DenyClientRequest{Client: c.Client}); err != nil {
 		return err
 	}
-	return a.say(client.DenyClientRequest{Client: c.Client}, "removed %s from the allowed clients, and revoked its tokens", c.Client)
+	return a.say(client.DenyClientRequest{Client: c.Client}, "removed the entry %s, and revoked its tokens", c.Client)
 }

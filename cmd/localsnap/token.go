@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/vip"
 )
 
 type tokenCmd struct {
@@ -254,6 +255,9 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 	}
 	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash}); err != nil {
 		return err
+	}
+	if plainClient := found[0].PlainClient; plainClient != "" {
+		return errors.New(vip.StillAdmitted(plain(plainClient)))
 	}
 	return a.say(found[0], "revoked a %s of %s", tokenKind(found[0]), found[0].User)
 }

@@ -31,6 +31,22 @@ const LongestMove = 20 * time.Second
 // OwnBalancer is the advice for a cluster that cannot have an address.
 const OwnBalancer = "use a load balancer of your own, as docs/install/balancer.md describes"
 
+// ParseIP parses the cluster's address as an operator types it.
+func ParseIP(text string) (netip.Addr, error) {
+	if prefix, err := netip.ParsePrefix(text); err == nil {
+		return netip.Addr{}, fmt.Errorf("%s has a prefix length, which the nodes take from their own addresses: write %s", prefix, prefix.Addr())
+	}
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
+		return netip.Addr{}, fmt.Errorf("%s has a port, but the ports are always %d and %d: write %s", withPort, Port, PlainPort, withPort.Addr())
+	}
+
+	ip, err := netip.ParseAddr(text)
+	if err != nil {
+		return ip, fmt.Errorf("%.80q is not an IPv4 address such as 10.0.0.50", text)
+	}
+	return ip, nil
+}
+
 // CheckIP returns an error unless ip can be a cluster's address on some network.
 func CheckIP(ip netip.Addr) error {
 	switch {
@@ -99,3 +115,9 @@ func CheckClient(network netip.Prefix) error {
 
 // ClientText is the inverse of [ParseClient].
 func ClientText(network netip.Prefix) string { return strings.TrimSuffix(network.String(), "/32") }
+
+// StillAdmitted says why revoking a token of the plain port does not lock its client out.
+func StillAdmitted(client string) string {
+	return fmt.Sprintf("that secret is revoked, but its node creates another token for %s at the plain port: "+
+		"to lock that client out, run localsnap cluster address deny %[1]s", client)
+}

@@ -1,8 +1,6 @@
 package actions
 
 import (
-	"net/netip"
-
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
@@ -11,9 +9,9 @@ import (
 
 func setAddress(p *params) operation {
 	text := p.required("Address")
-	ip, err := netip.ParseAddr(text)
+	ip, err := vip.ParseIP(text)
 	if err != nil && text != "" {
-		p.fail("parameter Address: %.80q is not an IPv4 address such as 10.0.0.50", text)
+		p.fail("parameter Address: %v", err)
 	}
 
 	c := fsm.SetAddress{IP: ip, Hosts: p.optionalList("Host")}
@@ -24,23 +22,6 @@ func setAddress(p *params) operation {
 }
 
 func removeAddress(*params) operation { return just(fsm.SetAddress{}) }
-
-func allowClient(p *params) operation {
-	c := fsm.AllowClient{Network: p.plainClient(), For: p.required("For"), Admin: p.flag("Admin")}
-	return namingUser(fsm.Token{User: c.For}, just(c))
-}
-
-func denyClient(p *params) operation { return just(fsm.AllowClient{Network: p.plainClient()}) }
-
-// plainClient returns the required client of the plain port.
-func (p *params) plainClient() netip.Prefix {
-	text := p.required("Client")
-	network, err := vip.ParseClient(text)
-	if err != nil && text != "" {
-		p.fail("parameter Client: %v", err)
-	}
-	return network
-}
 
 func probeAddress(_ Metadata, s *fsm.State, _ *params) string {
 	return fingerprint(s.Address().Version)

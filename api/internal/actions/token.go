@@ -52,11 +52,7 @@ func createLogin(p *params) operation {
 
 // loginPage returns the URL of the login page at the cluster's address or, if there is none, at the leader.
 func loginPage(ctx context.Context, m Metadata) (string, error) {
-	var a fsm.Address
-	err := m.Read(ctx, func(s *fsm.State) error {
-		a = s.Address()
-		return nil
-	})
+	a, err := readAddress(ctx, m)
 	if !a.IP.IsValid() {
 		return pageOfLeader(ctx, m, "/login"), err
 	}
@@ -139,17 +135,23 @@ func revokeToken(p *params) operation {
 	given := p.required("Hash")
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		var c fsm.RevokeToken
+		var answer client.Reply
 		err := m.Read(ctx, func(s *fsm.State) error {
 			var known bool
 			if c.Hash, known = findSecret(s, given); !known {
 				return apierror.New(client.NotExist, "parameter Hash is neither a token nor the whole hash of one, so nothing was revoked: ListTokens has the hashes of the valid tokens")
+			}
+			if plainClient, found := s.Address().ClientsByToken()[c.Hash]; found {
+				answer.Warnings = vip.StillAdmitted(plainClient)
 			}
 			return nil
 		})
 		if err != nil {
 			return nil, err
 		}
-		return just(c)(ctx, m)
+
+		_, err = apply(ctx, m, c)
+		return &answer, err
 	}
 }
 
@@ -177,9 +179,12 @@ func notesRevokedToken(p *params) describer {
 func listTokens(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) {
 		answer := &client.TokensReply{Tokens: []client.Token{}}
+		plainClients := s.Address().ClientsByToken()
 		for _, t := range s.Tokens() {
 			if !t.Expired(p.now) {
-				answer.Tokens = append(answer.Tokens, renderToken(t))
+				listed := renderToken(t)
+				listed.PlainClient = plainClients[t.Hash]
+				answer.Tokens = append(answer.Tokens, listed)
 			}
 		}
 		for _, t := range s.Logins(p.now) {

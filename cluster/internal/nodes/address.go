@@ -142,7 +142,7 @@ func (v *View) addressStatus() *inventory.AddressStatus {
 
 	status := &inventory.AddressStatus{IP: v.address.IP, Hosts: v.address.Hosts}
 	for _, c := range v.address.Clients {
-		status.Clients = append(status.Clients, inventory.PlainClient{Network: c.Network, User: c.User, Admin: c.Admin})
+		status.Clients = append(status.Clients, inventory.PlainClient{Network: c.Network, User: c.User, Admin: c.ActsForAll()})
 	}
 	for _, n := range v.nodes {
 		s := inventory.BalancerStatus{Name: n.Name}

@@ -53,7 +53,7 @@ func targets(releases []string) []target {
 		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 9, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
 		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
-		fixed("address", 8, goTest("integration", "TestAddress TestAddressFailover", "-machines")),
+		fixed("address", 15, goTest("integration", "TestAddress TestAddressFailover TestAddressOutages TestRevocations", "-machines")),
 		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}
 	for _, release := range releases {

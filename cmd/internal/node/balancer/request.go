@@ -106,6 +106,11 @@ func (r Request) checkCertificates() error {
 	if holder := identity.HolderOf(pair.Leaf); !slices.Equal(holder.Roles, []identity.Role{identity.Balancer}) {
 		return fmt.Errorf("the certificate of %.64q must have only the role %s", holder, identity.Balancer)
 	}
+	for _, name := range pair.Leaf.DNSNames {
+		if err := vip.CheckHost(name); err != nil {
+			return fmt.Errorf("the balancer's certificate: %w", err)
+		}
+	}
 	return pair.Leaf.VerifyHostname(r.IP.String())
 }
 

@@ -88,6 +88,18 @@ func TestTokenIsUsedOnlyWhileThePlanConfirmsIt(t *testing.T) {
 	}
 }
 
+func TestClientWithoutItsTokenGetsNoWiderOne(t *testing.T) {
+	a, network := newAgent(t), netip.MustParsePrefix("10.0.0.16/28")
+	plan := planWith("")
+	plan.Clients[network] = ""
+	requestFor(t, a, plan)
+
+	plan.Clients[network] = a.offeredHashes()[network]
+	if r := requestFor(t, a, plan); r.Tokens[curve] != noToken || r.Version != 0 {
+		t.Errorf("the client has the token %q in version %d", r.Tokens[curve], r.Version)
+	}
+}
+
 func TestLastSettings(t *testing.T) {
 	a := newAgent(t)
 	requestFor(t, a, planWith(""))
@@ -137,6 +149,9 @@ func TestInvalidRequests(t *testing.T) {
 	server, err := issuer.SignNewKey(identity.Holder{Name: "m1", Roles: []identity.Role{identity.Balancer, identity.Server}}, []string{"10.0.0.50"}, time.Now().Add(time.Hour))
 	must(t, err)
 
+	wildcard, err := issuer.SignNewKey(identity.Holder{Name: "m1", Roles: []identity.Role{identity.Balancer}}, []string{"10.0.0.50", "*.example.com"}, time.Now().Add(time.Hour))
+	must(t, err)
+
 	zoned := netip.AddrPortFrom(netip.MustParseAddr("fd00::1").WithZone("a\nb"), 5555)
 	for name, change := range map[string]func(*balancer.Request){
 		"a line in a name":       func(r *balancer.Request) { r.Servers[0].Name = "m1\nglobal" },
@@ -147,6 +162,7 @@ func TestInvalidRequests(t *testing.T) {
 		"the node's address":     func(r *balancer.Request) { r.Self = r.IP },
 		"no servers":             func(r *balancer.Request) { r.Servers = nil },
 		"no CA":                  func(r *balancer.Request) { r.Authorities = nil },
+		"a pattern as a host":    func(r *balancer.Request) { r.Certificate = wildcard },
 		"a server's certificate": func(r *balancer.Request) { r.Certificate = server },
 	} {
 		r := requestFor(t, a, planWith(""))

@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -122,14 +123,31 @@ func (a *Agent) offeredHashes() map[netip.Prefix]string {
 	return hashes
 }
 
+// noToken has the form of a secret, but no server accepts it.
+var noToken = strings.Repeat("0", 64)
+
+// portTokens returns the tokens for HAProxy. A client that still lacks its token must not get that of a wider entry,
+// which may have more rights.
+func (s settings) portTokens() map[netip.Prefix]string {
+	tokens := maps.Clone(s.Tokens)
+	for network := range s.Plan.Clients {
+		for wider := range s.Tokens {
+			if tokens[network] == "" && wider.Overlaps(network) && wider.Bits() < network.Bits() {
+				tokens[network] = noToken
+			}
+		}
+	}
+	return tokens
+}
+
 // request returns the checked request for the settings.
 func (a *Agent) request(ctx context.Context, self netip.Addr) (r balancer.Request, err error) {
 	plan := a.settings.Plan
 	r = balancer.Request{
-		IP: plan.IP, Self: self, Servers: a.servers(ctx), Certificate: a.settings.Certificate, Tokens: a.settings.Tokens,
+		IP: plan.IP, Self: self, Servers: a.servers(ctx), Certificate: a.settings.Certificate, Tokens: a.settings.portTokens(),
 		Yield: plan.Yield, Wait: plan.Wait,
 	}
-	if len(r.Tokens) == len(plan.Clients) {
+	if len(a.settings.Tokens) == len(plan.Clients) {
 		r.Version = plan.Version
 	}
 	if r.Cluster, err = uuid.Parse(plan.Cluster); err != nil {

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer"
 	"github.com/localsnap/localsnap/deploy"
@@ -35,11 +36,13 @@ const haproxySettings = `global
     setenv LOCALSNAP_CERTIFICATE %s
     setenv LOCALSNAP_CA %s
     setenv LOCALSNAP_CLUSTER %s
+    setenv LOCALSNAP_VIRTUAL_IP %s
+    setenv LOCALSNAP_OWN_IP %s
 `
 
 // renderHAProxy returns HAProxy's files for a checked request, by name.
 func renderHAProxy(dir directory, r balancer.Request) (map[string][]byte, error) {
-	settings := fmt.Appendf(nil, haproxySettings, dir.join(tokensFile), dir.join(certificateFile), dir.join(authoritiesFile), r.Cluster)
+	settings := fmt.Appendf(nil, haproxySettings, dir.join(tokensFile), dir.join(certificateFile), dir.join(authoritiesFile), r.Cluster, r.IP, r.Self)
 	for i, s := range r.Servers {
 		settings = fmt.Appendf(settings, "    setenv LOCALSNAP_SERVER_%d %s\n    setenv LOCALSNAP_NAME_%[1]d %[3]s\n", i+1, s.Address, s.Name)
 	}
@@ -57,6 +60,10 @@ func renderHAProxy(dir directory, r balancer.Request) (map[string][]byte, error)
 	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	if err != nil {
 		return nil, err
+	}
+
+	if names := pair.Leaf.DNSNames; len(names) > 0 {
+		settings = fmt.Appendf(settings, "    setenv LOCALSNAP_CURVE_HOSTS '%s'\n", strings.Join(names, " "))
 	}
 
 	return map[string][]byte{
