@@ -59,7 +59,7 @@ type volumeImport struct {
 	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
 
-	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, any file is copied unchanged, and is not unpacked. Default: detected from the content."`
+	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, a file is unpacked only if its name and its first bytes both say that it is packed, and a pipe is copied unchanged. Default: detected from the content."`
 	AllowExternal bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
 	Pool          string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
 	Exact         bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`

@@ -29,6 +29,15 @@ func (in *Input) presumedRaw() bool {
 	return in.given == "" && (namedRaw(in.inner) || in.isDevice && !in.packed)
 }
 
+// isPackedByName reports whether both the name and the first bytes of the current layer say that it is compressed,
+// encrypted or an archive. Such bytes are of no use as a disk, even if the caller has given the format Raw.
+func (in *Input) isPackedByName() bool {
+	hasName := in.packed || !in.isPipe && !in.isDevice
+	found := signatureOf(in.header)
+	startsPacked := found.unpack != nil || found.problem != "" && !found.isDisk
+	return hasName && startsPacked && isContainer(extension(in.inner))
+}
+
 // ambiguity describes a presumed raw disk that has the signature of a container.
 func ambiguity(found signature) error {
 	const ambiguous = "is ambiguous: it should be a raw disk, but looks like "

@@ -76,6 +76,33 @@ func TestNoDiskIsRefused(t *testing.T) {
 	w.wantRefusal(t, "text", "is text")
 }
 
+// The format raw describes the disk, and not its packing. Only a pipe or another name gives the packed bytes.
+func TestPackedRawDisk(t *testing.T) {
+	t.Parallel()
+	w := newWorkshop(t)
+	w.run(t, pipe+"gzip -k disk.raw; xz -0k disk.raw; zstd -q disk.raw; tar -czf disk.tar.gz disk.raw; pipe pipe.gz disk.raw.gz; "+
+		"cp disk.raw plain.gz; cp disk.raw.gz guest.raw; gzip -k guest.raw; printf '\\4\\42\\115\\30' >disk.raw.lz4")
+	for _, name := range []string{"disk.raw.gz", "disk.raw.xz", "disk.raw.zst", "disk.tar.gz", "plain.gz"} {
+		w.wantDisk(t, name, Raw)
+	}
+
+	if _, err := Open(t.Context(), filepath.Join(w.dir, "disk.raw.lz4"), Raw, false, MaxSize); err == nil || !strings.Contains(err.Error(), "lz4 -d") {
+		t.Errorf("an unsupported compression: %v", err)
+	}
+
+	var err error
+	w.disk, err = os.ReadFile(filepath.Join(w.dir, "disk.raw.gz"))
+	check(t, err)
+	for _, name := range []string{"pipe.gz", "guest.raw", "guest.raw.gz"} {
+		in, err := Open(t.Context(), filepath.Join(w.dir, name), Raw, false, MaxSize)
+		check(t, err)
+		defer in.Close()
+		if !bytes.HasPrefix(w.disk, in.header) {
+			t.Errorf("%s does not import as the compressed bytes", name)
+		}
+	}
+}
+
 // A raw disk imports under any name, but only if it is complete, also from a pipe or a compressed file.
 func TestTruncatedRawDisk(t *testing.T) {
 	t.Parallel()

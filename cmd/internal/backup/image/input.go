@@ -71,7 +71,7 @@ var ErrExternal = errors.New("refers to another file")
 const useRaw = "; to copy it unchanged, use --format raw"
 
 // Open opens the image in a file, block device or pipe. The name "-" means standard input. If format
-// is empty, it is detected from the content. Unless it is Raw, a packed file is unpacked. Unless
+// is empty, it is detected from the content. A packed file is unpacked, but with Raw only if its name says so too. Unless
 // allowExternal is set, Open returns ErrExternal for an image that is not self-contained. It returns ErrTooLarge
 // for one that declares a disk of more than limit bytes.
 //
@@ -155,10 +155,15 @@ func (in *Input) unpack(ctx context.Context) (err error) {
 			return fmt.Errorf("%s is empty", in.name)
 		}
 		in.stream = io.MultiReader(bytes.NewReader(in.header), in.stream)
-		if in.format == Raw {
+		isPacked := in.isPackedByName()
+		if in.format == Raw && !isPacked {
 			return nil
 		}
+
 		found, err := detect(in.inner, in.header)
+		if err != nil && isPacked {
+			return fmt.Errorf("%s %w; to copy it unchanged, send it through a pipe, and use --format raw", in.inner, err)
+		}
 		if err == nil && found.format != Raw && in.presumedRaw() {
 			err = ambiguity(found)
 		}
