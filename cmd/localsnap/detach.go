@@ -21,8 +21,8 @@ type detachCmd struct {
 	disks  `embed:""`
 
 	Volume string `arg:"" help:"The directory at which the disk is mounted, or its volume or VOLUME@SNAPSHOT, by the path it was attached by or by its current path."`
-	Force  bool   `xor:"end" help:"Detach even if the disk is in use or cannot be flushed, or if the cluster is unreachable. Unwritten data is lost."`
-	Save   bool   `xor:"end" help:"Save the draft of localsnap run --background as the next image. Without this flag, the disk of a job is discarded."`
+	Force  bool   `xor:"end" help:"Detach even if the disk is in use or cannot be flushed, or if the cluster is unreachable. Unwritten data is lost, and so is the draft of a job."`
+	Save   bool   `xor:"end" help:"Save the draft of localsnap run --background as the next image. A job with --save needs this flag or --force. The disk of any other job is discarded without it."`
 
 	connecting bool
 	saving     job.Saving // of the background job that the command ends, if any
@@ -123,6 +123,9 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 	if c.Save && d.Transient {
 		return fmt.Errorf("the disk at %s belongs to a job that saves only if its command succeeds, so nothing was done: --save ends a job of localsnap run --background", d.Mount)
 	}
+	if c.wouldLoseWork(d) {
+		return fmt.Errorf("the job at %s has not saved its draft of %s, so nothing was done: add --save to save it, or --force to discard it", d.Mount, d.Volume)
+	}
 	if c.saving == job.TrySave && !namesFlag(k, "timeout") {
 		a.Timeout = cmp.Or(job.PlanOf(d, c.saving).Timeout, a.Timeout)
 	}
@@ -156,6 +159,13 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 		return err
 	}
 	return a.say(struct{ Volume string }{d.Volume}, "detached %s", c.Volume)
+}
+
+// wouldLoseWork reports whether d is the draft of run --save --background, and the command line does not say how it ends.
+// A draft whose job has left no mark counts too.
+func (c *detachCmd) wouldLoseWork(d disk.Disk) bool {
+	mustSave := d.Draft && !d.Transient && job.PlanOf(d, c.saving).Saving != job.TrySave
+	return mustSave && !c.Save && !c.Force
 }
 
 // endJob saves or discards the disk of a job. unreachable, if set, is why m has no cluster.

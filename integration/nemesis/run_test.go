@@ -127,7 +127,9 @@ func testRunSaves(t *testing.T, path writePath) {
 	t.Log("== a job with separate steps")
 	o.sh(
 		`begin() { run /image --background --expires-in 1h "$@" && remember && echo unsaved >/srv/db/file; }`,
-		"begin --save && localsnap detach /srv/db && unsaved",
+		"begin --save && fails 'add --save to save it, or --force' localsnap detach /srv/db && fails 'has not saved' localsnap detach /image",
+		"grep unsaved /srv/db/file && localsnap detach /srv/db --force && unsaved",
+		"begin --try-save && localsnap detach /srv/db && unsaved",
 		"begin --save && { sleep 600 </srv/db/file & user=$!; } && fails 'in use' localsnap detach /srv/db --save",
 		"kill $user; wait $user; echo saved >/srv/db/file && touch /srv/db/steps && bare localsnap detach /srv/db --save",
 		"run /image -- test -e /srv/db/steps",
@@ -138,7 +140,7 @@ func testRunSaves(t *testing.T, path writePath) {
 
 	t.Log("== after a reboot, only the draft and its record are left")
 	o.sh(
-		"localsnap detach /srv/db",
+		"localsnap detach /srv/db --force",
 		// Like a reboot, the end of a container takes the processes, the mounts, the device and /run.
 		`contained "LOCALSNAP_DISKS=$LOCALSNAP_DISKS; run /image --save --background --expires-in 1h --patience 5s; remember; echo unsaved >/srv/db/file; sync -f /srv/db; until idle; do :; done"`,
 		"eventually no_devices && localsnap image list | grep 'draft on'",

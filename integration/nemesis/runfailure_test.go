@@ -72,7 +72,7 @@ func testOtherEndsOfAJobsDisk(t *testing.T, path writePath) {
 	t.Log("== a job with --try-save has got only a private copy")
 	o.sh(
 		"localsnap run $driver --mount /srv/other /image --save --background --expires-in 1h && remember",
-		"begin --try-save && localsnap detach /srv/other && break_disk && eventually shut_down",
+		"begin --try-save && localsnap detach /srv/other --force && break_disk && eventually shut_down",
 		"exits 1 localsnap detach /srv/db --save && unsaved",
 	)
 
