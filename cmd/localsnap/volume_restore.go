@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -31,15 +32,32 @@ func (c *volumeRestore) Run(ctx context.Context, a *access) error {
 	}
 	file := c.Path
 	err := restore(file)
-	if client.Refused(err, client.NotExist) && path.Dir(file) != fsm.RecycleBin {
+	switch {
+	case path.Dir(file) == fsm.RecycleBin:
+	case client.Refused(err, client.NotExist):
 		if file, err = a.findDeleted(ctx, c.Path, err); err == nil {
 			err = restore(file)
 		}
+	case client.IsFinalRefusal(err):
+		err = a.explainReusedName(ctx, file, err)
 	}
 	if err != nil {
 		return err
 	}
 	return a.say(struct{ File string }{file}, "restored %s to its original path", file)
+}
+
+// explainReusedName names the volumes that were deleted from a path that something else has taken since. It returns
+// refusal, which is about that other object, if there are none.
+func (a *access) explainReusedName(ctx context.Context, original string, refusal error) error {
+	files, _ := a.deletedLike(ctx, path.Base(original)) // the refusal remains true
+	files = slices.DeleteFunc(files, func(f client.FileInfo) bool { return f.DeletedFrom != original })
+	if len(files) == 0 {
+		return refusal
+	}
+
+	return fmt.Errorf("%s exists again, so nothing was restored. Free the name with localsnap volume rename %s NEW-PATH, and restore the deleted volume before it is purged:%s",
+		original, argument(original), restoreCommands(files))
 }
 
 // findDeleted returns the path in the recycle bin of the only volume that was deleted from original. Otherwise it
