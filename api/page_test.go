@@ -218,7 +218,7 @@ func TestPageForms(t *testing.T) {
 		{"/do/snapshot?File=%2Fvol", []string{"Name", "monday"}, "/vol@monday already exists"},
 		{"/do/clone?File=%2Fvol&Name=monday", []string{"Destination", "/copy"}, "Flatten"},
 		{"/do/clone?File=%2Fvol", []string{"Destination", "/twin", "Flatten", "yes"}, "flattening, 0%"},
-		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clone that is"},
+		{"/do/delete-snapshot?File=%2Fvol&Name=monday", nil, "has 1 clone that must be"},
 		{"/do/flatten?File=%2Fcopy", nil, "Flattening started."},
 		{"/do/rollback?File=%2Fvol&Name=monday", nil, "Volume rolled back."},
 		{"/do/delete?File=%2Fvol", nil, "snapshots"},
@@ -315,35 +315,59 @@ func TestPageDeletesPermanently(t *testing.T) {
 // was loaded before they were deleted.
 func TestPageNamesPurgedClones(t *testing.T) {
 	t.Parallel()
-	for form, name := range map[string]string{"/do/delete-snapshot?File=%2Fv&Name=s": "s", "/do/purge?File=%2FRecycleBin%2Fv-3": ""} {
-		w := newWorld(t, func(*fsm.Settings) {})
-		w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
-		if name != "" {
-			w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: name, UUID: uuid.New()})
-		}
-		w.must(t, fsm.Clone{User: "ann", Path: "/v", Name: name, Destination: "/c", Lazy: true, UUID: uuid.New(), Hidden: uuid.New()})
-		trash := fsm.RecycleBin + "/" + fsm.TrashName("c", w.volume(t, "/c").ID)
-		w.must(t, fsm.Delete{User: "ann", Path: "/c"})
-		b := browse(t, w)
-		if name == "" { // a deletion that can be undone destroys nothing
-			const deletion = "/do/delete?File=%2Fv"
-			if _, text, _ := b.get(deletion); strings.Contains(text, trash+"</bdi>") {
-				t.Errorf("%s names %s:\n%s", deletion, trash, text)
-			}
-			b.submit(deletion)
-		}
-		if _, text, _ := b.get(form); !strings.Contains(text, trash+"</bdi>") {
-			t.Errorf("%s does not name %s:\n%s", form, trash, text)
-		}
-		if status, text, _ := b.submit(form, "Purged", ""); status != http.StatusConflict || !strings.Contains(text, trash+"</bdi>") {
-			t.Errorf("%s without confirmation: status %d, want 409 and the clone's name:\n%s", form, status, text)
-		}
-		w.volume(t, trash)
-		b.submit(form)
-		if status, _, _ := b.get("/volume?file=" + trash); status != http.StatusNotFound {
-			t.Errorf("%s: the clone has status %d after the confirmed deletion, want 404", form, status)
-		}
+	const deletion, purge = "/do/delete?File=%2Fv", "/do/purge?File=%2FRecycleBin%2Fv-3"
+	w, trash := worldWithDeletedClone(t, "")
+	b := browse(t, w)
+
+	if _, text, _ := b.get(deletion); strings.Contains(text, trash+"</bdi>") { // a deletion that can be undone destroys nothing
+		t.Errorf("%s names %s:\n%s", deletion, trash, text)
 	}
+	b.submit(deletion)
+
+	if _, text, _ := b.get(purge); !strings.Contains(text, trash+"</bdi>") {
+		t.Errorf("%s does not name %s:\n%s", purge, trash, text)
+	}
+	if status, text, _ := b.submit(purge, "Purged", ""); status != http.StatusConflict || !strings.Contains(text, trash+"</bdi>") {
+		t.Errorf("%s without confirmation: status %d, want 409 and the clone's name:\n%s", purge, status, text)
+	}
+	w.volume(t, trash)
+
+	b.submit(purge)
+	if status, _, _ := b.get("/volume?file=" + trash); status != http.StatusNotFound {
+		t.Errorf("the clone has status %d after the confirmed deletion, want 404", status)
+	}
+}
+
+func TestPageKeepsClonesOfDeletedSnapshot(t *testing.T) {
+	t.Parallel()
+	const form = "/do/delete-snapshot?File=%2Fv&Name=s"
+	w, trash := worldWithDeletedClone(t, "s")
+	b := browse(t, w)
+
+	if _, text, _ := b.get(form); !strings.Contains(text, "stay restorable") {
+		t.Errorf("the form does not mention the deleted clones:\n%s", text)
+	}
+	b.submit(form)
+
+	w.must(t, fsm.RestoreFile{User: "ann", Path: trash})
+	w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: "s", UUID: uuid.New()})
+	if _, text, _ := b.get(form); strings.Contains(text, "must be flattened") {
+		t.Errorf("the name still refers to the restored clone's snapshot:\n%s", text)
+	}
+}
+
+// worldWithDeletedClone has a clone of /v, or of its named snapshot, at the path trash.
+func worldWithDeletedClone(t *testing.T, snapshot string) (w *world, trash string) {
+	w = newWorld(t, func(*fsm.Settings) {})
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})
+	if snapshot != "" {
+		w.must(t, fsm.CreateSnapshot{User: "ann", Path: "/v", Name: snapshot, UUID: uuid.New()})
+	}
+	w.must(t, fsm.Clone{User: "ann", Path: "/v", Name: snapshot, Destination: "/c", Lazy: true, UUID: uuid.New(), Hidden: uuid.New()})
+
+	trash = fsm.RecycleBin + "/" + fsm.TrashName("c", w.volume(t, "/c").ID)
+	w.must(t, fsm.Delete{User: "ann", Path: "/c"})
+	return w, trash
 }
 
 func TestPageCookiesAreSecureOverHTTPS(t *testing.T) {

@@ -87,6 +87,8 @@ type deletion struct {
 	Obstacle string // why the cluster would reject it, as far as that is known
 	Caution  string // an effect that the visitor may not expect
 
+	Deferred bool // only clones in /RecycleBin remain of the snapshot, and it keeps its data for them
+
 	Purged     []client.FileInfo // clones in /RecycleBin that it destroys
 	MorePurged int               // further ones that are not listed
 	Digest     string            // identifies all of them; the form posts it back as confirmation
@@ -111,6 +113,10 @@ func (v *visitor) previewDeletion(ctx context.Context, t target) (d deletion, er
 		d.Obstacle = "other users have " + english.Plural(blocking, "clone", "") + " through shares, which they or an administrator must flatten or permanently delete first"
 	}
 
+	if t.Name != "" {
+		d.Deferred = d.Obstacle == "" && len(clones.Deleted) > 0
+		return d, nil
+	}
 	if len(clones.Deleted) == 0 || guests.Total() > 0 {
 		return d, nil
 	}
@@ -127,9 +133,9 @@ func (v *visitor) previewDeletion(ctx context.Context, t target) (d deletion, er
 	return d, nil
 }
 
-// purgesClones reports whether the deletion of t destroys its clones in /RecycleBin.
+// purgesClones reports whether the deletion of a volume destroys its clones in /RecycleBin.
 func (v *visitor) purgesClones(ctx context.Context, t target) (bool, error) {
-	if t.Name != "" || inTrash(t.File) || !v.keepsDeletedClones {
+	if inTrash(t.File) || !v.keepsDeletedClones {
 		return true, nil
 	}
 	volume, err := v.volume(ctx, t.File)
@@ -177,9 +183,31 @@ func (v *visitor) checkPurged(ctx context.Context, t target, digest string) erro
 // delete deletes t, and nothing that has taken its name.
 func (v *visitor) delete(ctx context.Context, t target) error {
 	if t.Name != "" {
-		return v.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: v.user(), File: t.File, UUID: t.ID})
+		return v.deleteSnapshot(ctx, t)
 	}
 	return v.api.DeleteFile(ctx, client.DeleteFileRequest{User: v.user(), File: t.File, ID: t.ID})
+}
+
+// deleteSnapshot deletes a snapshot, and leaves its clones in /RecycleBin restorable.
+func (v *visitor) deleteSnapshot(ctx context.Context, t target) error {
+	now, err := v.findSnapshot(ctx, client.SnapshotInfoRequest{File: t.File, UUID: t.ID})
+	if client.Refused(err, client.NotExist) { // the form was sent twice
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	// The leader's own checks do not suffice. It would destroy a clone that is deleted meanwhile, and it lets the
+	// deferred deletion of an image override a backup's hold.
+	d, err := v.describeDeletion(ctx, now)
+	if err != nil {
+		return err
+	}
+	if d.Obstacle != "" {
+		return &client.Error{Code: client.SnapshotInUse, Detail: d.Obstacle}
+	}
+	return v.api.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: v.user(), File: t.File, UUID: t.ID, Deferred: d.Deferred})
 }
 
 // recycling states what happens to a deleted volume.

@@ -12,36 +12,36 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 )
 
-// confirmPurge names the clones in /RecycleBin that are destroyed if the snapshot file@name is
-// deleted, or the volume file if name is empty. On a terminal it asks whether to proceed, unless
-// force is set. It returns nil if the deletion may go ahead.
-func (a *access) confirmPurge(ctx context.Context, file, name string, force bool) error {
-	object := file
-	if name != "" {
-		object += "@" + name
-	}
-	clones, err := get(ctx, a, a.api.Children, client.ChildrenRequest{User: a.User, File: file, Name: name})
+// confirmPurge names the clones in /RecycleBin that are destroyed with a volume. On a terminal it asks whether to
+// proceed, unless force is set. It returns nil if the deletion may go ahead.
+func (a *access) confirmPurge(ctx context.Context, file string, force bool) error {
+	clones, err := get(ctx, a, a.api.Children, client.ChildrenRequest{User: a.User, File: file})
 	if err != nil {
-		return advise(err, object)
+		return advise(err, file)
 	}
-	if guests := clones.GuestClones; guests.Total() > 0 { // the deletion fails, or only hides the snapshot
-		if name != "" && guests.Live == 0 {
-			fmt.Fprintf(a.err, "the space of %s stays in use until other users' clones have left /RecycleBin\n", plain(object))
-		}
+
+	if !a.warnOfPurge(file, clones) || force || !a.isInteractive() {
 		return nil
 	}
-	if len(clones.Deleted) == 0 || len(clones.FileInfos) > 0 { // live clones make the deletion fail
-		return nil
+	return confirm(ctx, os.Stdin, a.err, "Delete "+plain(file)+"?")
+}
+
+// warnOfPurge names the clones in /RecycleBin that the deletion of a volume or snapshot destroys. It reports whether there are any.
+func (a *access) warnOfPurge(object string, clones client.FilesReply) bool {
+	survives := len(clones.FileInfos) > 0 || clones.GuestClones.Total() > 0 // the deletion fails, or only hides a snapshot
+	if survives || len(clones.Deleted) == 0 {
+		return false
 	}
+
 	fmt.Fprintf(a.err, "warning: deleting %s also destroys these deleted clones, which can then no longer be restored:\n", plain(object))
 	for _, clone := range clones.Deleted {
 		fmt.Fprintln(a.err, " ", plain(clone.File))
 	}
-	if force || !isTerminal(os.Stdin) || !isTerminal(a.err) {
-		return nil
-	}
-	return confirm(ctx, os.Stdin, a.err, "Delete "+plain(object)+"?")
+	return true
 }
+
+// isInteractive reports whether a user at a terminal has started the command.
+func (a *access) isInteractive() bool { return isTerminal(os.Stdin) && isTerminal(a.err) }
 
 // errDeclined reports that the user did not answer a question with yes.
 var errDeclined = errors.New("canceled: nothing was changed")

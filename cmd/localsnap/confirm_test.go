@@ -13,17 +13,23 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/fsm"
 )
 
-// On a terminal, snapshot delete destroys clones in /RecycleBin only after a yes or with --force.
+// On a terminal, volume delete --now destroys clones in /RecycleBin only after a yes or with --force.
 // The test replaces os.Stdin, so it must not run in parallel.
-func TestSnapshotDeleteAsksOnTerminal(t *testing.T) {
+func TestPermanentDeletionAsksOnTerminal(t *testing.T) {
 	var deleted atomic.Bool
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.FormValue("Action") == "DeleteSnapshot" {
+		if r.FormValue("Action") == "DeleteFile" {
 			deleted.Store(true)
 		}
-		fmt.Fprint(w, `{"Code":"0","Message":"Exec success.","Snapshots":[{"Name":"s"}],"Deleted":[{"File":"/RecycleBin/c-4"}]}`)
+		if r.FormValue("Action") == "Children" {
+			fmt.Fprint(w, `{"Code":"0","Message":"Exec success.","Deleted":[{"File":"/RecycleBin/c-4"}]}`)
+			return
+		}
+		fmt.Fprintf(w, `{"Code":"0","Message":"Exec success.","Format":%d,"FileInfos":[{"File":"/v","ID":"3-1"}]}`, fsm.Format)
 	}))
 	defer server.Close()
 	defer func(stdin *os.File) { os.Stdin = stdin }(os.Stdin)
@@ -42,7 +48,7 @@ func TestSnapshotDeleteAsksOnTerminal(t *testing.T) {
 		user, terminal := openTerminal(t)
 		os.Stdin = terminal
 		fmt.Fprint(user, c.typed)
-		args := []string{"snapshot", "delete", "/v@s", c.flag, "--user", "ann", "--servers", server.Listener.Addr().String()}
+		args := []string{"volume", "delete", "/v", "--now", c.flag, "--user", "ann", "--servers", server.Listener.Addr().String()}
 		code := execute(t.Context(), args, io.Discard, terminal)
 		terminal.Close()
 		screen, _ := io.ReadAll(user) // ends with EIO

@@ -211,13 +211,13 @@ type snapshotDelete struct {
 	Snapshot snapshotName `arg:"" help:"VOLUME@NAME."`
 	Held     bool         `help:"Delete the snapshot even if it is held, for example by a backup."`
 	Deferred bool         `help:"Delete the snapshot even if it has clones. Its name is free at once, and its data stays until the last clone is purged or flattened."`
-	Force    bool         `help:"Do not ask before destroying its clones in /RecycleBin."`
+	Force    bool         `help:"Destroy its clones in /RecycleBin too, so that its space is freed now."`
 	waiting
 }
 
 func (*snapshotDelete) Help() string {
-	return `Flatten or delete the snapshot's clones first, or use --deferred. Without that flag, its clones in /RecycleBin are destroyed with it and can no longer be restored: the command
-names them and asks for confirmation. Without a terminal it prints a warning and proceeds. For example:
+	return `Flatten or delete the snapshot's clones first, or use --deferred. Its clones in /RecycleBin stay restorable: the snapshot's name is
+free at once, and its data stays until they are purged. For example:
 
   localsnap snapshot delete /vol@monday --wait`
 }
@@ -233,12 +233,12 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 	if held && !c.Deferred {
 		return fmt.Errorf("%v is held for %s: use --held to delete it anyway", c.Snapshot, owners(s.Holds))
 	}
-	if !c.Deferred {
-		if err := a.confirmPurge(ctx, c.Snapshot.file, c.Snapshot.name, c.Force); err != nil {
-			return err
-		}
+	deferred, err := c.mustDefer(ctx, a)
+	if err != nil {
+		return advise(err, c.Snapshot.String())
 	}
-	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, UUID: s.UUID, Held: c.Held, Deferred: c.Deferred})
+
+	err = tell(ctx, a, a.api.DeleteSnapshot, client.DeleteSnapshotRequest{User: a.User, UUID: s.UUID, Held: c.Held, Deferred: deferred})
 	if held && client.Refused(err, client.SnapshotInUse) {
 		return fmt.Errorf("%w; --held overrides the holds", err)
 	}
@@ -259,4 +259,31 @@ func (c *snapshotDelete) Run(ctx context.Context, a *access) error {
 		}
 	}
 	return a.say(struct{ File, Name string }{c.Snapshot.file, c.Snapshot.name}, "deleted %v", c.Snapshot)
+}
+
+// mustDefer reports whether the snapshot's data must stay for its clones. An immediate deletion would destroy those in
+// /RecycleBin, although volume delete has offered their undo.
+func (c *snapshotDelete) mustDefer(ctx context.Context, a *access) (bool, error) {
+	if c.Deferred {
+		return true, nil
+	}
+	clones, err := get(ctx, a, a.api.Children, client.ChildrenRequest{User: a.User, File: c.Snapshot.file, Name: c.Snapshot.name})
+	if err != nil {
+		return false, err
+	}
+
+	live := len(clones.FileInfos) + clones.GuestClones.Live
+	protects := !c.Force && len(clones.FileInfos)+len(clones.Deleted) > 0
+	switch {
+	case protects && live > 0: // the leader would refuse too, unless those clones are deleted before the request arrives
+		detail := fmt.Sprintf("%v has %s not flattened", c.Snapshot, english.Plural(live, "clone that is", "clones that are"))
+		return false, commandError{a.command, &client.Error{Code: client.SnapshotInUse, Message: client.SnapshotInUse.Message(), Detail: detail}}
+	case live == 0 && clones.GuestClones.Deleted > 0:
+		fmt.Fprintf(a.err, "the space of %s stays in use until other users' clones have left /RecycleBin\n", plain(c.Snapshot.String()))
+	case protects:
+		fmt.Fprintf(a.err, "the space of %s stays in use until its clones have left /RecycleBin, where they can still be restored\n", plain(c.Snapshot.String()))
+	default:
+		a.warnOfPurge(c.Snapshot.String(), clones)
+	}
+	return protects, nil
 }

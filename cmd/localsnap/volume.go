@@ -292,7 +292,7 @@ func (c *volumeDelete) confirm(ctx context.Context, a *access, info client.FileI
 			return nil
 		}
 	}
-	return a.confirmPurge(ctx, c.Path, "", c.Force)
+	return a.confirmPurge(ctx, c.Path, c.Force)
 }
 
 // remove deletes a volume or directory, and returns its path in the recycle bin if it is there now.
