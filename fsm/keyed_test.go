@@ -50,6 +50,12 @@ func TestKeyedCommandsOfFormat15KeepTheirResults(t *testing.T) {
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/8bdc0088/keyed.gob.gz"), 15)
 }
 
+// The same holds for format 16 and version 0.13.0, which wrote this fixture with Go 1.26.
+func TestKeyedCommandsOfFormat16KeepTheirResults(t *testing.T) {
+	t.Parallel()
+	replayKeyedLogs(t, readKeyedLogs(t, "testdata/24b04b41/keyed.gob.gz"), 16)
+}
+
 func readKeyedLogs(t *testing.T, path string) (logs [][]keyedStep) {
 	must(gob.NewDecoder(bytes.NewReader(gunzip(t, path))).Decode(&logs))
 	return logs

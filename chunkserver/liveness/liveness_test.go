@@ -39,6 +39,24 @@ func TestRoundTrip(t *testing.T) {
 	for _, record := range records {
 		apply(t, tokens, slices.Concat(Stages(record)...)...)
 	}
+
+	// Version 0.13.0 has stored the same records as these tokens.
+	released := Tokens{
+		0x1000000000000002: {Seq: 2},
+		0x2006651728988000: {Seq: 7},
+		0x3006651728988000: {Attachment: 9, Seq: 20 << 40},
+		0x4000000000000001: {Seq: 1},
+		0x59e3779b97f4a7c2: {Seq: 1},
+		0x59e3779b97f4a7c4: {Seq: 1},
+		0x5ba4dbe23f110002: {Seq: restored},
+		0x69e3779b97f4a7c2: {Seq: 1},
+		0x69e3779b97f4a7c4: {Seq: restored},
+		0x6ba4dbe23f110002: {Seq: restored + 5},
+	}
+	if diff := cmp.Diff(released, tokens); diff != "" {
+		t.Errorf("(-released +now):\n%s", diff)
+	}
+
 	for _, want := range records {
 		if diff := cmp.Diff(want, Decode(tokens).Of(want.Volume)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
