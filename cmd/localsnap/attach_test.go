@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
 // A disk that is attached while the watcher is exiting keeps it running.
@@ -64,4 +66,20 @@ func TestWatchdogIsFedOnlyWhileDisksAreWatched(t *testing.T) {
 			t.Fatalf("the service manager received %q, %v; want %q", got[:n], err, want)
 		}
 	}
+}
+
+// Without --gateway, the commands for a second trial cluster find the gateway of the first.
+func TestGatewayOfAnotherCluster(t *testing.T) {
+	testneed.Root(t)
+	testneed.Programs(t, "nbdfuse")
+	first, second := startDev(t), startDev(t)
+	t.Setenv("LOCALSNAP_SERVERS", second.Present()[0].String())
+	t.Setenv("LOCALSNAP_DISKS", t.TempDir())
+	localsnap(t, 0, "volume", "create", "/db", "1G")
+
+	_, text := localsnap(t, exitFailed, "attach", "/db", "--fuse", "--gateway", first.Socket)
+	if !strings.Contains(text, "belongs to another cluster") {
+		t.Errorf("attach: %s", text)
+	}
+	localsnap(t, 0, "volume", "delete", "/db") // no reservation is left
 }

@@ -74,7 +74,8 @@ func (m *Machine) Attach(ctx context.Context, w Wish) (Disk, error) {
 	err = m.setUp(ctx, r, func() error { return m.createDevice(ctx, r, w) })
 	// If the cluster neither granted nor rejected the reservation, it may exist: keep the record.
 	if err != nil && fresh && (r.disk.Reservation != "" || errors.As(err, new(*client.Error)) || errors.Is(err, ErrNoKey)) {
-		err = errors.Join(err, m.rollBack(ctx, r, err))
+		explained := m.ExplainOpenError(ctx, r.disk.Reservation, err) // while the reservation exists
+		err = errors.Join(explained, m.rollBack(ctx, r, err))
 	}
 	return r.disk, err
 }

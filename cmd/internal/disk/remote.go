@@ -120,6 +120,24 @@ func (m *Machine) gatewayServes(ctx context.Context, d Disk) bool {
 	return err == nil
 }
 
+// ExplainOpenError takes the error of opening a reservation, and returns a clearer one if the machine's gateway does not
+// know that reservation, although the metadata servers do. A second trial cluster finds the first one's gateway, for example.
+func (m *Machine) ExplainOpenError(ctx context.Context, reservation string, err error) error {
+	isOutage := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, nbd.ErrShutdown) // further requests would only wait
+	if err == nil || isOutage || reservation == "" || m.Remote != nil {
+		return err
+	}
+
+	d := Disk{Reservation: reservation, Gateway: m.Gateway}
+	if !d.Rejected(ctx) {
+		return err
+	}
+	if _, ended := m.reservation(ctx, d); ended != nil {
+		return err
+	}
+	return fmt.Errorf("the gateway at %s belongs to another cluster than the metadata servers: name one of theirs with --gateway", m.Gateway)
+}
+
 // updateRemote gives a remote disk the caller's servers and token file. Its relay then restarts with those.
 func (m *Machine) updateRemote(r *record) error {
 	if r.disk.Remote == nil || m.Remote == nil {

@@ -47,7 +47,7 @@ func (h *Holder) serve(ctx context.Context, await awaitVerdict) error {
 
 	exports, closeDisk, err := h.openExports(ctx, c)
 	if err != nil {
-		return err
+		return h.Machine.ExplainOpenError(ctx, c.UUID, err)
 	}
 	defer closeDisk()
 
