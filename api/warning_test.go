@@ -14,8 +14,8 @@ func TestWarningsAboutWrongInput(t *testing.T) {
 	for _, c := range []struct{ token, action, body, want string }{
 		{"ann", "UnshareSnapshot", snapshot, ""},
 		{"ann", "UnshareSnapshot", snapshot + `,"With":["web"]`, ""},
-		{"ann", "UnshareSnapshot", snapshot + `,"With":["Web"]`, `/gold@v1: it was not shared with "Web", and is still shared with "web"`},
-		{"ann", "UnshareSnapshot", snapshot + `,"With":["db,web"]`, `; a comma or a space is part of the user's name in "db,web"`},
+		{"ann", "UnshareSnapshot", snapshot + `,"With":["wbe"]`, `/gold@v1: it was not shared with "wbe", and is still shared with "web"`},
+		{"ann", "UnshareSnapshot", snapshot + `,"With":["db,ci"]`, `; a comma or a space is part of the user's name in "db,ci"`},
 		{"ann", "DeleteFile", `"File":"/other"`, ""},
 
 		{"ann", "ShareSnapshot", snapshot + `,"With":["db,web"]`, `/gold@v1: a comma or a space is part of the user's name in "db,web"`},

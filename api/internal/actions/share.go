@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -46,7 +48,41 @@ func checkDataRight(ctx context.Context, action string) error {
 func unshareSnapshot(p *params) operation {
 	c := fsm.UnshareSnapshot{User: p.required("User"), With: p.optionalList("With")}
 	c.UUID, c.Path, c.Name = namedSnapshot(p)
-	return just(c)
+	if len(c.With) == 0 {
+		return just(c)
+	}
+
+	return guarded(func(s *fsm.State) error {
+		n, err := s.ListedSnapshot(c.User, c.UUID, c.Path, c.Name)
+		if isOwner := c.User == n.User || c.User == fsm.Root; err != nil || !isOwner {
+			return nil // the command reports the error
+		}
+		return checkMisnamedGuests(c.With, n.Share.Users)
+	}, just(c))
+}
+
+// checkMisnamedGuests refuses an unshare that evidently means a guest, but would leave that guest's access in place: it
+// names the guest in the wrong case, or in a list within one element. Any other stranger may be a repeated request.
+func checkMisnamedGuests(named, guests []string) error {
+	remaining := make(map[string]string) // the guests that stay, by their names in lower case
+	for _, guest := range guests {
+		if !slices.Contains(named, guest) {
+			remaining[strings.ToLower(guest)] = guest
+		}
+	}
+
+	isSeparator := func(r rune) bool { return r == ',' || unicode.IsSpace(r) }
+	for _, name := range named {
+		if slices.Contains(guests, name) {
+			continue
+		}
+		for _, part := range append(strings.FieldsFunc(name, isSeparator), name) {
+			if guest, meant := remaining[strings.ToLower(part)]; meant {
+				return apierror.New(client.InvalidArgument, "%.64q is no guest, but %q is, so nothing was changed: give each user's exact name as an element of With", name, guest)
+			}
+		}
+	}
+	return nil
 }
 
 func listShares(p *params) operation {
