@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -118,6 +119,8 @@ func (c *runCmd) Validate() error {
 			c.Command[flag], c.Command[0])
 	case c.Mount == "" && c.NBDSocket == "":
 		return errors.New("name the disk's directory with --mount, or its socket with --socket")
+	case strings.HasPrefix(c.Mount, "~"): // the command would write to the home directory, and the job would save nothing of that
+		return errors.New("--mount begins with a ~ that the shell has not expanded: write $HOME instead, or ./~ for a directory of that name")
 	case c.Mount == "" && needsMount:
 		return errors.New("--socket cannot be combined with --save, --try-save, --background or --key-file")
 	case describesDraft && !saves:

@@ -28,8 +28,5 @@ func (c *runCmd) likelyMistakes() (mistakes []string) {
 			mistakes = append(mistakes, fmt.Sprintf("--with names one user %q: separate users by commas, without spaces", guest))
 		}
 	}
-	if first, _, _ := strings.Cut(c.Mount, "/"); strings.HasPrefix(first, "~") {
-		mistakes = append(mistakes, fmt.Sprintf("--mount creates a directory named %s, because the shell has not expanded it: write $HOME instead", first))
-	}
 	return mistakes
 }

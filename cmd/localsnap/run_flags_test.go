@@ -11,7 +11,7 @@ func TestRunNamesMistakes(t *testing.T) {
 		"/v --mount m --save --with db,web -- npm install --save -- x": "",
 		"/v --mount m --save make":                                     "",
 		"/v --mount m --save --with db\tweb -- make":                   "warning: --with names one user",
-		"/v --mount=~/.cache -- make":                                  "warning: --mount creates a directory named ~",
+		"/v --mount=~/.cache -- make":                                  "write $HOME instead",
 		"/v --mount m npm install --save":                              "--save follows npm",
 		"/v --mount m node --version":                                  "--version follows node",
 		"/v --mount m make -j4":                                        "then --, and then the command",
