@@ -52,8 +52,8 @@ type certIssuer struct {
 }
 
 func (*certIssuer) Help() string {
-	return `The output includes a private key. Pipe it to localsnap node init. To replace a cluster's issuer, store it as issuer.pem,
-with mode 600, in the --tls directory of every metadata server. The nodes then renew their certificates.`
+	return `The output includes a private key. If you redirect it to a file, the command makes that file private. Pipe it to localsnap node init.
+To replace a cluster's issuer, store it as issuer.pem, with mode 600, in the --tls directory of every metadata server. The nodes then renew their certificates.`
 }
 
 func (c *certIssuer) Run(k *kong.Context) error {

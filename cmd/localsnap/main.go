@@ -158,6 +158,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		why := strings.ReplaceAll(errorText(err), "expected a valid 64 bit uint but got", "expected a non-negative integer, got")
 		return usage(name, why+usageHints[name])
 	}
+	if err := protectSecret(command); err != nil {
+		return err
+	}
 	queueLogOfService(command)
 	return withCode(command.Run(), command)
 }

@@ -126,9 +126,6 @@ func (c *nodeToken) Run(ctx context.Context, a *access) error {
 	if err := netpath.Check(address.HostPort{Host: c.Address[0]}, storage, true); err != nil {
 		return usage("localsnap node token", err.Error())
 	}
-	if err := makePrivate(a.out); err != nil {
-		return err
-	}
 
 	invite := func(ctx context.Context, r client.CreateJoinTokenRequest) (string, error) {
 		return enroll.Invite(ctx, a.api, r, storage...)

@@ -76,9 +76,6 @@ func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
-	if err := makePrivate(a.out); err != nil {
-		return err
-	}
 	if err := c.warnFirst(ctx, a); err != nil {
 		return err
 	}

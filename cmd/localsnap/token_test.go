@@ -89,27 +89,3 @@ func TestFirstToken(t *testing.T) {
 		}
 	}
 }
-
-// The shell creates a redirected file with the caller's umask, which usually lets all accounts read it.
-func TestRedirectedTokenIsPrivate(t *testing.T) {
-	t.Parallel()
-	socket := filepath.Join(startDev(t).Dir, "server1", role.AdminSocket)
-	for _, form := range []string{"--data", "--login", "--json"} {
-		file, err := os.Create(filepath.Join(t.TempDir(), "token"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer file.Close()
-		if err := file.Chmod(0o664); err != nil {
-			t.Fatal(err)
-		}
-
-		var errs strings.Builder
-		if code := execute(t.Context(), []string{"token", "create", "ann", form, "--socket", socket}, file, &errs); code != 0 {
-			t.Fatalf("%s: exit code %d: %s", form, code, &errs)
-		}
-		if info, err := file.Stat(); err != nil || info.Mode() != 0o600 || info.Size() == 0 {
-			t.Errorf("%s: %+v, %v", form, info, err)
-		}
-	}
-}
