@@ -13,7 +13,8 @@ import (
 // belongs to the content: a snapshot takes it from its volume, and passes it on to clones and rollbacks.
 //
 // An NBD client knows nothing of that record. If it were the first to write, the volume would store plain text. Only the
-// drives know whether a volume is empty, so the leader asks them about the content that NeedsHeader returns.
+// drives know whether a volume is empty, so the leader asks them about the content that NeedsHeader returns. Such a
+// client could also overwrite the header later, so the gateway refuses that for the same writers.
 
 // SetEncrypted records whether a volume is encrypted. It does not change the content.
 type SetEncrypted struct {

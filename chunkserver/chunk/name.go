@@ -5,6 +5,9 @@ import "strings"
 // RootUser is the superuser, who may use all volumes.
 const RootUser = "root"
 
+// LUKSMagic starts the content of an encrypted volume.
+const LUKSMagic = "LUKS\xba\xbe"
+
 // SplitSnapshot splits PATH@NAME into a volume path and a snapshot name. The name is empty if the
 // last path element has no @; directory names may contain one.
 //

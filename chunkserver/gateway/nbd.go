@@ -241,6 +241,7 @@ var meanings = []struct{ err, meaning error }{
 	{chunk.ErrInvalid, nbd.ErrInvalid},
 	{chunk.ErrNoSpace, nbd.ErrNoSpace},
 	{wire.ErrReadOnly, nbd.ErrReadOnly},
+	{volume.ErrRemovesHeader, nbd.ErrForbidden},
 	{wire.ErrNotExist, nbd.ErrUnknownExport},
 	{wire.ErrOccupied, nbd.ErrBusy},
 	{wire.ErrChanged, nbd.ErrBusy},

@@ -53,6 +53,11 @@ func (c *change) attempt(ctx context.Context, pieces iter.Seq[piece]) error {
 	if err != nil {
 		return err
 	}
+	if err := c.checkHeader(ctx); err != nil {
+		v.locks.unlock(claim)
+		return err
+	}
+
 	began := v.enter(c.off, c.end)
 	switch {
 	case c.src == nil:

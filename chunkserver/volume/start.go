@@ -42,7 +42,7 @@ func (v *Volume) StartRead(ctx context.Context, off, n uint64, done func([]byte,
 
 // StartWrite starts a WriteAt. p must not change before done is called.
 func (v *Volume) StartWrite(ctx context.Context, p []byte, off uint64, done func(error)) bool {
-	if v.readOnly {
+	if v.readOnly || v.header.isAtRisk(off, off+uint64(len(p)), p) {
 		return false
 	}
 	s := v.prepare(ctx, off, uint64(len(p)))

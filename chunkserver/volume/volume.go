@@ -77,7 +77,8 @@ var ErrDetached = errors.New("volume is detached")
 
 // Volume is an open volume or snapshot. Its methods may be called concurrently. Offsets and
 // lengths are in bytes and need no alignment. A range beyond Size fails with chunk.ErrInvalid,
-// and a change to a read-only volume with wire.ErrReadOnly.
+// a change to a read-only volume with wire.ErrReadOnly, and one that would remove the LUKS header of an encrypted
+// volume with ErrRemovesHeader.
 //
 // I/O survives the failure of chunkservers and of the metadata leader: a request waits until
 // its context ends. It fails permanently with ErrDetached, chunk.ErrNoSpace, chunk.ErrDamaged,
@@ -86,6 +87,7 @@ type Volume struct {
 	session    *Session
 	volume     wire.Volume
 	readOnly   bool
+	header     headerGuard
 	attachment *attachment
 	locks      *rangeLock
 	permits    permits       // for local reads
@@ -115,6 +117,7 @@ func newVolume(s *Session, opened wire.Opened, readOnly bool) *Volume {
 		session:    s,
 		volume:     opened.Volume,
 		readOnly:   readOnly || opened.Volume.ReadOnly,
+		header:     headerGuard{on: opened.KeepsHeader},
 		attachment: newAttachment(opened),
 		locks:      newRangeLock(),
 

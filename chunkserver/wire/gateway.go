@@ -112,6 +112,10 @@ type Opened struct {
 
 	// Limit is the volume's rate limit.
 	Limit *chunk.Limit `json:",omitempty"`
+
+	// KeepsHeader means that the volume is encrypted, and that this writer may not remove its LUKS header.
+	// Version 0.13.0 neither sets nor reads it.
+	KeepsHeader bool `json:",omitempty"`
 }
 
 // Release ends an attachment that has no I/O in flight.

@@ -205,11 +205,15 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	if !req.Names(volume) {
 		return wire.Opened{}, errors.Join(errRenamed, g.drop(ctx, held))
 	}
-	if err := g.of.chunkservers.recordHead(ctx, held); err != nil {
+	keepsHeader, err := g.of.chunkservers.keepsHeader(held, req)
+	if err == nil {
+		err = g.of.chunkservers.recordHead(ctx, held)
+	}
+	if err != nil {
 		return wire.Opened{}, errors.Join(err, g.drop(ctx, held))
 	}
 	g.of.log.InfoContext(ctx, "attached", "volume", held.Volume.Path, "snapshot", req.Snapshot, "disk", req.Reservation, "attachment", held.Attachment.ID, "gateway", g.Name)
-	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held), Limit: &held.Volume.Limit}, nil
+	return wire.Opened{Attachment: held.Attachment.ID, Line: req.Line, Volume: volume, Stamp: stamp(held), Limit: &held.Volume.Limit, KeepsHeader: keepsHeader}, nil
 }
 
 // acquire attaches what req names, once no other attachment is in the way. Its value is the fsm.Grant.

@@ -14,6 +14,7 @@ import (
 
 // This file keeps plain text out of an encrypted volume that has no LUKS header yet. A volume that already has data
 // stays writable, because a refusal would stop its user and protect nothing. plaintext.go reports it.
+// Once a volume has its header, the gateway keeps writers from removing it (keepsHeader).
 
 // emptinessTimeout bounds the question to the drives whether a volume is empty.
 const emptinessTimeout = 3 * time.Second
@@ -30,10 +31,29 @@ func (cs *chunkservers) checkHeaderForOpen(ctx context.Context, req wire.Open) e
 			v, _ := s.Volume(fsm.Root, req.Path) // the attachment reports a missing one
 			return s.NeedsHeader(v.ID, fsm.Reservation{})
 		}
-		id, _ := uuid.Parse(req.Reservation)
-		r, _ := s.Reservation(fsm.Root, id)
+		r := reservationOf(s, req)
 		return s.NeedsHeader(r.Volume, r)
 	})
+}
+
+// keepsHeader reports whether the gateway must protect the LUKS header from the client that req has attached.
+func (cs *chunkservers) keepsHeader(held fsm.Grant, req wire.Open) (keeps bool, err error) {
+	if held.Attachment.ReadOnly || !held.Volume.Encrypted {
+		return false, nil
+	}
+
+	err = cs.node.ReadLocal(func(s *fsm.State) error {
+		_, keeps = s.NeedsHeader(held.Volume.ID, reservationOf(s, req))
+		return nil
+	})
+	return keeps, err
+}
+
+// reservationOf returns the reservation that req names, or the zero Reservation.
+func reservationOf(s *fsm.State, req wire.Open) fsm.Reservation {
+	id, _ := uuid.Parse(req.Reservation)
+	r, _ := s.Reservation(fsm.Root, id)
+	return r
 }
 
 // checkHeaderForReserve refuses a reservation whose disk checkHeaderForOpen would refuse, so that the user learns the

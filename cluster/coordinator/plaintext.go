@@ -18,13 +18,10 @@ const (
 	plainTextPeriod = 10 * time.Second
 	// plainTextPauseFactor is the pause after a long search, as a multiple of its duration.
 	plainTextPauseFactor = 100
-
-	// luksMagic starts a LUKS header.
-	luksMagic = "LUKS\xba\xbe"
 )
 
 // plainTexts finds the encrypted volumes that have data, but no LUKS header. Versions before 0.13.0 let any client
-// write such a volume, and a client can still overwrite a header.
+// write such a volume, and version 0.13.0 let it overwrite a header.
 type plainTexts struct {
 	*term
 	chunkservers *chunkservers
@@ -126,7 +123,7 @@ func (p *plainTexts) lacksHeader(ctx context.Context, id chunk.VolumeID) (bool, 
 	}
 
 	block, err := p.readFirstBlock(ctx, head)
-	if err != nil || bytes.HasPrefix(block, []byte(luksMagic)) {
+	if err != nil || bytes.HasPrefix(block, []byte(chunk.LUKSMagic)) {
 		return false, err
 	}
 	empty, err := p.chunkservers.isEmpty(ctx, head)

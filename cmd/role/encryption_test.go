@@ -1,6 +1,7 @@
 package role
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -124,11 +126,59 @@ func TestPlainTextInAnEncryptedVolumeIsReported(t *testing.T) {
 		awaitReported("/old")
 		v.write("/old", 0)
 
-		v.write("/sound", 0)
+		v.writeAs(client.Restoring, "/sound", block(1), true)
 		awaitReported("/sound", "/old")
 
 		v.must(v.attach("/sound").writer.WriteAt(v.ctx, luksHeader, 0), "write the header again")
 		v.setEncrypted("/old", false)
 		awaitReported()
+	})
+}
+
+func TestWritersKeepTheHeader(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		v := startViews(t, 0)
+		v.createEncrypted("/v")
+		v.writeAs(client.Formatting, "/v", luksHeader, true)
+		v.snapshot("/v", "formatted")
+		v.clone("/v", "formatted", "/clone")
+		r, err := v.reserveWith("/clone", "")
+		v.must(err, "reserve the clone")
+
+		for _, open := range []wire.Open{{Path: "/v"}, {Reservation: r.UUID}} {
+			disk, err := v.session.Attach(v.ctx, open)
+			v.must(err, "open %+v", open)
+			newKeys := slices.Concat(luksHeader[:512], block(2)[512:])
+			v.must(disk.WriteAt(v.ctx, newKeys, 0), "change a key")
+			v.must(disk.WriteAt(v.ctx, luksHeader[2:512], 2), "write a part of the header")
+			v.must(disk.Discard(v.ctx, 1, disk.Size()-1), "trim the other blocks")
+
+			for name, err := range map[string]error{
+				"a block":        disk.WriteAt(v.ctx, block(1), 0),
+				"a sector":       disk.WriteAt(v.ctx, block(1)[:512], 0),
+				"a byte":         disk.WriteAt(v.ctx, []byte{1}, 5),
+				"zeros":          disk.Zero(v.ctx, 0, 512),
+				"a trim":         disk.Discard(v.ctx, 0, chunk.BlockSize),
+				"a trim of all":  disk.Discard(v.ctx, 0, disk.Size()),
+				"a zeroing, all": disk.Zero(v.ctx, 0, disk.Size()),
+			} {
+				if !errors.Is(err, volume.ErrRemovesHeader) {
+					t.Errorf("%s returned %v", name, err)
+				}
+			}
+			if disk.StartWrite(v.ctx, block(1), 0, func(error) {}) {
+				t.Error("a write has started without the check")
+			}
+			if got, err := disk.Read(v.ctx, 0, chunk.BlockSize); err != nil || !slices.Equal(got, newKeys) {
+				t.Errorf("the header has changed: %v", err)
+			}
+			v.must(disk.Close(v.ctx), "close %+v", open)
+		}
+
+		// A restore replaces the header. The owner can also declare that the volume is no longer encrypted.
+		v.writeAs(client.Restoring, "/v", block(1), true)
+		v.writeAs(client.Restoring, "/v", luksHeader, true)
+		v.setEncrypted("/v", false)
+		v.write("/v", 0)
 	})
 }
