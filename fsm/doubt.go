@@ -103,6 +103,9 @@ func (c ConfirmImage) apply(s *State) (any, error) {
 		return nil, err
 	}
 
+	if n.Doubtful && n.MadeBy == ByUser {
+		s.limitHeirs(&n, s.newestListedImage(v))
+	}
 	n.Doubtful = false
 	put(s, n)
 	if n.MadeBy == ByUser { // a system snapshot is no image, so no draft would begin with it
@@ -129,7 +132,7 @@ func (c ConfirmImage) confirmHead(s *State, v Volume) (any, error) {
 		return nil, err
 	}
 
-	share := s.previousImage(v).Share
+	share := s.previousImage(v).InheritedShare()
 	v.Image.Doubtful, v.Image.Revived = false, false
 	return []Snapshot{s.addImage(v, Snapshot{UUID: c.UUID, Time: c.Time, Share: share})}, nil
 }

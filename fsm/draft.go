@@ -270,7 +270,7 @@ func (c SaveDraft) apply(s *State) (any, error) {
 		return nil, err
 	}
 
-	share := s.previousImage(v).Share
+	share := s.previousImage(v).InheritedShare()
 	if r.Draft.With != "" {
 		share = ShareSnapshot{With: strings.Split(r.Draft.With, "\n")}.addTo(Snapshot{User: v.User})
 	}
@@ -289,7 +289,11 @@ func (s *State) previousImage(v Volume) Snapshot {
 	if previous, found := s.NewestImage(v); found {
 		return previous
 	}
+	return s.newestListedImage(v)
+}
 
+// newestListedImage returns the newest image of v, even if that is in doubt or in error, or the zero Snapshot.
+func (s *State) newestListedImage(v Volume) Snapshot {
 	var newest Snapshot
 	for _, id := range s.uuids(bySeq, visible(v.ID)) {
 		if n := s.snapshot(id); n.Status != SnapshotDeleting && n.Time >= newest.Time {

@@ -234,8 +234,11 @@ func TestEncryptedVolumeStaysEncrypted(t *testing.T) {
 }
 
 // revive restores the metadata, locates the replicas, and ends the placeholders of unknown writers.
-func (s jobScene) revive() {
-	s.do(Revive{Time: 1 << 40, Chunkservers: 1})
+func (s jobScene) revive() { s.reviveWith(Revive{}) }
+
+func (s jobScene) reviveWith(c Revive) {
+	c.Time, c.Chunkservers = 1<<40, 1
+	s.do(c)
 	located := rangeOn(1, 0, 1, 1)
 	located[0].Epoch = 1<<40 + 1
 	s.do(Reconfigure{Pool: DefaultPool, Copysets: located})

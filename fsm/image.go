@@ -306,7 +306,7 @@ func (s *State) beginImages(v Volume, now uint64) {
 		return
 	}
 	restored, _ := s.restoredImage(v)
-	s.addImage(v, Snapshot{UUID: derive(v.Restored.Snapshot, "image", v), Time: now, Share: restored.Share})
+	s.addImage(v, Snapshot{UUID: derive(v.Restored.Snapshot, "image", v), Time: now, Share: restored.InheritedShare()})
 }
 
 // imageVolume checks the invariants of an image volume.

@@ -11,7 +11,7 @@ import (
 )
 
 // The newest image of an image volume is the volume's content, the base of the next draft, and the source of the next
-// image's guests. Its deletion changes all three, and ending its share changes only the last. Both commands warn
+// image's guests. Its deletion changes all three (imageguests.go), and ending its share changes only the last. Both commands warn
 // about the effects that an owner may not expect.
 
 // An imageWarning is the value of a command that withdraws the content of an image volume. It may be empty.
@@ -47,10 +47,7 @@ func (s *State) succeedImage(deleted Snapshot) imageWarning {
 	if draft.Draft.Base == deleted.Name {
 		warnings = append(warnings, fmt.Sprintf("a running job has begun from it and can still save, unless you run localsnap reservation delete disk:%s", draft.UUID))
 	}
-	if gained := s.previousImage(v).Share.beyond(deleted.Share); gained != "" {
-		warnings = append(warnings, "the next save takes its guests from an older image, so it is also shared with "+gained+
-			", unless you give it --with or run localsnap snapshot unshare on that image")
-	}
+	warnings = append(warnings, s.succeedGuests(v, deleted)...)
 	return imageWarning(shareWarning(deleted, warnings...))
 }
 
@@ -80,7 +77,7 @@ func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
 
 // warnOfUnshare returns a warning if n is the newest image and loses guests. rest is its share after the command.
 func (s *State) warnOfUnshare(n Snapshot, rest Share) string {
-	lost := n.Share.beyond(rest)
+	lost := n.InheritedShare().beyond(rest)
 	if lost == "" || !s.withdrawsImage(n) {
 		return ""
 	}

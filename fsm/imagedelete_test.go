@@ -99,7 +99,7 @@ func TestOnlyTheNewestImageWarnsOfGuests(t *testing.T) {
 
 	s.wantWarning(unshare(oldest), "")
 	s.wantWarning(unshare(newest), `no longer shared with "web", and still build on`)
-	s.wantWarning(withdraw(newest), `also shared with "web",`)
+	s.wantWarning(withdraw(newest), `also shared with "web", but later saves are not`)
 	s.wantWarning(withdraw(previous), "")
 }
 

@@ -58,6 +58,9 @@ type ShareSnapshot struct {
 	With []string
 	All  bool
 
+	// Heirs, if set, replaces Snapshot.Heirs. With it, the restore of a backup recreates the effect of a withdrawal.
+	Heirs *Share `json:",omitempty" since:"17,drop"`
+
 	Note *RecordEvents `json:",omitempty"` // recorded only if the share changes
 
 	ByAdmin bool `json:",omitempty" since:"13,drop"` // see [ByAdmin]
@@ -273,8 +276,17 @@ func (c ShareSnapshot) apply(s *State) (any, error) {
 		return nil, refuse(InvalidArgument, "%s owns %s: name the users that should be able to clone it", n.User, n.Path)
 	}
 
+	heirs, err := c.heirsOf(n)
+	if err != nil {
+		return nil, err
+	}
+
 	value := v.adopt(nil)
 	put(s, v)
+	if n.Heirs != nil || heirs != nil {
+		n.Heirs = heirs
+		put(s, n)
+	}
 	s.setShare(n, share, c.Note)
 
 	warning := c.warnOfNames(s, n)

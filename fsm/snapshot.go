@@ -37,6 +37,7 @@ type Snapshot struct {
 
 	Group uuid.UUID `json:",omitzero"` // shared by the snapshots that one command took of several volumes
 	Share Share     `json:",omitzero"`
+	Heirs *Share    `json:",omitempty"` // if set, only these guests pass on to the next image; see imageguests.go
 
 	FromDraft bool `json:",omitempty"` // a save has made it, so later saves may delete it; see draft.go
 	Doubtful  bool `json:",omitempty"` // see doubt.go

@@ -161,6 +161,11 @@ type Snapshot struct {
 	// See Client.ShareSnapshot. A user other than the owner sees no further users, no Holds and no SeqNum.
 	SharedWith    []string `json:",omitempty"`
 	SharedWithAll bool     `json:",omitempty"`
+
+	// LimitsHeirs means that the next image inherits only the guests in Heirs, because a withdrawn image lacked the others.
+	LimitsHeirs bool     `json:",omitempty"`
+	Heirs       []string `json:",omitempty"`
+
 	// ShareSuspended means that some guests, or the guest that asks, must wait for [Client.AcceptRestoredAccess].
 	ShareSuspended bool `json:",omitempty"`
 

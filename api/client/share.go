@@ -15,6 +15,10 @@ type ShareSnapshotRequest struct {
 	UUID string
 	With []string // a snapshot can be shared with up to 256 named users
 	All  bool     `query:"omitzero"`
+
+	// If either is set, later images inherit only those guests that are in Heirs. See [Snapshot].
+	LimitsHeirs bool `query:"omitzero"`
+	Heirs       []string
 }
 
 // UnshareSnapshot ends a share. The existing clones keep their data.

@@ -21,6 +21,10 @@ func shareSnapshot(p *params) operation {
 		p.fail("exactly one of the parameters With and All is required")
 	}
 
+	if heirs := p.optionalList("Heirs"); p.flag("LimitsHeirs") || len(heirs) > 0 {
+		c.Heirs = &fsm.Share{Users: heirs}
+	}
+
 	var badName error
 	for _, user := range c.With {
 		badName = cmp.Or(badName, fsm.CheckNewUser(user))
@@ -103,4 +107,12 @@ func notesShare(verb, unnamed string) auditor {
 			return fmt.Sprintf("snapshot %.400s@%s %s with %.400s", cmp.Or(file, n.Path), cmp.Or(name, n.Name), verb, guests)
 		}
 	}
+}
+
+// heirsOf returns client.Snapshot.Heirs.
+func heirsOf(n fsm.Snapshot) []string {
+	if !n.LimitsHeirs() {
+		return nil
+	}
+	return n.InheritedShare().Users
 }

@@ -147,6 +147,8 @@ func renderSnapshot(s *fsm.State, n fsm.Snapshot) client.Snapshot {
 
 		SharedWith:     n.Share.Users,
 		SharedWithAll:  n.Share.All,
+		LimitsHeirs:    n.LimitsHeirs(),
+		Heirs:          heirsOf(n),
 		ShareSuspended: n.Share.Suspended,
 
 		Saved:    n.FromDraft,
