@@ -60,6 +60,10 @@ type Backup struct {
 	Healed   time.Time `json:",omitzero"`
 	Doubtful bool      `json:"-"`
 
+	// Checked is the start of the run that made the backup. The next backup's share of the pieces begins there (share.go),
+	// or at Time if Checked is zero. Versions before 0.14.0 did not record it.
+	Checked time.Time `json:",omitzero"`
+
 	lists  map[int]list // by region
 	avoids string       // digest of damage records whose pieces the backup does not reference
 

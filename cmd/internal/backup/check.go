@@ -14,7 +14,7 @@ import (
 // lost piece unnoticed. Only a listing of all pieces finds those, and its cost grows with the
 // repository. That check is therefore shared. Every Prune runs it, records the damage, and then writes
 // the time to the object "checked". A backup runs it only if that time is more than checkInterval ago,
-// or if it comes across damage that has no record.
+// or if it comes across damage that has no record. The backups of one run share one check.
 
 // checkInterval is how long backups rely on a check.
 const checkInterval = 7 * 24 * time.Hour
@@ -104,10 +104,7 @@ var errUnrecorded = errors.New("a file of the previous backup is missing or corr
 // findDamage finds the pieces of the base that are missing or known to be corrupt. The new backup
 // reads their blocks from the volume, so it does not inherit the damage. Where the blocks are
 // unchanged, that also repairs the earlier backups. Now is the backend's time.
-func (c *creation) findDamage(ctx context.Context, now time.Time) (err error) {
-	if c.records, err = c.r.readDamageRecords(ctx); err != nil {
-		return err
-	}
+func (c *creation) findDamage(ctx context.Context, now time.Time) error {
 	s, err := c.surveyBase(ctx, now)
 	if s == nil || err != nil {
 		return err
@@ -127,12 +124,15 @@ func (c *creation) findDamage(ctx context.Context, now time.Time) (err error) {
 	return nil
 }
 
-// surveyBase does as little as is needed to know the base's damage. It returns nil if there is none.
+// surveyBase sets c.records, and does as little as is needed to know the base's damage. It returns nil if there is none.
 func (c *creation) surveyBase(ctx context.Context, now time.Time) (s *survey, err error) {
 	if !c.checks {
 		if c.checks, err = c.r.checkIsDue(ctx, now); err != nil {
 			return nil, err
 		}
+	}
+	if c.records, err = c.r.readDamageRecords(ctx); err != nil { // second, so that they include those of a check that has just ended
+		return nil, err
 	}
 	if !c.checks && len(c.records) > 0 && c.records.digest(nil) != c.base.avoids {
 		if s, err = c.r.surveyWith(ctx, nil, listsOf(c.base), c.records); err != nil {
@@ -147,7 +147,7 @@ func (c *creation) surveyBase(ctx context.Context, now time.Time) (s *survey, er
 	if !c.checks {
 		return s, nil
 	}
-	if s, err = c.r.check(ctx, c.base, c.records, now); err != nil {
+	if s, err = c.checkOnce(ctx, now); err != nil {
 		return nil, err
 	}
 	if len(s.damaged) == 0 {
@@ -161,6 +161,30 @@ func (c *creation) surveyBase(ctx context.Context, now time.Time) (s *survey, er
 		}
 	}
 	return s, err
+}
+
+// checkOnce returns a survey of the base. Only the first backup of a run checks the repository. The others wait for
+// it, and then look for the damaged pieces in their own bases. They do not use its listing, which lacks the pieces
+// that the run has uploaded since.
+func (c *creation) checkOnce(ctx context.Context, now time.Time) (s *survey, err error) {
+	known := c.work.findings()
+	damaged, err := known.check.get(ctx, struct{}{}, func() (map[string]bool, error) {
+		if s, err = c.r.check(ctx, c.base, c.records, now); err != nil {
+			return nil, err
+		}
+		return s.damaged, nil
+	})
+	if s != nil || err != nil {
+		return s, err
+	}
+
+	suspects := maps.Clone(c.records)
+	for piece := range damaged {
+		if repaired := known.isIntact(piece); !repaired {
+			suspects[piece] = nil
+		}
+	}
+	return c.r.surveyWith(ctx, nil, listsOf(c.base), suspects)
 }
 
 // lostFirstList reports whether the first block list of a backup is missing. This one request detects

@@ -5,9 +5,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
@@ -186,4 +189,49 @@ func TestPruneListsOnce(t *testing.T) {
 		t.Errorf("Prune takes %+v", n)
 	}
 	wantRestored(t, r, v, intact)
+}
+
+// The backups of a run share one check, and each repairs the losses in its own volume.
+func TestRunChecksOnce(t *testing.T) {
+	t.Parallel()
+	for _, recordable := range []bool{true, false} {
+		at := new(placetest.Memory)
+		r := open(t, at, nil)
+		var volumes []*volume
+		for i := range 6 {
+			v := spread(strings.Repeat("v", i+1), 2)
+			volumes = append(volumes, v)
+			check(t, at.Delete(t.Context(), pieceOf(t, r, create(t, r, v), 1)))
+		}
+		check(t, at.Delete(t.Context(), checked))
+
+		var listings atomic.Int64
+		at.On = func(operation, name string, _ func()) error {
+			if operation == "list" && strings.HasPrefix(name, pieces) {
+				listings.Add(1)
+			}
+			if isRecord := name == checked || strings.HasPrefix(name, damages); operation == "put" && isRecord && !recordable {
+				return place.ErrDenied
+			}
+			return nil
+		}
+		made, run := make([]Backup, len(volumes)), new(Work)
+		var group errgroup.Group
+		group.SetLimit(4) // so that some begin after the check
+		for i, v := range volumes {
+			group.Go(func() (err error) {
+				b := v.snapshot()
+				made[i], err = r.Create(t.Context(), b, v.source(b), run)
+				return err
+			})
+		}
+		check(t, group.Wait())
+
+		if got := listings.Load(); got != int64(len(shards)) {
+			t.Errorf("recordable %t: %d listings of %d shards", recordable, got, len(shards))
+		}
+		for i, v := range volumes {
+			wantRestored(t, r, v, made[i])
+		}
+	}
 }

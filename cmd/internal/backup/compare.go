@@ -5,24 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
-	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 )
 
 // An incremental backup trusts Source.Changed. If that omits a range once, every later backup
 // inherits the stale blocks, and Verify passes because all pieces are intact. So each backup also
-// compares a share of the blocks that it believes unchanged with its base.
-//
-// A cursor crosses the volume once per Work.CheckPeriod. Its position depends only on the time, and a
-// backup compares the blocks that the cursor has passed since the base. The shares of successive
-// backups therefore adjoin, however often they run, and no state is stored.
-
-// defaultCheckPeriod is the usual [Work.CheckPeriod].
-const defaultCheckPeriod = 30 * 24 * time.Hour
+// compares a share of the blocks that it believes unchanged with its base (share.go).
 
 // errMismatch means that a backup must start over, and compare the entire volume.
 var errMismatch = errors.New("blocks that were reported as unchanged differ from the previous backup, so the entire volume is compared")
@@ -30,71 +21,31 @@ var errMismatch = errors.New("blocks that were reported as unchanged differ from
 // errDamageFound means that a backup must start over, because the regions outside its share may use a damaged piece too.
 var errDamageFound = errors.New("a file of the previous backup is damaged, so its blocks are read from the volume")
 
-// previous returns the backup at whose time the share of b begins. That is base, if it is a backup of the same volume.
-// Otherwise it is the volume's latest earlier backup, whose pieces b will reuse wherever the content is the same.
-func previous(base, b Backup, listed []place.Object) Backup {
-	if base.ID == b.ID {
-		return base
-	}
-	for _, e := range slices.Backward(entriesOf(listed)) {
-		if e.Time.Before(b.Time) {
-			return Backup{ID: b.ID, Time: e.Time, Size: b.Size}
-		}
-	}
-	return Backup{}
-}
-
-// share returns the ranges of b that the cursor has passed since base.
-func share(base, b Backup, period time.Duration) []Range {
-	size, elapsed := int64(b.Size), b.Time.Sub(base.Time)
-	switch {
-	case period <= 0 || base.ID == "" || elapsed <= 0:
-		return nil
-	case elapsed >= period:
-		return []Range{{0, size}}
-	}
-	// Each volume starts at its own time, because most have their data at the beginning.
-	hash := fnv.New64()
-	hash.Write([]byte(b.ID))
-	phase := func(t time.Time) uint64 { return (uint64(t.UnixNano()) + hash.Sum64()%uint64(period)) % uint64(period) }
-	cursor := func(of Backup) int64 {
-		return int64(float64(phase(of.Time))/float64(period)*float64(of.Size)) / blockSize * blockSize
-	}
-	from, to := min(cursor(base), size), cursor(b)
-	if phase(b.Time) < phase(base.Time) {
-		return []Range{{0, min(from, to)}, {from, size - from}}
-	}
-	return []Range{{from, max(to-from, 0)}}
-}
-
-// compared returns the blocks of a region that belong to the backup's share.
+// compared returns the blocks of a region whose holes belong to the backup's share.
 func (c *creation) compared(region int) []span {
 	return spansByRegion(c.share, int64(region)*regionSize, regionSize)[0]
 }
 
-// isDue reports whether a block of a region belongs to the backup's share.
-func (c *creation) isDue(region, block int) bool {
-	return slices.ContainsFunc(c.compared(region), func(s span) bool { return s.at <= block && block < s.at+s.count })
+// mayCompare reports whether a region can have a piece or a hole that is due.
+func (c *creation) mayCompare(region int) bool {
+	hasPieces := c.base.lists[region].name != ""
+	return hasPieces && c.due.exist() || len(c.compared(region)) > 0
 }
 
 // compare returns the blocks of a region that differ from the base's pieces old, although they are
-// not in changed. It compares the pieces whose first unchanged block is in the share. That block can
-// only move forward, so the cursor misses no piece. Of the base's holes in the share, it reads only
+// not in changed. It compares the pieces that are due. Of the base's holes in the share, it reads only
 // those that the volume has allocated, so its work does not grow with the volume's empty space.
 func (c *creation) compare(ctx context.Context, region int, old []stored, changed []span) ([]span, error) {
-	compared := c.compared(region)
-	if len(compared) == 0 {
-		return nil, nil
-	}
-	allocated, err := c.allocated(ctx, region, compared)
-	if err != nil || len(allocated) == 0 && len(old) == 0 {
+	allocated, err := c.allocated(ctx, region, c.compared(region))
+	isDue := func(piece stored) bool { return c.due.has(piece.name) && !c.isDamaged(piece.name) }
+	if err != nil || len(allocated) == 0 && !slices.ContainsFunc(old, isDue) {
 		return nil, err
 	}
+
 	p := newPlanner(old, changed)
 	parts := p.holes(allocated)
 	for _, piece := range p.keep() {
-		first := slices.MinFunc(piece.runs, func(a, b run) int { return a.at - b.at }).at
-		if c.isDue(region, first) && !c.isDamaged(piece.name) {
+		if isDue(piece) {
 			parts = append(parts, piece)
 		}
 	}
@@ -194,7 +145,7 @@ func (c *creation) compareStored(ctx context.Context, piece stored, got []byte) 
 		return nil, c.verifyStored(ctx, piece.name, size)
 	}
 
-	sums, err := c.blockSums(ctx, piece.name, size)
+	sums, err := c.r.blockSums(ctx, piece.name, size, c.work)
 	switch {
 	case !whole && c.skipsArchived(err): // the name of a whole piece has already proved a difference
 		return nil, nil
@@ -204,7 +155,7 @@ func (c *creation) compareStored(ctx context.Context, piece stored, got []byte) 
 		return nil, fmt.Errorf("%s %w: its length is not that in the block list", pieceObject(piece.name), ErrDamaged)
 	}
 
-	known := c.work.readBack()
+	known := c.work.findings()
 	return differences(piece.runs, got, func(block []byte, from int) bool { return known.sum(block) == sums[from] }), nil
 }
 

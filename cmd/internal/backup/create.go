@@ -59,6 +59,9 @@ func (r *Repository) createWithRestarts(ctx context.Context, b Backup, holder st
 	if err := r.CheckSize(b.Size); err != nil {
 		return b, err
 	}
+	if !b.IsBase() {
+		b.Checked = w.Began
+	}
 	defer w.begin(b.Volume)()
 	check, full := false, w.Full
 	for left := attempts; ; {
@@ -122,14 +125,10 @@ func (r *Repository) createLocked(ctx context.Context, l *lock, c *creation) (Ba
 	}
 	if exists { // a repair replaces the manifest
 		c.made.Group, c.made.Members, c.made.Job = c.base.Group, c.base.Members, c.base.Job
-		c.made.kind, c.made.catalog = c.base.kind, c.base.catalog
+		c.made.kind, c.made.catalog, c.made.Checked = c.base.kind, c.base.catalog, c.base.Checked
 	}
-	// The shares of a volume's ordinary backups cover it. A base or a new clone would only read the same blocks again.
-	if !b.IsBase() {
-		c.share = share(previous(c.base, b, listed), b, c.work.CheckPeriod)
-	}
-	if c.full {
-		c.share = []Range{{0, int64(b.Size)}}
+	if err := c.chooseShare(ctx, listed); err != nil {
+		return b, err
 	}
 	if err := c.run(ctx); err != nil {
 		if known, askErr := from.Knows(ctx, c.base.Snapshot); c.base.Snapshot != "" && !known && askErr == nil {
@@ -197,9 +196,10 @@ type creation struct {
 	work        *Work
 	base        Backup        // the reference (reference.go)
 	baseDamaged bool          // damaged was not empty when the attempt began
-	checks      bool          // this attempt lists all pieces (check.go)
+	checks      bool          // this attempt needs a listing of all pieces (check.go)
 	full        bool          // this attempt compares all blocks (compare.go)
-	share       []Range       // the ranges that it compares
+	due         duePieces     // the pieces that it compares (share.go)
+	share       []Range       // the ranges in which it compares the holes
 	records     damageRecords // of the entire repository
 
 	mu          sync.Mutex      // guards the fields below while run is active
@@ -278,14 +278,14 @@ func (c *creation) changed(ctx context.Context, since string, first, regions int
 // region stores the new pieces and the block list of one region.
 func (c *creation) region(ctx context.Context, region int, changed []span) error {
 	had := c.base.lists[region]
-	if len(changed) == 0 && !c.baseDamaged && len(c.compared(region)) == 0 {
+	if len(changed) == 0 && !c.baseDamaged && !c.mayCompare(region) {
 		c.done(region, had, 0)
 		return nil
 	}
 	var old []stored
 	var err error
 	if had.name != "" {
-		old, err = c.r.list(ctx, region, had.name)
+		old, err = c.r.sharedList(ctx, region, had.name, c.work)
 	}
 	if isDamage(err) && !c.checks && !c.isDamaged(had.name) {
 		return fmt.Errorf("%w: %w", errUnrecorded, err)
@@ -325,7 +325,7 @@ func (c *creation) region(ctx context.Context, region int, changed []span) error
 	slices.SortStableFunc(now, func(a, b stored) int { return a.runs[0].at - b.runs[0].at })
 	l, more := list{blocks: blocksIn(now)}, 0
 	if len(now) > 0 {
-		if l.name, more, err = c.store(ctx, formatList(region, now), len(c.compared(region)) > 0); err != nil {
+		if l.name, more, err = c.store(ctx, formatList(region, now)); err != nil {
 			return err
 		}
 	}
@@ -394,7 +394,7 @@ func (c *creation) piece(ctx context.Context, region int, spans []span) (made st
 		}
 	}
 	if made.total > 0 {
-		made.name, sent, err = c.store(ctx, full, c.isDue(region, made.runs[0].at))
+		made.name, sent, err = c.store(ctx, full)
 	}
 	if err == nil {
 		c.work.did(n*blockSize, sent)
@@ -404,18 +404,18 @@ func (c *creation) piece(ctx context.Context, region int, spans []span) (made st
 
 // store uploads content as a piece, and returns its name and the number of bytes uploaded. It skips the
 // upload if the piece exists, unless it is known to be damaged or has the wrong size, as it can after a
-// power failure. If verify is set, it first downloads an existing piece to find damage.
-func (c *creation) store(ctx context.Context, content []byte, verify bool) (name string, sent int, err error) {
+// power failure. If an existing piece is due, store first downloads it to find damage.
+func (c *creation) store(ctx context.Context, content []byte) (name string, sent int, err error) {
 	name = c.r.key.name(content)
 	data, err := c.r.seal(content)
 	if err != nil {
 		return "", 0, err
 	}
-	damaged := c.isDamaged(name) || c.records[name] != nil
+	damaged, due := c.isDamaged(name) || c.records[name] != nil, c.due.has(name)
 	if !damaged {
 		found, err := c.r.backend.Stat(ctx, pieceObject(name))
 		exists := err == nil && found.Size == int64(len(data))
-		if exists && verify {
+		if exists && due {
 			err = c.verifyStored(ctx, name, len(content))
 		}
 		switch {
@@ -430,8 +430,8 @@ func (c *creation) store(ctx context.Context, content []byte, verify bool) (name
 	if err := c.r.backend.Put(ctx, pieceObject(name), data); err != nil {
 		return "", 0, err
 	}
-	if verify {
-		c.work.readBack().setIntact(name)
+	if due || damaged {
+		c.work.findings().setIntact(name)
 	}
 	if damaged {
 		c.mu.Lock()

@@ -1,7 +1,7 @@
 // Package backup stores volumes outside the cluster, in a repository on a storage backend
 // (package place). Every backup is logically full: it can be restored on its own, and any other
 // backup can be deleted. Only blocks that changed since the previous backup are uploaded.
-// A share of the others is compared with the stored pieces (compare.go, readback.go).
+// A share of the others is compared with the stored pieces (share.go, compare.go, readback.go).
 //
 // # Repository layout
 //
@@ -68,8 +68,8 @@
 //   - A piece's name determines its content, so concurrent uploads of a piece are harmless, and
 //     uploading a damaged piece again repairs every backup that references it.
 //   - A backup references no piece that had a damage record when the backup started, unless it has
-//     repaired that piece. Its manifest holds a digest of those records, so the next backup reads the
-//     block lists of unchanged regions only if the records have changed.
+//     repaired that piece. Its manifest holds a digest of those records, so the next backup searches the
+//     block lists of unchanged regions for them only if the records have changed.
 //   - Locks and pins expire by the backend's clock alone. The local clock is used only in a dry run,
 //     and to detect backups dated in the future, which can only cause more backups to be kept.
 package backup

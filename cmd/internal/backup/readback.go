@@ -3,98 +3,107 @@ package backup
 import (
 	"context"
 	"errors"
-	"hash/maphash"
+	"fmt"
+	"maps"
 	"slices"
 	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 )
 
 // A stored piece can decay without a change of its name or size, and every later backup would inherit it. So a
 // comparison (compare.go) also downloads the pieces in its share, and uploads a damaged one again from the volume.
-//
-// Volumes share pieces. The backups of one run therefore share the results, through their Work.
+// A restore also needs backups that no new one succeeds, such as bases. ReadBack downloads their pieces.
 
-// sumCache bounds the memory of readBack.sums, in bytes. It holds the sums of 32 GiB of pieces.
-const sumCache = 64 << 20
+// ReadBack downloads the pieces of b that have become due between since and w.Began, unless the run already knows
+// them to be intact. If some are corrupt or missing, it returns an error that matches [ErrDamaged]. It records those
+// pieces, so that Create or CreateBase repairs b if its snapshot still exists.
+func (r *Repository) ReadBack(ctx context.Context, b Backup, since time.Time, w *Work) error {
+	job := &readBack{r: r, work: w, due: piecesDue(since, w.Began, w.CheckPeriod), damaged: make(map[string]error)}
+	if !job.due.exist() {
+		return nil
+	}
+	defer w.begin(b.Volume)()
 
-// readBack is a run's knowledge of the stored pieces.
+	group, inner := errgroup.WithContext(ctx)
+	group.SetLimit(regionsAtOnce)
+	for region, l := range b.lists {
+		if inner.Err() != nil {
+			break
+		}
+		group.Go(func() error { return job.region(inner, region, l.name) })
+	}
+	if err := errors.Join(group.Wait(), ctx.Err()); err != nil || len(job.damaged) == 0 {
+		return err
+	}
+
+	if err := r.checkExists(ctx, b); err != nil { // a prune may have removed the pieces
+		return err
+	}
+	r.recordDamage(ctx, []Backup{b}, func(Backup) []string { return slices.Collect(maps.Keys(job.damaged)) })
+	return fmt.Errorf("backup %v %w: %w", b, ErrDamaged, firstError(job.damaged))
+}
+
+// HasDuePieces reports whether ReadBack can have anything to download.
+func (w *Work) HasDuePieces(since time.Time) bool {
+	return piecesDue(since, w.Began, w.CheckPeriod).exist()
+}
+
+// readBack holds the state of one call to ReadBack.
 type readBack struct {
-	seed maphash.Seed
-	sums *cache[string, download] // by piece
+	r    *Repository
+	work *Work
+	due  duePieces
 
-	archived sync.Once // logs the first archived piece
-
-	mu     sync.Mutex
-	intact map[uint64]bool // by pieceKey: the pieces that the run has uploaded, or has downloaded without damage
+	mu      sync.Mutex
+	damaged map[string]error // by piece; guarded by mu
 }
 
-// A download is the result of reading a piece. Its sums let each clone compare the blocks that it still uses.
-type download struct {
-	sums   []uint64 // by block
-	damage error    // satisfies isDamage; nil if the piece is intact
-}
-
-// readBack returns the knowledge that the backups with this Work share.
-func (w *Work) readBack() *readBack {
-	const entryCost = 256 // bytes
-
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.stored == nil {
-		size := func(d download) int { return entryCost + 8*len(d.sums) }
-		w.stored = &readBack{seed: maphash.MakeSeed(), sums: newCache[string](sumCache, size), intact: make(map[uint64]bool)}
-	}
-	return w.stored
-}
-
-func (b *readBack) sum(block []byte) uint64 { return maphash.Bytes(b.seed, block) }
-
-func (b *readBack) setIntact(piece string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.intact[pieceKey(piece)] = true
-}
-
-func (b *readBack) isIntact(piece string) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.intact[pieceKey(piece)]
-}
-
-// blockSums returns the sum of each block of a stored piece, which should have size bytes.
-func (c *creation) blockSums(ctx context.Context, piece string, size int) ([]uint64, error) {
-	known := c.work.readBack()
-	got, err := known.sums.get(ctx, piece, func() (d download, _ error) {
-		if err := c.work.wait(ctx, size); err != nil {
-			return d, err
-		}
-		content, err := c.r.piece(ctx, piece)
-		if isDamage(err) {
-			return download{damage: err}, nil
-		}
-		if err != nil {
-			return d, err
-		}
-
-		for block := range slices.Chunk(content, blockSize) {
-			d.sums = append(d.sums, known.sum(block))
-		}
-		known.setIntact(piece)
-		return d, nil
-	})
+// region downloads a block list, and those of its pieces that are due.
+func (job *readBack) region(ctx context.Context, region int, list string) error {
+	pieces, err := job.r.sharedList(ctx, region, list, job.work)
 	if err != nil {
-		return nil, err
+		return job.tolerate(list, err)
 	}
-	return got.sums, got.damage
+
+	known := job.work.findings()
+	pieces = slices.DeleteFunc(slices.Clone(pieces), func(p stored) bool { return !job.due.has(p.name) || known.isIntact(p.name) })
+	for _, p := range pieces {
+		job.work.plan(p.total * blockSize)
+	}
+
+	return job.r.eachInSlot(ctx, len(pieces), func(ctx context.Context, i int) error {
+		name, size := pieces[i].name, pieces[i].total*blockSize
+		_, err := job.r.blockSums(ctx, name, size, job.work)
+		job.work.did(size, 0)
+		return job.tolerate(name, err)
+	})
+}
+
+// tolerate returns the error of a download, unless the piece is damaged or archived. It collects the damaged pieces.
+func (job *readBack) tolerate(piece string, err error) error {
+	if job.r.warnOfArchived(err, job.work) {
+		return nil
+	}
+	if !isDamage(err) {
+		return err
+	}
+
+	job.mu.Lock()
+	defer job.mu.Unlock()
+	job.damaged[piece] = err
+	return nil
 }
 
 // verifyStored returns an error that satisfies isDamage if a piece of size bytes is corrupt or missing.
 func (c *creation) verifyStored(ctx context.Context, piece string, size int) error {
-	if c.work.readBack().isIntact(piece) {
+	if c.work.findings().isIntact(piece) {
 		return nil
 	}
-	_, err := c.blockSums(ctx, piece, size)
+	_, err := c.r.blockSums(ctx, piece, size, c.work)
 	if c.skipsArchived(err) {
 		return nil
 	}
@@ -103,10 +112,13 @@ func (c *creation) verifyStored(ctx context.Context, piece string, size int) err
 
 // skipsArchived reports whether err is about an archived piece that the backup may leave unread. A lifecycle rule
 // must not stop new backups, but a full comparison cannot succeed without the piece.
-func (c *creation) skipsArchived(err error) bool {
-	if c.full || !errors.Is(err, place.ErrArchived) {
+func (c *creation) skipsArchived(err error) bool { return !c.full && c.r.warnOfArchived(err, c.work) }
+
+// warnOfArchived reports whether err is about an archived piece. It logs the first one of a run.
+func (r *Repository) warnOfArchived(err error, w *Work) bool {
+	if !errors.Is(err, place.ErrArchived) {
 		return false
 	}
-	c.work.readBack().archived.Do(func() { c.r.log.Warn("cannot check the archived files of earlier backups", "err", err) })
+	w.findings().archived.Do(func() { r.log.Warn("cannot check the archived files of earlier backups", "err", err) })
 	return true
 }

@@ -20,6 +20,10 @@ type Work struct {
 	CheckPeriod time.Duration
 	Full        bool
 
+	// Began is the start of a run of many backups, or zero. Their shares all end at that time, and not at the times of
+	// their snapshots. Otherwise a piece that becomes due during the run would be downloaded by this run and by the next.
+	Began time.Time
+
 	mu    sync.Mutex
 	total uint64
 	done  uint64
@@ -27,7 +31,7 @@ type Work struct {
 	next  time.Time // when the rate limit admits the next piece
 
 	volumes *[]string // see Volumes; a pointer keeps Work comparable
-	stored  *readBack // nil until a backup needs it
+	found   *findings // nil until a backup needs it
 	ahead   *forecast // nil until Expect is called
 }
 
