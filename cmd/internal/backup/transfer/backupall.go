@@ -44,6 +44,8 @@ type clusterBackup struct {
 	bases   map[string][]client.Snapshot // by the ID of their volume
 	listed  time.Time                    // when their listing ended
 
+	readBacks *readBacks
+
 	mu       sync.Mutex
 	vanished map[string]bool // IDs of volumes that were gone before their first backup; guarded by mu
 }
@@ -55,7 +57,7 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	if err := job.describe(ctx, dir); err != nil {
 		return err
 	}
-	job.listed = time.Now().UTC()
+	job.listed, job.work.Began = time.Now().UTC(), job.catalog.Time
 	previous, err := job.previous(ctx)
 	if err != nil {
 		return err
@@ -72,9 +74,11 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	if err := job.to.Expect(ctx, slices.Collect(maps.Keys(job.files))); err != nil && ctx.Err() == nil {
 		job.Log.Warn("cannot record the new volumes in advance; each backup records its own", "err", err)
 	}
-	if err := runInOrder(ctx, job.schedule(ctx), job.backUp); err != nil {
+	job.readBacks = newReadBacks(previous)
+	if err := runInOrder(ctx, job.schedule(ctx), job.backUpAndReadBack); err != nil {
 		return err
 	}
+	unchecked := job.readBacks.end(job.catalog)
 	job.catalog.Volumes = slices.DeleteFunc(job.catalog.Volumes, func(v volumeEntry) bool { return job.vanished[v.ID] })
 	fitted, omitted := job.catalog.fit(maxEntries)
 	if previous != nil {
@@ -88,7 +92,7 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	if previous != nil {
 		job.releaseBases(ctx, previous)
 	}
-	err = job.recordDeletions(ctx)
+	err = errors.Join(job.recordDeletions(ctx), unchecked)
 	if len(omitted) > 0 {
 		err = errors.Join(err, fmt.Errorf("the volumes were backed up, but not the settings and directories of %s, which exceed the catalog's limit of %d MiB: "+
 			"delete some, or back up the directories separately", strings.Join(omitted, ", "), maxEntries>>20))
@@ -226,8 +230,9 @@ func (job *clusterBackup) describeQuotas(ctx context.Context) error {
 	return err
 }
 
-// backUp backs up one volume, or the members of one group, and records the results.
-func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) error {
+// backUp backs up one volume, or the members of one group, and records the results. It reports whether a restore
+// would take the content of all of them from the new backups.
+func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) (complete bool, _ error) {
 	defer func() {
 		for _, v := range entries {
 			job.work.Finish(v.ID)
@@ -235,6 +240,7 @@ func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) err
 	}()
 
 	var attempts []attempt
+	saved := 0
 	for _, v := range entries {
 		f := job.files[v.ID]
 		if f.Mark != "" && f.Image == nil { // the mark of an image volume is that of its draft
@@ -244,13 +250,16 @@ func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) err
 		if !slices.ContainsFunc(attempts, func(a attempt) bool { return a.volume.ID == v.ID }) {
 			more, err := job.attempt(ctx, f)
 			if err != nil {
-				return err
+				return false, err
 			}
 			attempts = append(attempts, more...)
 		}
 		r, err := job.complete(ctx, v, attemptOf(f, attempts))
 		if stopsAll(ctx, err) {
-			return err
+			return false, err
+		}
+		if r.Outcome == BackedUp {
+			saved++
 		}
 		r.Volume = v.Path
 		job.results.add(r, err)
@@ -260,7 +269,9 @@ func (job *clusterBackup) backUp(ctx context.Context, entries []volumeEntry) err
 			job.results.add(Result{Volume: a.volume.File, Outcome: BackedUp, Time: a.made.Time.UTC(), Note: "in group " + a.volume.Group}, a.err)
 		}
 	}
-	return nil
+
+	breaksSet := func(a attempt) bool { return a.err != nil || a.volume.Group != "" && len(a.made.Members) == 0 }
+	return saved == len(entries) && !slices.ContainsFunc(attempts, breaksSet), nil
 }
 
 // maxRenames is how often the backup of a volume starts over because the volume was renamed.

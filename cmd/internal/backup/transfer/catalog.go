@@ -153,6 +153,10 @@ type volumeEntry struct {
 	// Published has the first base that had each name, with the most recently used names last.
 	Published entries[baseEntry] `json:",omitempty"`
 
+	// UnreadSince is set if the run could not read back the volume's older backups. The next run's share begins at that
+	// time, instead of at the Time of the catalog (readback.go).
+	UnreadSince time.Time `json:",omitzero"`
+
 	implied bool // by a backup; the settings are unknown
 
 	listed      time.Time // the Time of the catalog that has this entry; set by mergeCatalogs
@@ -170,6 +174,9 @@ type baseEntry struct {
 }
 
 func (b baseEntry) hidden() bool { return b.Name == "" }
+
+// String returns the name of the snapshot, or the time of a hidden one.
+func (b baseEntry) String() string { return cmp.Or(b.Name, timeText(b.Time)) }
 
 // scope identifies the catalog among those of its cluster.
 func (c *catalog) scope() string { return c.User + "\n" + c.Directory }

@@ -38,6 +38,9 @@ type Result struct {
 	Time    time.Time `json:",omitzero"`  // of the backup that was made, or that the volume holds
 	Note    string    `json:",omitempty"` // for Failed, the error
 	Lags    bool      `json:",omitempty"` // the volume has newer backups, which are not part of a complete set of its group
+
+	// LacksShares means that the restore has not added the shares that Note lists. See [RestoreAllOptions.Shares].
+	LacksShares bool `json:",omitempty"`
 }
 
 // Outcome summarizes what happened to a volume.

@@ -336,7 +336,7 @@ func (f *family) interplayRow(enter func(*family), restored, standby *site) stri
 		f.t.Errorf("%s: the backup has turned %s into %s", f.dir, source, after)
 	}
 
-	f.restoreTo(restored, RestoreAllOptions{})
+	f.restoreTo(restored, RestoreAllOptions{Shares: true})
 	written := f.storedBlocks(restored)
 	if written > f.written+f.written/10 {
 		f.t.Errorf("%s: the restore wrote %d blocks, and the source only %d", f.dir, written, f.written)

@@ -234,6 +234,8 @@ func TestRecovery(t *testing.T) {
 		{"copies", testStandbyDropsImagesOfJobs}, {"wayback", testWayBackWithImages}, {"repeated", testRepeatedRestoreOfImages},
 		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},
 		{"unsureimage", testFailoverKeepsUnknownWritesAsImage}, {"v011", testImagesOfVersion0110}, {"timeofday", testStandbyFollowsTimeOfDay},
+		{"decay", testRunRepairsBase}, {"skipped", testRunReadsSkippedVolume}, {"listed", testRestoreListsShares}, {"heirs", testStandbyFollowsHeirs},
+		{"badpiece", restoreWithDamagedBase("/badpiece", decaying.basePiece)}, {"badmanifest", restoreWithDamagedBase("/badmanifest", decaying.baseManifest)},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
 			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently

@@ -26,9 +26,10 @@ type RestoreAllOptions struct {
 	Pools     map[string]string // maps pools of the catalog to pools of this cluster; the key "" maps all others
 	Follow    bool              // leave the volumes on standby, and pin their backups for the next call
 	Overwrite bool              // snapshot and overwrite volumes that have content of their own
+	Shares    bool              // share the snapshots as the backups record it, instead of listing those shares; Follow implies it
 
 	// At, if set, restores the volumes that were not deleted by then, from their newest backups up to that time.
-	// It changes no existing volume, and so excludes Follow and Overwrite.
+	// It changes no existing volume, and so excludes Follow and Overwrite. It adds no share.
 	At time.Time
 }
 
@@ -36,6 +37,7 @@ type RestoreAllOptions struct {
 // what is missing, so repeating it resumes an interrupted call or follows newer backups. It never
 // deletes a volume. It also restores the volumes that have a backup but are missing from the catalog,
 // and names the deleted ones. A volume that fails does not stop the others, but causes an error.
+// So does a damaged base, without which its volume and its clones are still restored.
 // The members of a group get their latest complete set; see restoregroup.go.
 //
 // Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
@@ -124,7 +126,7 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err = each(ctx, job.catalog.generations(), job.restoreVolume); err == nil {
 		err = job.settleParents(ctx)
 	}
-	return errors.Join(err, unreadable, misplaced, quotas)
+	return errors.Join(err, job.lostBases(), unreadable, misplaced, quotas)
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.

@@ -1,13 +1,14 @@
 package transfer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
 
 // Hidden snapshots, and volumes whose deletion is deferred, last only while they have clones. But a restore creates
@@ -36,15 +37,56 @@ func (r *volumeRestore) missingBases(ctx context.Context) (steps []step, err err
 		}
 		b, err := r.baseBackup(ctx, base.Time)
 		switch {
+		case errors.Is(err, backup.ErrNoBackup):
+			r.notes = append(r.notes, "snapshot "+base.String()+" has no backup, so its clones may use more space")
+		case errors.Is(err, backup.ErrDamaged):
+			r.lose(base, err)
 		case err != nil:
 			return nil, err
-		case b == nil:
-			r.notes = append(r.notes, "snapshot "+cmp.Or(base.Name, timeText(base.Time))+" has no backup, so its clones may use more space")
 		default:
-			steps = append(steps, step{*b, &base})
+			steps = append(steps, step{b, &base})
 		}
 	}
 	return steps, nil
+}
+
+// passesOver reports whether the restore continues after a step has failed with err, and records the loss of a base.
+// The next step overwrites whatever this one has written, and each clone has a complete backup of its own. But without
+// its image, an image volume would give jobs an older one.
+func (r *volumeRestore) passesOver(s step, err error) bool {
+	if _, damaged := errors.AsType[*backup.DamageError](err); !damaged {
+		return false
+	}
+	if s.base == nil { // see resumeFill
+		return true
+	}
+	if r.entry.isImage(s.base.Time) {
+		return false
+	}
+
+	r.lose(*s.base, err)
+	return true
+}
+
+// lose records that a base cannot be restored.
+func (r *volumeRestore) lose(base baseEntry, damage error) {
+	r.lost = append(r.lost, r.entry.Path+"@"+base.String())
+	r.notes = append(r.notes, fmt.Sprintf("its snapshot %v is not restored: %v", base, damage))
+}
+
+// lostBases returns an error that names the damaged bases, or nil if there are none.
+func (job *clusterRestore) lostBases() error {
+	var lost []string
+	for _, r := range job.attempted {
+		lost = append(lost, r.lost...)
+	}
+	if len(lost) == 0 {
+		return nil
+	}
+
+	slices.Sort(lost)
+	return fmt.Errorf("these snapshots are not restored, because their backups are damaged: %s. Their clones do not need them, but may use more space",
+		strings.Join(lost, ", "))
 }
 
 // awaitsClone reports whether the restore has yet to create a clone of a base.

@@ -96,13 +96,13 @@ func (v volumeEntry) awaitsGuests(s client.Snapshot) bool {
 	return v.Image != nil && !v.imageChosen && micros(s.Time).After(v.listed)
 }
 
-// baseBackup returns a backup with the content of the base of a time, or nil. For the image, that is the latest backup,
+// baseBackup returns a backup with the content of the base of a time. For the image, that is the latest backup,
 // so that the restore depends on no other.
-func (r *volumeRestore) baseBackup(ctx context.Context, t time.Time) (*backup.Backup, error) {
+func (r *volumeRestore) baseBackup(ctx context.Context, t time.Time) (backup.Backup, error) {
 	if r.latest.ImageTime.Equal(t) {
-		return new(r.latest), nil
+		return r.latest, nil
 	}
-	return r.optional(r.from.At(ctx, r.entry.ID, t))
+	return r.from.At(ctx, r.entry.ID, t)
 }
 
 // isFaultyImage reports whether the base of a time is the image, and a backup has corrected its blocks since the

@@ -131,7 +131,7 @@ func testGuestsOfBackups(t *testing.T, a, b *site) {
 		a.backUp(sub)
 		c.afterRun(db)
 
-		b.restore(RestoreAllOptions{Directory: sub, At: c.at}, map[string]Outcome{db: Restored})
+		b.restore(RestoreAllOptions{Directory: sub, At: c.at, Shares: true}, map[string]Outcome{db: Restored})
 		b.wantGuests(db, c.want)
 		b.must(b.Restore(ctx, a.latest(db), b.repo, sub+"/single", new(backup.Work)))
 		b.wantGuests(sub+"/single", "")
@@ -341,7 +341,7 @@ func testImagesOfVersion0100(t *testing.T, a, b *site) {
 
 	a.prune()
 	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
-	a.restore(RestoreAllOptions{Directory: dir}, map[string]Outcome{db: Restored})
+	a.restore(RestoreAllOptions{Directory: dir, Shares: true}, map[string]Outcome{db: Restored})
 	a.wantImage(db, "web", blocks{0: 2})
 
 	a.backUp(dir)
@@ -364,7 +364,7 @@ func testImagesOfVersion0110(t *testing.T, a, _ *site) {
 	a.must(a.API.SetQuota(t.Context(), client.SetQuotaRequest{For: "eve", Size: 100})) // an earlier scenario has left her over quota
 
 	a.prune()
-	a.restore(RestoreAllOptions{Directory: dir}, map[string]Outcome{db: Restored})
+	a.restore(RestoreAllOptions{Directory: dir, Shares: true}, map[string]Outcome{db: Restored})
 	a.wantGuests(db, "+eve")
 	a.wantImage(db, "eve", blocks{0: 2})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -12,16 +13,23 @@ import (
 // A restore gives each snapshot the share that the source's snapshot of the same time has. A name could stand for
 // other content here. An update ends shares before it writes, so that a failing update keeps no former guest.
 // It adds shares once their snapshots exist.
+//
+// The owner may have ended a share since the backup. A standby site learns of that with its next update, but a
+// single restore does not. So that one only lists the shares, unless it has the option Shares.
 
 // A shareEntry names the guests of a base.
 type shareEntry struct {
 	Time time.Time
 	With entries[string] `json:",omitempty"`
 	All  bool            `json:",omitempty"`
+
+	// See client.Snapshot. Version 0.13.0 ignores these, so that later images inherit all guests.
+	LimitsHeirs bool            `json:",omitempty"`
+	Heirs       entries[string] `json:",omitempty"`
 }
 
 func shareOf(s client.Snapshot) shareEntry {
-	return shareEntry{Time: micros(s.Time), With: s.SharedWith, All: s.SharedWithAll}
+	return shareEntry{Time: micros(s.Time), With: s.SharedWith, All: s.SharedWithAll, LimitsHeirs: s.LimitsHeirs, Heirs: s.Heirs}
 }
 
 // shareAt returns the share of the base with a time. It is zero if there is none.
@@ -114,12 +122,25 @@ func (job *clusterRestore) endShares(ctx context.Context, v volumeEntry, f clien
 	return nil
 }
 
-// restoreShares gives the volume the shares of its source. A restore to an earlier time adds none, because the
-// owner may have ended them since.
+// restoreShares gives the volume the shares of its source, as far as the options allow.
 func (r *volumeRestore) restoreShares(ctx context.Context) error {
 	if err := r.endShares(ctx, r.entry, r.file); err != nil {
 		return err
 	}
+	return r.addShares(ctx)
+}
+
+// completeShares is addShares for a volume that is in service. The user can thus review the shares that a restore has
+// listed, and then repeat it with the option Shares. The guests of one owner are not those of another.
+func (r *volumeRestore) completeShares(ctx context.Context) error {
+	if r.Follow || r.file.User != r.entry.Owner || r.file.Deleting {
+		return nil
+	}
+	return r.addShares(ctx)
+}
+
+// addShares adds or lists the guests that the volume's snapshots lack. A restore to an earlier time does neither.
+func (r *volumeRestore) addShares(ctx context.Context) error {
 	if len(r.entry.Shares) == 0 || r.rewinds() {
 		return nil
 	}
@@ -143,18 +164,41 @@ func (r *volumeRestore) restoreShares(ctx context.Context) error {
 	return nil
 }
 
-// addShare gives s the guests that it lacks. The restore continues without them if the cluster or the token
-// cannot share.
+// addShare gives s the guests that it lacks, or only lists them. The restore continues without them if the cluster or
+// the token cannot share.
 func (r *volumeRestore) addShare(ctx context.Context, s client.Snapshot, want shareEntry) error {
 	lacking := without(want.With, s.SharedWith)
-	if s.SharedWithAll == want.All && len(lacking) == 0 {
+	hasGuests := s.SharedWithAll || !want.All && len(lacking) == 0
+	hasHeirs := s.LimitsHeirs == want.LimitsHeirs && slices.Equal(s.Heirs, want.Heirs)
+	switch inService := stateOf(r.file) != client.Standby; {
+	case hasGuests && (hasHeirs || inService):
 		return nil
+	case !r.Shares && !r.Follow && !hasGuests:
+		r.listShare(s, lacking, want.All)
+		return nil
+	case !hasHeirs && !inService:
+		lacking = want.With // naming a guest also makes it an heir
 	}
 
-	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{User: r.User, UUID: s.UUID, With: lacking, All: want.All})
-	if client.Refused(err, client.NotSupported) || client.Refused(err, client.InvalidUser) {
+	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{
+		User: r.User, UUID: s.UUID, With: lacking, All: want.All, LimitsHeirs: want.LimitsHeirs, Heirs: want.Heirs,
+	})
+	switch {
+	case client.Refused(err, client.NotSupported), client.Refused(err, client.InvalidUser):
 		r.noteOnce(fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
 		return nil
+	case err == nil && !r.Follow && !hasGuests:
+		r.noteOnce(fmt.Sprintf("its snapshot %s is shared again", s.Name))
 	}
 	return err
+}
+
+// listShare reports the guests that the restore does not give to s.
+func (r *volumeRestore) listShare(s client.Snapshot, guests []string, all bool) {
+	text := strings.Join(guests, ", ")
+	if all {
+		text = "all users"
+	}
+	r.noteOnce(fmt.Sprintf("its snapshot %s was shared with %s", s.Name, text))
+	r.lacksShares = true
 }

@@ -134,7 +134,7 @@ func testRefreshDuringBackup(t *testing.T, a, b *site) {
 	a.intercept.Store(nil)
 	f.wantShares(a, "bob", "")
 
-	f.restoreTo(b, RestoreAllOptions{})
+	f.restoreTo(b, RestoreAllOptions{Shares: true})
 	if got := f.compare(b, content); got != "a<image b<image g@image+all" {
 		t.Errorf("restored %s", got)
 	}
@@ -159,5 +159,60 @@ func testStandbyDropsOldImages(t *testing.T, a, b *site) {
 
 	if got, _ := f.survey(b); got != "a<image b<image g@image@local@v2+all" {
 		t.Errorf("the standby site has %s", got)
+	}
+}
+
+// A share may have ended after the backup, so a restore adds it only on request.
+func testRestoreListsShares(t *testing.T, a, b *site) {
+	f := newFamily(a, "/listed")
+	f.share("image", "bob", "eve")
+	f.takeSnapshot("new")
+	f.share("new")
+	f.backUp(f.dir)
+
+	b.restoreDespiteKills(RestoreAllOptions{Directory: f.dir}, func() {})
+	results, err := b.RestoreAll(f.ctx, b.repo, RestoreAllOptions{Directory: f.dir}, new(backup.Work))
+	b.must(err)
+	const want = "its snapshot image was shared with bob, eve; its snapshot new was shared with all users"
+	if g := results[len(results)-1]; !g.LacksShares || g.Note != want {
+		t.Errorf("the result is %+v", g)
+	}
+	f.wantShares(b, "bob", "")
+
+	f.restoreTo(b, RestoreAllOptions{Shares: true})
+	f.wantShares(b, "bob", "image new")
+	f.wantShares(b, "joe", "new")
+}
+
+// After a failover, the saves still omit the guest that a withdrawn image has omitted.
+func testStandbyFollowsHeirs(t *testing.T, a, b *site) {
+	const dir, cache = "/heirs", "/heirs/cache"
+	ctx := t.Context()
+	follow := func(wantLimit bool) {
+		t.Helper()
+		a.backUp(dir)
+		b.must(failed(b.RestoreAll(ctx, b.repo, RestoreAllOptions{Follow: true}, new(backup.Work))))
+		all, err := b.snapshots(ctx, cache)
+		if images := shareable(all); err != nil || len(images) != 1 || images[0].LimitsHeirs != wantLimit || guestsWord(images[0]) != "+ci+web" {
+			t.Fatalf("the standby site has %+v, %v", images, err)
+		}
+	}
+	withdraw := func() {
+		bad := a.save(client.BeginDraftRequest{File: cache, Keep: 2, With: []string{"ci"}}, 1, 2)
+		a.must(a.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: "ann", UUID: bad.UUID, Deferred: true}))
+	}
+
+	good := a.save(client.BeginDraftRequest{File: cache, Bytes: 1 << 30, With: []string{"ci", "web"}}, 1, 1)
+	follow(false)
+	withdraw()
+	follow(true)
+	a.must(a.API.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: "ann", UUID: good.UUID, With: []string{"web"}}))
+	follow(false)
+	withdraw()
+	follow(true)
+
+	b.must(failed(b.Failover(ctx, dir)))
+	if got := guestsWord(b.save(client.BeginDraftRequest{File: cache}, 1, 3)); got != "+ci" {
+		t.Errorf("the next image has the guests %s", got)
 	}
 }

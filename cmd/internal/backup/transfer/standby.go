@@ -63,10 +63,11 @@ type volumeRestore struct {
 
 	activatesLast bool // see settleParents
 
-	outcome Outcome
-	notes   []string
-	lags    bool // see Result.Lags
-	err     error
+	outcome           Outcome
+	notes             []string
+	lags, lacksShares bool     // see Result
+	lost              []string // the bases that are damaged, as VOLUME@SNAPSHOT
+	err               error
 }
 
 // restoreVolume restores a volume and records the result. It returns an error only if that would fail
@@ -92,7 +93,10 @@ func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) err
 }
 
 func (r *volumeRestore) result() Result {
-	return Result{Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; "), Lags: r.lags}
+	return Result{
+		Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; "),
+		Lags: r.lags, LacksShares: r.lacksShares,
+	}
 }
 
 // noteOnce adds a note to the result, unless that has it.
@@ -141,7 +145,7 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 	case r.entry.Deleting && r.file.Deleting && r.related(): // it accepts no writes
 		return Unchanged, nil
 	case r.inServiceAndCurrent(), r.frozen() && !r.mirrors(r.file.User):
-		return Unchanged, nil
+		return Unchanged, r.completeShares(ctx)
 	case r.frozen():
 		return Unchanged, r.restoreSettingsAndShares(ctx)
 	}
@@ -290,13 +294,16 @@ func (r *volumeRestore) restoreData(ctx context.Context) (Outcome, error) {
 			return "", err
 		}
 	}
-	for _, s := range steps {
+	for i, s := range steps {
 		pin, err := r.from.Pin(ctx, s.backup, "restore\n"+r.cluster)
 		if err != nil {
 			return "", err
 		}
 		if err = r.apply(ctx, s); err == nil && s.backup.Time.Equal(r.latest.Time) {
 			err = r.retain(ctx)
+		}
+		if dispensable := i < len(steps)-1; dispensable && r.passesOver(s, err) {
+			err = r.lookUp(ctx)
 		}
 		if err != nil {
 			pin.Suspend()
@@ -696,7 +703,7 @@ func (r *volumeRestore) nearest(ctx context.Context) (landmark, error) {
 		case had != nil && had.Staged == s.UUID:
 			b, err = r.optional(r.from.At(ctx, had.Source, micros(s.Time)))
 		case r.entry.hasBase(micros(s.Time)) && !r.isFaultyImage(micros(s.Time)):
-			b, err = r.baseBackup(ctx, micros(s.Time))
+			b, err = r.optional(r.baseBackup(ctx, micros(s.Time)))
 		}
 		if b != nil || err != nil {
 			return landmark{s.UUID, b}, err

@@ -391,7 +391,7 @@ func (m *twins) restoreLatest() {
 }
 
 func (m *twins) restoreAll() {
-	m.restoreTo(m.spare, RestoreAllOptions{From: m.clusterID()})
+	m.restoreTo(m.spare, RestoreAllOptions{From: m.clusterID(), Shares: true})
 	m.checkSpare(m.restorable())
 }
 
