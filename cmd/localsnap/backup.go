@@ -196,8 +196,10 @@ type backupCreate struct {
 	Init       bool   `help:"Create the repository if there is none. Its directory or bucket must exist. Without this flag, an unmounted backup disk is an error."`
 	encryption `embed:""`
 
-	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups download all unchanged blocks from the repository and compare them, or never. Default: ${default}."`
-	Full  bool      `help:"Download all blocks from the repository now, and replace those that are damaged or differ from the volume."`
+	sameClusterFlag `embed:""`
+
+	Check backupAge `default:"30d" placeholder:"DURATION" help:"Time within which successive backups download all unchanged blocks from the repository and compare them, such as 180d, or never. Default: ${default}."`
+	Full  bool      `help:"Compare all blocks now, and replace those that are damaged or differ. It reads each volume's entire size, including the holes. To repair only damage, run backup verify and then an ordinary backup."`
 
 	source source // Volume, parsed
 }
@@ -248,6 +250,10 @@ func (c *backupCreate) connect(ctx context.Context, a *access) (*transfer.Cluste
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := c.checkOutside(ctx, a.within(c.Waiting), c.Place, c.override()); err != nil {
+		return nil, nil, err
+	}
+
 	cluster.Frozen = c.local(a).Frozen
 	var create *encryption
 	if c.Init {
@@ -436,6 +442,7 @@ type backupRestore struct {
 	At        pointInTime `placeholder:"TIME" help:"With --all: restore the volumes that were not deleted by this time, each from its newest backup up to then. Existing volumes stay as they are."`
 	Follow    bool        `help:"With --all: keep the volumes on standby, for repeated updates, until backup failover."`
 	Overwrite bool        `help:"With --all: snapshot and overwrite volumes that were written in this cluster."`
+	Shares    bool        `help:"With --all: share the snapshots again, although a share may have ended after the backup. Without it, the shares are only listed. --follow implies it."`
 }
 
 func (*backupRestore) Help() string {
@@ -471,6 +478,8 @@ func (c *backupRestore) Validate() error {
 		return errors.New("--at requires --all: select the backup of one volume as VOLUME@TIME")
 	case !c.At.IsZero() && (c.Follow || c.Overwrite):
 		return errors.New("--at changes no existing volume, so it excludes --follow and --overwrite")
+	case c.Shares && (!c.All || !c.At.IsZero()):
+		return errors.New("--shares requires --all, and excludes --at: share single snapshots with localsnap snapshot share")
 	case c.All:
 	case c.From != "" || c.Follow || c.Overwrite || len(pools) > 0 && pools[""] == "" || len(pools) > 1:
 		return errors.New("--from, --follow, --overwrite and --pool OLD=NEW require --all")

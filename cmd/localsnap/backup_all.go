@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -68,7 +70,9 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 			return err
 		}
 	}
-	options := transfer.RestoreAllOptions{From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite, At: c.At.Time}
+	options := transfer.RestoreAllOptions{
+		From: c.From, Directory: path.Clean("/" + c.Backup), Pools: c.pools(), Follow: c.Follow, Overwrite: c.Overwrite, Shares: c.Shares, At: c.At.Time,
+	}
 	var results []transfer.Result
 	var done uint64
 	err := c.work(ctx, a.err, "restore from "+from.String(), func(w *backup.Work) (err error) {
@@ -76,7 +80,13 @@ func (c *backupRestore) runAll(ctx context.Context, a *access, cluster *transfer
 		_, done, _ = w.Progress()
 		return err
 	})
-	return a.showResults(results, err, "; "+bytesize.About(done)+" processed")
+
+	err = a.showResults(results, err, "; "+bytesize.About(done)+" processed")
+	if slices.ContainsFunc(results, func(r transfer.Result) bool { return r.LacksShares }) {
+		fmt.Fprintln(a.err, "note: the listed shares are not restored, because their owners may have ended them after the backup. "+
+			"To add all of them, repeat this command with --shares. To add single ones, use localsnap snapshot share")
+	}
+	return err
 }
 
 // pools returns the --pool flags as a map from old to new names. A plain name has the key "".
@@ -137,18 +147,29 @@ type backupExpect struct {
 	Age  backupAge `arg:"" help:"The age at which its last backup is stale, such as 8d, or never if it needs no backups."`
 }
 
-// backupAge is a duration in seconds, or 0 for never.
-type backupAge seconds
+// backupAge is a duration in seconds, or 0 for never. It is usually days or months, so it needs an unambiguous unit.
+type backupAge uint64
+
+var (
+	bareNumber   = regexp.MustCompile(`^[ +0-9.]+$`)
+	unitM        = regexp.MustCompile(`[0-9.] ?m([^a-z]|$)`)
+	clockContext = regexp.MustCompile(`[0-9.] ?[hHs]`) // beside hours or seconds, as in 1h30m, m cannot mean months
+)
 
 func (b *backupAge) UnmarshalText(text []byte) error {
 	if string(text) == "never" {
 		*b = 0
 		return nil
 	}
-	err := (*seconds)(b).UnmarshalText(text)
-	if err == nil && *b == 0 {
+	if mayMeanMonths := unitM.Match(text) && !clockContext.Match(text); mayMeanMonths || bareNumber.Match(text) {
+		return fmt.Errorf("%.64q has no clear unit: write days as in 180d, minutes as in 90min, or never", text)
+	}
+
+	n, err := parseCount(text, time.Second, "seconds")
+	if err == nil && n == 0 {
 		err = errors.New("must be at least a minute, or never")
 	}
+	*b = backupAge(n)
 	return err
 }
 

@@ -46,7 +46,7 @@ type backupJobSet struct {
 
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume. Default: 7d,4w,12mo."`
 	ExpireDeleted *jobExpiry `placeholder:"DURATION" help:"Delete the backups of a volume this long after its deletion, such as 30d, or never. Default: never."`
-	Check         *backupAge `placeholder:"DURATION" help:"Time within which the runs download all unchanged blocks from the repository and compare them, or never. Default: 30d."`
+	Check         *backupAge `placeholder:"DURATION" help:"Time within which the runs download all unchanged blocks from the repository and compare them, such as 180d, or never. Default: 30d."`
 
 	Follow bool     `help:"Keep standby volumes up to date with the repository, instead of backing up to it."`
 	From   string   `placeholder:"CLUSTER" help:"With --follow: the UUID of the cluster to follow, if the repository has several."`
@@ -121,19 +121,46 @@ func (c *backupJobSet) Validate() error {
 	return c.encryption.check(c.Key)
 }
 
-// localZone returns the name of this machine's time zone.
+// utcSettings are the values of TZ that mean UTC, although they are not the name of a zone.
+var utcSettings = []string{"", "UTC0", "UTC+0", "UTC-0"}
+
+// localZone returns the name of this machine's time zone, or "" if it has none, as with a rule like CST-8.
 func localZone() string {
 	name, set := os.LookupEnv("TZ")
 	if !set {
-		name, _ = os.Readlink("/etc/localtime")
+		name = "/etc/localtime"
+	}
+	name = strings.TrimPrefix(name, ":") // POSIX allows a colon before the name or the file
+
+	isFile := filepath.IsAbs(name)
+	if isFile && !strings.Contains(name, "zoneinfo/") {
+		name, _ = os.Readlink(name)
 	}
 	if _, below, ok := strings.Cut(name, "zoneinfo/"); ok {
 		name = below
 	}
-	if _, err := time.LoadLocation(name); err != nil || name == "" || name == "Local" {
+	if _, err := time.LoadLocation(name); err == nil && name != "" && name != "Local" {
+		return name
+	}
+
+	_, offset := time.Now().Zone()
+	isUTC := slices.Contains(utcSettings, name)
+	if isFile { // it is missing, or a copy of a zone's file
+		isUTC = offset == 0
+	}
+	if isUTC {
 		return "UTC"
 	}
-	return name
+	return ""
+}
+
+// zone returns the time zone of a new job. It fails if the job would otherwise run at another time than the user expects.
+func (c *backupJobSet) zone() (string, error) {
+	name := cmp.Or(c.Zone, localZone())
+	if usesTimeOfDay := !c.Follow || c.At != ""; name == "" && usesTimeOfDay {
+		return "", errors.New("neither TZ nor /etc/localtime names a known time zone: add --zone, such as --zone Europe/Berlin or --zone UTC")
+	}
+	return cmp.Or(name, "UTC"), nil
 }
 
 // plan applies the flags to the settings of the existing job, which may be nil.
@@ -146,9 +173,14 @@ func (c *backupJobSet) plan(existing *client.BackupJob) (p client.BackupPlan, er
 	case c.Place == "":
 		return p, fmt.Errorf("backup job %s does not exist: to create it, also give a repository", word(c.Name))
 	case c.Follow:
-		p = client.BackupPlan{Follow: true, Directory: "/", At: "02:00", Zone: localZone(), Every: 15 * 60}
+		p = client.BackupPlan{Follow: true, Directory: "/", At: "02:00", Every: 15 * 60}
 	default:
-		p = client.BackupPlan{Directory: "/", At: "02:00", Zone: localZone(), Every: uint64(day.Seconds()), Keep: defaultKeep}
+		p = client.BackupPlan{Directory: "/", At: "02:00", Every: uint64(day.Seconds()), Keep: defaultKeep}
+	}
+	if existing == nil {
+		if p.Zone, err = c.zone(); err != nil {
+			return p, err
+		}
 	}
 	p.At, p.Zone, p.Every = cmp.Or(c.At, p.At), cmp.Or(c.Zone, p.Zone), cmp.Or(uint64(c.Every), p.Every)
 	p.Directory, p.From, p.Keep = path.Clean(cmp.Or(c.Directory, p.Directory)), cmp.Or(c.From, p.From), cmp.Or(allowlist.PolicyText(c.Keep.Policy), p.Keep)
@@ -237,8 +269,10 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 			return nil, err
 		}
 	}
-	if err := c.checkOutside(ctx, a, *p); err != nil {
-		return nil, err
+	if !p.Follow {
+		if err := c.checkOutside(ctx, a, p.Repository, override{given: c.Init, how: "--init"}); err != nil {
+			return nil, err
+		}
 	}
 	if p.RepositoryID, err = c.identify(ctx, a, allowed, *p); err != nil {
 		return nil, err

@@ -167,3 +167,36 @@ func TestAllowListSuppliesTheKey(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestBackupAgeNeedsAClearUnit(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]backupAge{"never": 0, "90min": 5400, "1h30m": 5400, "2m30s": 150, "300s": 300, "180d": 180 * 86400, "1w 1d": 8 * 86400} {
+		var got backupAge
+		if err := got.UnmarshalText([]byte(text)); err != nil || got != want {
+			t.Errorf("%q is %d seconds, want %d: %v", text, got, want, err)
+		}
+	}
+	for _, text := range []string{"6m", "6 m", "1.5m", "1y6m", "1m15d", "6M", "6mo", "30", "+30", "0", "0s", "-1h"} {
+		if new(backupAge).UnmarshalText([]byte(text)) == nil {
+			t.Errorf("%q is accepted", text)
+		}
+	}
+}
+
+func TestZoneOfANewJob(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "localtime")
+	if err := os.Symlink("../usr/share/zoneinfo/Asia/Shanghai", link); err != nil {
+		t.Fatal(err)
+	}
+	for setting, want := range map[string]string{
+		"Asia/Shanghai": "Asia/Shanghai", ":Asia/Shanghai": "Asia/Shanghai", ":/usr/share/zoneinfo/Asia/Shanghai": "Asia/Shanghai", ":" + link: "Asia/Shanghai",
+		"": "UTC", ":": "UTC", "UTC0": "UTC",
+		"CST-8": "", "Asia/Shangai": "", // refused
+	} {
+		t.Setenv("TZ", setting)
+		p, err := (&backupJobSet{Name: "nightly", Place: "/mnt/backup"}).plan(nil)
+		if p.Zone != want || (err != nil) != (want == "") {
+			t.Errorf("TZ=%s gives the zone %q, want %q: %v", setting, p.Zone, want, err)
+		}
+	}
+}

@@ -23,6 +23,9 @@ import (
 type clusterBackup struct {
 	Force bool   `help:"Overwrite the file if it exists. A backup of another cluster, or from before a restore, is retained as FILE.CLUSTER-ID."`
 	File  string `arg:"" help:"Output file."`
+
+	sameClusterFlag `embed:""`
+	diskState       `embed:""`
 }
 
 func (*clusterBackup) Help() string {
@@ -41,6 +44,10 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: specify the name of the backup", c.File)
 	}
+	if err := c.checkOutside(ctx, a, filepath.Dir(c.File), c.override()); err != nil {
+		return err
+	}
+
 	file, err := client.CollectBackup(
 		func(r client.GetBackupPartRequest) (client.BackupPartReply, error) {
 			return get(ctx, a, a.api.GetBackupPart, r)

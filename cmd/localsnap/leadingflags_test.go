@@ -16,10 +16,10 @@ func TestMoveLeadingFlags(t *testing.T) {
 		"--servers a node list":   "node list --servers=a",
 		"--servers=a --json --user ann volume list -r /d":   "volume list --servers=a --json --user=ann -r /d",
 		"--servers a run /v --mount /m -- make --servers b": "run /v --servers=a --mount /m -- make --servers b",
-		"--servers a --help":                                "--help",
-		"--servers a":                                       "",
-		"--servers":                                         "--servers",
-		"--force volume list":                               "--force volume list",
+		"--servers a --help":  "--help",
+		"--servers a":         "",
+		"--servers":           "--servers",
+		"--force volume list": "--force volume list",
 	} {
 		if got := strings.Join(moveLeadingFlags(strings.Fields(line)), " "); got != want {
 			t.Errorf("%q becomes %q, want %q", line, got, want)
