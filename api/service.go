@@ -74,7 +74,7 @@ func (s *Server) service(stopping <-chan struct{}) *service {
 	}
 	api := &service{
 		metadata: s.Metadata,
-		executor: actions.NewExecutor(s.Metadata, historyOf(s.Metadata)),
+		executor: actions.NewExecutor(s.Metadata, s.history),
 		log:      cmp.Or(s.Log, slog.New(slog.DiscardHandler)),
 		now:      now,
 		timeout:  cmp.Or(s.Timeout, defaultTimeout),

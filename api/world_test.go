@@ -90,8 +90,6 @@ func (w *world) Recorder() *Recorder { return w.recorder }
 
 func (w *world) RunsMoves() bool { return w.movers }
 
-func (w *world) WakeMover() {}
-
 // PauseMove finds the move, which has no writer.
 func (w *world) PauseMove(_ context.Context, run fsm.MoveRun, _ bool) error {
 	return w.ReadLocal(func(s *fsm.State) error {
@@ -99,8 +97,6 @@ func (w *world) PauseMove(_ context.Context, run fsm.MoveRun, _ bool) error {
 		return err
 	})
 }
-
-func (w *world) ThrottleMove(fsm.MoveRun, uint64) error { return nil }
 
 func (w *world) Strangers() ([]cluster.Stranger, error) { return nil, nil }
 
@@ -166,6 +162,7 @@ func (w *world) volume(t testing.TB, path string) fsm.Volume {
 // without a leader.
 type member struct {
 	cluster.Membership
+	leadertest.Idle
 
 	mu     sync.Mutex
 	looks  int    // how often Leader was called
@@ -203,6 +200,10 @@ func (m *member) ReadLocal(fn func(*fsm.State) error) error {
 	}
 	return fn(empty.State())
 }
+
+func (m *member) Peek(fn func(*fsm.State) error) error { return m.ReadLocal(fn) }
+
+func (m *member) Recorder() *Recorder { return nil }
 
 func (m *member) Leader() (string, bool, bool) {
 	m.mu.Lock()

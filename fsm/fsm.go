@@ -23,8 +23,8 @@ type FSM struct {
 	upgraded atomic.Bool            // Admit has seen that db has the newest format, which no command lowers
 	decoded  *copysetCache
 
-	observe                       *func(command string, took time.Duration) // see TimeCommands; a pointer keeps FSM comparable
-	commandAccesses, viewAccesses atomic.Uint64                             // see Accesses
+	observe                       func(command string, took time.Duration) // see TimeCommands
+	commandAccesses, viewAccesses atomic.Uint64                            // see Accesses
 
 	mu       sync.RWMutex // held for writing while db is replaced
 	applying sync.Mutex   // held by Apply and Check; acquired after mu

@@ -14,7 +14,7 @@ func (f *FSM) Accesses() (byCommands, byViews uint64) {
 
 // TimeCommands makes Apply call observe after each command, with the name of its type. The caller must not call it
 // while Apply runs.
-func (f *FSM) TimeCommands(observe func(command string, took time.Duration)) { f.observe = &observe }
+func (f *FSM) TimeCommands(observe func(command string, took time.Duration)) { f.observe = observe }
 
 // applyTimed applies a command, and reports its time.
 func (f *FSM) applyTimed(c Command, s *State) (any, error) {
@@ -27,6 +27,6 @@ func (f *FSM) applyTimed(c Command, s *State) (any, error) {
 	if once, wraps := c.(Once); wraps {
 		c = once.Command
 	}
-	(*f.observe)(reflect.TypeOf(c).Name(), time.Since(began))
+	f.observe(reflect.TypeOf(c).Name(), time.Since(began))
 	return value, err
 }

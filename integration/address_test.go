@@ -174,9 +174,7 @@ func TestAddressOutages(t *testing.T) {
 		}
 	}
 
-	// m1 becomes the holder, so its own request would pass.
-	do(block + `; refused 'cannot use 10.0.0.50: nothing answers.*removed again' ssh root@10.0.0.1 localsnap cluster address set 10.0.0.50; ` + unblock)
-	s.awaitAdmin("localsnap cluster address set 10.0.0.50")
+	do("localsnap cluster address set 10.0.0.50")
 	s.setUpWebhook()
 
 	do(block)
@@ -193,6 +191,9 @@ func TestAddressOutages(t *testing.T) {
 	awaitMessage("foreign machine answers")
 	do(`refused 'certificate for "stranger"' localsnap doctor; ssh root@10.0.0.10 systemctl stop keepalived`)
 	awaitMessage("address works again")
+
+	// The holder's own request passes, so set must ask another node.
+	do(block + `; refused 'node m. cannot use 10.0.0.50: nothing answers' ssh root@10.0.0.$(holders) localsnap cluster address set 10.0.0.50 --host disks`)
 }
 
 // An addressFault happens to the holder, whose number is $h in its scripts.

@@ -145,7 +145,7 @@ func checkAddressWorks(e *examination) {
 		}
 		if slices.ContainsFunc(address.Nodes, func(n client.Balancer) bool { return n.Tried.Reaches && !n.Tried.Outage }) {
 			f.Severity, f.Title = Warning, "the cluster's address does not work from each machine"
-			f.Why = "Another node reaches it, but clients on a similar path cannot."
+			f.Why = "Clients on such a path cannot reach the cluster, although the latest request of another node has passed."
 		}
 		e.add(f).absorbedBy(e.shown(key("cluster-address", "")))
 	case !e.isOpen(k):

@@ -68,11 +68,7 @@ func (k *Collector) collect(ctx context.Context, c *client.Client) (e *doctor.Ev
 	e.Backups = required(q, c.ListOverdueBackups, client.OverdueBackupsRequest{Page: few})
 	e.BackupJobs = required(q, c.ListBackupJobs, client.ListBackupJobsRequest{})
 	e.Machines = required(q, c.ListMachines, client.ListMachinesRequest{})
-	if watch, err := c.GetWatch(ctx, client.WatchRequest{}); err == nil {
-		e.Watch = &watch
-	} else if hasNoWatcher := client.Refused(err, client.NotSupported); !hasNoWatcher {
-		q.err = errors.Join(q.err, err)
-	}
+	e.Watch = new(required(q, c.GetWatch, client.WatchRequest{}))
 	if q.err != nil { // discard the lists that have arrived, because without the others they suggest false causes
 		*k = Collector{}
 		return &doctor.Evidence{Now: time.Now(), Refusal: q.err}, when

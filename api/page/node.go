@@ -89,14 +89,11 @@ func (nodes nodeList) OfGateway(id string) string {
 	return ""
 }
 
-// nodes returns all nodes, or none if the visitor is no administrator or the leader does not track them.
+// nodes returns all nodes, or none if the visitor is no administrator.
 func (v *visitor) nodes(ctx context.Context) (nodeList, error) {
 	if !v.Admin {
 		return nil, nil
 	}
 	reply, err := v.api.ListNodes(ctx, client.ListNodesRequest{})
-	if client.Refused(err, client.NotSupported) {
-		return nil, nil
-	}
 	return reply.Nodes, err
 }

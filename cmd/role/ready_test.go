@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/localsnap/localsnap/api"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
@@ -82,12 +81,5 @@ func TestNewClusterReadiness(t *testing.T) {
 	for _, s := range append(servers, last) {
 		polltest.Await(t, "/readyz to succeed", func() bool { status, _ := readyz(s); return status == http.StatusOK })
 		wantCurrentFormat(t, s)
-	}
-}
-
-// The API would silently omit the feature of a method whose signature has changed.
-func TestMetadataHasAllOptionalInterfaces(t *testing.T) {
-	if missing := api.MissingInterfaces(&metadata{}); len(missing) > 0 {
-		t.Errorf("the server's metadata does not implement these interfaces of package api: %v", missing)
 	}
 }

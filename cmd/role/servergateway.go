@@ -35,9 +35,6 @@ func (g *serverGateway) exports(user string, admin bool) (nbd.Exports, error) {
 	return g.volumes.RemoteExports(user, admin), nil
 }
 
-// ServerID returns the ID of the gateway's server.
-func (g *serverGateway) ServerID() string { return g.server.ID }
-
 // Unreachable returns the copysets whose primary the gateway cannot reach. See volume.Session.Unreachable.
 func (g *serverGateway) Unreachable(ctx context.Context, copysets []chunk.CopysetID) (map[chunk.CopysetID]chunk.ChunkserverID, error) {
 	if err := g.start(); err != nil {

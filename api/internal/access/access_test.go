@@ -80,6 +80,8 @@ func TestAuthorize(t *testing.T) {
 
 type unreadableState struct{}
 
+func (s unreadableState) Peek(fn func(*fsm.State) error) error { return s.ReadLocal(fn) }
+
 func (unreadableState) ReadLocal(func(*fsm.State) error) error { return errors.New("unreadable") }
 
 func TestClusterIsOpenOnlyWithoutTLSAndTokens(t *testing.T) {

@@ -22,7 +22,10 @@ type emptyLeader struct {
 }
 
 // missingMethods completes an emptyLeader. Each method that the fake lacks panics.
-type missingMethods struct{ Metadata }
+type missingMethods struct{ deeper }
+
+// deeper lets the methods of leadertest.Idle take precedence.
+type deeper struct{ Metadata }
 
 func newEmptyLeader(t *testing.T) emptyLeader {
 	w := emptyLeader{Metadata: leadertest.New(t), t: t}
@@ -69,9 +72,4 @@ func TestOmittedUserIsTheCaller(t *testing.T) {
 	if w.FSM.Applied() != applied {
 		t.Error("a refused request has reached the log")
 	}
-}
-
-func TestServerWithoutHistory(t *testing.T) {
-	t.Parallel()
-	newEmptyLeader(t).execute(access.Caller{Admin: true}, "GetHistory", "", "records no history")
 }

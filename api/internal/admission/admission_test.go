@@ -22,7 +22,10 @@ import (
 )
 
 // unusedMethods completes a fake of the leader. Each method that the fake lacks panics.
-type unusedMethods struct{ actions.Metadata }
+type unusedMethods struct{ deeper }
+
+// deeper lets the methods of leadertest.Idle take precedence.
+type deeper struct{ actions.Metadata }
 
 // copyWorld has one drive of 1000 MiB, with a margin of 20 MiB, for the pools default and fast.
 type copyWorld struct {

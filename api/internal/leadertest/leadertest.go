@@ -23,6 +23,7 @@ var Epoch = time.UnixMicro(1_700_000_000_000_000)
 
 // Metadata applies each command at once.
 type Metadata struct {
+	Idle
 	FSM *fsm.FSM
 
 	mu sync.Mutex // serializes the commands
@@ -71,6 +72,9 @@ func (m *Metadata) Read(_ context.Context, fn func(*fsm.State) error) error { re
 
 // ReadLocal calls fn with the state.
 func (m *Metadata) ReadLocal(fn func(*fsm.State) error) error { return m.FSM.View(fn) }
+
+// Peek calls fn with the state.
+func (m *Metadata) Peek(fn func(*fsm.State) error) error { return m.FSM.View(fn) }
 
 // Must applies a command, and fails the test if the state refuses it.
 func (m *Metadata) Must(t testing.TB, c fsm.Command) any {

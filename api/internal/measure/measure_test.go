@@ -13,7 +13,10 @@ import (
 )
 
 // fakeLeader has measured the same blocks in each volume, and has heard of no chunkserver.
-type fakeLeader struct{ lives space.Lives }
+type fakeLeader struct {
+	leadertest.Idle
+	lives space.Lives
+}
 
 func (fakeLeader) Presences() (map[chunk.ChunkserverID]cluster.Presence, error) { return nil, nil }
 

@@ -43,8 +43,8 @@ type Machine struct {
 	made  map[string]string // file system type by volume path and creation time
 }
 
-// Disks returns the sorted names of the attached disks.
-func (m *Machine) Disks() []string {
+// Names returns the sorted names of the attached disks.
+func (m *Machine) Names() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Sorted(maps.Keys(m.disks))
@@ -119,4 +119,26 @@ func (m *Machine) Disk(name string) (disk.Disk, error) {
 		return d, disk.ErrNotAttached
 	}
 	return d, nil
+}
+
+// Disks implements disk.Disks.
+func (m *Machine) Disks() ([]disk.Disk, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Values(m.disks)), nil
+}
+
+// Check implements disk.Disks. Each attached disk works.
+func (m *Machine) Check(_ context.Context, name string) error {
+	_, err := m.Disk(name)
+	return err
+}
+
+// Frozen implements disk.Disks. It only calls do.
+func (m *Machine) Frozen(_ context.Context, _ string, do func() error) error { return do() }
+
+// ReadOnlyDevice implements disk.Disks. It returns the disk's own device.
+func (m *Machine) ReadOnlyDevice(_ context.Context, name string) (string, error) {
+	d, err := m.Disk(name)
+	return d.Device, err
 }

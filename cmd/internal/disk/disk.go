@@ -152,6 +152,10 @@ type Disks interface {
 	Grow(ctx context.Context, name string) error
 	Detach(ctx context.Context, name string, force bool) error
 	Disk(name string) (Disk, error)
+	Disks() ([]Disk, error)
+	Check(ctx context.Context, name string) error
+	Frozen(ctx context.Context, volume string, do func() error) error
+	ReadOnlyDevice(ctx context.Context, name string) (string, error)
 }
 
 // DefaultDir is the default of Machine.Dir.

@@ -146,7 +146,7 @@ func TestPlugin(t *testing.T) {
 		t.Errorf("mounted at %q, then at %q", at, got)
 	}
 	succeeds("VolumeDriver.Unmount", `{"Name":"db","ID":"2"}`)
-	if disks := machine.Disks(); len(disks) > 0 {
+	if disks := machine.Names(); len(disks) > 0 {
 		t.Errorf("%q are still attached", disks)
 	}
 
@@ -158,8 +158,8 @@ func TestPlugin(t *testing.T) {
 	for _, inUse := range []bool{true, false} {
 		used.Store(inUse)
 		err := p.detachIfUnused(t.Context(), "db")
-		if err != nil || len(machine.Disks()) > 0 != inUse {
-			t.Errorf("in use: %t, attached: %q, %v", inUse, machine.Disks(), err)
+		if err != nil || len(machine.Names()) > 0 != inUse {
+			t.Errorf("in use: %t, attached: %q, %v", inUse, machine.Names(), err)
 		}
 	}
 

@@ -94,16 +94,14 @@ func (p *Plugin) mount(ctx context.Context, r request) (response, error) {
 // attach attaches a volume. A disk that has failed or lost its reservation may
 // cache stale data, so attach replaces it, or fails while it is still in use.
 func (p *Plugin) attach(ctx context.Context, name string) (disk.Disk, error) {
-	if m, ok := p.Disks.(machine); ok {
-		name := disk.NameOf(p.file(name))
-		err := m.Check(ctx, name)
-		if errors.Is(err, disk.ErrReplaced) || errors.Is(err, disk.ErrFailed) {
-			if failed := p.detach(ctx, name); failed != nil {
-				return disk.Disk{}, fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
-			}
-		} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
-			return disk.Disk{}, err
+	diskName := disk.NameOf(p.file(name))
+	err := p.Disks.Check(ctx, diskName)
+	if errors.Is(err, disk.ErrReplaced) || errors.Is(err, disk.ErrFailed) {
+		if failed := p.detach(ctx, diskName); failed != nil {
+			return disk.Disk{}, fmt.Errorf("%w; the old disk cannot be detached yet: %w", err, failed)
 		}
+	} else if err != nil && !errors.Is(err, disk.ErrNotAttached) {
+		return disk.Disk{}, err
 	}
 	return p.Disks.Attach(ctx, disk.Wish{Volume: p.file(name), Purpose: "docker volume " + name, Fuse: p.Fuse})
 }

@@ -47,14 +47,6 @@ type Plugin struct {
 	known    knownVolumes
 }
 
-// machine is the part of disk.Machine that disk.Disks lacks. A fake may omit it.
-type machine interface {
-	Check(ctx context.Context, name string) error
-	Frozen(ctx context.Context, volume string, do func() error) error
-}
-
-var _ machine = (*disk.Machine)(nil)
-
 // request is the union of the request bodies of all methods.
 type request struct {
 	Name string

@@ -228,11 +228,10 @@ func (p *Plugin) copy(ctx context.Context, wanted options, draft string) error {
 // frozen calls do. If source is a volume that is mounted on this machine, its
 // file system is flushed first and frozen during the call.
 func (p *Plugin) frozen(ctx context.Context, source string, do func() error) error {
-	m, ok := p.Disks.(machine)
-	if _, snapshot := chunk.SplitSnapshot(source); !ok || snapshot != "" {
+	if _, snapshot := chunk.SplitSnapshot(source); snapshot != "" {
 		return do()
 	}
-	return m.Frozen(ctx, source, do)
+	return p.Disks.Frozen(ctx, source, do)
 }
 
 // source resolves the from option to a volume's path or a snapshot's UUID, and

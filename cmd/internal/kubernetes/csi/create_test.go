@@ -34,7 +34,7 @@ type provisioner struct {
 }
 
 func newProvisioner(t *testing.T, api *client.Client, user string) provisioner {
-	d := &Driver{API: api, User: user, Dir: "/" + user, Log: slog.New(slog.DiscardHandler)}
+	d := &Driver{API: api, User: user, Dir: "/" + user, Disks: &apitest.Machine{API: api, User: user}, Log: slog.New(slog.DiscardHandler)}
 	return provisioner{t, controller{driver: d, creating: new(keyed.Locks[string])}, api, user}
 }
 

@@ -57,8 +57,8 @@ func TestSanity(t *testing.T) {
 	if err := <-served; err != nil {
 		t.Error(err)
 	}
-	if len(disks.Disks())+len(fake.bound) > 0 {
-		t.Errorf("left behind: %v, %v", disks.Disks(), fake.bound)
+	if len(disks.Names())+len(fake.bound) > 0 {
+		t.Errorf("left behind: %v, %v", disks.Names(), fake.bound)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestSnapshotsAreNotCompared(t *testing.T) {
 		json.NewEncoder(w).Encode(reply)
 	}))
 	defer cluster.Close()
-	c := controller{driver: &Driver{API: client.New(cluster.Listener.Addr().String()), User: "k8s", Dir: "/kubernetes"}}
+	c := controller{driver: &Driver{API: client.New(cluster.Listener.Addr().String()), User: "k8s", Dir: "/kubernetes", Disks: new(apitest.Machine)}}
 	made, err := c.CreateSnapshot(t.Context(), &csi.CreateSnapshotRequest{Name: "snapshot-" + uuid.NewString(), SourceVolumeId: "/kubernetes/db"})
 	if err != nil || !made.Snapshot.ReadyToUse {
 		t.Errorf("%v, %v", made, err)

@@ -75,21 +75,11 @@ func (d *Driver) Serve(ctx context.Context, socket, registry string) error {
 	return group.Wait()
 }
 
-// machine is the part of disk.Machine that disk.Disks lacks. A fake may omit it.
-type machine interface {
-	Check(ctx context.Context, name string) error
-	Disks() ([]disk.Disk, error)
-	Frozen(ctx context.Context, volume string, do func() error) error
-	ReadOnlyDevice(ctx context.Context, name string) (string, error)
-}
-
-var _ machine = (*disk.Machine)(nil)
-
 // frozen calls do. If volume is mounted on this machine, its file system is
 // flushed first and frozen during the call. An empty volume means none.
 func (d *Driver) frozen(ctx context.Context, volume string, do func() error) error {
-	if m, ok := d.Disks.(machine); ok && volume != "" {
-		return m.Frozen(ctx, volume, do)
+	if volume != "" {
+		return d.Disks.Frozen(ctx, volume, do)
 	}
 	return do()
 }

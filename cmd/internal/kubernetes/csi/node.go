@@ -234,10 +234,8 @@ func (n node) detach(ctx context.Context, name string) error {
 
 // working returns a disk if it has a working device and still holds its reservation.
 func (n node) working(ctx context.Context, name string) (disk.Disk, error) {
-	if m, ok := n.driver.Disks.(machine); ok {
-		if err := m.Check(ctx, name); err != nil {
-			return disk.Disk{}, err
-		}
+	if err := n.driver.Disks.Check(ctx, name); err != nil {
+		return disk.Disk{}, err
 	}
 	return n.driver.Disks.Disk(name)
 }
@@ -298,8 +296,8 @@ func (n node) NodePublishVolume(ctx context.Context, r *csi.NodePublishVolumeReq
 	source, readOnly := staged.Mount, r.Readonly || staged.ReadOnly || readOnly(r.VolumeCapability)
 	if r.VolumeCapability.GetBlock() != nil {
 		source = staged.Device
-		if m, ok := d.Disks.(machine); ok && readOnly { // a read-only mount of a device node does not stop writes
-			if source, err = m.ReadOnlyDevice(ctx, name); err != nil {
+		if readOnly { // a read-only mount of a device node does not stop writes
+			if source, err = d.Disks.ReadOnlyDevice(ctx, name); err != nil {
 				return nil, err
 			}
 		}

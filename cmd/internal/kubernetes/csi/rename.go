@@ -23,11 +23,7 @@ func (d *Driver) renamedDir(volume string) string {
 
 // recordRenames records the other IDs under which this node has reserved volumes.
 func (d *Driver) recordRenames(ctx context.Context) error {
-	m, ok := d.Disks.(machine)
-	if !ok {
-		return nil
-	}
-	disks, err := m.Disks()
+	disks, err := d.Disks.Disks()
 	if err != nil {
 		return err
 	}

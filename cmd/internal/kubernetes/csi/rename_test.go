@@ -13,7 +13,6 @@ import (
 
 // oneDisk is a machine that can only list its disk.
 type oneDisk struct {
-	machine
 	diskChanges
 	disk disk.Disk
 }
