@@ -155,7 +155,7 @@ func (v *visitor) describeDeletion(ctx context.Context, t target) (deletion, err
 }
 
 const (
-	newestImageDeleted = "This is the newest image. Jobs then get the previous one, and the next save is shared with that image's users. " +
+	newestImageDeleted = "This is the newest image. Jobs then get the previous one, and the next save is shared with the users that both images have. " +
 		"If no image remains, the next draft erases the volume."
 	newestImageUnshared = "This is the newest image. Later saves are not shared with these users either, and still build on its content. " +
 		"To withdraw a bad image, delete it instead. While jobs use it, that needs localsnap snapshot delete --deferred."
