@@ -24,7 +24,6 @@ var tokensRoute = peerRoute[[]fsm.TokenHash, []holder]{"/servers/tokens", (*data
 // A holder is the leader's view of a token.
 type holder struct {
 	Refusal string `json:",omitempty"` // why the token is invalid
-	Format  uint64 // of the metadata; only version 0.12.0 reads it
 
 	Suspended bool `json:",omitempty"` // the refusal lasts only until an administrator accepts the token
 
@@ -42,7 +41,7 @@ func (d *dataService) lookUpHolders(ctx context.Context, hashes []fsm.TokenHash)
 		for i, hash := range hashes {
 			who := access.ResolveHash(state, hash, s.identity != nil, now)
 			used[i] = who.Stored
-			holders[i] = holder{Format: state.Format(), User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data}
+			holders[i] = holder{User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data}
 			if err := who.Authorize("GetCaller", access.AnyUser|access.Readers, ""); err != nil {
 				holders[i].Refusal, holders[i].Suspended = apierror.From(err).Detail, client.IsSuspended(err)
 			}

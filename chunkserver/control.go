@@ -12,7 +12,6 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/margin"
 	"github.com/localsnap/localsnap/chunkserver/replica"
-	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
@@ -104,8 +103,8 @@ func (s *Server) runSession(address string) (registered bool, err error) {
 	defer cancel()
 	req := wire.Register{
 		Store: s.store.ID(), Incarnation: s.incarnation, Address: s.cfg.Address, Build: s.cfg.Build, Medium: s.cfg.Medium,
-		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Format: store.Newest, Past: s.summarize(),
-		Class: s.cfg.Class, Pools: true, CatchesUp: true, Moves: true, Margins: true, RangeFences: true, JournalDevice: s.journalDevice(),
+		Host: s.cfg.Host, Zone: s.cfg.Zone, Boot: s.boot, Past: s.summarize(),
+		Class: s.cfg.Class, RangeFences: true, JournalDevice: s.journalDevice(),
 	}
 	var resp wire.Registered
 	if err := wire.Ask(ctx, conn, wire.KindRegister, req, &resp); err != nil {

@@ -189,8 +189,6 @@ func (p *peer) dial() (*wire.Conn, error) {
 		Session:     fmt.Sprintf("chunkserver %d/%x to %d", s.id, s.incarnation, p.id),
 		Chunkserver: s.id,
 		Callee:      p.id,
-
-		Rechecks: true,
 	}
 	s.mu.Unlock()
 	return wire.Dial(p.ctx, s.cfg.Dial.To(wire.RoleChunkserver), address, hello, p)

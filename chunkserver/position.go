@@ -50,7 +50,7 @@ func (s *standing) current() wire.Position {
 // summarize summarizes the store's copysets for registration. Like reports, it takes no copyset's
 // lock.
 func (s *Server) summarize() *wire.Past {
-	past := &wire.Past{Copysets: new([]wire.PastCopyset), Ends: true, Tombstones: new(s.tombstones()), LostJournal: s.store.LossIncomplete()}
+	past := &wire.Past{Copysets: new([]wire.PastCopyset), Tombstones: new(s.tombstones()), LostJournal: s.store.LossIncomplete()}
 	unscrubbed := s.store.Unscrubbed()
 	add := func(c wire.PastCopyset, attachment uint64) {
 		c.Unscrubbed = slices.Contains(unscrubbed, c.ID)

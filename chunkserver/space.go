@@ -30,7 +30,7 @@ func (s *Server) space(ctx context.Context, req wire.Space) (answer wire.Spaced,
 		if answer.Next != 0 || time.Since(began) > spaceTime || ctx.Err() != nil {
 			break
 		}
-		whole := store.Whole{ID: v.ID, Turns: v.Turns, UpTo: v.UpTo, Relatives: v.Relatives, Ranks: req.Ranks}
+		whole := store.Whole{ID: v.ID, Turns: v.Turns, UpTo: v.UpTo, Relatives: v.Relatives}
 		lives, next, err := s.store.Lives(whole, from, func(index uint32) bool {
 			return wanted[v.Range.OrFirst(req.Pool).Locate(v.Root, index)]
 		})

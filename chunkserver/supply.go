@@ -272,9 +272,6 @@ func (s *Server) readCopy(ctx context.Context, differ comparing, part *wire.Pull
 	})
 	if errors.Is(err, chunk.ErrDamaged) && req.Salvage {
 		c, _, err = s.store.Remains(part.Part, part.Has)
-		if err == nil && !req.Retains {
-			err = checkNotErased(&c, part.Has)
-		}
 		return c, err
 	}
 	if err != nil || !req.Share {
@@ -283,15 +280,6 @@ func (s *Server) readCopy(ctx context.Context, differ comparing, part *wire.Pull
 	c.Shared, err = s.store.Shared(part.Part)
 	omit(&c, c.SharedBlocks())
 	return c, err
-}
-
-// checkNotErased returns an error if c would make a member of an older version erase intact blocks, of
-// which the local replica has no current version.
-func checkNotErased(c *chunk.Copy, has chunk.Outline) error {
-	if c.Lost&has.Data == 0 || has.Hashes[0] == (chunk.Hash{}) { // that hash stands for a lost record
-		return nil
-	}
-	return fmt.Errorf("%w: this replica has the last copy of %v, which its version would erase: upgrade this chunkserver", chunk.ErrNotReady, c.Part)
 }
 
 // omit removes blocks from the content of c, in place.

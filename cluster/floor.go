@@ -8,6 +8,8 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 )
 
+// FloorFormat is the metadata format of this version's predecessor.
+//
 // This version works together only with its predecessor, but opens the data of all releases. So a member can have a
 // state from before the predecessor's format, which is called the floor. A new cluster and a joining member begin
 // below the floor too. These rules keep all other code from meeting such a state:
@@ -17,14 +19,26 @@ import (
 //   - Below the floor, a member dials no member of an older version. So one new server in an old cluster cannot lead,
 //     raises nothing, and can go back. From the floor on, it dials that member, which then stops at the upgrade.
 //   - Below the floor, a member serves no request. It still follows a leader, and votes.
-const floorFormat = 15
+const FloorFormat = 16
+
+// oldestMinor is the second number of the predecessor's version.
+const oldestMinor = 13
 
 // ErrTooOld means that another process runs a version before this one's predecessor.
-var ErrTooOld = errors.New("runs a version before 0.12.0, with which this version does not work: " +
-	"either upgrade all machines to 0.12.0 first, or stop all of them, install this version, and start them again")
+var ErrTooOld = errors.New("runs a version before 0.13.0, with which this version does not work: " +
+	"either upgrade all machines to 0.13.0 first, or stop all of them, install this version, and start them again")
 
-// floor returns floorFormat, unless a test has given this member an older format.
-func (n *Node) floor() uint64 { return min(floorFormat, n.config.format) }
+// IsTooOld reports whether a version is older than this one's predecessor. It reports false for the first releases and
+// private builds, which have no version number.
+func IsTooOld(version string) bool {
+	var major, minor int
+	_, err := fmt.Sscanf(version, "%d.%d.", &major, &minor)
+	numbered := err == nil && (major > 0 || minor > 0)
+	return numbered && major == 0 && minor < oldestMinor
+}
+
+// floor returns FloorFormat, unless a test has given this member an older format.
+func (n *Node) floor() uint64 { return min(FloorFormat, n.config.format) }
 
 // Serves reports whether this member's state has reached the floor.
 func (n *Node) Serves() bool {

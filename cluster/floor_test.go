@@ -13,7 +13,7 @@ import (
 func startOldTrio(t *testing.T) *trio {
 	c := newTrio(t)
 	for i := range c.config {
-		c.config[i].format = floorFormat - 1
+		c.config[i].format = FloorFormat - 1
 	}
 	c.startAll()
 	c.put(1, "one")
@@ -40,7 +40,7 @@ func TestQuorumRaisesTheFormatToTheFloor(t *testing.T) {
 		c.start(1)
 		c.until("both members to serve", func() bool { return c.node[0].Serves() && c.node[1].Serves() })
 		<-time.After(time.Minute)
-		if format := c.node[c.leader()].format(); format != floorFormat {
+		if format := c.node[c.leader()].format(); format != FloorFormat {
 			t.Errorf("with a dead member, the format is %d", format)
 		}
 
@@ -69,11 +69,11 @@ func TestOneNewMemberChangesNothingInAnOldCluster(t *testing.T) {
 		c.stop(2)
 		c.start(1)
 		<-time.After(time.Minute)
-		if c.node[0].guards.Leads() || c.node[0].format() >= floorFormat {
+		if c.node[0].guards.Leads() || c.node[0].format() >= FloorFormat {
 			t.Fatalf("the new member leads: %t; its format is %d", c.node[0].guards.Leads(), c.node[0].format())
 		}
 
-		c.restartWith(0, floorFormat-1)
+		c.restartWith(0, FloorFormat-1)
 		c.put(4, "four")
 	})
 }

@@ -36,7 +36,7 @@ type Presence struct {
 	Disk       DiskTimes     // times of its drive's reads and syncs since its process started
 	Damaged    uint64        // corrupt blocks that its scrubs have found since then
 	Unmended   uint64        // failed repair attempts
-	Search     *Search       // nil if its version does not report scrubs
+	Search     *Search       // nil before its first heartbeat
 	Crowded    int           // copysets that it lacks the space to resync
 	Slow       bool          // it has repeatedly fallen behind the other replicas
 	Forgetful  bool          // it has lost acknowledged writes during this leader's term

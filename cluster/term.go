@@ -16,7 +16,7 @@ type term struct {
 }
 
 // Lead calls fn each time this member has become the leader and has applied every command that
-// earlier leaders acknowledged. The state then has at least floorFormat. fn's context ends with ctx,
+// earlier leaders acknowledged. The state then has at least FloorFormat. fn's context ends with ctx,
 // or with a cause that wraps ErrNotLeader when leadership is lost or the member closes. Calls never
 // overlap. Lead returns once ctx has ended or the member closes, and fn has returned.
 //

@@ -5,9 +5,7 @@ import (
 	"github.com/localsnap/localsnap/internal/bytesize"
 )
 
-// A size is exact if it is not a multiple of 1 GiB. Servers of every format store and apply such a
-// size, but before format 7 none of them hides it from the backup programs that would truncate it.
-// The gate is therefore [State.CheckExactSize], which the leader calls before it proposes a command.
+// A size is exact if it is not a multiple of 1 GiB.
 const (
 	sizeUnit     = 1 << 30
 	minExactSize = 64 << 10
@@ -15,14 +13,6 @@ const (
 
 // IsExactSize reports whether a volume size is not a multiple of 1 GiB.
 func IsExactSize(size uint64) bool { return size%sizeUnit != 0 }
-
-// CheckExactSize returns an Unsupported error if the format of the state has no exact sizes yet.
-func (s *State) CheckExactSize() error {
-	if s.Format() < 7 {
-		return errNotUpgraded
-	}
-	return nil
-}
 
 func (s *State) checkSize(bytes uint64) error {
 	limits := s.Settings()

@@ -164,7 +164,7 @@ type Chunkserver struct {
 
 	FreeFiles uint64  `json:",omitempty"` // free inodes, if Files is not 0; each layer of a chunk needs one
 	Files     uint64  `json:",omitempty"` // total inodes; 0 if the file system reports no limit
-	Search    *Search `json:",omitempty"` // scrub state; nil for versions that do not report it
+	Search    *Search `json:",omitempty"` // scrub state; nil without a heartbeat
 
 	Format     int     `json:",omitempty"` // of its directory; 0 for versions that do not report it
 	Outdated   bool    `json:",omitempty"` // all chunkservers support a newer format, so it will be converted

@@ -56,7 +56,7 @@ type ServersReply struct {
 	MetadataBytes uint64 `json:",omitempty"`
 	MetadataLimit uint64 `json:",omitempty"`
 
-	// MetadataMemory is the memory that the metadata takes. Version 0.12.0 reports that as MetadataBytes instead.
+	// MetadataMemory is the memory that the metadata takes.
 	MetadataMemory uint64 `json:",omitempty"`
 }
 

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -76,21 +77,18 @@ func checkDamage(e *examination) {
 
 func checkBlocks(e *examination, c client.Chunkserver) {
 	k := corruptionKey(c)
-	left, damaged := c.Unmended, c.Damaged > 0 // older versions report only counters since their start
-	unrepaired := fmt.Sprintf("could not repair corrupt blocks (%s)", english.Plural(int(left), "attempt", ""))
-	repaired := "found and repaired " + english.Plural(int(c.Damaged), "corrupt block", "")
-	title := "corruption on " + e.label(c) + " was repaired"
-	if s := c.Search; s != nil {
-		left, damaged = s.Left, s.Suspect || s.Recent
-		scrub := fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
-		unrepaired = "has " + english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages") + scrub
-		repaired = "found and repaired corrupt blocks" + scrub
-		if e.Fleet.LossAccepted { // older blocks may have replaced them
-			title, repaired = "corruption on "+e.label(c)+" is gone", "had corrupt blocks, which were repaired or replaced"+scrub
-		}
+	s := cmp.Or(c.Search, new(client.Search)) // nil until the first heartbeat
+	left, damaged := s.Left, s.Suspect || s.Recent
+
+	scrub := fmt.Sprintf("; a scrub is %.0f%% complete", 100*s.Done)
+	unrepaired := "has " + english.Plural(int(left), "unrepaired corrupt block or index page", "unrepaired corrupt blocks or index pages") + scrub
+	title, repaired := "corruption on "+e.label(c)+" was repaired", "found and repaired corrupt blocks"+scrub
+	if e.Fleet.LossAccepted { // older blocks may have replaced them
+		title, repaired = "corruption on "+e.label(c)+" is gone", "had corrupt blocks, which were repaired or replaced"+scrub
 	}
+
 	switch {
-	case left > 0 && c.Search != nil && !damaged && len(e.Fleet.Unreadable) > 0:
+	case left > 0 && !damaged && len(e.Fleet.Unreadable) > 0:
 		// The blocks were corrupt on the replica that this one was copied from. checkLostData reports them.
 		e.unknown(k)
 	case left > 0:

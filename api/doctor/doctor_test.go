@@ -204,8 +204,6 @@ func faults() []fault {
 		{"no room to come back", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Crowded, e.Pool.Copysets[9].Members[0].State = 1, client.MemberOut
 		}, []string{"problem: chunkserver 1 (c1) has too little space to resync 1 replica"}},
-		{"damage", func(e *Evidence) { e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[1].Unmended = 3, 1 },
-			[]string{"problem: chunkserver 2 (c2) could not repair corrupt blocks (1 attempt)", "warning: chunkserver 1 (c1) found and repaired 3 corrupt blocks"}},
 		{"corruption with scrub status", func(e *Evidence) {
 			e.Fleet.Chunkservers[0].Damaged, e.Fleet.Chunkservers[0].Unmended, e.Fleet.Chunkservers[0].Search = 3, 3, &client.Search{Done: 1}
 			e.Fleet.Chunkservers[1].Search = &client.Search{Suspect: true, Done: 0.25}

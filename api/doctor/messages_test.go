@@ -73,7 +73,7 @@ var faultsOfNodes = map[string]func(*Evidence){
 
 	"nearly full metadata":            func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 6<<30, 8<<30 },
 	"full metadata":                   func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.MetadataLimit = 8<<30, 8<<30 },
-	"too little memory":               func(e *Evidence) { e.Servers.MetadataBytes, e.Servers.Servers[1].Memory = 2<<30, 4<<30 },
+	"too little memory":               func(e *Evidence) { e.Servers.MetadataMemory, e.Servers.Servers[1].Memory = 2<<30, 4<<30 },
 	"plain text in encrypted volumes": func(e *Evidence) { e.Watch.PlainText, e.Watch.PlainTextCount = []string{"/vm"}, 2 },
 	"a doubtful image volume": func(e *Evidence) {
 		e.Images = client.ImageVolumesReply{TotalCount: 2, FileInfos: []client.FileInfo{{File: "/ci/cache", User: "ann"}}}

@@ -1,7 +1,6 @@
 package doctor
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/localsnap/localsnap/internal/bytesize"
@@ -30,7 +29,7 @@ func checkMetadataLimit(e *examination) {
 
 // checkMetadataMemory warns if two copies of the metadata would take three quarters of a server's memory.
 func checkMetadataMemory(e *examination) {
-	needed := 2 * cmp.Or(e.Servers.MetadataMemory, e.Servers.MetadataBytes)
+	needed := 2 * e.Servers.MetadataMemory
 	var short []string
 	for _, s := range e.Servers.Servers {
 		if s.Memory != 0 && needed > s.Memory/4*3 {

@@ -17,14 +17,6 @@ func cloneExpiryField() field {
 	return f
 }
 
-// cloneExpiry returns the seconds in cloneExpiryField, or 0 for never. The form of an older server has no such field.
-func cloneExpiry(form url.Values) (uint64, error) {
-	if !form.Has("ExpiresIn") {
-		return 0, nil
-	}
-	return chosenPeriod(form, "ExpiresIn")
-}
-
 var expireAction = action{
 	Title: "Set the expiry", done: "Expiry set.", pinned: true,
 	Says:   "The clone is deleted after this time. Clients, snapshots, clones and a schedule postpone that.",

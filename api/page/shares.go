@@ -64,7 +64,7 @@ var cloneSharedAction = action{
 		return nil
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-		seconds, err := cloneExpiry(form)
+		seconds, err := chosenPeriod(form, "ExpiresIn")
 		if err != nil {
 			return "", err
 		}

@@ -86,7 +86,7 @@ var volumeActions = map[string]action{
 		},
 		prepare: ifDataLost.prepare,
 		do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
-			seconds, err := cloneExpiry(form)
+			seconds, err := chosenPeriod(form, "ExpiresIn")
 			if err != nil {
 				return "", err
 			}

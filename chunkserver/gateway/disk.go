@@ -148,9 +148,6 @@ func (g *Gateway) openDisk(ctx context.Context, c Client, reservation string, op
 	if err != nil {
 		return nil, err
 	}
-	if leaderOrders := found.Ticket != 0; options.connection != 0 && !leaderOrders {
-		return nil, fmt.Errorf("%w: disk %s cannot number its connections before metadata format 12: finish the upgrade", wire.ErrNotExist, reservation)
-	}
 
 	d := &Disk{
 		gateway: g, reservation: reservation, client: c, found: found, options: options, gone: gone,

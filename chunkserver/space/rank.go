@@ -51,13 +51,3 @@ func (l Lives) SharedParts() (divided, first uint64) {
 	}
 	return divided, first
 }
-
-// WithoutRanks returns l as versions before 0.13.0 understand it.
-func (l Lives) WithoutRanks() Lives {
-	plain := make(Lives, len(l))
-	for life, n := range l {
-		life.Rank = Unranked
-		plain[life] += n
-	}
-	return plain
-}

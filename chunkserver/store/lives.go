@@ -24,7 +24,6 @@ type Whole struct {
 	Turns     []space.Turn
 	UpTo      chunk.Seq // sequence number up to which Turns is complete
 	Relatives bool      // other volumes may share its files after a flatten
-	Ranks     bool      // the result may have a [space.Rank]
 }
 
 // Lives counts a volume's blocks by lifetime, in the wanted chunks. Until it has all counts, it returns
@@ -56,9 +55,6 @@ func (s *Store) Lives(of Whole, from uint32, wanted func(index uint32) bool) (fo
 		if lives, _ = s.index.Lives(q); lives == nil {
 			return space.Lives{}, 1, nil
 		}
-	}
-	if !of.Ranks {
-		lives = lives.WithoutRanks()
 	}
 	return lives, 0, nil
 }

@@ -98,7 +98,7 @@ func TestSizeFollowsOnlyOtherFiles(t *testing.T) {
 // storedBy returns the blocks that count for a volume in the total of its family.
 func (r *rig) storedBy(volume chunk.VolumeID) uint64 {
 	r.t.Helper()
-	lives, err := livesOf(r.Store, Whole{ID: volume, Ranks: true}, everyChunk)
+	lives, err := livesOf(r.Store, Whole{ID: volume}, everyChunk)
 	must(r.t, err)
 	decoded, err := space.Parse(lives.Encode())
 	must(r.t, err)
@@ -152,7 +152,7 @@ func TestUnrankedBlocksAreCountedAgain(t *testing.T) {
 		}
 		for key, value := range correction {
 			lives, err := space.Parse(value)
-			must(t, errors.Join(err, corrections.Put(tx, []byte(key), lives.WithoutRanks().Encode())))
+			must(t, errors.Join(err, corrections.Put(tx, []byte(key), withoutRanks(lives).Encode())))
 		}
 		return nil
 	}))
@@ -292,4 +292,14 @@ func TestSavedInheritanceAwaitsItsCorrection(t *testing.T) {
 	if lives, _ := r.index.Lives(index.Query{Volume: clone.Volume, Wanted: everyChunk}); lives != nil {
 		t.Errorf("the index answers with %v", lives)
 	}
+}
+
+// withoutRanks returns l as versions before 0.13.0 have stored it.
+func withoutRanks(l space.Lives) space.Lives {
+	plain := make(space.Lives, len(l))
+	for life, n := range l {
+		life.Rank = space.Unranked
+		plain[life] += n
+	}
+	return plain
 }

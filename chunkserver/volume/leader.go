@@ -92,7 +92,7 @@ func (s *Session) resume(conn *wire.Conn) error {
 	s.unreleased.Store(false)
 	s.limited.as = 0 // a restored cluster may have restarted the count
 	volumes := s.tracked()
-	held := wire.Held{Attachments: []uint64{}, Build: s.build, Ranges: true, Yields: true, Moves: true, Admits: true}
+	held := wire.Held{Attachments: []uint64{}, Build: s.build, Admits: true}
 	for _, v := range volumes {
 		held.Attachments = append(held.Attachments, v.attachment.id)
 	}

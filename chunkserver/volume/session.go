@@ -203,7 +203,7 @@ func (s *Session) Attach(ctx context.Context, req wire.Open) (*Volume, error) {
 		return nil, errSessionClosed
 	}
 	defer s.calls.end()
-	req.ReadOnly, req.Ranges = req.ReadOnly || req.Snapshot != "", true
+	req.ReadOnly = req.ReadOnly || req.Snapshot != ""
 	name := name(req.Path, req.Snapshot)
 	if req.Reservation != "" {
 		name = "disk " + req.Reservation

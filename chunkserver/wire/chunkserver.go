@@ -24,12 +24,8 @@ type Register struct {
 	// Medium is "hdd" or "ssd", if the kernel can tell.
 	Medium string `json:",omitempty"`
 
-	// A leader of version 0.12.0 requires these capabilities. This version reads only RangeFences, which tells it from
-	// early releases without a number in Build.
-	Pools, CatchesUp, Moves, Margins, RangeFences bool `json:",omitempty"`
-
-	// Format is the newest store format that the program supports. Only a leader of version 0.12.0 reads it.
-	Format int `json:",omitempty"`
+	// RangeFences is always set. It tells this version from early releases without a number in Build.
+	RangeFences bool `json:",omitempty"`
 
 	// JournalDevice is as in Heartbeat.
 	JournalDevice string `json:",omitempty"`
@@ -47,7 +43,6 @@ type Past struct {
 	// stays comparable.
 	Copysets *[]PastCopyset `json:",omitempty"`
 
-	Ends       bool   `json:",omitempty"` // each of Copysets has its End; only a leader of version 0.12.0 reads this
 	Attachment uint64 `json:",omitempty"` // the largest attachment ID in any token
 
 	Tombstones *[]chunk.Tombstone `json:",omitempty"` // of all copysets
@@ -154,7 +149,7 @@ type Heartbeat struct {
 func (h *Heartbeat) Occupied() uint64 { return h.Used + h.Index }
 
 // Capacity returns the bytes by which replicas are balanced. Unlike Used plus Free, it does not depend on the
-// chunkserver's own data, unless that runs version 0.12.0, which reports no Size.
+// chunkserver's own data, unless the store has not managed to measure its Size yet.
 func (h *Heartbeat) Capacity() uint64 {
 	if h.Size == 0 {
 		return h.Used + h.Free
@@ -213,9 +208,6 @@ type Heard struct {
 	Servers []string // control addresses of all metadata servers, for failover
 
 	Limits RebuildLimits `json:",omitzero"`
-
-	// Margins tells a chunkserver of version 0.12.0 to enforce its margin.
-	Margins bool `json:",omitempty"`
 
 	// Verify lists the copysets whose replica the chunkserver should read in full, because it is about to
 	// become the only one.

@@ -54,9 +54,6 @@ type Open struct {
 	// Key and Machine replace Reservation in a KindStat.
 	Key     string `json:",omitempty"`
 	Machine string `json:",omitempty"`
-
-	// Ranges tells a leader of version 0.12.0 that the gateway routes by Volume.Range.
-	Ranges bool `json:",omitempty"`
 }
 
 // Names reports whether v is the volume or snapshot that o asks for.
@@ -143,9 +140,8 @@ type Held struct {
 	Attachments []uint64
 	Build       string `json:",omitempty"` // program version
 
-	// A leader of version 0.12.0 requires these capabilities. This version reads only Admits, which tells it from early
-	// releases without a number in Build.
-	Ranges, Yields, Moves, Admits bool `json:",omitempty"`
+	// Admits is always set. It tells this version from early releases without a number in Build.
+	Admits bool `json:",omitempty"`
 }
 
 // HeldReply is the reply to Held.

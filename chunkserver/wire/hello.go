@@ -29,15 +29,8 @@ type Hello struct {
 	Chunkserver chunk.ChunkserverID `json:"Node"`
 	// Callee is the chunkserver that the caller expects at this address.
 	Callee chunk.ChunkserverID `json:",omitempty"`
-	// Rechecks tells a primary of version 0.12.0 that the caller compares purged chunks again during a resync.
-	Rechecks bool `json:",omitempty"`
 	// Padding makes the handshake of a network probe larger than a jumbo frame. The callee ignores it.
 	Padding string `json:",omitempty"`
-}
-
-// welcome is the reply to a Hello. Only version 0.12.0 reads it.
-type welcome struct {
-	Payloads bool // the callee knows the messages that begin with a PayloadID
 }
 
 var errNotJoined = fmt.Errorf("%w: chunkserver has not joined its cluster yet", chunk.ErrNotReady)

@@ -72,8 +72,8 @@ const (
 	KindAcceptOlder Kind = 69 // AcceptOlder -> Continued
 	KindFenceRanges Kind = 96 // FenceRanges -> empty
 
-	KindStoreLiveness Kind = 99  // StoreLiveness -> empty; unknown to version 0.12.0
-	KindReadLiveness  Kind = 100 // ReadLiveness -> LivenessPage; unknown to version 0.12.0
+	KindStoreLiveness Kind = 99  // StoreLiveness -> empty
+	KindReadLiveness  Kind = 100 // ReadLiveness -> LivenessPage
 
 	// KindCheckedFlatten is KindFlatten for views that a flatten could change; see chunk.View.MissesFlatten.
 	KindCheckedFlatten Kind = 98

@@ -31,7 +31,7 @@ type PullAll struct {
 	Parts   []Pull // of the same stream and chunk
 	Share   bool   // the caller accepts chunk.Copy.Shared
 	Salvage bool   // the caller accepts chunk.Copy.Lost
-	Retains bool   // the caller retains its own version of lost blocks; older versions erase it
+	Retains bool   // always set; only version 0.13.0 reads it
 }
 
 // PulledAll is the reply to PullAll.

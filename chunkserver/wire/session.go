@@ -267,10 +267,6 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 	if hello.Session == "" {
 		return fmt.Errorf("%w: handshake has no session", chunk.ErrInvalid)
 	}
-	reply, err := json.Marshal(welcome{Payloads: true})
-	if err != nil {
-		return err
-	}
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
 	if sess.latest != nil {
@@ -278,7 +274,7 @@ func (s *Server) welcome(sess *session, c *Conn, hello Hello) error {
 		sess.latest = nil
 	}
 	// Queue the reply ahead of any request that Accept causes on c. start sends it.
-	c.out.enqueue(header{kind: KindHello, flags: flagReply}, reply, part{})
+	c.out.enqueue(header{kind: KindHello, flags: flagReply}, nil, part{})
 	h, err := s.Accept(c, hello)
 	if err != nil {
 		return err

@@ -78,7 +78,7 @@ func (s *chunkserver) heartbeat(_ context.Context, sign wire.Heartbeat) (wire.He
 		cs.wake()
 	}
 	ack := cs.acknowledge()
-	ack.Limits, ack.Verify, ack.Margins, ack.LostWrites = limits, verify, true, lostWrites
+	ack.Limits, ack.Verify, ack.LostWrites = limits, verify, lostWrites
 	return ack, nil
 }
 

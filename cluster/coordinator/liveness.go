@@ -30,25 +30,7 @@ func storeLiveness(ctx context.Context, primary *wire.Conn, copyset chunk.Copyse
 	if record.IsEmpty() {
 		return nil
 	}
-	err := wire.Ask(ctx, primary, wire.KindStoreLiveness, wire.StoreLiveness{Copyset: copyset, Epoch: epoch, Record: record}, nil)
-	if !errors.Is(err, chunk.ErrInvalid) {
-		return err
-	}
-
-	// The primary still runs version 0.12.0, which takes the tokens only one by one.
-	for _, ops := range liveness.Stages(record) {
-		err := parallel(ctx, len(ops), restoreWidth, func(ctx context.Context, i int) error {
-			err := submitTo(ctx, primary, wire.Submit{Copyset: copyset, Epoch: epoch, Op: ops[i]})
-			if errors.Is(err, chunk.ErrFenced) { // by a newer record
-				return nil
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return wire.Ask(ctx, primary, wire.KindStoreLiveness, wire.StoreLiveness{Copyset: copyset, Epoch: epoch, Record: record}, nil)
 }
 
 // storeLivenessInAny commits a record in at least one copyset of its volume's range. Usually only one gets it, and
@@ -163,9 +145,6 @@ func (cs *chunkservers) readLivenessOf(ctx context.Context, copyset chunk.Copyse
 			page = wire.LivenessPage{}
 			return wire.Ask(ctx, primary, wire.KindReadLiveness, wire.ReadLiveness{Copyset: copyset, Epoch: epoch, From: from}, &page)
 		})
-		if errors.Is(err, chunk.ErrInvalid) {
-			return fmt.Errorf("the primary of copyset %d cannot report which content the restored metadata has lost: upgrade all nodes to this version", copyset)
-		}
 		if err != nil {
 			return err
 		}

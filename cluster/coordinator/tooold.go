@@ -7,20 +7,12 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 )
 
-// oldestMinor is the second number of the oldest version, 0.12.0, whose drives and gateways the leader accepts.
-const oldestMinor = 12
-
 // checkVersion refuses a drive or a gateway of a version before this one's predecessor. The first releases and private
 // builds have no version number, so capable says whether the process has reported a capability that those releases lack.
 //
 // The refusal is an ErrForeign, because the old versions log no other one as an error.
 func checkVersion(role, build string, capable bool) error {
-	var major, minor int
-	_, err := fmt.Sscanf(build, "%d.%d.", &major, &minor)
-	numbered := err == nil && (major > 0 || minor > 0)
-
-	tooOld := numbered && major == 0 && minor < oldestMinor
-	if tooOld || !capable {
+	if cluster.IsTooOld(build) || !capable {
 		return fmt.Errorf("%w, or rather to an older version of this one: this %s %v", wire.ErrForeign, role, cluster.ErrTooOld)
 	}
 	return nil

@@ -59,7 +59,7 @@ func epochsSeen(said wire.Register) map[chunk.CopysetID]chunk.Epoch {
 // registration returns the command that records what a chunkserver reported about itself.
 func registration(store uuid.UUID, said wire.Register) fsm.RegisterChunkserver {
 	r := fsm.RegisterChunkserver{Store: store, Address: said.Address, Incarnation: said.Incarnation, Class: said.Class}
-	r.Pools, r.Moves, r.RangeFences = true, true, true // fsm requires the first, and a leader of version 0.12.0 reads the others
+	r.Pools, r.Moves, r.RangeFences = true, true, true // fsm requires the first, and each stored record has the others
 	for _, c := range said.Recorded() {
 		r.End = max(r.End, c.ID+1)
 	}

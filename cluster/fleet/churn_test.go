@@ -51,7 +51,7 @@ func TestDiskWithoutSizeHasTheSumAsCapacity(t *testing.T) {
 	}
 
 	if moved, want := s.rest(), poolSize*copies/4; moved != want {
-		t.Errorf("a disk of version 0.12.0 has received %d replicas, want %d", moved, want)
+		t.Errorf("a disk without a measured size has received %d replicas, want %d", moved, want)
 	}
 }
 

@@ -27,7 +27,8 @@ type clusterRestart struct {
 
 func (*clusterRestart) Help() string {
 	return `Saves a metadata backup, and restarts the nodes one at a time, the leader last. Each waits until the replicas of the one
-before are in sync. After you have installed a new package on all machines, this is the upgrade. The restart stops at the
+before are in sync. After you have installed a new package on all machines, this is the upgrade. It refuses a
+cluster whose previous upgrade is unfinished. The restart stops at the
 first node that does not return within five minutes. If the command is interrupted, the restart continues. For example:
 
   localsnap cluster restart`
@@ -54,6 +55,9 @@ func (c *clusterRestart) Run(ctx context.Context, a *access) error {
 
 // begin checks that the restart can begin, saves the backup, and begins it.
 func (c *clusterRestart) begin(ctx context.Context, a *access) error {
+	if err := checkUpgradable(ctx, a); err != nil {
+		return err
+	}
 	if err := tell(ctx, a, a.api.RestartCluster, client.RestartClusterRequest{AllowPause: c.AllowPause, DryRun: true}); err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ func createStandby(p *params) operation {
 		Parent: p.uuid("Parent"), FromShare: p.flag("FromShare"), Size: p.volumeSize(), Pool: p.optional("Poolset"),
 		Layout: chunk.Layout{Unit: p.number("StripeUnit", math.MaxUint64, 0), Count: p.number("StripeCount", math.MaxUint64, 0)},
 	}
-	create := sizing(p, c.Size, change(c, replyReservation))
+	create := change(c, replyReservation)
 	if r.User == fsm.Root {
 		return create
 	}
@@ -113,7 +113,7 @@ func beginUpdate(p *params) operation {
 		User: p.required("User"), Reservation: p.requiredUUID("UUID"), Cluster: p.required("Cluster"), Source: p.required("Source"),
 		Size: p.volumeSize(), Overwrite: p.flag("Overwrite"),
 	}
-	return sizing(p, c.Size, just(c))
+	return just(c)
 }
 
 func commitUpdate(p *params) operation {
@@ -127,7 +127,7 @@ func commitUpdate(p *params) operation {
 	if fsm.CheckNewSnapshot(c.Name) != nil {
 		c.Name = "" // the snapshot is named after its time
 	}
-	return sizing(p, c.Size, change(c, func(n fsm.Snapshot) reply { return &client.UUIDReply{UUID: n.UUID.String()} }))
+	return change(c, func(n fsm.Snapshot) reply { return &client.UUIDReply{UUID: n.UUID.String()} })
 }
 
 func commitStaged(p *params) operation {

@@ -20,14 +20,6 @@ func (p *params) volumeSize() uint64 {
 	return p.number("Bytes", math.MaxUint64, 0)
 }
 
-// sizing guards an operation that gives a volume the size from [params.volumeSize].
-func sizing(p *params, size uint64, do operation) operation {
-	if !p.has("Bytes") || !fsm.IsExactSize(size) {
-		return do
-	}
-	return guarded((*fsm.State).CheckExactSize, do)
-}
-
 // backupHold starts the owner of the hold that localsnap backup create places before it reads a snapshot.
 const backupHold = "backup to "
 

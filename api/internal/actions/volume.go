@@ -22,14 +22,10 @@ func createFile(p *params) operation {
 		Pool:      p.optional("Poolset"),
 		Encrypted: p.flag("Encrypted"),
 	}
-	create := namingFile(c.Path, just(c))
-	if !c.Encrypted {
-		return sizing(p, c.Size, create)
-	}
-	if c.Size <= client.EncryptionHeader {
+	if c.Encrypted && c.Size <= client.EncryptionHeader {
 		p.fail("an encrypted volume must be larger than its header of %d bytes", client.EncryptionHeader)
 	}
-	return guarded((*fsm.State).CheckExactSize, create) // the same format has both; an older one would drop the field
+	return namingFile(c.Path, just(c))
 }
 
 func setEncrypted(p *params) operation {
@@ -44,7 +40,7 @@ func unprotectFile(p *params) operation { return just(fsm.ProtectVolume{Path: p.
 
 func extend(p *params) operation {
 	c := fsm.Extend{User: p.required("User"), Path: p.required("File"), Size: p.volumeSize()}
-	return sizing(p, c.Size, just(c))
+	return just(c)
 }
 
 func renderVolumes(m Metadata, s *fsm.State, now uint64, volumes []fsm.Volume) []client.FileInfo {

@@ -9,21 +9,14 @@ import (
 	"github.com/localsnap/localsnap/internal/vip"
 )
 
-const (
-	// addressFormat is the first metadata format that can record the cluster's address.
-	addressFormat = 16
-	// minBalancers is the number of nodes below which the address would not survive a failure.
-	minBalancers = 2
-)
+// minBalancers is the number of nodes below which the address would not survive a failure.
+const minBalancers = 2
 
 // startAddress checks that the nodes can serve an address. The caller must also ask [View.CheckProbe].
 func (v *View) startAddress(job inventory.Job) ([]Step, error) {
 	c := fsm.SetAddress{IP: job.IP, Hosts: job.Hosts}
 	if err := c.Check(); err != nil {
 		return nil, err
-	}
-	if v.format < addressFormat {
-		return nil, &fsm.Error{Kind: fsm.Unsupported, Detail: "the cluster's address requires version 0.13.0 on every metadata server: finish the upgrade with localsnap cluster restart"}
 	}
 
 	for _, n := range v.nodes {

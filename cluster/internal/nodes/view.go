@@ -18,8 +18,7 @@ import (
 // A View is the cluster at one moment, grouped by node. It shares nothing mutable with its sources.
 type View struct {
 	now     time.Time
-	clock   uint64 // the cluster clock
-	format  uint64
+	clock   uint64           // the cluster clock
 	nodes   []*node          // sorted by name
 	records []fsm.NodeRecord // also of the nodes that are gone
 	servers []Server
@@ -77,7 +76,7 @@ type chunkserver struct {
 // View returns the current view.
 func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways []Gateway) *View {
 	v := &View{
-		now: now, clock: f.Clock(now), format: state.Format(), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
+		now: now, clock: f.Clock(now), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
 		restoring: !state.Settled() || len(f.Orphans()) > 0, forecast: f.Forecast(now), address: state.Address(),
 	}
 	v.records = state.NodeRecords()

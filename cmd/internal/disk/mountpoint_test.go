@@ -4,13 +4,8 @@ import (
 	"context"
 	"errors"
 	"os"
-	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
-
-	"github.com/localsnap/localsnap/cmd/internal/disk/internal/fsmount"
 )
 
 func TestMountLocksItsDirectory(t *testing.T) {
@@ -31,22 +26,6 @@ func TestMountLocksItsDirectory(t *testing.T) {
 	if !errors.Is(during, context.DeadlineExceeded) {
 		t.Errorf("a second mount during the first: %v", during)
 	}
-}
-
-func TestStackedDisksAreNotSaved(t *testing.T) {
-	m, lower := mountedDraft(t, "ext4")
-	must(t, m.checkSoleDisk(t.Context(), lower))
-	_, upper, _ := loopDisk(t, "ext4")
-	upper.Mount = lower.Mount
-	must(t, unix.Mount(upper.Device, upper.Mount, "ext4", 0, ""))
-
-	for _, d := range []Disk{upper, lower} {
-		if err := m.checkSoleDisk(t.Context(), d); err == nil || !strings.Contains(err.Error(), "two jobs") {
-			t.Errorf("%s: %v", d.Device, err)
-		}
-	}
-	must(t, fsmount.Unmount(upper.Mount, 0))
-	mustRefuse(t, m, lower, "original mount is gone", false)
 }
 
 func TestUnmountCleansUtab(t *testing.T) {

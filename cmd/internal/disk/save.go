@@ -86,9 +86,6 @@ func (m *Machine) save(ctx context.Context, r *record, o SaveOptions) (client.Sn
 	if r.find() == nil {
 		d := r.disk
 		d.awaitsCopies = true
-		if err := m.checkSoleDisk(ctx, d); err != nil {
-			return client.Snapshot{}, err
-		}
 		if err := d.checkUnused(ctx); err != nil {
 			return client.Snapshot{}, retryableError{err}
 		}

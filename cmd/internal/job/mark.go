@@ -13,14 +13,7 @@ var marks = "/run/localsnap-jobs"
 
 func markOf(dir string) string {
 	dir, _ = filepath.Abs(dir) // without a working directory, no mark matches
-	named := func(path string) string { return filepath.Join(marks, fmt.Sprintf("%x", sha256.Sum256([]byte(path)))) }
-
-	// Version 0.10.0 does not resolve a symbolic link at the end of the path.
-	old := named(filepath.Join(physicalPath(filepath.Dir(dir)), filepath.Base(dir)))
-	if _, err := os.Stat(old); err == nil {
-		return old
-	}
-	return named(physicalPath(dir))
+	return filepath.Join(marks, fmt.Sprintf("%x", sha256.Sum256([]byte(physicalPath(dir)))))
 }
 
 // makeMarks creates the directory of the marks, which all users can read, whatever the umask is.
