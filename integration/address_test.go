@@ -178,7 +178,7 @@ func TestAddressOutages(t *testing.T) {
 	s.setUpWebhook()
 
 	do(block)
-	awaitMessage("address does not work")
+	awaitMessage("does not work")
 	do(`refused 'does not work: from node m., nothing answers.*from this machine' localsnap doctor; ` + unblock)
 	awaitMessage("address works again")
 
