@@ -293,7 +293,7 @@ func TestPageSharesASnapshot(t *testing.T) {
 	checkPage(t, "the shared volume", text, []string{"Snapshot shared.", "&lt;i&gt;ci", "/do/unshare"}, []string{"<i>"})
 	_, text, _ = guest.get("/shares")
 	checkPage(t, "the guest's list", text, []string{"/do/clone-shared"}, []string{"&gt;ci", "/do/unshare"})
-	_, text, _ = guest.submit("/do/clone-shared"+image, "File", "/gold", "Name", "v1", "Destination", "/bobs")
+	_, text, _ = guest.submit("/do/clone-shared"+image, "File", "/gold", "Name", "v1", "Destination", "/bobs", "ExpiresIn", "0")
 	checkPage(t, "the clone", text, []string{"Clone created."}, nil)
 
 	_, text, _ = owner.submit("/do/unshare"+image, "File", "/gold", "Name", "v1", "With", "bob")

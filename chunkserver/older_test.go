@@ -500,24 +500,3 @@ func testRescueFromParent(t *testing.T, loss chunk.Loss) {
 	s.resync(3)
 	s.expect(chunk.NewView(clone.Volume, chunk.NewLineage(), nil), first, 1)
 }
-
-// A member that cannot retain blocks gets no copy that would erase them.
-func TestOlderVersionIsNotErased(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		s := newStory(t, 1, 1)
-		s.write(first, 1)
-		s.mustCorrupt(1, flipRecord, first, 1)
-		pull := wire.Pull{Part: chunk.Part{Ref: chunk.Ref{Volume: volume}, Seq: 1}}
-		supply := func() error {
-			_, err := s.hosts[0].server.readCopy(t.Context(), s.hosts[0].server.store.Differ, &pull, &wire.PullAll{Salvage: true}, make(repairOutcomes))
-			return err
-		}
-		if err := supply(); err != nil {
-			t.Errorf("for a member without the block: %v", err)
-		}
-		pull.Has = chunk.Outline{Data: 1, Hashes: []chunk.Hash{chunk.HashBlock(content(2))}}
-		if err := supply(); !errors.Is(err, chunk.ErrNotReady) {
-			t.Errorf("for a member with the block: %v, want a temporary error", err)
-		}
-	})
-}

@@ -1,15 +1,18 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"testing"
 
 	"github.com/google/uuid"
+	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/fsm"
 )
 
-// One older member keeps newer commands out of the log. Once it is upgraded, older servers cannot
+// One older member keeps newer fields out of the log. Once it is upgraded, older servers cannot
 // join.
 func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 	virtual(t, func(t *testing.T) {
@@ -17,22 +20,33 @@ func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 		c.config[1].format = fsm.Format - 1
 		c.startAll()
 		cluster := c.identify()
-		verify := func() error {
-			return c.ask(func(ctx context.Context, leader *Node) error {
-				_, err := leader.Apply(ctx, fsm.VerifyVolumes{})
-				return err
+		// Heirs is a field of the newest format, so an older member could not decode it.
+		newer := fsm.ShareSnapshot{User: "ann", Path: "/v", Name: "s", All: true, Heirs: new(fsm.Share)}
+		logsNewField := func() bool {
+			var entry raft.Log
+			_ = c.ask(func(ctx context.Context, leader *Node) error { // the snapshot does not exist, but the command is logged
+				_, err := leader.Apply(ctx, newer)
+				return errors.Join(err, leader.disk.GetLog(leader.raft.LastIndex(), &entry))
 			})
+			if !bytes.Contains(entry.Data, []byte(`"Name":"s"`)) {
+				t.Fatalf("the last entry is %q", entry.Data)
+			}
+			return bytes.Contains(entry.Data, []byte("Heirs"))
 		}
 		c.until("all to be asked", func() bool { return len(c.node[c.leader()].roster().Directories) == 3 })
-		refused(t, verify(), "every metadata server")
+		if logsNewField() {
+			t.Error("a newer field is logged beside an older member")
+		}
 		c.stop(1)
-		refused(t, verify(), "every metadata server") // it may come back as it was
+		if logsNewField() {
+			t.Error("a newer field is logged, although the older member may come back as it was")
+		}
 
 		c.config[1].format = fsm.Format
 		c.start(1)
 		c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
-		if err := verify(); err != nil {
-			t.Error(err)
+		if !logsNewField() {
+			t.Error("the field is still dropped after the upgrade")
 		}
 		old := c.add("d", []Server{server("d")})
 		c.config[old].format = fsm.Format - 1

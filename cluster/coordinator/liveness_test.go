@@ -1,12 +1,10 @@
 package coordinator
 
 import (
-	"context"
 	"sync/atomic"
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 )
 
@@ -48,45 +46,6 @@ func TestPurgeWaitsForItsRecord(t *testing.T) {
 			t.Errorf("%d of 4 chunks were purged", n)
 		}
 	})
-}
-
-// A primary of the previous release rejects the request for a whole record.
-func TestPreviousPrimaryGetsRecordAsTokens(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		r := newRig(t)
-		c, _ := r.lead()
-		id := r.makeVolume(c, "/v", 1)
-		r.pool.onRecord(func(wire.StoreLiveness) error { return chunk.ErrInvalid })
-		r.pool.onSubmit(func(_ context.Context, op chunk.Op) error {
-			if op.Kind != chunk.OpPurge {
-				return nil
-			}
-			if dead := r.pool.records().Of(id).Dead; len(dead) != 1 {
-				t.Errorf("the purge begins while the dead ranges are %v", dead)
-			}
-			return nil
-		})
-
-		r.makeGarbage(c, "/v")
-		r.await("the purge", r.idle)
-		if r.pool.count(id) == 0 {
-			t.Error("nothing was purged")
-		}
-	})
-}
-
-// records returns the liveness records that were submitted as single tokens.
-func (p *fakePool) records() liveness.Records {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	tokens := make(liveness.Tokens)
-	for _, op := range p.ops {
-		if op.Kind == chunk.OpFence {
-			tokens[op.Ref.Volume] = op.Token
-		}
-	}
-	return liveness.Decode(tokens)
 }
 
 // A cluster without drives can still flatten and delete its empty volumes.
