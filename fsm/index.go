@@ -358,7 +358,8 @@ func (s *State) idsFrom(i index, group string, from chunk.VolumeID, limit int) [
 	return ids
 }
 
-// dueBy returns up to limit volumes of a group whose keys are a time and an ID, and whose time is not after now.
+// dueBy returns up to limit volumes that are due at now. Each key in that group of the index must be the time at which
+// a volume is due, followed by its ID.
 func (s *State) dueBy(i index, group string, now uint64, limit int) (due []chunk.VolumeID) {
 	s.scan(i, group, "", func(key, _ []byte) bool {
 		if fromNumber(key) > now {

@@ -45,7 +45,8 @@ type PruneSets struct {
 	Volume chunk.VolumeID `json:",omitempty"`
 	Keep   string         `json:",omitempty"`
 
-	// Ends is the Unscheduled.At of the marks that the command removes, if it is the last one for them.
+	// Ends is set in the last PruneSets after a RemoveSchedule. The command then removes the marks whose Unscheduled.At
+	// has this value.
 	Ends uint64 `json:",omitempty"`
 }
 

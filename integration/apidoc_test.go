@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestAPIExamples runs the sh blocks of the API reference and its tour against a cluster. Every
+// TestAPIExamples runs the sh blocks of the API reference against a cluster. Every
 // request must succeed without warnings, unless the example itself greps for a failure code.
 func TestAPIExamples(t *testing.T) {
 	needTools(t)
@@ -20,16 +20,13 @@ func TestAPIExamples(t *testing.T) {
 	local := strings.NewReplacer(
 		"127.0.0.1:5555", c.Server(0),
 		"127.0.0.1:10809", fmt.Sprintf("127.0.0.1:%d", c.port+nbdOffset),
-		"/tmp/", dir+"/",
-		"-d /usr/include", "-d "+filepath.Join(GoSource(t.Context()), "net"),
 	)
 	const preamble = `set -euo pipefail
 curl() { command curl -sS "$@" | tee -a "$REPLIES"; } # curl exits 0 whatever the code is
-cmp() { qemu-img compare -f raw -F raw "$@"; }        # skips the holes of sparse images
 `
 	ctx := testContext(t, 3*time.Minute)
 	// The administration page comes last because it creates a token.
-	for _, page := range []string{"README", "tour", "volumes", "snapshots", "images", "recovery", "jobs", "pools", "history", "admin"} {
+	for _, page := range []string{"README", "volumes", "snapshots", "images", "recovery", "jobs", "pools", "history", "admin"} {
 		text, err := os.ReadFile("../docs/api/" + page + ".md")
 		if err != nil {
 			t.Fatal(err)

@@ -66,7 +66,7 @@ func TestBalancerManual(t *testing.T) {
 func checkCurveExamples(ctx context.Context, m *manual) {
 	m.t.Helper()
 	script := `curl() { command curl -sS --interface 10.0.0.20 "$@" | tee -a replies; }` + "\n"
-	for _, e := range append(examples(m.t, "../README.md", "Try it"), examples(m.t, "api/tour.md", "The Curve form")...) {
+	for _, e := range append(examples(m.t, "../README.md", "Try it"), examples(m.t, "api/snapshots.md", "Clients of version 0.0.6")...) {
 		script += strings.ReplaceAll(e.Script, "127.0.0.1:5555", "10.0.0.10:5556")
 	}
 	m.on(ctx, yours, script+`

@@ -39,8 +39,8 @@ func TestTaskPages(t *testing.T) {
 	m.check(ctx, "protect/undo.md", "Restore a deleted volume")
 	m.check(ctx, "operate/monitoring.md", "Webhook")
 	m.check(ctx, "operate/monitoring.md", "Heartbeat")
-	m.check(ctx, "use/images.md", "Import")
-	m.check(ctx, "use/images.md", "Export")
+	m.check(ctx, "use/import-export.md", "Import")
+	m.check(ctx, "use/import-export.md", "Export")
 	m.check(ctx, "use/libvirt.md", "Define the disk")
 
 	m.on(ctx, yours, "localsnap snapshot create /db@monday")

@@ -13,7 +13,7 @@ mkdir -p /dev/disk/by-localsnap && mount -t tmpfs links /dev/disk/by-localsnap #
 export LOCALSNAP_TOKEN_FILE=$PWD/boss.token
 unset LOCALSNAP_GATEWAY # the disks use their tokens`
 
-// afterTeamsPage checks the data routes as each side, and the page's advice for administrators.
+// afterTeamsPage refreshes the image by hand. It then checks the data routes as each side, and the page's advice for administrators.
 const afterTeamsPage = `
 refused() { if localsnap "${@:2}" 2>refusal; then exit 1; fi; grep -E "$1" refusal || { cat refusal; exit 1; }; }
 download() {
@@ -22,6 +22,15 @@ download() {
 }
 
 refused disabled volume list --token-file web.token
+
+echo tuesday >/srv/golden/version
+localsnap snapshot create /db/golden@v2 --token-file db.token
+localsnap snapshot share /db/golden@v2 --with ci --token-file db.token
+localsnap clone create /db/golden /ci/job2 --newest --disposable --expires-in 1h --token-file ci.token | grep golden@v2
+localsnap attach --mount /srv/job2 /ci/job2 --token-file ci.token
+localsnap snapshot delete /db/golden@v1 --deferred --token-file db.token
+test "$(cat /srv/job1/version /srv/job2/version | xargs)" = 'monday tuesday'
+
 localsnap snapshot create /ci/job1@private --token-file ci.token
 test $(download db /db/golden@v2) = 206
 [[ $(download ci /db/golden@v2) = 40[34] ]]
@@ -47,7 +56,7 @@ func TestTeamsPage(t *testing.T) {
 	t.Parallel()
 
 	var steps []pages.Example
-	for _, heading := range []string{"Add the users", "Share an image", "Refresh the image", "Remove a user"} {
+	for _, heading := range []string{"Add the users", "Share an image", "Remove a user"} {
 		steps = append(steps, examples(t, "use/teams.md", heading)...)
 	}
 	runRecipe(t, t.TempDir(), pages.Join(steps), beforeTeamsPage, afterTeamsPage, inNamespaces...)

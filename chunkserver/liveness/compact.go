@@ -68,8 +68,8 @@ func (c *Compaction) merge(tokens Tokens, volumes chunk.VolumeRange, ids []chunk
 	}
 }
 
-// eraseCovered erases those ranges of one volume that an earlier one contains. That includes the owner that an
-// interrupted compaction has left.
+// eraseCovered erases each dead range of a volume that lies within an earlier range. An interrupted compaction can leave
+// the owner token of a range without its end token. That counts as an empty range, so it is erased too.
 func (c *Compaction) eraseCovered(ascending []deadRange) {
 	var reach chunk.Seq
 	for _, r := range ascending {

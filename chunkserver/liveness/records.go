@@ -18,7 +18,7 @@ func Merge(into, from Tokens) {
 	}
 }
 
-// Records is the decoded form of some tokens.
+// Records holds the liveness records of all volumes, as decoded from the tokens of one or more copysets.
 type Records struct {
 	tokens  Tokens
 	dead    map[chunk.VolumeID][]deadRange

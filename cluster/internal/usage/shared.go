@@ -6,9 +6,10 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// The members of a family are measured at different times. While clones are being flattened, their proportional parts
-// of the shared blocks can therefore add up to many times those blocks. But the blocks of which each member is the first
-// owner always add up to the right total (package space). The parts are scaled down until they fit into it.
+// Each member of a family is charged a proportional part of the blocks that it shares. The members are measured at
+// different times, so while clones are being flattened, those parts can add up to many times the shared blocks.
+// The right total is known nevertheless, because each shared block has exactly one first owner (package space).
+// The parts are scaled down until their sum fits into that total.
 
 // A family holds the shared blocks of the volumes with one root, in bytes.
 type family struct {
