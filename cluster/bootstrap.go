@@ -58,11 +58,11 @@ func (r Restore) bootstrap(from string, revival fsm.Revive) (err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
 	}
-	format, err := begin(c, from, revival)
+	source, err := begin(c, from, revival)
 	if err != nil {
 		return errors.Join(fmt.Errorf("restore a cluster from %s: %w", from, err), os.RemoveAll(c.Dir))
 	}
-	if err := r.writeRecord(c.Dir, format); err != nil {
+	if err := r.writeRecord(c.Dir, source); err != nil {
 		return errors.Join(err, os.RemoveAll(c.Dir))
 	}
 	for _, name := range []string{recordFile, "snapshots", "raft.db", "fsm.db"} { // a member rebuilds a missing fsm.db
@@ -126,30 +126,24 @@ func checkRestoreComplete(dir string) error {
 }
 
 // begin revives the saved state, stores it as a Raft snapshot, and creates the member's files from
-// that. It returns the format that the saved state had.
-func begin(c Config, from string, revival fsm.Revive) (format uint64, _ error) {
+// that. It returns the description of the saved state.
+func begin(c Config, from string, revival fsm.Revive) (source RestoredState, _ error) {
 	state, err := c.openSource(from)
 	if err != nil {
-		return 0, err
+		return source, err
 	}
-	err = state.View(func(s *fsm.State) error {
-		format = s.Format()
-		return nil
-	})
-	if err == nil {
-		err = revive(state, revival)
-	}
+	source, err = revive(state, revival)
 	if err == nil {
 		err = moveToSnapshot(c, state)
 	}
 	if err := errors.Join(err, state.Discard()); err != nil {
-		return 0, err
+		return source, err
 	}
 	f, err := openFiles(c)
 	if err != nil {
-		return 0, err
+		return source, err
 	}
-	return format, f.Close()
+	return source, f.Close()
 }
 
 // openSource loads the state of a backup, or of a survivor's directory. The caller must discard it.
@@ -170,9 +164,10 @@ func (c Config) openSource(from string) (*fsm.FSM, error) {
 	return openBackup(path)
 }
 
-func revive(state *fsm.FSM, revival fsm.Revive) error {
+// revive upgrades and revives a saved state, and returns its description from before that.
+func revive(state *fsm.FSM, revival fsm.Revive) (source RestoredState, _ error) {
 	if err := state.Check(); err != nil {
-		return fmt.Errorf("the state is inconsistent: %w", err)
+		return source, fmt.Errorf("the state is inconsistent: %w", err)
 	}
 	debug.FreeOSMemory() // the check and the revival each need a heap as large as the state
 
@@ -181,21 +176,22 @@ func revive(state *fsm.FSM, revival fsm.Revive) error {
 			return errors.New("the cluster never had enough drives for a pool, so it has no data to recover: create a new cluster instead")
 		}
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
-		revival.Restore = true
+		source = RestoredState{Format: s.Format(), LastChange: s.LastChange()}
+		revival.Restore, revival.Source = true, source.LastChange
 		revival.Now = uint64(time.Now().UnixMicro())
 		revival.Time = s.Renewal(revival.Time, rand.Uint64())
 		return nil
 	})
 	if err != nil {
-		return err
+		return source, err
 	}
 	for _, c := range []fsm.Command{fsm.Upgrade{Format: fsm.Format}, revival} {
 		if r := state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c)}})[0]; r.Err != nil {
-			return r.Err
+			return source, r.Err
 		}
 	}
 	debug.FreeOSMemory()
-	return nil
+	return source, nil
 }
 
 // moveToSnapshot stores a state as the member's first Raft snapshot. It discards the state before that snapshot is

@@ -34,8 +34,18 @@ type restoreRecord struct {
 	restoreInput
 	Source string // an absolute path
 	Time   time.Time
-	Format uint64 // of the source's metadata
+	RestoredState
 }
+
+// A RestoredState describes the metadata in the source of a restore.
+type RestoredState struct {
+	Format     uint64
+	LastChange fsm.LastChange
+}
+
+// PredatesLiveness reports whether the metadata is older than the liveness records on the drives. Those cannot reveal
+// what the cluster has purged before its upgrade.
+func (s RestoredState) PredatesLiveness() bool { return s.Format < fsm.LivenessFormat }
 
 // A restoreInput is equal for two restores if one repeats the other.
 type restoreInput struct {
@@ -65,11 +75,10 @@ func (r Restore) Finished() (time.Time, error) {
 	return record.Time, nil
 }
 
-// PredatesLiveness reports whether the source of a finished restore is older than the liveness records on the drives.
-// Those cannot reveal what the cluster has purged before its upgrade.
-func (r Restore) PredatesLiveness() (bool, error) {
+// Restored describes the source of a finished restore.
+func (r Restore) Restored() (RestoredState, error) {
 	record, err := readRestoreRecord(r.Member)
-	return record.Format < fsm.LivenessFormat, err
+	return record.RestoredState, err
 }
 
 func (r Restore) input() restoreInput {
@@ -79,8 +88,8 @@ func (r Restore) input() restoreInput {
 
 // writeRecord stores the record in dir. The restore must have closed its source, because opening a member's
 // directory can change its files.
-func (r Restore) writeRecord(dir string, format uint64) error {
-	data, err := json.Marshal(restoreRecord{restoreInput: r.input(), Source: absolute(r.Source), Time: time.Now(), Format: format})
+func (r Restore) writeRecord(dir string, source RestoredState) error {
+	data, err := json.Marshal(restoreRecord{restoreInput: r.input(), Source: absolute(r.Source), Time: time.Now(), RestoredState: source})
 	if err != nil {
 		return err
 	}

@@ -37,17 +37,17 @@ func gateOf(field reflect.StructField) gate {
 
 // Admit returns c in a form that every server understands, by clearing the fields that are newer
 // than the state's format. It returns an Unsupported error if the command itself is newer, or if it
-// depends on such a field.
+// depends on such a field. It returns [ErrUnaccepted] if the command must wait for the acceptance of a restore.
 func (f *FSM) Admit(c Command) (Command, error) {
-	if f.upgraded.Load() { // no command or field is newer
+	if f.admitsAll.Load() {
 		return c, nil
 	}
 
 	var format uint64
 	err := f.View(func(s *State) error {
 		format = s.Format()
-		f.upgraded.Store(format == Format)
-		return nil
+		f.admitsAll.Store(format == Format && !s.Unaccepted())
+		return s.CheckAccepted(c)
 	})
 	if err != nil {
 		return nil, err

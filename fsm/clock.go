@@ -113,6 +113,10 @@ func (c Tick) apply(s *State) (any, error) {
 		}
 		put(s, cs)
 	}
+	if s.Unaccepted() {
+		return nil, nil
+	}
+
 	s.endHolds()
 	s.endUndo()
 	s.endDrafts()

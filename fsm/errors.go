@@ -51,6 +51,8 @@ const (
 	// Unverified: the metadata was restored, and the drives have not yet confirmed the volume's content. The caller
 	// should wait, and retry.
 	Unverified
+	// Unaccepted: the metadata was restored, and an administrator has not accepted that yet. The caller should retry later.
+	Unaccepted
 
 	kindsEnd
 )

@@ -210,7 +210,9 @@ func (s *State) clonesToTry() []chunk.VolumeID {
 }
 
 // HasUntriedClones reports whether the last Tick has left a due clone that it has not examined.
-func (s *State) HasUntriedClones() bool { return len(s.dueBy(byPostponed, untried, s.Clock(), 1)) > 0 }
+func (s *State) HasUntriedClones() bool {
+	return len(s.dueBy(byPostponed, untried, s.Clock(), 1)) > 0 && !s.Unaccepted()
+}
 
 // OverdueClones returns one page of the clones whose expiry is postponed, longest overdue first, and their total number.
 func (s *State) OverdueClones(p Page) (overdue []Volume, total int) {

@@ -86,7 +86,7 @@ func newFSM(path string, db database) (*FSM, error) {
 // use makes db the open state.
 func (f *FSM) use(db database) error {
 	f.db = db
-	f.upgraded.Store(false)
+	f.admitsAll.Store(false)
 	err := db.Update(func(tx *bbolt.Tx) error {
 		if err := createBuckets(tx); err != nil { // older versions created fewer buckets
 			return err

@@ -14,14 +14,17 @@ import (
 // FSM is the state machine. It is safe for concurrent use, but only one goroutine at a time may
 // call Apply or Restore.
 type FSM struct {
-	path     string
-	applied  atomic.Uint64
-	size     sizeMeter
-	taken    atomic.Pointer[Digest] // see Taken
-	taking   sync.Mutex             // held while a digest is computed
-	failed   atomic.Pointer[error]  // see failure
-	upgraded atomic.Bool            // Admit has seen that db has the newest format, which no command lowers
-	decoded  *copysetCache
+	path    string
+	applied atomic.Uint64
+	size    sizeMeter
+	taken   atomic.Pointer[Digest] // see Taken
+	taking  sync.Mutex             // held while a digest is computed
+	failed  atomic.Pointer[error]  // see failure
+	decoded *copysetCache
+
+	// admitsAll is set once Admit has seen that db has the newest format, and waits for no acceptance. That lasts: no
+	// command lowers the format, and a restore happens only before a cluster starts.
+	admitsAll atomic.Bool
 
 	observe                       func(command string, took time.Duration) // see TimeCommands
 	commandAccesses, viewAccesses atomic.Uint64                            // see Accesses

@@ -76,6 +76,7 @@ func verified(name string, record func(Volume) chunk.Liveness) act {
 	return act{name, func(s *scene) {
 		found := record(s.v)
 		s.do(restoreSubject)
+		s.do(AcceptRestoredAccess{})
 		s.verify(found)
 		for _, a := range s.State().Attachments() {
 			s.do(Detach{Attachment: a.ID})
@@ -132,7 +133,7 @@ var conditions = []act{
 	fixed("drafting", convertSubject, draftSubject),
 	fixed("draft-discarded", convertSubject, draftSubject, Unreserve{User: "ann", UUID: sceneDisk}),
 	fixed("image-doubtful", convertSubject, Revive{Time: 1 << 40, Chunkservers: 2}),
-	fixed("unverified", restoreSubject),
+	fixed("unverified", restoreSubject, AcceptRestoredAccess{}),
 	verified("lost-snapshot", func(v Volume) chunk.Liveness { return chunk.Liveness{Dead: []chunk.Range{{From: 1, To: v.Seq - 1}}} }),
 	verified("lost-rollback", func(v Volume) chunk.Liveness { return chunk.Liveness{Rollback: v.Seq + 1} }),
 	verified("lost-volume", func(Volume) chunk.Liveness { return chunk.Liveness{Deleted: true} }),

@@ -426,6 +426,8 @@ func TestRefusals(t *testing.T) {
 	do(t, f, Revive{Time: 1 << 50, Chunkservers: 1, Restore: true})
 	_, err = apply(t, f, Attach{Path: "/written", ReadOnly: true})
 	reached[kind(t, err)] = true
+	_, err = f.Admit(Delete{User: "ann", Path: "/written"})
+	reached[kind(t, err)] = true
 
 	for _, k := range Kinds() {
 		if !reached[k] && k != CancelFinished { // CancelSnapshot is a query

@@ -22,7 +22,7 @@ import (
 //   - Pools and ranges may have been added or changed. No range is added until every chunkserver has
 //     reported its copysets, and no replica is removed for a class or count until an operator
 //     confirms it (see [Unused] and [Pool]).
-//   - Unknown writers may be active, so each volume without a writer gets a placeholder attachment.
+//   - Unknown writers may be active, so each volume gets a placeholder attachment instead of its writer.
 //     It ends like that of a dead gateway, once every copyset has fenced earlier writers. The last
 //     writer is unknown too, so [Reattach] fails for all earlier clients.
 //   - Reserved disks may have been replaced. None can be used until a takeover confirms it (see
@@ -32,6 +32,7 @@ import (
 //   - The expiry of a clone may have been renewed or removed, so only local copies still expire (see localwrites.go).
 //   - Saves may have deleted the images of an image volume, so its owner must confirm one (see doubt.go).
 //   - A join token may have been used or revoked, so all are deleted.
+//   - The operator may have chosen the wrong source, so no data changes until the restore is accepted (see acceptance.go).
 //   - Tokens may have been revoked, and shares ended, so all are suspended (see suspension.go).
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
@@ -54,6 +55,9 @@ type Revive struct {
 	// Restore is set by the restore itself. A later revival by the leader only changes the numbers, so it neither
 	// makes the volumes unverified, nor keeps those in the recycle bin, nor suspends tokens and shares.
 	Restore bool `json:",omitempty" since:"16,drop"`
+
+	// Source accompanies Restore. It describes the state from before the restore has upgraded its format.
+	Source LastChange `json:",omitzero" since:"17,drop"`
 }
 
 // Beyond returns a revival Time that exceeds every number of the same generation as number. random
@@ -110,6 +114,7 @@ func (c Revive) apply(s *State) (any, error) {
 	if c.Restore {
 		s.dropAddress()
 		s.suspendAccess()
+		s.awaitAcceptance(c.Source)
 	}
 	s.dropNodeJobs()
 	s.pauseAllJobs()
@@ -141,9 +146,11 @@ func (c Revive) apply(s *State) (any, error) {
 	return nil, nil
 }
 
-// reviveVolumes continues all volumes from a revival's time, and gives the idle ones placeholders.
+// reviveVolumes continues all volumes from a revival's time, and gives them placeholders. Before format 17, a volume
+// with a known writer keeps that writer instead.
 func (s *State) reviveVolumes(c Revive) {
 	var placeholders []Attachment
+	endsWriters := s.Unaccepted()
 	for _, id := range s.volumeIDs() {
 		v := s.volume(id)
 		s.reviveVolume(&v, c.Time)
@@ -152,9 +159,14 @@ func (s *State) reviveVolumes(c Revive) {
 			v.Trash.Kept = !s.condemned(v)
 		}
 
-		_, written := s.Writer(id)
+		writer, written := s.Writer(id)
+		losesWriter := written && endsWriters
+		if losesWriter {
+			remove(s, writer)
+		}
+
 		writable := v.Trash == nil && !v.Purging && !v.ReadOnly
-		if writable && s.vacateForPlaceholder(id) {
+		if (writable || losesWriter) && s.vacateForPlaceholder(id) {
 			placeholders = append(placeholders, s.newPlaceholder(id))
 			written = true
 		}
@@ -292,6 +304,13 @@ func (s *State) seeking() (copysets []chunk.CopysetID) {
 func (s *State) Lost(name string) bool {
 	p, _ := load[pool](s, []byte(name))
 	return p.Lost
+}
+
+// RemovedAsLost returns the number of chunkservers that a pool has waited for since the last revival, until the
+// operator removed them.
+func (s *State) RemovedAsLost(name string) int {
+	p, _ := load[pool](s, []byte(name))
+	return len(p.Removed)
 }
 
 // Settled reports whether the last revival is known not to reuse numbers: the chunkservers have

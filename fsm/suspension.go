@@ -53,7 +53,7 @@ func (s *State) SuspendedAccess() (tokens []Token, shared []Snapshot) {
 	return tokens, shared
 }
 
-// AcceptRestoredAccess ends the suspension of all tokens and shares.
+// AcceptRestoredAccess accepts a restore (see acceptance.go), and ends the suspension of all tokens and shares.
 type AcceptRestoredAccess struct{}
 
 func (AcceptRestoredAccess) apply(s *State) (any, error) {
@@ -68,6 +68,7 @@ func (AcceptRestoredAccess) apply(s *State) (any, error) {
 	}
 
 	must(s.bucket(bucketMeta).Delete([]byte(metaSuspended)))
+	must(s.bucket(bucketMeta).Delete(keyUnaccepted))
 	return nil, nil
 }
 

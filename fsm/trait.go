@@ -21,6 +21,9 @@ const (
 	takesNote
 	// bindsVolume: its field Volume, if it is set, names the volume that the command expects at its path.
 	bindsVolume
+	// harmless: it may run before a restore is accepted, because it neither deletes nor writes data, and starts no work
+	// that does. See acceptance.go.
+	harmless
 )
 
 func has(c Command, t trait) bool { return commands[types[reflect.TypeOf(c)]].traits&t != 0 }

@@ -11,14 +11,15 @@ func IsSuspended(err error) bool {
 	return refused && refusal.Suspended
 }
 
-// ListRestoredAccess returns the tokens and shares that a restore of the metadata has suspended. Only administrators
-// may call it.
+// ListRestoredAccess returns the restore of the metadata that waits for its acceptance, and the tokens and shares that
+// are suspended. Only administrators may call it.
 func (c *Client) ListRestoredAccess(ctx context.Context, r RestoredAccessRequest) (RestoredAccessReply, error) {
 	return get[RestoredAccessReply](ctx, c, "ListRestoredAccess", r)
 }
 
-// AcceptRestoredAccess makes all suspended tokens and shares work again. First repeat the revocations that the restore
-// has undone. Only administrators may call it.
+// AcceptRestoredAccess accepts a restore of the metadata. The cluster then serves changes again, and all suspended tokens
+// and shares work. It also frees the data of the snapshots that are newer than the restored metadata, permanently.
+// First repeat the revocations that the restore has undone. Only administrators may call it.
 func (c *Client) AcceptRestoredAccess(ctx context.Context, r RestoredAccessRequest) error {
 	return c.do(ctx, "AcceptRestoredAccess", r, new(Reply))
 }
@@ -32,4 +33,13 @@ type RestoredAccessReply struct {
 	Reply
 	Tokens    []Token
 	Snapshots []Snapshot // those whose shares are suspended
+
+	Unaccepted *UnacceptedRestore `json:",omitempty"` // nil unless a restore waits
+}
+
+// UnacceptedRestore describes restored metadata that waits for [Client.AcceptRestoredAccess]. Until then, requests that
+// would change a volume get the code [Stopped].
+type UnacceptedRestore struct {
+	Entry uint64 // the last log entry of the restore's source
+	Time  uint64 // of the source's last change, in microseconds since the Unix epoch; 0 if unknown
 }

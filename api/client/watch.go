@@ -28,6 +28,8 @@ type WatchReply struct {
 	UnfencedVolumes int `json:",omitempty"`
 	// Restored lists the volumes and snapshots that such a restore has affected.
 	Restored RestoreEffects `json:",omitzero"`
+	// Unaccepted is set until such a restore is accepted.
+	Unaccepted *UnacceptedRestore `json:",omitempty"`
 
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`

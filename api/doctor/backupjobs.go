@@ -51,7 +51,7 @@ func checkPause(e *examination, j client.BackupJob) {
 		e.sound(f.Key, jobKey(j)+" was resumed").immediately()
 	case client.PausedByRestore:
 		f.Severity, f.What = Warning, title+", because the cluster was restored"
-		f.Actions = steps(hand("make sure that the restore is complete, and that the original cluster no longer runs"), resume)
+		f.Actions = steps(hand("make sure that the restore is accepted, and that the original cluster no longer runs"), resume)
 		e.add(f).immediately()
 	case client.PausedByFailover:
 		f.What, f.Why = title+" after a failover", "This cluster no longer follows the other site."

@@ -85,7 +85,7 @@ var checks = []check{
 	{"local-settings", checkSettings},
 	{"secrets", checkSecrets},
 	{"tokens", checkTokens},
-	{"restored access", checkSuspendedAccess},
+	{"restored access", checkAcceptance},
 	{"stream-limits", checkStreamLimits},
 	{"schedules", checkSchedules},
 	{"overdue-clones", checkOverdueClones},

@@ -52,7 +52,7 @@ func checkLeader(e *examination) {
 	if client.IsSuspended(e.Refusal) {
 		e.add(Finding{
 			Key: key("leader", ""), Severity: Problem, What: "the cluster replies, but your token is suspended since a restore of the metadata",
-			Why: "Only this machine was checked.", Actions: acceptAccess,
+			Why: "Only this machine was checked.", Actions: acceptRestore,
 		})
 		return
 	}

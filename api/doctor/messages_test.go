@@ -175,7 +175,8 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a move without a node": func(e *Evidence) {
 		e.Pools.Moves = []client.VolumeMove{{File: "/v", Pool: "fast", State: client.MoveQueued, Idle: 3600}}
 	},
-	"suspended tokens": func(e *Evidence) { e.Watch.SuspendedTokens = 2 },
+	"suspended tokens":      func(e *Evidence) { e.Watch.SuspendedTokens = 2 },
+	"an unaccepted restore": func(e *Evidence) { e.Watch.Unaccepted = &client.UnacceptedRestore{Time: 1} },
 	"an expired token": func(e *Evidence) {
 		e.Watch.Tokens = []client.Token{{Hash: "3f9a", User: "k8s", Time: 1, Expires: 1e12}}
 	},

@@ -156,7 +156,7 @@ func (e *examination) restoreFromSurvivor(q client.QuorumReply, damaged []*clien
 	return slices.Concat(stop, restore, survivor.startRestored(q.Dir), rejoin, steps(afterRestore))
 }
 
-var afterRestore = hand(`continue with "After the restore" in ` + lostServersPage)
+var afterRestore = hand(`check the restore, and then accept it with localsnap cluster accept-access; see "After the restore" in ` + lostServersPage)
 
 // restoreCommand returns the command that makes s, whose directory is dir, the only server. from has the metadata.
 func restoreCommand(s client.Server, dir, from string) string {
@@ -224,8 +224,8 @@ func (e *examination) damagedAlone(d *client.ServerDamage, at install) Finding {
 		return f
 	}
 
-	f.Why += " A restore loses the changes to the metadata that its source lacks, and frees the data of later snapshots." +
-		" A damaged directory usually has more of them than a backup."
+	f.Why += " A restore loses the changes to the metadata that its source lacks." +
+		" A damaged directory usually has more of them than a backup. Until you accept the restore, you can restore another source instead."
 	f.Actions = append(f.Actions, allIn(Alone, e.restoreFromNewest(at, s, d.Dir))...)
 	return f
 }

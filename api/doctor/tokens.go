@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/internal/quote"
 )
@@ -37,26 +35,6 @@ func checkTokens(e *examination) {
 		})
 	}
 }
-
-// checkSuspendedAccess reports the tokens and shares that wait for their acceptance after a restore of the metadata.
-func checkSuspendedAccess(e *examination) {
-	if e.Watch == nil || e.Watch.SuspendedTokens+e.Watch.SuspendedShares == 0 {
-		return
-	}
-
-	e.add(Finding{
-		Key: key("suspended-access", ""), Severity: Problem, Title: "the restored tokens and shares are suspended",
-		What: fmt.Sprintf("the restore of the metadata has suspended %s and %s",
-			english.Plural(e.Watch.SuspendedTokens, "token", ""), english.Plural(e.Watch.SuspendedShares, "share", "")),
-		Why:     "Some may have been revoked after the backup. The programs and disks that use the tokens wait, and the guests cannot create clones.",
-		Actions: acceptAccess,
-	})
-}
-
-var acceptAccess = steps(
-	hand("with an administrator's certificate or a server's admin socket, repeat each token revoke, user disable and snapshot unshare that is newer than the backup; include the users with certificates"),
-	run("then review and accept the remaining tokens and shares", "localsnap cluster accept-access"),
-)
 
 // createLike returns the command that creates a token with the rights and the lifetime of t.
 func createLike(t client.Token) string {

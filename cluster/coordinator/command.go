@@ -20,6 +20,9 @@ func (l *leader) do(ctx context.Context, command fsm.Command) (any, error) {
 	defer done()
 
 	command, keyed := l.splitKey(command)
+	if err := l.checkAcceptedFor(command); err != nil {
+		return nil, err
+	}
 	if fsm.NeedsIDs(command) {
 		if err := l.checkIDsKnown(); err != nil {
 			return nil, err

@@ -26,6 +26,10 @@ type duty struct {
 	// its end to the next pass.
 	pause func(took time.Duration) time.Duration
 
+	// harmless lets the duty run before a restore of the metadata is accepted. It must change neither the data of a volume
+	// nor a liveness record.
+	harmless bool
+
 	pass func(context.Context) error
 }
 
@@ -37,13 +41,13 @@ var errNotDue = errors.New("the duty is not due")
 func (l *leader) duties() []duty {
 	const often = timebudget.DriveHeartbeat
 	return []duty{
-		{name: "stay_awake", period: awake.Beat, wakeup: l.onChange(), pass: l.stayAwake},
-		{name: "reconcile_copysets", period: often, wakeup: l.onChange(), pass: l.reconciler.reconcile},
-		{name: "probe_lost_drives", period: often, wakeup: l.onChange(), pass: l.chunkservers.probeLost},
-		{name: "advance_clock", period: time.Second, wakeup: l.onChange(), pass: l.reconciler.tick},
-		{name: "record_positions", period: fleet.RecordPeriod, wakeup: l.onChange(), pass: l.reconciler.recordPositions},
+		{name: "stay_awake", period: awake.Beat, wakeup: l.onChange(), pass: l.stayAwake, harmless: true},
+		{name: "reconcile_copysets", period: often, wakeup: l.onChange(), pass: l.reconciler.reconcile, harmless: true},
+		{name: "probe_lost_drives", period: often, wakeup: l.onChange(), pass: l.chunkservers.probeLost, harmless: true},
+		{name: "advance_clock", period: time.Second, wakeup: l.onChange(), pass: l.reconciler.tick, harmless: true},
+		{name: "record_positions", period: fleet.RecordPeriod, wakeup: l.onChange(), pass: l.reconciler.recordPositions, harmless: true},
 		{name: "grow_pools", period: growPeriod, wakeup: l.onChange(), pass: l.reconciler.grow},
-		{name: "expire_leases", period: timebudget.LeaseReview, wakeup: l.onChange(), pass: l.gateways.expire},
+		{name: "expire_leases", period: timebudget.LeaseReview, wakeup: l.onChange(), pass: l.gateways.expire, harmless: true},
 		{name: "expire_recycle_bin", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.expireTrash},
 		{name: "sweep", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.sweep},
 		{name: "start_scheduled_snapshots", period: time.Second, wakeup: l.onChange(), pass: l.schedules.begin},
@@ -51,13 +55,13 @@ func (l *leader) duties() []duty {
 		{name: "start_flattens", period: time.Second, wakeup: l.onChange(), pass: l.flattens.begin},
 		{name: "start_purges", period: time.Second, wakeup: l.onChange(), pass: l.purges.begin},
 		{name: "finish_moves", period: time.Second, wakeup: l.onChange(), pass: l.moves.begin},
-		{name: "measure_space", period: spacePeriod, wakeup: l.spaces.wanted, pause: l.spaces.pause, pass: l.spaces.measure},
+		{name: "measure_space", period: spacePeriod, wakeup: l.spaces.wanted, pause: l.spaces.pause, pass: l.spaces.measure, harmless: true},
 		{name: "fence_dead_ids", period: rangeFencePause, pause: l.maintenance.rangeFences.pause, pass: l.maintenance.fenceIfDue},
-		{name: "verify_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.maintenance.verifyRestored},
-		{name: "fence_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.gateways.fenceRestored},
-		{name: "continue_node_jobs", period: idlePeriod, wakeup: l.nodes.started, pause: l.nodes.pause, pass: l.nodes.continueJobs},
-		{name: "find_plain_text", period: plainTextPeriod, pause: l.plainTexts.pause, pass: l.plainTexts.search},
-		{name: "note_election", period: time.Second, pass: l.election.record},
+		{name: "verify_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.maintenance.verifyRestored, harmless: true},
+		{name: "fence_restored_volumes", period: time.Second, wakeup: l.onChange(), pass: l.gateways.fenceRestored, harmless: true},
+		{name: "continue_node_jobs", period: idlePeriod, wakeup: l.nodes.started, pause: l.nodes.pause, pass: l.nodes.continueJobs, harmless: true},
+		{name: "find_plain_text", period: plainTextPeriod, pause: l.plainTexts.pause, pass: l.plainTexts.search, harmless: true},
+		{name: "note_election", period: time.Second, pass: l.election.record, harmless: true},
 	}
 }
 
@@ -68,7 +72,10 @@ func (t *term) perform(d duty) {
 
 	for t.ctx.Err() == nil {
 		began := time.Now()
-		err := d.pass(t.ctx)
+		err := errNotDue
+		if d.harmless || t.checkAccepted() == nil {
+			err = d.pass(t.ctx)
+		}
 		took := time.Since(began)
 
 		counts := t.ctx.Err() == nil && !errors.Is(err, errNotDue)

@@ -197,7 +197,7 @@ func (g *gateway) open(ctx context.Context, req wire.Open) (wire.Opened, error) 
 	}
 	value, err := g.of.onceVerified(ctx, func() (any, error) { return g.acquire(ctx, req) })
 	if err != nil {
-		return wire.Opened{}, refusal(err)
+		return wire.Opened{}, refusal(g.of.deferUnknownDisk(req, err))
 	}
 	held := value.(fsm.Grant)
 	volume := describe(held.Volume, held.Attachment.Snapshot, held.Attachment.ReadOnly)
@@ -325,7 +325,7 @@ func (g *gateway) stat(ctx context.Context, req wire.Open) (found wire.Volume, e
 		found.Ticket = g.of.issueTicket(state, req)
 		return err
 	})
-	return found, refusal(err)
+	return found, refusal(g.of.deferUnknownDisk(req, err))
 }
 
 // find describes the volume or snapshot that req names.
@@ -466,7 +466,7 @@ func refusal(err error) error {
 			return fmt.Errorf("%w: %w", wire.ErrReadOnly, err)
 		case fsm.Stale:
 			return fmt.Errorf("%w: %w", wire.ErrChanged, err)
-		case fsm.Unverified:
+		case fsm.Unverified, fsm.Unaccepted:
 			return fmt.Errorf("%w: %w", wire.ErrUnavailable, err)
 		}
 		return fmt.Errorf("%w: %w", chunk.ErrInvalid, err)

@@ -89,8 +89,13 @@ func (r *reconciler) grow(ctx context.Context) error {
 	return nil
 }
 
-// confirmPools confirms the settings of restored pools where that removes no replica.
+// confirmPools confirms the settings of restored pools where that removes no replica. It waits for the
+// acceptance of the restore, because a confirmed pool rebalances its replicas.
 func (r *reconciler) confirmPools(ctx context.Context) error {
+	if r.checkAccepted() != nil {
+		return nil
+	}
+
 	r.mu.Lock()
 	confirmed := r.fleet.Confirm()
 	r.mu.Unlock()

@@ -72,6 +72,9 @@ type purging struct {
 
 // beginPurging returns a job that another server has confirmed. Only a purging frees blocks, and only this function creates one.
 func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) (*purging, error) {
+	if err := m.checkAccepted(); err != nil {
+		return nil, refusal(err)
+	}
 	if !job.Volume.Purgeable() {
 		return nil, fmt.Errorf("%w: the views of volume %d are not confirmed since a restore of the metadata", wire.ErrUnavailable, job.Volume.ID)
 	}

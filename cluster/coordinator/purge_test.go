@@ -3,6 +3,7 @@ package coordinator
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -169,6 +170,24 @@ func TestPurgeForFullPoolIsConfirmed(t *testing.T) {
 	})
 }
 
+// A drive in a full pool requests purges outside the leader's duties.
+func TestNoPurgeBeginsBeforeTheAcceptance(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newTrioRig(t)
+		c, _ := r.lead()
+		id := r.makeVolume(c, "/v", 1)
+		if _, err := r.node.Apply(t.Context(), fsm.Revive{Time: 1 << 50, Chunkservers: 1, Restore: true}); err != nil {
+			t.Fatal(err)
+		}
+
+		m := newMaintenance(&term{node: r.node}, nil)
+		_, err := m.beginPurging(t.Context(), fsm.Purge{Volume: fsm.Volume{ID: id}}, chunk.CopysetRange{})
+		if !errors.Is(err, fsm.ErrUnaccepted) || !errors.Is(err, wire.ErrUnavailable) {
+			t.Errorf("the purge begins with the error %v", err)
+		}
+	})
+}
+
 // One primary calls all copysets clean, also those of the others. Another one fails, and the third hangs.
 func TestPurgeSkipsCopysetsOnlyForTheirPrimary(t *testing.T) {
 	virtual(t, func(t *testing.T) {
@@ -213,5 +232,6 @@ func TestPurgeMutants(t *testing.T) {
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{
 		{Name: "job is not confirmed", By: "TestDisputeBlocksOnlyItsPurge", File: "purge.go", Old: confirm, New: "error(nil)"},
 		{Name: "purge for a full pool is not confirmed", By: "TestPurgeForFullPoolIsConfirmed", File: "purge.go", Old: confirm, New: "error(nil)"},
+		{Name: "purge for a full pool precedes the acceptance", By: "TestNoPurgeBeginsBeforeTheAcceptance", File: "purge.go", Old: "m.checkAccepted()", New: "error(nil)"},
 	})
 }

@@ -29,6 +29,7 @@ type term struct {
 	record     dutyRecord
 
 	neverRestored atomic.Bool // set by checkIDsKnown; a restore happens only before a cluster starts
+	accepted      atomic.Bool // set by checkAccepted, and lasts for the same reason
 
 	guard   sync.Mutex              // guards the fields below
 	conns   map[*wire.Conn]struct{} // of all sessions

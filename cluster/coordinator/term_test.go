@@ -12,7 +12,7 @@ func TestWakeupsAreMergedButNotLost(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		leading := &term{ctx: t.Context(), wakeWanted: make(chan struct{}, 1)}
 		var passes atomic.Int32
-		go leading.perform(duty{period: time.Hour, wakeup: leading.onChange(), pass: func(context.Context) error { passes.Add(1); return nil }})
+		go leading.perform(duty{harmless: true, period: time.Hour, wakeup: leading.onChange(), pass: func(context.Context) error { passes.Add(1); return nil }})
 		go leading.paceWakeups()
 		expect := func(when string, want int32) {
 			synctest.Wait()

@@ -145,8 +145,9 @@ func (f *Fleet) Resume(state *fsm.State, orphans []chunk.Copyset, found map[chun
 		if len(doubtful) > 0 {
 			failures = append(failures, fmt.Errorf("copysets %s of pool %s may have newer replicas on chunkservers of other classes, which are down", fsm.Ranges(doubtful), p.Name))
 		}
+		ready, partial := f.withoutPartial(state, p, ready, found, promised)
 		adopted, err := f.Adopt(ready, found, lost)
-		next, failures = append(next, adopted...), append(failures, err)
+		next, failures = append(next, adopted...), append(failures, partial, err)
 	}
 	return next, errors.Join(failures...)
 }

@@ -193,8 +193,8 @@ type credentialsError struct{ error }
 
 func (e credentialsError) Unwrap() error { return e.error }
 
-// suspendedError is the refusal of a suspended token. A later attempt can succeed, so it has the exit code of an
-// unreachable cluster.
+// suspendedError is a refusal that lasts until a restore is accepted. A later attempt can succeed, so it has the exit
+// code of an unreachable cluster.
 type suspendedError struct{ error }
 
 func (e suspendedError) Unwrap() error { return e.error }
@@ -229,7 +229,7 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
 		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
 	}
-	if client.IsSuspended(err) {
+	if client.IsSuspended(err) || awaitsAcceptance(err) {
 		return suspendedError{err}
 	}
 	if limited.Err() != nil && ctx.Err() == nil {

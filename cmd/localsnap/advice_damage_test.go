@@ -67,6 +67,10 @@ func TestAdviceReplacesDamagedServer(t *testing.T) {
 			}
 
 			s.awaitVoters()
+			if restored := 2*c.damaged >= c.servers; restored {
+				s.expectRefusal("the restore of the metadata is not accepted", "doctor", s.noRoles)
+				s.run("cluster", "accept-access", "--yes")
+			}
 			s.run("volume", "mkdir", "/kept/new")
 			if !c.fromBackup {
 				s.run("volume", "mkdir", "/later/new")

@@ -26,7 +26,7 @@ type clusterCmd struct {
 	Restart      clusterRestart      `cmd:"" help:"Restart all nodes one at a time, for example to upgrade them."`
 	Backup       clusterBackup       `cmd:"" help:"Back up the cluster metadata to a file."`
 	Restore      clusterRestore      `cmd:"" help:"Restore the metadata from a backup or a surviving server."`
-	AcceptAccess clusterAcceptAccess `cmd:"" help:"Accept the tokens and shares that a restore has suspended."`
+	AcceptAccess clusterAcceptAccess `cmd:"" help:"Accept a restore of the metadata, with its tokens and shares."`
 	Prometheus   clusterPrometheus   `cmd:"" help:"Write the configuration with which Prometheus monitors the cluster."`
 }
 

@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/phrase"
 )
 
 type clusterAcceptAccess struct {
@@ -17,9 +21,16 @@ type clusterAcceptAccess struct {
 }
 
 func (*clusterAcceptAccess) Help() string {
-	return `localsnap cluster restore suspends all tokens and shares, because it cannot know which were revoked after the backup.
-This command lists them, and asks before it makes them work again. It needs a server's admin socket, an administrator's
-certificate, or an administrator's token that is newer than the restore. For example:
+	return `After localsnap cluster restore, the cluster only serves reads, so you can still restore another source instead.
+This command accepts the restore. The cluster then serves writes and changes, and permanently frees the data of the
+snapshots that are newer than the restored metadata.
+
+A restore also suspends all tokens and shares, because it cannot know which were revoked after the backup. The
+acceptance makes them work again.
+
+The command prints the time of the metadata's last change, lists the tokens and shares, and asks first. It needs a
+server's admin socket, an administrator's certificate, or an administrator's token that is newer than the restore.
+For example:
 
   localsnap cluster accept-access --socket /var/lib/localsnap/server/admin.sock`
 }
@@ -28,30 +39,43 @@ certificate, or an administrator's token that is newer than the restore. For exa
 const repeatRevocations = `First repeat each revocation that is newer than the backup, with localsnap token revoke, user disable, snapshot unshare and node revoke.
 That includes users with certificates, which are not suspended: a user that was disabled after the backup has access now.`
 
-var errNotAccepted = errors.New("nothing was accepted: repeat the later revocations, and then add --yes")
+// stakes follows the time of the restored metadata's last change.
+const stakes = `Once you accept the restore, the later snapshots and the clones that read from them are lost for good.
+If a backup or a server's directory may be newer, compare it with localsnap cluster restore SOURCE --dry-run, and restore it instead.`
+
+var errNotAccepted = errors.New("nothing was accepted: follow the steps above, and then add --yes")
+
+// awaitsAcceptance reports whether the cluster has refused a request because its restore is not accepted.
+func awaitsAcceptance(err error) bool {
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && refused.Code == client.Stopped && strings.Contains(refused.Detail, fsm.AcceptCommand)
+}
 
 func (c *clusterAcceptAccess) Run(ctx context.Context, a *access) error {
 	a.api.FailIfSuspended = true // the wait would be for this very command
-	suspended, err := get(ctx, a, a.api.ListRestoredAccess, client.RestoredAccessRequest{})
+	waiting, err := get(ctx, a, a.api.ListRestoredAccess, client.RestoredAccessRequest{})
 	if err != nil {
 		return err
 	}
 	result := struct {
-		Tokens    []client.Token
-		Snapshots []client.Snapshot
-	}{suspended.Tokens, suspended.Snapshots}
-	count := english.Plural(len(result.Tokens), "token", "") + " and " + english.Plural(len(result.Snapshots), "share", "")
+		Tokens     []client.Token
+		Snapshots  []client.Snapshot
+		Unaccepted *client.UnacceptedRestore `json:",omitempty"`
+	}{waiting.Tokens, waiting.Snapshots, waiting.Unaccepted}
 
-	outcome := "no token or share is suspended"
-	if len(result.Tokens)+len(result.Snapshots) > 0 {
-		if err := printSuspended(a.err, suspended); err != nil {
+	outcome := "no restore waits, and no token or share is suspended"
+	if subject := subjectOfAcceptance(waiting); subject != "" {
+		if err := printSuspended(a.err, waiting); err != nil {
 			return err
 		}
 		fmt.Fprintln(a.err, repeatRevocations)
-		if err := c.confirm(ctx, a, "Accept "+count+"?"); err != nil {
+		if restore := waiting.Unaccepted; restore != nil {
+			fmt.Fprintf(a.err, "\n%s\n%s\n", lastChangeText(fsm.LastChange(*restore)), stakes)
+		}
+		if err := c.confirm(ctx, a, "Accept "+subject+"?"); err != nil {
 			return err
 		}
-		outcome = "accepted " + count
+		outcome = "accepted " + subject
 	}
 
 	// An empty list omits the expired tokens, which are suspended too.
@@ -59,6 +83,23 @@ func (c *clusterAcceptAccess) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	return a.say(result, "%s", outcome)
+}
+
+// subjectOfAcceptance names what waits for the acceptance. It returns "" if nothing does.
+func subjectOfAcceptance(waiting client.RestoredAccessReply) string {
+	var parts []string
+	if tokens, shares := len(waiting.Tokens), len(waiting.Snapshots); tokens+shares > 0 {
+		parts = append(parts, english.Plural(tokens, "token", ""), english.Plural(shares, "share", ""))
+	}
+	if waiting.Unaccepted != nil {
+		parts = append(parts, "the restore")
+	}
+	return english.WordSeries(parts, "and")
+}
+
+// lastChangeText returns the sentence that says how recent restored metadata is.
+func lastChangeText(last fsm.LastChange) string {
+	return fmt.Sprintf("The last change of the restored metadata is from %s, at log entry %d.", phrase.TimeAndAge(last.Time, time.Now()), last.Entry)
 }
 
 func (c *clusterAcceptAccess) confirm(ctx context.Context, a *access, question string) error {

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/metafile"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer/agent"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -88,7 +89,8 @@ restored cluster. Use the more recent of these sources:
   - A backup. Snapshots, clones and volumes created since are lost.
     Those deleted since reappear without their data.
 
-Data written to volumes is preserved. Tokens and shares are suspended until localsnap cluster accept-access.
+Data written to volumes is preserved. Until localsnap cluster accept-access, the cluster only serves reads, and its
+tokens and shares are suspended. You can restore another source until then, so keep all backups and old directories.
 Never restart the lost servers with their old data directories.
 docs/protect/lost-metadata-servers.md describes the full procedure. For example:
 
@@ -191,30 +193,37 @@ func (c *clusterRestore) forgetAddress() error {
 
 // report prints the outcome of a restore, and the steps that follow the start of the server.
 func (c *clusterRestore) report(a *access, repeated bool, outcome string) error {
-	result := struct {
-		ID, Data        string
-		AlreadyComplete bool `json:",omitempty"`
-	}{c.ID, c.Data, repeated}
-
 	if err := c.forgetAddress(); err != nil {
 		return fmt.Errorf("cannot delete this node's settings of the old cluster's address: %w; repeat the restore", err)
 	}
 
-	predatesLiveness, err := c.request(a).PredatesLiveness()
+	source, err := c.request(a).Restored()
 	if err != nil {
 		return err
 	}
-	if predatesLiveness {
+	result := struct {
+		ID, Data        string
+		AlreadyComplete bool `json:",omitempty"`
+		fsm.LastChange
+	}{c.ID, c.Data, repeated, source.LastChange}
+
+	if source.PredatesLiveness() {
 		fmt.Fprintln(a.err, "warning: this metadata is from before version 0.13.0 (format 16), and the drives cannot tell what earlier versions have purged or rolled back. "+
 			"A snapshot or volume that such a version has deleted since is listed without its data: delete it again, and do not use it")
 	}
 
-	err = a.say(result, `%s, then join other servers with empty directories.
+	outcome += "."
+	if recorded := source.LastChange.Entry != 0; recorded { // a restore by version 0.13.0 has not recorded it
+		outcome += "\n" + lastChangeText(source.LastChange)
+	}
+	err = a.say(result, `%s
 Later metadata changes are discarded. Never restart the other old servers.
-Backup jobs start paused: see localsnap backup job list.
+Move their directories aside and keep them, and then join those servers with empty directories.
+Backup jobs start paused: resume them after the acceptance.
 The cluster has no address until localsnap cluster address set.`, outcome)
-	fmt.Fprintf(a.err, `Old tokens and shares are suspended. Once the server runs, repeat the later changes to tokens, shares, protection and
-disabled users, including users with certificates. Then run:
+	fmt.Fprintf(a.err, `The cluster only serves reads until you accept the restore, and you can restore another source until then.
+Old tokens and shares are suspended. Once the server runs, check the volumes and snapshots. Repeat the later changes to
+tokens, shares, protection and disabled users, including users with certificates. Then run:
   localsnap cluster accept-access --socket %s
 `, argument(filepath.Join(c.Data, role.AdminSocket)))
 	return err

@@ -42,7 +42,7 @@ func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.err, "warning: %s has %v.\nStarting the restored server frees the data of later snapshots, so first compare the other sources with --dry-run.\n", plain(c.From), end)
+	fmt.Fprintf(a.err, "%s has %v.\n", plain(c.From), end)
 	return c.restore(a, backup)
 }
 
@@ -58,9 +58,8 @@ func (c *clusterRestore) describe(a *access, backup string, salvaged cluster.Sal
 // A metadataEnd says how recent a source of a restore is.
 type metadataEnd struct {
 	Cluster string
-	Entry   uint64 // the index of the last command
-	Time    uint64 // microseconds since the epoch, up to a minute before that command; 0 if unknown
-	Stop    string `json:",omitempty"` // see cluster.Salvaged
+	fsm.LastChange
+	Stop string `json:",omitempty"` // see cluster.Salvaged
 }
 
 func (e metadataEnd) String() string {
@@ -86,11 +85,11 @@ func endOfBackup(path string, salvaged cluster.Salvaged) (end metadataEnd, err e
 	}
 
 	err = fsm.CheckBackup(content, func(s *fsm.State) error {
-		end = metadataEnd{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Time: s.LastTick(), Stop: salvaged.Stop}
+		end = metadataEnd{Cluster: s.Settings().Cluster.String(), LastChange: s.LastChange(), Stop: salvaged.Stop}
+		if !salvaged.Time.IsZero() && !s.Unaccepted() {
+			end.Time = uint64(salvaged.Time.UnixMicro())
+		}
 		return nil
 	})
-	if !salvaged.Time.IsZero() {
-		end.Time = uint64(salvaged.Time.UnixMicro())
-	}
 	return end, err
 }

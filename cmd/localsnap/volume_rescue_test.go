@@ -66,15 +66,24 @@ func TestRescueCommand(t *testing.T) {
 	launch.Run(t, (&role.Server{ID: "s1", Members: members, Dir: in("restored")}).Run)
 
 	polltest.Await(t, "the mark of the volume", func() bool { return strings.Contains(o.run("volume", "list"), "error: deleted") })
+	o.run("volume", "export", "/db@kept", in("early.raw"), gateway)
+	for advice, command := range map[string][]string{
+		"changes nothing until an administrator accepts": {"volume", "delete", "/gone", "--timeout=500ms"},
+		"the restore of the metadata is not accepted":    {"doctor"},
+		"backup was not replaced":                        {"cluster", "backup", in("backup"), "--force"},
+		"are lost for good":                              {"cluster", "accept-access"},
+	} {
+		o.expectRefusal(advice, command...)
+	}
+	if said := o.run("cluster", "accept-access", "--yes"); !strings.Contains(said, "accepted the restore") {
+		t.Errorf("the acceptance says %q", said)
+	}
+
 	for advice, command := range map[string][]string{
 		"localsnap volume rescue /gone": {"volume", "export", "/gone", in("refused.raw"), gateway},
 		"has lost its content":          {"snapshot", "rollback", "/gone@lost"},
 	} {
-		var output strings.Builder
-		code := execute(ctx, append(command, o.flags...), &output, &output)
-		if code == 0 || !strings.Contains(output.String(), advice) {
-			t.Errorf("%q: exit code %d, and the output lacks %q:\n%s", command, code, advice, &output)
-		}
+		o.expectRefusal(advice, command...)
 	}
 
 	o.run("volume", "export", "/db@kept", in("kept.raw"), gateway)
@@ -94,4 +103,14 @@ func TestRescueCommand(t *testing.T) {
 	polltest.Await(t, "the marks to be gone", func() bool {
 		return !strings.Contains(o.run("volume", "list"), "error")
 	})
+}
+
+// expectRefusal runs a command that must fail, and print some advice.
+func (o *administrator) expectRefusal(advice string, command ...string) {
+	o.t.Helper()
+	var output strings.Builder
+	code := execute(o.ctx, append(command, o.flags...), &output, &output)
+	if code == 0 || !strings.Contains(output.String(), advice) {
+		o.t.Errorf("%q: exit code %d, and the output lacks %q:\n%s", command, code, advice, &output)
+	}
 }

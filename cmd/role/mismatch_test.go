@@ -98,7 +98,7 @@ func TestRescueAfterALostRollback(t *testing.T) {
 	})
 }
 
-// A restore of an older backup purges the snapshots that only a newer backup lists. A restore of that one finds out.
+// An accepted restore of an older backup purges the snapshots that only a newer backup lists. A restore of that one finds out.
 func TestRestoreOfTheWrongBackupFirst(t *testing.T) {
 	skipIfShort(t)
 	virtual(t, func(t *testing.T) {

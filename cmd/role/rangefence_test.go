@@ -84,6 +84,7 @@ func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
 			v.expectUnusable(fmt.Sprint("/job", i), "")
 			v.volumes[fmt.Sprint("/job", i)] = new(modeled)
 		}
+		v.write("/v", v.places...) // the restore's range fence has replaced its token
 		v.write("/job5", v.places...)
 		v.purgeJobs(0, 1, 2, 3, 4)
 		v.expectTokens(0, 2)

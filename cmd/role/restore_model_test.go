@@ -1,6 +1,8 @@
 package role
 
 import (
+	"cmp"
+	"context"
 	"flag"
 	"fmt"
 	"maps"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
@@ -21,16 +24,20 @@ var (
 	restoreSeeds = flag.Uint64("restore-seeds", 3, "number of seeds of TestRestoreModel")
 )
 
-// Random operations run before and after a backup of the metadata, in every other run with a drive down. After the
-// restore, each object of that backup has its true content or is marked, and only a changed object is marked.
+// Random operations run between several backups of the metadata, in every other run with a drive down. Some backups are
+// then restored in a random order, and only the last restore is accepted. After each restore, each object of its backup
+// has its true content or is marked. Only a changed object is marked, and a backup always gets the same marks.
 func TestRestoreModel(t *testing.T) {
 	skipIfShort(t)
 	for seed := *restoreSeed; seed < *restoreSeed+*restoreSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {
-				h := &lostHistory{views: startViews(t, scattered(1)[:8]...), rng: rand.New(rand.NewPCG(seed, 0))}
-				h.run(seed%2 == 1)
-				t.Logf("repeat with -restore-seed %d -restore-seeds 1; %+v", seed, h.counts)
+				ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+				defer cancel()
+
+				h := &lostHistory{views: startFleet(t, nil).views(ctx, scattered(1)[:8]...), rng: rand.New(rand.NewPCG(seed, 0))}
+				defer func() { t.Logf("repeat with -restore-seed %d -restore-seeds 1; %+v", seed, h.counts) }()
+				h.run(seed%2 == 1, int(seed%3))
 			})
 		})
 	}
@@ -39,13 +46,25 @@ func TestRestoreModel(t *testing.T) {
 // A lostHistory is one run of TestRestoreModel.
 type lostHistory struct {
 	*views
-	rng    *rand.Rand
-	names  int
-	backed map[string]*backedUp // by path; nil before the backup
-	counts struct{ Steps, Intact, MarkedVolumes, MarkedSnapshots, Copies int }
+	rng     *rand.Rand
+	names   int
+	sources []*source // from the oldest to the newest
+	counts  struct {
+		Steps, Intact, MarkedVolumes, MarkedSnapshots, Copies int
+
+		// The unaccepted restores, by the age of their source relative to the accepted one.
+		Earlier, Same, Later int
+	}
 }
 
-// A backedUp is a volume that the backup of the metadata lists.
+// A source is a backup of the metadata.
+type source struct {
+	file   string
+	backed map[string]*backedUp // by path
+	marks  []string             // of its first restore; nil before that
+}
+
+// A backedUp is a volume that a source lists.
 type backedUp struct {
 	*modeled                    // the volume's latest content, even after its deletion
 	listed   map[string]content // the snapshots in the backup
@@ -57,44 +76,115 @@ type backedUp struct {
 	former content
 }
 
-func (h *lostHistory) run(driveDown bool) {
-	for _, path := range []string{"/a", "/b"} {
-		h.create(path, 1)
-		h.write(path, h.places...)
-		h.snapshot(path, "first")
-	}
-	h.play(30)
-	backup := h.backupModel()
+// run plays a history with three sources, and accepts the restore of the source with the given number.
+func (h *lostHistory) run(driveDown bool, accepted int) {
+	h.playHistory(driveDown)
+	writers := h.openWriters()
 
-	h.play(10)
-	if driveDown {
-		h.stop(&h.chunkservers[1])
-	}
-	h.play(20)
-	time.Sleep(time.Duration(h.rng.IntN(12_000)) * time.Millisecond) // before or after the purges and their compaction
+	order := h.rng.Perm(len(h.sources))[h.rng.IntN(2):]
+	for i, number := range append(order, accepted) {
+		h.restoreUnaccepted(h.sources[number].file, time.Now())
+		if driveDown && i == 0 {
+			h.startChunkserver(1)
+		}
+		time.Sleep(time.Duration(h.rng.IntN(1500)) * time.Millisecond) // before, during or after the verification
+		h.stop(&h.servers[0])
+		h.startServer(0)
+		h.awaitVerified()
 
-	h.restore(backup)
-	if driveDown {
-		h.startChunkserver(1)
+		if i < len(order) {
+			h.lingerOn(h.sources[number], writers)
+			h.countUnaccepted(number, accepted)
+		}
 	}
-	time.Sleep(time.Duration(h.rng.IntN(1500)) * time.Millisecond) // before, during or after the verification
-	h.stop(&h.servers[0])
-	h.startServer(0)
-	h.awaitVerified()
 
-	h.judgeAll()
+	h.accept()
+	h.repair(h.judge(h.sources[accepted]))
 	h.await("the purges of the restored cluster", h.idle)
 	h.compare()
 	h.useCopies()
 }
 
-// backupModel backs the metadata up, and remembers the objects that it lists.
-func (h *lostHistory) backupModel() string {
-	h.backed = make(map[string]*backedUp)
-	for path, m := range h.volumes {
-		h.backed[path] = &backedUp{modeled: m, listed: maps.Clone(m.snapshots)}
+// playHistory plays the time before the servers are lost.
+func (h *lostHistory) playHistory(driveDown bool) {
+	for _, path := range []string{"/a", "/b"} {
+		h.create(path, 1)
+		h.write(path, h.places...)
+		h.snapshot(path, "first")
 	}
-	return h.backup()
+	h.play(20)
+	h.addSource()
+	h.play(10)
+	h.addSource()
+
+	h.play(10)
+	if driveDown {
+		h.stop(&h.chunkservers[1])
+	}
+	h.play(10)
+	h.addSource()
+	h.play(10)
+	time.Sleep(time.Duration(h.rng.IntN(12_000)) * time.Millisecond) // before or after the purges and their compaction
+}
+
+// addSource backs the metadata up, and remembers the objects that it lists.
+func (h *lostHistory) addSource() {
+	s := &source{file: h.backup(), backed: make(map[string]*backedUp)}
+	for path, m := range h.volumes {
+		s.backed[path] = &backedUp{modeled: m, listed: maps.Clone(m.snapshots)}
+	}
+	h.sources = append(h.sources, s)
+}
+
+// records returns the records of a volume in all sources that list it.
+func (h *lostHistory) records(path string) (records []*backedUp) {
+	for _, s := range h.sources {
+		if b := s.backed[path]; b != nil {
+			records = append(records, b)
+		}
+	}
+	return records
+}
+
+func (h *lostHistory) openWriters() (writers []*volume.Volume) {
+	for _, m := range h.volumes {
+		if m.writer != nil {
+			writers = append(writers, m.writer)
+		}
+	}
+	return writers
+}
+
+// lingerOn looks at an unaccepted restore, tries to change it, and leaves the leader time for its duties. Sometimes a
+// backup of that restore replaces its source.
+func (h *lostHistory) lingerOn(s *source, writers []*volume.Volume) {
+	h.judge(s)
+
+	path := pickKey(h.rng, s.backed)
+	h.expectNoWriter(path)
+	for _, w := range writers {
+		if err := w.WriteAt(h.ctx, block(1), h.places[0]); err == nil {
+			h.t.Fatal("a writer from before the restore still writes")
+		}
+	}
+	h.expectWait("DeleteFile", "File="+path)
+	h.expectWait("Recover", "File="+path, "Name="+cmp.Or(pickKey(h.rng, s.backed[path].listed), "none"))
+
+	time.Sleep(time.Duration(h.rng.IntN(25)) * time.Second)
+	if h.rng.IntN(3) == 0 {
+		s.file = h.backup()
+	}
+}
+
+func (h *lostHistory) countUnaccepted(number, accepted int) {
+	switch {
+	case number < accepted:
+		h.counts.Earlier++
+	case number > accepted:
+		h.counts.Later++
+	default:
+		h.counts.Same++
+	}
 }
 
 func (h *lostHistory) play(steps int) {
@@ -142,7 +232,7 @@ func (h *lostHistory) change(path string) {
 	if h.rng.IntN(2) == 0 {
 		h.detach(path)
 	}
-	if b := h.backed[path]; b != nil {
+	for _, b := range h.records(path) {
 		b.former = nil
 	}
 }
@@ -168,8 +258,10 @@ func (h *lostHistory) rollBackSome(path string) {
 	if name == "" {
 		return
 	}
-	if b := h.backed[path]; b != nil && !b.rolledBack {
-		b.rolledBack, b.former = true, b.head
+	for _, b := range h.records(path) {
+		if !b.rolledBack {
+			b.rolledBack, b.former = true, b.head
+		}
 	}
 	h.undo = new(uint64(h.rng.IntN(2)) * 3600)
 	h.rollback(path, name, false)
@@ -189,28 +281,39 @@ func (h *lostHistory) dropVolume(path string) {
 	}
 	h.delete(path)
 	h.purgeTrash()
-	if b := h.backed[path]; b != nil {
+	for _, b := range h.records(path) {
 		b.deleted = true
 	}
 }
 
-// judgeAll checks each object of the backup, and leaves only the usable ones in the model.
-func (h *lostHistory) judgeAll() {
-	h.volumes = make(map[string]*modeled)
-	for _, path := range slices.Sorted(maps.Keys(h.backed)) {
-		b := h.backed[path]
-		b.writer = nil
-		usable := make(map[string]content)
+// A judged is a volume after a restore. Its head is nil if that is marked, and it has only the usable snapshots.
+type judged struct {
+	modeled
+	marked []string // the names of the other snapshots
+}
+
+// judge checks each object of a restored source, and returns its volumes by path. It only reads.
+func (h *lostHistory) judge(s *source) map[string]*judged {
+	volumes, marks := make(map[string]*judged), []string{}
+	for _, path := range slices.Sorted(maps.Keys(s.backed)) {
+		b, j := s.backed[path], &judged{snapshots: make(map[string]content)}
 		for _, name := range slices.Sorted(maps.Keys(b.listed)) {
 			if h.judgeSnapshot(path, name, b) {
-				usable[name] = b.listed[name]
+				j.snapshots[name] = b.listed[name]
+			} else {
+				j.marked = append(j.marked, name)
 			}
 		}
 
-		if h.judgeHead(path, b, usable) {
-			h.volumes[path] = &modeled{head: b.head, snapshots: usable}
-		}
+		j.head, volumes[path] = h.judgeHead(path, b), j
+		marks = append(marks, fmt.Sprint(path, ":", h.file(path).Mismatch, j.marked))
 	}
+
+	if s.marks != nil && !slices.Equal(marks, s.marks) {
+		h.t.Fatalf("the marks are %v, but were %v after the first restore of this source", marks, s.marks)
+	}
+	s.marks = marks
+	return volumes
 }
 
 // judgeSnapshot checks a snapshot, and reports whether it is usable.
@@ -224,39 +327,52 @@ func (h *lostHistory) judgeSnapshot(path, name string, b *backedUp) bool {
 	if _, remains := b.snapshots[name]; remains {
 		h.t.Fatalf("%s@%s is marked, although it was not deleted", path, name)
 	}
-	h.expectUnusable(path, name)
 	h.counts.MarkedSnapshots++
 	return false
 }
 
-// judgeHead checks a head, repairs it by a rollback if it can, and reports whether it is usable then.
-func (h *lostHistory) judgeHead(path string, b *backedUp, usable map[string]content) bool {
+// judgeHead checks a head. It returns its content, or nil if it is marked.
+func (h *lostHistory) judgeHead(path string, b *backedUp) content {
 	mismatch := h.file(path).Mismatch
 	if mismatch == "" {
-		err := h.compareView(path, "", nil, b.head)
+		head := b.head
+		err := h.compareHead(path, head)
 		if err != nil && b.former != nil {
-			b.head = b.former
-			err = h.compareView(path, "", nil, b.former)
+			head = b.former
+			err = h.compareHead(path, head)
 		}
 		h.must(err, "read a volume that is listed as ready")
 		h.counts.Intact++
-		return true
+		return head
 	}
 
 	if !b.deleted && !(b.rolledBack && mismatch == client.MismatchRolledBack) {
 		h.t.Fatalf("%s is marked as %s, although nothing of that kind has happened", path, mismatch)
 	}
-	h.expectUnusable(path, "")
 	h.counts.MarkedVolumes++
+	return nil
+}
 
-	name := pickKey(h.rng, usable)
-	if name == "" {
-		return false
+// repair checks that the marked objects are unusable, and rolls a marked head back if it can. It leaves only the usable
+// objects in the model.
+func (h *lostHistory) repair(volumes map[string]*judged) {
+	h.volumes = make(map[string]*modeled)
+	for _, path := range slices.Sorted(maps.Keys(volumes)) {
+		j := volumes[path]
+		for _, name := range j.marked {
+			h.expectUnusable(path, name)
+		}
+		if j.head != nil {
+			h.volumes[path] = &j.modeled
+			continue
+		}
+
+		h.expectUnusable(path, "")
+		if name := pickKey(h.rng, j.snapshots); name != "" {
+			h.volumes[path] = &j.modeled
+			h.rollback(path, name, false)
+		}
 	}
-	h.volumes[path] = &modeled{snapshots: usable}
-	h.rollback(path, name, false)
-	b.head = h.volumes[path].head
-	return true
 }
 
 // useCopies clones, flattens and rolls back what has survived, and compares the results.

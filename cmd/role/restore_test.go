@@ -279,14 +279,26 @@ func (v *views) backup() string {
 	return file.Name()
 }
 
-// restore loses all servers and starts one on a backup.
+// restore loses all servers, starts one on a backup, and accepts that.
 func (v *views) restore(backup string) {
 	v.t.Helper()
 	v.restoreAt(backup, time.Now())
 }
 
-// restoreAt restores a backup on a machine whose clock reads the given time.
+// restoreAt is restore on a machine whose clock reads the given time.
 func (v *views) restoreAt(backup string, clock time.Time) {
+	v.t.Helper()
+	v.restoreUnaccepted(backup, clock)
+	v.accept()
+}
+
+func (v *views) accept() {
+	v.t.Helper()
+	v.must(v.users.AcceptRestoredAccess(v.ctx, client.RestoredAccessRequest{}), "accept the restore")
+}
+
+// restoreUnaccepted is restoreAt without the acceptance.
+func (v *views) restoreUnaccepted(backup string, clock time.Time) {
 	v.t.Helper()
 	for i := range v.servers {
 		v.stop(&v.servers[i])

@@ -50,7 +50,9 @@ func (f *forgetfulFleet) hasRecovered() bool {
 	ctx, cancel := context.WithTimeout(f.t.Context(), 3*time.Second)
 	defer cancel()
 	servers, _ := f.api.ListServers(ctx, client.ListServersRequest{})
-	return servers.MayFail == 1 && f.inSync()
+	restore, err := f.api.ListRestoredAccess(ctx, client.RestoredAccessRequest{})
+	accepted := err == nil && restore.Unaccepted == nil
+	return accepted && servers.MayFail == 1 && f.inSync()
 }
 
 // listDrives returns an empty reply if there is no leader.
@@ -70,6 +72,12 @@ func (f *forgetfulFleet) consultDoctor() (findings []doctor.Finding) {
 
 // follow executes the steps of a finding that needs an operator, and reports whether it is such a one.
 func (f *forgetfulFleet) follow(finding doctor.Finding) bool {
+	if finding.Check == "restored access" {
+		if err := f.shell("localsnap cluster accept-access --yes"); err != nil { // the next consultation repeats it
+			f.t.Log(err)
+		}
+		return true
+	}
 	if finding.Check == "rolled-back" {
 		finding = f.afterAMinute(finding)
 	}

@@ -9,7 +9,7 @@ import (
 
 func listRestoredAccess(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) {
-		answer := &client.RestoredAccessReply{Tokens: []client.Token{}, Snapshots: []client.Snapshot{}}
+		answer := &client.RestoredAccessReply{Tokens: []client.Token{}, Snapshots: []client.Snapshot{}, Unaccepted: unacceptedRestore(s)}
 		tokens, shared := suspendedAccess(s, p.now)
 		for _, t := range tokens {
 			answer.Tokens = append(answer.Tokens, renderToken(t))
@@ -19,6 +19,14 @@ func listRestoredAccess(p *params) operation {
 		}
 		return answer, nil
 	})
+}
+
+// unacceptedRestore returns the restore that waits for its acceptance, or nil.
+func unacceptedRestore(s *fsm.State) *client.UnacceptedRestore {
+	if !s.Unaccepted() {
+		return nil
+	}
+	return new(client.UnacceptedRestore(s.LastChange()))
 }
 
 // suspendedAccess returns the tokens and the shared snapshots that would work again after the acceptance.
@@ -31,5 +39,5 @@ func acceptRestoredAccess(*params) operation { return just(fsm.AcceptRestoredAcc
 
 func probeSuspension(_ Metadata, s *fsm.State, _ *params) string {
 	tokens, shared := s.SuspendedAccess()
-	return fingerprint(len(tokens)+len(shared) > 0)
+	return fingerprint(s.Unaccepted() || len(tokens)+len(shared) > 0)
 }

@@ -147,7 +147,7 @@ var table = map[string]row{
 	"CreateLogin": {handle: createLogin, rights: access.Admins, audit: notes("login link %.16s was created for %s", "Hash", "For"), probe: probeToken},
 
 	"ListRestoredAccess":   {handle: listRestoredAccess, rights: access.Admins | access.Readers},
-	"AcceptRestoredAccess": {handle: acceptRestoredAccess, rights: access.Admins, keyed: true, audit: notes("the restored tokens and shares were accepted"), probe: probeSuspension},
+	"AcceptRestoredAccess": {handle: acceptRestoredAccess, rights: access.Admins, keyed: true, audit: notes("the restore of the metadata was accepted"), probe: probeSuspension},
 
 	"ListUsers":        {handle: listUsers, rights: access.Admins | access.Readers},
 	"CheckDisableUser": {handle: checkDisableUser, rights: access.Admins | access.Readers},

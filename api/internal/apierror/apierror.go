@@ -34,6 +34,7 @@ var codes = map[fsm.Kind]client.Code{
 	fsm.Outdated:        client.Stopped,
 	fsm.Used:            client.Exists,
 	fsm.Unverified:      client.Stopped,
+	fsm.Unaccepted:      client.Stopped,
 }
 
 // New returns an error that the API layer detects by itself.

@@ -32,7 +32,7 @@ func MarkNoEffect(failure *client.Error) error { return noEffectError{failure} }
 func HadNoEffect(err error) bool {
 	_, marked := errors.AsType[noEffectError](err)
 	_, waited := errors.AsType[*timebudget.WaitError](err)
-	return marked || waited || errors.Is(err, cluster.ErrBusy)
+	return marked || waited || errors.Is(err, cluster.ErrBusy) || errors.Is(err, fsm.ErrUnaccepted)
 }
 
 // IsInterruption reports whether an attempt has ended without a result, because of a timeout or a change of leader.

@@ -199,6 +199,9 @@ func (v *View) checkErase(store string) error {
 	if v.restoring {
 		return errRestoring
 	}
+	if v.unaccepted {
+		return fsm.ErrUnaccepted
+	}
 	d := v.drive(store)
 	known := d != nil && d.cs != nil
 	if known && d.cs.lastCopy {

@@ -30,6 +30,7 @@ type View struct {
 	pools        []fsm.Pool
 	copysets     []chunk.Copyset // those with members
 	restoring    bool            // after a metadata restore, the locations of some replicas are unknown
+	unaccepted   bool            // the operator may still restore other metadata, which knows other copysets
 }
 
 // A node is a recorded node, or the roles that share a host.
@@ -77,7 +78,7 @@ type chunkserver struct {
 func (t *Tracker) View(now time.Time, state *fsm.State, f *fleet.Fleet, gateways []Gateway) *View {
 	v := &View{
 		now: now, clock: f.Clock(now), servers: t.Servers, restart: state.Restart(), pools: state.AllPools(),
-		restoring: !state.Settled() || len(f.Orphans()) > 0, forecast: f.Forecast(now), address: state.Address(),
+		restoring: !state.Settled() || len(f.Orphans()) > 0, unaccepted: state.Unaccepted(), forecast: f.Forecast(now), address: state.Address(),
 	}
 	v.records = state.NodeRecords()
 	for _, record := range v.records {

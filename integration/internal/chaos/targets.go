@@ -88,6 +88,7 @@ func targets(releases []string) []target {
 			goTest("cmd/internal/disk/internal/nbdrelay", "TestMutants", "-mutants"), goTest("cmd/internal/disk/internal/localdisk", "TestMutants", "-mutants")),
 		fixed("purge-mutants", 2, goTest("fsm", "TestPurgeMutants", "-mutants"), goTest("cluster", "TestPurgeMutants", "-mutants"),
 			goTest("cluster/coordinator", "TestPurgeMutants TestSharedCutMutants", "-mutants")),
+		fixed("restore-mutants", 4, goTest("cmd/role", "TestAcceptanceMutants", "-mutants")),
 		fixed("cache-mutants", 2, goTest("cmd/internal/disk/internal/localdir", "TestMutants", "-mutants"), goTest("cmd/internal/disk/internal/unitcache", "TestMutants", "-mutants")),
 		fixed("move-limits", 3, goTest("cmd/role", "TestMoveManySnapshots TestMoveMutants", "-move-snapshots 1024 -mutants"), goTest("fsm", "TestMoveMutants", "-mutants")),
 		fixed("records", 5, goTest("fsm", "TestChecksumMutants TestRandomFlips TestSoundTreesPass", "-mutants -flips 5000"),

@@ -157,7 +157,14 @@ func (c *largeCluster) restoreFilled(ctx context.Context) error {
 	remark := fmt.Sprintf("%s s of CPU and %d MiB, for a state of %d MiB", seconds(cpuOf(used)), used.Maxrss>>10, file.Size()>>20)
 	c.table = append(c.table, []string{"cluster restore", seconds(time.Since(began)), "", "", "", "", remark})
 
-	return errors.Join(c.restart(0), c.restart(1, "--role=chunkserver,gateway"), c.restart(2, "--role=chunkserver,gateway"), c.awaitService(ctx))
+	if err := errors.Join(c.restart(0), c.restart(1, "--role=chunkserver,gateway"), c.restart(2, "--role=chunkserver,gateway")); err != nil {
+		return err
+	}
+	accept := func(ctx context.Context) error { return c.callAPI(ctx, c.balancer(), "AcceptRestoredAccess") }
+	if err := c.await(ctx, accept); err != nil {
+		return err
+	}
+	return c.awaitService(ctx)
 }
 
 func (c *largeCluster) serverDir(member int) string {

@@ -19,6 +19,7 @@ import (
 
 // Save unpacks and verifies a compressed backup, and then atomically replaces the file at path. If the
 // existing file is a backup of another origin, a copy of it is retained under the name that Save returns.
+// The backup of an unaccepted restore replaces no file.
 //
 // Save cannot verify a backup in a newer format. It stores that one beside path, and returns an error that says so.
 func Save(path string, compressed []byte) (found Summary, retained string, err error) {
@@ -33,6 +34,9 @@ func Save(path string, compressed []byte) (found Summary, retained string, err e
 	}
 	if err != nil {
 		return found, "", fmt.Errorf("check the backup: %w", err)
+	}
+	if _, err := os.Lstat(path); err == nil && found.unaccepted { // the operator may need that file for another restore
+		return found, "", fmt.Errorf("%s was not replaced, because the cluster's restore is not accepted: first run %s, or choose another name", path, fsm.AcceptCommand)
 	}
 	if retained, err = retainForeign(path, found.origin); err != nil {
 		return found, "", fmt.Errorf("%s may be another cluster's only backup, so it was not replaced; move it elsewhere: %w", path, err)
@@ -109,6 +113,8 @@ type Summary struct {
 	Volumes, Snapshots int
 
 	origin string // the cluster and its last restore; a later backup of the same origin supersedes this one
+
+	unaccepted bool // see fsm.State.Unaccepted
 }
 
 // examine verifies and summarizes the backup at path.
@@ -124,7 +130,7 @@ func examine(path string) (Summary, error) {
 // summarize verifies and summarizes a backup.
 func summarize(r io.Reader) (found Summary, err error) {
 	err = fsm.CheckBackup(r, func(s *fsm.State) error {
-		found = Summary{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Volumes: len(s.Roots())}
+		found = Summary{Cluster: s.Settings().Cluster.String(), Entry: s.Last().Index, Volumes: len(s.Roots()), unaccepted: s.Unaccepted()}
 		found.origin = found.Cluster
 		if s.Revived() != 0 {
 			found.origin += fmt.Sprint("-", s.Revived())

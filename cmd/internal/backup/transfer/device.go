@@ -88,7 +88,7 @@ func (c *Cluster) reachGateway(ctx context.Context) error {
 	if atomic.LoadUint32(&c.reached) != 0 {
 		return nil
 	}
-	d := c.open(client.Reservation{UUID: uuid.NewString()}.Export())
+	d := c.open(client.Reservation{UUID: uuid.Nil.String()}.Export()) // any other unknown disk would wait for the acceptance of a restore
 	defer d.close(true)
 	err := d.do(ctx, func(*nbd.Remote) error { return nil })
 	if errors.Is(err, nbd.ErrUnknownExport) {
