@@ -10,7 +10,7 @@ import (
 // survives each step, including writes made after the backup.
 func TestDisaster(t *testing.T) {
 	if testing.Short() {
-		t.Skip("starts four machines, and restores them twice")
+		t.Skip("starts four machines, and restores them three times")
 	}
 	needTools(t)
 	need(t, "haproxy", "curl")
@@ -67,9 +67,9 @@ func TestDisaster(t *testing.T) {
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node") // waits for a cluster to join
 	m.check(ctx, "protect/lost-metadata-servers.md", "One server is left")
 	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
+	m.on(ctx, yours, commander+"! localsnap cluster accept-access </dev/null 2>suspended && grep ' bob ' suspended && grep 'last change' suspended")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Accept the restore")
 	compare()
-	m.on(ctx, yours, commander+"! localsnap cluster accept-access </dev/null 2>suspended && grep ' bob ' suspended")
-	m.do(ctx, "protect/lost-metadata-servers.md", "After the restore")
 	m.on(ctx, yours, "XDG_CONFIG_HOME=$PWD/bob localsnap volume show /bobs")
 	fill()
 
@@ -80,6 +80,10 @@ func TestDisaster(t *testing.T) {
 	m.on(ctx, "10.0.0.1", "cp /mnt/backup/localsnap metadata.db") // stands for the download
 	m.check(ctx, "protect/lost-metadata-servers.md", "Only a backup is left")
 	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Restore another source")
+	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
+	m.on(ctx, "10.0.0.3", "systemctl start localsnap-node")
+	m.do(ctx, "protect/lost-metadata-servers.md", "Accept the restore")
 	compare()
 	fill()
 	compare()
