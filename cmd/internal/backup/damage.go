@@ -15,9 +15,8 @@ import (
 // empty object named after the piece. A backup that needs a recorded piece uploads it again, and then deletes the
 // record. The piece itself is left in place, so a wrong record costs an upload and never data.
 //
-// Each record is written twice. The copy under damaged/pieces/ applies to all volumes, and version
-// 0.2.0 does not touch it. The copy under damaged/VOLUME/ makes a backup by version 0.2.0 repair
-// the piece as well; that version deletes it afterward, whether or not it could repair the piece.
+// A record under damaged/pieces/ applies to all volumes. Versions up to 0.13.0 have also written a copy under
+// damaged/VOLUME/, which counts likewise.
 
 // damageRecords maps the name of a piece to the objects that mark it as damaged.
 type damageRecords map[string][]string
@@ -60,13 +59,12 @@ func (r *Repository) recordDamage(ctx context.Context, all []Backup, damageOf fu
 func (r *Repository) writeDamageRecords(ctx context.Context, all []Backup, damageOf func(Backup) []string) (affected []string, err error) {
 	missing := make(map[string]bool) // records to write
 	for _, b := range all {
-		damaged, folder := damageOf(b), r.folder(b.ID)
+		damaged := damageOf(b)
 		if len(damaged) > 0 {
 			affected = append(affected, b.String())
 		}
 		for _, piece := range damaged {
 			missing[path.Join(damages, pieces, piece)] = true
-			missing[path.Join(damages, folder, piece)] = true
 		}
 	}
 	if len(affected) == 0 {
@@ -74,7 +72,7 @@ func (r *Repository) writeDamageRecords(ctx context.Context, all []Backup, damag
 	}
 	existing, err := r.backend.List(ctx, damages)
 	if err == nil {
-		for _, o := range existing { // a record by version 0.2.0 holds the only copy of the piece
+		for _, o := range existing {
 			delete(missing, o.Name)
 		}
 		err = inParallel(ctx, slices.Collect(maps.Keys(missing)), func(ctx context.Context, name string) error { return r.backend.Put(ctx, name, nil) })

@@ -54,13 +54,9 @@ func TestRestoreSkipsAndRecordsDamage(t *testing.T) {
 			t.Fatalf("Restore wrote %d blocks and returned %#v; want 22 blocks and missing ranges %v", len(to.blocks), err, want)
 		}
 	}
-	// Version 0.2.0 reads the records in the volume's folder, and deletes only those.
-	legacy := objectsUnder(at, path.Join(damages, r.folder(v.id)))
-	if len(legacy) != 2 {
-		t.Errorf("records for version 0.2.0: %v, want 2", legacy)
-	}
-	for _, name := range legacy {
-		check(t, at.Delete(t.Context(), name))
+	// Earlier versions have also written each record to the volume's folder.
+	for _, name := range objectsUnder(at, damages) {
+		check(t, at.Put(t.Context(), path.Join(damages, r.folder(v.id), path.Base(name)), nil))
 	}
 	log := captureLog(r)
 	create(t, r, v)

@@ -17,7 +17,7 @@
 //	metadata/CLUSTER/TIME.JOB  a copy of a cluster's metadata (metadata.go); a large one is TIME.JOB.index with TIME.JOB.partN
 //	deleted/VOLUME             the volume's cluster has deleted it (deletion.go)
 //	damaged/pieces/3f2a...     marks a piece as corrupt or missing (damage.go)
-//	damaged/VOLUME/3f2a...     the same record, in the form that version 0.2.0 reads
+//	damaged/VOLUME/3f2a...     the same record, as versions up to 0.13.0 have also written it
 //	checked                    when all pieces were last listed to find lost ones (check.go)
 //	locks/PURPOSE-UUID         a running backup or prune (lock.go)
 //

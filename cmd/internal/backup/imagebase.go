@@ -14,8 +14,8 @@ import (
 // its restore. So Create also stores a base at that time, the image base, which references the same pieces. Prune keeps
 // an image base as long as it retains a backup of that image.
 //
-// The prune of version 0.10.0 does not know that rule, so an image base also has a standing pin. This version's Prune
-// ignores that pin, and removes it together with the base.
+// Versions up to 0.13.0 have also given each image base a standing pin. Prune ignores that pin, and removes it together
+// with the base.
 
 // imageHolder identifies the pins of image bases.
 const imageHolder = "image base"
@@ -24,7 +24,7 @@ const imageHolder = "image base"
 // base, because that would hide the volume's latest backup.
 func (b Backup) needsImageBase() bool { return !b.ImageTime.IsZero() && b.ImageTime.Before(b.Time) }
 
-// storeImageBase stores and pins the image base of b, whose pieces are stored. A backup that already has the image's
+// storeImageBase stores the image base of b, whose pieces are stored. A backup that already has the image's
 // time serves instead, and gets the content of b only if b has repaired blocks. The caller holds the volume's lock.
 func (r *Repository) storeImageBase(ctx context.Context, l *lock, b Backup, repaired bool) error {
 	base, err := r.load(ctx, r.object(backups, Backup{ID: b.ID, Time: b.ImageTime}))
@@ -44,10 +44,10 @@ func (r *Repository) storeImageBase(ctx context.Context, l *lock, b Backup, repa
 			return fmt.Errorf("store the base %v: %w", base, err)
 		}
 	}
-	return r.Retain(ctx, base, imageHolder)
+	return nil
 }
 
-// pinsImageBase reports whether a pin exists only for the prune of version 0.10.0.
+// pinsImageBase reports whether a pin is one of those standing pins.
 func (r *Repository) pinsImageBase(pin storedPin) bool {
 	return pin.object.Name == r.pinObject(pin.backup, imageHolder)
 }

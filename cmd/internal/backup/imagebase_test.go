@@ -25,6 +25,8 @@ func TestLifetimeOfImageBase(t *testing.T) {
 		if first.Sent == 0 || byHand.Sent != 0 {
 			t.Errorf("two backups of one image have sent %d and %d bytes", first.Sent, byHand.Sent)
 		}
+		check(t, l.r.Retain(t.Context(), Backup{ID: old.ID, Time: old.Time}, imageHolder)) // as earlier versions do
+
 		time.Sleep(time.Hour)
 		newest := l.snapshot()
 		l.save(laterRun(newest, "nightly"), "")
@@ -37,8 +39,8 @@ func TestLifetimeOfImageBase(t *testing.T) {
 		if left := l.prune(nightly); len(left) != 2 || !hasSnapshot(left, newest) {
 			t.Errorf("the job has left %v, want its last backup and the base of that", left)
 		}
-		if left, err := l.at.List(t.Context(), pins); err != nil || len(left) != 1 {
-			t.Errorf("the pins are %v, want one: %v", left, err)
+		if left, err := l.at.List(t.Context(), pins); err != nil || len(left) != 0 {
+			t.Errorf("the pins are %v, want none: %v", left, err)
 		}
 		wantIntact(t, l.r, l.v)
 

@@ -30,7 +30,7 @@ type Work struct {
 	sent  uint64
 	next  time.Time // when the rate limit admits the next piece
 
-	volumes *[]string // see Volumes; a pointer keeps Work comparable
+	volumes []string  // see Volumes
 	found   *findings // nil until a backup needs it
 	ahead   *forecast // nil until Expect is called
 }
@@ -39,25 +39,19 @@ type Work struct {
 func (w *Work) Volumes() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.volumes == nil {
-		return nil
-	}
-	return slices.Clone(*w.volumes)
+	return slices.Clone(w.volumes)
 }
 
 // begin records that a volume is being transferred, until the caller calls end.
 func (w *Work) begin(volume string) (end func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.volumes == nil {
-		w.volumes = new([]string)
-	}
-	*w.volumes = append(*w.volumes, volume)
+	w.volumes = append(w.volumes, volume)
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		i := slices.Index(*w.volumes, volume)
-		*w.volumes = slices.Delete(*w.volumes, i, i+1)
+		i := slices.Index(w.volumes, volume)
+		w.volumes = slices.Delete(w.volumes, i, i+1)
 	}
 }
 
