@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 // The ports at the cluster's address.
@@ -119,5 +121,5 @@ func ClientText(network netip.Prefix) string { return strings.TrimSuffix(network
 // StillAdmitted says why revoking a token of the plain port does not lock its client out.
 func StillAdmitted(client string) string {
 	return fmt.Sprintf("that secret is revoked, but its node creates another token for %s at the plain port: "+
-		"to lock that client out, run localsnap cluster address deny %[1]s", client)
+		"to lock that client out, run localsnap cluster address deny %s", client, quote.Argument(client))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/vip"
 )
 
@@ -116,8 +117,8 @@ func (e overlappingEntries) checkDenial() error {
 		return nil
 	}
 	return apierror.New(client.InvalidStatus, "nothing was changed, because the entry %s would then give %s other rights: "+
-		"to lower its rights, run localsnap cluster address allow %[2]s --as USER with a user who owns nothing; to lock it out, first deny %s",
-		describeEntry(*e.wider), e.name, vip.ClientText(e.wider.Network))
+		"to lower its rights, run localsnap cluster address allow %s --as USER with a user who owns nothing; to lock it out, first deny %s",
+		describeEntry(*e.wider), e.name, quote.Argument(e.name), vip.ClientText(e.wider.Network))
 }
 
 // remaining names the entries that admit clients of the network after its denial. It returns "" if there are none.
