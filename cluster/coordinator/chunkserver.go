@@ -41,10 +41,10 @@ func newChunkservers(t *term, cfg fleet.Config) *chunkservers {
 
 // chunkserver is the session of a chunkserver.
 type chunkserver struct {
-	of          *chunkservers
-	maintenance *maintenance
-	conn        *wire.Conn
-	cluster     string // cluster ID in its store; empty for a new store
+	of        *chunkservers
+	chunkJobs *chunkJobs
+	conn      *wire.Conn
+	cluster   string // cluster ID in its store; empty for a new store
 
 	// Guarded by of.mu.
 	*fleet.Session
@@ -61,7 +61,7 @@ func (s *chunkserver) Handle(r *wire.Request) {
 	case wire.KindHeartbeat:
 		wire.Answer(r, s.heartbeat)
 	case wire.KindOverwritten:
-		wire.Answer(r, s.maintenance.purgeOverwritten)
+		wire.Answer(r, s.chunkJobs.purgeOverwritten)
 	default:
 		wire.RejectAll{}.Handle(r)
 	}

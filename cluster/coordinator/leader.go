@@ -24,7 +24,7 @@ type leader struct {
 	reconciler       *reconciler   // copyset configurations
 	writers          *writers      // snapshots of volumes that are being written
 	scheduler        *scheduler    // periodic tasks
-	maintenance      *maintenance  // flatten and purge jobs
+	chunkJobs        *chunkJobs    // flatten and purge jobs
 	flattens, purges *jobs         // their schedulers
 	schedules, moves *jobs         // scheduled snapshots, and the last step of moves
 	spaces           *spaces       // space usage
@@ -55,9 +55,9 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 	l.reconciler = &reconciler{chunkservers: l.chunkservers, gateways: l.gateways}
 	l.writers = &writers{term: t, gateways: l.gateways}
 	l.scheduler = &scheduler{term: t, chunkservers: l.chunkservers, writers: l.writers}
-	l.maintenance = newMaintenance(t, l.chunkservers)
-	l.flattens = newJobs(t, "flatten", maxJobs, (*fsm.State).Flattening, l.maintenance.flatten)
-	l.purges = newJobs(t, "purge", maxPurges, (*fsm.State).Purges, l.maintenance.purge)
+	l.chunkJobs = newChunkJobs(t, l.chunkservers)
+	l.flattens = newJobs(t, "flatten", maxJobs, (*fsm.State).Flattening, l.chunkJobs.flatten)
+	l.purges = newJobs(t, "purge", maxPurges, (*fsm.State).Purges, l.chunkJobs.purge)
 	l.schedules = newJobs(t, "scheduled snapshot", maxScheduled, l.scheduler.due, l.scheduler.runSchedule)
 	l.moves = newJobs(t, "move", maxPurges, (*fsm.State).Swapped, l.finishMove)
 	l.spaces = newSpaces(t, l.chunkservers)
@@ -98,7 +98,7 @@ func (l *leader) stayAwake(context.Context) error {
 func (l *leader) accept(conn *wire.Conn, hello wire.Hello) (handler wire.Handler, err error) {
 	switch {
 	case hello.Role == wire.RoleChunkserver: // a foreign one is rejected at registration, when its address is known
-		handler = &chunkserver{of: l.chunkservers, maintenance: l.maintenance, conn: conn, cluster: hello.Cluster, Session: fleet.NewSession()}
+		handler = &chunkserver{of: l.chunkservers, chunkJobs: l.chunkJobs, conn: conn, cluster: hello.Cluster, Session: fleet.NewSession()}
 	case hello.Cluster != "" && hello.Cluster != l.cluster.String():
 		err = fmt.Errorf("%w: caller belongs to cluster %s, not %s", wire.ErrForeign, hello.Cluster, l.cluster)
 	case hello.Role == wire.RoleGateway:

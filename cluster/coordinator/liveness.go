@@ -74,7 +74,7 @@ func (cs *chunkservers) recordHead(ctx context.Context, held fsm.Grant) error {
 
 // verifyRestored compares the volumes of restored metadata with the drives' liveness records. A copyset that fails
 // delays only the volumes of its own range.
-func (m *maintenance) verifyRestored(ctx context.Context) (failure error) {
+func (m *chunkJobs) verifyRestored(ctx context.Context) (failure error) {
 	var ranges []chunk.CopysetRange
 	err := m.node.ReadLocal(func(state *fsm.State) error {
 		ranges = state.UnverifiedRanges()
@@ -91,7 +91,7 @@ func (m *maintenance) verifyRestored(ctx context.Context) (failure error) {
 }
 
 // verifyRange verifies all volumes in one range of copysets.
-func (m *maintenance) verifyRange(ctx context.Context, r chunk.CopysetRange) error {
+func (m *chunkJobs) verifyRange(ctx context.Context, r chunk.CopysetRange) error {
 	records, err := m.chunkservers.readLiveness(ctx, r)
 	if err != nil {
 		return err

@@ -16,7 +16,7 @@ import (
 // The purge does not change the metadata, so the next sweep still visits those chunks. Only a volume that erodes is
 // purged. Any other has no such blocks, or its purge is already due, or it is the target of a move, whose future views
 // are unknown.
-func (m *maintenance) purgeOverwritten(ctx context.Context, req wire.Overwritten) (wire.VolumeViews, error) {
+func (m *chunkJobs) purgeOverwritten(ctx context.Context, req wire.Overwritten) (wire.VolumeViews, error) {
 	var job fsm.Purge
 	var copysets chunk.CopysetRange
 	err := m.node.ReadLocal(func(state *fsm.State) error {

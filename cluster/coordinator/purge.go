@@ -12,7 +12,7 @@ import (
 )
 
 // purge frees the blocks of a volume that no view references, with one request per copyset that may have some.
-func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
+func (m *chunkJobs) purge(ctx context.Context, id chunk.VolumeID) error {
 	var job fsm.Purge
 	var copysets chunk.CopysetRange
 	err := m.node.ReadLocal(func(state *fsm.State) (err error) {
@@ -63,7 +63,7 @@ func (m *maintenance) purge(ctx context.Context, id chunk.VolumeID) error {
 
 // purging is a purge job in progress.
 type purging struct {
-	*maintenance
+	*chunkJobs
 	job      fsm.Purge
 	copysets chunk.CopysetRange
 	views    [][]byte
@@ -71,7 +71,7 @@ type purging struct {
 }
 
 // beginPurging returns a job that another server has confirmed. Only a purging frees blocks, and only this function creates one.
-func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) (*purging, error) {
+func (m *chunkJobs) beginPurging(ctx context.Context, job fsm.Purge, copysets chunk.CopysetRange) (*purging, error) {
 	if err := m.checkAccepted(); err != nil {
 		return nil, refusal(err)
 	}
@@ -84,7 +84,7 @@ func (m *maintenance) beginPurging(ctx context.Context, job fsm.Purge, copysets 
 		return nil, err
 	}
 
-	return &purging{maintenance: m, job: job, copysets: copysets, views: order.Views}, nil
+	return &purging{chunkJobs: m, job: job, copysets: copysets, views: order.Views}, nil
 }
 
 // purgeCopyset purges some chunks of a copyset. If chunks is empty, the primary selects them.

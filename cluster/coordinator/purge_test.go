@@ -158,7 +158,7 @@ func TestPurgeForFullPoolIsConfirmed(t *testing.T) {
 		for _, disputed := range []chunk.VolumeID{id, 0} {
 			r.disputed.Store(uint64(disputed))
 			before, began := r.pool.count(id), time.Now()
-			reply, err := l.maintenance.purgeOverwritten(t.Context(), wire.Overwritten{Volume: id, Chunks: []uint32{0}})
+			reply, err := l.chunkJobs.purgeOverwritten(t.Context(), wire.Overwritten{Volume: id, Chunks: []uint32{0}})
 			purged := r.pool.count(id) > before
 			if want := disputed == 0; purged != want || (len(reply.Views) > 0) != want {
 				t.Errorf("confirmed: %t, purged: %t, with %d views and the error %v", want, purged, len(reply.Views), err)
@@ -180,7 +180,7 @@ func TestNoPurgeBeginsBeforeTheAcceptance(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		m := newMaintenance(&term{node: r.node}, nil)
+		m := newChunkJobs(&term{node: r.node}, nil)
 		_, err := m.beginPurging(t.Context(), fsm.Purge{Volume: fsm.Volume{ID: id}}, chunk.CopysetRange{})
 		if !errors.Is(err, fsm.ErrUnaccepted) || !errors.Is(err, wire.ErrUnavailable) {
 			t.Errorf("the purge begins with the error %v", err)
@@ -212,7 +212,7 @@ func TestPurgeSkipsCopysetsOnlyForTheirPrimary(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := &purging{maintenance: l.maintenance, copysets: chunk.CopysetRange{Count: poolSize}}
+		p := &purging{chunkJobs: l.chunkJobs, copysets: chunk.CopysetRange{Count: poolSize}}
 		r.await("the copysets", func() bool { return l.chunkservers.reachable(p.copysets) == nil })
 
 		skipped := poolSize - len(p.copysetsToVisit(t.Context()))

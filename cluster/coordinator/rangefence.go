@@ -52,7 +52,7 @@ func (pace *rangeFencePace) notePurge(job fsm.Purge) {
 func (*rangeFencePace) pause(took time.Duration) time.Duration { return max(rangeFencePause, 9*took) }
 
 // fenceIfDue runs a pass if a volume was removed, or if the last pass is old.
-func (m *maintenance) fenceIfDue(ctx context.Context) error {
+func (m *chunkJobs) fenceIfDue(ctx context.Context) error {
 	pace := &m.rangeFences
 	if !pace.begun { // the drives have not connected yet
 		pace.begun = true
@@ -72,7 +72,7 @@ func (m *maintenance) fenceIfDue(ctx context.Context) error {
 }
 
 // fenceDeadIDs runs one pass. A primary that fails does not keep the later pages from the others.
-func (m *maintenance) fenceDeadIDs(ctx context.Context) (failure error) {
+func (m *chunkJobs) fenceDeadIDs(ctx context.Context) (failure error) {
 	for page := (fsm.DeadIDs{Next: 1}); page.Next != 0 && ctx.Err() == nil; {
 		var compact bool
 		err := m.node.ReadLocal(func(state *fsm.State) (err error) {

@@ -51,7 +51,7 @@ func (c *Coordinator) Stats() (Stats, error) {
 		return Stats{}, err
 	}
 	taken, _ := c.Taken()
-	s := Stats{Taken: taken, Copies: make(map[chunk.MemberState]int), Flatten: l.maintenance.flattened.jobs(), Purge: l.maintenance.purged.jobs(), Gateways: l.gateways.connected()}
+	s := Stats{Taken: taken, Copies: make(map[chunk.MemberState]int), Flatten: l.chunkJobs.flattened.jobs(), Purge: l.chunkJobs.purged.jobs(), Gateways: l.gateways.connected()}
 	cs := l.chunkservers
 	cs.mu.Lock()
 	for _, seen := range cs.fleet.Presences(time.Now()) {

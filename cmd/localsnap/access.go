@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/job"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/internal/login/transport"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 )
 

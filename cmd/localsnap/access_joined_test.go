@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 )
 
 func TestJoinedMachineFindsItsCluster(t *testing.T) {

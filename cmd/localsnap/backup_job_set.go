@@ -21,7 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/allowlist"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/fsm/retention"
 	"github.com/localsnap/localsnap/internal/bytesize"

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 )
 
 // warnOfLeave says what changes on the node that loses a server. It prints nothing for a separate role.

@@ -5,7 +5,7 @@ import (
 	"io/fs"
 
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 )
 
 // examineFiles adds the faults of this machine's configuration files to e, as far as the caller may read them.

@@ -11,8 +11,8 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
 	"github.com/localsnap/localsnap/cmd/internal/node/smart"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/bytesize"
 )

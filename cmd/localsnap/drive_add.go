@@ -12,7 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/node/drivesetup"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/fsm"
 )
 

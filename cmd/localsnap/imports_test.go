@@ -11,8 +11,14 @@ import (
 
 const module = "github.com/localsnap/localsnap/"
 
-// order lists the top-level folders from the bottom up. A package may not import from a later one.
-var order = []string{"deploy", "internal", "chunkserver", "fsm", "cluster", "api", "cmd", "integration"}
+// order lists the top-level folders, and those of cmd, from the bottom up. A package may not import from a later one.
+var order = []string{
+	"deploy", "internal", "chunkserver", "fsm", "cluster", "api",
+	"cmd/internal/node", "cmd/internal/mover", "cmd/internal/disk", "cmd/internal/login", "cmd/internal/bundle", "cmd/internal/backup",
+	"cmd/internal/job", "cmd/internal/docker", "cmd/internal/kubernetes", "cmd/internal/libvirt", "cmd/internal/proxmox",
+	"cmd/role", "cmd/internal/setup", "cmd/internal/apitest", "cmd/localsnap",
+	"integration",
+}
 
 // apiOrder lists the parts of the API's server from the bottom up. A part may not import a later one, and only the
 // last may import net/http.
@@ -164,12 +170,11 @@ func TestImports(t *testing.T) {
 
 func checkOrder(t *testing.T, pkg goPackage) {
 	level := func(name string) int {
-		folder, _, _ := strings.Cut(name, "/")
-		return slices.Index(order, folder)
+		return slices.IndexFunc(order, func(folder string) bool { return matches(folder+"/...", name) })
 	}
 	name := strings.TrimPrefix(pkg.ImportPath, module)
 	if level(name) < 0 {
-		t.Errorf("package %s is outside the top-level folders %v", name, order)
+		t.Errorf("package %s is outside the folders %v", name, order)
 	}
 
 	var up []string

@@ -15,7 +15,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
-	"github.com/localsnap/localsnap/cmd/internal/node/setup"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/fsm"
 )
 

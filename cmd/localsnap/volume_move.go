@@ -12,7 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/cmd/internal/node/mover"
+	"github.com/localsnap/localsnap/cmd/internal/mover"
 )
 
 type volumeMove struct {

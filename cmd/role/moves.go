@@ -7,7 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/cmd/internal/node/mover"
+	"github.com/localsnap/localsnap/cmd/internal/mover"
 	"github.com/localsnap/localsnap/fsm"
 )
 

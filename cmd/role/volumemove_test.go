@@ -26,7 +26,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
-	"github.com/localsnap/localsnap/cmd/internal/node/mover"
+	"github.com/localsnap/localsnap/cmd/internal/mover"
 	"github.com/localsnap/localsnap/fsm"
 )
 

@@ -1,7 +1,7 @@
 // Package runner executes the runs of backup jobs. A runner is an administrator's client of the cluster,
 // in a process of its own, so that a hung share or a large upload cannot stall the data path.
 //
-// It opens only the repositories on its machine's allow-list (allow.go), and reports to the leader which
+// It opens only the repositories on its machine's allow-list (package allowlist), and reports to the leader which
 // of them work (probe.go). It claims the runs that wait for one of those, and renews their leases
 // (lease.go) while package transfer does the work (work.go). It has no state of its own.
 //

@@ -20,7 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
-	"github.com/localsnap/localsnap/cmd/internal/node/mover"
+	"github.com/localsnap/localsnap/cmd/internal/mover"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
