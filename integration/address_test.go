@@ -183,7 +183,7 @@ func TestAddressOutages(t *testing.T) {
 	awaitMessage("address works again")
 
 	// Another cluster's balancer claims the address too.
-	do(`localsnap cert ca other; localsnap cert node stranger --ca other --role balancer --host 10.0.0.50 --out stranger
+	do(`localsnap cert ca --out other; localsnap cert node stranger --ca other --role balancer --host 10.0.0.50 --out stranger
 		cat stranger/server-cert.pem stranger/server-key.pem | ssh root@10.0.0.10 'cat >stranger.pem'`)
 	s.on(s.ctx, clientHost, `printf 'frontend f\nbind 0.0.0.0:5555 ssl crt %s/stranger.pem\n' "$PWD" >stranger.cfg; systemd-run haproxy -f "$PWD/stranger.cfg"
 		printf 'vrrp_instance own {\ninterface eth0\nvirtual_router_id 51\ngarp_master_refresh 1\nvirtual_ipaddress {\n10.0.0.50\n}\n}\n' >/etc/keepalived/keepalived.conf

@@ -120,6 +120,6 @@ func ClientText(network netip.Prefix) string { return strings.TrimSuffix(network
 
 // StillAdmitted says why revoking a token of the plain port does not lock its client out.
 func StillAdmitted(client string) string {
-	return fmt.Sprintf("that secret is revoked, but its node creates another token for %s at the plain port: "+
-		"to lock that client out, run localsnap cluster address deny %s", client, quote.Argument(client))
+	deny := "localsnap cluster address deny " + quote.Argument(client)
+	return fmt.Sprintf("that secret is revoked, but its node creates another token for %s at the plain port: to lock that client out, run %s", client, deny)
 }

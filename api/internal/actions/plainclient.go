@@ -116,9 +116,10 @@ func (e overlappingEntries) checkDenial() error {
 	if e.wider.User == e.own.User && !gainsAdmin {
 		return nil
 	}
+	lower := "localsnap cluster address allow " + quote.Argument(e.name) + " --as USER"
 	return apierror.New(client.InvalidStatus, "nothing was changed, because the entry %s would then give %s other rights: "+
-		"to lower its rights, run localsnap cluster address allow %s --as USER with a user who owns nothing; to lock it out, first deny %s",
-		describeEntry(*e.wider), e.name, quote.Argument(e.name), vip.ClientText(e.wider.Network))
+		"to lower its rights, run %s with a user who owns nothing; to lock it out, first deny %s",
+		describeEntry(*e.wider), e.name, lower, vip.ClientText(e.wider.Network))
 }
 
 // remaining names the entries that admit clients of the network after its denial. It returns "" if there are none.
