@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
@@ -31,7 +32,7 @@ func TestUnacceptedRestoreChangesNothing(t *testing.T) {
 		defer cancel()
 		v := startFleet(t, nil).views(ctx, scattered(1)[:4]...)
 		backup := v.backupWithWork()
-		stored := v.storedOn(0)
+		stored, writer := v.storedOn(0), v.volumes["/v"].writer
 
 		v.restoreUnaccepted(backup, time.Now())
 		for i := range v.chunkservers {
@@ -44,7 +45,7 @@ func TestUnacceptedRestoreChangesNothing(t *testing.T) {
 		time.Sleep(patience)
 
 		v.must(v.compareHead("/clone", v.volumes["/clone"].head), "read a clone")
-		v.expectNoWriter("/v")
+		v.expectNoWriter("/v", writer)
 		v.expectWait("DeleteSnapshot", "File=/v", "Name=source")
 		v.expectWait("CreateSnapshot", "File=/v", "Name=new")
 		v.expectWait("ResumeBackupJob", "Name=nightly")
@@ -159,9 +160,15 @@ func (v *views) expectWait(action string, parameters ...string) {
 	}
 }
 
-func (v *views) expectNoWriter(path string) {
+// expectNoWriter checks that a volume gets no writer, and that some writers from before the restore have ended.
+func (v *views) expectNoWriter(path string, earlier ...*volume.Volume) {
 	v.t.Helper()
 	v.expectOpenWaits(wire.Open{Path: path})
+	for _, w := range earlier {
+		if err := w.WriteAt(v.ctx, block(1), v.places[0]); err == nil {
+			v.t.Fatal("a writer from before the restore still writes")
+		}
+	}
 }
 
 // expectOpenWaits checks that an attachment must wait for the acceptance.
@@ -280,7 +287,7 @@ func TestAcceptanceMutants(t *testing.T) {
 	const (
 		model, nothing, disks = "TestRestoreModel", "TestUnacceptedRestoreChangesNothing", "TestDisksBeforeTheAcceptance"
 		state, leader         = "../../fsm/", "../../cluster/coordinator/"
-		lostData              = "although it was not deleted|the marks are|holds the stamp"
+		lostData              = "is marked|the marks are|holds the stamp"
 	)
 	duty := func(name string) mutants.Edit {
 		row := fmt.Sprintf("{name: %q,", name)
@@ -293,7 +300,7 @@ func TestAcceptanceMutants(t *testing.T) {
 	all := []mutants.Mutant{
 		{Name: "purge", File: leader + "purge.go", Old: "err := m.checkAccepted(); err != nil", New: "err := m.checkAccepted(); false",
 			More: []mutants.Edit{duty("start_purges")}, By: model, Says: lostData},
-		{Name: "keep known writers", File: state + "revive.go", Old: "written && endsWriters", New: "written && endsWriters && false", By: model, Says: "still writes"},
+		{Name: "keep known writers", File: state + "revive.go", Old: "written && endsWriters", New: "written && endsWriters && false", By: nothing, Says: "still writes"},
 		{Name: "attach writers", File: state + "acceptance.go", Old: "case Attach:\n\t\treturn c.ReadOnly", New: "case Attach:\nreturn true", By: model, Says: "attachment does not wait"},
 		{Name: "claim for writers", File: state + "acceptance.go", Old: "return r.ReadOnly", New: "return r.ReadOnly || true", By: disks, Says: "attachment does not wait"},
 		{Name: "reserve for writers", File: state + "acceptance.go", Old: `c.Snapshot != ""`, New: "true", By: disks, Says: "CreateReservation does not wait"},

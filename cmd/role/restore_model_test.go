@@ -161,12 +161,7 @@ func (h *lostHistory) lingerOn(s *source, writers []*volume.Volume) {
 	h.judge(s)
 
 	path := pickKey(h.rng, s.backed)
-	h.expectNoWriter(path)
-	for _, w := range writers {
-		if err := w.WriteAt(h.ctx, block(1), h.places[0]); err == nil {
-			h.t.Fatal("a writer from before the restore still writes")
-		}
-	}
+	h.expectNoWriter(path, writers...)
 	h.expectWait("DeleteFile", "File="+path)
 	h.expectWait("Recover", "File="+path, "Name="+cmp.Or(pickKey(h.rng, s.backed[path].listed), "none"))
 
