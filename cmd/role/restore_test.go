@@ -174,12 +174,14 @@ func TestRestoredFromOneChunkserver(t *testing.T) {
 		for i := range v.chunkservers {
 			v.stop(&v.chunkservers[i])
 		}
-		v.restore(backup)
+		v.restoreUnaccepted(backup, time.Now())
 		v.startChunkserver(1)
 		for _, id := range []uint64{1, 3} {
 			v.must(v.users.RemoveChunkserver(v.ctx, client.RemoveChunkserverRequest{ID: id, Lost: true}), "give up a chunkserver")
 			v.must(os.RemoveAll(v.chunkserverDir(int(id-1))), "empty its directory")
 		}
+		v.must(v.compareHead("/v", v.volumes["/v"].head), "read before the acceptance")
+		v.accept()
 		v.compare()
 		v.startChunkserver(0)
 		v.startChunkserver(2)
