@@ -52,7 +52,7 @@ func targets(releases []string) []target {
 		fixed("store-recovery", 2, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 9, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
-		fixed("machines", 9, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles", "-machines")),
+		fixed("machines", 13, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles TestRecoveryBlocks", "-machines")),
 		fixed("address", 15, goTest("integration", "TestAddress TestAddressFailover TestAddressOutages TestRevocations", "-machines")),
 		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}

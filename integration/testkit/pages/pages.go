@@ -46,6 +46,22 @@ func Read(file, heading string) ([]Example, error) {
 	return examples, nil
 }
 
+// Console returns the console block of a page that contains a text. Such a block needs a situation that its page does
+// not create, so the test must create it.
+func Console(file, text string) (string, error) {
+	content, err := os.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+
+	for _, block := range fenced.FindAllStringSubmatch(string(content), -1) {
+		if language, body := block[1], block[2]; language == "console" && strings.Contains(body, text) {
+			return body, nil
+		}
+	}
+	return "", fmt.Errorf("%s has no console block with %q", file, text)
+}
+
 // CheckSample compares output with the first output block after the first mention of a command on a page.
 // It is for tests that run the command in their own way, because the page's block cannot run as it is.
 func CheckSample(file, command, output string) error {
