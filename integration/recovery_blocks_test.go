@@ -48,9 +48,9 @@ func (o *operator) protectAndUndo() {
 
 	undo := strings.NewReplacer("/ci/cache@before-overwrite-TIME", "$before", "GUEST", "web").Replace(o.console("protect/undo.md", "image disable"))
 	o.on(o.ctx, "10.0.0.1", volumeIO+`localsnap volume mkdir /ci; localsnap volume create /ci/cache 1G
-		io write 1 /ci/cache; mkdir /mnt/backup/undo /mnt/backup/files; localsnap backup create /ci/cache /mnt/backup/undo --init
+		io write 1 /ci/cache; mkdir /mnt/backup/undo /mnt/backup/files; localsnap backup create --all /mnt/backup/undo --init
 		io write 2 /ci/cache; localsnap image enable /ci/cache@second; localsnap snapshot share /ci/cache@second --with web
-		localsnap backup restore /mnt/backup/undo /ci/cache /ci/cache --overwrite
+		localsnap backup restore --all /mnt/backup/undo /ci --overwrite
 		before=$(localsnap snapshot list /ci/cache --all | grep -o '^/ci/cache@before-overwrite[^ ]*')
 		`+undo+`localsnap clone create /ci/cache /job --newest --user web; io read 2 /job`)
 }
