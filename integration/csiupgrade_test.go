@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
-// The provisioner has lost the reply for a claim that clones a volume in use. The cluster can refuse the retries of a
-// driver of version 0.12.0. Its successor must return the same clone. Without -previous, both drivers are this version.
+// The provisioner has lost the reply for a claim that clones a volume in use. After an upgrade of the driver,
+// its successor must return the same clone. Without -previous, both drivers are this version.
 func TestClaimBindsAfterDriverUpgrade(t *testing.T) {
 	t.Parallel()
 	must := func(err error) {

@@ -238,7 +238,7 @@ type Traffic struct {
 }
 
 // Recent is the client I/O between two recent heartbeats, from which one reply yields rates. It is absent until
-// the leader has received both, and while the leader runs version 0.12.0.
+// the leader has received both.
 type Recent struct {
 	Period uint64 // in microseconds
 	Traffic

@@ -86,8 +86,8 @@ func (o *Observer) Look(ctx context.Context, c *client.Client) (*Cluster, *docto
 	return now, e, err
 }
 
-// NeedsSecondLook reports whether the first result of an Observer lacks rates, because the leader is new or runs
-// version 0.12.0. A second call of Look finds them after the gateways' next heartbeat.
+// NeedsSecondLook reports whether the first result of an Observer lacks rates, because the leader is new.
+// A second call of Look finds them after the gateways' next heartbeat.
 func (c *Cluster) NeedsSecondLook() bool {
 	return slices.ContainsFunc(c.Chunkservers, func(s Chunkserver) bool { return s.Connected && s.Recent == nil }) ||
 		slices.ContainsFunc(c.Attachments, func(a Attachment) bool { return a.Connected && a.Recent == nil })

@@ -50,7 +50,7 @@ func TestFirstLookUsesRecentIO(t *testing.T) {
 	}{
 		{"a busy source", recent, 1000, 100},
 		{"a silent source", recent, 3_000_000, 0},
-		{"a leader of version 0.12.0", nil, 1000, 0},
+		{"a new leader", nil, 1000, 0},
 	} {
 		o, now := new(Observer), time.Now()
 		a := client.Attachment{Connected: true, Silent: test.silent, Timings: timings, Recent: test.recent, RecentTimings: timings}
