@@ -116,6 +116,11 @@ var conditions = []act{
 	fixed("clone-recycled", cloneChild, recycleChild),
 	fixed("hidden-base", cloneChild, recycleChild, DeleteSnapshot{User: "ann", UUID: sceneSnapshot, Deferred: true}),
 	{"scheduled", func(s *scene) { // retention must spare the base of a recycled clone
+		if v, _ := s.current(s.v); v.Deleting { // a schedule skips it, so the snapshot must precede the deletion
+			s.do(RestoreFile{User: "ann", Path: "/v"}, CreateSnapshot{User: "ann", Path: "/v", Name: "last", UUID: id(29)})
+			defer s.purge()
+			defer s.do(Delete{User: "ann", Path: "/v", Deferred: true}, DeleteSnapshot{User: "ann", UUID: id(29)})
+		}
 		s.do(scheduleSubject, RunSchedule{Volume: s.v.ID, UUID: id(23)},
 			Clone{User: "ann", Snapshot: id(23), Destination: "/child", Lazy: true, UUID: id(21)}, recycleChild, Extend{User: "ann", Path: "/v", Size: 2 * gib})
 	}},

@@ -24,7 +24,8 @@ import (
 // clock was ahead cannot delay it for long.
 //
 // A run takes no snapshot if the volume has had no writer since the last one. Retention therefore
-// covers the last hours, days and weeks in which the volume was in use.
+// covers the last hours, days and weeks in which the volume was in use. From format 17 on, a run
+// also takes none while the volume's deletion is deferred. The schedule stays, because a restore can cancel that deletion.
 //
 // The members of a group have equal schedules, and one [RunGroupSchedule] runs them all.
 type Schedule struct {
@@ -308,7 +309,9 @@ func (c RunSchedule) apply(s *State) (any, error) {
 		return nil, err
 	}
 	next := v.Schedule.after(v.FirstID(), c.Time, max(s.Clock(), c.Clock))
-	if saved, ok := load[Snapshot](s, v.Saved[:]); ok && saved.MadeBy == BySchedule && saved.Status == SnapshotDone {
+	saved, ok := load[Snapshot](s, v.Saved[:])
+	unchanged := ok && saved.MadeBy == BySchedule && saved.Status == SnapshotDone
+	if deleted := v.Deleting && s.Format() >= 17; unchanged || deleted {
 		v.Schedule = &next
 		put(s, v)
 		return nil, nil

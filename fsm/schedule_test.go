@@ -257,3 +257,17 @@ func TestRollbackCanBeUndone(t *testing.T) {
 		t.Errorf("after many rollbacks there are left %q", left)
 	}
 }
+
+func TestScheduleSkipsADeletedSource(t *testing.T) {
+	t.Parallel()
+	d := newSchedule(t, "24h")
+	do(t, d.f, Clone{User: "ann", Path: "/v", Destination: "/clone", Lazy: true, UUID: id(1), Hidden: id(2)}, Delete{User: "ann", Path: "/v", Deferred: true})
+	if taken := d.pass(hour, hour); taken != 0 || volume(t, d.f, "/v").IsLate(d.wall, d.clock) {
+		t.Errorf("the schedule of a deleted volume took %d snapshots, and is now %+v", taken, volume(t, d.f, "/v").Schedule)
+	}
+
+	do(t, d.f, RestoreFile{User: "ann", Path: "/v"})
+	if taken := d.pass(hour, hour); taken != 1 {
+		t.Errorf("the schedule took %d snapshots after the restore, want 1", taken)
+	}
+}
