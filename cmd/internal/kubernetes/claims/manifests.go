@@ -103,6 +103,7 @@ func (s Selection) addClaim(list *List, claim string, volumes []client.FileInfo)
 	if len(named) > 0 {
 		volumes = named
 	}
+	volumes = list.omitSources(claim, volumes)
 	if len(volumes) > 1 {
 		list.Ambiguous = true
 		list.note("claim %s has several volumes, so repeat the command with the path of the right one:", claim)
@@ -128,6 +129,20 @@ func (s Selection) addClaim(list *List, claim string, volumes []client.FileInfo)
 	list.Items = append(list.Items, newPersistentVolume(f, record))
 }
 
+// omitSources removes the deleted volumes that remain for their snapshots or clones, if the claim also has a live volume.
+// A claim that was rolled back to a snapshot has both for as long as its new volume is a lazy clone of the old one.
+func (l *List) omitSources(claim string, volumes []client.FileInfo) (rest []client.FileInfo) {
+	hasLive := slices.ContainsFunc(volumes, func(f client.FileInfo) bool { return !f.Deleting && !paths.Within(f.File, client.RecycleBin) })
+	for _, f := range volumes {
+		if f.Deleting && hasLive {
+			l.note("%s was an earlier volume of claim %s, and is left out: it is deleted, and remains only for its snapshots or clones", f.File, claim)
+		} else {
+			rest = append(rest, f)
+		}
+	}
+	return rest
+}
+
 func usedText(f client.FileInfo) string {
 	if f.Space == nil {
 		return ""
@@ -137,9 +152,12 @@ func usedText(f client.FileInfo) string {
 
 // obstacleOf returns why pods cannot use a volume yet, with the next command, or "" if they can.
 func obstacleOf(f client.FileInfo) string {
+	restore := fmt.Sprintf("localsnap volume restore %s --user %s", quote.Argument(f.File), quote.Argument(f.User))
 	switch {
-	case paths.Within(f.File, client.RecycleBin), f.Deleting:
-		return fmt.Sprintf("is deleted; first run: localsnap volume restore %s --user %s", quote.Argument(f.File), quote.Argument(f.User))
+	case paths.Within(f.File, client.RecycleBin):
+		return "is deleted; first run: " + restore
+	case f.Deleting:
+		return "is deleted, and remains only for its snapshots or clones, which need no claim of it; to undo that deletion, first run: " + restore
 	case f.Restored != nil && f.Restored.State == client.Standby && (f.Mark == "" || f.Restored.Time != 0):
 		return "is on standby; first run: localsnap backup failover"
 	case f.Mark == client.Restoring:

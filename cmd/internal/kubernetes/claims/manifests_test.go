@@ -71,6 +71,7 @@ func TestSelection(t *testing.T) {
 		{File: "/k/kept", User: "kubernetes", Label: "kept/db", Deleting: true},
 		{File: "/k/standby", User: "kubernetes", Label: "standby/db", Restored: &client.Restored{State: client.Standby, Time: 1}},
 		{File: "/k/half", User: "kubernetes", Label: "half/db", Mark: client.Restoring, Restored: &client.Restored{State: client.Standby}},
+		{File: "/k/earlier", User: "kubernetes", Label: "web/files", Deleting: true},
 		{File: "/eve", User: "eve", Label: "web/files"},
 	}
 	for _, c := range []struct {
@@ -86,6 +87,8 @@ func TestSelection(t *testing.T) {
 		{Selection{Paths: []string{"/k", "/k/old"}}, []string{"/k/old", "/k/web"}, nil},
 		{Selection{Namespaces: []string{"gone"}}, nil, []string{"localsnap volume restore /RecycleBin/gone-7"}},
 		{Selection{Namespaces: []string{"kept"}}, nil, []string{"localsnap volume restore /k/kept"}},
+		{Selection{Namespaces: []string{"web"}}, []string{"/k/web"}, []string{"/k/earlier was an earlier volume of claim web/files"}},
+		{Selection{Paths: []string{"/k", "/k/earlier"}}, nil, []string{"localsnap volume restore /k/earlier"}},
 		{Selection{Namespaces: []string{"standby"}}, nil, []string{"localsnap backup failover"}},
 		{Selection{Namespaces: []string{"half"}}, nil, []string{"localsnap backup restore"}},
 		{Selection{Paths: []string{"/eve", "/k/none"}}, nil, []string{"--user eve", "/k/none records no claim"}},
