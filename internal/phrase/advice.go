@@ -33,5 +33,9 @@ const (
 	AlsoInUse = ", and is in use"
 )
 
+// TooDeep ends the refusal of a clone whose chain would be too long. Its code has other causes too, so the CSI driver
+// recognizes it by this text, which cannot change.
+const TooDeep = " deep: flatten it first"
+
 // Adopted follows the path in the warning that a request has made a disposable clone an ordinary one.
 const Adopted = " is no longer disposable"

@@ -25,15 +25,16 @@ const driverUser = "kubernetes"
 type provisioner struct {
 	ctx        context.Context
 	driver     *csi.Driver
+	gateway    string // its NBD address
 	controller spec.ControllerClient
 	volumes    int // how many volumes it has created
 }
 
 func newProvisioner(t *testing.T) *provisioner {
-	api, _ := apitest.Cluster(t)
-	driver := &csi.Driver{API: api, User: driverUser, Dir: "/kubernetes", Log: slog.New(slog.DiscardHandler)}
+	api, gateway := apitest.Cluster(t)
+	driver := &csi.Driver{API: api, User: driverUser, Dir: "/kubernetes", Disks: new(apitest.Machine), Log: slog.New(slog.DiscardHandler)}
 	socket := filepath.Join(t.TempDir(), "csi.sock")
-	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	ctx, stop := context.WithTimeout(t.Context(), 5*time.Minute)
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
 	t.Cleanup(stop)
@@ -47,7 +48,7 @@ func newProvisioner(t *testing.T) *provisioner {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return &provisioner{ctx: ctx, driver: driver, controller: spec.NewControllerClient(conn)}
+	return &provisioner{ctx: ctx, driver: driver, gateway: gateway, controller: spec.NewControllerClient(conn)}
 }
 
 // create returns the manifest of a new volume, after comparing it with the driver's reply.

@@ -86,16 +86,16 @@ func checkCapabilities(migratable bool, wanted ...*csi.VolumeCapability) error {
 }
 
 // volume returns the volume with the given ID. A deleted volume that remains for
-// its snapshots is not found.
+// its snapshots or clones is not found.
 func (c controller) volume(ctx context.Context, id string) (client.FileInfo, error) {
 	found, err := c.file(ctx, id)
 	if err == nil && found.Deleting {
-		err = refuse(codes.NotFound, id+" is deleted, and remains only for its snapshots")
+		err = refuse(codes.NotFound, id+" is deleted, and remains only for its snapshots and clones")
 	}
 	return found, err
 }
 
-// file is like volume, but also returns a deleted volume that remains for its snapshots.
+// file is like volume, but also returns a deleted volume that remains for its snapshots or clones.
 func (c controller) file(ctx context.Context, id string) (client.FileInfo, error) {
 	if !strings.HasPrefix(id, "/") {
 		return client.FileInfo{}, refuse(codes.NotFound, fmt.Sprintf("volume %q not found: a volume ID is an absolute path", id))
@@ -110,8 +110,8 @@ func (c controller) file(ctx context.Context, id string) (client.FileInfo, error
 	return found.FileInfos[0], nil
 }
 
-// DeleteVolume deletes a volume. If it has snapshots, the cluster keeps it at its
-// path until the last of them is deleted.
+// DeleteVolume deletes a volume. If it has snapshots or unflattened clones, the cluster keeps it at its
+// path until the last of them is gone.
 func (c controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	if r.VolumeId == "" {
 		return nil, refuse(codes.InvalidArgument, "volume_id is required")

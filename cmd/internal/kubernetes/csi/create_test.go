@@ -1,9 +1,11 @@
 package csi
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -29,13 +31,28 @@ var ext4 = &csi.VolumeCapability{
 type provisioner struct {
 	*testing.T
 	controller
-	api  *client.Client
-	user string
+	api   *client.Client
+	user  string
+	class map[string]string // the parameters of new volumes
+	ctx   context.Context
 }
+
+// Context returns the context of the provisioner's calls.
+func (p provisioner) Context() context.Context { return p.ctx }
+
+// with returns a provisioner whose class has one more parameter.
+func (p provisioner) with(key, value string) provisioner {
+	class := map[string]string{key: value}
+	maps.Copy(class, p.class)
+	p.class = class
+	return p
+}
+
+func (p provisioner) lazy() provisioner { return p.with("lazy", "true") }
 
 func newProvisioner(t *testing.T, api *client.Client, user string) provisioner {
 	d := &Driver{API: api, User: user, Dir: "/" + user, Disks: &apitest.Machine{API: api, User: user}, Log: slog.New(slog.DiscardHandler)}
-	return provisioner{t, controller{driver: d, creating: new(keyed.Locks[string])}, api, user}
+	return provisioner{T: t, controller: controller{driver: d, creating: new(keyed.Locks[string])}, api: api, user: user, ctx: t.Context()}
 }
 
 func (p provisioner) id(name string) string { return "/" + p.user + "/" + name }
@@ -48,7 +65,7 @@ func (p provisioner) create(name string, size int64, source string) error {
 // createWith also takes the parameters of a VolumeAttributesClass.
 func (p provisioner) createWith(name string, size int64, source string, attributes map[string]string) error {
 	r := &csi.CreateVolumeRequest{Name: name, CapacityRange: &csi.CapacityRange{RequiredBytes: size * gib}, VolumeCapabilities: []*csi.VolumeCapability{ext4}}
-	r.MutableParameters = attributes
+	r.Parameters, r.MutableParameters = p.class, attributes
 	if strings.Contains(source, "@") {
 		r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: p.id(source)}}}
 	} else if source != "" {
@@ -68,6 +85,25 @@ func (p provisioner) expand(name string, size int64) error {
 
 func (p provisioner) takeSnapshot(volume, name string) error {
 	_, err := p.CreateSnapshot(p.Context(), &csi.CreateSnapshotRequest{SourceVolumeId: p.id(volume), Name: name})
+	return err
+}
+
+// takeGroup snapshots some volumes at once. Each snapshot is named groupPrefix+name.
+func (p provisioner) takeGroup(name string, volumes ...string) error {
+	r := &csi.CreateVolumeGroupSnapshotRequest{Name: name}
+	for _, volume := range volumes {
+		r.SourceVolumeIds = append(r.SourceVolumeIds, p.id(volume))
+	}
+	_, err := groups{controller: p.controller}.CreateVolumeGroupSnapshot(p.Context(), r)
+	return err
+}
+
+func (p provisioner) deleteGroup(name string, volumes ...string) error {
+	r := &csi.DeleteVolumeGroupSnapshotRequest{GroupSnapshotId: groupPrefix + name}
+	for _, volume := range volumes {
+		r.SnapshotIds = append(r.SnapshotIds, p.id(volume+"@"+r.GroupSnapshotId))
+	}
+	_, err := groups{controller: p.controller}.DeleteVolumeGroupSnapshot(p.Context(), r)
 	return err
 }
 
@@ -242,7 +278,7 @@ func TestRetryableErrors(t *testing.T) {
 
 	// The provisioner must retry as long as an incomplete clone may exist.
 	for _, failures := range []map[string]client.Code{
-		{"Extend": client.InvalidArgument, "DeleteFile": client.Internal},
+		{"Extend": client.Internal},
 		{"Flatten": client.Internal},
 		{"ListFile": client.Internal},
 	} {
@@ -287,7 +323,7 @@ func TestParameters(t *testing.T) {
 		_, err := p.CreateVolume(t.Context(), &csi.CreateVolumeRequest{Name: "db", Parameters: parameters, VolumeCapabilities: []*csi.VolumeCapability{ext4}})
 		return err
 	}
-	for key, value := range map[string]string{"iops": "9", "bandwidth": "fast", "replicas": "2"} {
+	for key, value := range map[string]string{"iops": "9", "bandwidth": "fast", "lazy": "yes", "replicas": "2"} {
 		p.want(codes.InvalidArgument, create(map[string]string{key: value}))
 	}
 	p.want(codes.NotFound, create(map[string]string{"pool": "missing"}))

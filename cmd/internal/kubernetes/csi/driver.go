@@ -10,7 +10,8 @@
 //   - Every call is idempotent, and a retry completes an interrupted call. The
 //     driver has no state of its own: it reads the cluster and the disk records.
 //   - CreateVolume and NodeStageVolume leave nothing behind when they return a final
-//     error, because the orchestrator does not clean up after them.
+//     error, because the orchestrator does not clean up after them. But CreateVolume
+//     never deletes the clone of an earlier call, which a claim may use.
 //   - A writable volume is on one node at a time. The disk's reservation enforces
 //     this regardless of the orchestrator. ControllerUnpublishVolume deletes the
 //     reservation of a failed node, after which the cluster rejects its writes.

@@ -62,7 +62,7 @@ func (g groups) CreateVolumeGroupSnapshot(ctx context.Context, r *csi.CreateVolu
 		created.Snapshots, err = c.snapshots(ctx, request.Snapshot)
 	}
 	if err != nil {
-		return nil, c.quotaError(ctx, err, 0)
+		return nil, c.quotaError(ctx, adviseOnSnapshots(err), 0)
 	}
 	return &csi.CreateVolumeGroupSnapshotResponse{GroupSnapshot: renderGroup(id, created.Snapshots)}, nil
 }

@@ -44,6 +44,7 @@ type parameters struct {
 	mkfs       string
 	migratable bool
 	encrypted  bool
+	lazy       bool // clones of snapshots and volumes are not flattened
 	exact      bool // sizes are not rounded up to whole GiB
 	iops       uint64
 	bandwidth  bytesize.Bandwidth
@@ -62,6 +63,8 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 			p.image = value
 		case key == keyMkfs:
 			p.mkfs = value
+		case key == "lazy":
+			p.lazy, err = parseSwitch(key, value)
 		case key == "exactSize":
 			p.exact, err = parseSwitch(key, value)
 		case key == keyEncrypted:
@@ -80,7 +83,7 @@ func parseParameters(given map[string]string) (p parameters, err error) {
 				return p, refuse(codes.InvalidArgument, fmt.Sprintf("parameter bandwidth is %q: use a rate of at least 1MB/s", value))
 			}
 		case !strings.HasPrefix(key, kubernetesPrefix):
-			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, image, exactSize, encrypted, mkfsOptions, migratable, iops, bandwidth or %sfstype", key, kubernetesPrefix))
+			return p, refuse(codes.InvalidArgument, fmt.Sprintf("unknown parameter %q: use pool, image, lazy, exactSize, encrypted, mkfsOptions, migratable, iops, bandwidth or %sfstype", key, kubernetesPrefix))
 		}
 		if err != nil {
 			return p, err

@@ -35,7 +35,7 @@ func (c controller) CreateSnapshot(ctx context.Context, r *csi.CreateSnapshotReq
 		if err = c.checkUnique(ctx, r.Name); err == nil {
 			err = c.quotaError(ctx, d.frozen(ctx, r.SourceVolumeId, func() error {
 				_, err := d.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: d.User, File: r.SourceVolumeId, Name: r.Name})
-				return acceptRepeat(err) // a late attempt of an earlier call may have arrived since the lookup
+				return adviseOnSnapshots(acceptRepeat(err)) // a late attempt of an earlier call may have arrived since the lookup
 			}), 0)
 		}
 		if err == nil {
@@ -113,13 +113,25 @@ func (c controller) DeleteSnapshot(ctx context.Context, r *csi.DeleteSnapshotReq
 	return &csi.DeleteSnapshotResponse{}, c.deleteSnapshot(ctx, r.SnapshotId)
 }
 
-// deleteSnapshot deletes a snapshot, if it exists, and waits until it is purged.
+// deleteSnapshot deletes a snapshot, if it exists, and waits until no list shows it.
+//
+// The deletion is always deferred, so the cluster keeps the data for the snapshot's unflattened clones. Any other
+// deletion would be refused for a live clone, and would destroy the clones in the recycle bin.
 func (c controller) deleteSnapshot(ctx context.Context, id string) error {
-	file, name := chunk.SplitSnapshot(id)
-	if name == "" || !strings.HasPrefix(file, "/") {
+	found, err := c.snapshot(ctx, id)
+	if codeOf(err) == codes.NotFound {
 		return nil
 	}
-	err := c.driver.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: c.driver.User, File: file, Name: name})
+	if err != nil {
+		return err
+	}
+	// If the snapshot is shared or is an image, the cluster would let a deferred deletion override the hold of a backup.
+	if len(found.Holds) > 0 {
+		return refuse(codes.FailedPrecondition, fmt.Sprintf("snapshot %s is held for %s: its deletion succeeds once the hold has ended", id, found.Holds[0].Owner))
+	}
+
+	d := c.driver
+	err = d.API.DeleteSnapshot(ctx, client.DeleteSnapshotRequest{User: d.User, File: found.File, Name: found.Name, Deferred: true})
 	if err == nil {
 		err = sleep.Poll(ctx, deletionPoll, func() (bool, error) {
 			_, err := c.snapshot(ctx, id)
