@@ -11,7 +11,7 @@ export CGO_ENABLED ?= 0
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(strip $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS))
 
-.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run cluster demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-lifecycle bench-io clean
+.PHONY: help build image package release test-release vulncheck test-arm64 test-containers test-debian test-kernel test-kubernetes test-kubernetes-suite test-s3 run cluster demo picture test test-changed test-binary test-clusters test-races test-packages test-long lint lint-api lint-go lint-perl lint-text deps deps-balancers fuzz mutate chaos bench bench-scale bench-metadata bench-lifecycle bench-fleet bench-io clean
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -205,7 +205,7 @@ test-kubernetes: $(VERSITYGW) ## test the Helm chart and the CSI driver with a r
 	$(MAKE) deps PACKAGES='$(KUBERNETES_PACKAGES)'
 	VERSITYGW=$(VERSITYGW) $(GO) test -v -count=1 -timeout 3h ./integration -kubernetes
 
-test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI driver; needs Docker; FOCUS=REGEXP selects cases
+test-kubernetes-suite: ## run Kubernetes' external storage tests against the CSI driver; needs Docker; FOCUS=REGEXP selects cases, and CLASSES=lazy storage classes
 	$(MAKE) deps PACKAGES='$(SUITE_PACKAGES)'
 	$(GO) test -v -count=1 -timeout 3h ./integration -kubernetes-suite
 
@@ -405,6 +405,9 @@ bench-metadata: build deps $(ETCD) ## compare the metadata's reads and writes wi
 
 bench-lifecycle: build ## time create, snapshot, clone, flatten, rollback and delete, through the API and the command line; CEPH=/path/ceph.conf adds RBD
 	$(GO) run ./integration/internal/metabench -binary $(BIN) -lifecycle -rounds 5 $(if $(CEPH),-ceph $(CEPH)) $(METAFLAGS)
+
+bench-fleet: build ## measure the CPU time of 1,000 claims from one source, and of a drive's replacement; FLEETFLAGS=-lazy=false flattens them
+	$(GO) run ./integration/internal/fleetbench -binary $(BIN) $(FLEETFLAGS)
 
 # Installing Debian's package would start a server, so this only unpacks the program.
 bin/etcd:

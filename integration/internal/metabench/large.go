@@ -73,7 +73,7 @@ func (c *largeCluster) measureStep(ctx context.Context, s step) error {
 		return err
 	}
 	leader := c.running[c.leader]
-	cpuBefore, err := cpuTimeOf(leader)
+	cpuBefore, err := leader.CPUTime()
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (c *largeCluster) measureStep(ctx context.Context, s step) error {
 	}
 
 	cpu := "" // unknown if the step has ended the leader
-	if cpuAfter, err := cpuTimeOf(leader); err == nil {
+	if cpuAfter, err := leader.CPUTime(); err == nil {
 		cpu = seconds(cpuAfter - cpuBefore)
 	}
 	lost := c.countLostLeaders() - lostBefore

@@ -9,8 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -23,7 +21,6 @@ const (
 	members        = 3
 	startTimeout   = 2 * time.Minute
 	requestTimeout = 15 * time.Second
-	clockTick      = 10 * time.Millisecond // the unit of CPU time in /proc
 )
 
 // processes is a running system. Its members listen on the same ports of different loopback addresses.
@@ -139,27 +136,11 @@ func (p *processes) checkLeader(ctx context.Context) error {
 // cpuTime returns the user and system time that the members have used.
 func (p *processes) cpuTime() (total time.Duration, err error) {
 	for _, process := range p.running[:members] {
-		used, err := cpuTimeOf(process)
+		used, err := process.CPUTime()
 		if err != nil {
 			return 0, err
 		}
 		total += used
-	}
-	return total, nil
-}
-
-func cpuTimeOf(process *launch.Process) (total time.Duration, err error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process.Pid()))
-	if err != nil {
-		return 0, err
-	}
-	_, afterName, _ := strings.Cut(string(stat), ") ")
-	for _, field := range strings.Fields(afterName)[11:13] {
-		ticks, err := strconv.Atoi(field)
-		if err != nil {
-			return 0, err
-		}
-		total += time.Duration(ticks) * clockTick
 	}
 	return total, nil
 }
