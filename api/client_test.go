@@ -128,7 +128,8 @@ func TestClientSendsZeros(t *testing.T) {
 		server.Close()
 	})
 	texts := map[string]string{
-		"UUID": exampleUUID, "Store": exampleUUID, "After": exampleUUID, "With": exampleUUID, "Key": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
+		"ForUsers": "t-*",
+		"UUID":     exampleUUID, "Store": exampleUUID, "After": exampleUUID, "With": exampleUUID, "Key": exampleUUID, "Parent": exampleUUID, "Source": exampleUUID, "Hash": strings.Repeat("a", 64), "RaftAddress": "127.0.0.1:1",
 		"At": "02:00", "Zone": "UTC", "RepositoryID": exampleUUID, "From": exampleUUID, "Lease": exampleUUID, "Repositories": "[]", "Backups": "[]",
 		"Mover": exampleUUID, "Done": exampleUUID, "Reservation": exampleUUID, "Digest": "",
 		"URL": server.URL + "/healthz", // refuses the test message

@@ -127,7 +127,10 @@ func (t texts) newAction(action actions.Action, path string) openapi.Action {
 		Summary: text.Summary, Description: text.Description,
 	}
 
-	if !action.Rights.Include(access.Owners | access.AnyUser | access.Anonymous) {
+	switch {
+	case action.Rights.Include(access.Managers | access.AnyManager):
+		a.Description += "\n\nThis action is for administrators, and for the managers of tenants."
+	case !action.Rights.Include(access.Owners | access.AnyUser | access.Anonymous):
 		a.Description += "\n\nThis action is for administrators."
 	}
 	if action.Keyed {

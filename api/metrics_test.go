@@ -22,7 +22,8 @@ func TestMetricsPerUser(t *testing.T) {
 	for _, user := range []string{"ann", "prometheus"} {
 		closed.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte(user + "-secret")), User: user}})
 	}
-	series := regexp.MustCompile(`taken\{user="(\w+)"\}`)
+	closed.must(t, fsm.CreateToken{Token: fsm.Token{Hash: sha256.Sum256([]byte("manager-secret")), User: "ann", Prefix: "t-"}})
+	series := regexp.MustCompile(`taken\{user="([\w-]+)"\}`)
 	for _, c := range []struct {
 		world *world
 		role  identity.Role // of the client certificate; empty without TLS
@@ -30,21 +31,23 @@ func TestMetricsPerUser(t *testing.T) {
 		token string
 		want  string
 	}{
-		{world: open, want: "ann bob"},
+		{world: open, want: "ann bob t-eve"},
 		{world: open, role: identity.User, name: "ann", want: "ann"},
 		{world: open, role: identity.User, name: "eve", want: ""},
-		{world: open, role: identity.User, name: "prometheus", want: "ann bob"},
-		{world: open, role: identity.User, name: fsm.Root, want: "ann bob"},
-		{world: open, role: identity.Admin, name: "eve", want: "ann bob"},
+		{world: open, role: identity.User, name: "prometheus", want: "ann bob t-eve"},
+		{world: open, role: identity.User, name: fsm.Root, want: "ann bob t-eve"},
+		{world: open, role: identity.Admin, name: "eve", want: "ann bob t-eve"},
 		{world: closed, want: ""},
 		{world: closed, token: "unknown", want: ""},
 		{world: closed, token: "ann-secret", want: "ann"},
-		{world: closed, token: "prometheus-secret", want: "ann bob"},
+		{world: closed, token: "manager-secret", want: "ann"},
+		{world: closed, token: "prometheus-secret", want: "ann bob t-eve"},
 	} {
 		server := &Server{Metadata: c.world, Metrics: prometheus.NewRegistry()}
 		taken := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "taken"}, []string{"user"})
 		taken.WithLabelValues("ann").Set(1)
 		taken.WithLabelValues("bob").Set(2)
+		taken.WithLabelValues("t-eve").Set(3)
 		server.Metrics.MustRegister(taken)
 		r := httptest.NewRequest(http.MethodGet, "/metrics", nil)
 		if c.role != "" {

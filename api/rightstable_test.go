@@ -17,10 +17,12 @@ func TestRightsAreAsRecorded(t *testing.T) {
 	w := newTokenWorld(t)
 	w.expect("boss", "CreateToken&For=auditor&Admin=1&ReadOnly=1&Hash="+hashOfSecret("auditor"), succeeds)
 	w.expect("boss", "CreateToken&For=ann&ReadOnly=1&Hash="+hashOfSecret("reader"), succeeds)
+	w.expect("boss", "CreateToken&For=cloud&ForUsers=t-*&Hash="+hashOfSecret("cloud"), succeeds)
+	w.expect("boss", "CreateToken&For=cloud&ForUsers=t-*&ReadOnly=1&Hash="+hashOfSecret("billing"), succeeds)
 	callers := []struct {
 		name   string
 		caller access.Caller
-		user   string // the parameter
+		user   string // the parameter User, or the one that names a manager's tenant
 	}{
 		{"admin", access.Caller{Token: "boss"}, "ann"},
 		{"read-only-admin", access.Caller{Token: "auditor"}, "ann"},
@@ -28,6 +30,10 @@ func TestRightsAreAsRecorded(t *testing.T) {
 		{"read-only-user", access.Caller{Token: "reader"}, "ann"},
 		{"user-without-User", access.Caller{User: "ann"}, ""},
 		{"other-user", access.Caller{User: "bob"}, "ann"},
+		{"manager-on-tenant", access.Caller{Token: "cloud"}, "t-ann"},
+		{"manager-on-outsider", access.Caller{Token: "cloud"}, "ann"},
+		{"manager-on-root", access.Caller{Token: "cloud"}, "root"},
+		{"read-only-manager", access.Caller{Token: "billing"}, "t-ann"},
 		{"node", access.Caller{Node: "m1"}, ""},
 		{"anonymous", access.Caller{}, "ann"},
 	}

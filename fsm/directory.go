@@ -70,6 +70,8 @@ type CreateDir struct {
 	User string
 	Time uint64
 	Path string
+
+	Owner string `json:",omitempty" since:"17,refuse"` // owns the new directory instead of User
 }
 
 // File returns the volume or directory at path. It must belong to user.
@@ -198,7 +200,8 @@ func (d Directory) admits(user string) error {
 }
 
 func (c CreateDir) apply(s *State) (any, error) {
-	if err := cmp.Or(checkUser(c.User), checkPath(c.Path)); err != nil {
+	owner := cmp.Or(c.Owner, c.User)
+	if err := cmp.Or(checkUser(c.User), checkUser(owner), checkPath(c.Path)); err != nil {
 		return nil, err
 	}
 	if c.Path == "/" {
@@ -212,12 +215,12 @@ func (c CreateDir) apply(s *State) (any, error) {
 		return nil, err
 	}
 	if f, ok := s.lookup(c.Path); ok {
-		if f.Directory != nil && f.Directory.User == c.User {
+		if f.Directory != nil && f.Directory.User == owner {
 			return *f.Directory, nil
 		}
 		return nil, refuse(Exists, "%s already exists", c.Path)
 	}
-	d := Directory{ID: chunk.VolumeID(s.next(counterFile)), Path: c.Path, User: c.User, Time: c.Time}
+	d := Directory{ID: chunk.VolumeID(s.next(counterFile)), Path: c.Path, User: owner, Time: c.Time}
 	put(s, d)
 	return d, nil
 }

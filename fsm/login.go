@@ -59,6 +59,9 @@ func (c CreateLogin) apply(s *State) (any, error) {
 	if c.Token.Data {
 		return nil, refuse(InvalidArgument, "a login link cannot open data, because browsers may not: create a token instead")
 	}
+	if c.Token.Prefix != "" {
+		return nil, refuse(InvalidArgument, "a login link cannot act for other users: create a token instead")
+	}
 	if held, ok := load[login](s, c.Token.key()); ok {
 		if !c.Token.sameRights(held.Token) {
 			return nil, refuse(Exists, "the login link already exists for user %s", held.User)

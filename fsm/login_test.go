@@ -25,7 +25,7 @@ func TestLoginWorksOnce(t *testing.T) {
 		t.Errorf("the token is %+v", got)
 	}
 	refused(t, f, RedeemLogin{Login: link, Hash: second, Time: 7}, NotOwner)
-	do(t, f, RevokeToken{first}, redeem)
+	do(t, f, RevokeToken{Hash: first}, redeem)
 	if got := token(first); got.User != "" {
 		t.Errorf("a retry restored the revoked token %+v", got)
 	}

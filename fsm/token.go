@@ -1,9 +1,11 @@
 package fsm
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"slices"
 )
 
 // Token authenticates the holder of a secret as a user. The state stores only a hash of the secret.
@@ -27,6 +29,10 @@ type Token struct {
 
 	// Since format 16.
 	Suspended bool `json:",omitempty"` // see suspension.go
+
+	// Since format 17; see manager.go.
+	Prefix TenantPrefix `json:",omitempty"` // set if it is a manager's token
+	Issuer TokenHash    `json:",omitzero"`  // the manager's token that has created it
 }
 
 // Expired reports whether the token is no longer valid at a time of the wall clock.
@@ -35,6 +41,8 @@ func (t Token) Expired(now uint64) bool { return t.Expires != 0 && now >= t.Expi
 // format returns the oldest format whose servers know all of the token's rights and restrictions.
 func (t Token) format() uint64 {
 	switch {
+	case t.Prefix != "", t.IsIssued():
+		return managerFormat
 	case t.Suspended:
 		return 16
 	case t.Name != "", t.LastUsed != 0:
@@ -51,10 +59,11 @@ func (t Token) format() uint64 {
 func (t Token) sameRights(other Token) bool {
 	sameHolder := t.User == other.User && t.Admin == other.Admin && t.Name == other.Name
 	sameAccess := t.ReadOnly == other.ReadOnly && t.Data == other.Data
-	return sameHolder && sameAccess && (t.Expires == 0) == (other.Expires == 0)
+	sameManagement := t.Prefix == other.Prefix && t.Issuer == other.Issuer
+	return sameHolder && sameAccess && sameManagement && (t.Expires == 0) == (other.Expires == 0)
 }
 
-// check returns an error if the token's user or name is invalid.
+// check returns an error if the token's user, name or prefix is invalid.
 func (t Token) check() error {
 	if err := checkUser(t.User); err != nil {
 		return err
@@ -62,7 +71,7 @@ func (t Token) check() error {
 	if err := checkGiven(t.Name, checkName); err != nil {
 		return refuse(InvalidArgument, "token name %.80q: %v", t.Name, err)
 	}
-	return nil
+	return t.checkPrefix()
 }
 
 // TokenHash is the SHA-256 of a token's secret. Secrets have 256 random bits, so a slow hash would
@@ -91,14 +100,16 @@ func (t Token) entries() []indexEntry { return []indexEntry{{byHash, "", string(
 // maxTokens is the maximum number of tokens in a cluster.
 const maxTokens = 4096
 
-// CreateToken adds a token. See [State.TokensNeeded].
+// CreateToken adds a token. See [State.TokensNeeded]. Its value is for [WarningOf].
 type CreateToken struct {
 	Token Token
 }
 
-// RevokeToken removes a token or, since format 8, a login link.
+// RevokeToken removes a token or, since format 8, a login link. Its value is for [WarningOf].
 type RevokeToken struct {
 	Hash TokenHash
+
+	WithIssued bool `json:",omitempty" since:"17,drop"` // also remove the tokens that it has issued
 }
 
 // Tokens lists all tokens.
@@ -115,7 +126,7 @@ func (s *State) Token(hash TokenHash) Token {
 }
 
 func (c CreateToken) apply(s *State) (any, error) {
-	if err := c.Token.check(); err != nil {
+	if err := cmp.Or(c.Token.check(), s.checkIssuer(c.Token)); err != nil {
 		return nil, err
 	}
 	if held := s.Token(c.Token.Hash); held.User != "" {
@@ -127,30 +138,46 @@ func (c CreateToken) apply(s *State) (any, error) {
 		}
 		return nil, nil
 	}
-	if s.count(byHash, "") >= maxTokens && s.dropExpiredTokens(c.Token.Time) == 0 {
-		return nil, refuse(BadStatus, "there are %d tokens: revoke some", maxTokens)
+	if err := s.makeRoomFor(c.Token); err != nil {
+		return nil, err
 	}
 	s.next(counterToken)
 	put(s, c.Token)
-	return nil, nil
+	return s.warnOfTenants(c.Token), nil
 }
 
-// dropExpiredTokens returns how many it has dropped. Until space is needed they stay, so that their holders
-// learn why they are rejected.
-func (s *State) dropExpiredTokens(now uint64) (dropped int) {
-	for _, t := range s.Tokens() {
-		if t.Expired(now) {
-			remove(s, t)
-			dropped++
-		}
+// makeRoomFor drops the expired tokens if t would exceed its limit, or returns an error if that is not enough. Until
+// space is needed they stay, so that their holders learn why they are rejected.
+func (s *State) makeRoomFor(t Token) error {
+	count := s.count(byHash, "")
+	if count < t.tokenLimit() {
+		return nil
 	}
-	return dropped
+
+	expired := slices.DeleteFunc(s.Tokens(), func(held Token) bool { return !held.Expired(t.Time) })
+	if count-len(expired) >= t.tokenLimit() {
+		return refuse(BadStatus, "there are %d tokens: revoke some", t.tokenLimit())
+	}
+	for _, held := range expired {
+		remove(s, held)
+	}
+	return nil
 }
 
 func (c RevokeToken) apply(s *State) (any, error) {
+	wasManager := s.Token(c.Hash).Prefix != ""
 	remove(s, Token{Hash: c.Hash})
 	if s.Format() >= 8 {
 		s.revokeLogin(c.Hash)
+	}
+
+	if c.WithIssued {
+		for _, t := range s.IssuedBy(c.Hash) {
+			remove(s, t)
+		}
+	}
+	if wasManager {
+		return s.warnOfIssued(c.Hash), nil
 	}
 	return nil, nil
 }

@@ -6,6 +6,27 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+func TestManagersLeaveTokensForAdministrators(t *testing.T) {
+	t.Parallel()
+	f, manager := open(t), Token{Hash: TokenHash{0, 0, 1}, User: "cloud", Prefix: "t-"}
+	do(t, f, Upgrade{Format: Format}, CreateToken{manager})
+	issued := func(n int) Command {
+		return CreateToken{Token{Hash: TokenHash{byte(n), byte(n >> 8)}, User: "t-a", Issuer: manager.Hash}}
+	}
+	for n := 1; n < maxTokens-reservedTokens; n++ {
+		do(t, f, issued(n))
+	}
+
+	if _, err := apply(t, f, issued(maxTokens)); kind(t, err) != BadStatus {
+		t.Errorf("a manager has used a reserved token: %v", err)
+	}
+	do(t, f, CreateToken{Token{Hash: TokenHash{0, 0, 2}, User: "ops", Admin: true}})
+
+	if _, err := admit(CreateToken{manager}, managerFormat-1); err == nil {
+		t.Error("an older server would stop at the prefix")
+	}
+}
+
 func TestTokens(t *testing.T) {
 	t.Parallel()
 	f := open(t)
@@ -17,7 +38,7 @@ func TestTokens(t *testing.T) {
 	}
 	ann := Token{Hash: TokenHash{1}, User: "ann", Time: 7}
 	refused(t, f, CreateToken{Token{Hash: TokenHash{1}, User: "a\x00"}}, InvalidArgument)
-	do(t, f, RevokeToken{ann.Hash})
+	do(t, f, RevokeToken{Hash: ann.Hash})
 	if needed() {
 		t.Error("tokens are needed before there is one")
 	}
@@ -32,12 +53,12 @@ func TestTokens(t *testing.T) {
 	for i := range maxTokens {
 		hash := TokenHash{2, byte(i >> 8), byte(i)}
 		more = append(more, LogEntry{Index: f.Applied() + 1 + uint64(i), Data: Encode(CreateToken{Token{Hash: hash, User: "bob"}})})
-		revoked = append(revoked, LogEntry{Index: f.Applied() + 2 + maxTokens + uint64(i), Data: Encode(RevokeToken{hash})})
+		revoked = append(revoked, LogEntry{Index: f.Applied() + 2 + maxTokens + uint64(i), Data: Encode(RevokeToken{Hash: hash})})
 	}
 	f.Apply(more)
 	refused(t, f, CreateToken{Token{Hash: TokenHash{3}, User: "bob"}}, BadStatus)
 	f.Apply(revoked)
-	do(t, f, RevokeToken{ann.Hash})
+	do(t, f, RevokeToken{Hash: ann.Hash})
 	if len(tokens()) != 0 || !needed() {
 		t.Errorf("all tokens were revoked: %d left; needed: %t", len(tokens()), needed())
 	}

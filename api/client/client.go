@@ -379,6 +379,16 @@ func (c *Client) warn(warnings string) {
 	}
 }
 
+// doAndWarn calls an action whose warnings concern no volume, and passes all of them to Warn.
+func (c *Client) doAndWarn(ctx context.Context, action string, request any) error {
+	var reply Reply
+	err := c.do(ctx, action, request, &reply)
+	if err == nil && reply.Warnings != "" && c.Warn != nil {
+		c.Warn(reply.Warnings)
+	}
+	return err
+}
+
 // certificateRejected reports whether either end of a TLS connection rejected the other's
 // certificate.
 func certificateRejected(err error) bool {

@@ -22,12 +22,7 @@ func (c *Client) AllowClient(ctx context.Context, r AllowClientRequest) error {
 // DenyClient undoes [Client.AllowClient], and revokes that client's tokens. It fails if a wider entry would then give the
 // client other rights. [Client.Warn] receives the entries that still admit it. Only administrators may call it.
 func (c *Client) DenyClient(ctx context.Context, r DenyClientRequest) error {
-	var reply Reply
-	err := c.do(ctx, "DenyClient", r, &reply)
-	if err == nil && reply.Warnings != "" && c.Warn != nil {
-		c.Warn(reply.Warnings)
-	}
-	return err
+	return c.doAndWarn(ctx, "DenyClient", r)
 }
 
 // SetAddressRequest is the request of [Client.SetAddress].

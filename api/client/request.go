@@ -23,6 +23,8 @@ type CreateFileRequest struct {
 type CreateDirRequest struct {
 	User string
 	File string
+
+	Owner string `query:"omitzero" since:"17"` // owns the directory instead of User; only for an administrator or that user's manager
 }
 
 // DeleteFileRequest is the request of [Client.DeleteFile] and [Client.Remove].

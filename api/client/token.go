@@ -18,12 +18,13 @@ func NewToken() (secret, hash string) {
 }
 
 // CreateToken registers a token. Once the first token exists, every request needs a token or a
-// client certificate, even if all tokens are later revoked. Only administrators may call it.
+// client certificate, even if all tokens are later revoked. Only administrators may call it, and managers for
+// their tenants: see [CreateTokenRequest.ForUsers]. [Client.Warn] receives the existing users that become a new manager's tenants.
 func (c *Client) CreateToken(ctx context.Context, r CreateTokenRequest) error {
 	if err := c.checkRestrictions(ctx, r); err != nil {
 		return err
 	}
-	return c.do(ctx, "CreateToken", r, &Reply{})
+	return c.doAndWarn(ctx, "CreateToken", r)
 }
 
 // CreateLogin registers the secret of a login link to the web UI. The link works once, within an
@@ -58,12 +59,14 @@ func (c *Client) RedeemLogin(ctx context.Context, r RedeemLoginRequest) error {
 }
 
 // RevokeToken invalidates a token or a login link immediately. It fails with [NotExist] for an unknown one.
-// Only administrators may call it.
+// Only administrators may call it, and managers for the tokens that [Client.ListTokens] shows them.
+// [Client.Warn] receives the tokens that a manager's token has issued, which remain valid.
 func (c *Client) RevokeToken(ctx context.Context, r RevokeTokenRequest) error {
-	return c.do(ctx, "RevokeToken", r, &Reply{})
+	return c.doAndWarn(ctx, "RevokeToken", r)
 }
 
-// ListTokens returns all valid tokens and login links, without their secrets. Only administrators may call it.
+// ListTokens returns all valid tokens and login links, without their secrets. Only administrators and managers
+// may call it. A manager sees only those tokens of its tenants that a manager has issued.
 func (c *Client) ListTokens(ctx context.Context, r ListTokensRequest) (TokensReply, error) {
 	return get[TokensReply](ctx, c, "ListTokens", r)
 }
@@ -92,6 +95,7 @@ type CallerReply struct {
 	ReadOnly bool   `json:",omitempty"` // as in Token
 	Data     bool   `json:",omitempty"` // as in Token
 	Expires  uint64 `json:",omitempty"` // as in Token
+	ForUsers string `json:",omitempty"` // the pattern of the caller's tenants, if the caller is a manager
 
 	// The settings that concern every user, as in [ClusterReply].
 	ClusterName string  `json:",omitempty"`
@@ -116,6 +120,10 @@ type CreateTokenRequest struct {
 	Data bool `query:"omitzero" since:"12"` // allow access to the content of volumes; not for a login link
 
 	Name string `query:"omitzero" since:"13"` // tells people what the token is for; need not be unique
+
+	// ForUsers is a pattern such as "t-*". It makes the holder the manager of the matching users, its tenants. A manager
+	// acts for its tenants, and sets their quotas, rate limits and tokens, but is no administrator. Not for a login link.
+	ForUsers string `query:"omitzero" since:"17"`
 }
 
 // LoginReply is the reply of [Client.CreateLogin].
@@ -132,6 +140,9 @@ type RedeemLoginRequest struct {
 // RevokeTokenRequest is the request of [Client.RevokeToken].
 type RevokeTokenRequest struct {
 	Hash string // or the token itself; sent in a header, which proxies do not log
+
+	// WithIssued also revokes the tokens that this manager's token has issued, even if it is already revoked itself.
+	WithIssued bool `query:"omitzero" since:"17"`
 }
 
 func (RevokeTokenRequest) private() {}
@@ -162,6 +173,9 @@ type Token struct {
 	LastUsed uint64 `json:",omitempty"` // the start of the hour of its last use, like Time; 0 if none is recorded
 
 	Suspended bool `json:",omitempty"` // see [Client.AcceptRestoredAccess]
+
+	ForUsers string `json:",omitempty"` // the pattern of the tenants, if it is a manager's token
+	Issuer   string `json:",omitempty"` // the hash of the manager's token that has created it, which may be revoked
 
 	// PlainClient is the client of the plain port for which a node has created the token. If the token is revoked,
 	// that node creates another. Only [Client.DenyClient] locks the client out.

@@ -50,7 +50,7 @@ const (
 )
 
 // ListUsers returns the users that own something, have a token or a quota, or are disabled. Only administrators
-// may call it.
+// may call it, and managers, who see only their tenants.
 func (c *Client) ListUsers(ctx context.Context, r ListUsersRequest) (UsersReply, error) {
 	return get[UsersReply](ctx, c, "ListUsers", r)
 }

@@ -3,12 +3,15 @@ package page
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/vip"
 )
 
@@ -40,6 +43,7 @@ var createTokenAction = action{
 		{Name: "For", Label: "User"},
 		{Name: "TokenName", Label: "Name, which tells what the token is for", Optional: true},
 		{Name: "Admin", Label: "Administrator: may act as any user and manage the cluster", Check: true},
+		{Name: "ForUsers", Label: "Tenants that it manages, such as t-*", Optional: true},
 		{Name: "ReadOnly", Label: "Read-only: may change nothing, and gets no secrets", Check: true},
 		{Name: "Data", Label: "Data: may read and write the content of volumes or, if read-only, download snapshots", Check: true},
 		{Name: "Days", Label: "Expires after this many days", Optional: true},
@@ -61,7 +65,7 @@ var createTokenAction = action{
 	reveal: func(ctx context.Context, v *visitor, form url.Values) ([]string, error) {
 		secret, hash := client.NewToken()
 		request := client.CreateTokenRequest{Hash: hash, For: form.Get("For"), Admin: checked(form, "Admin"), ReadOnly: checked(form, "ReadOnly"), Data: checked(form, "Data")}
-		request.Name = form.Get("TokenName")
+		request.Name, request.ForUsers = form.Get("TokenName"), form.Get("ForUsers")
 		if text := form.Get("Days"); text != "" {
 			days, err := strconv.ParseUint(text, 10, 15)
 			if err != nil || days == 0 {
@@ -82,6 +86,7 @@ var createTokenAction = action{
 
 var revokeTokenAction = action{
 	Title: "Revoke the token", Says: "Clients and browsers that use this token are rejected from now on.", Danger: true, done: "Token revoked.", home: "/tokens",
+	prepare: nameIssuedTokens,
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		listed, err := v.api.ListTokens(ctx, client.ListTokensRequest{})
 		if err != nil {
@@ -99,4 +104,21 @@ var revokeTokenAction = action{
 		}
 		return "/tokens", nil
 	},
+}
+
+// nameIssuedTokens tells which tokens stay valid after the revocation of a manager's token.
+func nameIssuedTokens(ctx context.Context, v *visitor, form *actionView) error {
+	listed, err := v.api.ListTokens(ctx, client.ListTokensRequest{})
+
+	var issued []string
+	for _, t := range listed.Tokens {
+		if t.Issuer != "" && t.Issuer == form.Name {
+			issued = append(issued, fmt.Sprintf("%.16s of %s", t.Hash, t.User))
+		}
+	}
+	if len(issued) > 0 {
+		form.Says += fmt.Sprintf(" The tokens that it has issued remain valid: %s. After a theft, run localsnap token revoke %.16s --with-issued instead.",
+			strings.Join(issued, ", "), quote.Argument(form.Name))
+	}
+	return err
 }

@@ -233,6 +233,9 @@ func (a *access) invitedServers(ctx context.Context, balancer *login.Endpoint) (
 	}
 
 	reply, err := get(ctx, a, a.api.ListServers, client.ListServersRequest{})
+	if client.Refused(err, client.InvalidUser) { // a manager can pass on only its own way in
+		return a.endpoints(), nil
+	}
 	if err != nil {
 		return nil, err
 	}

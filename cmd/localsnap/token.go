@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/internal/setup"
@@ -43,6 +45,7 @@ type tokenCreate struct {
 	For      string          `arg:"" name:"user" help:"User that the token authenticates."`
 	Name     string          `help:"Name that tells what the token is for, such as the machine or the job that has it."`
 	Admin    bool            `help:"Grant administrator rights: act as any user and manage the cluster."`
+	ForUsers string          `placeholder:"PATTERN" help:"Let the token manage the users that match a pattern such as 't-*': act for them, and set their quotas, limits and tokens."`
 	ReadOnly bool            `help:"Allow no change and no access to secrets. With --admin, it suits dashboards and auditors."`
 	Data     bool            `help:"Allow reading and writing the user's volumes through the API's address. With --read-only, allow only downloads of snapshots."`
 	Expires  interval        `placeholder:"DURATION" help:"Lifetime, such as 90d. Default: that of your own token, or unlimited."`
@@ -58,12 +61,16 @@ umask 077 there. For example:
 
   localsnap token create ann --invite >ann.invitation
   localsnap token create ci --data --name runner-7 >ci.token
+  localsnap token create cloud --for-users 't-*' --data >cloud.token
   localsnap token create auditor --admin --read-only --expires 30d`
 }
 
 func (c *tokenCreate) Validate() error {
 	if c.Data && c.Login {
 		return errors.New("a login link cannot open data: omit --data or --login")
+	}
+	if c.ForUsers != "" && (c.Admin || c.Login) {
+		return errors.New("--for-users works with neither --admin nor --login")
 	}
 	if c.Balancer != nil && !c.Invite && !c.Login {
 		return errors.New("--balancer needs --invite or --login")
@@ -72,7 +79,10 @@ func (c *tokenCreate) Validate() error {
 }
 
 func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
-	return client.CreateTokenRequest{Hash: hash, Name: c.Name, For: c.For, Admin: c.Admin, ReadOnly: c.ReadOnly, Data: c.Data, Seconds: uint64(c.Expires)}
+	return client.CreateTokenRequest{
+		Hash: hash, Name: c.Name, For: c.For, ForUsers: c.ForUsers,
+		Admin: c.Admin, ReadOnly: c.ReadOnly, Data: c.Data, Seconds: uint64(c.Expires),
+	}
 }
 
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
@@ -191,11 +201,11 @@ func (*tokenList) Run(ctx context.Context, a *access) error {
 }
 
 func printTokens(w io.Writer, tokens []client.Token) error {
-	return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND\tDATA\tNAME\tLAST USED", len(tokens), func(i int) row {
+	return table(w, "HASH\tUSER\tADMIN\tCREATED\tEXPIRES\tREAD-ONLY\tKIND\tDATA\tNAME\tLAST USED\tFOR USERS\tISSUER", len(tokens), func(i int) row {
 		t := tokens[i]
 		return row{
 			fmt.Sprintf("%.16s", t.Hash), t.User, t.Admin, timeText(t.Time), optionalTime(t.Expires), t.ReadOnly, tokenKind(t), t.Data,
-			cmp.Or(t.Name, "-"), optionalTime(t.LastUsed),
+			cmp.Or(t.Name, "-"), optionalTime(t.LastUsed), cmp.Or(t.ForUsers, "-"), fmt.Sprintf("%.16s", cmp.Or(t.Issuer, "-")),
 		}
 	})
 }
@@ -212,6 +222,8 @@ func tokenKind(t client.Token) string {
 
 type tokenRevoke struct {
 	Hash string `arg:"" help:"Hash of the token, a unique prefix of that, or the token itself."`
+
+	WithIssued bool `help:"Also revoke the tokens that this token has issued for its tenants, even if it is already revoked. Use it after a theft."`
 }
 
 func (c *tokenRevoke) Validate() error {
@@ -233,6 +245,9 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 			reply.Tokens = append(reply.Tokens, t)
 		}
 	}
+	if c.WithIssued {
+		reply.Tokens = append(reply.Tokens, revokedIssuers(reply.Tokens)...)
+	}
 	hashOfSecret := fmt.Sprintf("%x", sha256.Sum256([]byte(c.Hash)))
 	var found []client.Token
 	var ofUser []string // the commands for a user whose name was given instead of a hash
@@ -250,11 +265,40 @@ func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
 	if len(found) != 1 {
 		return fmt.Errorf("hash prefix %.16q matches %d tokens; see localsnap token list", c.Hash, len(found))
 	}
-	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash}); err != nil {
+
+	a.api.Warn = nil // the command reports the same below, in full
+	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash, WithIssued: c.WithIssued}); err != nil {
 		return err
 	}
 	if plainClient := found[0].PlainClient; plainClient != "" {
 		return errors.New(vip.StillAdmitted(plain(plainClient)))
 	}
+
+	issued := slices.DeleteFunc(reply.Tokens, func(t client.Token) bool { return t.Issuer != found[0].Hash })
+	if c.WithIssued {
+		return a.say(found[0], "revoked token %s, and %s that it has issued", found[0].Hash[:16], english.Plural(len(issued), "token", ""))
+	}
+	if len(issued) > 0 {
+		fmt.Fprintf(a.err, "warning: the following tokens that it has issued remain valid; after a theft, run localsnap token revoke %.16s --with-issued\n", argument(found[0].Hash))
+		if err := printTokens(a.err, issued); err != nil {
+			return err
+		}
+	}
 	return a.say(found[0], "revoked a %s of %s", tokenKind(found[0]), found[0].User)
+}
+
+// revokedIssuers returns a token with only a hash for each issuer that is missing among tokens.
+func revokedIssuers(tokens []client.Token) (issuers []client.Token) {
+	known := make(map[string]bool)
+	for _, t := range tokens {
+		known[t.Hash] = true
+	}
+
+	for _, t := range tokens {
+		if t.Issuer != "" && !known[t.Issuer] {
+			issuers = append(issuers, client.Token{Hash: t.Issuer})
+			known[t.Issuer] = true
+		}
+	}
+	return issuers
 }

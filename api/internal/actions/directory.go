@@ -14,7 +14,18 @@ import (
 
 func createDir(p *params) operation {
 	c := fsm.CreateDir{User: p.required("User"), Time: p.now, Path: p.required("File")}
-	return namingFile(c.Path, just(c))
+	if owner := p.filled("Owner"); owner != c.User {
+		c.Owner = owner
+	}
+
+	return namingFile(c.Path, func(ctx context.Context, m Metadata) (reply, error) {
+		if c.Owner != "" {
+			if err := checkMayGive(ctx, m, c.Owner); err != nil {
+				return nil, err
+			}
+		}
+		return just(c)(ctx, m)
+	})
 }
 
 func listFile(p *params) operation {

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -58,11 +59,13 @@ func setQuota(p *params) operation {
 }
 
 func listQuotas(*params) operation {
-	return survey(func(m Metadata, s *fsm.State) (reply, error) {
+	return queryAs(func(who access.Caller, m Metadata, s *fsm.State) (reply, error) {
 		used := usedBy(m)
 		answer := &client.QuotasReply{Quotas: []client.Quota{}}
 		for _, a := range s.Accounts() {
-			answer.Quotas = append(answer.Quotas, renderQuota(s, a, used))
+			if who.Oversees(a.User) {
+				answer.Quotas = append(answer.Quotas, renderQuota(s, a, used))
+			}
 		}
 		return answer, nil
 	})

@@ -37,6 +37,7 @@ var limiting = map[string][]string{
 	"SetQuota":          {"Size", "Used"},
 	"SetCluster":        {"RecycleTime"},
 	"CreateToken":       {"Seconds"},
+	"RevokeToken":       {"WithIssued"},
 	"CreateJoinToken":   {"Seconds"},
 	"SetBackupJob":      {"Directory", "RepositoryID", "From", "Follow", "Limit"},
 	"MaintainNode":      {"End"},

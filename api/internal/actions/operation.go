@@ -21,6 +21,13 @@ func query(ask func(*fsm.State) (reply, error)) operation {
 	return survey(func(_ Metadata, s *fsm.State) (reply, error) { return ask(s) })
 }
 
+// queryAs is like survey, for a reply that depends on the caller.
+func queryAs(ask func(access.Caller, Metadata, *fsm.State) (reply, error)) operation {
+	return func(ctx context.Context, m Metadata) (reply, error) {
+		return query(func(s *fsm.State) (reply, error) { return ask(access.CallerOf(ctx), m, s) })(ctx, m)
+	}
+}
+
 // survey is like query, but also gives access to the leader's in-memory knowledge.
 func survey(ask func(Metadata, *fsm.State) (reply, error)) operation {
 	return func(ctx context.Context, m Metadata) (answer reply, err error) {

@@ -63,7 +63,7 @@ func newRequest(action Action, p *params) (Request, error) {
 // authorize returns the request to execute for a resolved caller, or the reason why that caller may not make it.
 func (r Request) authorize(who access.Caller) (Request, error) {
 	if !r.params.needsUser {
-		return r, who.Authorize(r.Action.Name, r.Action.Rights, r.user)
+		return r, who.Authorize(r.Action.Name, r.Action.Rights, r.subject())
 	}
 
 	// An anonymous caller has no name, so User remains missing. If the cluster requires authentication, the caller

@@ -6,6 +6,7 @@ import "github.com/localsnap/localsnap/api/internal/access"
 type row struct {
 	handle handler
 	rights access.Rights
+	tenant string  // the parameter that must name a manager's tenant; set exactly if rights has access.Managers
 	audit  auditor // nil if the action leaves no note among the events
 	probe  probe   // suppresses the note of a request without an effect; nil if audit or the command does that
 
@@ -141,15 +142,15 @@ var table = map[string]row{
 	"CancelMove":    {handle: cancelMove, rights: access.Admins},
 	"AdoptMove":     {handle: adoptMove, rights: access.Admins},
 
-	"CreateToken": {handle: createToken, rights: access.Admins, audit: notesNewToken, probe: probeToken},
-	"RevokeToken": {handle: revokeToken, rights: access.Admins, keyed: true, audit: notesRevokedToken, probe: probeRevokedToken},
-	"ListTokens":  {handle: listTokens, rights: access.Admins | access.Readers},
+	"CreateToken": {handle: createToken, rights: access.Managers, tenant: "For", audit: notesNewToken, probe: probeToken},
+	"RevokeToken": {handle: revokeToken, rights: access.AnyManager, keyed: true, audit: notesRevokedToken, probe: probeRevokedToken},
+	"ListTokens":  {handle: listTokens, rights: access.AnyManager | access.Readers},
 	"CreateLogin": {handle: createLogin, rights: access.Admins, audit: notes("login link %.16s was created for %s", "Hash", "For"), probe: probeToken},
 
 	"ListRestoredAccess":   {handle: listRestoredAccess, rights: access.Admins | access.Readers},
 	"AcceptRestoredAccess": {handle: acceptRestoredAccess, rights: access.Admins, keyed: true, audit: notes("the restore of the metadata was accepted"), probe: probeSuspension},
 
-	"ListUsers":        {handle: listUsers, rights: access.Admins | access.Readers},
+	"ListUsers":        {handle: listUsers, rights: access.AnyManager | access.Readers},
 	"CheckDisableUser": {handle: checkDisableUser, rights: access.Admins | access.Readers},
 	"DisableUser":      {handle: disableUser, rights: access.Admins, keyed: true, audit: notes("user %s was disabled", "For"), carriesNote: true},
 	"EnableUser":       {handle: enableUser, rights: access.Admins, keyed: true, audit: notes("user %s was enabled", "For"), carriesNote: true},
@@ -185,9 +186,9 @@ var table = map[string]row{
 	"ListMachines":    {handle: listMachines, rights: access.Admins | access.Readers},
 	"RevokeMachine":   {handle: revokeMachine, rights: access.Admins, audit: notes("the certificate of node %s was revoked", "Name"), probe: probeMachines},
 
-	"LimitFile":  {handle: limitFile, rights: access.Admins, keyed: true},
-	"SetQuota":   {handle: setQuota, rights: access.Admins},
-	"ListQuotas": {handle: listQuotas, rights: access.Admins | access.Readers},
+	"LimitFile":  {handle: limitFile, rights: access.Managers, tenant: "User", keyed: true},
+	"SetQuota":   {handle: setQuota, rights: access.Managers, tenant: "For"},
+	"ListQuotas": {handle: listQuotas, rights: access.AnyManager | access.Readers},
 
 	"ListCrowdedImageVolumes": {handle: listCrowdedImageVolumes, rights: access.Admins | access.Readers},
 

@@ -67,3 +67,12 @@ func TestOwnersLeaveOnlyVolumeNotes(t *testing.T) {
 		}
 	}
 }
+
+func TestManagersActionsNameTheirTenant(t *testing.T) {
+	for _, action := range All() {
+		parameter := table[action.Name].tenant
+		if _, takes := action.Shapes[parameter]; takes != action.Rights.Include(access.Managers) {
+			t.Errorf("%s: the rights and the parameter of the tenant, %q, do not agree", action.Name, parameter)
+		}
+	}
+}

@@ -22,6 +22,9 @@ func createToken(p *params) operation {
 	t := p.token()
 	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
 		t.Expires = inheritExpiry(ctx, t.Expires)
+		if who := access.CallerOf(ctx); !who.MayAdminister() {
+			t.Issuer = sha256.Sum256([]byte(who.Token)) // the command compares the rights of the two tokens
+		}
 		return just(fsm.CreateToken{Token: t})(ctx, m)
 	})
 }
@@ -112,6 +115,12 @@ func (p *params) token() fsm.Token {
 			p.fail("parameter Name: %v", err)
 		}
 	}
+	if pattern := p.filled("ForUsers"); pattern != "" {
+		var err error
+		if t.Prefix, err = fsm.ParseTenants(pattern); err != nil {
+			p.fail("parameter ForUsers: %v", err)
+		}
+	}
 	if seconds := p.number("Seconds", maxTokenSeconds, 0); seconds > 0 {
 		t.Expires = p.now + seconds*second
 	}
@@ -132,13 +141,14 @@ func namingUser(t fsm.Token, do operation) operation {
 
 // revokeToken takes the hash of a token, or the token itself. No error may quote the parameter.
 func revokeToken(p *params) operation {
-	given := p.required("Hash")
+	given, withIssued := p.required("Hash"), p.flag("WithIssued")
 	return func(ctx context.Context, m Metadata) (reply, error) {
-		var c fsm.RevokeToken
+		c := fsm.RevokeToken{WithIssued: withIssued}
 		var answer client.Reply
 		err := m.Read(ctx, func(s *fsm.State) error {
 			var known bool
-			if c.Hash, known = findSecret(s, given); !known {
+			c.Hash, known = findSecret(s, given, withIssued)
+			if !known || !seesToken(access.CallerOf(ctx), s.Token(c.Hash)) {
 				return apierror.New(client.NotExist, "parameter Hash is neither a token nor the whole hash of one, so nothing was revoked: ListTokens has the hashes of the valid tokens")
 			}
 			if plainClient, found := s.Address().ClientsByToken()[c.Hash]; found {
@@ -150,47 +160,56 @@ func revokeToken(p *params) operation {
 			return nil, err
 		}
 
-		_, err = apply(ctx, m, c)
+		value, err := apply(ctx, m, c)
+		answer.Warnings = cmp.Or(answer.Warnings, fsm.WarningOf(value))
 		return &answer, err
 	}
 }
 
-// findSecret returns the hash of the token or login link whose hash or secret is given.
-func findSecret(s *fsm.State, given string) (hash fsm.TokenHash, known bool) {
+// findSecret returns the hash of the token or login link whose hash or secret is given. With orIssuer, it also finds
+// a revoked token whose issued tokens remain.
+func findSecret(s *fsm.State, given string, orIssuer bool) (hash fsm.TokenHash, known bool) {
+	knows := func(hash fsm.TokenHash) bool { return s.KnowsSecret(hash) || orIssuer && len(s.IssuedBy(hash)) > 0 }
+
 	given = strings.TrimSpace(given)
-	if hash.UnmarshalText([]byte(given)) == nil && s.KnowsSecret(hash) {
+	if hash.UnmarshalText([]byte(given)) == nil && knows(hash) {
 		return hash, true
 	}
 
 	hash = sha256.Sum256([]byte(given))
-	return hash, s.KnowsSecret(hash)
+	return hash, knows(hash)
 }
 
 // notesRevokedToken names the token by its hash, also if the request has its secret.
 func notesRevokedToken(p *params) describer {
-	given := usedParameter(p, "Hash")
+	given, withIssued := usedParameter(p, "Hash"), p.flag("WithIssued")
 	return func(s *fsm.State) string {
-		hash, _ := findSecret(s, given) // if there is none, the request fails
+		hash, _ := findSecret(s, given, withIssued) // if there is none, the request fails
+		if withIssued {
+			return fmt.Sprintf("token %.16s was revoked, with the tokens that it has issued", hash)
+		}
 		return fmt.Sprintf("token %.16s was revoked", hash)
 	}
 }
 
 // listTokens lists the tokens that have not expired, and then the unused login links.
 func listTokens(p *params) operation {
-	return query(func(s *fsm.State) (reply, error) {
+	return queryAs(func(who access.Caller, _ Metadata, s *fsm.State) (reply, error) {
 		answer := &client.TokensReply{Tokens: []client.Token{}}
 		plainClients := s.Address().ClientsByToken()
 		for _, t := range s.Tokens() {
-			if !t.Expired(p.now) {
+			if !t.Expired(p.now) && seesToken(who, t) {
 				listed := renderToken(t)
 				listed.PlainClient = plainClients[t.Hash]
 				answer.Tokens = append(answer.Tokens, listed)
 			}
 		}
 		for _, t := range s.Logins(p.now) {
-			link := renderToken(t)
-			link.Link = true
-			answer.Tokens = append(answer.Tokens, link)
+			if seesToken(who, t) {
+				link := renderToken(t)
+				link.Link = true
+				answer.Tokens = append(answer.Tokens, link)
+			}
 		}
 		return answer, nil
 	})
@@ -210,18 +229,26 @@ func expiringTokens(s *fsm.State, now uint64) (tokens []client.Token) {
 }
 
 func renderToken(t fsm.Token) client.Token {
-	return client.Token{
+	rendered := client.Token{
 		Hash: t.Hash.String(), Name: t.Name, User: t.User, Time: t.Time, Expires: t.Expires, LastUsed: t.LastUsed,
-		Admin: t.Admin, ReadOnly: t.ReadOnly, Data: t.Data, Session: t.Session, Suspended: t.Suspended,
+		Admin: t.Admin, ReadOnly: t.ReadOnly, Data: t.Data, Session: t.Session, Suspended: t.Suspended, ForUsers: t.Prefix.Pattern(),
 	}
+	if t.IsIssued() {
+		rendered.Issuer = t.Issuer.String()
+	}
+	return rendered
 }
 
 // notesNewToken includes the name, so that the events still explain the hash in a log after the token is revoked.
 func notesNewToken(p *params) describer {
-	if usedParameter(p, "Name") == "" {
-		return notes("token %.16s was created for %s", "Hash", "For")(p)
+	format, parameters := "token %.16s was created for %s", []string{"Hash", "For"}
+	if usedParameter(p, "ForUsers") != "" {
+		format, parameters = format+" and the users %s", append(parameters, "ForUsers")
 	}
-	return notes("token %.16s was created for %s, with the name %s", "Hash", "For", "Name")(p)
+	if usedParameter(p, "Name") != "" {
+		format, parameters = format+", with the name %s", append(parameters, "Name")
+	}
+	return notes(format, parameters...)(p)
 }
 
 // hash returns the required hash of a token's secret.

@@ -17,10 +17,12 @@ import (
 )
 
 func listUsers(p *params) operation {
-	return query(func(s *fsm.State) (reply, error) {
+	return queryAs(func(who access.Caller, _ Metadata, s *fsm.State) (reply, error) {
 		answer := &client.UsersReply{Users: []client.UserSummary{}}
 		for _, u := range s.Users(p.now) {
-			answer.Users = append(answer.Users, client.UserSummary(u))
+			if who.Oversees(u.Name) {
+				answer.Users = append(answer.Users, client.UserSummary(u))
+			}
 		}
 		return answer, nil
 	})
@@ -144,7 +146,7 @@ func getCaller(*params) operation {
 			settings := s.Settings()
 			return &client.CallerReply{
 				User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data, Expires: who.Expires, Cluster: given(settings.Cluster), Format: s.Format(),
-				ClusterName: settings.Name, RecycleTime: new(settings.TimeInTrash() / second),
+				ForUsers: who.Tenants.Pattern(), ClusterName: settings.Name, RecycleTime: new(settings.TimeInTrash() / second),
 			}, nil
 		})(ctx, m)
 	}
