@@ -17,7 +17,7 @@ import (
 func performPasses(t *testing.T, d duty, results ...error) (starts []time.Duration, record inventory.Duty) {
 	ctx, end := context.WithCancel(t.Context())
 	leading, began := &term{ctx: ctx, log: slog.New(slog.DiscardHandler)}, time.Now()
-	d.harmless = true // the term has no state that could tell of a restore
+	d.harmless = true // the term has no state in which to look for a restore
 	d.pass = func(context.Context) error {
 		if len(starts) == len(results) {
 			end()

@@ -186,6 +186,8 @@ func TestDoctorAdviceWorks(t *testing.T) {
 		}
 		return len(sets) > 0 && !slices.ContainsFunc(sets, func(s client.Copyset) bool { return len(s.Members) == 0 })
 	})
+	o.expectRefusal("localsnap cluster accept-access", "doctor", o.noRoles)
+	o.run("cluster", "accept-access", "--yes")
 	o.follow("localsnap pool set %s --confirm", "default")
 	o.follow("localsnap pool set %s --class %s --confirm", "default", "default")
 	o.follow("localsnap copyset discard --confirm")

@@ -40,7 +40,7 @@ const repeatRevocations = `First repeat each revocation that is newer than the b
 That includes users with certificates, which are not suspended: a user that was disabled after the backup has access now.`
 
 // stakes follows the time of the restored metadata's last change.
-const stakes = `Once you accept the restore, the later snapshots and the clones that read from them are lost for good.
+const stakes = `Once you accept the restore, the later snapshots and the clones that read from them are permanently lost.
 If a backup or a server's directory may be newer, compare it with localsnap cluster restore SOURCE --dry-run, and restore it instead.`
 
 var errNotAccepted = errors.New("nothing was accepted: follow the steps above, and then add --yes")

@@ -95,13 +95,13 @@ func TestDoctorIgnoresDirectoryThatIsSetAside(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	move := regexp.MustCompile(`(?m)^mv /var/lib/localsnap/server /var/lib/localsnap/(\S+)$`).FindSubmatch(page)
+	move := regexp.MustCompile(`(?m)^mv -T --backup=numbered /var/lib/localsnap/server /var/lib/localsnap/(\S+)$`).FindSubmatch(page)
 	if move == nil {
 		t.Fatal("the manual sets no directory aside")
 	}
 
 	dir := t.TempDir()
-	for _, name := range []string{"server", "server.2", string(move[1])} {
+	for _, name := range []string{"server", "server.2", string(move[1]), string(move[1]) + ".~1~"} {
 		if err := errors.Join(os.Mkdir(filepath.Join(dir, name), 0o700), os.WriteFile(filepath.Join(dir, name, "raft.db"), nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}
