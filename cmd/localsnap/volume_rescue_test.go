@@ -71,7 +71,7 @@ func TestRescueCommand(t *testing.T) {
 		"changes nothing until an administrator accepts": {"volume", "delete", "/gone", "--timeout=500ms"},
 		"the restore of the metadata is not accepted":    {"doctor"},
 		"backup was not replaced":                        {"cluster", "backup", in("backup"), "--force"},
-		"are permanently lost":                              {"cluster", "accept-access"},
+		"are permanently lost":                           {"cluster", "accept-access"},
 	} {
 		o.expectRefusal(advice, command...)
 	}
