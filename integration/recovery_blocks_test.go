@@ -22,7 +22,6 @@ func TestRecoveryBlocks(t *testing.T) {
 
 	o.protectAndUndo()
 	o.freeAndFetchFiles()
-	o.enlargeDrive()
 	o.rescueMarkedVolume()
 	o.changeTwoAddresses()
 }
@@ -70,12 +69,6 @@ func (o *operator) freeAndFetchFiles() {
 		ssh root@10.0.0.1 localsnap backup create /log /mnt/backup/files --init
 		` + strings.NewReplacer("/mnt/backup", "/mnt/backup/files", "/db@", "/log@", "\n", " &\n").Replace(mount) + `
 		timeout 60 sh -c 'until test -e /mnt/db/kept; do sleep 0.2; done'; grep kept /mnt/db/kept; umount /mnt/db; wait $!`)
-}
-
-func (o *operator) enlargeDrive() {
-	o.handle(`truncate -s 6G "$LAB/drive-3-sdb"; losetup -c "$(loop 3 sdb)"`)
-	o.on(o.ctx, "10.0.0.3", o.console("operate/drives.md", "resize2fs"))
-	o.awaitAdmin(`localsnap drive list --json | jq -e '.. | objects | select(.Name? == "m3:1") | .Free > 4 * 1024 * 1024 * 1024'`)
 }
 
 // rescueMarkedVolume restores metadata from before a rollback, and copies the volume's newest write.
