@@ -47,7 +47,7 @@ var decisionMutants = []mutants.Mutant{
 	{Name: "take in disks of another cluster", File: "admit.go",
 		Old: "case cluster != \"\" && cluster != state.Settings().Cluster.String():", New: "case false:"},
 	{Name: "say for ever that a disk was damaged", File: "../../api/doctor/damage.go",
-		Old: "left, damaged = s.Left, s.Suspect", New: "left, damaged = s.Left, c.Damaged > 0"},
+		Old: "left, damaged := s.Left, s.Suspect", New: "left, damaged := s.Left, c.Damaged > 0"},
 	{Name: "keep trimmed parts on a full disk", File: "../../chunkserver/resync/survey.go",
 		Old: "b.stale.Parts = append(b.stale.Parts, part)", New: "_ = part"},
 	{Name: "keep the address of a duplicate that has exited", File: "admit.go",
