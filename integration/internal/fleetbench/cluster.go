@@ -80,6 +80,8 @@ func (c *cluster) close() {
 
 func (c *cluster) server() string { return fmt.Sprint("127.0.0.1:", c.port) }
 
+func (c *cluster) nbdPort() int { return c.port + 40 }
+
 func (c *cluster) start(name string, args ...string) (*launch.Process, error) {
 	return launch.Start(exec.Command(*binary, args...), filepath.Join(c.dir, name+".log"))
 }
@@ -90,7 +92,7 @@ func (c *cluster) addNode(ctx context.Context) error {
 	name, address := fmt.Sprint("n", number), fmt.Sprint("127.0.0.", number)
 	args := []string{
 		"node", "--data", filepath.Join(c.dir, name), "--id", name, "--host", name, "--address", address, "--port", fmt.Sprint(c.port),
-		"--nbd-host", address, "--nbd-port", fmt.Sprint(c.port + 40),
+		"--nbd-host", address, "--nbd-port", fmt.Sprint(c.nbdPort()),
 	}
 	switch {
 	case number == 1:

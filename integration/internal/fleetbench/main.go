@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"log"
 	"math/rand/v2"
 	"os"
@@ -20,7 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/api/volumeio"
+	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -87,9 +86,6 @@ func measure(ctx context.Context, count int) error {
 	return c.verify(ctx, last)
 }
 
-// image returns the data of the source.
-func image() io.Reader { return io.LimitReader(rand.NewChaCha8([32]byte{}), *size*mib) }
-
 // createClaim returns the ID of a new volume. Source may be nil.
 func (c *cluster) createClaim(ctx context.Context, name string, source *csi.VolumeContentSource) (string, error) {
 	parameters := map[string]string{"csi.storage.k8s.io/pvc/namespace": "fleet", "csi.storage.k8s.io/pvc/name": name}
@@ -113,12 +109,7 @@ func (c *cluster) createSource(ctx context.Context) (*csi.VolumeContentSource, e
 		return nil, err
 	}
 
-	v, err := volumeio.Open(ctx, c.api, volumeio.Options{User: user, File: id})
-	if err != nil {
-		return nil, err
-	}
-	_, err = io.CopyBuffer(io.NewOffsetWriter(v, 0), image(), make([]byte, mib))
-	if err := errors.Join(err, v.Close()); err != nil {
+	if err := c.eachMiB(ctx, id, func(v *nbd.Remote, data []byte, offset int64) error { return v.WriteAt(ctx, data, offset) }); err != nil {
 		return nil, err
 	}
 
@@ -147,22 +138,26 @@ func (c *cluster) createFleet(ctx context.Context, source *csi.VolumeContentSour
 
 // verify compares a clone with the source's data.
 func (c *cluster) verify(ctx context.Context, file string) error {
-	v, err := volumeio.Open(ctx, c.api, volumeio.Options{User: user, File: file, ReadOnly: true})
+	return c.eachMiB(ctx, file, func(v *nbd.Remote, want []byte, offset int64) error {
+		got, err := v.Read(ctx, offset, mib)
+		if err == nil && !bytes.Equal(got, want) {
+			err = fmt.Errorf("%s differs from its source in the MiB at byte %d", file, offset)
+		}
+		return err
+	})
+}
+
+// eachMiB opens a volume, and calls do with each MiB of the source's data.
+func (c *cluster) eachMiB(ctx context.Context, file string, do func(v *nbd.Remote, data []byte, offset int64) error) error {
+	v, err := nbd.Client{Address: fmt.Sprint("127.0.0.1:", c.nbdPort())}.Open(ctx, file)
 	if err != nil {
 		return err
 	}
-	defer v.Close()
 
-	source, got, want := image(), make([]byte, mib), make([]byte, mib)
-	for offset := int64(0); offset < *size*mib; offset += mib {
-		_, sourceErr := io.ReadFull(source, want)
-		_, cloneErr := v.ReadAt(got, offset)
-		if err := errors.Join(sourceErr, cloneErr); err != nil {
-			return err
-		}
-		if !bytes.Equal(got, want) {
-			return fmt.Errorf("%s differs from its source in the MiB at byte %d", file, offset)
-		}
+	random, data := rand.NewChaCha8([32]byte{}), make([]byte, mib)
+	for offset := int64(0); offset < *size*mib && err == nil; offset += mib {
+		random.Read(data) // it never fails
+		err = do(v, data, offset)
 	}
-	return nil
+	return errors.Join(err, v.Close(true))
 }
