@@ -80,6 +80,7 @@ func (o *operator) rescueMarkedVolume() {
 	o.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 	o.do(o.ctx, page, "Only a backup is left")
 	o.do(o.ctx, page, "Add the other servers")
+	o.on(o.ctx, "10.0.0.2", "systemctl start localsnap-node") // the page shows only the third machine
 	o.awaitAdmin("localsnap volume list | grep '^/db .*rolled-back'")
 
 	o.on(o.ctx, "10.0.0.1", o.console(page, "volume rescue")+"qemu-io -f raw -c 'read -P 3 0 1M' rescued.img")
