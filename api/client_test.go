@@ -148,6 +148,9 @@ func TestClientSendsZeros(t *testing.T) {
 			if name == "GetHistory" && field.Name != "Pool" { // the subjects exclude each other
 				continue
 			}
+			if name == "Clone" && (field.Name == "Keep" || field.Name == "At") { // they require Every, whose zero means no schedule
+				continue
+			}
 			value := request.FieldByIndex(field.Index)
 			if requiresExpiry := slices.Contains([]string{"SetExpiry", "BeginDraft", "RenewReservation"}, name); requiresExpiry && field.Name == "ExpiresIn" { // zero would end it at once
 				value.Set(reflect.ValueOf(1).Convert(value.Type()))

@@ -209,23 +209,32 @@ func (s *State) LateSchedules(user string, wall, clock uint64, p Page) (volumes 
 	return volumes, len(late)
 }
 
-func (c SetSchedule) apply(s *State) (any, error) {
-	policy, err := retention.Parse(c.Keep)
+// newSchedule validates the settings of a schedule. The caller sets its first run.
+func (s *State) newSchedule(every uint64, keep, at string) (Schedule, error) {
+	policy, err := retention.Parse(keep)
 	switch {
 	case err != nil:
-		return nil, refuse(InvalidArgument, "%v", err)
-	case s.Format() < 6 && (strings.Contains(c.Keep, "min") || strings.Contains(c.Keep, "mo")): // older servers cannot parse these
-		return nil, refuse(InvalidArgument, "retention policy %s: the units min and mo require an upgrade of all metadata servers", c.Keep)
+		return Schedule{}, refuse(InvalidArgument, "%v", err)
+	case s.Format() < 6 && (strings.Contains(keep, "min") || strings.Contains(keep, "mo")): // older servers cannot parse these
+		return Schedule{}, refuse(InvalidArgument, "retention policy %s: the units min and mo require an upgrade of all metadata servers", keep)
 	case policy.Most() > maxKept:
-		return nil, refuse(InvalidArgument, "retention policy %s keeps up to %d snapshots: the limit is %d", c.Keep, policy.Most(), maxKept)
-	case c.Every < minEvery || c.Every > maxEvery:
-		return nil, refuse(InvalidArgument, "interval of %v: must be %v to %v", duration(c.Every), duration(minEvery), duration(maxEvery))
+		return Schedule{}, refuse(InvalidArgument, "retention policy %s keeps up to %d snapshots: the limit is %d", keep, policy.Most(), maxKept)
+	case every < minEvery || every > maxEvery:
+		return Schedule{}, refuse(InvalidArgument, "interval of %v: must be %v to %v", duration(every), duration(minEvery), duration(maxEvery))
 	}
-	at, err := normalTimeOfDay(c.At, c.Every)
+
+	at, err = normalTimeOfDay(at, every)
+	if err != nil {
+		return Schedule{}, err
+	}
+	return Schedule{Every: every, Keep: keep, At: at}, nil
+}
+
+func (c SetSchedule) apply(s *State) (any, error) {
+	settings, err := s.newSchedule(c.Every, c.Keep, c.At)
 	if err != nil {
 		return nil, err
 	}
-	settings := Schedule{Every: c.Every, Keep: c.Keep, At: at}
 
 	v, err := s.liveVolume(c.User, c.Path)
 	if err != nil {
@@ -237,7 +246,7 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	if err := cmp.Or(v.checkOrdinary("have a schedule"), s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule")); err != nil {
 		return nil, err
 	}
-	if s.Format() >= 6 && v.quotaApplies(c.User) && (v.Schedule == nil || policy.Most() > v.Schedule.policy().Most()) {
+	if s.Format() >= 6 && v.quotaApplies(c.User) && (v.Schedule == nil || settings.policy().Most() > v.Schedule.policy().Most()) {
 		if err := s.checkQuota(v.User, 0); err != nil {
 			return nil, err
 		}
@@ -395,7 +404,7 @@ func (s *State) savedBySchedule(volumes []Volume) bool {
 	})
 }
 
-// policy returns the parsed form of d.Keep, which SetSchedule has validated.
+// policy returns the parsed form of d.Keep, which newSchedule has validated.
 func (d Schedule) policy() retention.Policy {
 	policy, err := retention.Parse(d.Keep)
 	must(err)

@@ -46,7 +46,7 @@ func (d Schedule) offset(id chunk.VolumeID) uint64 {
 	}
 
 	at, err := time.Parse(timeOfDayLayout, d.At)
-	must(err) // SetSchedule has validated it
+	must(err) // newSchedule has validated it
 	sinceMidnight := uint64(at.Hour()*3600+at.Minute()*60) * 1_000_000
 
 	ownDay := own - own%microsPerDay // in an interval of several days, the volume keeps its day

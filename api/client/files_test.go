@@ -87,6 +87,13 @@ func TestNewParametersNeedTheirFormat(t *testing.T) {
 		}
 	}
 
+	d.format = 16
+	for _, request := range []CloneRequest{{Size: 1}, {Bytes: 1}, {Every: 1}, {Keep: "1"}, {At: "02:00"}} {
+		if _, err := c.Clone(t.Context(), request); !Refused(err, NotSupported) || d.others > 0 {
+			t.Errorf("%#v: %v, after %d requests", request, err, d.others)
+		}
+	}
+
 	d.format = 11
 	if _, err := c.Clone(t.Context(), CloneRequest{Label: "l"}); err != nil {
 		t.Errorf("after the upgrade: %v", err)

@@ -194,6 +194,13 @@ type CloneRequest struct {
 	// LocalWrites declares that the job keeps its writes on its runner, so the private copy lacks them. Only the job's
 	// exclusive reservation can open such a copy, and no request can keep its content. It requires Private.
 	LocalWrites bool `query:"omitzero" since:"14"`
+
+	// The clone gets its size and its schedule in the step that creates it. A repeated request changes neither.
+	Size  uint64 `query:"omitzero" since:"17"` // in GiB, at least that of the source; 0 for the source's size
+	Bytes uint64 `query:"omitzero" since:"17"` // instead of Size; see CreateFileRequest
+	Every uint64 `query:"omitzero" since:"17"` // see SetScheduleRequest; requires Keep, and excludes ExpiresIn
+	Keep  string `since:"17"`                  // see SetScheduleRequest; requires Every
+	At    string `since:"17"`                  // see SetScheduleRequest; requires Every
 }
 
 // RecoverRequest selects the snapshot Name of the volume File, or else the snapshot whose UUID is

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -29,15 +30,24 @@ type cloneCreate struct {
 	Label       string   `placeholder:"TEXT" help:"Give the clone a label, by which volume list --label finds it."`
 	ExpiresIn   lifetime `placeholder:"DURATION" help:"Move the clone to /RecycleBin after this time, such as 2h. See clone expire."`
 	Disposable  bool     `help:"Let the clone expire even if it is in use or has snapshots, and skip it in backups. Requires --expires-in."`
+
+	Size  *volumeSize `placeholder:"SIZE" help:"Size of the clone, such as 20G. It is rounded up to whole GiB, and cannot be less than that of the source. Default: the size of the source."`
+	Exact bool        `help:"Round --size up only to a multiple of 4 KiB."`
+	Every interval    `placeholder:"DURATION" help:"Give the clone a snapshot schedule with this interval. With any of --every, --at and --keep, the others have the defaults of schedule set."`
+	At    string      `placeholder:"HH:MM" help:"Give the clone a snapshot schedule with this time of day in UTC."`
+	Keep  keepFlag    `placeholder:"PERIODS" help:"Give the clone a snapshot schedule with this retention policy, such as 24h,7d,4w."`
+
 	waiting
 	diskState `embed:""`
 }
 
 func (*cloneCreate) Help() string {
 	return `Cloning takes milliseconds at any size, and the clone is usable immediately. Until it is flattened, it reads unmodified blocks
-from its source. When run as root, the command first flushes a source volume that is attached here. For example:
+from its source. When run as root, the command first flushes a source volume that is attached here.
+It creates the clone with its size and its schedule, or creates nothing. For example:
 
   localsnap clone create /vol@monday /copy
+  localsnap clone create /golden@v1 /vm1 --size 20G --every 1d --keep 7d
   localsnap clone create /vol /twin --flatten --wait`
 }
 
@@ -47,6 +57,10 @@ func (c *cloneCreate) Validate() error {
 		return errors.New("--wait is for --flatten: a clone is usable immediately")
 	case c.Disposable && c.ExpiresIn == 0:
 		return errors.New("--disposable requires --expires-in")
+	case c.Exact && c.Size == nil:
+		return errors.New("--exact requires --size")
+	case c.hasSchedule() && c.ExpiresIn != 0:
+		return errors.New("a clone with a schedule does not expire: omit --expires-in, or omit --every, --at and --keep")
 	case c.Newest && c.Source.name != "":
 		return errors.New("--newest selects the snapshot: name only the volume")
 	case c.ReadOnly && !c.ofSnapshot():
@@ -56,6 +70,8 @@ func (c *cloneCreate) Validate() error {
 }
 
 func (c *cloneCreate) ofSnapshot() bool { return c.Newest || c.Source.name != "" }
+
+func (c *cloneCreate) hasSchedule() bool { return c.Every != 0 || c.At != "" || c.Keep.String() != "" }
 
 func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 	had, err := a.volume(ctx, c.Destination)
@@ -93,6 +109,18 @@ func (c *cloneCreate) Run(ctx context.Context, a *access) error {
 // clone creates the clone. A source volume that is attached here is flushed first.
 func (c *cloneCreate) clone(ctx context.Context, a *access) (created client.CloneReply, err error) {
 	request := client.CloneRequest{User: a.User, Destination: c.Destination, Poolset: c.Poolset, Label: c.Label, ExpiresIn: uint64(c.ExpiresIn), Disposable: c.Disposable}
+	if c.hasSchedule() {
+		s := (&scheduleSet{Every: c.Every, At: c.At, Keep: c.Keep}).settings(nil)
+		request.Every, request.Keep, request.At = s.Every, s.Keep, s.At
+	}
+	if c.Size != nil {
+		encrypted, err := c.sourceIsEncrypted(ctx, a)
+		if err != nil {
+			return created, err
+		}
+		request.Bytes = client.WithHeader(c.Size.round(c.Exact, a.err), encrypted)
+	}
+
 	if c.ofSnapshot() {
 		request.File, request.Name, request.Readonly = c.Source.file, c.Source.name, c.ReadOnly
 		request.Newest = c.Newest
@@ -105,6 +133,29 @@ func (c *cloneCreate) clone(ctx context.Context, a *access) (created client.Clon
 		return err
 	})
 	return created, err
+}
+
+// sourceIsEncrypted reports whether the clone will have a LUKS header, which --size does not include.
+func (c *cloneCreate) sourceIsEncrypted(ctx context.Context, a *access) (bool, error) {
+	if !c.ofSnapshot() {
+		f, err := a.volume(ctx, c.Source.file)
+		return f.Encrypted, err
+	}
+
+	snapshots, err := collect(window{}, func(p client.Page) ([]client.Snapshot, error) { // a guest cannot read the volume
+		reply, err := get(ctx, a, a.api.GetFileSnapshotInfo, client.SnapshotInfoRequest{User: a.User, File: c.Source.file, Name: c.Source.name, Page: p})
+		return reply.Snapshots, err
+	})
+	if err != nil {
+		return false, err
+	}
+
+	for _, s := range slices.Backward(snapshots) {
+		if shared := s.SharedWithAll || len(s.SharedWith) > 0; shared || !c.Newest {
+			return s.Encrypted, nil
+		}
+	}
+	return false, nil // the request for the clone reports that there is no source
 }
 
 // flatten starts flattening a clone, unless that is in progress. With wait it blocks until the

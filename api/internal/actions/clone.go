@@ -31,6 +31,15 @@ func clone(p *params) operation {
 		p.fail("parameter LocalWrites requires Private")
 	}
 
+	if p.has("Size") || p.has("Bytes") {
+		if c.Size = p.volumeSize(); c.Size == 0 {
+			p.fail("parameters Size and Bytes must not be 0: omit them for the size of the source")
+		}
+	}
+	if p.has("Every") || p.has("Keep") || p.has("At") {
+		c.Every, c.Keep, c.At = p.schedule()
+	}
+
 	switch {
 	case c.Newest, c.Image:
 		selector := "Newest"

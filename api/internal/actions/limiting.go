@@ -22,7 +22,7 @@ var limiting = map[string][]string{
 	"DeleteFile":        {"ID", "Deferred"},
 	"DeleteSnapshot":    {"UUID", "File"},
 	"UnshareSnapshot":   {"With"},
-	"Clone":             {"Private", "Image"},
+	"Clone":             {"Private", "Image", "Size", "Bytes", "Every", "Keep", "At"},
 	"EnableImages":      {"AtActivation"},
 	"BeginDraft":        {"Name", "Fresh", "Keep", "With"},
 	"CreateReservation": {"Name", "Exclusive", "Mark"},

@@ -15,13 +15,20 @@ import (
 const maxKeep = 6 << 10
 
 func setSchedule(p *params) operation {
-	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File"), Keep: p.required("Keep"), At: p.optional("At")}
-	if len(c.Keep) > maxKeep {
-		p.fail("parameter Keep has %d bytes; the limit is %d", len(c.Keep), maxKeep)
-	}
-	p.required("Every")
-	c.Every = p.number("Every", math.MaxUint64/second, 0) * second
+	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File")}
+	c.Every, c.Keep, c.At = p.schedule()
 	return just(c)
+}
+
+// schedule reads the settings of a schedule. The interval is in microseconds.
+func (p *params) schedule() (every uint64, keep, at string) {
+	keep, at = p.required("Keep"), p.optional("At")
+	if len(keep) > maxKeep {
+		p.fail("parameter Keep has %d bytes; the limit is %d", len(keep), maxKeep)
+	}
+
+	p.required("Every")
+	return p.number("Every", math.MaxUint64/second, 0) * second, keep, at
 }
 
 func removeSchedule(p *params) operation {
