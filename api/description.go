@@ -19,8 +19,8 @@ import (
 	"github.com/localsnap/localsnap/api/internal/openapi"
 )
 
-// The OpenAPI descriptions have four sources: the table of actions, their signatures, the handlers, which show the
-// required parameters, and the manual's text.
+// The OpenAPI descriptions have five sources: the table of actions, their signatures, the handlers, which show the
+// required parameters, the manual's text, and the comments of the Go client's reply types.
 
 const (
 	restDescriptionPath  = restPath + "openapi.json"
@@ -28,7 +28,8 @@ const (
 	currentVersion       = "1.5" // the generation of the API that the descriptions have
 )
 
-// textsJSON is generated from docs/api by "go test ./api -rewrite". Edit the manual, and not that file.
+// textsJSON is generated from docs/api and api/client by "go test ./api -run TestTexts -rewrite". Edit those, and
+// not that file.
 //
 //go:embed texts.json
 var textsJSON []byte
@@ -38,9 +39,11 @@ type texts struct {
 	Codes   []string // each code with its meaning
 	Key     string   // about the header Idempotency-Key
 	Actions map[string]actionText
+	Types   map[string]openapi.TypeText // of the replies, by their names in package client
 }
 
 type actionText struct {
+	Tag         string // its chapter of the manual
 	Summary     string // one sentence
 	Description string
 	Parameters  map[string]string `json:",omitempty"`
@@ -62,15 +65,19 @@ func describeOnce(describe func(texts) openapi.API) func() ([]byte, error) {
 	})
 }
 
-// describeREST describes all actions at /api/.
+// describeREST describes the actions at /api/, except for the cluster's internal ones.
 func (t texts) describeREST() openapi.API {
-	described := t.newAPI("All actions of localsnap. Parameters can be in the query, a form or a JSON object.")
+	described := t.newAPI("The actions of localsnap. Parameters can be in the query, a form or a JSON object.")
 	described.Statuses = []int{
 		http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden,
 		http.StatusNotFound, http.StatusConflict, http.StatusServiceUnavailable,
 	}
 
 	for _, action := range actions.All() {
+		if action.Internal {
+			continue
+		}
+
 		a := t.newAction(action, restPath+action.Name)
 		a.HasBody = !a.ReadOnly
 		for _, p := range action.Parameters {
@@ -107,7 +114,8 @@ func (t texts) describeCurve() openapi.API {
 }
 
 func (t texts) newAPI(introduction string) openapi.API {
-	text := introduction + " In replies, sizes are in bytes, and times in microseconds since the Unix epoch.\n\n" +
+	text := introduction + " In replies, sizes are in bytes, and times in microseconds since the Unix epoch. " +
+		"Later versions can add fields, and values of enums.\n\n" +
 		"Each reply has a `Code`. Any action can fail with -1, -4, -5, -7 or -24, and lists its other codes.\n"
 	for _, code := range t.Codes {
 		text += "\n* " + code
@@ -116,6 +124,7 @@ func (t texts) newAPI(introduction string) openapi.API {
 	return openapi.API{
 		Info:    openapi.Info{Title: "localsnap", Version: currentVersion, Description: text},
 		Failure: reflect.TypeFor[client.Reply](),
+		Types:   t.Types,
 	}
 }
 
@@ -124,7 +133,7 @@ func (t texts) newAction(action actions.Action, path string) openapi.Action {
 	text := t.Actions[action.Name]
 	a := openapi.Action{
 		Name: action.Name, Path: path, ReadOnly: action.Query, Reply: action.Reply,
-		Summary: text.Summary, Description: text.Description,
+		Tag: text.Tag, Summary: text.Summary, Description: text.Description,
 	}
 
 	switch {

@@ -37,6 +37,9 @@ func loadStrict(path string) (*openapi3.T, error) {
 	}
 
 	for name, s := range d.Components.Schemas {
+		if len(s.Value.Enum) > 0 {
+			continue
+		}
 		if open := s.Value.AdditionalProperties.Has; open == nil || !*open {
 			return nil, fmt.Errorf("%s: schema %s does not allow further fields", path, name)
 		}
@@ -112,6 +115,13 @@ func TestDescriptionsAreComplete(t *testing.T) {
 	for _, action := range actions.All() {
 		name := action.Name
 		ops := describedOperations(t, name)
+		if action.Internal {
+			if len(ops) > 0 {
+				t.Errorf("%s is internal, but is described", name)
+			}
+			continue
+		}
+
 		if forOwners := action.Rights.Include(access.Owners | access.AnyUser); ops[restPath] == nil || forOwners != (len(ops) == 2) {
 			t.Fatalf("%s is for owners: %v, but is described as %v", name, forOwners, ops)
 		}
@@ -131,10 +141,43 @@ func TestDescriptionsAreComplete(t *testing.T) {
 	}
 }
 
+func TestRepliesAreDescribed(t *testing.T) {
+	t.Parallel()
+	if *rewrite {
+		return // this binary has the previous texts.json
+	}
+
+	for prefix, load := range strictDescriptions {
+		d, err := load()
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		fields, enums := 0, 0
+		for name, object := range d.Components.Schemas {
+			for field, s := range object.Value.Properties {
+				fields++
+				if s.Value.Description == "" {
+					t.Errorf("%s: %s.%s has no description", prefix, name, field)
+				}
+				if len(s.Value.AllOf) == 1 && len(s.Value.AllOf[0].Value.Enum) > 0 {
+					enums++
+				}
+			}
+		}
+		t.Logf("%s: %d actions, %d tags, %d fields, of which %d have an enum", prefix, d.Paths.Len(), len(d.Tags), fields, enums)
+
+		status := d.Components.Schemas["FileInfo"].Value.Properties["Status"].Value
+		if !strings.Contains(status.Description, "`1` (Flattening): a clone that") || status.VisitJSON(1.0) != nil || status.VisitJSON(9.0) == nil {
+			t.Errorf("%s: FileInfo.Status is no enum, or is described as %q", prefix, status.Description)
+		}
+	}
+}
+
 func checkComplete(t *testing.T, action actions.Action, op *openapi3.Operation) {
 	t.Helper()
-	if op.Summary == "" || op.Description == "" {
-		t.Errorf("%s has no text", action.Name)
+	if op.Summary == "" || op.Description == "" || len(op.Tags) != 1 || op.Tags[0] == "" {
+		t.Errorf("%s has no text or no tag", action.Name)
 	}
 
 	var want []string

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"maps"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -24,17 +25,18 @@ var (
 	blankLines    = regexp.MustCompile(`\n{3,}`)
 )
 
-// TestTexts fails if an action or a parameter has no text in the manual, or if texts.json is outdated.
+// TestTexts fails if an action or a parameter has no text in the manual, if a reply's field has no comment, or if
+// texts.json is outdated.
 func TestTexts(t *testing.T) {
 	t.Parallel()
 	readme := readProse(t, "../docs/api/README.md")
 	common := parameterTexts(readme)
-	got := texts{Key: common[headerIdempotencyKey], Actions: map[string]actionText{}}
+	got := texts{Key: common[headerIdempotencyKey], Actions: map[string]actionText{}, Types: replyTexts(t)}
 	for _, row := range codeRow.FindAllStringSubmatch(readme, -1) {
 		got.Codes = append(got.Codes, "`"+row[1]+"`: "+row[2])
 	}
 	for _, path := range glob(t, "../docs/api/*.md") {
-		maps.Copy(got.Actions, textsOfPage(t, readProse(t, path), common))
+		maps.Copy(got.Actions, textsOfPage(t, path, common))
 	}
 
 	encoded, err := json.MarshalIndent(got, "", "  ")
@@ -48,7 +50,7 @@ func TestTexts(t *testing.T) {
 			t.Fatal(err)
 		}
 	} else if diff := cmp.Diff(string(textsJSON), string(encoded)); diff != "" {
-		t.Errorf("run go test ./api -run TestTexts -rewrite (-texts.json +manual):\n%s", diff)
+		t.Errorf("run go test ./api -run TestTexts -rewrite (-texts.json +sources):\n%s", diff)
 	}
 }
 
@@ -58,19 +60,29 @@ func readProse(t *testing.T, path string) string {
 	return link.ReplaceAllString(codeBlock.ReplaceAllString(page, ""), "$1")
 }
 
-func textsOfPage(t *testing.T, page string, common map[string]string) map[string]actionText {
+// longPages have a tag for each chapter. Each other page is one tag. Generated clients name classes after the tags.
+var longPages = []string{"admin.md", "snapshots.md", "volumes.md"}
+
+func textsOfPage(t *testing.T, path string, common map[string]string) map[string]actionText {
 	found := map[string]actionText{}
 	var ofPage, ofChapter map[string]string
-	for _, section := range strings.Split(page, "\n#")[1:] {
+	var tag string
+	for _, section := range strings.Split(readProse(t, path), "\n#")[1:] {
 		heading, content, _ := strings.Cut("#"+section+"\n", "\n")
 		switch level, title, _ := strings.Cut(heading, " "); level {
 		case "#":
 			ofPage = overlay(common, parameterTexts(content))
 			ofChapter = ofPage
+			tag = capitalize(strings.TrimPrefix(title, "API: "))
 		case "##":
 			ofChapter = overlay(ofPage, parameterTexts(content))
+			if slices.Contains(longPages, filepath.Base(path)) {
+				tag = title
+			}
 		case "###":
-			found[title] = textOfAction(t, title, content, ofChapter)
+			text := textOfAction(t, title, content, ofChapter)
+			text.Tag = tag
+			found[title] = text
 		}
 	}
 	return found

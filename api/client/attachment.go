@@ -16,5 +16,5 @@ type VolumeAttachmentsRequest struct {
 // VolumeAttachmentsReply is the reply of [Client.GetAttachments].
 type VolumeAttachmentsReply struct {
 	Reply
-	Attachments []Attachment
+	Attachments []Attachment // the gateways' attachments of the volume and its snapshots
 }

@@ -38,7 +38,7 @@ type GetBackupPartRequest struct {
 type BackupPartReply struct {
 	Reply
 	Parts int    // of the whole copy; 0 if it is not ready, so that the caller must ask again
-	Data  []byte `json:",omitempty"`
+	Data  []byte `json:",omitempty"` // the bytes of the requested part
 }
 
 const (

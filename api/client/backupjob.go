@@ -71,7 +71,7 @@ type BackupPlan struct {
 	Follow       bool   // update standby volumes from the repository, instead of backing up to it
 	Repository   string // an absolute path, or s3://BUCKET/FOLDER
 	RepositoryID string // its UUID; if empty, the recorded one is retained, or the first run records it
-	Directory    string // default: /
+	Directory    string // the directory whose volumes the job covers; default: /
 
 	At    string // time of day as HH:MM; default: 00:00
 	Zone  string // of At, such as Europe/Berlin; default: UTC
@@ -119,8 +119,8 @@ type ListBackupJobsRequest struct{}
 // BackupJobsReply is the reply of [Client.ListBackupJobs].
 type BackupJobsReply struct {
 	Reply
-	Jobs    []BackupJob
-	Runners []Runner
+	Jobs    []BackupJob // the backup jobs
+	Runners []Runner    // the processes that execute their runs
 
 	LargeMetadata *MetadataSize `json:",omitempty"` // never set, because a job saves metadata of any size
 }
@@ -133,16 +133,16 @@ type MetadataSize struct {
 
 // UserRecords is the number of a user's volumes, directories, snapshots, tasks and guests.
 type UserRecords struct {
-	User    string
-	Records int
+	User    string // the user's name
+	Records int    // the number of the user's records
 }
 
 // BackupJob is a job and its state.
 type BackupJob struct {
-	Name string
+	Name string // the job's name
 	BackupPlan
 
-	Paused    Pause      `json:",omitempty"`
+	Paused    Pause      `json:",omitempty"` // why the job is paused; empty if it is not
 	Next      uint64     `json:",omitempty"` // when the next scheduled run is due; 0 while paused
 	Current   *BackupRun `json:",omitempty"` // the backup or update that is queued or running
 	Last      *BackupRun `json:",omitempty"` // the last one that ended and was not canceled
@@ -150,7 +150,7 @@ type BackupJob struct {
 	Succeeded uint64     `json:",omitempty"` // when the last successful one began
 	Claimable bool       `json:",omitempty"` // a run of any kind waits for a runner
 
-	Fault   JobFault `json:",omitempty"`
+	Fault   JobFault `json:",omitempty"` // the job's fault; empty if it has none
 	Trouble string   `json:",omitempty"` // explains Fault
 
 	Runners []string // those that can open the repository
@@ -168,15 +168,15 @@ const (
 
 // Runner is a process that executes runs.
 type Runner struct {
-	Name         string
-	Trouble      string `json:",omitempty"` // why it cannot read its list of repositories
-	Repositories []AllowedRepository
-	Exposed      []string `json:",omitempty"` // its files with secrets that other users can read
+	Name         string              // the runner's name
+	Trouble      string              `json:",omitempty"` // why it cannot read its list of repositories
+	Repositories []AllowedRepository // the repositories that it may use
+	Exposed      []string            `json:",omitempty"` // its files with secrets that other users can read
 }
 
 // AllowedRepository is a repository that root has allowed a runner to use.
 type AllowedRepository struct {
-	Location string
+	Location string // an absolute path, or s3://BUCKET/FOLDER
 	ID       string `json:",omitempty"` // empty if the runner cannot open it
 	MinKeep  string `json:",omitempty"` // the minimum retention; if it is empty, the runner deletes nothing
 	Trouble  string `json:",omitempty"` // why the runner cannot open it
@@ -184,21 +184,21 @@ type AllowedRepository struct {
 
 // BackupRun is a piece of work that a runner does on a job's repository.
 type BackupRun struct {
-	Number uint64
-	Job    string
-	Kind   RunKind
-	State  RunState
+	Number uint64   // identifies the run
+	Job    string   // the name of its job
+	Kind   RunKind  // the work that it does
+	State  RunState // how far it has come
 
 	File    string `json:",omitempty"` // the volume whose backups are listed, or that is restored
-	Source  string `json:",omitempty"` // as in the request
-	Time    uint64 `json:",omitempty"` // as in the request
-	Poolset string `json:",omitempty"` // as in the request
+	Source  string `json:",omitempty"` // the ID of the volume to restore, as in the request
+	Time    uint64 `json:",omitempty"` // of the backup to restore, as in the request
+	Poolset string `json:",omitempty"` // the pool of the restored volume, as in the request
 
 	Runner   string `json:",omitempty"` // that claimed it last
 	Attempts int    // number of claims
-	Queued   uint64
-	Began    uint64 `json:",omitempty"`
-	Ended    uint64 `json:",omitempty"` // 0 while it is queued or running
+	Queued   uint64 // when it was queued
+	Began    uint64 `json:",omitempty"` // when it began; 0 before that
+	Ended    uint64 `json:",omitempty"` // when it ended; 0 while it is queued or running
 
 	Total, Done, Sent uint64 // bytes to process as far as known, processed, and uploaded
 
@@ -233,7 +233,7 @@ const (
 // StoredBackup identifies a backup in a repository.
 type StoredBackup struct {
 	Source     string // ID of its volume
-	Time       uint64
+	Time       uint64 // of its snapshot, in microseconds since the Unix epoch
 	Size, Data uint64 // of the volume and of its nonzero blocks, in bytes
 	Doubtful   bool   `json:",omitempty"` // a later backup has found that it may lack changes
 }
@@ -241,7 +241,7 @@ type StoredBackup struct {
 // BackupRunReply is the reply to a request for a run.
 type BackupRunReply struct {
 	Reply
-	Run BackupRun
+	Run BackupRun // the run's current state
 }
 
 // FindBackupsRequest is the request of [Client.FindBackups].
@@ -270,8 +270,8 @@ type ListBackupRunsRequest struct {
 // BackupRunsReply is the reply of [Client.ListBackupRuns].
 type BackupRunsReply struct {
 	Reply
-	TotalCount int
-	Runs       []BackupRun
+	TotalCount int         // length of the whole list, regardless of Limit and Offset
+	Runs       []BackupRun // the requested page of the runs
 }
 
 // ReportRunnerRequest is the request of [Client.ReportRunner].

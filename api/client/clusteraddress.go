@@ -48,9 +48,9 @@ type DenyClientRequest struct {
 
 // ClusterAddress is the address at which the nodes run a load balancer.
 type ClusterAddress struct {
-	Address string
+	Address string        // the IP address
 	Hosts   []string      `json:",omitempty"` // its DNS names
-	Clients []PlainClient `json:",omitempty"`
+	Clients []PlainClient `json:",omitempty"` // the clients that may use the plain port
 	Nodes   []Balancer    // those with a metadata server, and any other that holds the address
 }
 
@@ -66,21 +66,21 @@ func (a *ClusterAddress) Holders() (names []string) {
 
 // PlainClient is a client of the plain port. Its fields are as in [AllowClientRequest].
 type PlainClient struct {
-	Client, For string
-	Admin       bool `json:",omitempty"`
+	Client, For string // the client's address, and the user for which it acts
+	Admin       bool   `json:",omitempty"` // it may act for any user
 }
 
 // Balancer is a node's part in the cluster's address.
 type Balancer struct {
-	Name      string
-	Reports   bool   // otherwise the remaining fields are unknown
+	Name      string // the node's name
+	Reports   bool   // the node reports its part; otherwise only Name is known
 	OffSubnet bool   `json:",omitempty"` // it is on another subnet, so it never holds the address
-	Holds     bool   `json:",omitempty"`
+	Holds     bool   `json:",omitempty"` // it holds the address
 	Moving    bool   `json:",omitempty"` // it holds the address, and ignores new connections until it has passed it on
 	Current   bool   `json:",omitempty"` // it has applied the latest setting
 	Fault     string `json:",omitempty"` // why it could not take over
 
-	Tried AddressTries `json:",omitzero"`
+	Tried AddressTries `json:",omitzero"` // the result of its requests through the address
 }
 
 // AddressTries is the result of the requests that a node sends through the cluster's address, every ten seconds.

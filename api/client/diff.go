@@ -26,10 +26,10 @@ type ChangedRangesRequest struct {
 // clone and its source.
 type ChangedRangesReply struct {
 	Reply
-	UUID       string `json:",omitempty"` // of the target; empty for a volume's current content
-	Base       string `json:",omitempty"` // UUID of the base
-	FileLength uint64 // size of the target in bytes
-	Ranges     []Range
+	UUID       string  `json:",omitempty"` // of the target; empty for a volume's current content
+	Base       string  `json:",omitempty"` // UUID of the base
+	FileLength uint64  // size of the target in bytes
+	Ranges     []Range // the ranges in which the target may differ from the base
 
 	// Next is the Offset of the next page, or 0 on the last page. Request further pages by UUID,
 	// because a name may be reassigned to another snapshot in the meantime.
@@ -38,8 +38,8 @@ type ChangedRangesReply struct {
 
 // Range is a contiguous range of a volume, in bytes.
 type Range struct {
-	Offset uint64
-	Length uint64
+	Offset uint64 // where the range begins, in bytes
+	Length uint64 // in bytes
 }
 
 // GetChangedRanges returns a page of the byte ranges that differ between two snapshots, or between

@@ -48,20 +48,20 @@ type ListEventsRequest struct {
 // EventsReply is the reply of [Client.ListEvents].
 type EventsReply struct {
 	Reply
-	TotalCount int
-	Events     []Event
+	TotalCount int     // length of the whole list, regardless of Limit and Offset
+	Events     []Event // the requested page of the events
 }
 
 // Event is something that happened to the cluster. Repeats within an hour of each other are merged.
 type Event struct {
-	Severity  string // problem, warning, resolved or note; the highest of its occurrences
-	What, Why string
-	Do        string `json:",omitempty"` // what the operator should do, one step on each line
-	Open      bool   // the condition still holds
-	Time      uint64 // of the last occurrence, in microseconds since the Unix epoch
-	First     uint64 // of the first occurrence
-	Count     int
-	Repeats   *EventRepeats `json:",omitempty"` // nil if Count is 1
+	Severity  string        // problem, warning, resolved or note; the highest of its occurrences
+	What, Why string        // what has happened, and its cause or effect
+	Do        string        `json:",omitempty"` // what the operator should do, one step on each line
+	Open      bool          // the condition still holds
+	Time      uint64        // of the last occurrence, in microseconds since the Unix epoch
+	First     uint64        // of the first occurrence
+	Count     int           // the number of its occurrences
+	Repeats   *EventRepeats `json:",omitempty"` // the times of its occurrences; nil if Count is 1
 
 	// Incident marks a problem of the last week that no event resolves, such as a user's last failed backup.
 	Incident bool `json:",omitempty"`

@@ -38,6 +38,6 @@ type OverdueClonesRequest struct{ Page }
 // OverdueClonesReply is the reply of [Client.ListOverdueClones].
 type OverdueClonesReply struct {
 	Reply
-	TotalCount int
-	FileInfos  []FileInfo
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	FileInfos  []FileInfo // the clones that remain after their expiry time
 }

@@ -64,13 +64,13 @@ type ListAttachmentsRequest struct{}
 // ChunkserversReply is the reply of [Client.ListChunkservers].
 type ChunkserversReply struct {
 	Reply
-	Chunkservers []Chunkserver
-	Strangers    []Stranger `json:",omitempty"`
-	Promised     uint64     `json:",omitempty"` // provisioned bytes: the sum of all volume sizes; 0 if unknown
-	Taken        uint64     `json:",omitempty"` // bytes used by all volumes and snapshots, counted as in Space; 0 if unknown
+	Chunkservers []Chunkserver // the registered chunkservers
+	Strangers    []Stranger    `json:",omitempty"` // the chunkservers that the cluster refuses to register
+	Promised     uint64        `json:",omitempty"` // provisioned bytes: the sum of all volume sizes; 0 if unknown
+	Taken        uint64        `json:",omitempty"` // bytes used by all volumes and snapshots, counted as in Space; 0 if unknown
 
-	Rebuild       *Rebuild      `json:",omitempty"` // nil unless a resync is running
-	RebuildLimits RebuildLimits `json:",omitzero"`
+	Rebuild       *Rebuild      `json:",omitempty"` // the progress of resyncs; nil unless one is running
+	RebuildLimits RebuildLimits `json:",omitzero"`  // the rate limits of resyncs
 
 	// Unreadable lists lost data, by volume and offset. MoreUnreadable means that the list is cut off.
 	Unreadable     []UnreadableRange `json:",omitempty"`
@@ -90,18 +90,18 @@ type ChunkserversReply struct {
 // UnreadableRange is a range that is corrupt on all in-sync replicas. Reads of it fail in the volume, or
 // in some of its snapshots or clones.
 type UnreadableRange struct {
-	File, User     string
+	File, User     string // the volume's path and its owner
 	Offset, Length uint64 // bytes
-	Copyset        uint64
+	Copyset        uint64 // the ID of the copyset that stores the range
 	Retained       bool   `json:",omitempty"` // a replica retains an older version, which Client.AcceptLoss can restore
 	CopyOf         string `json:",omitempty"` // path of the volume, if the range is in the copy of its unfinished move
 }
 
 // DifferingRange is a range in which the in-sync replicas of a volume, or of its snapshots, have some different blocks.
 type DifferingRange struct {
-	File, User     string
+	File, User     string // the volume's path and its owner
 	Offset, Length uint64 // bytes
-	Copyset        uint64
+	Copyset        uint64 // the ID of the copyset that stores the range
 
 	// Outvoted means that all replicas but one agree, so the cluster resyncs that one. The range stays listed for a minute.
 	Outvoted bool `json:",omitempty"`
@@ -110,7 +110,7 @@ type DifferingRange struct {
 // Veto is a step that the leader planned for a copyset, and dropped because it would have endangered data.
 // The cause is always a bug in localsnap.
 type Veto struct {
-	Copyset uint64
+	Copyset uint64 // the ID of the copyset that the step would have changed
 	Rule    string // what the step would have done
 }
 
@@ -118,7 +118,7 @@ type Veto struct {
 // another cluster, or its replicas predate a metadata restore and may hold writes that the other
 // replicas have lost.
 type Stranger struct {
-	Address string
+	Address string // HOST:PORT of the chunkserver
 	Copies  int    // number of replicas that it holds
 	Cluster string `json:",omitempty"` // cluster that its directory belongs to; empty for this one
 	Newer   bool   `json:",omitempty"` // its directory is newer than the metadata
@@ -127,8 +127,8 @@ type Stranger struct {
 
 // Chunkserver is the state of a server that stores replicas, as the leader sees it.
 type Chunkserver struct {
-	ID        uint64
-	Address   string
+	ID        uint64 // identifies the chunkserver
+	Address   string // HOST:PORT at which it serves
 	Host      string `json:",omitempty"` // machine name, used to spread replicas; empty until known
 	Zone      string `json:",omitempty"` // failure domain of the machine, if configured
 	Class     string `json:",omitempty"` // kind of disk; empty for the default class
@@ -234,7 +234,7 @@ type Search struct {
 
 // Traffic holds cumulative counters of client I/O. Subtract two samples to compute a rate.
 type Traffic struct {
-	Reads, ReadBytes, Writes, WrittenBytes uint64
+	Reads, ReadBytes, Writes, WrittenBytes uint64 // the number and the bytes of reads, and of writes
 }
 
 // Recent is the client I/O between two recent heartbeats, from which one reply yields rates. It is absent until
@@ -247,15 +247,15 @@ type Recent struct {
 // AttachmentsReply is the reply of [Client.ListAttachments].
 type AttachmentsReply struct {
 	Reply
-	Attachments []Attachment
-	Gateways    []Gateway `json:",omitempty"` // all connected gateways, including idle ones
+	Attachments []Attachment // the volumes and snapshots that gateways have open
+	Gateways    []Gateway    `json:",omitempty"` // all connected gateways, including idle ones
 
 	Reservations []Reservation `json:",omitempty"` // all reservations, including those of disconnected disks
 }
 
 // Gateway is a server that exports volumes over NBD.
 type Gateway struct {
-	ID      string
+	ID      string // identifies the gateway
 	Host    string `json:",omitempty"` // address of its machine; empty for the leader's machine
 	Version string // software version; empty for versions that do not report it
 }
@@ -263,20 +263,20 @@ type Gateway struct {
 // Attachment is a volume or snapshot that a gateway has open.
 type Attachment struct {
 	ID        uint64 // unique and never reused
-	File      string
+	File      string // path of the volume
 	FileID    string `json:",omitempty"` // the volume's FileInfo.ID
 	Snapshot  string `json:",omitempty"` // name of the snapshot; empty for the volume itself
-	Readonly  bool
-	Gateway   string
+	Readonly  bool   // it cannot write
+	Gateway   string // the ID of the gateway that has it open
 	Connected bool   // the gateway has a session with the leader
 	Silent    uint64 // microseconds since the gateway's last heartbeat
 	Traffic          // I/O from the start of the attachment to that heartbeat
 
 	Reservation string `json:",omitempty"` // UUID of the reservation that it serves, if any
 
-	Timings       *Timings `json:",omitempty"` // like Traffic
-	Recent        *Recent  `json:",omitempty"` // the latest part of Traffic
-	RecentTimings *Timings `json:",omitempty"` // of the same period
+	Timings       *Timings `json:",omitempty"` // the durations of its requests, from its start to the gateway's last heartbeat
+	Recent        *Recent  `json:",omitempty"` // the I/O of the latest period
+	RecentTimings *Timings `json:",omitempty"` // the durations of its requests in the period of Recent
 }
 
 // Timings counts how long the reads and writes of an attachment have taken at its gateway. All times are microseconds.
@@ -289,17 +289,17 @@ type Timings struct {
 // CopysetsReply is the reply of [Client.ListCopysets].
 type CopysetsReply struct {
 	Reply
-	Copysets []Copyset
+	Copysets []Copyset // the requested copysets
 }
 
 // Copyset is a group of chunkservers that store replicas of the same chunks.
 type Copyset struct {
-	ID      uint64
-	Pool    string `json:",omitempty"`
-	Epoch   uint64 // incremented by each configuration change
-	Primary uint64 // ID of the chunkserver that serves reads and orders writes
-	Members []CopysetMember
-	Copies  Copies `json:",omitempty"` // set only with ListCopysetsRequest.Verify
+	ID      uint64          // identifies the copyset
+	Pool    string          `json:",omitempty"` // the name of its pool
+	Epoch   uint64          // incremented by each configuration change
+	Primary uint64          // ID of the chunkserver that serves reads and orders writes
+	Members []CopysetMember // its replicas
+	Copies  Copies          `json:",omitempty"` // the result of comparing its replicas; set only with ListCopysetsRequest.Verify
 
 	// Replicas is the replica count if that is 1 or 2, and otherwise 0. See [Copyset.ReplicaCount].
 	Replicas int `json:",omitempty"`
@@ -312,8 +312,8 @@ type Copyset struct {
 
 // CopysetMember is one replica of a copyset.
 type CopysetMember struct {
-	Chunkserver uint64
-	State       MemberState
+	Chunkserver uint64      // the ID of the chunkserver that stores the replica
+	State       MemberState // whether the replica is current
 }
 
 // MemberState is the replication state of a replica.
@@ -329,8 +329,8 @@ const (
 type Copies int
 
 const (
-	CopiesIdentical Copies = 1
-	CopiesDiffer    Copies = 2
+	CopiesIdentical Copies = 1 // all replicas have the same content
+	CopiesDiffer    Copies = 2 // some replicas have different content
 	CopiesBusy      Copies = 3 // continuous writes prevented the comparison
 	CopiesMissing   Copies = 4 // a chunkserver did not reply
 )

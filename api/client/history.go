@@ -54,7 +54,7 @@ type HistoryPoint struct {
 // are 0 only if they are unknown: there was no request, or a version before 0.7.0 has recorded them. A request that
 // hangs counts with its wait so far.
 type Activity struct {
-	Rate *HistoryRate `json:",omitempty"` // nil if it is unknown
+	Rate *HistoryRate `json:",omitempty"` // the mean I/O per second; nil if it is unknown
 
 	Latency     uint64 `json:",omitempty"` // the mean of the requests at their gateways or, for drives, of their syncs
 	LatencyP99  uint64 `json:",omitempty"` // the 99th percentile, which may be up to half too high; not for drives
@@ -68,7 +68,7 @@ type Activity struct {
 
 // HistoryRate is mean client I/O per second.
 type HistoryRate struct {
-	Reads, ReadBytes, Writes, WrittenBytes float64
+	Reads, ReadBytes, Writes, WrittenBytes float64 // the number and the bytes of reads, and of writes, per second
 
 	// Only for drives and nodes. Writes counts a write at its primary, and StoredWrites at each replica. StoredBytes
 	// includes resyncs.
@@ -77,11 +77,11 @@ type HistoryRate struct {
 
 // HistoryMark is an outage, an event, a backup, or a time in which replicas were missing.
 type HistoryMark struct {
-	Time     uint64
-	End      uint64 `json:",omitempty"` // 0 for an event
-	Severity string // as in Event
-	What     string
-	Outage   bool `json:",omitempty"`
+	Time     uint64 // when it began
+	End      uint64 `json:",omitempty"` // when it ended; 0 for an event
+	Severity string // problem, warning, resolved or note, as in Event
+	What     string // what has happened
+	Outage   bool   `json:",omitempty"` // it marks an outage
 }
 
 // RankingRequest is the request of [Client.GetRanking].
@@ -104,7 +104,7 @@ type RankingReply struct {
 
 // RankedVolume is the activity of a volume during a period.
 type RankedVolume struct {
-	ID   string // FileInfo.ID
+	ID   string // the volume's FileInfo.ID
 	File string `json:",omitempty"` // its present path; empty if it no longer exists
 	Activity
 	Copies int `json:",omitempty"` // the number of private copies of its images whose requests Activity includes
@@ -112,7 +112,7 @@ type RankedVolume struct {
 
 // RankedDrive is the activity of a drive during a period.
 type RankedDrive struct {
-	Chunkserver uint64
+	Chunkserver uint64 // the ID of its chunkserver
 	Name        string `json:",omitempty"` // Drive.Name; empty if it was removed
 	Activity
 	PeakLatency uint64 `json:",omitempty"` // the highest Latency or ReadLatency of one step

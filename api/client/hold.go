@@ -39,6 +39,6 @@ type ReleaseSnapshotRequest struct {
 
 // Hold protects a snapshot from deletion. See [Client.HoldSnapshot].
 type Hold struct {
-	Owner   string
+	Owner   string // the name under which the hold was placed
 	Seconds uint64 // time until it expires
 }

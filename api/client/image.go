@@ -6,10 +6,10 @@ import "context"
 // it, through a draft.
 type ImageVolume struct {
 	Newest   string       `json:",omitempty"` // the name of the image that a job gets; empty if there is none
-	Draft    *Reservation `json:",omitempty"`
+	Draft    *Reservation `json:",omitempty"` // the reservation of the current draft; nil if there is none
 	Doubtful bool         `json:",omitempty"` // the metadata was restored; see Client.ConfirmImage
 
-	// These are in microseconds since the epoch, or 0.
+	// In microseconds since the epoch, or 0.
 	LastSave     uint64 `json:",omitempty"` // when the newest image was made
 	LastUse      uint64 `json:",omitempty"` // when a clone or a draft last began from an image
 	DraftExpires uint64 `json:",omitempty"` // when Draft ends, unless its job renews it
@@ -134,8 +134,8 @@ type ImageVolumesRequest struct {
 // ImageVolumesReply is the reply of [Client.ListImageVolumes].
 type ImageVolumesReply struct {
 	Reply
-	TotalCount int
-	FileInfos  []FileInfo
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	FileInfos  []FileInfo // the requested page of the image volumes
 }
 
 // ListCrowdedImageVolumes returns a page of the image volumes whose saves will stop at the limit of snapshots, because
@@ -150,14 +150,14 @@ type CrowdedImageVolumesRequest struct{ Page }
 // CrowdedImageVolumesReply is the reply of [Client.ListCrowdedImageVolumes].
 type CrowdedImageVolumesReply struct {
 	Reply
-	TotalCount int
-	Volumes    []CrowdedImageVolume
+	TotalCount int                  // length of the whole list, regardless of Limit and Offset
+	Volumes    []CrowdedImageVolume // the image volumes whose saves will stop at the limit of snapshots
 }
 
 // CrowdedImageVolume is an element of [CrowdedImageVolumesReply].
 type CrowdedImageVolume struct {
-	File      string
-	User      string
+	File      string   // path of the volume
+	User      string   // owner of the volume
 	Limit     int      // the number of snapshots at which saves stop
 	Snapshots int      // those that count toward the limit
 	Deleted   int      // those of them that remain only for clones

@@ -72,18 +72,18 @@ type QuotaRequest struct{ User string }
 // QuotasReply is the reply of [Client.ListQuotas].
 type QuotasReply struct {
 	Reply
-	Quotas []Quota
+	Quotas []Quota // the usage and limits of each user
 }
 
 // QuotaReply is the reply of [Client.GetQuota].
 type QuotaReply struct {
 	Reply
-	Quota Quota
+	Quota Quota // the user's usage and limits
 }
 
 // Quota is a user's usage and limits.
 type Quota struct {
-	User string
+	User string // the user's name
 	Size uint64 // provisioned bytes: the sum of the user's volume sizes, with deleted ones after their first hour
 
 	// Used is the space that the user's volumes and snapshots occupy, in bytes, counted as in

@@ -29,13 +29,13 @@ type AcceptLossRequest struct {
 // LossReply is the reply of [Client.AcceptLoss].
 type LossReply struct {
 	Reply
-	Copysets []uint64
-	Since    uint64 `json:",omitempty"` // time of the earliest write that may be lost, in microseconds; 0 with Recreate or after a rollback
-	Volumes  []AffectedVolume
+	Copysets []uint64         // the IDs of the affected copysets
+	Since    uint64           `json:",omitempty"` // time of the earliest write that may be lost, in microseconds; 0 with Recreate or after a rollback
+	Volumes  []AffectedVolume // the volumes that may lose data
 
 	// With File, only these are set. They describe the volume before the change.
-	Unreadable     []UnreadableRange `json:",omitempty"`
-	MoreUnreadable bool              `json:",omitempty"`
+	Unreadable     []UnreadableRange `json:",omitempty"` // the volume's ranges that cannot be read
+	MoreUnreadable bool              `json:",omitempty"` // the list Unreadable is cut off
 }
 
 // DiscardLastCopies lists the volumes with unreadable ranges of which a chunkserver or a pool may have the
@@ -55,14 +55,14 @@ type DiscardLastCopiesRequest struct {
 // LastCopiesReply is the reply of [Client.DiscardLastCopies].
 type LastCopiesReply struct {
 	Reply
-	Files   []string
-	Stopped bool `json:",omitempty"` // the removal of such a replica is waiting
+	Files   []string // the paths of the volumes of which the chunkserver may have the last copy
+	Stopped bool     `json:",omitempty"` // the removal of such a replica is waiting
 }
 
 // AffectedVolume is a volume that may lose data.
 type AffectedVolume struct {
-	File      string
-	User      string
+	File      string   // path of the volume
+	User      string   // owner of the volume
 	Snapshots []string // names of its snapshots that may lose data too
 }
 

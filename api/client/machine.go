@@ -43,16 +43,16 @@ type RevokeMachineRequest struct {
 // MachinesReply is the reply of [Client.ListMachines].
 type MachinesReply struct {
 	Reply
-	Machines []Machine
+	Machines []Machine // the enrolled machines and the unused join tokens
 }
 
 // Machine describes an enrolled machine or an unused join token.
 type Machine struct {
-	Name      string
-	Roles     []string
-	Addresses []string
-	State     MachineState
-	Expires   uint64 // of the certificate or token, in microseconds since the Unix epoch
+	Name      string       // the machine's name
+	Roles     []string     // the roles that it may run
+	Addresses []string     // the addresses in its certificate
+	State     MachineState // the state of its enrollment
+	Expires   uint64       // of the certificate or token, in microseconds since the Unix epoch
 }
 
 // MachineState is the enrollment state of a machine.

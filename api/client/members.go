@@ -47,9 +47,9 @@ type TransferLeadershipRequest struct {
 // ServersReply is the reply of [Client.ListServers].
 type ServersReply struct {
 	Reply
-	Cluster string // UUID of the cluster
-	MayFail int    // number of further servers that can fail without loss of quorum
-	Servers []Server
+	Cluster string   // UUID of the cluster
+	MayFail int      // number of further servers that can fail without loss of quorum
+	Servers []Server // the metadata servers
 
 	// MetadataBytes is the size of the leader's metadata. From MetadataLimit on, the leader refuses new volumes,
 	// snapshots and clones.
@@ -62,16 +62,16 @@ type ServersReply struct {
 
 // Server is the state of a metadata server, as the leader sees it.
 type Server struct {
-	ID          string
-	Address     string // host:port of its API
-	RaftAddress string // host:port at which the other servers reach it
-	Role        ServerRole
-	Connected   bool   // it replies to the leader
-	Healthy     bool   // it is Connected, receives the leader's heartbeats and, if it votes, has caught up
-	Silent      uint64 // microseconds since it received a heartbeat, if Connected
-	Applied     uint64 // index of the last log entry that it has applied, if Connected
-	Behind      uint64 // log entries by which it lags the most advanced server, if Connected
-	Version     string // software version, if Connected
+	ID          string     // identifies the server
+	Address     string     // host:port of its API
+	RaftAddress string     // host:port at which the other servers reach it
+	Role        ServerRole // its part in the Raft group
+	Connected   bool       // it replies to the leader
+	Healthy     bool       // it is Connected, receives the leader's heartbeats and, if it votes, has caught up
+	Silent      uint64     // microseconds since it received a heartbeat, if Connected
+	Applied     uint64     // index of the last log entry that it has applied, if Connected
+	Behind      uint64     // log entries by which it lags the most advanced server, if Connected
+	Version     string     // software version, if Connected
 
 	// Fault describes a failure that the server has reported, such as the reason why it stopped.
 	Fault string `json:",omitempty"`
@@ -104,8 +104,8 @@ type ServerDamage struct {
 type ServerRole int
 
 const (
-	ServerLeader  ServerRole = 1
-	ServerVoter   ServerRole = 2
+	ServerLeader  ServerRole = 1 // it leads the cluster
+	ServerVoter   ServerRole = 2 // it follows the leader, and votes
 	ServerJoining ServerRole = 3 // catching up; it becomes a voter afterward
 )
 

@@ -30,18 +30,18 @@ type RescueRequest struct {
 type RestoreEffects struct {
 	Unverified int `json:",omitempty"` // the volumes whose content the drives have not confirmed yet
 
-	Volumes     []MismatchedVolume `json:",omitempty"`
-	VolumeCount int                `json:",omitempty"`
+	Volumes     []MismatchedVolume `json:",omitempty"` // the volumes that have a mismatch
+	VolumeCount int                `json:",omitempty"` // the number of all such volumes, even if Volumes is cut off
 
 	Snapshots     []string `json:",omitempty"` // those with the status SnapshotError, as VOLUME@NAME
-	SnapshotCount int      `json:",omitempty"`
+	SnapshotCount int      `json:",omitempty"` // the number of all such snapshots, even if Snapshots is cut off
 
 	Kept      []string `json:",omitempty"` // the paths in /RecycleBin that no longer expire
-	KeptCount int      `json:",omitempty"`
+	KeptCount int      `json:",omitempty"` // the number of all such paths, even if Kept is cut off
 }
 
 // MismatchedVolume names a volume that has a [Mismatch].
 type MismatchedVolume struct {
-	File     string
-	Mismatch Mismatch
+	File     string   // path of the volume
+	Mismatch Mismatch // the change that the restored metadata lacks
 }

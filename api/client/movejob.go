@@ -43,9 +43,9 @@ type GetMoveRequest struct {
 // MoveReply is the reply of [Client.GetMove].
 type MoveReply struct {
 	Reply
-	Move        VolumeMove
-	Total, Done uint64 `json:",omitempty"` // an estimate of the bytes to copy and compare, and the bytes done
-	Pause       uint64 `json:",omitempty"` // microseconds for which a finished move has paused the writer
+	Move        VolumeMove // the state of the move
+	Total, Done uint64     `json:",omitempty"` // an estimate of the bytes to copy and compare, and the bytes done
+	Pause       uint64     `json:",omitempty"` // microseconds for which a finished move has paused the writer
 }
 
 // StopMoveRequest is the request of [Client.StopMove].
@@ -73,7 +73,7 @@ type ClaimMoveReply struct {
 
 // VolumeMove describes a move.
 type VolumeMove struct {
-	File string
+	File string // path of the volume
 	Pool string `json:",omitempty"` // the destination; empty if the metadata does not know it
 	Idle uint64 `json:",omitempty"` // seconds since its mover last reported, to within a minute
 
@@ -81,8 +81,8 @@ type VolumeMove struct {
 	// volume cannot be used until [Client.AdoptMove] is called.
 	Superseded bool `json:",omitempty"`
 
-	State   MoveState `json:",omitempty"` // empty if it is superseded
-	Percent int       `json:",omitempty"`
+	State   MoveState `json:",omitempty"` // how far it has come; empty if it is superseded
+	Percent int       `json:",omitempty"` // its progress, from 0 to 100
 	Node    string    `json:",omitempty"` // that runs it; empty if a command does
 	Note    string    `json:",omitempty"` // the running mover's latest message
 	Failure string    `json:",omitempty"` // why it has failed

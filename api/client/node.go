@@ -105,33 +105,33 @@ type RestartClusterRequest struct {
 type NodesReply struct {
 	Reply
 	Cluster string   // UUID of the cluster
-	Nodes   []Node   // sorted by name
+	Nodes   []Node   // the nodes, sorted by name
 	Restart *Restart `json:",omitempty"` // the latest rolling restart, if there was one
 
-	Address *ClusterAddress `json:",omitempty"` // nil if the cluster has none
+	Address *ClusterAddress `json:",omitempty"` // the cluster's address; nil if it has none
 }
 
 // Node is a machine that runs some of the cluster's roles.
 type Node struct {
-	Name    string
-	Address string // HOST:PORT, or only HOST unless Reports is set
-	Version string `json:",omitempty"` // software version, if known
-	State   NodeState
-	Up      bool // it responds; State can hide that
+	Name    string    // the node's name
+	Address string    // HOST:PORT, or only HOST unless Reports is set
+	Version string    `json:",omitempty"` // software version, if known
+	State   NodeState // its state, as the leader sees it
+	Up      bool      // it responds; State can hide that
 
 	// Reports is set for a node process that describes itself to the leader. Separate roles
 	// do not, and are grouped by their host.
 	Reports bool
 
-	Manager     string `json:",omitempty"` // what restarts its process, such as "systemd"
-	Server      string `json:",omitempty"` // ID of its metadata server
-	Gateway     string `json:",omitempty"` // ID of its gateway
-	Metrics     string `json:",omitempty"` // HOST:PORT that serves the metrics of all its roles
-	Maintenance uint64 `json:",omitempty"` // microseconds until its maintenance ends
-	Waiting     string `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
-	Retirable   bool   `json:",omitempty"` // it is down, and the leader would retire it as dead
-	Drives      []Drive
-	Unused      []UnusedDevice `json:",omitempty"` // at most 64, and none while it is down
+	Manager     string         `json:",omitempty"` // what restarts its process, such as "systemd"
+	Server      string         `json:",omitempty"` // ID of its metadata server
+	Gateway     string         `json:",omitempty"` // ID of its gateway
+	Metrics     string         `json:",omitempty"` // HOST:PORT that serves the metrics of all its roles
+	Maintenance uint64         `json:",omitempty"` // microseconds until its maintenance ends
+	Waiting     string         `json:",omitempty"` // what its retirement, or the start of its maintenance, waits for
+	Retirable   bool           `json:",omitempty"` // it is down, and the leader would retire it as dead
+	Drives      []Drive        // the drives of its chunkservers
+	Unused      []UnusedDevice `json:",omitempty"` // the devices that could become drives; at most 64, and none while it is down
 
 	// Outdated has its machine's other systemd units that have run since before the program was installed.
 	Outdated []string `json:",omitempty"`
@@ -152,8 +152,8 @@ type Node struct {
 	Fault               string `json:",omitempty"` // the reason for that, if the node has sent one
 	RejectsCertificates bool   `json:",omitempty"` // the reason is that, by its clock, the servers' certificates are not valid
 
-	// The remaining fields are empty unless it is up and has storage addresses.
-	StorageAddresses []string `json:",omitempty"`
+	// Empty unless it is up and has storage addresses.
+	StorageAddresses []string `json:",omitempty"` // its addresses on storage networks
 	Isolated         bool     `json:",omitempty"` // it is unreachable at its main address, or was so recently
 	Paths            []Path   `json:",omitempty"` // to the other nodes with storage addresses that answer on any path
 	SharedInterface  string   `json:",omitempty"` // the interface that carries both its networks, if one does
@@ -165,17 +165,17 @@ type SystemDisk struct {
 	Server             bool   `json:",omitempty"` // it has the directory of the metadata server
 	Size, Free         uint64 // bytes; Free excludes those that are reserved for root
 	Inodes, FreeInodes uint64 `json:",omitempty"` // 0 if the file system has no limit
-	ReadOnly           bool   `json:",omitempty"`
+	ReadOnly           bool   `json:",omitempty"` // it is mounted read-only
 }
 
 // Path is the way from a node to one address of another. A storage address that the node has never reached has none.
 type Path struct {
-	Node    string // the other one
-	Address string // its host on this path
-	State   PathState
-	Storage bool `json:",omitempty"` // that is a storage address, and not its main one
-	Data    bool `json:",omitempty"` // the connections to its drives use this path
-	Control bool `json:",omitempty"` // the connections to its metadata server use this path
+	Node    string    // the name of the other node
+	Address string    // its host on this path
+	State   PathState // whether the path works
+	Storage bool      `json:",omitempty"` // that is a storage address, and not its main one
+	Data    bool      `json:",omitempty"` // the connections to its drives use this path
+	Control bool      `json:",omitempty"` // the connections to its metadata server use this path
 }
 
 // PathState is the state of a path.
@@ -191,9 +191,9 @@ const (
 // UnusedDevice is a block device that could become a drive. Its node has not read it, so it may hold data.
 type UnusedDevice struct {
 	Device string // such as /dev/sdc
-	Model  string `json:",omitempty"`
-	Serial string `json:",omitempty"`
-	Medium string `json:",omitempty"` // see Drive
+	Model  string `json:",omitempty"` // the device's model
+	Serial string `json:",omitempty"` // the device's serial number
+	Medium string `json:",omitempty"` // "hdd" or "ssd", if the kernel can tell
 	Size   uint64 // bytes
 }
 
@@ -221,41 +221,40 @@ type Drive struct {
 	Address     string // HOST:PORT of its chunkserver
 
 	// As its node last saw them.
-	Dir    string `json:",omitempty"`
-	Device string `json:",omitempty"`
-	Model  string `json:",omitempty"`
-	Serial string `json:",omitempty"`
+	Dir    string `json:",omitempty"` // the directory of its store
+	Device string `json:",omitempty"` // its block device, such as /dev/sdc
+	Model  string `json:",omitempty"` // the device's model
+	Serial string `json:",omitempty"` // the device's serial number
 
-	Class      string `json:",omitempty"` // empty for the default class
-	Medium     string `json:",omitempty"` // "hdd" or "ssd", if its chunkserver is connected and its kernel can tell
-	System     bool   `json:",omitempty"` // it is on the system's own file system
-	BlockSize  int    `json:",omitempty"` // of its file system, in bytes; 0 if unknown
-	Used, Free uint64 // bytes, if its chunkserver is connected
-	Replicas   int    // number of copysets that it is a member of
-	State      DriveState
-	LastError  string `json:",omitempty"` // remains after the drive has recovered
-	Waiting    string `json:",omitempty"` // what its removal waits for
-	Removable  bool   `json:",omitempty"` // it is missing or has failed, and the leader would remove it
-	Replayed   int    `json:",omitempty"` // percentage of its journal, during a replay
+	Class      string     `json:",omitempty"` // empty for the default class
+	Medium     string     `json:",omitempty"` // "hdd" or "ssd", if its chunkserver is connected and its kernel can tell
+	System     bool       `json:",omitempty"` // it is on the system's own file system
+	BlockSize  int        `json:",omitempty"` // of its file system, in bytes; 0 if unknown
+	Used, Free uint64     // bytes, if its chunkserver is connected
+	Replicas   int        // number of copysets that it is a member of
+	State      DriveState // its state, as the leader sees it
+	LastError  string     `json:",omitempty"` // remains after the drive has recovered
+	Waiting    string     `json:",omitempty"` // what its removal waits for
+	Removable  bool       `json:",omitempty"` // it is missing or has failed, and the leader would remove it
+	Replayed   int        `json:",omitempty"` // percentage of its journal, during a replay
 
-	Health  *DriveHealth  `json:",omitempty"` // nil if it is unknown
-	Journal *DriveJournal `json:",omitempty"` // nil if it has no journal device, or its node does not report
+	Health  *DriveHealth  `json:",omitempty"` // its SMART data; nil if it is unknown
+	Journal *DriveJournal `json:",omitempty"` // its journal device; nil if it has none, or its node does not report
 }
 
 // DriveJournal is the journal device of a drive.
 type DriveJournal struct {
-	// As its node last saw them. Dir is the device's mount point, and the same for all drives that share it. It is empty
-	// if the node has never seen the device.
-	Dir    string `json:",omitempty"`
-	Device string `json:",omitempty"`
-	Model  string `json:",omitempty"`
-	Serial string `json:",omitempty"`
+	// As its node last saw them.
+	Dir    string `json:",omitempty"` // the device's mount point, the same for all drives that share it; empty if the node has never seen the device
+	Device string `json:",omitempty"` // the block device, such as /dev/nvme0n1
+	Model  string `json:",omitempty"` // the device's model
+	Serial string `json:",omitempty"` // the device's serial number
 
 	BlockSize int `json:",omitempty"` // of its file system, in bytes; 0 if unknown
 
-	State  JournalState
+	State  JournalState // whether the drive can use the journal
 	Error  string       `json:",omitempty"` // the reason for a State other than JournalOK
-	Health *DriveHealth `json:",omitempty"` // nil if it is unknown
+	Health *DriveHealth `json:",omitempty"` // its SMART data; nil if it is unknown
 }
 
 // JournalState is the state of a drive's journal device.
@@ -300,7 +299,7 @@ func (s DriveState) Works() bool { return s == DriveOK || s == DriveFull }
 // Restart is the progress of a rolling restart. It is complete when Pending is empty.
 type Restart struct {
 	Done    []string `json:",omitempty"` // nodes that have restarted and resynced
-	Pending []string `json:",omitempty"` // the others
+	Pending []string `json:",omitempty"` // nodes that have yet to do so
 	Waiting string   `json:",omitempty"` // what the next step waits for
 	Failure string   `json:",omitempty"` // why it has stopped, if it has
 }

@@ -27,21 +27,21 @@ type PersistentVolume struct {
 	Name             string `json:",omitempty"` // of the PersistentVolume; empty until the controller has seen it
 	Namespace, Claim string // of its PersistentVolumeClaim
 
-	StorageClass    string   `json:",omitempty"`
-	AttributesClass string   `json:",omitempty"`
+	StorageClass    string   `json:",omitempty"` // the name of its StorageClass
+	AttributesClass string   `json:",omitempty"` // the name of its VolumeAttributesClass
 	AccessModes     []string `json:",omitempty"` // as Kubernetes names them
 	Block           bool     `json:",omitempty"` // its volumeMode is Block
-	FSType          string   `json:",omitempty"`
-	MountOptions    []string `json:",omitempty"`
-	ReadOnly        bool     `json:",omitempty"`
+	FSType          string   `json:",omitempty"` // the type of its file system
+	MountOptions    []string `json:",omitempty"` // the options with which nodes mount it
+	ReadOnly        bool     `json:",omitempty"` // nodes attach it read-only
 
 	// The driver's volume attributes. Encryption is a property of the volume itself.
-	MkfsOptions   string `json:",omitempty"`
-	Migratable    bool   `json:",omitempty"`
-	ReplayJournal bool   `json:",omitempty"`
+	MkfsOptions   string `json:",omitempty"` // further options for mkfs
+	Migratable    bool   `json:",omitempty"` // two nodes may attach it during a live migration
+	ReplayJournal bool   `json:",omitempty"` // a node may write to a read-only claim to replay its journal
 
 	// The Secrets of the node's calls, each as NAMESPACE/NAME.
-	StageSecret   string `json:",omitempty"`
-	PublishSecret string `json:",omitempty"`
-	ExpandSecret  string `json:",omitempty"`
+	StageSecret   string `json:",omitempty"` // for NodeStageVolume
+	PublishSecret string `json:",omitempty"` // for NodePublishVolume
+	ExpandSecret  string `json:",omitempty"` // for NodeExpandVolume
 }

@@ -66,7 +66,7 @@ type DiscardCopysetsRequest struct{}
 // PoolsReply is the reply of [Client.ListPools].
 type PoolsReply struct {
 	Reply
-	Pools []Pool
+	Pools []Pool // the cluster's pools
 
 	// Unknown lists the copysets that were created after the metadata backup from which the cluster
 	// was restored. Their replicas use space until they are discarded.
@@ -85,10 +85,10 @@ type PoolsReply struct {
 
 // Pool stores volumes with a given number of replicas on the chunkservers of one class.
 type Pool struct {
-	Name     string
-	Class    string `json:",omitempty"` // empty for the chunkservers without a class
-	Replicas int
-	Health   PoolHealth
+	Name     string     // the pool's name
+	Class    string     `json:",omitempty"` // empty for the chunkservers without a class
+	Replicas int        // the number of replicas of each chunk
+	Health   PoolHealth // its worst current condition
 
 	// Free estimates the bytes that can still be written to new volumes before the first
 	// chunkserver reaches its margin. Pools of one class compete for the same space.
@@ -100,8 +100,8 @@ type Pool struct {
 	Unmeasured   bool           `json:",omitempty"` // the leader does not know Used yet
 	Promised     uint64         `json:",omitempty"` // provisioned bytes: the sum of its volumes' sizes
 	Chunkservers int            `json:",omitempty"` // chunkservers of the class
-	Ranges       []CopysetRange `json:",omitempty"` // oldest first; new volumes use the last
-	Copysets     int            `json:",omitempty"` // in all ranges
+	Ranges       []CopysetRange `json:",omitempty"` // its copysets, oldest first; new volumes use the last range
+	Copysets     int            `json:",omitempty"` // the number of copysets in all ranges
 
 	// FullInDays estimates when the pool is full, if it grows steadily and that is within 90 days.
 	FullInDays int `json:",omitempty"`
@@ -137,8 +137,8 @@ const (
 
 // CopysetRange is a run of consecutive copyset IDs.
 type CopysetRange struct {
-	First uint64
-	Count int
+	First uint64 // the first ID
+	Count int    // the number of IDs
 }
 
 // String returns the first and last ID, as in "64-127".

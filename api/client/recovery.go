@@ -67,7 +67,7 @@ func (c *Client) ActivateStandby(ctx context.Context, r ActivateStandbyRequest) 
 type BackupState struct {
 	Time    uint64 // of the snapshot that was backed up, in microseconds since the Unix epoch; 0 for none
 	MaxAge  uint64 // seconds after Time, or after the volume's creation, at which it is Overdue; 0 for never
-	Overdue bool
+	Overdue bool   // the last backup is older than MaxAge allows
 }
 
 // Restored links a volume to the source volume whose backups it was restored from.
@@ -75,12 +75,12 @@ type BackupState struct {
 // A standby volume follows those backups. A client reserves it, calls [Client.BeginUpdate], writes
 // the changes, and calls [Client.CommitUpdate]. A rollback to Snapshot discards an interrupted update.
 type Restored struct {
-	State    RestoreState
-	Cluster  string // UUID of the source's cluster
-	Source   string // the source's FileInfo.ID
-	Snapshot string `json:",omitempty"` // UUID of the snapshot of the last completed update; it may be deleted
-	Time     uint64 `json:",omitempty"` // of the backup in that snapshot, in microseconds since the Unix epoch
-	Staged   string `json:",omitempty"` // UUID of the snapshot of an update that awaits Client.CommitStaged
+	State    RestoreState // whether the volume is in service
+	Cluster  string       // UUID of the source's cluster
+	Source   string       // the source's FileInfo.ID
+	Snapshot string       `json:",omitempty"` // UUID of the snapshot of the last completed update; it may be deleted
+	Time     uint64       `json:",omitempty"` // of the backup in that snapshot, in microseconds since the Unix epoch
+	Staged   string       `json:",omitempty"` // UUID of the snapshot of an update that awaits Client.CommitStaged
 }
 
 // RestoreState is the state of a restored volume.
@@ -126,7 +126,7 @@ type OverdueBackupsReply struct {
 
 // DoubtfulBackups names the backups of a volume that may hold wrong blocks.
 type DoubtfulBackups struct {
-	File   string
+	File   string // path of the volume
 	Before uint64 // time of the first backup that is correct again, in microseconds since the Unix epoch
 }
 

@@ -2,13 +2,13 @@ package client
 
 // Reply holds the fields common to all replies.
 type Reply struct {
-	Code      Code
-	Message   string
-	RequestID string `json:"RequestId"`
+	Code      Code   // "0" for success, or else the negative code of the failure
+	Message   string // the fixed text of Code
+	RequestID string `json:"RequestId"`  // identifies the request in the servers' logs
 	Detail    string `json:",omitempty"` // explains a failure
 	Warnings  string `json:",omitempty"` // about ignored parameters, and then about the volume
-	Repeated  bool   `json:",omitempty"` // see [IsRepeat]
-	Suspended bool   `json:",omitempty"` // see [IsSuspended]
+	Repeated  bool   `json:",omitempty"` // with the code -19: an earlier request with the same parameters has created the object
+	Suspended bool   `json:",omitempty"` // the token is refused until Client.AcceptRestoredAccess
 }
 
 // Head returns r. Through embedding, it gives access to the common fields of any reply.
@@ -18,7 +18,7 @@ func (r *Reply) Head() *Reply { return r }
 // with the task's UUID.
 type UUIDReply struct {
 	Reply
-	UUID string
+	UUID string // of the new snapshot or task
 }
 
 // CloneReply is the reply of [Client.CloneVolume].
@@ -31,8 +31,8 @@ type CloneReply struct {
 // FilesReply is the reply of [Client.ListFile] and [Client.Children].
 type FilesReply struct {
 	Reply
-	TotalCount int // length of the whole list, regardless of Limit and Offset
-	FileInfos  []FileInfo
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	FileInfos  []FileInfo // the requested page of the volumes and directories
 
 	// Deleted is set only by Children. It lists the dependent clones in /RecycleBin, which do not
 	// count toward TotalCount. Deleting the snapshot or its volume destroys them permanently.
@@ -43,27 +43,27 @@ type FilesReply struct {
 
 // FileInfo describes a volume or directory.
 type FileInfo struct {
-	File        string // full path
-	User        string // owner
-	Type        FileType
-	Time        uint64 // creation time in microseconds since the Unix epoch
-	FileLength  uint64 // size in bytes
-	StripeUnit  uint64 // bytes
-	StripeCount uint64
-	Status      FileStatus
-	Readonly    bool
-	Progress    int // percent flattened: 0 while Unflattened, 100 when FileDone
+	File        string     // full path
+	User        string     // owner
+	Type        FileType   // whether it is a volume or a directory
+	Time        uint64     // creation time in microseconds since the Unix epoch
+	FileLength  uint64     // size in bytes
+	StripeUnit  uint64     // the bytes of a stripe in one chunk; 0 without striping
+	StripeCount uint64     // the number of chunks across which a stripe runs; 0 without striping
+	Status      FileStatus // whether it still depends on a parent snapshot
+	Readonly    bool       // clients cannot write to it
+	Progress    int        // percent flattened: 0 while Unflattened, 100 when FileDone
 
 	Poolset string `json:",omitempty"` // pool that stores the volume; empty for the default pool
 
 	Mark     Mark              `json:",omitempty"` // set while the volume's content is incomplete
-	Health   VolumeHealth      `json:",omitempty"` // only in the reply of ListFile
+	Health   VolumeHealth      `json:",omitempty"` // whether it serves I/O; only in the reply of ListFile
 	Risk     string            `json:",omitempty"` // why Health is VolumeAtRisk
 	DataLost bool              `json:",omitempty"` // part of the volume was lost with a disk, and returns I/O errors
-	Schedule *SnapshotSchedule `json:",omitempty"`
-	Label    string            `json:",omitempty"` // see Client.LabelFile
-	Group    string            `json:",omitempty"` // see Client.GroupFile
-	Deleting bool              `json:",omitempty"` // see DeleteFileRequest.Deferred
+	Schedule *SnapshotSchedule `json:",omitempty"` // its snapshot schedule; nil if it has none
+	Label    string            `json:",omitempty"` // its label; see Client.LabelFile
+	Group    string            `json:",omitempty"` // the name of its group; see Client.GroupFile
+	Deleting bool              `json:",omitempty"` // its deletion is deferred; see DeleteFileRequest.Deferred
 
 	Mismatch Mismatch `json:",omitempty"` // set if the volume has changed in a way that the restored metadata lacks
 	Rescued  bool     `json:",omitempty"` // clients may read it despite its Mismatch; see Client.Rescue
@@ -77,12 +77,12 @@ type FileInfo struct {
 	// SkipsBackup means that a backup of all volumes, or of a directory, leaves this disposable clone out.
 	SkipsBackup bool `json:",omitempty"`
 
-	Private       bool         `json:",omitempty"` // see CloneRequest
-	LocalWrites   bool         `json:",omitempty"` // see CloneRequest; for a draft, see Image.Draft
-	Image         *ImageVolume `json:",omitempty"` // nil for an ordinary volume
-	ImagesPending bool         `json:",omitempty"` // see EnableImagesRequest.AtActivation
+	Private       bool         `json:",omitempty"` // it is the private copy of one job; see CloneRequest
+	LocalWrites   bool         `json:",omitempty"` // its job keeps its writes on the runner; for a draft, see Image.Draft
+	Image         *ImageVolume `json:",omitempty"` // its images and its draft; nil for an ordinary volume
+	ImagesPending bool         `json:",omitempty"` // it becomes an image volume at its activation; see EnableImagesRequest.AtActivation
 
-	Protection Protection `json:",omitempty"` // see Client.ProtectFile
+	Protection Protection `json:",omitempty"` // its protection against deletion; see Client.ProtectFile
 
 	HasShares bool `json:",omitempty"` // one of its snapshots is shared; see Client.ShareSnapshot
 	FromShare bool `json:",omitempty"` // it was cloned through a share
@@ -94,9 +94,9 @@ type FileInfo struct {
 	// DeletedFrom is the path to which such a volume is restored. It is set only by ListFile.
 	DeletedFrom string `json:",omitempty"`
 
-	PersistentVolume *PersistentVolume `json:",omitempty"` // see Client.SetPersistentVolume
+	PersistentVolume *PersistentVolume `json:",omitempty"` // its settings in Kubernetes; see Client.SetPersistentVolume
 
-	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS; see Usable
+	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS, so FileLength includes a header of 16 MiB
 	PlainText bool `json:",omitempty"` // it is Encrypted and has data, but the leader has found no LUKS header
 
 	Limit *Limit `json:",omitempty"` // I/O rate limit; nil if there is none
@@ -110,7 +110,7 @@ type FileInfo struct {
 	// text that those clones have in common.
 	Origin string `json:",omitempty"`
 
-	Backup   *BackupState `json:",omitempty"` // only from ListFile and ListOverdueBackups; nil while no volume has a backup
+	Backup   *BackupState `json:",omitempty"` // its last backup; only from ListFile and ListOverdueBackups; nil while no volume has a backup
 	Move     *VolumeMove  `json:",omitempty"` // its unfinished move, without Node, Note and Failure; only from ListFile
 	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog
 }
@@ -119,9 +119,9 @@ type FileInfo struct {
 type FileType int
 
 const (
-	Volume      FileType = 0
-	Directory   FileType = 1
-	UnknownFile FileType = 2
+	Volume      FileType = 0 // a volume
+	Directory   FileType = 1 // a directory
+	UnknownFile FileType = 2 // never sent
 )
 
 // FileStatus reports whether a volume depends on the snapshot that it was cloned from.
@@ -137,30 +137,30 @@ const (
 // [Client.CreateSnapshots].
 type SnapshotsReply struct {
 	Reply
-	TotalCount int // length of the whole list, regardless of Limit and Offset
-	Snapshots  []Snapshot
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	Snapshots  []Snapshot // the selected or created snapshots
 }
 
 // Snapshot describes a read-only, point-in-time image of a volume.
 type Snapshot struct {
-	UUID       string
-	User       string // owner of the volume
-	File       string // path of the volume
-	SeqNum     uint64 // increases with each snapshot of the volume
-	Name       string
-	Time       uint64 // creation time in microseconds since the Unix epoch
-	FileLength uint64 // size in bytes
-	Status     SnapshotStatus
-	Progress   int // percent deleted while SnapshotDeleting, otherwise 100
+	UUID       string         // identifies the snapshot
+	User       string         // owner of the volume
+	File       string         // path of the volume
+	SeqNum     uint64         // increases with each snapshot of the volume
+	Name       string         // unique among the snapshots of its volume
+	Time       uint64         // creation time in microseconds since the Unix epoch
+	FileLength uint64         // size in bytes
+	Status     SnapshotStatus // whether it is usable
+	Progress   int            // percent deleted while SnapshotDeleting, otherwise 100
 
 	Holds  []Hold `json:",omitempty"` // unexpired holds
-	MadeBy Maker  `json:",omitempty"`
+	MadeBy Maker  `json:",omitempty"` // the feature that has taken it; empty for a user's snapshot
 
-	Encrypted bool `json:",omitempty"` // as in FileInfo
+	Encrypted bool `json:",omitempty"` // clients encrypt it with LUKS, as in FileInfo
 
 	// See Client.ShareSnapshot. A user other than the owner sees no further users, no Holds and no SeqNum.
-	SharedWith    []string `json:",omitempty"`
-	SharedWithAll bool     `json:",omitempty"`
+	SharedWith    []string `json:",omitempty"` // the users that may clone it
+	SharedWithAll bool     `json:",omitempty"` // all users may clone it
 
 	// LimitsHeirs means that the next image inherits only the guests in Heirs, because a withdrawn image lacked the others.
 	LimitsHeirs bool     `json:",omitempty"`
@@ -170,7 +170,7 @@ type Snapshot struct {
 	ShareSuspended bool `json:",omitempty"`
 
 	Saved    bool `json:",omitempty"` // a save has made it, so later saves delete it
-	Doubtful bool `json:",omitempty"` // see Client.ConfirmImage
+	Doubtful bool `json:",omitempty"` // the image must be confirmed after a restore of the metadata; see Client.ConfirmImage
 }
 
 // SnapshotStatus is the state of a snapshot. Servers send only SnapshotDone, SnapshotDeleting, and SnapshotError
@@ -178,34 +178,34 @@ type Snapshot struct {
 type SnapshotStatus int
 
 const (
-	SnapshotDone          SnapshotStatus = 0
-	SnapshotPending       SnapshotStatus = 1
-	SnapshotDeleting      SnapshotStatus = 2
-	SnapshotErrorDeleting SnapshotStatus = 3
-	SnapshotCanceling     SnapshotStatus = 4
-	SnapshotError         SnapshotStatus = 5
+	SnapshotDone          SnapshotStatus = 0 // it is usable
+	SnapshotPending       SnapshotStatus = 1 // never sent
+	SnapshotDeleting      SnapshotStatus = 2 // it is being deleted
+	SnapshotErrorDeleting SnapshotStatus = 3 // never sent
+	SnapshotCanceling     SnapshotStatus = 4 // never sent
+	SnapshotError         SnapshotStatus = 5 // its content is lost, because it was deleted after the restored metadata was saved
 )
 
 // TasksReply is the reply of [Client.GetCloneTasks] and [Client.GetCloneTaskList].
 type TasksReply struct {
 	Reply
-	TotalCount int // length of the whole list, regardless of Limit and Offset
-	TaskInfos  []TaskInfo
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	TaskInfos  []TaskInfo // the requested page of the tasks
 }
 
 // TaskInfo is the record of a clone or rollback.
 type TaskInfo struct {
-	UUID       string
-	User       string // user that requested the task
-	File       string // path of the volume that is created or rolled back
-	Src        string // source: UUID of a snapshot, or path of a volume
-	TaskType   TaskType
-	TaskStatus TaskStatus
-	Time       uint64 // creation time in microseconds since the Unix epoch
-	IsLazy     bool
+	UUID       string     // identifies the task
+	User       string     // user that requested the task
+	File       string     // path of the volume that is created or rolled back
+	Src        string     // source: UUID of a snapshot, or path of a volume
+	TaskType   TaskType   // whether it is a clone or a rollback
+	TaskStatus TaskStatus // how far it has come
+	Time       uint64     // creation time in microseconds since the Unix epoch
+	IsLazy     bool       // the request had Lazy, so it started no flatten
 	FileType   SourceType // kind of Src
-	NextStep   int        // StepRecoverChunk or StepEnd
-	Progress   int        // percent
+	NextStep   int        // 4 (StepRecoverChunk) while the volume still reads from its source, or else 8 (StepEnd)
+	Progress   int        // percent done
 
 	Undo string `json:",omitempty"` // name of the snapshot that holds the content from before a rollback
 
@@ -217,8 +217,8 @@ type TaskInfo struct {
 type TaskType int
 
 const (
-	TaskClone   TaskType = 0
-	TaskRecover TaskType = 1
+	TaskClone   TaskType = 0 // a clone
+	TaskRecover TaskType = 1 // a rollback
 )
 
 // TaskStatus is the state of a task. Servers send only TaskDone, TaskCloning (while flattening) and
@@ -226,13 +226,13 @@ const (
 type TaskStatus int
 
 const (
-	TaskDone          TaskStatus = 0
-	TaskCloning       TaskStatus = 1
-	TaskRecovering    TaskStatus = 2
-	TaskCleaning      TaskStatus = 3
-	TaskErrorCleaning TaskStatus = 4
-	TaskError         TaskStatus = 5
-	TaskRetrying      TaskStatus = 6
+	TaskDone          TaskStatus = 0 // it has finished
+	TaskCloning       TaskStatus = 1 // the clone is being flattened
+	TaskRecovering    TaskStatus = 2 // never sent
+	TaskCleaning      TaskStatus = 3 // never sent
+	TaskErrorCleaning TaskStatus = 4 // never sent
+	TaskError         TaskStatus = 5 // never sent
+	TaskRetrying      TaskStatus = 6 // never sent
 	TaskMetaInstalled TaskStatus = 7 // a lazy clone that is usable but not flattened
 )
 
@@ -247,15 +247,15 @@ const (
 type SourceType int
 
 const (
-	FromVolume   SourceType = 0
-	FromSnapshot SourceType = 1
+	FromVolume   SourceType = 0 // a volume's current content
+	FromSnapshot SourceType = 1 // a snapshot
 )
 
 // RefStatusReply is the reply of [Client.GetCloneRefStatus].
 type RefStatusReply struct {
 	Reply
-	RefStatus     RefStatus
-	TotalCount    int
+	RefStatus     RefStatus   // whether clones depend on the volume
+	TotalCount    int         // the length of CloneFileInfo
 	CloneFileInfo []CloneFile // always empty, because servers never send RefUnchecked
 }
 
@@ -263,24 +263,24 @@ type RefStatusReply struct {
 type RefStatus int
 
 const (
-	Unreferenced RefStatus = 0
-	Referenced   RefStatus = 1
+	Unreferenced RefStatus = 0 // no clone reads from the volume
+	Referenced   RefStatus = 1 // a clone reads from the volume
 	RefUnchecked RefStatus = 2 // referenced if any volume in CloneFileInfo exists; never sent
 )
 
 // CloneFile is a clone that may depend on a volume.
 type CloneFile struct {
-	User  string
-	File  string
-	Inode uint64
+	User  string // owner of the clone
+	File  string // path of the clone
+	Inode uint64 // its inode number, as in Curve
 }
 
 // FamilyReply is the reply of [Client.GetFamily]. Family lists the volume's ancestors, most distant
 // first, then the volume, then its descendants, each after its parent.
 type FamilyReply struct {
 	Reply
-	Family []Relative
-	More   bool // descendants beyond the first 200 were omitted
+	Family []Relative // the volume's ancestors, then the volume, then its descendants
+	More   bool       // descendants beyond the first 200 were omitted
 
 	GuestClones GuestClones `json:",omitzero"`  // of the volume itself
 	Flattened   bool        `json:",omitempty"` // the volume was created as a clone, and no longer has a parent
@@ -290,14 +290,14 @@ type FamilyReply struct {
 // snapshot: it was deleted if there is a Source, and otherwise taken when a volume was cloned directly.
 type Relative struct {
 	FileInfo
-	Parent *Snapshot    `json:",omitempty"` // nil if it belongs to another user
+	Parent *Snapshot    `json:",omitempty"` // the snapshot that it reads from; nil if it belongs to another user
 	Source *CloneSource `json:",omitempty"` // set if the parent was deleted, or belongs to another user
 }
 
 // CloneSource names the parent snapshot of a clone. After a share has ended, it has the name that the guest has cloned.
 type CloneSource struct {
-	File string `json:",omitempty"` // empty if it is unknown
-	Name string `json:",omitempty"` // empty if it is unknown
+	File string `json:",omitempty"` // path of the snapshot's volume; empty if it is unknown
+	Name string `json:",omitempty"` // name of the snapshot; empty if it is unknown
 
 	Foreign bool `json:",omitempty"` // it belongs to another user
 	Gone    bool `json:",omitempty"` // it was deleted or, if it is foreign, is not shared with the caller

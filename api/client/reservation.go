@@ -135,8 +135,8 @@ type ReservationReply struct {
 // ReservationsReply is the reply of [Client.GetReservations].
 type ReservationsReply struct {
 	Reply
-	TotalCount   int // length of the whole list, regardless of Limit and Offset
-	Reservations []Reservation
+	TotalCount   int           // length of the whole list, regardless of Limit and Offset
+	Reservations []Reservation // the requested page of the reservations
 }
 
 // Reservation assigns a volume or snapshot to one disk, such as /dev/nbd0 or a virtual machine's
@@ -154,14 +154,14 @@ type ReservationsReply struct {
 // For a live migration, create a reservation with With set to the source's. Both disks then work,
 // and the volume passes to whichever has a request. Deleting either reservation ends the pair.
 type Reservation struct {
-	UUID     string
-	File     string
+	UUID     string // identifies the reservation
+	File     string // path of the volume
 	Name     string `json:",omitempty"` // name of the snapshot; empty for the volume itself
-	Readonly bool
+	Readonly bool   // the disk cannot write
 	User     string // user that created it
-	Machine  string
-	Device   string
-	Purpose  string `json:",omitempty"`
+	Machine  string // the machine that has the disk
+	Device   string // the disk's device on that machine
+	Purpose  string `json:",omitempty"` // the creator's description of the disk's use
 	Time     uint64 // creation time in microseconds since the Unix epoch
 	Mark     Mark   `json:",omitempty"` // the volume's mark
 	After    string `json:",omitempty"` // UUID of the reservation that this one waits for
@@ -171,7 +171,7 @@ type Reservation struct {
 	// since the metadata was saved. The disk's I/O waits until [Client.TakeOver] confirms it.
 	Doubtful bool `json:",omitempty"`
 
-	Encrypted bool `json:",omitempty"` // of the volume or snapshot
+	Encrypted bool `json:",omitempty"` // the volume or snapshot is encrypted
 
 	Peer      string `json:",omitempty"` // UUID of the reservation that this one is paired with
 	Handovers uint64 `json:",omitempty"` // how often this disk has received the volume since it was paired
@@ -181,8 +181,8 @@ type Reservation struct {
 	Key    string `json:",omitempty"`
 	Parked bool   `json:",omitempty"`
 
-	Exclusive bool   `json:",omitempty"` // see CreateReservationRequest
-	Draft     bool   `json:",omitempty"` // see Client.BeginDraft
+	Exclusive bool   `json:",omitempty"` // the disk is the only user of the volume; see CreateReservationRequest
+	Draft     bool   `json:",omitempty"` // it is the draft of an image volume; see Client.BeginDraft
 	Base      string `json:",omitempty"` // the image with which the draft has begun; empty if it has begun without one
 
 	// LocalWrites means that the disk's job keeps its writes on its runner; see BeginDraftRequest and CloneRequest.

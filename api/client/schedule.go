@@ -55,21 +55,21 @@ type SchedulesRequest struct {
 // SchedulesReply is the reply of [Client.GetSchedules].
 type SchedulesReply struct {
 	Reply
-	TotalCount int // length of the whole list, regardless of Limit and Offset
-	Schedules  []Schedule
+	TotalCount int        // length of the whole list, regardless of Limit and Offset
+	Schedules  []Schedule // the requested page of the schedules
 }
 
 // SnapshotSchedule is the interval, retention policy and time of day of a schedule.
 type SnapshotSchedule struct {
 	Every uint64 // interval in seconds
-	Keep  string // see SetScheduleRequest.Keep
-	At    string `json:",omitempty"` // see SetScheduleRequest.At
+	Keep  string // the retention policy, such as 24h,7d,4w; see SetScheduleRequest.Keep
+	At    string `json:",omitempty"` // the time of day in UTC, as HH:MM; empty if the cluster selects it
 }
 
 // Schedule is the state of a volume's schedule. A run takes no snapshot if the volume has not been
 // open for writing since the previous one.
 type Schedule struct {
-	File string
+	File string // path of the volume
 	User string // owner of the volume
 	SnapshotSchedule
 	Next    uint64 // time of the next run in microseconds since the Unix epoch

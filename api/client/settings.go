@@ -24,6 +24,6 @@ type GetClusterRequest struct{}
 // ClusterReply is the reply of [Client.GetCluster]. Its fields are as in [SetClusterRequest].
 type ClusterReply struct {
 	Reply
-	Name        string `json:",omitempty"`
-	RecycleTime uint64
+	Name        string `json:",omitempty"` // the cluster's name in messages
+	RecycleTime uint64 // seconds for which a deleted volume stays in /RecycleBin
 }

@@ -52,7 +52,7 @@ func (s Snapshot) Shared() bool { return s.SharedWithAll || len(s.SharedWith) > 
 // GuestClones counts the unflattened clones that other users have created through shares. Only root's lists
 // contain them. Each one blocks the deletion of its parent volume.
 type GuestClones struct {
-	Live int
+	Live int // the number of those outside /RecycleBin
 	// Deleted counts those in /RecycleBin. If there are any, deleting their snapshot hides it, and destroys no clone.
 	Deleted int
 }

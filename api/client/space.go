@@ -5,7 +5,7 @@ import "context"
 // Space is the storage used by a volume or snapshot, in bytes, before replication. With three
 // replicas the disks hold three times as much.
 type Space struct {
-	Used   uint64 // includes Shared
+	Used   uint64 // bytes of one replica, including Shared
 	Shared uint64 `json:",omitempty"` // part of Used that other volumes or snapshots also reference
 	Age    uint64 `json:",omitempty"` // microseconds since the measurement was last known to be current
 }
@@ -49,10 +49,10 @@ type VolumeSpace struct {
 
 // SnapshotSpace is one snapshot's part of a volume's space.
 type SnapshotSpace struct {
-	UUID    string
+	UUID    string // identifies the snapshot
 	Name    string `json:",omitempty"` // empty for a hidden snapshot, taken when the volume was cloned directly
 	Time    uint64 // creation time in microseconds since the Unix epoch
-	MadeBy  Maker  `json:",omitempty"`
+	MadeBy  Maker  `json:",omitempty"` // the feature that has taken it; empty for a user's snapshot
 	Clones  int    `json:",omitempty"` // number of clones that read from it
 	Current uint64 `json:",omitempty"` // bytes of Shared that are in the current content; the rest is only in other snapshots
 	Space

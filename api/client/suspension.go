@@ -31,10 +31,10 @@ type RestoredAccessRequest struct{}
 // RestoredAccessReply is the reply of [Client.ListRestoredAccess].
 type RestoredAccessReply struct {
 	Reply
-	Tokens    []Token
+	Tokens    []Token    // the suspended tokens
 	Snapshots []Snapshot // those whose shares are suspended
 
-	Unaccepted *UnacceptedRestore `json:",omitempty"` // nil unless a restore waits
+	Unaccepted *UnacceptedRestore `json:",omitempty"` // the restore that waits for its acceptance; nil if there is none
 }
 
 // UnacceptedRestore describes restored metadata that waits for [Client.AcceptRestoredAccess]. Until then, requests that

@@ -86,20 +86,20 @@ type CallerRequest struct{}
 // CallerReply is the reply of [Client.GetCaller].
 type CallerReply struct {
 	Reply
-	User  string // empty if the cluster requires no authentication
-	Admin bool
+	User  string // the caller's name; empty if the cluster requires no authentication
+	Admin bool   // the caller is an administrator
 
 	Cluster string `json:",omitempty"` // UUID of the cluster
 	Format  uint64 `json:",omitempty"` // of the cluster's metadata
 
-	ReadOnly bool   `json:",omitempty"` // as in Token
-	Data     bool   `json:",omitempty"` // as in Token
-	Expires  uint64 `json:",omitempty"` // as in Token
+	ReadOnly bool   `json:",omitempty"` // the caller's token may change nothing
+	Data     bool   `json:",omitempty"` // the caller's token may open the content of volumes
+	Expires  uint64 `json:",omitempty"` // when the caller's token expires, as in Token
 	ForUsers string `json:",omitempty"` // the pattern of the caller's tenants, if the caller is a manager
 
-	// The settings that concern every user, as in [ClusterReply].
-	ClusterName string  `json:",omitempty"`
-	RecycleTime *uint64 `json:",omitempty"`
+	// Every user may read these settings of the cluster.
+	ClusterName string  `json:",omitempty"` // the cluster's name in messages
+	RecycleTime *uint64 `json:",omitempty"` // seconds for which a deleted volume stays in /RecycleBin
 }
 
 // KeepsDeletedClones reports whether a volume that moves to /RecycleBin leaves its clones there restorable.
@@ -153,26 +153,26 @@ type ListTokensRequest struct{}
 // TokensReply is the reply of [Client.ListTokens].
 type TokensReply struct {
 	Reply
-	Tokens []Token
+	Tokens []Token // the registered tokens
 }
 
 // Token describes a registered token. The cluster stores only the hash of its secret.
 type Token struct {
-	Hash  string
-	User  string
-	Admin bool
+	Hash  string // the hash of its secret, which identifies it
+	User  string // the user for which it acts
+	Admin bool   // it has an administrator's rights
 	Time  uint64 // creation time in microseconds since the Unix epoch
 
 	Expires  uint64 `json:",omitempty"` // in microseconds since the Unix epoch; 0 for never
-	ReadOnly bool   `json:",omitempty"`
+	ReadOnly bool   `json:",omitempty"` // it may change nothing
 	Data     bool   `json:",omitempty"` // it may open the content of volumes
 	Link     bool   `json:",omitempty"` // it is an unused login link
 	Session  bool   `json:",omitempty"` // a login link has created it
 
-	Name     string `json:",omitempty"`
+	Name     string `json:",omitempty"` // the name that its creator has given it
 	LastUsed uint64 `json:",omitempty"` // the start of the hour of its last use, like Time; 0 if none is recorded
 
-	Suspended bool `json:",omitempty"` // see [Client.AcceptRestoredAccess]
+	Suspended bool `json:",omitempty"` // it is refused until Client.AcceptRestoredAccess
 
 	ForUsers string `json:",omitempty"` // the pattern of the tenants, if it is a manager's token
 	Issuer   string `json:",omitempty"` // the hash of the manager's token that has created it, which may be revoked

@@ -15,19 +15,19 @@ type ClassUsage struct {
 
 // UsagePart is the sum of one figure over some volumes.
 type UsagePart struct {
-	Bytes   uint64
+	Bytes   uint64        // the sum, counting one replica
 	Count   int           // of the volumes that contribute to Bytes
 	Volumes []VolumeUsage `json:",omitempty"` // the few that contribute most, in descending order
 }
 
 // VolumeUsage is a volume's share of a [UsagePart].
 type VolumeUsage struct {
-	File  string // for the copy of a move, the path of the volume that moves; empty if it is being purged
-	User  string // owner
-	Bytes uint64
+	File  string   // for the copy of a move, the path of the volume that moves; empty if it is being purged
+	User  string   // owner
+	Bytes uint64   // its share of the sum
 	Copy  CopyKind `json:",omitempty"` // set if it is an unfinished copy
 
-	HasSnapshots bool   `json:",omitempty"`
+	HasSnapshots bool   `json:",omitempty"` // the volume has snapshots
 	InSnapshots  uint64 `json:",omitempty"` // bytes that only they hold
 	Movable      bool   `json:",omitempty"` // nothing prevents its move to a pool on another class of drives
 
@@ -38,9 +38,9 @@ type VolumeUsage struct {
 
 // UnfinishedCopy is a restore, an import or a standby volume's update that has begun. Its sizes count one replica.
 type UnfinishedCopy struct {
-	File, User, Pool string
-	Kind             CopyKind
-	Written          uint64 // bytes
+	File, User, Pool string   // the volume's path, its owner and its pool
+	Kind             CopyKind // the work that writes it
+	Written          uint64   // bytes
 
 	Reserved bool   `json:",omitempty"` // it still has its reservation
 	Running  bool   `json:",omitempty"` // it has asked for space within the last minute

@@ -27,16 +27,16 @@ type UserRequest struct {
 // CheckDisableUserReply is the reply of [Client.CheckDisableUser].
 type CheckDisableUserReply struct {
 	Reply
-	Disks []UserDisk
-	Gaps  []string `json:",omitempty"` // each describes a way in which the user could still connect
+	Disks []UserDisk // the disks and NBD clients that use the user's volumes or credentials
+	Gaps  []string   `json:",omitempty"` // each describes a way in which the user could still connect
 }
 
 // A UserDisk is a disk or an NBD client that uses a volume or a credential of a user.
 type UserDisk struct {
-	File     string
-	Snapshot string `json:",omitempty"` // name
-	Machine  string `json:",omitempty"` // empty for an NBD client without a reservation
-	Effect   DiskEffect
+	File     string     // path of the volume
+	Snapshot string     `json:",omitempty"` // name of the snapshot; empty for the volume itself
+	Machine  string     `json:",omitempty"` // empty for an NBD client without a reservation
+	Effect   DiskEffect // what happens to it
 }
 
 // DiskEffect is the effect on a disk of disabling a user.
@@ -61,13 +61,13 @@ type ListUsersRequest struct{}
 // UsersReply is the reply of [Client.ListUsers].
 type UsersReply struct {
 	Reply
-	Users []UserSummary // sorted by name
+	Users []UserSummary // the users, sorted by name
 }
 
 // A UserSummary counts the objects of a user.
 type UserSummary struct {
-	Name     string
-	Volumes  int // outside /RecycleBin
-	Tokens   int // valid ones, including unused login links
-	Disabled bool
+	Name     string // the user's name
+	Volumes  int    // outside /RecycleBin
+	Tokens   int    // valid ones, including unused login links
+	Disabled bool   // its credentials are refused; see Client.DisableUser
 }

@@ -15,8 +15,8 @@ type WatchRequest struct{}
 type WatchReply struct {
 	Reply
 	Term         uint64        // how long this leader has been watching
-	Observations []Observation `json:",omitempty"`
-	Open         []OpenEvent   `json:",omitempty"`
+	Observations []Observation `json:",omitempty"` // the values that the leader compares
+	Open         []OpenEvent   `json:",omitempty"` // the events whose conditions still hold
 	FailingJobs  []FailingJob  `json:",omitempty"` // at most 20 of each kind, oldest first
 
 	// FailingDuties has the leader's background work whose last pass has failed, unless a drive that is down is the cause.
@@ -46,7 +46,7 @@ type WatchReply struct {
 	Certificates map[string]uint64 `json:",omitempty"`
 
 	DeliveryFailure    string `json:",omitempty"` // why the last message to the webhook failed, if it did
-	HeartbeatFailure   string `json:",omitempty"` // the same for the heartbeat URL
+	HeartbeatFailure   string `json:",omitempty"` // why the last call of the heartbeat URL failed, if it did
 	HeartbeatSuspended bool   `json:",omitempty"` // the metadata was restored since that URL was set
 
 	// OldFormat is never set.
@@ -55,35 +55,35 @@ type WatchReply struct {
 
 // Observation is a value that the leader compares at each look. Names and values may change between releases.
 type Observation struct {
-	Name, Value string
+	Name, Value string // the subject, and its current value
 	Age         uint64 // how long it has been the same
 	Changed     bool   `json:",omitempty"` // this leader has seen another value before
 }
 
 // OpenEvent is an event whose condition still holds.
 type OpenEvent struct {
-	Key, Severity, What string
-	Age                 uint64
+	Key, Severity, What string // the event's identity, its severity and its title
+	Age                 uint64 // how long it has been open
 }
 
 // FailingJob is a background job on a volume whose last attempt has failed.
 type FailingJob struct {
 	Job   string // "flatten" or "purge"
-	File  string
-	Error string
+	File  string // path of the volume
+	Error string // of the last attempt
 	Age   uint64 // since the first of its consecutive failures
 }
 
 // FailingDuty is a kind of the leader's background work whose last pass has failed.
 type FailingDuty struct {
 	Duty  string // its name, as in the metrics
-	Error string
+	Error string // of the last pass
 	Age   uint64 // since the first of its consecutive failures
 }
 
 // ServerStreams describes the faults of the routes at which one metadata server serves the content of volumes.
 type ServerStreams struct {
-	Server string
+	Server string // the ID of the metadata server
 
 	Unreachable []uint64 `json:",omitempty"` // the chunkservers that its streams need, but that it cannot reach
 	Detour      string   `json:",omitempty"` // the server to which it therefore passes its streams on

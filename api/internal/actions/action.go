@@ -24,6 +24,7 @@ type Action struct {
 	Deposes  bool // it can end the leader's term
 	Frequent bool // it is a heartbeat
 	Secret   bool // its parameters contain a credential
+	Internal bool // only the cluster's own processes call it
 
 	// BearsRepeat means that it is a change without a key whose repeat does no harm, so it needs no [Claim].
 	BearsRepeat bool
@@ -87,7 +88,7 @@ func (r row) describe(name string) Action {
 	a := Action{
 		Name: name, Rights: r.rights,
 		Query: query, ReadOnly: query || r.readOnly,
-		Keyed: r.keyed, Deposes: r.deposes, Frequent: r.frequent, Secret: r.secret,
+		Keyed: r.keyed, Deposes: r.deposes, Frequent: r.frequent, Secret: r.secret, Internal: r.internal,
 		BearsRepeat: r.bearsRepeat || r.frequent || r.rights.Include(access.Anonymous),
 		Shapes:      map[string]arguments.Shape{"User": arguments.Scalar},
 		Reply:       replyType(name, method.Type.Out(0)),

@@ -17,6 +17,7 @@ type row struct {
 	deposes     bool // it can end the leader's term, so a follower keeps waiting for the former leader's reply
 	frequent    bool // it is a heartbeat, which is logged at debug level like a query
 	secret      bool // its parameters contain a credential, and are not logged
+	internal    bool // only the cluster's own processes call it, so the OpenAPI descriptions omit it
 }
 
 // table has all actions of the API, by name.
@@ -131,14 +132,14 @@ var table = map[string]row{
 	"QueueMove":     {handle: queueMove, rights: access.Admins},
 	"GetMove":       {handle: getMove, rights: access.Admins | access.Readers},
 	"StopMove":      {handle: stopMove, rights: access.Admins},
-	"ClaimMove":     {handle: claimMove, rights: access.Admins},
-	"BeginMove":     {handle: beginMove, rights: access.Admins},
-	"SnapshotMove":  {handle: snapshotMove, rights: access.Admins},
-	"AdvanceMove":   {handle: advanceMove, rights: access.Admins},
-	"GetMoveRanges": {handle: getMoveRanges, rights: access.Admins},
-	"RenewMove":     {handle: renewMove, rights: access.Admins, frequent: true},
-	"PauseMove":     {handle: pauseMove, rights: access.Admins, frequent: true},
-	"SwapMove":      {handle: swapMove, rights: access.Admins},
+	"ClaimMove":     {handle: claimMove, rights: access.Admins, internal: true},
+	"BeginMove":     {handle: beginMove, rights: access.Admins, internal: true},
+	"SnapshotMove":  {handle: snapshotMove, rights: access.Admins, internal: true},
+	"AdvanceMove":   {handle: advanceMove, rights: access.Admins, internal: true},
+	"GetMoveRanges": {handle: getMoveRanges, rights: access.Admins, internal: true},
+	"RenewMove":     {handle: renewMove, rights: access.Admins, frequent: true, internal: true},
+	"PauseMove":     {handle: pauseMove, rights: access.Admins, frequent: true, internal: true},
+	"SwapMove":      {handle: swapMove, rights: access.Admins, internal: true},
 	"CancelMove":    {handle: cancelMove, rights: access.Admins},
 	"AdoptMove":     {handle: adoptMove, rights: access.Admins},
 
@@ -166,7 +167,7 @@ var table = map[string]row{
 	"RemoveHeartbeat": {handle: removeHeartbeat, rights: access.Admins, audit: notes("the heartbeat was removed"), probe: probeNotifications},
 	"GetWatch":        {handle: getWatch, rights: access.Admins | access.Readers},
 
-	"GetHistoryFrames": {handle: getHistoryFrames, rights: access.Admins | access.Readers},
+	"GetHistoryFrames": {handle: getHistoryFrames, rights: access.Admins | access.Readers, internal: true},
 
 	"ListNodes":      {handle: listNodes, rights: access.Admins | access.Readers | access.Nodes},
 	"RemoveDrive":    {handle: removeDrive, rights: access.Admins | access.Nodes, audit: notes("the removal of drive %s began", "Name"), probe: probeRemovals},
@@ -205,9 +206,9 @@ var table = map[string]row{
 	"FindBackups":     {handle: findBackups, rights: access.Admins},
 	"RestoreBackup":   {handle: restoreBackup, rights: access.Admins},
 	"ListBackupRuns":  {handle: listBackupRuns, rights: access.Admins | access.Readers},
-	"ReportRunner":    {handle: reportRunner, rights: access.Admins, frequent: true},
-	"ClaimBackupRun":  {handle: claimBackupRun, rights: access.Admins},
-	"UpdateBackupRun": {handle: updateBackupRun, rights: access.Admins, frequent: true},
+	"ReportRunner":    {handle: reportRunner, rights: access.Admins, frequent: true, internal: true},
+	"ClaimBackupRun":  {handle: claimBackupRun, rights: access.Admins, internal: true},
+	"UpdateBackupRun": {handle: updateBackupRun, rights: access.Admins, frequent: true, internal: true},
 
 	"SetCluster":         {handle: setCluster, rights: access.Admins, audit: notes("the cluster's settings were changed"), probe: probeSettings},
 	"GetCluster":         {handle: getCluster, rights: access.Admins | access.Readers},

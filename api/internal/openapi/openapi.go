@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -14,14 +15,16 @@ import (
 type API struct {
 	Info     Info
 	Actions  []Action
-	Failure  reflect.Type // of the reply to a request that fails
-	Statuses []int        // of the failures that a client should expect
+	Failure  reflect.Type        // of the reply to a request that fails
+	Statuses []int               // of the failures that a client should expect
+	Types    map[string]TypeText // by the name of the Go type
 }
 
 // An Action is one operation of an API.
 type Action struct {
 	Name        string
 	Path        string
+	Tag         string // names its group of actions
 	Summary     string
 	Description string
 	ReadOnly    bool // it is described with GET instead of POST
@@ -52,11 +55,15 @@ type (
 		OpenAPI    string                          `json:"openapi"`
 		Info       Info                            `json:"info"`
 		Security   []map[string][]string           `json:"security"`
+		Tags       []tag                           `json:"tags"`
 		Paths      map[string]map[string]operation `json:"paths"`
 		Components components                      `json:"components"`
 	}
+	tag struct {
+		Name string `json:"name"`
+	}
 	components struct {
-		Schemas   schemas                   `json:"schemas"`
+		Schemas   map[string]*schema        `json:"schemas"`
 		Responses map[string]response       `json:"responses,omitempty"`
 		Security  map[string]securityScheme `json:"securitySchemes"`
 	}
@@ -66,6 +73,7 @@ type (
 	}
 	operation struct {
 		ID          string              `json:"operationId"`
+		Tags        []string            `json:"tags"`
 		Summary     string              `json:"summary"`
 		Description string              `json:"description"`
 		Parameters  []parameter         `json:"parameters,omitempty"`
@@ -100,14 +108,15 @@ type (
 
 // Describe returns the description as JSON.
 func Describe(api API) ([]byte, error) {
-	types := make(schemas)
+	types := schemas{named: make(map[string]*schema), texts: api.Types}
 	d := document{
 		OpenAPI:  "3.0.3",
 		Info:     api.Info,
 		Security: []map[string][]string{{"token": {}}, {}}, // the empty one allows a client certificate, or no authentication
+		Tags:     tagsOf(api.Actions),
 		Paths:    make(map[string]map[string]operation),
 		Components: components{
-			Schemas:   types,
+			Schemas:   types.named,
 			Responses: make(map[string]response),
 			Security:  map[string]securityScheme{"token": {Type: "http", Scheme: "bearer"}},
 		},
@@ -133,9 +142,23 @@ func Describe(api API) ([]byte, error) {
 	return json.MarshalIndent(d, "", "  ")
 }
 
+// tagsOf returns the tags of some actions, sorted by name.
+func tagsOf(actions []Action) []tag {
+	used := make(map[string]bool)
+	for _, a := range actions {
+		used[a.Tag] = true
+	}
+
+	var tags []tag
+	for _, name := range slices.Sorted(maps.Keys(used)) {
+		tags = append(tags, tag{name})
+	}
+	return tags
+}
+
 func (s schemas) operation(a Action) operation {
 	op := operation{
-		ID: a.Name, Summary: a.Summary, Description: a.Description,
+		ID: a.Name, Tags: []string{a.Tag}, Summary: a.Summary, Description: a.Description,
 		Responses: map[string]response{"200": s.response("The request has succeeded.", a.Reply)},
 	}
 

@@ -16,6 +16,8 @@ type schema struct {
 	Format      string             `json:"format,omitempty"`
 	Minimum     *int               `json:"minimum,omitempty"`
 	Nullable    bool               `json:"nullable,omitempty"`
+	Enum        []json.RawMessage  `json:"enum,omitempty"`
+	EnumNames   []string           `json:"x-enum-varnames,omitempty"` // generators name their constants after these
 	Items       *schema            `json:"items,omitempty"`
 	Properties  map[string]*schema `json:"properties,omitempty"`
 	Required    []string           `json:"required,omitempty"`
@@ -44,8 +46,13 @@ func (f further) MarshalJSON() ([]byte, error) {
 	return json.Marshal(f.allowed)
 }
 
-// schemas holds the schemas of named structs.
-type schemas map[string]*schema
+// schemas builds the schemas of Go types.
+type schemas struct {
+	named map[string]*schema // of structs and enums
+	texts map[string]TypeText
+}
+
+func referTo(t reflect.Type) *schema { return &schema{Ref: "#/components/schemas/" + t.Name()} }
 
 // of returns the schema of a type's JSON encoding. It adds the structs that the type refers to.
 func (s schemas) of(t reflect.Type) *schema {
@@ -80,20 +87,21 @@ func (s schemas) of(t reflect.Type) *schema {
 		return &schema{Type: "object", Further: &further{allowed: true, values: s.of(t.Elem())}}
 	case reflect.Struct:
 		s.addStruct(t)
-		return &schema{Ref: "#/components/schemas/" + t.Name()}
+		return referTo(t)
 	}
 	return &schema{} // allows any value
 }
 
 func (s schemas) addStruct(t reflect.Type) {
-	if s[t.Name()] != nil {
+	if s.named[t.Name()] != nil {
 		return
 	}
 
 	// Later versions add fields. OpenAPI allows those by default, but generated Java and Go clients reject them
 	// unless the schema says so.
 	object := &schema{Type: "object", Properties: make(map[string]*schema), Further: &further{allowed: true}}
-	s[t.Name()] = object
+	object.Description = s.texts[t.Name()].Description
+	s.named[t.Name()] = object
 
 	for _, field := range reflect.VisibleFields(t) {
 		name, options, _ := strings.Cut(field.Tag.Get("json"), ",")
@@ -102,7 +110,7 @@ func (s schemas) addStruct(t reflect.Type) {
 		}
 
 		name = cmp.Or(name, field.Name)
-		object.Properties[name] = s.of(field.Type)
+		object.Properties[name] = s.ofField(t, field)
 		if !strings.Contains(options, "omit") {
 			object.Required = append(object.Required, name)
 		}
