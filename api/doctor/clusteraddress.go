@@ -38,9 +38,7 @@ func checkClusterAddress(e *examination) {
 func checkHolders(e *examination) {
 	k, address := key("cluster-address", ""), e.Nodes.Address
 	if address == nil {
-		if e.isOpen(k) && len(e.Nodes.Nodes) > 0 {
-			e.sound(k, "the cluster's address was removed")
-		}
+		e.endWithAddress(k)
 		return
 	}
 
@@ -64,6 +62,13 @@ func checkHolders(e *examination) {
 		}).quietFor(handoverDelay)
 	case e.isOpen(k):
 		e.sound(k, "one node holds the cluster's address again")
+	}
+}
+
+// endWithAddress resolves a finding about an address that the cluster no longer has.
+func (e *examination) endWithAddress(key string) {
+	if e.isOpen(key) && len(e.Nodes.Nodes) > 0 {
+		e.sound(key, "the cluster's address was removed")
 	}
 }
 
@@ -118,9 +123,7 @@ func (e *examination) addressResults() (r addressResults) {
 func checkAddressWorks(e *examination) {
 	k, address := key("cluster-address-outage", ""), e.Nodes.Address
 	if address == nil {
-		if e.isOpen(k) && len(e.Nodes.Nodes) > 0 {
-			e.sound(k, "the cluster's address was removed")
-		}
+		e.endWithAddress(k)
 		return
 	}
 
