@@ -199,6 +199,42 @@ func TestManagerCannotChangeADisabledTenant(t *testing.T) {
 	w.expect("cloud", "ListUsers", "disabled")
 }
 
+func TestManagerDeletesATenant(t *testing.T) {
+	w := newManagerWorld(t)
+	belongings(t, w.world, "t-a")
+	w.expect("cloud", "CreateToken&For=t-a&Hash="+hashOfSecret("a"), succeeds)
+	w.expect("boss", "CreateToken&For=t-ops&Admin=1&Hash="+hashOfSecret("ops"), succeeds)
+	w.expect("boss", "DisableUser&For=t-frozen", succeeds)
+
+	w.expect("cloud", "DeleteUser&For=t-ops", `"-9"`)
+	w.expect("cloud", "CheckDeleteUser&For=t-ops", `"-9"`)
+	w.expect("cloud", "DeleteUser&For=t-frozen", forbidden)
+	w.expect("boss", "DeleteUser&For=boss", "lock yourself out")
+	w.expect("cloud", "CheckDeleteUser&For=t-a", `"SnapshotCount":1,"Disks":[{"File":"/t-a's disk","Machine":"m","Effect":"stops"}]`)
+	for range 2 {
+		w.expect("cloud", "DeleteUser&For=t-a", succeeds)
+	}
+
+	w.expect("a", "GetCaller", "disabled")
+	w.expect("cloud", "ListUsers", `"Deletion":"pending"`)
+	w.expect("cloud", "CreateFile&User=t-a&File=/new&Size=1", "is being deleted")
+	w.expect("cloud", "EnableUser&For=t-a", forbidden)
+	w.expect("boss", "EnableUser&For=t-a", succeeds)
+	w.expect("a", "GetReservations&User=t-a", `"TotalCount":0`)
+
+	w.expect("boss", "ProtectFile&File=/t-a's", succeeds)
+	w.expect("cloud", "DeleteUser&For=t-a", succeeds)
+	w.must(t, fsm.AdvanceUserDeletion{User: "t-a", Clock: 1 << 50})
+	w.expect("cloud", "ListUsers", `"Deletion":"purging","Obstacle":"/t-a's is protected`)
+	w.expect("boss", "GetWatch", `"DelayedPurges":[{"User":"t-a"`)
+	w.expect("boss", "EnableUser&For=t-a", `"-9"`)
+
+	boss := browse(t, w.world)
+	boss.submit("/login", "token", "boss")
+	_, text, _ := boss.get("/users")
+	checkPage(t, "the users", text, []string{">purging<", "is protected"}, []string{"enable-user?Name=t-a"})
+}
+
 func TestPageTreatsManagerAsUser(t *testing.T) {
 	w := newManagerWorld(t)
 	for _, user := range []string{"t-a", "outsider"} {

@@ -60,7 +60,7 @@ func TestOnlyARequestWithAnEffectLeavesANote(t *testing.T) {
 
 	for _, request := range []string{
 		"CreateToken&For=eve&Hash=" + hashOfSecret("token"), "CreateLogin&For=eve&Hash=" + hashOfSecret("link"),
-		"DisableUser&For=eve", "EnableUser&For=eve", "ProtectFile&File=/gold", "UnprotectFile&File=/gold",
+		"DisableUser&For=eve", "EnableUser&For=eve", "DeleteUser&For=eve", "ProtectFile&File=/gold", "UnprotectFile&File=/gold",
 		"ChangeOwner&File=/gold&Owner=bob", "ChangeOwner&File=/common&Owner=bob", "Recover&File=/gold&Name=v1",
 		"DeleteFile&File=/gold&Deferred=1", "DeleteSnapshot&File=/gold&Name=v1",
 		"TakeOver&UUID=" + second.String(), "DeleteReservation&UUID=" + second.String(), "DeleteFile&File=/disk",

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -127,7 +128,7 @@ type AllowClient struct {
 
 func (c AllowClient) apply(s *State) (any, error) {
 	a := s.Address()
-	if err := c.check(a); err != nil {
+	if err := cmp.Or(c.check(a), s.checkNotDeleted(c.For)); err != nil {
 		return nil, err
 	}
 

@@ -243,6 +243,9 @@ func (s *State) attachable(c Attach) (chunk.VolumeID, uuid.UUID, error) {
 		return 0, uuid.Nil, refuse(BadStatus, "%s is deleted", c.Path)
 	}
 	v := s.volume(n.Volume)
+	if err := s.checkNotDeleted(v.User); err != nil && !s.servesBackup(n.UUID) {
+		return 0, uuid.Nil, err
+	}
 	return v.ID, n.UUID, cmp.Or(v.checkCurrent(), v.checkNotFencing(), n.checkOpenable())
 }
 
@@ -253,7 +256,7 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := v.checkOrdinary("be opened"); err != nil {
+	if err := cmp.Or(v.checkOrdinary("be opened"), s.checkNotDeleted(v.User)); err != nil {
 		return 0, err
 	}
 	if err := v.checkWritable(); err != nil && !c.ReadOnly {

@@ -58,6 +58,7 @@ func (c *checker) indexes() {
 	enter[copyset](c, index)
 	enter[Event](c, index)
 	enter[Token](c, index)
+	enter[Account](c, index)
 	enter[Machine](c, index)
 	enter[Reservation](c, index)
 	enter[Deletion](c, index)

@@ -13,7 +13,7 @@ type ChangeOwner struct {
 }
 
 func (c ChangeOwner) apply(s *State) (any, error) {
-	if err := checkUser(c.Owner); err != nil {
+	if err := cmp.Or(checkUser(c.Owner), s.checkNotDeleted(c.Owner)); err != nil {
 		return nil, err
 	}
 	f, err := s.File(Root, c.Path)

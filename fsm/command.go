@@ -165,6 +165,8 @@ var commands = [...]struct {
 	137: {SetAddress{}, 16, 1, notByOwner, needsNoIDs | harmless},
 	138: {AllowClient{}, 16, 1, notByOwner, needsNoIDs | harmless},
 	139: {RecordClientTokens{}, 16, 1, notByOwner, needsNoIDs | harmless},
+	140: {DeleteUser{}, 17, 1, notByOwner, takesClock | takesNote},
+	141: {AdvanceUserDeletion{}, 17, 1, notByOwner, 0},
 }
 
 // types is the inverse of commands.

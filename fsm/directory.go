@@ -211,7 +211,7 @@ func (c CreateDir) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := dir.admits(c.User); err != nil {
+	if err := cmp.Or(dir.admits(c.User), s.checkNotDeleted(owner)); err != nil {
 		return nil, err
 	}
 	if f, ok := s.lookup(c.Path); ok {

@@ -65,9 +65,17 @@ func (s *State) checkDisposal(v Volume) error {
 	return s.checkNoUserHolds(v)
 }
 
-// evictClients ends the reservations of a volume and its snapshots, and revokes their attachments. It reports
-// whether there were any. The caller stores v.
+// evictClients ends the clients of v, and rejects new ones. It reports whether there were any. The caller stores v.
 func (s *State) evictClients(v *Volume) (found bool) {
+	found = s.endClients(*v)
+	s.markChanged(v) // so that no client can resume its connection after a restore
+	v.Expiry.Fencing = true
+	return found
+}
+
+// endClients ends the reservations of a volume and its snapshots, and revokes their attachments. It reports
+// whether there were any.
+func (s *State) endClients(v Volume) (found bool) {
 	for _, id := range s.uuids(byReservation, number(v.ID)) {
 		s.unreserve(s.reservation(id))
 		found = true
@@ -77,9 +85,6 @@ func (s *State) evictClients(v *Volume) (found bool) {
 		put(s, a)
 		found = true
 	}
-
-	s.markChanged(v) // so that no client can resume its connection after a restore
-	v.Expiry.Fencing = true
 	return found
 }
 

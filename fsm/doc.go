@@ -84,6 +84,7 @@
 //   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
 //   - Disasters: revive.go, acceptance.go, unfenced.go, liveness.go, mismatch.go, loss.go, unreadable.go
 //   - The cluster: settings.go, address.go, clock.go, server.go, node.go, nodejob.go
-//   - Credentials: token.go, suspension.go, user.go, username.go, login.go, machine.go
+//   - Credentials: token.go, manager.go, suspension.go, login.go, machine.go
+//   - Users: user.go, username.go, userdeletion.go, userpurge.go
 //   - Events: event.go, eventrepeats.go, activity.go
 package fsm

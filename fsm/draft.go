@@ -81,6 +81,7 @@ func (c BeginDraft) apply(s *State) (any, error) {
 	}
 
 	v, err := s.liveVolume(c.User, c.Path)
+	err = cmp.Or(err, s.checkNotDeleted(v.User))
 	had, _ := s.WritingDisk(v.ID)
 	sameDevice := had.Machine == c.Machine && had.Device == c.Device
 	if err == nil && had.IsDraft() && sameDevice {

@@ -97,6 +97,8 @@ const (
 	byPool        index = 'j' // volumes outside the default pool; group: pool; key: whether it is being purged, id
 	byRestore     index = 'U' // the objects that a restore of the metadata has affected; groups and keys: see mismatch.go
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
+
+	byUserDeletion index = '5' // accounts of users that are being deleted; key: time of the next step, user
 )
 
 const (

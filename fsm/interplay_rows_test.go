@@ -163,6 +163,12 @@ func operations(v Volume) []act {
 		one(ProtectVolume{Path: path, Protect: true}),
 		fixed("ProtectVolume, off", ProtectVolume{Path: path}),
 		one(DisableUser{User: ann, Disable: true}),
+		one(DeleteUser{User: ann}),
+		{"DeleteUser and its purge", func(s *scene) {
+			s.do(DeleteUser{User: ann}, AdvanceUserDeletion{User: ann, Clock: 2 * sceneRecycleTime})
+			s.fence()
+			s.do(AdvanceUserDeletion{User: ann, Clock: 3 * sceneRecycleTime})
+		}},
 		one(Extend{User: ann, Path: path, Size: 3 * gib}),
 		one(SetExpiry{User: ann, Path: path, ExpiresIn: sceneHour}),
 		fixed("SetExpiry, never", SetExpiry{User: ann, Path: path}),

@@ -121,7 +121,7 @@ func TestNoOperationKeepsALocalCopy(t *testing.T) {
 	always := []string{
 		"ProtectVolume, off", "DisableUser", "Extend", "SetExpiry", "LabelVolume", "LimitVolume", "LowerLimit", "SetEncrypted",
 		"SetPersistentVolume", "DeleteSnapshot", "DeleteSnapshot, deferred", "ReleaseSnapshot", "DeleteSnapshot of a user snapshot",
-		"RemoveSchedule", "Detach", "Unreserve", "ConvertFromImages", "CancelMove", "Revive",
+		"RemoveSchedule", "Detach", "Unreserve", "ConvertFromImages", "CancelMove", "Revive", "DeleteUser", "DeleteUser and its purge",
 	}
 	clone := cloneSubject(sceneHour, true)
 	clone.Private, clone.LocalWrites = true, true

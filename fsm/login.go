@@ -1,6 +1,9 @@
 package fsm
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // login is a secret that can be exchanged for a token once. It authenticates nothing else.
 type login struct {
@@ -53,7 +56,7 @@ type CreateLogin struct {
 }
 
 func (c CreateLogin) apply(s *State) (any, error) {
-	if err := c.Token.check(); err != nil {
+	if err := cmp.Or(c.Token.check(), s.checkNotDeleted(c.Token.User)); err != nil {
 		return nil, err
 	}
 	if c.Token.Data {

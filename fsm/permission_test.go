@@ -89,7 +89,7 @@ func attempts(subject chunk.VolumeID) []attempt {
 }
 
 // The field User of these commands names an account, and not the user who acts on a volume.
-var commandsAboutUsers = []string{"CreateDir", "SetQuota", "LimitSpace", "DisableUser", "Once"}
+var commandsAboutUsers = []string{"CreateDir", "SetQuota", "LimitSpace", "DisableUser", "DeleteUser", "AdvanceUserDeletion", "Once"}
 
 // Each command does to a protected volume what its row in the table of commands says.
 func TestPermissionsOnProtectedVolumes(t *testing.T) {

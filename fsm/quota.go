@@ -1,6 +1,10 @@
 package fsm
 
-import "github.com/localsnap/localsnap/internal/bytesize"
+import (
+	"cmp"
+
+	"github.com/localsnap/localsnap/internal/bytesize"
+)
 
 // Account holds the usage and quotas of a user. It exists for each user who has volumes or a quota, or is disabled.
 type Account struct {
@@ -18,13 +22,15 @@ type Account struct {
 	SpaceQuota uint64 `json:",omitempty"`
 
 	DisabledAt uint64 `json:",omitempty"` // on the cluster clock; 0 unless the user is disabled (user.go)
+
+	Deletion UserDeletion `json:",omitzero"`
 }
 
 func (a Account) table() string { return "accounts" }
 
 func (a Account) key() []byte { return []byte(a.User) }
 
-func (a Account) entries() []indexEntry { return nil }
+func (a Account) entries() []indexEntry { return a.deletionEntries() }
 
 // outOfSpace reports whether the user has reached the quota on used space.
 func (a Account) outOfSpace() bool { return a.SpaceQuota > 0 && a.Space >= a.SpaceQuota }
@@ -166,7 +172,7 @@ func (s *State) HasEnoughForBackups(path string) bool {
 }
 
 func (c SetQuota) apply(s *State) (any, error) {
-	if err := checkUser(c.User); err != nil {
+	if err := cmp.Or(checkUser(c.User), s.checkNotDeleted(c.User)); err != nil {
 		return nil, err
 	}
 	a := s.account(c.User)
@@ -176,7 +182,7 @@ func (c SetQuota) apply(s *State) (any, error) {
 }
 
 func (c LimitSpace) apply(s *State) (any, error) {
-	if err := checkUser(c.User); err != nil {
+	if err := cmp.Or(checkUser(c.User), s.checkNotDeleted(c.User)); err != nil {
 		return nil, err
 	}
 	a := s.account(c.User)

@@ -279,7 +279,7 @@ func (s *State) Claimable(id uuid.UUID) (Reservation, error) {
 		return r, refuse(Reserved, "the metadata was restored, and disk %s may have been replaced since: confirm it with a takeover", id)
 	}
 	v := s.volume(r.Volume)
-	if err := v.checkInPlace(); err != nil {
+	if err := cmp.Or(v.checkInPlace(), s.checkOwnerRemains(v, r)); err != nil {
 		return r, err
 	}
 	if r.Snapshot != uuid.Nil {
@@ -418,7 +418,7 @@ func (c Reserve) plan(s *State) (r Reservation, exists bool, err error) {
 		}
 		return r, false, refuse(Exists, "device %s of %s has already reserved %s with a different access mode", c.Device, c.Machine, c.Path)
 	}
-	return r, false, cmp.Or(v.checkNotFencing(), v.checkJobsDisk(r), s.canReserve(c, v, r), s.canUseKey(c, r))
+	return r, false, cmp.Or(v.checkNotFencing(), s.checkOwnerRemains(v, r), v.checkJobsDisk(r), s.canReserve(c, v, r), s.canUseKey(c, r))
 }
 
 func (c Reserve) check() error {

@@ -34,6 +34,7 @@ import (
 //   - A join token may have been used or revoked, so all are deleted.
 //   - The operator may have chosen the wrong source, so no data changes until the restore is accepted (see acceptance.go).
 //   - Tokens may have been revoked, and shares ended, so all are suspended (see suspension.go).
+//   - The deletion of a user may have been undone, so all are canceled (see userdeletion.go).
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
 //   - It may also still hold its address, so that setting is removed.
@@ -114,6 +115,7 @@ func (c Revive) apply(s *State) (any, error) {
 	if c.Restore {
 		s.dropAddress()
 		s.suspendAccess()
+		s.cancelUserDeletions(c.Now)
 		s.awaitAcceptance(c.Source)
 	}
 	s.dropNodeJobs()

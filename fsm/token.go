@@ -126,7 +126,7 @@ func (s *State) Token(hash TokenHash) Token {
 }
 
 func (c CreateToken) apply(s *State) (any, error) {
-	if err := cmp.Or(c.Token.check(), s.checkIssuer(c.Token)); err != nil {
+	if err := cmp.Or(c.Token.check(), s.checkIssuer(c.Token), s.checkNotDeleted(c.Token.User)); err != nil {
 		return nil, err
 	}
 	if held := s.Token(c.Token.Hash); held.User != "" {

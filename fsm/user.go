@@ -11,7 +11,8 @@ import (
 )
 
 // DisableUser disables a user, or enables the user again. The API and the gateways refuse all credentials of a
-// disabled user. The user's clones do not expire meanwhile, and get that time back afterward.
+// disabled user. The user's clones do not expire meanwhile, and get that time back afterward. Enabling a user also
+// undoes its deletion, until the purge begins.
 //
 // The name need not be known, because the state has no record of users' certificates. The value is for [WarningOf].
 type DisableUser struct {
@@ -47,8 +48,11 @@ func (c DisableUser) apply(s *State) (any, error) {
 	if c.Disable {
 		a.DisabledAt = now
 	} else {
+		if err := a.checkUndoable(); err != nil {
+			return nil, err
+		}
 		s.delayExpiries(c.User, a.pausedFor(now))
-		a.DisabledAt = 0
+		a.DisabledAt, a.Deletion = 0, UserDeletion{}
 	}
 	s.putAccount(a)
 	return warning, s.noteSuccess(c.Note, nil)
@@ -82,6 +86,7 @@ type UserSummary struct {
 	Volumes  int // outside /RecycleBin
 	Tokens   int // valid ones, including unused login links
 	Disabled bool
+	Deletion UserDeletion
 }
 
 // Users returns the users that own something, have a token or a quota, or are disabled, sorted by name.
@@ -96,7 +101,8 @@ func (s *State) Users(now uint64) []UserSummary {
 	}
 
 	for _, a := range s.Accounts() {
-		named(a.User).Disabled = a.DisabledAt != 0
+		u := named(a.User)
+		u.Disabled, u.Deletion = a.DisabledAt != 0, a.Deletion
 	}
 	for _, t := range slices.Concat(s.Tokens(), s.Logins(now)) {
 		if !t.Expired(now) {

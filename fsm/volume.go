@@ -294,7 +294,7 @@ func (c CreateVolume) create(s *State, checkQuota quotaCheck) (any, error) {
 	if err := cmp.Or(err, s.checkPool(c.Pool)); err != nil {
 		return nil, err
 	}
-	if err := dir.admits(c.User); err != nil {
+	if err := cmp.Or(dir.admits(c.User), s.checkNotDeleted(c.User)); err != nil {
 		return nil, err
 	}
 	if f, ok := s.lookup(c.Path); ok {

@@ -8,7 +8,8 @@ func (c *Client) DisableUser(ctx context.Context, r UserRequest) error {
 	return c.do(ctx, "DisableUser", r, new(Reply))
 }
 
-// EnableUser undoes [Client.DisableUser], so the user's old credentials work again. Only administrators may call it.
+// EnableUser undoes [Client.DisableUser], so the user's old credentials work again. It also undoes [Client.DeleteUser]
+// until the purge begins, but attaches no disk again. Only administrators may call it.
 func (c *Client) EnableUser(ctx context.Context, r UserRequest) error {
 	return c.do(ctx, "EnableUser", r, new(Reply))
 }
@@ -49,6 +50,46 @@ const (
 	DiskDisconnected DiskEffect = "disconnected" // it can connect again only if it needs no such credential
 )
 
+// DeleteUser disables a user and fences its disks, and returns. After the recycle time, but at least an hour, the cluster
+// purges all that the user owns, and flattens other users' clones of its snapshots. The name is free once
+// [Client.ListUsers] no longer has it. Only administrators and the user's manager may call it.
+func (c *Client) DeleteUser(ctx context.Context, r DeleteUserRequest) error {
+	return c.do(ctx, "DeleteUser", r, new(Reply))
+}
+
+// CheckDeleteUser returns the effects that [Client.DeleteUser] would have, or its error.
+func (c *Client) CheckDeleteUser(ctx context.Context, r DeleteUserRequest) (CheckDeleteUserReply, error) {
+	return get[CheckDeleteUserReply](ctx, c, "CheckDeleteUser", r)
+}
+
+// DeleteUserRequest names the user to delete.
+type DeleteUserRequest struct {
+	For string `since:"17"`
+}
+
+// CheckDeleteUserReply is the reply of [Client.CheckDeleteUser].
+type CheckDeleteUserReply struct {
+	Reply
+	SnapshotCount int        // the number of the user's snapshots, without system snapshots
+	Disks         []UserDisk // the disks and NBD clients of the user's volumes, which would all stop
+	UndoTime      uint64     // the seconds for which an administrator could undo the deletion
+}
+
+// A DelayedPurge is a deleted user whose purge waits.
+type DelayedPurge struct {
+	User     string // the deleted user
+	Obstacle string // why its purge waits
+}
+
+// DeletionStage says how far the deletion of a user has come.
+type DeletionStage string
+
+// The stages of a deletion.
+const (
+	DeletionPending DeletionStage = "pending" // the volumes still exist, and an administrator can undo the deletion
+	DeletionPurging DeletionStage = "purging" // the deletion is final
+)
+
 // ListUsers returns the users that own something, have a token or a quota, or are disabled. Only administrators
 // may call it, and managers, who see only their tenants.
 func (c *Client) ListUsers(ctx context.Context, r ListUsersRequest) (UsersReply, error) {
@@ -70,4 +111,8 @@ type UserSummary struct {
 	Volumes  int    // outside /RecycleBin
 	Tokens   int    // valid ones, including unused login links
 	Disabled bool   // its credentials are refused; see Client.DisableUser
+
+	Deletion DeletionStage `json:",omitempty"` // set while the user is being deleted
+	PurgeAt  uint64        `json:",omitempty"` // when a pending deletion becomes final, in microseconds since the Unix epoch
+	Obstacle string        `json:",omitempty"` // why the purge waits, if it does
 }

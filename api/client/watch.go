@@ -31,6 +31,9 @@ type WatchReply struct {
 	// Unaccepted is set until such a restore is accepted.
 	Unaccepted *UnacceptedRestore `json:",omitempty"`
 
+	// DelayedPurges has up to 20 deleted users whose purge waits for an obstacle.
+	DelayedPurges []DelayedPurge `json:",omitempty"`
+
 	// Tokens has those that expire within a month or have expired in the last week, earliest first, up to 100.
 	Tokens []Token `json:",omitempty"`
 

@@ -93,6 +93,7 @@ var checks = []check{
 	{"crowded-images", checkCrowdedImages},
 	{"plain-text", checkPlainText},
 	{"quotas", checkQuotas},
+	{"user-purges", checkUserPurges},
 	{"backup-jobs", checkBackupJobs},
 	{"metadata-limit", checkMetadataLimit},
 	{"metadata-memory", checkMetadataMemory},

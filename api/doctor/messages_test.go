@@ -21,6 +21,7 @@ var silentChecks = map[string]string{
 	"trash":          onlyNotes,
 	"quotas":         onlyNotes,
 	"unfenced":       onlyNotes,
+	"user-purges":    onlyNotes,
 
 	"dialed-addresses": "only the caller knows its addresses",
 	"journal-recovery": onlyNotes,

@@ -50,7 +50,7 @@ var disableUserAction = action{
 
 var enableUserAction = action{
 	Title: "Enable the user", done: "User enabled.", home: "/users",
-	Says: "The user's old tokens, logins and certificates work again. First revoke any that may have been stolen.",
+	Says: "The user's old tokens, logins and certificates work again. First revoke any that may have been stolen. If the user is deleted, this undoes the deletion, but attaches no disk again.",
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		return "/users", v.api.EnableUser(ctx, client.UserRequest{For: form.Get("Name")})
 	},

@@ -38,7 +38,15 @@ func (e exports) checkEnabled(ctx context.Context) error {
 	if err := e.gateway.Identity.CheckRevoked(tlsStateOf(e.conn)); err != nil {
 		return fmt.Errorf("%w: %v", nbd.ErrForbidden, err)
 	}
-	return nbdError(e.gateway.volumes.Admit(ctx, wire.Client{User: e.holder}))
+	return nbdError(e.gateway.volumes.Admit(ctx, e.admission(wire.Client{User: e.holder})))
+}
+
+// admission adds the client's credential to c. Only the connections of [Gateway.RemoteExports] have a holder without a certificate.
+func (e exports) admission(c wire.Client) wire.Admission {
+	if shown := tlsStateOf(e.conn).PeerCertificates; len(shown) > 0 {
+		return wire.Admission{Client: c, Issued: identity.IssuedAt(shown[0])}
+	}
+	return wire.Admission{Client: c, HasToken: true}
 }
 
 // watch returns a form of d whose connection ends when the client's user is disabled, or its certificate is revoked.
@@ -57,7 +65,7 @@ func (e exports) watch(ctx context.Context, d device, c wire.Client) (nbd.Device
 		return closeDevice(done)
 	}
 
-	if err := e.gateway.volumes.Admit(ctx, c); err != nil {
+	if err := e.gateway.volumes.Admit(ctx, e.admission(c)); err != nil {
 		return nil, nbdError(errors.Join(err, d.close(false)))
 	}
 	return d, nil

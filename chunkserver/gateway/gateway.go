@@ -47,7 +47,7 @@ type volumes interface {
 	StatKey(ctx context.Context, key, machine string) (wire.Volume, error)
 	Attach(ctx context.Context, req wire.Open) (attached, error)
 	Keep(reservation string) (release func())
-	Admit(ctx context.Context, c wire.Client) error
+	Admit(ctx context.Context, c wire.Admission) error
 	Watch(c wire.Client, disconnect func()) (stop func())
 	Diff(of, base attached) (extents, error)
 }

@@ -473,6 +473,6 @@ func TestReplaceDetached(t *testing.T) {
 	f.expect(t, "attach /a@ false", "attach /a@ false", "close /a@")
 }
 
-func (*fakeVolumes) Admit(context.Context, wire.Client) error { return nil }
+func (*fakeVolumes) Admit(context.Context, wire.Admission) error { return nil }
 
 func (*fakeVolumes) Watch(wire.Client, func()) (stop func()) { return func() {} }

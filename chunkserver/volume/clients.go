@@ -14,7 +14,7 @@ import (
 var ErrDisabled = errors.New("is disabled")
 
 // Admit returns ErrDisabled if the gateway must not serve a client.
-func (s *Session) Admit(ctx context.Context, c wire.Client) error {
+func (s *Session) Admit(ctx context.Context, c wire.Admission) error {
 	if !s.calls.begin() {
 		return errSessionClosed
 	}
@@ -24,8 +24,10 @@ func (s *Session) Admit(ctx context.Context, c wire.Client) error {
 	switch err := s.ask(ctx, wire.KindAdmit, c, &admitted); {
 	case err != nil:
 		return fmt.Errorf("check user %s: %w", c.User, err)
-	case !admitted:
+	case !admitted && c.HasToken:
 		return fmt.Errorf("user %s %w", c.User, ErrDisabled)
+	case !admitted:
+		return fmt.Errorf("user %s %w, or was deleted after this certificate was issued", c.User, ErrDisabled)
 	}
 	return nil
 }

@@ -1,6 +1,8 @@
 package wire
 
 import (
+	"time"
+
 	"cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -184,6 +186,16 @@ type Client struct {
 	Volume      chunk.VolumeID `json:",omitempty"` // its first ID
 	Snapshot    string         `json:",omitempty"` // UUID
 	Reservation string         `json:",omitempty"` // instead of the other two
+}
+
+// An Admission asks the leader whether a gateway may serve a client.
+type Admission struct {
+	Client
+
+	// The leader refuses the certificates of a deleted user whose name is in use again. A gateway that sets neither field
+	// cannot serve such a name.
+	Issued   time.Time `json:",omitzero"`  // when the client's certificate was signed
+	HasToken bool      `json:",omitempty"` // the client has shown a token instead
 }
 
 // Limits holds the rate limits of a gateway's volumes.

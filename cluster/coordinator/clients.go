@@ -9,10 +9,15 @@ import (
 
 // admit reports whether the gateway may serve a client. It records a client that has opened an export, so that
 // an administrator sees that client before the next heartbeat.
-func (g *gateway) admit(_ context.Context, c wire.Client) (admitted bool, err error) {
-	disabled, err := g.of.disabledAmong([]wire.Client{c})
-	if err != nil || len(disabled) > 0 {
-		return false, err
+func (g *gateway) admit(_ context.Context, a wire.Admission) (admitted bool, err error) {
+	c := a.Client
+	err = g.of.node.ReadLocal(func(state *fsm.State) error {
+		outdated := !a.HasToken && state.OfFormerUser(c.User, a.Issued)
+		admitted = !outdated && !state.Disabled(c.User)
+		return nil
+	})
+	if err != nil || !admitted {
+		return false, refusal(err)
 	}
 
 	if hasExport := c != (wire.Client{User: c.User}); hasExport {

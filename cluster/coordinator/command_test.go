@@ -26,6 +26,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.ChangeOwner{}, stamped},
 		{fsm.Clone{}, stamped},
 		{fsm.Delete{}, stamped},
+		{fsm.DeleteUser{}, stamped},
 		{fsm.DisableUser{}, stamped},
 		{fsm.HoldSnapshot{}, stamped},
 		{fsm.Once{}, stamped},
@@ -39,6 +40,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.ExpireTrash{}, exempt},
 
 		// The leader's own tasks create these commands, with the reading on which they have based their decision.
+		{fsm.AdvanceUserDeletion{}, exempt},
 		{fsm.Detach{}, exempt},
 		{fsm.RunGroupSchedule{}, exempt},
 		{fsm.RunSchedule{}, exempt},

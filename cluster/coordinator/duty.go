@@ -49,6 +49,7 @@ func (l *leader) duties() []duty {
 		{name: "grow_pools", period: growPeriod, wakeup: l.onChange(), pass: l.reconciler.grow},
 		{name: "expire_leases", period: timebudget.LeaseReview, wakeup: l.onChange(), pass: l.gateways.expire, harmless: true},
 		{name: "expire_recycle_bin", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.expireTrash},
+		{name: "delete_users", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.advanceUserDeletion},
 		{name: "sweep", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.sweep},
 		{name: "start_scheduled_snapshots", period: time.Second, wakeup: l.onChange(), pass: l.schedules.begin},
 		{name: "prune_removed_schedules", period: time.Second, pass: l.scheduler.pruneUnscheduled},

@@ -15,7 +15,8 @@ type userCmd struct {
 
 	List    userList    `cmd:"" help:"List each user's volumes, tokens and state." example:""`
 	Disable userDisable `cmd:"" help:"Refuse all credentials of a user, and end their connections."`
-	Enable  userEnable  `cmd:"" help:"Accept the credentials of a disabled user again." example:"ann"`
+	Enable  userEnable  `cmd:"" help:"Accept the credentials of a disabled user again, or undo a deletion." example:"ann"`
+	Delete  userDelete  `cmd:"" help:"Delete a user with all its volumes, snapshots, shares and tokens."`
 }
 
 type userList struct{}
@@ -25,15 +26,44 @@ func (*userList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	for _, u := range reply.Users {
+		switch {
+		case u.PurgeAt != 0:
+			fmt.Fprintf(a.err, "note: the purge of %s begins at %s\n", word(u.Name), timeText(u.PurgeAt))
+		case u.Obstacle != "":
+			fmt.Fprintf(a.err, "note: the purge of %s waits: %s\n", word(u.Name), plain(u.Obstacle))
+		}
+	}
 	return a.show(reply.Users, func(w io.Writer) error {
 		return table(w, "USER\tVOLUMES\tTOKENS\tSTATE", len(reply.Users), func(i int) row {
-			u, state := reply.Users[i], "enabled"
-			if u.Disabled {
-				state = "disabled"
-			}
-			return row{u.Name, u.Volumes, u.Tokens, state}
+			u := reply.Users[i]
+			return row{u.Name, u.Volumes, u.Tokens, userState(u)}
 		})
 	})
+}
+
+func userState(u client.UserSummary) string {
+	switch {
+	case u.Deletion == client.DeletionPending:
+		return "deleted"
+	case u.Deletion == client.DeletionPurging:
+		return "purging"
+	case u.Disabled:
+		return "disabled"
+	}
+	return "enabled"
+}
+
+// errUnknownUser refuses a name that is probably misspelled. participle completes "nothing was".
+func errUnknownUser(name, participle string) error {
+	return fmt.Errorf("no user %s has a token, volume, directory or quota, so nothing was %s: check the spelling with localsnap user list, "+
+		"or add --certificate-only if the user has only a certificate", word(name), participle)
+}
+
+// userWithDisks is the JSON output of the commands that stop a user's disks.
+type userWithDisks struct {
+	client.UserSummary
+	Disks []client.UserDisk
 }
 
 // findUser returns a user's row of the list, and whether the cluster knows the name.
@@ -71,8 +101,7 @@ func (c *userDisable) Run(ctx context.Context, a *access) error {
 	}
 
 	if !known && !c.CertificateOnly {
-		return fmt.Errorf("no user %s has a token, volume, directory or quota, so nothing was disabled: check the spelling with localsnap user list, "+
-			"or add --certificate-only if the user has only a certificate", word(c.Name))
+		return errUnknownUser(c.Name, "disabled")
 	}
 
 	printDisableEffects(a.err, effects)
@@ -87,22 +116,13 @@ func (c *userDisable) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	u.Disabled = true
-	result := struct {
-		client.UserSummary
-		Disks []client.UserDisk
-	}{u, effects.Disks}
-	return a.say(result, "disabled %s; to undo: localsnap user enable %s", c.Name, argument(c.Name))
+	return a.say(userWithDisks{u, effects.Disks}, "disabled %s; to undo: localsnap user enable %s", c.Name, argument(c.Name))
 }
 
 func printDisableEffects(w io.Writer, effects client.CheckDisableUserReply) {
 	section := func(effect client.DiskEffect, heading string) {
 		disks := slices.DeleteFunc(slices.Clone(effects.Disks), func(d client.UserDisk) bool { return d.Effect != effect })
-		if len(disks) > 0 {
-			fmt.Fprintln(w, heading)
-		}
-		for _, d := range disks {
-			fmt.Fprintln(w, " ", userDiskText(d))
-		}
+		printDisks(w, heading, disks)
 	}
 	section(client.DiskStops, "These disks will stop:")
 	section(client.DiskContinues, "These disks cannot be stopped, because they need no credential of the user. Detach them on their machines:")
@@ -110,6 +130,15 @@ func printDisableEffects(w io.Writer, effects client.CheckDisableUserReply) {
 
 	for _, gap := range effects.Gaps {
 		fmt.Fprintln(w, "warning:", plain(gap))
+	}
+}
+
+func printDisks(w io.Writer, heading string, disks []client.UserDisk) {
+	if len(disks) > 0 {
+		fmt.Fprintln(w, heading)
+	}
+	for _, d := range disks {
+		fmt.Fprintln(w, " ", userDiskText(d))
 	}
 }
 
@@ -141,6 +170,9 @@ func (c *userEnable) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	fmt.Fprintf(a.err, "warning: the old tokens, login links and certificates of %s work again: revoke any that may have been stolen\n", word(c.Name))
-	u.Disabled = false
+	if u.Deletion != "" {
+		fmt.Fprintln(a.err, "note: the deletion was undone, but the disks that it has stopped must be attached again")
+	}
+	u.Disabled, u.Deletion, u.PurgeAt = false, "", 0
 	return a.say(u, "enabled %s", c.Name)
 }

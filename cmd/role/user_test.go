@@ -1,6 +1,7 @@
 package role
 
 import (
+	"bytes"
 	"fmt"
 	"log/slog"
 	"os"
@@ -8,12 +9,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/tunnel"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/internal/launch"
 )
@@ -119,5 +122,75 @@ func TestRevokedCertificateLosesItsNBDConnection(t *testing.T) {
 	polltest.Await(t, "the connection to end", func() bool { return !thiefReads() })
 	if !ownerReads() {
 		t.Error("the user's other certificate has lost its connection")
+	}
+}
+
+func TestDeletingAUserFencesItsDisksAndFreesItsName(t *testing.T) {
+	t.Parallel()
+	c := startDataCluster(t)
+	ctx := c.ctx
+	g := &Gateway{Dir: t.TempDir(), Servers: []address.Server{c.at}, NBD: address.Loopback(freePorts(t)), Identity: issueFor(t, c.ca, testDay, identity.Gateway)}
+	launch.Ready(t, &g.Ready, g.Run)
+	secret, hash := client.NewToken()
+	succeed(t, c.admin.CreateToken(ctx, client.CreateTokenRequest{Hash: hash, For: "root", Admin: true}))
+	c.admin.Token = secret
+
+	succeed(t, c.ann.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: "ann", File: "/v", Name: "s", All: true}))
+	_, err := c.bob.Clone(ctx, client.CloneRequest{User: "bob", File: "/v", Name: "s", Destination: "/guest"})
+	succeed(t, err)
+	disk, err := c.ann.CreateReservation(ctx, client.CreateReservationRequest{User: "ann", File: "/v", Machine: "m", Device: "d"})
+	succeed(t, err)
+
+	// The disk of a joined machine needs no credential of ann.
+	local := nbd.Client{Address: g.unix.Addr().String()}
+	joined, err := local.Open(ctx, disk.Export())
+	succeed(t, err)
+	defer joined.Close(true)
+	reads := func() bool { _, err := joined.Read(ctx, 0, 4096); return err == nil }
+	polltest.Await(t, "a read", reads)
+
+	former := issueFor(t, c.ca, testDay, identity.User)
+	succeed(t, c.admin.DeleteUser(ctx, client.DeleteUserRequest{For: "ann"}))
+	polltest.Await(t, "the fence", func() bool { return !reads() })
+
+	c.restart()
+	polltest.Await(t, "the end of the wait", func() bool {
+		_, err := c.server.node.Apply(ctx, fsm.Tick{Clock: uint64((time.Hour + 5*time.Minute).Microseconds())})
+		return err == nil
+	})
+	polltest.Await(t, "a free name", func() bool {
+		listed, err := c.admin.ListUsers(ctx, client.ListUsersRequest{})
+		return err == nil && !slices.ContainsFunc(listed.Users, func(u client.UserSummary) bool { return u.Name == "ann" })
+	})
+	freed := time.Now()
+	polltest.Await(t, "the drives to purge the image", func() (done bool) {
+		succeed(t, c.server.node.ReadLocal(func(s *fsm.State) error { done = len(s.Roots()) == 1; return nil }))
+		return done
+	})
+
+	guest, err := local.Open(ctx, "/guest")
+	succeed(t, err)
+	defer guest.Close(true)
+	if got, err := guest.Read(ctx, 1, int64(len(c.content))); err != nil || !bytes.Equal(got, c.content) {
+		t.Errorf("the guest's clone has lost its data: %v", err)
+	}
+
+	// A certificate has its time only to the second.
+	polltest.Await(t, "the next second", func() bool { return time.Now().Unix() > freed.Unix() })
+	succeed(t, c.admin.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/next", Size: 1}))
+	for id, isValid := range map[*identity.Identity]bool{former: false, issueFor(t, c.ca, testDay, identity.User): true} {
+		_, apiErr := userWith(t, id, c.at).ListFile(ctx, client.ListFileRequest{User: "ann", File: "/next"})
+		remote, nbdErr := nbd.Client{Address: g.NBD.String(), TLS: id.Reach("127.0.0.1", identity.Gateway)}.Open(ctx, "/next")
+		if nbdErr == nil {
+			remote.Close(true)
+		}
+		for _, err := range []error{apiErr, nbdErr} {
+			if refused := strings.Contains(fmt.Sprint(err), "deleted after this certificate"); refused == isValid || isValid && err != nil {
+				t.Errorf("the certificate is valid: %v, but got %v", isValid, err)
+			}
+		}
+	}
+	if _, err := c.ann.GetCaller(ctx, client.CallerRequest{}); err == nil {
+		t.Error("the former user's token works")
 	}
 }

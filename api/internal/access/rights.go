@@ -84,6 +84,8 @@ func (c Caller) CheckEnabled() error {
 	switch {
 	case c.disabled != "":
 		return apierror.Unauthenticated("user %s is disabled: ask an administrator", c.disabled)
+	case c.former != "":
+		return apierror.Unauthenticated("user %s was deleted after this certificate was issued: ask an administrator for a new one", c.former)
 	case c.suspended:
 		return ErrSuspended
 	}

@@ -18,14 +18,19 @@ func (r Request) subject() string {
 	return r.user
 }
 
-// checkTenantEnabled refuses a manager's change to a tenant that an administrator has disabled.
-func checkTenantEnabled(m Metadata, who access.Caller, user string) error {
+// checkTenantEnabled refuses a manager's change to a tenant that an administrator has disabled, or that is being deleted.
+// Only a repeated DeleteUser may succeed.
+func checkTenantEnabled(m Metadata, who access.Caller, action, user string) error {
 	if !who.Tenants.Matches(user) {
 		return nil
 	}
 
 	return m.Peek(func(s *fsm.State) error {
-		if s.Disabled(user) {
+		switch deleted := s.BeingDeleted(user); {
+		case deleted && action == "DeleteUser":
+		case deleted:
+			return apierror.New(client.InvalidUser, "user %s is being deleted, so your token cannot change it: the name is free once ListUsers no longer has it", user)
+		case s.Disabled(user):
 			return apierror.New(client.InvalidUser, "user %s is disabled, so your token cannot change it: ask an administrator", user)
 		}
 		return nil
@@ -38,7 +43,7 @@ func checkMayGive(ctx context.Context, m Metadata, owner string) error {
 	if !who.Oversees(owner) {
 		return apierror.New(client.InvalidUser, "only an administrator or a manager of %.64q can create a directory for that user", owner)
 	}
-	return checkTenantEnabled(m, who, owner)
+	return checkTenantEnabled(m, who, "CreateDir", owner)
 }
 
 // seesToken reports whether a caller may list and revoke a token. To a manager, all but the issued tokens of its

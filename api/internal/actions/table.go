@@ -154,6 +154,8 @@ var table = map[string]row{
 	"ListUsers":        {handle: listUsers, rights: access.AnyManager | access.Readers},
 	"CheckDisableUser": {handle: checkDisableUser, rights: access.Admins | access.Readers},
 	"DisableUser":      {handle: disableUser, rights: access.Admins, keyed: true, audit: notes("user %s was disabled", "For"), carriesNote: true},
+	"CheckDeleteUser":  {handle: checkDeleteUser, rights: access.Managers | access.Readers, tenant: "For"},
+	"DeleteUser":       {handle: deleteUser, rights: access.Managers, tenant: "For", keyed: true, audit: notes("user %s was deleted", "For"), carriesNote: true},
 	"EnableUser":       {handle: enableUser, rights: access.Admins, keyed: true, audit: notes("user %s was enabled", "For"), carriesNote: true},
 
 	"ProtectFile":   {handle: protectFile, rights: access.Admins, keyed: true, audit: notes("%.400s was protected", "File"), carriesNote: true},

@@ -21,7 +21,7 @@ func listUsers(p *params) operation {
 		answer := &client.UsersReply{Users: []client.UserSummary{}}
 		for _, u := range s.Users(p.now) {
 			if who.Oversees(u.Name) {
-				answer.Users = append(answer.Users, client.UserSummary(u))
+				answer.Users = append(answer.Users, renderUser(s, u, p.now))
 			}
 		}
 		return answer, nil
@@ -41,11 +41,12 @@ func disableUser(p *params) operation {
 }
 
 func checkMayDisable(ctx context.Context, c fsm.DisableUser) error {
-	if err := c.Check(); err != nil {
-		return err
-	}
-	if access.CallerOf(ctx).User == c.User {
-		return apierror.New(client.InvalidArgument, "you are authenticated as %s, and would lock yourself out: use another administrator's token", c.User)
+	return cmp.Or(c.Check(), checkNotCaller(ctx, c.User))
+}
+
+func checkNotCaller(ctx context.Context, user string) error {
+	if access.CallerOf(ctx).User == user {
+		return apierror.New(client.InvalidArgument, "you are authenticated as %s, and would lock yourself out: use another administrator's token", user)
 	}
 	return nil
 }

@@ -19,6 +19,9 @@ import (
 // skew is how far a new certificate is backdated, to tolerate clock skew.
 const skew = time.Hour
 
+// IssuedAt returns when a certificate was signed, to the second. Its validity begins earlier.
+func IssuedAt(cert *x509.Certificate) time.Time { return cert.NotBefore.Add(skew) }
+
 // NewAuthority creates a CA in dir, which must not already contain one. Its key allows
 // impersonating any machine or user of the cluster.
 func NewAuthority(dir string, valid time.Duration) error {
