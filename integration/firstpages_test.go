@@ -62,15 +62,28 @@ curl() {
 const afterControlPlanePage = `
 test "$(wc -l <rollbacks) $(sort -u rollbacks | wc -l)" = '2 1'
 test "$(jq -r .File disks.json | sort -u | wc -l)" = 200
-test -z "$(disks)"
-if api CreateFile 'User=other&File=/acme/intruder&Size=1' 2>refusal; then exit 1; fi
-grep '"Code":"-7"' refusal`
+test "$(disks | wc -l)" = 199
+api GetCaller | jq -e '.Admin == false'
+api ListFile 'User=t-acme&File=/cloud/t-acme/vm001' | jq -e '.FileInfos[0].Limit.IOPS == 5000'
+api GetSchedules 'User=t-acme' | jq -e '.TotalCount == 199'
+refused() {
+  if api "$@" 2>refusal; then exit 1; fi
+  grep '"Code":"-7"' refusal
+}
+refused CreateFile 'User=t-other&File=/cloud/t-acme/intruder&Size=1'
+refused CreateFile 'User=other&File=/outside&Size=1'
+refused CreateFile 'User=t-acme&File=/cloud/t-acme/late&Size=1'
+refused ListServers
+if localsnap volume list --token-file t-acme.token 2>refusal; then exit 1; fi
+grep 't-acme is disabled' refusal
+localsnap token create t-new --invite | grep .
+localsnap token revoke "$(cat t-acme.token)" | grep 'revoked a token of t-acme'`
 
 func TestControlPlanePage(t *testing.T) {
 	t.Parallel()
 	out := followPage(t, "use/control-plane.md", beforeControlPlanePage, afterControlPlanePage)
 
-	for _, want := range []string{"\n200 disks\n", "\n200 of 200 disks are independent\n"} { // a sample matches any number
+	for _, want := range []string{"\n200 disks\n", "\nt-acme: deletion pending\n", "\n200 of 200 disks are independent\n"} { // a sample matches any number
 		if !strings.Contains(out, want) {
 			t.Errorf("the output lacks %q:\n%s", want, out)
 		}
