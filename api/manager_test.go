@@ -166,6 +166,28 @@ func TestRevokedManagerLeavesItsTokens(t *testing.T) {
 	w.expect("foreign", "GetCaller", succeeds)
 }
 
+// A manager chooses the hashes of the tokens that it issues, so it can choose that of another manager's revoked token.
+func TestManagerCannotRevokeWhatAnotherHasIssued(t *testing.T) {
+	w := newManagerWorld(t)
+	other := hashOfSecret("other")
+	w.expect("boss", "CreateToken&For=u&ForUsers=u-*&Hash="+other, succeeds)
+	w.expect("other", "CreateToken&For=u-a&Hash="+hashOfSecret("foreign"), succeeds)
+	w.expect("boss", "RevokeToken&Hash="+other, succeeds)
+
+	w.expect("cloud", "CreateToken&For=t-a&Hash="+other, succeeds)
+	w.expect("cloud", "RevokeToken&WithIssued=1&Hash="+other, forbidden)
+	w.expect("cloud", "RevokeToken&Hash="+other, succeeds)
+	w.expect("foreign", "GetCaller", succeeds)
+}
+
+func TestQuotaNeedsAValidName(t *testing.T) {
+	w := newManagerWorld(t)
+	w.expect("cloud", "SetQuota&For=t-a%20&Size=3", "ends with a space")
+
+	w.must(t, fsm.SetQuota{User: "t-a ", Quota: 1 << 30})
+	w.expect("cloud", "SetQuota&For=t-a%20&Size=0", succeeds)
+}
+
 func TestManagerCreatesItsTenantsDirectories(t *testing.T) {
 	w := newManagerWorld(t)
 	w.expect("boss", "CreateToken&For=t-a&Hash="+hashOfSecret("a"), succeeds)
@@ -249,7 +271,7 @@ func TestPageTreatsManagerAsUser(t *testing.T) {
 
 	for _, path := range []string{"/", "/volumes", "/users", "/tokens", "/quotas", "/events", "/schedules", "/shares", "/backups"} {
 		_, text, at := manager.get(path)
-		checkPage(t, path, text, nil, []string{"outsider", "disk-of", "boss"})
+		checkPage(t, path, text, nil, []string{"outsider", "disk-of", "boss", "/do/create-token", "/do/revoke-token", "/do/disable-user"})
 		if strings.Contains(at, "/login") {
 			t.Fatal("the manager is not logged in")
 		}

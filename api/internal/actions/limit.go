@@ -2,6 +2,7 @@ package actions
 
 import (
 	"context"
+	"errors"
 	"math"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -44,18 +45,27 @@ func setQuota(p *params) operation {
 	if p.has("Used") {
 		space.Quota = p.number("Used", math.MaxUint32, 0) << 30
 	}
-	switch {
-	case !p.has("Used") && p.has("Size"):
-		return just(size)
-	case !p.has("Size") && p.has("Used"):
-		return just(space)
-	}
-	return func(ctx context.Context, m Metadata) (reply, error) {
+
+	set := func(ctx context.Context, m Metadata) (reply, error) {
 		if _, err := m.Do(ctx, size); err != nil {
 			return nil, err
 		}
 		return just(space)(ctx, m)
 	}
+	switch {
+	case !p.has("Used") && p.has("Size"):
+		set = just(size)
+	case !p.has("Size") && p.has("Used"):
+		set = just(space)
+	}
+
+	exists := func(s *fsm.State) error {
+		if warning := s.WarnOfUnknown(size.User); warning != "" {
+			return errors.New(warning)
+		}
+		return nil
+	}
+	return naming(fsm.CheckNewUser(size.User), exists, set)
 }
 
 func listQuotas(*params) operation {

@@ -144,13 +144,21 @@ func revokeToken(p *params) operation {
 	given, withIssued := p.required("Hash"), p.flag("WithIssued")
 	return func(ctx context.Context, m Metadata) (reply, error) {
 		c := fsm.RevokeToken{WithIssued: withIssued}
+		who := access.CallerOf(ctx)
 		var answer client.Reply
 		err := m.Read(ctx, func(s *fsm.State) error {
 			var known bool
 			c.Hash, known = findSecret(s, given, withIssued)
-			if !known || !seesToken(access.CallerOf(ctx), s.Token(c.Hash)) {
+			if !known || !seesToken(who, s.Token(c.Hash)) {
 				return apierror.New(client.NotExist, "parameter Hash is neither a token nor the whole hash of one, so nothing was revoked: ListTokens has the hashes of the valid tokens")
 			}
+
+			// A manager can give a tenant's token the hash of another manager's revoked token. It would then revoke
+			// the tokens of that manager's tenants.
+			if withIssued && !who.MayAdminister() {
+				return apierror.New(client.InvalidUser, "only an administrator may set WithIssued: omit it to revoke a tenant's token")
+			}
+
 			if plainClient, found := s.Address().ClientsByToken()[c.Hash]; found {
 				answer.Warnings = vip.StillAdmitted(plainClient)
 			}
