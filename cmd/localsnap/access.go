@@ -226,8 +226,8 @@ func (a *access) ask(ctx context.Context, request func(context.Context) error) e
 	if a.hasCertificate && needsAuthentication(err) { // a server would have seen the certificate
 		return fmt.Errorf("%w; a load balancer does not pass your certificate on, so use a token: run localsnap login, or add --token-file", err)
 	}
-	if namesWrongOwner(err) && a.mayActAsOthers(limited) {
-		return fmt.Errorf("%w; specify the owner with --user, or use --user root", err)
+	if namesWrongOwner(err) {
+		return a.adviseOwner(limited, err)
 	}
 	if client.IsSuspended(err) || awaitsAcceptance(err) {
 		return suspendedError{err}
@@ -250,10 +250,18 @@ func needsAuthentication(err error) bool {
 	return ok && strings.HasPrefix(refused.Detail, "authentication required")
 }
 
-// mayActAsOthers reports whether --user has an effect: the caller is an administrator, or needs no authentication.
-func (a *access) mayActAsOthers(ctx context.Context) bool {
+// adviseOwner adds advice on --user to a refusal that names the wrong owner, if the caller may act as other users.
+func (a *access) adviseOwner(ctx context.Context, refusal error) error {
 	who, err := a.api.GetCaller(ctx, client.CallerRequest{})
-	return err == nil && (who.Admin || who.User == "")
+	switch {
+	case err != nil:
+		return refusal
+	case who.Admin, who.User == "":
+		return fmt.Errorf("%w; specify the owner with --user, or use --user root", refusal)
+	case who.ForUsers != "":
+		return fmt.Errorf("%w; if it belongs to one of your tenants, specify the owner with --user", refusal)
+	}
+	return refusal
 }
 
 // get calls ask for a request that returns a reply.

@@ -21,7 +21,7 @@ type volumeLimit struct {
 
 func (*volumeLimit) Help() string {
 	return `The limit is shared by all clients of the volume, and takes effect within a second, also for open connections. New clones inherit it.
-Only administrators may set it. For example:
+Only an administrator or the owner's manager may set it. For example:
 
   localsnap volume limit /vol --iops 500 --bandwidth 100M --burst 10s
   localsnap volume limit /vol --none`
