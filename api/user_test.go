@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -81,6 +82,39 @@ func TestLeaderKnowsTheSender(t *testing.T) {
 					t.Errorf("the reply and the log lack %q:\n%s", want, got)
 				}
 			}
+		}
+	}
+}
+
+// The leader sees only the follower's certificate, so the follower must tell it when the user's was issued.
+func TestFormerUsersCertificateFailsBehindAFollower(t *testing.T) {
+	w, ca := newShareWorld(t), newAuthority(t)
+	leader := &Server{Metadata: w.world, Identity: ca.server(t)}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	launch.Run(t, func(ctx context.Context) error { return leader.Run(ctx, l) })
+	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: ca.server(t)}).service(nil)
+	defer follower.peers.CloseIdleConnections()
+
+	for user, c := range map[string]struct {
+		freed time.Time
+		reply string
+	}{
+		"next":   {time.Now().Add(-time.Minute), succeeds},
+		"former": {time.Now().Add(time.Minute), "deleted after this certificate"},
+	} {
+		step := fsm.AdvanceUserDeletion{User: user, Clock: uint64((24 * time.Hour).Microseconds()), Time: uint64(c.freed.UnixMicro())}
+		w.must(t, fsm.DeleteUser{User: user})
+		w.must(t, step) // the purge
+		w.must(t, step) // the name becomes free
+
+		r := httptest.NewRequest(http.MethodGet, servicePath+"?Version=1&Action=GetCaller", nil)
+		r.TLS = ca.shown(t, identity.User, user)
+		r.Header.Set(headerIssued, "2100-01-01T00:00:00Z") // only a server may name the time
+		if got := body(t, do(follower.routes(), r)); !strings.Contains(got, c.reply) {
+			t.Errorf("the %s user got %s, want %s", user, got, c.reply)
 		}
 	}
 }

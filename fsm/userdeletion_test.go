@@ -126,6 +126,14 @@ func TestSomeUsersCannotBeDeleted(t *testing.T) {
 	s.refuses("acts for other users", DeleteUser{User: "ops"}, DeleteUser{User: "cloud"}, DeleteUser{User: "web"})
 }
 
+// The nodes would create another token for such a client.
+func TestUserOfPlainClientCannotBeDeleted(t *testing.T) {
+	f := withPlainClient(t)
+	refused(t, f, DeleteUser{User: "ann"}, BadStatus)
+
+	do(t, f, AllowClient{Network: testClient}, DeleteUser{User: "ann"})
+}
+
 func TestUndoOfUserDeletionAttachesNothing(t *testing.T) {
 	s := newUserScene(t)
 	writer := s.do(Attach{Path: "/gold"}).(Grant).Attachment
