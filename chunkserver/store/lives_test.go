@@ -131,7 +131,7 @@ func (r *run) compareLives(v *modelVolume) {
 	simplify := func(lives space.Lives) space.Lives {
 		simple := make(space.Lives)
 		for life, n := range lives {
-			life.Owners = 0
+			life.Owners, life.Rank = 0, space.Unranked
 			if !exact && len(of.Turns) > 0 {
 				life = space.Life{}
 			}
@@ -187,14 +187,17 @@ func TestSpaceQueriesFollowChanges(t *testing.T) {
 
 	r.flatten(2, frozen(1, 1, nil))
 	r.reopen()
-	shared := space.Lives{{From: 1}: 98, {From: 1, Owners: 2}: 1, {From: 1, Until: until(2, 3), Owners: 2}: 1, {From: 2}: 1, {From: 3}: 1}
+	shared := space.Lives{
+		{From: 1}: 98, {From: 2}: 1, {From: 3}: 1,
+		{From: 1, Owners: 2, Rank: space.First}: 1, {From: 1, Until: until(2, 3), Owners: 2, Rank: space.First}: 1,
+	}
 	expect(parent, 1, shared)
-	expect(Whole{ID: 2}, 2, space.Lives{{Owners: 2}: 2}) // it also reads the first owner
+	expect(Whole{ID: 2}, 2, space.Lives{{Owners: 2, Rank: space.Later}: 2}) // it also reads the first owner
 	r.reopen()
 	expect(parent, 0, shared)
 
 	r.apply(writeOp(chunk.Ref{Volume: 2}, 2, 0, stamped(4, 1)))
-	expect(Whole{ID: 2}, 0, space.Lives{{Owners: 2}: 1, {Until: until(2)}: 1, {From: 2}: 1}) // the total is right before a checkpoint
+	expect(Whole{ID: 2}, 0, space.Lives{{Owners: 2, Rank: space.Later}: 1, {Until: until(2)}: 1, {From: 2}: 1}) // the total is right before a checkpoint
 
 	_, since := r.Altered(0)
 	r.apply(deletion(chunk.Ref{Volume: 2}))
