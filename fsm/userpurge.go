@@ -113,7 +113,8 @@ func (d *deletionStep) endReservations() bool {
 func (d *deletionStep) revokeAttachments() bool {
 	var next []Attachment
 	for a := range d.AttachmentsFrom(d.NextID) {
-		if next = append(next, a); len(next) == attachmentsPerStep {
+		next = append(next, a)
+		if len(next) == attachmentsPerStep {
 			break
 		}
 	}
@@ -249,7 +250,8 @@ func (s *State) checkLeft(v Volume) error {
 func (d *deletionStep) flattenForeignClones(v Volume) {
 	var first []chunk.VolumeID
 	for id := range d.dependents(v) {
-		if first = append(first, id); len(first) == deletionRecords {
+		first = append(first, id)
+		if len(first) == deletionRecords {
 			break
 		}
 	}

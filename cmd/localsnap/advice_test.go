@@ -62,7 +62,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	for _, command := range []string{
 		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap node serve --help", "localsnap gateway --help",
 		"localsnap chunkserver list", "localsnap reservation list", "localsnap schedule list --late",
-		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top", "localsnap status",
+		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top", "localsnap status", "localsnap user list",
 		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
 		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help", "localsnap backup create --help",
 	} {
