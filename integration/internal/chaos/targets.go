@@ -60,7 +60,7 @@ func targets(releases []string) []target {
 		all = append(all, upgradeFrom(release))
 	}
 	all = append(all,
-		fixed("scale", 7, goTest(nemesis, "TestScale TestSlowDisk", "-scale")),
+		fixed("scale", 11, goTest(nemesis, "TestScale TestSlowDisk", "-scale"), goTest("cluster/coordinator", "TestDeletionOfLargeUser", "-large-user 50000")),
 		fixed("measurements", 6, goTest("chunkserver", "TestResyncCost TestLostJournalCost", "-resync-chunks 2000 -recovery-mib 256"),
 			simulation("TestGrowth", "-growth"), goTest(nemesis, "TestStorageNetworkRate", "-scale")),
 		fixed("failover", 14, failovers("-failover-servers 5 -failover-hold 13s")), // longer than all timeouts of servers and balancers
