@@ -55,7 +55,7 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 	t.Log("== a save refuses a disk that lies under another one")
 	o.sh(
 		"pause --save && localsnap run $driver --mount /srv/other /image --background --expires-in 1h && remember",
-		"resume 'mount --bind /srv/other /srv/db'; [ $? = 125 ] && grep 'two jobs' said",
+		"resume 'mount --bind /srv/other /srv/db'; [ $? = 125 ] && grep 'mounted over it' said",
 		"umount /srv/db && umount -l /srv/db && localsnap detach /srv/other && unsaved",
 	)
 
