@@ -49,18 +49,25 @@ func (l logLines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// The leader logs the credential and the peer, and refuses a disabled user, also behind a follower.
-func TestLeaderKnowsTheSender(t *testing.T) {
-	w, ca, log := newShareWorld(t), newAuthority(t), make(logLines, 1)
-	w.must(t, fsm.DisableUser{User: "eve", Disable: true})
-	leader := &Server{Metadata: w.world, Identity: ca.server(t), Log: slog.New(slog.NewTextHandler(log, nil))}
+// startWithFollower runs leader, and returns a follower with the identity id that forwards requests to it.
+func startWithFollower(t *testing.T, leader *Server, id *identity.Identity) *service {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	launch.Run(t, func(ctx context.Context) error { return leader.Run(ctx, l) })
-	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: ca.server(t)}).service(nil)
-	defer follower.peers.CloseIdleConnections()
+
+	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: id}).service(nil)
+	t.Cleanup(follower.peers.CloseIdleConnections)
+	return follower
+}
+
+// The leader logs the credential and the peer, and refuses a disabled user, also behind a follower.
+func TestLeaderKnowsTheSender(t *testing.T) {
+	w, ca, log := newShareWorld(t), newAuthority(t), make(logLines, 1)
+	w.must(t, fsm.DisableUser{User: "eve", Disable: true})
+	leader := &Server{Metadata: w.world, Identity: ca.server(t), Log: slog.New(slog.NewTextHandler(log, nil))}
+	follower := startWithFollower(t, leader, ca.server(t))
 
 	ann, eve := ca.shown(t, identity.User, "ann"), ca.shown(t, identity.Admin, "eve")
 	for _, c := range []struct {
@@ -90,13 +97,7 @@ func TestLeaderKnowsTheSender(t *testing.T) {
 func TestFormerUsersCertificateFailsBehindAFollower(t *testing.T) {
 	w, ca := newShareWorld(t), newAuthority(t)
 	leader := &Server{Metadata: w.world, Identity: ca.server(t)}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	launch.Run(t, func(ctx context.Context) error { return leader.Run(ctx, l) })
-	follower := (&Server{Metadata: &member{leader: l.Addr().String()}, Identity: ca.server(t)}).service(nil)
-	defer follower.peers.CloseIdleConnections()
+	follower := startWithFollower(t, leader, ca.server(t))
 
 	for user, c := range map[string]struct {
 		freed time.Time

@@ -63,7 +63,8 @@ func (p provisioner) wantListed(want ...string) {
 	}
 
 	slices.Sort(got)
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		p.Fatalf("the driver lists %q, want %q", got, want)
 	}
 }
