@@ -117,10 +117,15 @@ func (s *Store) saveCheckpoint(last bool) (unchanged bool, err error) {
 		return false, err
 	}
 	s.journal.Checkpointed(backlog)
-	s.mover.Cover(segment)
+	s.cover(segment, c.Journal.First)
 	s.log.Debug("checkpoint", "first segment", c.Journal.First)
 	return changes.Empty(), nil
 }
+
+// cover ends the backlog of a journal device before a segment that a checkpoint has reached. first is the oldest segment
+// that the checkpoint retains. Appends continue between keepTails and the capture, so the checkpoint can retain more
+// than maxKept segments. The further ones remain backlog, because the device has no other files for them.
+func (s *Store) cover(reached, first uint64) { s.mover.Cover(min(reached, first+maxKept)) }
 
 // awaitWriteBack waits until the closed batch is written. A patient checkpoint lets the batch keep
 // its pace for a while. Hurrying a hard disk slows its clients, and each replica would do that at

@@ -475,6 +475,31 @@ func TestJournalStaysWithinItsFiles(t *testing.T) {
 	}
 }
 
+// Appends overtake a checkpoint that has copied the old uncommitted entries, so it retains more segments than usual.
+func TestOvertakenCheckpointLeavesRoomOnDevice(t *testing.T) {
+	r := newDeviceRig(t, ssd, func(o *Options) { o.CheckpointBytes = -1 })
+	r.disks[ssd].Occupy(true)
+	writeUntilFull := func() {
+		for _, full := r.mover.DeviceLoad(); !full; _, full = r.mover.DeviceLoad() {
+			r.write(1)
+		}
+	}
+	stuck := client{Store: r.Store, copyset: 1} // its entry is never committed
+	stuck.must(t, writeOp(chunk.Ref{Volume: 2}, 1, 0, filled(1, 1)))
+
+	for range 3 {
+		must(t, r.keepTails())
+		writeUntilFull()
+		must(t, r.checkpoint(false))
+		writeUntilFull()
+
+		r.crash(seeded(t))
+		r.open()
+		writeUntilFull()
+		must(t, r.Checkpoint(t.Context()))
+	}
+}
+
 // A journal returns to its device after each clean stop, even if other programs take all space that becomes free.
 func TestJournalReturnsToFullDevice(t *testing.T) {
 	r := newDeviceRig(t, ssd)

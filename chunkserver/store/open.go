@@ -256,7 +256,7 @@ func (s *Store) start() error {
 			return err
 		}
 	}
-	s.mover.Cover(saved.Journal.Saved.Segment)
+	s.cover(saved.Journal.Saved.Segment, saved.Journal.First)
 	if err := s.recover(saved); err != nil {
 		return err
 	}
