@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -58,7 +59,10 @@ func TestHolesAreFilled(t *testing.T) {
 
 // On a disk whose only free space is holes, even whole parts are admitted and stored.
 func TestHolesTakeAnyWrite(t *testing.T) {
-	t.Parallel()
+	synctest.Test(t, holesTakeAnyWrite)
+}
+
+func holesTakeAnyWrite(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.ReserveBytes = 8 << 20 })
 	for i := range 4 {
 		r.apply(writeOp(ref10, 1, i*mib, distinct(1, mib)))
@@ -68,12 +72,15 @@ func TestHolesTakeAnyWrite(t *testing.T) {
 	}
 	r.save()
 	r.save()
+	// In this simulated second, the journal finishes preallocating its next segment. That would otherwise use the space that is left.
+	time.Sleep(time.Second)
 	r.disk.Leave(7 << 20) // with the reserve file, exactly the reserve
 	before, other := r.allocated(files.SlotFile), chunk.Ref{Volume: 2}
 	for i := range 2 {
 		must(t, r.Admit(chunk.MaxOp))
 		r.apply(writeOp(other, 1, i*mib, distinct(1000, mib)))
 		r.save()
+		synctest.Wait()
 	}
 	if after := r.allocated(files.SlotFile); after != before {
 		t.Errorf("the data file grew from %d to %d blocks", before, after)

@@ -82,3 +82,17 @@ func TestStarvedStoreTakesCheckpoint(t *testing.T) {
 		}
 	})
 }
+
+// A client may send its next write as soon as it has the reply. The space of the previous one must not count twice then.
+func TestAcknowledgedWriteCountsOnce(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	load := make(chan chunk.Room, 1)
+	entry := chunk.Entry{Epoch: 1, LSN: 1, Op: writeOp(ref10, 1, 0, distinct(1, mib))}
+
+	must(t, appendLent(r.Store, entry, func(error) { load <- r.journal.Load() }))
+
+	if got := <-load; got != (chunk.Room{}) {
+		t.Errorf("at the reply, the journal still claims %+v", got)
+	}
+}

@@ -385,6 +385,8 @@ func (j *Journal) execute(items []*item, do Duties) {
 	for _, it := range items {
 		bytes += it.queued
 		err := do.Execute(&it.Record)
+		// The callback lets the client send its next write. By then this record's space must not count twice.
+		j.queue.applied(it)
 		it.op.Unpin()
 		if it.done != nil {
 			it.done(err)

@@ -107,7 +107,6 @@ type queue struct {
 	mu      sync.Mutex
 	waiting []*item
 	bytes   int64                         // accepted and not yet released
-	items   int                           // number of items counted in bytes
 	held    bool                          // appends are blocked
 	ends    map[chunk.CopysetID]chunk.LSN // Invariant: the last accepted LSN of each copyset
 	err     error                         // why the queue is closed
@@ -117,6 +116,9 @@ type queue struct {
 	passed bool // the last batch held small items that overtook a large one
 
 	fresh atomic.Bool // an item became ready, or err was set, since the last call of next
+
+	// The accepted items that are not yet applied, and their size.
+	unappliedItems, unappliedBytes atomic.Int64
 }
 
 const (
@@ -192,10 +194,13 @@ func (q *queue) insist(it *item) error {
 
 // push appends items to the queue. mu must be held.
 func (q *queue) push(items []*item) {
+	var bytes int64
 	for _, it := range items {
-		q.bytes += it.queued
+		bytes += it.queued
 	}
-	q.items += len(items)
+	q.bytes += bytes
+	q.unappliedBytes.Add(bytes)
+	q.unappliedItems.Add(int64(len(items)))
 	q.waiting = append(q.waiting, items...)
 	q.fresh.Store(true)
 }
@@ -309,10 +314,15 @@ func (q *queue) spareList(items []*item) {
 	}
 }
 
+// applied stops counting an item's space in the result of load.
+func (q *queue) applied(it *item) {
+	q.unappliedBytes.Add(-it.queued)
+	q.unappliedItems.Add(-1)
+}
+
 // release returns a batch's bytes to the queue's budget. The caller must not use items afterward.
 func (q *queue) release(items []*item, bytes int64) {
 	q.mu.Lock()
-	q.items -= len(items)
 	q.bytes -= bytes
 	clear(items)
 	q.spareList(items[:0])
@@ -353,9 +363,7 @@ func (q *queue) wake() {
 
 // load returns an upper bound on the space needed to apply the accepted items.
 func (q *queue) load() chunk.Room {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return chunk.Room{Bytes: uint64(q.bytes), Files: uint64(q.items)}
+	return chunk.Room{Bytes: uint64(q.unappliedBytes.Load()), Files: uint64(q.unappliedItems.Load())}
 }
 
 // grows reports whether applying the item may allocate space.
