@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"sort"
 	"sync"
 
@@ -28,25 +29,44 @@ type Guard struct {
 	root     uint64
 	free     []byte          // ascending u64 page numbers; nil if unknown
 	checked  map[uint64]bool // whether the page lists buckets
-	recent   []leafRange     // that Path has checked, oldest first
+	trees    []*guardedTree  // the buckets that Path has visited
 }
 
-// maxRecentLeaves bounds Guard.recent. A transaction tends to alternate between a few leaves.
-const maxRecentLeaves = 24
+// A guardedTree is the part of a bucket that a Guard has checked.
+type guardedTree struct {
+	bucket string
+	root   uint64      // 0 if the bucket is missing, or was checked with the page that holds it
+	leaves []leafRange // in the order of their keys
+	latest int         // the position in leaves that has matched last
+}
+
+// maxKnownLeaves bounds guardedTree.leaves, so that an insertion stays cheap.
+const maxKnownLeaves = 256
 
 // A leafRange holds the keys in [from, to) of a bucket. A nil bound is open.
 type leafRange struct {
-	bucket    string
 	from, to  []byte
 	neighbors bool // the adjacent pages are checked too
 }
 
-// covers reports whether the checks of l include those for a key.
-func (l *leafRange) covers(bucket string, key []byte, neighbors bool) bool {
-	if l.bucket != bucket || neighbors && !l.neighbors {
-		return false
+// compare returns 0 if l holds a key, and otherwise whether l is before or after that key.
+func (l leafRange) compare(key []byte) int {
+	switch {
+	case l.to != nil && bytes.Compare(l.to, key) <= 0:
+		return -1
+	case bytes.Compare(l.from, key) > 0:
+		return 1
 	}
-	return bytes.Compare(key, l.from) >= 0 && (l.to == nil || bytes.Compare(key, l.to) < 0)
+	return 0
+}
+
+// find sets t.latest to the position of the leaf that holds a key, or at which that leaf belongs.
+func (t *guardedTree) find(key []byte) (found bool) {
+	if t.latest < len(t.leaves) && t.leaves[t.latest].compare(key) == 0 {
+		return true
+	}
+	t.latest, found = slices.BinarySearchFunc(t.leaves, key, leafRange.compare)
+	return found
 }
 
 // guards maps each open *bbolt.Tx to its Guard, if it has one.
@@ -134,51 +154,66 @@ func (g *Guard) anyFree(first uint64, n int) bool {
 // Path checks the pages that lead to a key of a bucket. If neighbors is set, it also checks those
 // that a cursor reaches by one step from there, and those with which a deletion merges them.
 func (g *Guard) Path(bucket string, key []byte, neighbors bool) {
-	for i := len(g.recent) - 1; i >= 0; i-- {
-		if g.recent[i].covers(bucket, key, neighbors) {
-			return
+	t := g.tree(bucket)
+	if t.root == 0 {
+		return
+	}
+	known := t.find(key)
+	if known && (t.leaves[t.latest].neighbors || !neighbors) {
+		return
+	}
+
+	checked := g.checkPath(t.root, key, neighbors)
+	switch {
+	case known:
+		t.leaves[t.latest] = checked
+	case len(t.leaves) == maxKnownLeaves:
+		t.leaves, t.latest = append(t.leaves[:0], checked), 0
+	default:
+		t.leaves = slices.Insert(t.leaves, t.latest, checked)
+	}
+}
+
+// tree returns the checked part of a bucket. The first call checks the pages that lead to that bucket.
+func (g *Guard) tree(bucket string) *guardedTree {
+	for _, t := range g.trees {
+		if t.bucket == bucket {
+			return t
 		}
 	}
 
-	from, to := g.checkPath(bucket, key, neighbors)
-	if len(g.recent) == maxRecentLeaves {
-		g.recent = g.recent[:0]
+	t := &guardedTree{bucket: bucket}
+	leaf := g.descend(g.root, []byte(bucket), false, true, false).leaf
+	if i := leaf.search([]byte(bucket)); i < leaf.count() && string(leaf.key(i)) == bucket {
+		t.root = le.Uint64(leaf.value(i))
 	}
-	g.recent = append(g.recent, leafRange{bucket: bucket, from: from, to: to, neighbors: neighbors})
+	g.trees = append(g.trees, t)
+	return t
 }
 
-// checkPath implements Path, and returns the bounds of the key's leaf.
-func (g *Guard) checkPath(bucket string, key []byte, neighbors bool) (from, to []byte) {
-	leaf, _, _ := g.descend(g.root, []byte(bucket), false, true, false)
-	i := leaf.search([]byte(bucket))
-	if i == leaf.count() || string(leaf.key(i)) != bucket {
-		return nil, nil
+// checkPath implements Path for the tree below root.
+func (g *Guard) checkPath(root uint64, key []byte, neighbors bool) leafRange {
+	d := g.descend(root, key, false, false, neighbors)
+	if neighbors && d.from != nil && !d.checkedPrevious {
+		g.descend(root, d.from, true, false, false)
 	}
-	root := le.Uint64(leaf.value(i))
-	if root == 0 {
-		return nil, nil // it was checked with the page that holds it
+	if neighbors && d.to != nil && !d.checkedNext {
+		g.descend(root, d.to, false, false, false)
 	}
-	_, from, to = g.descend(root, key, false, false, neighbors)
-	if neighbors && from != nil {
-		g.descend(root, from, true, false, false)
-	}
-	if neighbors && to != nil {
-		g.descend(root, to, false, false, false)
-	}
-	return from, to
+	return leafRange{d.from, d.to, neighbors}
 }
 
 // Bucket checks the pages that bbolt reads to open a bucket.
-func (g *Guard) Bucket(name string) { g.descend(g.root, []byte(name), false, true, false) }
+func (g *Guard) Bucket(name string) { g.tree(name) }
 
 // Buckets checks the pages that list the buckets, and returns their names.
 func (g *Guard) Buckets() (names []string) {
 	for key := []byte{}; key != nil; {
-		var leaf page
-		leaf, _, key = g.descend(g.root, key, false, true, false)
-		for i := range leaf.count() {
-			names = append(names, string(leaf.key(i)))
+		d := g.descend(g.root, key, false, true, false)
+		for i := range d.leaf.count() {
+			names = append(names, string(d.leaf.key(i)))
 		}
+		key = d.to
 	}
 	return names
 }
@@ -186,10 +221,17 @@ func (g *Guard) Buckets() (names []string) {
 // maxDepth exceeds the depth of any tree, since a branch has at least two children.
 const maxDepth = 64
 
-// descend returns the leaf for key, or for the keys just before it, and the bounds of that leaf. top
-// is set for the tree that lists the buckets.
-func (g *Guard) descend(id uint64, key []byte, before, top, siblings bool) (p page, from, to []byte) {
-	p = g.node(id, nil, nil, top)
+// A descent is the end of a path through a tree.
+type descent struct {
+	leaf     page
+	from, to []byte // the bounds of the leaf's keys
+
+	checkedPrevious, checkedNext bool // the adjacent leaf has the same parent, and was checked as a sibling
+}
+
+// descend finds the leaf for key, or for the keys just before it. top is set for the tree that lists the buckets.
+func (g *Guard) descend(id uint64, key []byte, before, top, siblings bool) (d descent) {
+	p := g.node(id, nil, nil, top)
 	for depth := 0; p.kind() == branch; depth++ {
 		require(depth < maxDepth, id, "is the root of a cycle")
 		i := p.search(key)
@@ -200,20 +242,23 @@ func (g *Guard) descend(id uint64, key []byte, before, top, siblings bool) (p pa
 			if i+1 < p.count() {
 				return p.key(i + 1)
 			}
-			return to
+			return d.to
 		}
-		for _, sibling := range [...]int{i - 1, i + 1} {
-			if siblings && sibling >= 0 && sibling < p.count() {
-				g.node(p.child(sibling), p.key(sibling), end(sibling), top)
-			}
+
+		checkSibling := func(i int) (isLeaf bool) {
+			exists := i >= 0 && i < p.count()
+			return siblings && exists && g.node(p.child(i), p.key(i), end(i), top).kind() == leaf
 		}
-		to = end(i)
+		d.checkedPrevious, d.checkedNext = checkSibling(i-1), checkSibling(i+1)
+
+		d.to = end(i)
 		if i > 0 {
-			from = p.key(i)
+			d.from = p.key(i)
 		}
-		p = g.node(p.child(i), p.key(i), to, top)
+		p = g.node(p.child(i), p.key(i), d.to, top)
 	}
-	return p, from, to
+	d.leaf = p
+	return d
 }
 
 // node returns a checked branch or leaf. Unless they are nil, its first key must be first, and its

@@ -3,8 +3,10 @@ package bolt
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"go.etcd.io/bbolt"
@@ -83,6 +85,52 @@ func TestGuardFindsCorruption(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+// A cursor can step to an adjacent leaf, also to one with another parent. No earlier call may make a Guard skip one.
+func TestGuardChecksAdjacentLeaves(t *testing.T) {
+	t.Parallel()
+	const name, keys = "deep", 3000
+	key := func(i int) []byte { return fmt.Appendf(nil, "%0200d", i) }
+	db, rng := openStored(t, filepath.Join(t.TempDir(), "file")), testseed.Rand(t, 0)
+	defer db.Close()
+	must(t, db.Update(func(tx *bbolt.Tx) error {
+		b, err := tx.CreateBucket([]byte(name))
+		for i := 0; i < keys && err == nil; i++ {
+			err = b.Put(key(i), nil)
+		}
+		return err
+	}))
+
+	must(t, db.View(func(tx *bbolt.Tx) error {
+		all, leaves := MemoryGuard(tx), make([]uint64, keys)
+		for i := range leaves {
+			leaves[i] = le.Uint64(all.descend(all.tree(name).root, key(i), false, false, false).leaf)
+		}
+		if count := len(slices.Compact(slices.Clone(leaves))); count <= maxKnownLeaves {
+			t.Errorf("the tree has only %d leaves", count)
+		}
+
+		var g *Guard
+		for step := range 4 * keys {
+			if step%keys == 0 || step < keys/2 { // a new Guard has checked no neighbor by chance
+				g = MemoryGuard(tx)
+			}
+			i, neighbors := rng.IntN(keys), rng.IntN(2) == 0
+			g.Path(name, key(i), neighbors)
+
+			reachable := leaves[i : i+1]
+			if neighbors {
+				reachable = leaves[max(0, i-1):min(keys, i+2)]
+			}
+			for _, id := range reachable {
+				if _, checked := g.checked[id]; !checked {
+					t.Fatalf("step %d to key %d has not checked page %d", step, i, id)
+				}
+			}
+		}
+		return nil
+	}))
 }
 
 // bbolt keeps its write lock if a rollback cannot read the freelist. The next Update must not wait.
