@@ -277,6 +277,18 @@ func TestFullPrimaryBetweenTwo(t *testing.T) {
 	}
 }
 
+// A full member finishes its resync while the primary fails. It cannot be both the next primary and the syncing
+// member that justifies the others' departure.
+func TestFullMemberIsNotResyncedByItself(t *testing.T) {
+	t.Parallel()
+	config := testConfig("iis")
+	o := outlook{copies: copies, chunkservers: seen("ppF"), reports: map[chunk.CopysetID]wire.Report{0: {Epoch: config.Epoch, Synced: []chunk.ChunkserverID{3}}}}
+	o.chunkservers[1], o.chunkservers[2] = serverStatus{standing: away}, serverStatus{standing: away}
+	if next, ok := o.decide(config); ok && next.Member(next.Primary).State != chunk.InSync {
+		t.Errorf("the next primary is not in sync: %+v", next)
+	}
+}
+
 // TestCutOff: of the links of one that is cut off, the leader hears one after the
 // other, in any order. The other two must be left in the end.
 func TestCutOff(t *testing.T) {
@@ -501,8 +513,9 @@ func (w *walk) step() {
 // lead is a pass of the leader, to which each call succeeds with a chance.
 func (w *walk) lead(chance float64) {
 	o := outlook{copies: copies, chunkservers: make(map[chunk.ChunkserverID]serverStatus), suspects: make(map[copyID]chunk.Epoch), behind: make(map[copyID]bool)}
-	for id, n := range w.chunkservers {
-		switch {
+	ids := slices.Sorted(maps.Keys(w.chunkservers)) // the order of a map would make the seed meaningless
+	for _, id := range ids {
+		switch n := w.chunkservers[id]; {
 		case n.up && w.rng.Float64() < chance:
 			o.chunkservers[id] = serverStatus{standing: present, incarnation: n.run, space: either(w.rng.IntN(8) == 0, full, tight), trust: either(w.rng.IntN(4) == 0, inBackoff, keepsUp)}
 			if w.rng.Float64() > chance && w.rng.IntN(2) == 0 {
@@ -513,7 +526,7 @@ func (w *walk) lead(chance float64) {
 		}
 	}
 	report := wire.Report{Epoch: w.config.Epoch}
-	for id := range w.chunkservers {
+	for _, id := range ids {
 		if w.needed[id] && w.rng.Float64() < chance {
 			report.Synced = append(report.Synced, id)
 		}

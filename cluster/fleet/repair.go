@@ -170,7 +170,10 @@ func (r *roster) justify(next chunk.Copyset, condition func(*member) bool) bool 
 	if slices.ContainsFunc(next.Members, func(m chunk.Member) bool { return m.State == chunk.Syncing }) || len(next.Members) == 2 {
 		return true
 	}
-	return resync(next, r.find(func(m *member) bool { return !isComplete(m.Member) && condition(m) }))
+	return resync(next, r.find(func(m *member) bool {
+		staysOut := next.Member(m.Chunkserver).State != chunk.InSync // one that has finished its resync may be the next primary
+		return staysOut && !isComplete(m.Member) && condition(m)
+	}))
 }
 
 // lacksRoom reports whether a member that is not in sync lacks the space for a resync.
