@@ -153,6 +153,7 @@ func (w *world) expectReleased(cs *chunkserver) {
 // waive is the coordinator's discardLastCopies for a chunkserver, or for the whole pool if id is 0.
 func (w *world) waive(id chunk.ChunkserverID) {
 	match := func(config chunk.Copyset) bool { return id == 0 || config.Member(id) != nil }
+	w.leader.learn()
 	w.must(fsm.DiscardLastCopies{Chunkserver: id, Waivers: w.leader.fleet.Waivers(id, match)})
 	w.disturb()
 }
@@ -223,6 +224,16 @@ func TestWaiverForPool(t *testing.T) {
 		corrupt.retained = 1
 		w.drain(corrupt.id, true)
 		w.expectKept(corrupt, "it retains an older version, and the waiver does not cover a move")
+	})
+}
+
+// A waiver for a chunkserver leaves the pool's waiver in force.
+func TestWaiverKeepsEarlierOne(t *testing.T) {
+	scenario(t, 2, func(w *world) {
+		_, dead := w.beginWithLastCopy(4)
+		w.waive(0)
+		w.waive(dead.id) // it covers nothing, because that chunkserver does not drain
+		w.expectReleased(dead)
 	})
 }
 
