@@ -59,6 +59,13 @@ var untried = map[string]string{
 	"lease.go: func (l *Lessor) Holds(now time.Time, a fsm.Attachment) bool { return l.leaseState(now, a) == held }":                           notDeciding,
 	"lease.go: func (l *Lessor) Gone(now time.Time, g Gateway) bool {":                                                                         "no simulated disk is paired",
 
+	"lease.go: if l.SkipPlaceholders {": "only the coordinator ends the placeholders of a restore itself, and its tests have that",
+	"lease.go: func (l *Lessor) Hurry(now time.Time, state *fsm.State, copysets int, a fsm.Attachment) []*Errand {": "no simulated request waits for an attachment; the coordinator's tests have those",
+	"lease.go: func (l *Lessor) Unfenced() int { return l.placeholders }":                                           notDeciding,
+
+	"admit.go: if said.Past != nil {":                                                                           alwaysWithPast,
+	"adopt.go: if past := s.Said.Past; past != nil {":                                                           alwaysWithPast,
+	"clock.go: if next.Clock = f.Clock(now); next.Clock == 0 {":                                                 "simulated metadata has a clock before the first tick",
 	"adopt.go: if d.span.replicas == 0 {":                                                                       "a new range is on connected disks of its class",
 	"fleet.go: if len(configs) == maxConfigured {":                                                              "simulated clusters have few copysets",
 	"lastcopy.go: if sole == nil {":                                                                             "the damage of a member without a session is unknown, so the check before it has kept the replica",
@@ -97,6 +104,7 @@ var untried = map[string]string{
 }
 
 const (
+	alwaysWithPast   = "each simulated chunkserver registers with its past, as the real one does"
 	noCorruptJournal = "no simulated journal is corrupt"
 	unmeasured       = "simulated leaders do not measure pools"
 	notDeciding      = "it tells others what is known"
@@ -175,7 +183,29 @@ func oneSided(t *testing.T, name string, blocks stretches) (found []side) {
 		}
 		return 0 // nothing is in there
 	}
+
+	// checkBody reports the first statement of a body that never ran. If none ran, it reports the body's head.
+	skipped := make(map[ast.Node]bool)
+	checkBody := func(head token.Pos, body []ast.Stmt) {
+		first := slices.IndexFunc(body, func(s ast.Stmt) bool { return !isClause(s) && reached(s) == 0 })
+		if first < 0 {
+			return
+		}
+
+		if first > 0 {
+			head = body[first].Pos()
+		}
+		report(files.Position(head).Line, "never done")
+		for _, s := range body[first:] {
+			skipped[s] = true
+		}
+	}
+
 	ast.Inspect(file, func(n ast.Node) bool {
+		if skipped[n] {
+			return false
+		}
+
 		switch n := n.(type) {
 		case *ast.FuncDecl:
 			if entered(n.Body) == 0 {
@@ -184,12 +214,12 @@ func oneSided(t *testing.T, name string, blocks stretches) (found []side) {
 				}
 				return false
 			}
-			from, to := position(files, n.Pos()), position(files, n.End())
-			for _, b := range blocks {
-				if b.count == 0 && b.from.compare(from) > 0 && b.from.compare(to) < 0 {
-					report(b.from.line, "never done")
-				}
-			}
+		case *ast.BlockStmt:
+			checkBody(n.Lbrace, n.List)
+		case *ast.CaseClause:
+			checkBody(n.Colon, n.Body)
+		case *ast.CommClause:
+			checkBody(n.Colon, n.Body)
 		case *ast.IfStmt:
 			if n.Else == nil && reached(n) > 0 && reached(n) == entered(n.Body) {
 				report(files.Position(n.Pos()).Line, "always so")
@@ -210,6 +240,15 @@ func oneSided(t *testing.T, name string, blocks stretches) (found []side) {
 		return true
 	})
 	return found
+}
+
+// isClause reports whether a statement is a case of a switch or a select.
+func isClause(s ast.Stmt) bool {
+	switch s.(type) {
+	case *ast.CaseClause, *ast.CommClause:
+		return true
+	}
+	return false
 }
 
 // A place is where code begins.

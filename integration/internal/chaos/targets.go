@@ -47,7 +47,7 @@ func targets(releases []string) []target {
 		"TestMesh TestWitnessAndCable TestMigrationOnFallback"
 	const journalTests = "TestJournalFaults TestJournalsBesideRaftLog TestJournalCommand TestJournalCommandIsInterrupted"
 	all := []target{
-		fixed("branches", 5, goTest("cluster/fleet", "TestBranches", "-branches -schedules 20000")),
+		fixed("branches", 9, simulation("TestBranches", "-branches -schedules 20000")),
 		fixed("small-cases", 15, simulation("TestSmallCases TestSharedJournalCases", "-faults 3")),
 		fixed("store-recovery", 2, goTest(store, "TestInterruptedConversion TestStart", "-stride 1 -start-mib 1024")),
 		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
