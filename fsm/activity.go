@@ -7,7 +7,8 @@ const (
 	maxActorActivity = 250
 )
 
-func (e Event) entries() []indexEntry {
+// actorEntries returns the entries of e in the index byActor.
+func (e Event) actorEntries() []indexEntry {
 	if e.Actor == "" {
 		return nil
 	}

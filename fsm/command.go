@@ -27,8 +27,8 @@ var commands = [...]struct {
 	traits    trait
 }{
 	1:   {InitCluster{}, 2, 1, notByOwner, harmless},
-	2:   {CreateVolume{}, 2, 1, ownerMay, brief},
-	3:   {CreateDir{}, 2, 1, notByOwner, brief},
+	2:   {CreateVolume{}, 2, 1, ownerMay, brief | leavesNoWork},
+	3:   {CreateDir{}, 2, 1, notByOwner, brief | leavesNoWork},
 	4:   {Delete{}, 2, 1, noneMay, takesClock | takesNote | bindsVolume},
 	5:   {RestoreFile{}, 2, 1, ownerMay, 0},
 	6:   {Rename{}, 2, 1, adminMay, 0},

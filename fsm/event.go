@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"bytes"
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -47,6 +45,8 @@ const (
 
 func (Event) table() string { return "events" }
 func (e Event) key() []byte { return []byte(number(e.Number)) }
+
+func (e Event) entries() []indexEntry { return append(e.actorEntries(), e.recurrenceEntry()) }
 
 const (
 	// MaxEvents is the number of events that the state retains, besides those that have an actor.
@@ -107,26 +107,6 @@ func (s *State) recordEvents(actor string, events ...Event) {
 	} else {
 		s.dropOldActivity(actor)
 	}
-}
-
-// subject returns the text that all occurrences of an event have in common.
-func (e Event) subject() string { return cmp.Or(e.Topic, e.What) }
-
-// recentEvent returns the event that e replaces. It decodes only the records that contain e's subject.
-func (s *State) recentEvent(e Event) (Event, bool) {
-	subject := marshal(e.subject())
-	c := s.bucket(e.table()).cursor()
-	for key, data := c.First(); key != nil; key, data = c.Next() {
-		if !bytes.Contains(data, subject) {
-			continue
-		}
-		old := parse[Event](data)
-		same := old.Key == e.Key && old.Actor == e.Actor && old.subject() == e.subject()
-		if same && e.Time < old.Time+mergeWithin {
-			return old, true
-		}
-	}
-	return Event{}, false
 }
 
 // dropOldEvents removes the oldest events beyond MaxEvents. Since format 9, open faults stay. Since format 10, so do

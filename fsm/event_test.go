@@ -33,6 +33,30 @@ func TestEventsAreMergedAndBounded(t *testing.T) {
 	}
 }
 
+// Each deletion records an event, so finding its earlier occurrence must not scan the others.
+func TestRecurrenceIsFoundWithoutAScan(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	note := func(i int, at uint64) RecordEvents {
+		return RecordEvents{Actor: fmt.Sprint("user", i%5), Events: []Event{{What: fmt.Sprint("deleted /v", i), Time: at}}}
+	}
+	do(t, f, Upgrade{Format: 16})
+	for i := range maxActivity {
+		do(t, f, note(i, 1))
+	}
+	do(t, f, Upgrade{Format: Format})
+
+	before, _ := f.Accesses()
+	do(t, f, note(maxActivity-1, 2), note(maxActivity, 2))
+	events := ask(t, f, func(s *State) ([]Event, error) { return s.Events(), nil })
+	if after, _ := f.Accesses(); after-before > maxActivity/2 {
+		t.Errorf("two events have read %d records", after-before)
+	}
+	if merged := events[len(events)-2]; len(events) != maxActivity || merged.Count != 2 {
+		t.Errorf("%d events are retained, and the repeated one is %+v", len(events), merged)
+	}
+}
+
 func TestRepeatedEventKeepsTimesAndSeverity(t *testing.T) {
 	t.Parallel()
 	f := open(t)

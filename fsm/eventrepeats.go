@@ -1,6 +1,12 @@
 package fsm
 
-import "slices"
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"iter"
+	"slices"
+)
 
 // maxOccurrences is the number of occurrences of an event that keep their time, besides the first one.
 const maxOccurrences = 64
@@ -40,6 +46,51 @@ func (e Event) Occurrences() []Occurrence {
 		earlier = []Occurrence{{e.First, e.Severity}}
 	}
 	return append(earlier, Occurrence{e.Time, e.Severity})
+}
+
+// subject returns the text that all occurrences of an event have in common.
+func (e Event) subject() string { return cmp.Or(e.Topic, e.What) }
+
+// recurrence returns a hash that all occurrences of an event have in common. Other events rarely have it.
+func (e Event) recurrence() string {
+	sum := sha256.New()
+	for _, field := range []string{e.Key, e.Actor, e.subject()} {
+		add(sum, []byte(string([]rune(field)))) // replaces invalid UTF-8 as the stored record does
+	}
+	return string(sum.Sum(nil)[:8])
+}
+
+func (e Event) recurrenceEntry() indexEntry {
+	return indexEntry{index: byRecurrence, key: e.recurrence() + number(e.Number)}
+}
+
+// recentEvent returns the event that e replaces.
+func (s *State) recentEvent(e Event) (Event, bool) {
+	for old := range s.eventsLike(e) {
+		same := old.Key == e.Key && old.Actor == e.Actor && old.subject() == e.subject()
+		if same && e.Time < old.Time+mergeWithin {
+			return old, true
+		}
+	}
+	return Event{}, false
+}
+
+// eventsLike yields the earlier occurrences of e and a few other events, oldest first.
+func (s *State) eventsLike(e Event) iter.Seq[Event] {
+	return func(yield func(Event) bool) {
+		if s.hasIndex(byRecurrence) {
+			s.scan(byRecurrence, e.recurrence(), "", func(number, _ []byte) bool { return yield(indexed[Event](s, number)) })
+			return
+		}
+
+		subject := marshal(e.subject())
+		c := s.bucket(e.table()).cursor()
+		for key, data := c.First(); key != nil; key, data = c.Next() {
+			if bytes.Contains(data, subject) && !yield(parse[Event](data)) {
+				return
+			}
+		}
+	}
 }
 
 // mergeEvent returns the event that replaces old, which has recurred as e.

@@ -99,6 +99,8 @@ const (
 	byFirstID     index = 'I' // volumes that have moved; key: first id; value: id
 
 	byUserDeletion index = '5' // accounts of users that are being deleted; key: time of the next step, user
+	byRecurrence   index = '6' // events; key: Event.recurrence, number
+	byHolder       index = '7' // tokens; key: user, hash
 )
 
 const (
@@ -275,6 +277,8 @@ func (s *State) hasIndex(i index) bool {
 		return s.Format() >= 15
 	case byPostponed, byOwnClone, bySourceStage:
 		return s.Format() >= 16
+	case byRecurrence, byHolder:
+		return s.Format() >= 17
 	}
 	return true
 }
@@ -282,20 +286,27 @@ func (s *State) hasIndex(i index) bool {
 // buildIndex builds indexes of volumes and directories that a new format adds.
 func (s *State) buildIndex(added ...index) {
 	index := map[string]indexEntry{}
-	collect := func(entries []indexEntry) {
-		for _, e := range entries {
-			if slices.Contains(added, e.index) {
-				index[string(e.fullKey())] = e
+	collectEntries[Volume](s, index, added...)
+	collectEntries[Directory](s, index, added...)
+	s.addEntries(index)
+}
+
+// buildIndexOf is buildIndex for the records of another type.
+func buildIndexOf[R record](s *State, added index) {
+	index := map[string]indexEntry{}
+	collectEntries[R](s, index, added)
+	s.addEntries(index)
+}
+
+// collectEntries adds the entries that the records of a type have in some indexes to a map, keyed by fullKey.
+func collectEntries[R record](s *State, into map[string]indexEntry, indexes ...index) {
+	for r := range recordsFrom[R](s, nil) {
+		for _, e := range r.entries() {
+			if slices.Contains(indexes, e.index) {
+				into[string(e.fullKey())] = e
 			}
 		}
 	}
-	for _, v := range all[Volume](s) {
-		collect(v.entries())
-	}
-	for _, d := range all[Directory](s) {
-		collect(d.entries())
-	}
-	s.addEntries(index)
 }
 
 // addEntries stores all entries of a new index, keyed by fullKey. It inserts in key order, because there

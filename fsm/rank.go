@@ -88,8 +88,10 @@ func (s *State) add(span []byte, n int) {
 // countIn updates the counts after e was added to the index.
 func (s *State) countIn(e indexEntry) {
 	fence := s.fence(e)
+	var around []byte
 	for level := s.lowest(e); level <= wholeGroup; level++ {
-		around, n := s.enclosingSpan(level, e), 1
+		around = s.enclosingSpan(level, e, around)
+		n := 1
 		if level <= fence { // e splits the span
 			behind := s.countToFence(level, e)
 			s.add(span(level, e.index, e.group, e.key), behind)
@@ -102,6 +104,7 @@ func (s *State) countIn(e indexEntry) {
 // countOut updates the counts after e was removed from the index.
 func (s *State) countOut(e indexEntry) {
 	fence := s.fence(e)
+	var around []byte
 	for level := s.lowest(e); level <= wholeGroup; level++ {
 		n := -1
 		if level <= fence { // merge e's span into the previous one
@@ -110,7 +113,8 @@ func (s *State) countOut(e indexEntry) {
 			s.add(own, -behind)
 			n += behind
 		}
-		s.add(s.enclosingSpan(level, e), n)
+		around = s.enclosingSpan(level, e, around)
+		s.add(around, n)
 	}
 }
 
@@ -192,11 +196,16 @@ func (s *State) recountSpans() {
 	}
 }
 
-// enclosingSpan returns the span of a level that contains e, ignoring a span that starts at e.
-func (s *State) enclosingSpan(level int, e indexEntry) []byte {
+// enclosingSpan returns the span of a level that contains e, ignoring a span that starts at e. below is the result for
+// the next lower level, or nil.
+func (s *State) enclosingSpan(level int, e indexEntry, below []byte) []byte {
 	own := span(level, e.index, e.group, e.key)
 	whole := own[:len(own)-len(e.key)]
-	if level == wholeGroup {
+
+	// If no fence of the lower level precedes e, then none of this level does. Older formats search
+	// anyway, because their logs must replay with the same miscounts.
+	noFenceBefore := len(below) == len(whole) && s.Format() >= exactSpansFormat
+	if level == wholeGroup || noFenceBefore {
 		return whole
 	}
 	if before := s.bucket(bucketCounts).before(own); bytes.HasPrefix(before, whole) {

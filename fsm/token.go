@@ -95,7 +95,9 @@ func (t Token) table() string { return "tokens" }
 
 func (t Token) key() []byte { return t.Hash[:] }
 
-func (t Token) entries() []indexEntry { return []indexEntry{{byHash, "", string(t.Hash[:]), ""}} }
+func (t Token) entries() []indexEntry {
+	return []indexEntry{{byHash, "", string(t.Hash[:]), ""}, {byHolder, "", text(t.User) + string(t.Hash[:]), ""}}
+}
 
 // maxTokens is the maximum number of tokens in a cluster.
 const maxTokens = 4096
@@ -114,6 +116,21 @@ type RevokeToken struct {
 
 // Tokens lists all tokens.
 func (s *State) Tokens() []Token { return all[Token](s) }
+
+// TokensOf lists the tokens of one user.
+func (s *State) TokensOf(user string) (tokens []Token) {
+	if !s.hasIndex(byHolder) {
+		return slices.DeleteFunc(s.Tokens(), func(t Token) bool { return t.User != user })
+	}
+
+	s.scan(byHolder, text(user), "", func(hash, _ []byte) bool {
+		if len(hash) == sha256.Size { // otherwise user has a zero byte, and is no valid name
+			tokens = append(tokens, indexed[Token](s, hash))
+		}
+		return true
+	})
+	return tokens
+}
 
 // TokensNeeded reports whether users must authenticate. This becomes true with the first token and
 // stays true. Otherwise, revoking the only token after a theft would disable authentication.

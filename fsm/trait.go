@@ -24,6 +24,8 @@ const (
 	// harmless: it may run before a restore is accepted, because it neither deletes nor writes data, and starts no work
 	// that does. See acceptance.go.
 	harmless
+	// leavesNoWork: it is frequent, and gives the leader's background duties nothing to do.
+	leavesNoWork
 )
 
 func has(c Command, t trait) bool { return commands[types[reflect.TypeOf(c)]].traits&t != 0 }
@@ -36,12 +38,18 @@ func withField[T any](c Command, name string, value T) Command {
 	return changed.Interface().(Command)
 }
 
-func isBrief(c Command) bool {
+// withoutKey returns the command that c wraps if c is a Once, and otherwise c.
+func withoutKey(c Command) Command {
 	if once, wraps := c.(Once); wraps {
-		c = once.Command
+		return once.Command
 	}
-	return has(c, brief)
+	return c
 }
+
+func isBrief(c Command) bool { return has(withoutKey(c), brief) }
+
+// LeavesWork reports whether the leader's background duties should look at the state soon after c.
+func LeavesWork(c Command) bool { return !has(withoutKey(c), leavesNoWork) }
 
 // Long reports whether the entry's command reads the entire state.
 func (e LogEntry) Long() bool {

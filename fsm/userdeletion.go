@@ -74,7 +74,7 @@ func (c DeleteUser) Check(s *State) error {
 	}
 
 	actsForOthers := func(t Token) bool { return t.User == c.User && !t.Expired(c.Time) && (t.Admin || t.Prefix != "") }
-	if slices.ContainsFunc(slices.Concat(s.Tokens(), s.Logins(c.Time)), actsForOthers) {
+	if slices.ContainsFunc(slices.Concat(s.TokensOf(c.User), s.Logins(c.Time)), actsForOthers) {
 		return refuse(BadStatus, "user %s has a token that acts for other users: an administrator must first revoke it with localsnap token revoke", c.User)
 	}
 	if slices.ContainsFunc(s.Address().Clients, func(plain PlainClient) bool { return plain.User == c.User }) {

@@ -266,3 +266,27 @@ func TestStepsOfUserDeletionAreBounded(t *testing.T) {
 		t.Errorf("%d steps, with up to %d accesses; the creation of a volume takes %d", steps, most, perVolume)
 	}
 }
+
+// A control plane has a token for each tenant, and the deletion of one tenant runs on every server.
+func TestUserDeletionReadsOnlyItsTokens(t *testing.T) {
+	t.Parallel()
+	const tenants = 1000
+	f := open(t)
+	do(t, f, Upgrade{Format: 16})
+	for i := range tenants {
+		do(t, f, CreateToken{Token: Token{Hash: TokenHash{byte(i), byte(i >> 8), 1}, User: fmt.Sprint("t-", i)}})
+	}
+	do(t, f, Upgrade{Format: Format})
+	tokensOf := func(user string) int {
+		return ask(t, f, func(s *State) (int, error) { return len(s.TokensOf(user)), nil })
+	}
+
+	before, _ := f.Accesses()
+	do(t, f, DeleteUser{User: "t-1"})
+	if after, _ := f.Accesses(); after-before > tenants/2 {
+		t.Errorf("the deletion has read %d records", after-before)
+	}
+	if own, other := tokensOf("t-1"), tokensOf("t-10"); own != 1 || other != 1 {
+		t.Errorf("the user has %d tokens until its purge, and another has %d", own, other)
+	}
+}

@@ -57,19 +57,18 @@ func warnOfStrangers(users []string, share, rest Share) string {
 // WarnOfUnknown returns a warning about those users that have no token, quota, volume or directory, or "". Only
 // administrators may see it, because an owner may not learn which users exist.
 func (s *State) WarnOfUnknown(users ...string) string {
-	hasToken := make(map[string]bool)
-	for _, t := range s.Tokens() {
-		hasToken[t.User] = true
-	}
-
 	unknown := slices.DeleteFunc(slices.Clone(users), func(user string) bool {
-		return user == Root || hasToken[user] || s.hasQuota(user) || s.ownsFile(user)
+		return user == Root || s.isKnown(user)
 	})
 	if len(unknown) == 0 {
 		return ""
 	}
 	return fmt.Sprintf("%s %s no token, quota, volume or directory, so check the spelling with localsnap user list",
 		quoteUsers(unknown), english.PluralWord(len(unknown), "has", "have"))
+}
+
+func (s *State) isKnown(user string) bool {
+	return s.hasQuota(user) || s.ownsFile(user) || len(s.TokensOf(user)) > 0
 }
 
 func (s *State) hasQuota(user string) bool {

@@ -359,7 +359,7 @@ func (d *deletionStep) without(users []string) []string {
 }
 
 func (d *deletionStep) removeCredentials() bool {
-	tokens := slices.DeleteFunc(d.Tokens(), func(t Token) bool { return t.User != d.user })
+	tokens := d.TokensOf(d.user)
 	logins := slices.DeleteFunc(all[login](d.State), func(l login) bool { return l.User != d.user })
 	return within(&d.budget, tokens, func(t Token) { remove(d.State, t) }) && within(&d.budget, logins, func(l login) { remove(d.State, l) })
 }

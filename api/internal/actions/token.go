@@ -131,7 +131,7 @@ func (p *params) token() fsm.Token {
 // an existing token.
 func namingUser(t fsm.Token, do operation) operation {
 	taken := func(s *fsm.State) error {
-		if !slices.ContainsFunc(s.Tokens(), func(held fsm.Token) bool { return held.User == t.User }) {
+		if len(s.TokensOf(t.User)) == 0 {
 			return fmt.Errorf("%s has no token", t.User)
 		}
 		return nil
