@@ -123,7 +123,12 @@ func (m *machine) appendBytes(length int) error {
 
 // wait lets virtual time pass.
 func (m *machine) wait(d time.Duration) {
-	<-time.After(d)
+	// The log's timer calls the test's hooks under this lock. Taking it orders the test's earlier writes before them.
+	m.mu.Lock()
+	passed := time.After(d)
+	m.mu.Unlock()
+
+	<-passed
 	synctest.Wait()
 }
 

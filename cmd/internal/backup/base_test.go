@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -90,12 +91,12 @@ func TestKilledPromotion(t *testing.T) {
 	for n, killed := 0, true; killed; n++ {
 		synctest.Test(t, func(t *testing.T) {
 			l, _, base := withBase(t)
-			at, requests := l.at, 0
+			at, requests := l.at, new(atomic.Int64) // some requests run in parallel
 			ctx, kill := context.WithCancel(t.Context())
 			defer kill()
 			stored := at.Objects()
 			l.at.On = func(operation, name string, done func()) error {
-				if requests++; requests > n && ctx.Err() == nil {
+				if requests.Add(1) > int64(n) && ctx.Err() == nil {
 					done()
 					kill()
 					return ctx.Err()
