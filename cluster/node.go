@@ -191,6 +191,9 @@ func (n *Node) Leader() (Server, bool) {
 	return n.locate(s), true
 }
 
+// Term returns this member's Raft term.
+func (n *Node) Term() uint64 { return n.raft.CurrentTerm() }
+
 // Failed delivers the error that stopped this member. The member no longer participates in the
 // cluster; the caller should close it, and exit unless the error is [ErrRestart].
 func (n *Node) Failed() <-chan error { return n.failed }

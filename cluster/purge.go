@@ -60,7 +60,7 @@ type purgeChecks struct {
 // states. After an error, the caller must free no block, and can try again later.
 func (n *Node) ConfirmPurge(ctx context.Context, order fsm.PurgeOrder) error {
 	q := purgeQuestion{Order: order}
-	err := n.ReadLocal(func(s *fsm.State) error {
+	err := n.Peek(func(s *fsm.State) error {
 		q.Entry = s.Last().Index
 		return nil
 	})

@@ -21,8 +21,9 @@ const (
 	// maxPurgeQuestion is the size limit of a question, in bytes. It exceeds that of a request to a chunkserver,
 	// which has the same views.
 	maxPurgeQuestion = 16 << 20
-	// maxIdlePurgeConns is the number of connections that stay open. On the voter, Raft gives each a buffer of 256 KiB.
-	maxIdlePurgeConns = 8
+	// MaxPurges is the number of purges that a leader runs at once. As many connections stay open, because a handshake
+	// costs more than a small purge. On the voter, Raft gives each a buffer of 256 KiB.
+	MaxPurges = 32
 )
 
 // purgeConns holds idle connections to one voter, so that a purge needs no TLS handshake. They end with the member's stream.
@@ -52,7 +53,7 @@ func (p *purgeConns) put(voter raft.ServerID, conn net.Conn) {
 		p.closeAll()
 		p.voter = voter
 	}
-	if len(p.conns) == maxIdlePurgeConns {
+	if len(p.conns) == MaxPurges {
 		conn.Close()
 		return
 	}

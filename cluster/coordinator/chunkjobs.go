@@ -6,13 +6,15 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/localsnap/localsnap/cluster"
 )
 
 const (
 	// maxJobs is the maximum number of volumes flattened concurrently.
 	maxJobs = 4
 	// maxPurges is the maximum number of volumes purged concurrently. Most purges are small.
-	maxPurges = 32
+	maxPurges = cluster.MaxPurges
 	// jobWidth is the maximum number of operations in flight per job.
 	jobWidth = 8
 	// progressPeriod is the minimum interval between a job's progress reports.

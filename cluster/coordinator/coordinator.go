@@ -175,7 +175,9 @@ func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) 
 		return nil, err
 	}
 	value, err := l.do(ctx, command)
-	l.wakeSoon()
+	if fsm.LeavesWork(command) {
+		l.wakeSoon()
+	}
 	return value, err
 }
 
@@ -204,6 +206,13 @@ func (c *Coordinator) Leader() (apiAddress string, self, known bool) {
 		return "", false, false
 	}
 	return leader.API, false, true
+}
+
+// Leadership returns the ID and the Raft term of the leader. The ID is empty if this server knows none.
+func (c *Coordinator) Leadership() (leader string, term uint64) {
+	term = c.node.Term() // first, so that a former leader never gets its successor's term
+	server, _ := c.node.Leader()
+	return server.ID, term
 }
 
 // Self returns this server.

@@ -24,13 +24,15 @@ type jobs struct {
 	list  list
 	work  func(context.Context, chunk.VolumeID) error
 
+	wakeup   chan struct{}  // of the duty that calls begin
 	latest   chunk.VolumeID // last volume started; scheduling is round-robin from here
 	throttle throttle       // limits the time spent in list
 	running  sync.WaitGroup
 
 	mu      sync.Mutex
-	busy    map[chunk.VolumeID]struct{} // volumes with a running job
-	failing map[chunk.VolumeID]failure  // volumes whose last job has failed; at most maxFailing
+	closed  bool                             // the term has ended
+	busy    map[chunk.VolumeID]chan struct{} // volumes with a running job, whose end closes the channel
+	failing map[chunk.VolumeID]failure       // volumes whose last job has failed; at most maxFailing
 }
 
 // A failure is a series of failed jobs on one volume.
@@ -43,10 +45,10 @@ type failure struct {
 type list func(state *fsm.State, from chunk.VolumeID, limit int) []chunk.VolumeID
 
 func newJobs(t *term, kind string, width int, list list, work func(context.Context, chunk.VolumeID) error) *jobs {
-	return &jobs{term: t, kind: kind, width: width, list: list, work: work, busy: make(map[chunk.VolumeID]struct{}), failing: make(map[chunk.VolumeID]failure)}
+	return &jobs{term: t, kind: kind, width: width, list: list, work: work, wakeup: t.onChange(), busy: make(map[chunk.VolumeID]chan struct{}), failing: make(map[chunk.VolumeID]failure)}
 }
 
-// begin starts jobs up to the concurrency limit. A job that succeeds wakes the duties to start the
+// begin starts jobs up to the concurrency limit. A job that succeeds wakes the duty to start the
 // next. One that fails is retried at the next tick.
 func (j *jobs) begin(ctx context.Context) error {
 	if !j.hasCapacity() {
@@ -70,23 +72,58 @@ func (j *jobs) begin(ctx context.Context) error {
 
 	backlog := len(next) > j.width
 	for _, id := range next {
-		if !j.acquire(id) {
-			continue
+		if _, started := j.start(id, backlog); started {
+			j.latest = id
 		}
-		j.latest = id
-		j.running.Go(func() {
-			err := j.work(ctx, id)
-			switch first := j.release(id, err); {
-			case err == nil && backlog:
-				j.term.wake()
-			case err == nil:
-				j.term.wakeSoon()
-			case first && ctx.Err() == nil:
-				j.term.log.Warn("a background task failed, retrying", "task", j.kind, "id", id, "err", err)
-			}
-		})
 	}
 	return nil
+}
+
+// hurry starts a volume's job ahead of its turn, for a request that waits for that job. It returns a channel that the
+// job's end closes. It returns nil if the job must wait for begin, because it has just failed or too many are running.
+func (j *jobs) hurry(id chunk.VolumeID) (ended <-chan struct{}) {
+	j.mu.Lock()
+	_, failing := j.failing[id]
+	j.mu.Unlock()
+	if failing {
+		return nil
+	}
+
+	ended, _ = j.start(id, false)
+	return ended
+}
+
+// start starts a volume's job, unless one is running, the concurrency limit is reached, or the term has ended. If the
+// volume then has a job, start returns a channel that the job's end closes. backlog means that further volumes wait.
+func (j *jobs) start(id chunk.VolumeID, backlog bool) (ended <-chan struct{}, started bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if running := j.busy[id]; running != nil || len(j.busy) >= j.width || j.closed {
+		return running, false
+	}
+
+	j.busy[id] = make(chan struct{})
+	j.running.Go(func() {
+		err := j.work(j.term.ctx, id)
+		switch first := j.release(id, err); {
+		case err == nil:
+			if backlog {
+				signal(j.wakeup)
+			}
+			j.term.wakeSoon()
+		case first && j.term.ctx.Err() == nil:
+			j.term.log.Warn("a background task failed, retrying", "task", j.kind, "id", id, "err", err)
+		}
+	})
+	return j.busy[id], true
+}
+
+// close prevents further jobs, and waits for those that are running.
+func (j *jobs) close() {
+	j.mu.Lock()
+	j.closed = true
+	j.mu.Unlock()
+	j.running.Wait()
 }
 
 // throttle limits repeated work to a tenth of the time, so that it cannot occupy a core.
@@ -108,21 +145,11 @@ func (j *jobs) hasCapacity() bool {
 	return len(j.busy) < j.width
 }
 
-// acquire marks a volume as busy, unless it already is or the concurrency limit is reached.
-func (j *jobs) acquire(id chunk.VolumeID) bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if _, busy := j.busy[id]; busy || len(j.busy) >= j.width {
-		return false
-	}
-	j.busy[id] = struct{}{}
-	return true
-}
-
-// release undoes acquire, and reports whether err is the volume's first consecutive failure.
+// release ends a volume's job, and reports whether err is the volume's first consecutive failure.
 func (j *jobs) release(id chunk.VolumeID, err error) (first bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	close(j.busy[id])
 	delete(j.busy, id)
 	f, again := j.failing[id]
 	if err == nil {

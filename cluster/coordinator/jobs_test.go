@@ -71,7 +71,7 @@ func TestJobsBeginWhenThereIsRoom(t *testing.T) {
 			r.await(fmt.Sprint("job ", i, " to begin beside the others"), func() bool { return g.holds(id) })
 		}
 		last := r.cloneAndFlatten(c, "/source", "/last")
-		r.do(c, fsm.CreateVolume{User: fsm.Root, Path: "/other", Size: 1 << 30}) // rings
+		r.do(c, fsm.Delete{User: fsm.Root, Path: "/missing"}) // wakes the duties
 		g.let(r.pool)
 		r.await("all jobs to end", r.idle)
 		if g.most != maxJobs || r.pool.count(last) == 0 {

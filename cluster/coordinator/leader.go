@@ -81,7 +81,7 @@ func (l *leader) run() {
 	running.Wait()
 
 	for _, j := range []*jobs{l.schedules, l.flattens, l.purges, l.moves} {
-		j.running.Wait()
+		j.close()
 	}
 	l.reconciler.requests.Wait()
 	l.gateways.wait()

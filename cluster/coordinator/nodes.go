@@ -272,10 +272,7 @@ func (m *machines) start(ctx context.Context, job inventory.Job) error {
 		}
 		return steps, err
 	})
-	select {
-	case m.started <- struct{}{}:
-	default:
-	}
+	signal(m.started)
 	return err
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/sleep"
 	"github.com/localsnap/localsnap/internal/timebudget"
@@ -16,11 +17,15 @@ import (
 // as its request may, and is never refused for them. A client on a healthy gateway may keep its volume forever. The
 // command waits for it only for timebudget.Disconnect, and the state then refuses the command.
 
+// maxObstaclePoll is the longest time between two looks at an obstacle.
+const maxObstaclePoll = 25 * time.Millisecond
+
 // An obstruction is a command's obstacle at one moment.
 type obstruction struct {
 	fsm.Obstacle
-	bound    fsm.Command // the command, bound to its volume
-	attached bool        // a client is known to be attached
+	bound    fsm.Command    // the command, bound to its volume
+	purge    chunk.VolumeID // the volume at Path, if the command waits for a cleanup and that volume has garbage
+	attached bool           // a client is known to be attached
 }
 
 // executeAfterObstacles executes a command once it has no obstacle, or one that is known to last.
@@ -58,10 +63,6 @@ func (keyed keying) patiently(command fsm.Command) fsm.Command {
 // awaitObstacles waits until a command has no obstacle, or one that is known to last. It returns the command to
 // execute, and whether that still has an obstacle.
 func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed keying) (_ fsm.Command, lasts bool, _ error) {
-	if obstructed, err := l.isObstructed(command, keyed); err != nil || !obstructed {
-		return command, false, err
-	}
-
 	found, err := l.obstructionOf(command, keyed)
 	if err != nil || !found.Exists() {
 		return command, false, err
@@ -72,7 +73,7 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 	defer leave()
 
 	attachedSince := time.Now()
-	delays := sleep.Backoff{Min: time.Millisecond, Max: 25 * time.Millisecond}
+	delays := sleep.Backoff{Min: time.Millisecond, Max: maxObstaclePoll}
 	for found.Exists() {
 		if !found.attached {
 			attachedSince = time.Now()
@@ -85,8 +86,8 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 			return command, true, nil
 		}
 
-		if sleep.For(waiting, min(left, delays.Next())) != nil {
-			return nil, false, context.Cause(waiting)
+		if err := l.awaitChange(waiting, found, min(left, delays.Next())); err != nil {
+			return nil, false, err
 		}
 		if found, err = l.obstructionOf(command, keyed); err != nil {
 			return nil, false, err
@@ -95,31 +96,57 @@ func (l *leader) awaitObstacles(ctx context.Context, command fsm.Command, keyed 
 	return command, false, nil
 }
 
-// isObstructed is a cheaper form of obstructionOf, for the usual command that has no obstacle.
-func (l *leader) isObstructed(command fsm.Command, keyed keying) (obstructed bool, err error) {
-	err = l.node.Peek(func(s *fsm.State) error {
-		if err := s.CheckKey(keyed(command)); err != nil {
-			return err
-		}
-		_, obstructed = s.Obstructed(command)
-		return nil
-	})
-	return obstructed, err
+// awaitChange waits until an obstacle may have ended. If it needs a purge, it starts that purge and waits for its end,
+// but at most for maxObstaclePoll. Otherwise it waits for pause.
+func (l *leader) awaitChange(ctx context.Context, o obstruction, pause time.Duration) error {
+	var purged <-chan struct{}
+	if o.purge != 0 {
+		purged = l.purges.hurry(o.purge)
+	}
+	if purged != nil {
+		pause = maxObstaclePoll
+	}
+
+	select {
+	case <-purged:
+	case <-time.After(pause):
+	case <-ctx.Done():
+	}
+	return context.Cause(ctx)
 }
 
 // obstructionOf returns the present obstacle of a command. It fails if the command's key would make the state refuse
 // the command, so that a late copy neither waits nor disturbs a client.
 func (l *leader) obstructionOf(command fsm.Command, keyed keying) (found obstruction, err error) {
-	err = l.node.ReadLocal(func(s *fsm.State) error {
+	err = l.node.Peek(func(s *fsm.State) error {
 		if err := s.CheckKey(keyed(command)); err != nil {
 			return err
 		}
 
 		found.bound, found.Obstacle = s.ObstacleTo(command)
+		if found.Cleanup {
+			found.purge = purgeDueAt(s, found.Path)
+		}
+		return nil
+	})
+	if err != nil || len(found.Clients) == 0 {
+		return found, err
+	}
+
+	err = l.node.ReadLocal(func(s *fsm.State) error { // knownAttached takes locks, which Peek forbids
 		found.attached = slices.ContainsFunc(found.Clients, func(a fsm.Attachment) bool { return l.knownAttached(s, a) })
 		return nil
 	})
 	return found, err
+}
+
+// purgeDueAt returns the volume at path if the duty that starts purges would select it, and otherwise 0.
+func purgeDueAt(s *fsm.State, path string) chunk.VolumeID {
+	v, err := s.Volume(fsm.Root, path)
+	if err != nil || s.Unaccepted() || !slices.Contains(s.Purges(v.ID, 1), v.ID) {
+		return 0
+	}
+	return v.ID
 }
 
 // knownAttached reports whether the leader would have learned of it if the client of an attachment had disconnected.

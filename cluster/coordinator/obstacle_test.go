@@ -126,6 +126,21 @@ func (r *rig) withSnapshot(c *Coordinator) {
 	r.do(c, fsm.CreateSnapshot{User: fsm.Root, Path: "/v", Name: "s", UUID: uuid.New()})
 }
 
+// The duties start purges only every wakePeriod on a busy leader. A request that waits for a purge starts it itself.
+func TestWaitingDeletionStartsItsPurge(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		r := newRig(t)
+		c, _ := r.lead()
+		for range 5 {
+			r.withSnapshot(c)
+			r.do(c, fsm.DeleteSnapshot{User: fsm.Root, Path: "/v", Name: "s"})
+			if took, err := request(t, c, fsm.Delete{User: fsm.Root, Path: "/v"}); err != nil || took >= wakePeriod/2 {
+				t.Errorf("the deletion has ended with %v after %v", err, took)
+			}
+		}
+	})
+}
+
 func TestCommandsWaitForALatePurge(t *testing.T) {
 	const late = 4 * time.Second
 	for name, next := range map[string]fsm.Command{

@@ -100,10 +100,7 @@ func (s *spaces) request() (measured <-chan struct{}, started bool) {
 		return nil, false
 	}
 
-	select {
-	case s.wanted <- struct{}{}:
-	default:
-	}
+	signal(s.wanted)
 	return s.measured, true
 }
 

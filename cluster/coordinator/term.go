@@ -40,7 +40,7 @@ type term struct {
 func now() uint64 { return uint64(time.Now().UnixMicro()) }
 
 // onChange returns the wakeup of a duty that must notice changes, such as commands. Each call of wake signals it.
-func (t *term) onChange() <-chan struct{} {
+func (t *term) onChange() chan struct{} {
 	wakeup := make(chan struct{}, 1)
 	t.guard.Lock()
 	defer t.guard.Unlock()
@@ -53,10 +53,15 @@ func (t *term) wake() {
 	t.guard.Lock()
 	defer t.guard.Unlock()
 	for _, bell := range t.wakeups {
-		select {
-		case bell <- struct{}{}:
-		default:
-		}
+		signal(bell)
+	}
+}
+
+// signal fills a channel with room for one signal, unless it is already full.
+func signal(bell chan<- struct{}) {
+	select {
+	case bell <- struct{}{}:
+	default:
 	}
 }
 
@@ -65,12 +70,7 @@ const wakePeriod = 25 * time.Millisecond
 
 // wakeSoon is wake for events that clients can cause at any rate. It acts at once on a quiet leader, and
 // within wakePeriod on a busy one.
-func (t *term) wakeSoon() {
-	select {
-	case t.wakeWanted <- struct{}{}:
-	default:
-	}
-}
+func (t *term) wakeSoon() { signal(t.wakeWanted) }
 
 // paceWakeups serves the calls of wakeSoon until the term ends.
 func (t *term) paceWakeups() {

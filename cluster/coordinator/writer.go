@@ -56,8 +56,19 @@ func (w *writers) withCut(ctx context.Context, of volumeOf, command func(writer 
 
 // blockingWriter returns the volume's writer if it is the only obstacle to a command.
 func (w *writers) blockingWriter(of volumeOf, command func(chunk.Token) fsm.Command) (writer fsm.Grant, ok bool, err error) {
-	err = w.node.ReadLocal(func(state *fsm.State) error {
+	var hasWriter bool
+	err = w.node.Peek(func(state *fsm.State) error {
 		if volume, err := of(state); err == nil { // otherwise the command returns the error
+			_, hasWriter = state.Writer(volume.ID)
+		}
+		return nil
+	})
+	if err != nil || !hasWriter {
+		return writer, false, err
+	}
+
+	err = w.node.ReadLocal(func(state *fsm.State) error { // InTheWay tries the command, so it needs a read-only state
+		if volume, err := of(state); err == nil {
 			writer, ok = state.InTheWay(volume.ID, command(chunk.Token{}))
 		}
 		return nil
