@@ -18,6 +18,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
+	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
@@ -218,6 +219,33 @@ func TestLeaving(t *testing.T) {
 		if want == http.StatusOK {
 			close(leaving)
 		}
+	}
+}
+
+// leadership is a leader that reports its term.
+type leadership struct{ *member }
+
+func (l leadership) Self() cluster.Server                     { return cluster.Server{ID: "secret"} }
+func (l leadership) Leadership() (leader string, term uint64) { return "secret", 1 }
+
+// A leader asks a balancer for all requests, but not once it is leaving.
+func TestLeavingEndsThePreference(t *testing.T) {
+	t.Parallel()
+	m, leaving := leadership{&member{}}, make(chan struct{})
+	m.lead(made)
+	h := (&Server{Metadata: m, Leaving: leaving}).Handler()
+	check := httptest.NewRequest(http.MethodGet, "/readyz", nil)
+	check.Header.Set(headerChecked, "s3")
+
+	reply := do(h, check).Header
+	if memo := reply.Get(headerMemo); reply.Get(headerPrefer) != "s3" || strings.Contains(memo, "secret") {
+		t.Errorf("the leader replies with %v", reply)
+	}
+
+	close(leaving)
+	check.Header.Set(headerMemo, reply.Get(headerMemo))
+	if got := do(h, check).Header.Get(headerPrefer); got != noPreference {
+		t.Errorf("the leaving leader prefers %q", got)
 	}
 }
 

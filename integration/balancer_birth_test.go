@@ -55,9 +55,7 @@ func (f *front) awaitBirth(conn net.Conn, want string) {
 // A number that stuck would make the servers refuse all changes an hour later.
 func TestHAProxyPassesOnOnlyAFreshBirth(t *testing.T) {
 	t.Parallel()
-	if !balancer.HAProxy.AtLeast(t, 2, 6) {
-		t.Skip("older versions learn nothing from a health check")
-	}
+	needCheckVariables(t)
 	var servers birthServers
 	front := servers.fake().startServers(t, balancer.HAProxy)
 	process := launchBalancer(t, front.setup, front.log)

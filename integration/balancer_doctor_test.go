@@ -25,3 +25,17 @@ func TestDoctorNamesTheServersThatHAProxyOmits(t *testing.T) {
 	service.Reload(append(setup.Servers, r.address(2)))
 	r.await(ctx, "doctor to accept the full list", func() (bool, error) { return !doctorSays("does not check"), nil })
 }
+
+func TestDoctorNamesABalancerThatReachesNoServer(t *testing.T) {
+	t.Parallel()
+	r := startRoles(t)
+	setup := balancer.Setup{Kind: balancer.HAProxy, Listen: r.address(45), Servers: []string{r.address(0)}}
+	service := launchBalancerService(t, setup, r.balancerLog())
+	service.Reload([]string{r.address(44)}) // nothing listens there
+
+	ctx := testContext(t, 2*time.Minute)
+	r.await(ctx, "doctor to name the balancer", func() (bool, error) {
+		out, _ := exec.CommandContext(ctx, binary, "doctor", "--user=root", "--servers="+setup.Listen).CombinedOutput() // it fails after a finding
+		return strings.Contains(string(out), "the load balancer replies, but reaches no metadata server"), nil
+	})
+}

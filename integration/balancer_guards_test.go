@@ -123,16 +123,26 @@ func TestBalancerCompletesNoBrokenBody(t *testing.T) {
 	})
 }
 
-// With TLS to the servers but none to the clients, HAProxy would receive tokens in plain text.
-func TestHAProxyNeedsItsCertificate(t *testing.T) {
+func TestHAProxyNamesAMissingVariable(t *testing.T) {
 	need(t, "haproxy")
 	t.Parallel()
-	check := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", "../deploy/haproxy.cfg")
-	check.Env = []string{"LOCALSNAP_BIND=127.0.0.1:5555", "LOCALSNAP_SERVER_1=127.0.0.1:5556", "LOCALSNAP_CA=ca-cert.pem"}
+	const bind, server = "LOCALSNAP_BIND=127.0.0.1:5555", "LOCALSNAP_SERVER_1=127.0.0.1:5556"
 
-	output, err := check.CombinedOutput()
-	if err == nil || !strings.Contains(string(output), "LOCALSNAP_CA is set without LOCALSNAP_CERTIFICATE") {
-		t.Errorf("%v: %s", err, output)
+	for want, variables := range map[string][]string{
+		"LOCALSNAP_BIND is not set":     {server},
+		"LOCALSNAP_SERVER_1 is not set": {bind},
+		// With TLS to the servers but none to the clients, HAProxy would receive tokens in plain text.
+		"LOCALSNAP_CA is set without LOCALSNAP_CERTIFICATE":          {bind, server, "LOCALSNAP_CA=ca-cert.pem"},
+		"LOCALSNAP_CURVE_BIND is set without LOCALSNAP_CURVE_TOKENS": {bind, server, "LOCALSNAP_CURVE_BIND=127.0.0.1:5557"},
+		"LOCALSNAP_VIRTUAL_IP is set without LOCALSNAP_OWN_IP":       {bind, server, "LOCALSNAP_VIRTUAL_IP=127.0.0.2"},
+	} {
+		check := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", "../deploy/haproxy.cfg")
+		check.Env = variables
+
+		output, err := check.CombinedOutput()
+		if err == nil || !strings.Contains(string(output), want) {
+			t.Errorf("with %v: %v: %s", variables, err, output)
+		}
 	}
 }
 

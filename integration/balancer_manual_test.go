@@ -7,12 +7,15 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/deploy"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/internal/launch"
 )
@@ -44,7 +47,9 @@ func TestBalancerManual(t *testing.T) {
 	m.on(ctx, yours, commander+"localsnap node token m4 --address 10.0.0.4 --role server | ssh root@10.0.0.4 localsnap node join")
 	m.await(ctx, yours, commander+"test $(localsnap cluster status | grep -cE '(leader|voter) +healthy') = 4")
 	m.do(ctx, balancerPage, "After a join or a leave")
+	m.on(ctx, yours, commander+"localsnap cluster transfer --to m4") // HAProxy prefers the leader
 	m.await(ctx, "10.0.0.10", "grep ' servers/s4 .* 200 ' log")
+	m.on(ctx, yours, commander+"localsnap cluster transfer --to m1") // the node that dies below
 
 	m.do(ctx, balancerPage, "Renew the certificate")
 	m.await(ctx, yours, `curl -sS -o /dev/null -w '%{certs}' --cacert admin/ca-cert.pem https://10.0.0.10:5555/readyz >shown
@@ -60,6 +65,20 @@ func TestBalancerManual(t *testing.T) {
 	// A deleted line takes effect with a reload.
 	m.on(ctx, "10.0.0.10", "sed -i '/ setenv LOCALSNAP_CURVE_/d' /etc/haproxy/cluster.cfg; systemctl reload haproxy")
 	m.await(ctx, "10.0.0.10", "if curl -s http://10.0.0.10:5556; then exit 1; fi")
+}
+
+// A reload keeps each variable, unless the manual's cluster.cfg sets or unsets it.
+func TestManualResetsEachVariableOfHAProxy(t *testing.T) {
+	t.Parallel()
+	script := examples(t, balancerPage, "Add a load balancer")[1].Script
+	variable := regexp.MustCompile(`LOCALSNAP_[A-Z_0-9]+`)
+	reset := append(variable.FindAllString(script, -1), "LOCALSNAP_CHECK_BIND") // only a node's own balancer has that one
+
+	for _, name := range variable.FindAllString(string(deploy.HAProxy), -1) {
+		if !slices.Contains(reset, name) {
+			t.Fatalf("the manual neither sets nor unsets %s", name)
+		}
+	}
 }
 
 // checkCurveExamples runs the examples in the Curve form from the listed address. Only their server's address differs.

@@ -122,7 +122,7 @@ type CreateTokenRequest struct {
 	Name string `query:"omitzero" since:"13"` // tells people what the token is for; need not be unique
 
 	// ForUsers is a pattern such as "t-*". It makes the holder the manager of the matching users, its tenants. A manager
-	// acts for its tenants, and sets their quotas, rate limits and tokens, but is no administrator. Not for a login link.
+	// acts for its tenants, and sets their quotas, rate limits and tokens, but is not an administrator. Not for a login link.
 	ForUsers string `query:"omitzero" since:"17"`
 }
 

@@ -64,6 +64,15 @@ func checkLeader(e *examination) {
 		})
 		return
 	}
+	if e.balancerReachesNoServer() {
+		e.add(Finding{
+			Key: key("leader", ""), Severity: Problem, What: "the load balancer replies, but reaches no metadata server",
+			Why: "Either the servers are down, or the balancer's settings do not fit them.",
+			Actions: steps(run("check the servers, on one of their machines", "localsnap doctor"),
+				hand("if they are healthy, check the balancer's log, and its settings for the CA, the cluster's ID and the servers: see docs/install/balancer.md")),
+		})
+		return
+	}
 	if reason, denied := e.denial(); denied {
 		e.add(Finding{
 			Key: key("leader", ""), Severity: Problem, What: "the cluster denied the status request: " + reason, Why: "Only this machine was checked.",
@@ -72,6 +81,12 @@ func checkLeader(e *examination) {
 		return
 	}
 	checkUnanswered(e)
+}
+
+// balancerReachesNoServer reports whether the refusal is the reply that the shipped files give in place of a server's.
+func (e *examination) balancerReachesNoServer() bool {
+	answer, answered := errors.AsType[*client.Error](e.Refusal)
+	return answered && answer.Code == client.Stopped && strings.HasPrefix(answer.Detail, "the load balancer got no reply")
 }
 
 // denial returns the reason why a server has denied access, if one has.

@@ -23,6 +23,7 @@ var order = []string{
 // apiOrder lists the parts of the API's server from the bottom up. A part may not import a later one, and only the
 // last may import net/http.
 var apiOrder = []string{
+	"api/internal/preference",
 	"api/internal/arguments",
 	"api/internal/apierror",
 	"api/internal/access",

@@ -16,10 +16,11 @@ import (
 // replaces the methods that its test needs. api.Metadata and the interfaces in it document them.
 type Idle struct{}
 
-func (Idle) Self() cluster.Server       { return cluster.Server{} }
-func (Idle) Servers() []cluster.Server  { return nil }
-func (Idle) Ready() error               { return nil }
-func (Idle) Quorum() client.QuorumReply { return client.QuorumReply{} }
+func (Idle) Self() cluster.Server                     { return cluster.Server{} }
+func (Idle) Servers() []cluster.Server                { return nil }
+func (Idle) Ready() error                             { return nil }
+func (Idle) Quorum() client.QuorumReply               { return client.QuorumReply{} }
+func (Idle) Leadership() (leader string, term uint64) { return "", 0 }
 
 func (Idle) Credential() string                            { return "" }
 func (Idle) CheckCredential(context.Context, string) error { return cluster.ErrCredential }

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"os/exec"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// startTimeout bounds the wait for a new HAProxy's first handshake.
+	// startTimeout bounds the wait for a new HAProxy's first reply.
 	startTimeout = 5 * time.Second
 	// startPause is the least time between two starts, so that one that fails does not keep the machine busy.
 	startPause = time.Second
@@ -37,6 +37,9 @@ type haproxy struct {
 	current atomic.Pointer[worker]
 	retired []*worker
 	files   map[string][]byte // that current has loaded
+
+	request  balancer.Request  // the request that render has received last
+	rendered map[string][]byte // HAProxy's files for that request; nil if rendering has failed
 
 	starts  int
 	started time.Time
@@ -64,7 +67,7 @@ func newHAProxy(dir directory, ip netip.Addr) (*haproxy, error) {
 
 // apply reloads if the request changes a file, or if HAProxy has exited.
 func (h *haproxy) apply(r balancer.Request) error {
-	files, err := renderHAProxy(h.dir, r)
+	files, err := h.render(r)
 	if err != nil {
 		return err
 	}
@@ -77,6 +80,18 @@ func (h *haproxy) apply(r balancer.Request) error {
 		h.failure = h.reload(files)
 	}
 	return h.failure
+}
+
+// render returns the files for a request. It reuses its last result, because each step of a session calls it, and
+// checking the key pair would be most of a step's work.
+func (h *haproxy) render(r balancer.Request) (map[string][]byte, error) {
+	if h.rendered != nil && reflect.DeepEqual(r, h.request) {
+		return h.rendered, nil
+	}
+
+	files, err := renderHAProxy(h.dir, r)
+	h.request, h.rendered = r, files
+	return files, err
 }
 
 // reload leaves the current process in place if the next one does not start.
@@ -115,13 +130,11 @@ func (h *haproxy) start() (*worker, error) {
 		return nil, err
 	}
 
-	conn, err := handshake(context.Background(), w.check, startTimeout)
-	if err != nil {
+	if _, err := get(context.Background(), w.check, balancerPath, startTimeout); err != nil {
 		w.end(syscall.SIGKILL)
 		w.unlink()
 		return nil, errors.New("HAProxy does not start: see journalctl -u localsnap-balancer")
 	}
-	conn.Close()
 	return w, nil
 }
 
@@ -145,10 +158,8 @@ func (w *worker) spawn(dir directory, listeners []*os.File) (err error) {
 
 func (w *worker) unlink() { _, _ = os.Remove(w.check), os.Remove(w.stats) } // systemd removes the directory anyway
 
-// dialCheck connects to the current process. Unlike the other methods, it may be called concurrently.
-func (h *haproxy) dialCheck(ctx context.Context) (net.Conn, error) {
-	return handshake(ctx, h.current.Load().check, checkTimeout)
-}
+// checkSocket returns the current process's socket for checks. Unlike the other methods, it may be called concurrently.
+func (h *haproxy) checkSocket() string { return h.current.Load().check }
 
 // endRetired closes the connections of all earlier processes.
 func (h *haproxy) endRetired() {

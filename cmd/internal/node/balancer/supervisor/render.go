@@ -30,8 +30,9 @@ const (
 // haproxySettings has the descriptors in the order of worker.spawn.
 const haproxySettings = `global
     stats socket fd@6 level operator
-    setenv LOCALSNAP_BIND fd@3,fd@5
+    setenv LOCALSNAP_BIND fd@3
     setenv LOCALSNAP_CURVE_BIND fd@4
+    setenv LOCALSNAP_CHECK_BIND fd@5
     setenv LOCALSNAP_CURVE_TOKENS %s
     setenv LOCALSNAP_CERTIFICATE %s
     setenv LOCALSNAP_CA %s

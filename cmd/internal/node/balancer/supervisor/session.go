@@ -63,7 +63,7 @@ func (s *Supervisor) serve(ctx context.Context) (err error) {
 	defer checks.Wait()
 	checking, stopChecks := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopChecks()
-	checks.Go(func() { session.health.watch(checking, session.haproxy.dialCheck) })
+	checks.Go(func() { session.health.watch(checking, session.haproxy.checkSocket) })
 
 	return session.run(ctx)
 }

@@ -81,12 +81,16 @@ func lookUpAccount() (*syscall.Credential, error) {
 
 // read takes the node's request, if that has changed.
 func (s *Supervisor) read() {
-	request, written, err := balancer.Read[balancer.Request](balancer.RequestFile)
-	s.withdrawn = errors.Is(err, fs.ErrNotExist)
-	if s.withdrawn || err == nil && written.Equal(s.written) {
+	info, err := os.Lstat(balancer.RequestFile)
+	if unchanged := err == nil && info.ModTime().Equal(s.written); unchanged {
+		s.withdrawn = false
 		return
 	}
 
+	request, written, err := balancer.Read[balancer.Request](balancer.RequestFile)
+	if s.withdrawn = errors.Is(err, fs.ErrNotExist); s.withdrawn {
+		return
+	}
 	if err == nil {
 		err = request.Check()
 	}
