@@ -229,7 +229,7 @@ func TestRecovery(t *testing.T) {
 		{"protection", testStandbyFollowsProtection}, {"protectedlater", testRewindKeepsProtection},
 		{"images", testImageVolume}, {"badimage", testDeletedImageIsNotRestored}, {"noimages", testStandbyFollowsTheEndOfImages},
 		{"kept", testBackupNamesKeptContent}, {"flattened", testFlattenedClonesAreReadOnce}, {"flatgroup", testFlattenedGroupIsReadOnce},
-		{"midflatten", testFlattenDuringRun},
+		{"midflatten", testFlattenDuringRun}, {"neverupdated", testNeverUpdated},
 		{"sameimage", testEachBackupOfAnImageCounts}, {"deadimages", testDeletedImageVolume}, {"midsave", testSaveDuringRun}, {"guests", testGuestsOfBackups},
 		{"copies", testStandbyDropsImagesOfJobs}, {"wayback", testWayBackWithImages}, {"repeated", testRepeatedRestoreOfImages},
 		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},

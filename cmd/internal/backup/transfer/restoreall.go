@@ -360,7 +360,7 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 	for _, f := range t.files {
 		if !t.matched[f.ID] && (job.movable(t, f) || job.replaced(t, f)) && paths.Within(f.File, job.Directory) {
 			r := Result{Volume: f.File, Outcome: Skipped, Note: "not in the catalog; delete it when it is no longer needed"}
-			if stateOf(f) == client.Standby {
+			if holdsBackup := stateOf(f) == client.Standby && f.Restored.Time != 0; holdsBackup {
 				r.Time = micros(f.Restored.Time)
 			}
 			// It is no longer updated with its group, and would miss the end of a share.

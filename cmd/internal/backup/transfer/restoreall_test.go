@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -38,6 +39,28 @@ func testUncataloged(t *testing.T, a, b *site) {
 	a.remove("/uncataloged/listed")
 	alone("/uncataloged/listed")
 	b.restore(options, map[string]Outcome{"/uncataloged/listed": Failed, old.Volume: Skipped, "/uncataloged/deleted": Skipped})
+}
+
+// A volume whose first update has failed holds no backup, so its result has no time.
+func testNeverUpdated(t *testing.T, a, b *site) {
+	const db, other = "/neverupdated/db", "/neverupdated/other"
+	options := RestoreAllOptions{Directory: "/neverupdated", Follow: true}
+	a.newVolume(db, 1)
+	a.backUp(options.Directory)
+	b.reject(func(query url.Values) bool { return query.Get("Action") == "CommitUpdate" })
+	b.restore(options, map[string]Outcome{db: Failed})
+	b.intercept.Store(nil)
+
+	a.remove(db)
+	a.newVolume(other, 1)
+	a.backUp(options.Directory)
+	results, err := b.RestoreAll(t.Context(), b.repo, options, new(backup.Work))
+	b.must(err)
+
+	hasNoTime := func(r Result) bool { return r.Volume == db && r.Outcome == Skipped && r.Time.IsZero() }
+	if !slices.ContainsFunc(results, hasNoTime) {
+		t.Errorf("RestoreAll = %+v", results)
+	}
 }
 
 // emptySource is the snapshot of a volume of no size.
