@@ -30,10 +30,23 @@ import (
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
 //	closed VOLUME           waits until the cluster knows that no client has VOLUME open
 //	scheduled VOLUME        waits for the first run of the schedule of VOLUME
-func TestScripts(t *testing.T) { runScripts(t, "testdata") }
+func TestScripts(t *testing.T) { runScripts(t, scriptsIn(t, "testdata")...) }
 
-// TestPoolScripts has its own cluster, because pools change the number of copysets.
-func TestPoolScripts(t *testing.T) { runScripts(t, "testdata/pools") }
+// TestScriptsAlone gives each script a cluster of its own. These scripts change or list the whole cluster: its
+// pools, events, schedules or standby volumes.
+func TestScriptsAlone(t *testing.T) {
+	for _, script := range scriptsIn(t, "testdata/alone") {
+		t.Run(filepath.Base(script), func(t *testing.T) { runScripts(t, script) })
+	}
+}
+
+func scriptsIn(t *testing.T, dir string) []string {
+	scripts, err := filepath.Glob(dir + "/*.txtar")
+	if err != nil || len(scripts) == 0 {
+		t.Fatalf("%s has no scripts: %v", dir, err)
+	}
+	return scripts
+}
 
 // startDev runs a cluster until the test ends.
 func startDev(t *testing.T) *role.Dev {
@@ -43,7 +56,7 @@ func startDev(t *testing.T) *role.Dev {
 	return d
 }
 
-func runScripts(t *testing.T, dir string) {
+func runScripts(t *testing.T, scripts ...string) {
 	d := startDev(t)
 	server := d.Present()[0].String()
 	users := client.New(server)
@@ -52,10 +65,6 @@ func runScripts(t *testing.T, dir string) {
 	t.Setenv("LOCALSNAP_USER", "ann")
 	t.Setenv("LOCALSNAP_GATEWAY", d.Socket)
 	t.Setenv("LOCALSNAP_DISKS", t.TempDir())
-	scripts, err := filepath.Glob(dir + "/*.txtar")
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, script := range scripts {
 		name := strings.TrimSuffix(filepath.Base(script), ".txtar")
 		if err := users.CreateDir(t.Context(), client.CreateDirRequest{User: "ann", File: "/" + name}); err != nil {
@@ -69,7 +78,7 @@ func runScripts(t *testing.T, dir string) {
 		return err == nil && quota.Quota.Used != nil && users.DeleteReservation(ctx, client.DeleteReservationRequest{User: "ann", UUID: uuid.NewString()}) == nil
 	})
 	testscript.Run(t, testscript.Params{
-		Dir:             dir,
+		Files:           scripts,
 		ContinueOnError: true,
 		Setup: func(env *testscript.Env) error {
 			env.Values[scriptTest{}] = env.T()
