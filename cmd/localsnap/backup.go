@@ -117,8 +117,8 @@ func (e encryption) init(ctx context.Context, at place.Backend, key *backup.Key,
 }
 
 // open opens a repository. Unless create is nil, it first creates one if there is none. If the caller
-// gives no key or no S3 settings, it uses those of this machine's allow-list.
-func (f repository) open(ctx context.Context, where string, create *encryption, log *slog.Logger) (*backup.Repository, error) {
+// gives no key or no S3 settings, it uses those of this machine's allow-list. The caller must close the repository.
+func (f repository) open(ctx context.Context, where string, create *encryption, log *slog.Logger) (_ *backup.Repository, err error) {
 	var key *backup.Key
 	if f.Key != "" {
 		text, err := identity.ReadSecret(f.Key)
@@ -138,6 +138,12 @@ func (f repository) open(ctx context.Context, where string, create *encryption, 
 	if err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			place.Close(at)
+		}
+	}()
+
 	at = place.Patient(at, f.Waiting, log)
 	if create != nil {
 		if err := create.init(ctx, at, key, allowed, listed); err != nil {
@@ -289,6 +295,8 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	defer to.Close()
+
 	var made backup.Backup
 	err = c.work(ctx, a.err, "backup of "+c.Volume, func(w *backup.Work) (err error) {
 		c.setChecks(w)
@@ -397,6 +405,8 @@ func (c *backupList) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	all, damaged := r.List(ctx)
 	list := []backupInfo{}
 	for _, b := range all {
@@ -512,6 +522,8 @@ func (c *backupRestore) Run(ctx context.Context, k *kong.Context, a *access) err
 	if err != nil {
 		return err
 	}
+	defer from.Close()
+
 	if c.All {
 		return c.runAll(ctx, a, cluster, from)
 	}
@@ -571,6 +583,8 @@ func (c *backupVerify) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	var found struct {
 		backup.Verified
 		Metadata metafile.Verified

@@ -46,6 +46,8 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 	if err != nil {
 		return err
 	}
+	defer to.Close()
+
 	var results []transfer.Result
 	var sent uint64
 	err = c.work(ctx, a.err, "backup of "+dir, func(w *backup.Work) (err error) {

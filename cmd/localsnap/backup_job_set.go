@@ -323,7 +323,7 @@ func (c *backupJobSet) minimum(follow bool) allowlist.Minimum {
 // not in what may be an empty mount point.
 func (c *backupJobSet) identify(ctx context.Context, a *access, allowed allowlist.Entry, p client.BackupPlan) (string, error) {
 	create := !p.Follow && (c.Init || p.RepositoryID == "" && !onRootFileSystem(p.Repository))
-	r, release, err := allowed.Open(ctx, allowlist.OpenOptions{Create: create, Unencrypted: c.Unencrypted, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
+	r, err := allowed.Open(ctx, allowlist.OpenOptions{Create: create, Unencrypted: c.Unencrypted, Patience: a.Timeout, Log: newLog(a.err, slog.LevelWarn)})
 	switch {
 	case errors.Is(err, backup.ErrNone) && p.Follow:
 		return "", fmt.Errorf("%w: check the location and that it is mounted", err)
@@ -332,7 +332,7 @@ func (c *backupJobSet) identify(ctx context.Context, a *access, allowed allowlis
 	case err != nil:
 		return "", adviseKey(err)
 	}
-	defer release()
+	defer r.Close()
 	if p.RepositoryID != "" && r.ID() != p.RepositoryID && !c.Init {
 		return "", fmt.Errorf("%v is another repository than job %s has used: check what is mounted there, or accept it with --init", r, c.Name)
 	}

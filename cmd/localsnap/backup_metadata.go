@@ -39,6 +39,8 @@ func (c *backupMetadata) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	all, err := r.ListMetadata(ctx)
 	if err != nil {
 		return err

@@ -22,6 +22,8 @@ func (c *backupProbe) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	tested, err := r.Probe(ctx)
 	if err != nil {
 		return fmt.Errorf("%v did not pass the test: %w; see docs/protect/backup.md", r, err)

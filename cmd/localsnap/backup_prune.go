@@ -67,6 +67,8 @@ func (c *backupPrune) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	options := backup.PruneOptions{Volume: c.Volume, ExpireDeleted: c.ExpireDeleted.after, AcceptVanished: c.AcceptVanished, DryRun: c.DryRun}
 	if c.Keep.Policy != nil {
 		options.Keep = c.Keep.Keep
@@ -126,6 +128,8 @@ func (c *backupDelete) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	found, err := r.Find(ctx, c.Backup)
 	if unreadable, ok := errors.AsType[*backup.ManifestError](err); ok {
 		found, err = []backup.Backup{unreadable.Backup}, nil

@@ -157,6 +157,8 @@ func (c *backupRestore) toFile(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	return withBackup(ctx, r, c.Backup, func(b backup.Backup) (err error) {
 		if rawFile {
 			err = c.toRawFile(ctx, a, r, b, to.file)

@@ -20,6 +20,8 @@ func (c *backupUpgrade) Run(ctx context.Context, k *kong.Context) error {
 	if err != nil {
 		return err
 	}
+	defer r.Close()
+
 	changed, err := r.Upgrade(ctx)
 	if err != nil {
 		return err

@@ -287,6 +287,8 @@ func (c *groupRestore) Run(ctx context.Context, k *kong.Context, a *access) erro
 	if err != nil {
 		return err
 	}
+	defer from.Close()
+
 	found, err := cluster.Find(ctx, from, c.Backup)
 	if err != nil {
 		return err

@@ -128,6 +128,9 @@ func (k *Key) markerLine() string {
 	return "encrypted with key " + k.name([]byte("key"))[:16] + "\n"
 }
 
+// Close releases the repository's backend.
+func (r *Repository) Close() { place.Close(r.backend) }
+
 // Open opens the repository on a backend. Create and Prune wait up to lockTimeout for a process
 // that holds a conflicting lock.
 func Open(ctx context.Context, backend place.Backend, key *Key, lockTimeout time.Duration, log *slog.Logger) (*Repository, error) {

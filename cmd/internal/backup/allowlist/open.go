@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -67,19 +66,15 @@ type OpenOptions struct {
 	Log         *slog.Logger
 }
 
-// Open opens the repository. The caller must call release, or its disk cannot be unmounted.
-func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, release func(), err error) {
+// Open opens the repository. The caller must close it, or its disk cannot be unmounted.
+func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, err error) {
 	key, err := a.Key()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	backend, err := place.Open(a.Location, a.Getenv)
 	if err != nil {
-		return nil, nil, err
-	}
-	release = func() {}
-	if c, ok := backend.(io.Closer); ok {
-		release = func() { _ = c.Close() } // all writes are synced
+		return nil, err
 	}
 	log := cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	backend = place.Patient(backend, o.Patience, log)
@@ -93,8 +88,8 @@ func (a Entry) Open(ctx context.Context, o OpenOptions) (r *backup.Repository, r
 		r, err = backup.Open(ctx, backend, key, lockTimeout, log)
 	}
 	if err != nil {
-		release()
-		return nil, nil, err
+		place.Close(backend)
+		return nil, err
 	}
-	return r, release, nil
+	return r, nil
 }

@@ -36,6 +36,16 @@ type Backend interface {
 	String() string
 }
 
+// Close releases a backend. Until then, the disk of a directory cannot be unmounted.
+func Close(b Backend) {
+	switch b := b.(type) {
+	case *retrier:
+		Close(b.Backend)
+	case io.Closer:
+		_ = b.Close() // the backend has synced each write, so a failed close loses nothing
+	}
+}
+
 // Scan calls visit for each object that List would return. The backends of this package do not hold the
 // listing in memory. Visit can see an object again after a retry.
 func Scan(ctx context.Context, b Backend, folder string, visit func(Object)) error {

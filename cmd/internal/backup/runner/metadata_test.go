@@ -70,9 +70,9 @@ func sampleCopies(t *testing.T) map[rune][]byte {
 // taskWith returns a task whose repository has the given copies, oldest first.
 func taskWith(t *testing.T, samples map[rune][]byte, kinds string) *task {
 	allowed := allowlist.Entry{Location: t.TempDir()}
-	repository, release, err := allowed.Open(t.Context(), allowlist.OpenOptions{Create: true})
+	repository, err := allowed.Open(t.Context(), allowlist.OpenOptions{Create: true})
 	must(t, err)
-	t.Cleanup(release)
+	t.Cleanup(repository.Close)
 	for i, kind := range kinds {
 		must(t, repository.PutMetadata(t.Context(), nightly, time.Unix(int64(i), 0), samples[kind]))
 	}

@@ -64,14 +64,14 @@ func (p *probe) refresh(ctx context.Context, a allowlist.Entry) {
 func identify(ctx context.Context, a allowlist.Entry) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	r, release, err := a.Open(ctx, allowlist.OpenOptions{Patience: time.Second})
+	r, err := a.Open(ctx, allowlist.OpenOptions{Patience: time.Second})
 	if errors.Is(err, backup.ErrNone) {
 		err = fmt.Errorf("%w: is it mounted?", err)
 	}
 	if err != nil {
 		return "", err
 	}
-	defer release()
+	defer r.Close()
 	return r.ID(), nil
 }
 

@@ -19,11 +19,11 @@ func TestProbes(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	repository, release, err := good.Open(t.Context(), allowlist.OpenOptions{Create: true})
+	repository, err := good.Open(t.Context(), allowlist.OpenOptions{Create: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	release()
+	repository.Close()
 	r := &Runner{probes: make(map[string]*probe)}
 	r.refreshProbes(t.Context(), &allowlist.List{Repositories: []allowlist.Entry{hung, empty, good}})
 	defer os.WriteFile(pipe, nil, 0o600) // ends the hang

@@ -84,11 +84,11 @@ func (t *task) execute(ctx context.Context) result {
 }
 
 func (t *task) openAndRun(ctx context.Context) error {
-	r, release, err := t.allowed.Open(ctx, allowlist.OpenOptions{Patience: patience, Log: t.log})
+	r, err := t.allowed.Open(ctx, allowlist.OpenOptions{Patience: patience, Log: t.log})
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer r.Close()
 	if r.ID() != t.plan.RepositoryID {
 		return fmt.Errorf("%v is not the job's repository: check what is mounted there", r)
 	}

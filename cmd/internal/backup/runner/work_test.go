@@ -16,11 +16,11 @@ import (
 func TestRunChecksRepository(t *testing.T) {
 	t.Parallel()
 	allowed := allowlist.Entry{Location: t.TempDir()}
-	repository, release, err := allowed.Open(t.Context(), allowlist.OpenOptions{Create: true})
+	repository, err := allowed.Open(t.Context(), allowlist.OpenOptions{Create: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	release()
+	repository.Close()
 	r := &Runner{Log: slog.New(slog.DiscardHandler)}
 	// The check precedes the work of every kind of run. An unknown kind needs no cluster.
 	for id, want := range map[string]string{repository.ID(): "need a newer runner", "another": "is not the job's repository"} {
