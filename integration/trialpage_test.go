@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,6 +23,7 @@ type trialCheckout struct {
 	ctx  context.Context
 	dir  string
 	port int
+	env  []string // further variables of the script
 }
 
 func newTrialCheckout(t *testing.T) *trialCheckout {
@@ -46,7 +48,7 @@ func (c *trialCheckout) start() *launch.Process {
 	c.t.Helper()
 	const start = "ulimit -n 4096; exec bash deploy/cluster run" // the kernel's default hard limit, which only root can raise
 	cmd, log := exec.Command("bash", "-c", start), filepath.Join(c.t.TempDir(), "output")
-	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "CLUSTER_PORT="+strconv.Itoa(c.port))
+	cmd.Dir, cmd.Env = c.dir, slices.Concat(os.Environ(), c.env, []string{"CLUSTER_PORT=" + strconv.Itoa(c.port)})
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	script := launch.Command(c.t, cmd, log)
 
@@ -149,6 +151,23 @@ func TestTrialWithoutNodes(t *testing.T) {
 		if deploy/cluster status 2>said; then exit 1; fi
 		grep 'all nodes are down' said
 		deploy/cluster restart`})
+}
+
+// HAProxy works in the directory of its file while it reads that file. On a busy machine this takes long, and the
+// script must not conclude that HAProxy has exited.
+func TestTrialWaitsForASlowBalancer(t *testing.T) {
+	c := newTrialCheckout(t)
+	const slowHAProxy = `#!/bin/sh
+		sleep 1; cd deploy; sleep 1; cd ..
+		PATH=${PATH#*:} exec haproxy "$@"`
+	programs := t.TempDir()
+	if err := os.WriteFile(filepath.Join(programs, "haproxy"), []byte(slowHAProxy), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	c.env = []string{"PATH=" + programs + ":" + os.Getenv("PATH")}
+	c.start()
+	c.follow(pages.Example{Script: "curl http://127.0.0.1:6600/readyz"})
 }
 
 // interrupt returns the signal of Ctrl-C. A test that runs in the background of a shell passes that signal on as
