@@ -134,12 +134,33 @@ func (c *securedCluster) startFront() {
 		Kind: c.kind, Deploy: "../deploy", Listen: c.front, Servers: c.servers(),
 		CA: c.path("ca/ca-cert.pem"), Certificate: c.path("api.pem"), RevealKeys: true,
 	}.Service(c.t)
-	launch.Command(c.t, c.balancer.Command(), filepath.Join(os.Getenv(isolatedLogs), "balancer.log"))
+	log := filepath.Join(os.Getenv(isolatedLogs), "balancer.log")
+	launch.Command(c.t, prioritized(c.balancer.Command()), log)
+	c.t.Cleanup(func() {
+		if c.t.Failed() {
+			c.t.Logf("%s:\n%s", c.kind, c.balancerTroubles(log))
+		}
+	})
 
 	c.await("the balancer to listen", func() bool {
 		conn, err := net.Dial("tcp", c.front)
 		return err == nil && conn.Close() == nil
 	})
+}
+
+// haproxyTrouble matches the log lines in which HAProxy changes a server's state, or fails a request.
+var haproxyTrouble = regexp.MustCompile(`(?m)^<\d>(Server (servers|leaderless)/.*|.* 50[234] \d+ - - .*)\n`)
+
+// balancerTroubles returns the part of the balancer's log that explains a failed request.
+func (c *securedCluster) balancerTroubles(log string) string {
+	if c.kind != balancer.HAProxy {
+		return Tail(log)
+	}
+
+	const maxLines = 40
+	text, err := os.ReadFile(log)
+	c.must(err)
+	return strings.Join(haproxyTrouble.FindAllString(string(text), maxLines), "")
 }
 
 func (c *securedCluster) must(err error) {

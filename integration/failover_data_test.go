@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"slices"
 	"strconv"
 	"sync"
@@ -22,7 +24,7 @@ const (
 	stampedStride = 16 << 20
 
 	writePeriod = 10 * time.Millisecond
-	// gatewayTimeout is how long a writer waits for a gateway before it turns to the next one.
+	// gatewayTimeout is how long a client waits for a gateway. A writer then turns to the next one.
 	gatewayTimeout = 5 * time.Second
 )
 
@@ -68,9 +70,10 @@ func (p dataPath) compare(export string, expected []volumeContent) (volumeConten
 func (p dataPath) read(export string) (content volumeContent, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	disk, err := nbd.Client{Address: p.cluster.reader.socket}.Open(ctx, export)
+	reader := nbd.Client{Address: p.cluster.reader.socket, Dialer: lingeringDialer(p.cluster.reader.socket)}
+	disk, err := reader.Open(ctx, export)
 	for errors.Is(err, nbd.ErrShutdown) && sleep.For(ctx, pollInterval) == nil {
-		disk, err = nbd.Client{Address: p.cluster.reader.socket}.Open(ctx, export)
+		disk, err = reader.Open(ctx, export)
 	}
 	if err != nil {
 		return content, err
@@ -88,6 +91,30 @@ func (p dataPath) read(export string) (content volumeContent, err error) {
 		}
 	}
 	return content, nil
+}
+
+// A lingeringDialer opens connections to the gateway at a Unix socket.
+type lingeringDialer string
+
+func (socket lingeringDialer) Dial(ctx context.Context) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", string(socket))
+	if err != nil {
+		return nil, err
+	}
+	return lingeringConn{conn.(*net.UnixConn)}, nil
+}
+
+// A lingeringConn waits in Close until the gateway has hung up, because NBD's disconnect request has no reply.
+// Otherwise the test could delete a snapshot before a busy gateway has read that request. The gateway would then
+// assume that the client has lost the snapshot, and refuse it the next snapshot of that name.
+type lingeringConn struct{ *net.UnixConn }
+
+func (c lingeringConn) Close() error {
+	err := errors.Join(c.CloseWrite(), c.SetReadDeadline(time.Now().Add(gatewayTimeout)))
+	if err == nil {
+		_, err = io.Copy(io.Discard, c.UnixConn)
+	}
+	return errors.Join(err, c.UnixConn.Close())
 }
 
 // A volumeWriter writes some blocks, one at a time, and then stays attached like an idle guest. If its gateway

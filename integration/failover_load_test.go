@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
 	"github.com/localsnap/localsnap/internal/sleep"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 const (
@@ -46,12 +49,15 @@ type plainLoad struct {
 	lateCopies atomic.Int64
 	data       dataCounts
 
-	mu     sync.Mutex
-	phases []*faultPhase // the last is the current one
+	mu      sync.Mutex
+	phases  []*faultPhase               // the last is the current one
+	replied time.Time                   // when the latest request has ended
+	running map[*http.Request]time.Time // the requests in flight, and when they began
 }
 
 func startPlainLoad(c *securedCluster) *plainLoad {
-	l := &plainLoad{securedCluster: c, pace: rate.NewLimiter(rate.Inf, plainClients)}
+	l := &plainLoad{securedCluster: c, pace: rate.NewLimiter(rate.Inf, plainClients), replied: time.Now()}
+	l.running = make(map[*http.Request]time.Time)
 	if testing.Short() { // leaves the processors to the tests beside it
 		l.pace.SetLimit(200)
 	}
@@ -81,12 +87,39 @@ func (l *plainLoad) beginPhase(name string) *faultPhase {
 	return l.phases[len(l.phases)-1]
 }
 
-func (l *plainLoad) record(took time.Duration) {
+func (l *plainLoad) recordStart(request *http.Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.running[request] = time.Now()
+}
+
+func (l *plainLoad) recordEnd(request *http.Request) (took time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	took = time.Since(l.running[request])
+	delete(l.running, request)
+
 	p := l.phases[len(l.phases)-1]
 	p.sent++
 	p.longest = max(p.longest, took)
+	if took > timebudget.Request {
+		p.slow++
+	}
+
+	p.silence = max(p.silence, time.Since(l.replied))
+	l.replied = time.Now()
+	return took
+}
+
+// awaitRunningRequests waits for the end of the requests that are in flight now.
+func (l *plainLoad) awaitRunningRequests() {
+	l.t.Helper()
+	now := time.Now()
+	l.await("the end of the earlier requests", func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return !slices.ContainsFunc(slices.Collect(maps.Values(l.running)), now.After)
+	})
 }
 
 // fail records a request without the expected result. The test continues, so that it has figures for all faults.
@@ -190,10 +223,9 @@ func (c plainClient) send(query, key string) (curveReply, error) {
 		return curveReply{}, err
 	}
 
-	began := time.Now()
+	c.load.recordStart(request)
 	reply, err := c.roundTrip(request)
-	reply.took = time.Since(began)
-	c.load.record(reply.took)
+	reply.took = c.load.recordEnd(request)
 	return reply, err
 }
 

@@ -104,7 +104,7 @@ func newLANMachine(t *testing.T, number int, dir string) *lanMachine {
 func (m *lanMachine) start(flags ...string) {
 	m.t.Helper()
 	cmd := exec.Command("nsenter", "--net=/run/netns/"+m.name)
-	cmd.Args = append(cmd.Args, prioritized(slices.Concat(m.args, flags)).Args...)
+	cmd.Args = append(cmd.Args, prioritized(exec.Command(binary, slices.Concat(m.args, flags)...)).Args...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_MANAGER=test")
 	cmd.Stdout, cmd.Stderr = m.log.input, m.log.input
 

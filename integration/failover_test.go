@@ -52,6 +52,9 @@ func TestFailoversGoUnnoticed(t *testing.T) {
 		end()
 		c.awaitHealthy()
 		load.awaitProgress()
+		if c.kind == balancer.Caddy { // the next fault may be a reload, after which Caddy repeats no earlier request
+			load.awaitRunningRequests()
+		}
 		phase.elections = c.elections() - elections
 		phase.needless = max(0, phase.elections-fault.elections)
 	}
@@ -79,16 +82,19 @@ func selectFaults(t *testing.T) []nodeFault {
 type faultPhase struct {
 	name                string
 	sent, failed        int
-	longest             time.Duration
+	slow                int           // the requests that have taken longer than timebudget.Request
+	longest             time.Duration // of one request
+	silence             time.Duration // the longest time in which no client has got a reply
 	elections, needless int
 }
 
 func formatPhases(phases []*faultPhase) string {
 	var text strings.Builder
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "FAULT\tREQUESTS\tFAILED\tLONGEST PAUSE\tELECTIONS\tNEEDLESS")
+	fmt.Fprintln(table, "FAULT\tREQUESTS\tFAILED\tABOVE 10 S\tLONGEST PAUSE\tNO REPLY FOR\tELECTIONS\tNEEDLESS")
 	for _, p := range phases {
-		fmt.Fprintf(table, "%s\t%d\t%d\t%.1f s\t%d\t%d\n", p.name, p.sent, p.failed, p.longest.Seconds(), p.elections, p.needless)
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%.1f s\t%.1f s\t%d\t%d\n",
+			p.name, p.sent, p.failed, p.slow, p.longest.Seconds(), p.silence.Seconds(), p.elections, p.needless)
 	}
 	table.Flush()
 	return text.String()

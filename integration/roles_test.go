@@ -82,13 +82,16 @@ func (r *roles) startServer(i int) {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
 
-	r.servers[i] = launch.Command(r.t, prioritized(args), r.serverLog(i))
+	r.servers[i] = launch.Command(r.t, prioritized(exec.Command(binary, args...)), r.serverLog(i))
 }
 
-// prioritized returns the command that runs a server. Beside other tests, a thread can wait longer for a core than the
-// election timeout. The leader would then change without a fault. If nice may not raise the priority, it still runs the server.
-func prioritized(args []string) *exec.Cmd {
-	return exec.Command("nice", append([]string{"-n", "-10", binary}, args...)...)
+// prioritized returns a command that runs a server or a balancer with a high priority, as their systemd units do.
+// Beside other tests, a thread can wait for a core longer than a timeout. The leader would then change without a fault,
+// and a balancer would count healthy servers as down. If nice may not raise the priority, it still runs the program.
+func prioritized(cmd *exec.Cmd) *exec.Cmd {
+	nice := exec.Command("nice", append([]string{"-n", "-10", cmd.Path}, cmd.Args[1:]...)...)
+	nice.Dir, nice.Env, nice.SysProcAttr = cmd.Dir, cmd.Env, cmd.SysProcAttr
+	return nice
 }
 
 func (r *roles) serverLog(i int) string { return filepath.Join(r.dir, fmt.Sprintf("server%d.log", i)) }
