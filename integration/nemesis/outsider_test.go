@@ -46,7 +46,9 @@ func newOutsider(f *fleet, kind balancer.Kind) *outsider {
 	testneed.Devices(t, "/dev/fuse", "/dev/loop-control")
 	o := &outsider{fleet: f}
 	o.whole(patient)
+	transport := o.api.HTTP.Transport   // in a secure fleet, the transport adds TLS
 	o.api = client.New(o.api.URLs()...) // they say http://, without which it would not send a token
+	o.api.HTTP.Transport = transport
 	t.Cleanup(o.api.HTTP.CloseIdleConnections)
 	o.api.Token = o.administer("token", "create", "root", "--admin")
 	authority := o.startSecureBalancer(kind)

@@ -24,39 +24,43 @@ import (
 // A CI job follows the manual to mount a clone, and exports the result, with only a URL and a token. The servers
 // use TLS, and with -long each kind of node serves the disk.
 func TestRemoteJob(t *testing.T) {
-	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
-		if kind != balancer.HAProxy {
-			needLong(t)
-		}
-		o := newOutsider(startSecureFleet(t), kind)
-		examples, err := pages.Read("../../docs/use/ci.md", "Disposable clones")
-		must(t, err)
-		adapt := strings.NewReplacer("/ci/golden", "/golden", "attach", "attach $1")
-		o.putFile("page", adapt.Replace(pages.Join(examples).Script))
+	if *long {
+		balancer.Each(t, testRemoteJob)
+		return
+	}
+	testneed.Programs(t, string(balancer.HAProxy)) // make test installs no other balancer
+	testRemoteJob(t, balancer.HAProxy)
+}
 
-		o.sh(
-			"mkdir tree && echo golden >tree/file && mkfs.ext4 -q -d tree golden.img 32M",
-			"localsnap volume import golden.img /golden && localsnap snapshot create /golden@v1",
-			"sh -ex page $driver 2>notes || ! cat notes",
-			"sed 1,/attach/d notes | grep 'note: /job-17 expires at .*, even if it is in use'",
-			"grep golden /srv/db/file && echo changed >/srv/db/file",
-			`grep -rF "$PWD/ci.token" disks && grep -rF $LOCALSNAP_SERVERS disks`,
-			"! grep -rsFf ci.token --exclude=token disks /run/localsnap/relays /proc/[0-9]*/cmdline | grep .",
-			`test "$(stat -c '%U %a' disks/*/token)" = 'root 600'`,
-			"kill_worker && writes",
-		)
-		if *long {
-			for _, s := range o.servers {
-				o.moveDisk("/job-17", s, "writes")
-			}
+func testRemoteJob(t *testing.T, kind balancer.Kind) {
+	o := newOutsider(startSecureFleet(t), kind)
+	examples, err := pages.Read("../../docs/use/ci.md", "Disposable clones")
+	must(t, err)
+	adapt := strings.NewReplacer("/ci/golden", "/golden", "attach", "attach $1")
+	o.putFile("page", adapt.Replace(pages.Join(examples).Script))
+
+	o.sh(
+		"mkdir tree && echo golden >tree/file && mkfs.ext4 -q -d tree golden.img 32M",
+		"localsnap volume import golden.img /golden && localsnap snapshot create /golden@v1",
+		"sh -ex page $driver 2>notes || ! cat notes",
+		"sed 1,/attach/d notes | grep 'note: /job-17 expires at .*, even if it is in use'",
+		"grep golden /srv/db/file && echo changed >/srv/db/file",
+		`grep -rF "$PWD/ci.token" disks && grep -rF $LOCALSNAP_SERVERS disks`,
+		"! grep -rsFf ci.token --exclude=token disks /run/localsnap/relays /proc/[0-9]*/cmdline | grep .",
+		`test "$(stat -c '%U %a' disks/*/token)" = 'root 600'`,
+		"kill_worker && writes",
+	)
+	if *long {
+		for _, s := range o.servers {
+			o.moveDisk("/job-17", s, "writes")
 		}
-		o.sh(
-			"localsnap volume export /job-17 result",
-			"debugfs -R 'cat file' result | grep changed",
-			"bare localsnap detach /job-17",
-			"no_relay && rmdir /run/localsnap/relays disks",
-		)
-	})
+	}
+	o.sh(
+		"localsnap volume export /job-17 result",
+		"debugfs -R 'cat file' result | grep changed",
+		"bare localsnap detach /job-17",
+		"no_relay && rmdir /run/localsnap/relays disks",
+	)
 }
 
 func TestRemoteDiskMishaps(t *testing.T) {
