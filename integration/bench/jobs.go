@@ -83,6 +83,7 @@ func jobs(size int) []job {
 		{name: "4k read d32", options: read32},
 		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
 		{name: "128k write d8", options: "--rw=write --bs=128k --iodepth=8"},
+		{name: "128k random write d8", options: "--rw=randwrite --bs=128k --iodepth=8"},
 		{name: "1m write d8", options: "--rw=write --bs=1m --iodepth=8"},
 		{name: "small writes beside large ones", options: fmt.Sprintf("%s --size=%dm --ramp_time=1", write1, size/2),
 			beside: fmt.Sprintf("--rw=write --bs=1m --iodepth=8 --offset=%dm --size=%[1]dm", size/2)},

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
-	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // The origin is the volume that the cycles clone. It has 1 GiB, with one block of data in each 16 MiB.
@@ -64,14 +62,8 @@ func (n *nodes) cycle(ctx context.Context) error {
 		return err
 	}
 
-	// Version 0.7.0 rejects the deletion until the gateway has reported the disconnect.
-	var refusal error
-	err := sleep.Until(ctx, time.Millisecond, func() (bool, error) {
-		refusal = n.callAPI(ctx, n.balancer(), "DeleteFile&File="+clone)
-		return refusal == nil, nil
-	})
-	if err != nil {
-		return errors.Join(err, refusal)
+	if err := n.callAPI(ctx, n.balancer(), "DeleteFile&File="+clone); err != nil {
+		return err
 	}
 	return n.callAPI(ctx, n.balancer(), "DeleteSnapshot"+snapshot)
 }

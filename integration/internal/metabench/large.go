@@ -150,7 +150,7 @@ func (c *largeCluster) restoreFilled(ctx context.Context) error {
 	}
 
 	began := time.Now()
-	used, err := c.command(ctx, "cluster", "restore", backup, "--id=m0", "--server=m0="+c.address(0, 0), "--data="+c.serverDir(0))
+	used, err := c.command(ctx, "cluster", "restore", backup, "--id="+memberName(0), "--server="+memberName(0)+"="+c.address(0, 0), "--data="+c.serverDir(0))
 	if err != nil {
 		return err
 	}

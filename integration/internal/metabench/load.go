@@ -20,34 +20,48 @@ type load struct {
 	name     string
 	clients  int
 	writers  int       // further clients, whose writes are not counted
+	requests int       // in one operation, if the rate counts requests and the operation has several
 	subjects []subject // ratios refer to the first one
 }
 
 // A subject is a system with its form of a load's operations.
 type subject struct {
 	*processes
+	name            string
 	measured, write operation
 }
 
-// loads returns all loads. The cycles come first, because the writes leave many volumes behind.
+// manyClients is the number of clients that keep a system busy.
+const manyClients = 64
+
+// loads returns all loads. Those that delete their volumes come first, because the writes leave many behind.
 func loads(reference *etcd, builds []*nodes) []load {
-	var cycles []subject
-	reads := []subject{{&reference.processes, reference.read, reference.write}}
-	writes := []subject{{&reference.processes, reference.write, nil}}
+	var cycles, mixes []subject
+	reads := []subject{{&reference.processes, reference.title, reference.read, reference.write}}
+	writes := []subject{{&reference.processes, reference.title, reference.write, nil}}
+	add := func(name string, r route) {
+		mixes = append(mixes, subject{&r.processes, name, r.mixed, nil})
+		reads = append(reads, subject{&r.processes, name, r.read, r.write})
+		writes = append(writes, subject{&r.processes, name, r.write, nil})
+	}
 	for _, n := range builds {
-		cycles = append(cycles, subject{&n.processes, n.cycle, nil})
-		reads = append(reads, subject{&n.processes, n.read, n.write})
-		writes = append(writes, subject{&n.processes, n.write, nil})
+		cycles = append(cycles, subject{&n.processes, n.title, n.cycle, nil})
+		add(n.title, route{nodes: n})
+		if n.secure {
+			add("at the address", route{nodes: n, balanced: true})
+		}
 	}
 
 	return []load{
 		{name: "cycle-1", clients: 1, subjects: cycles},
 		{name: "cycle-16", clients: 16, subjects: cycles},
+		{name: "mixed-1", clients: 1, requests: mixedRequests, subjects: mixes},
+		{name: "mixed-64", clients: manyClients, requests: mixedRequests, subjects: mixes},
 		{name: "read-1", clients: 1, subjects: reads},
-		{name: "read-64", clients: 64, subjects: reads},
+		{name: "read-64", clients: manyClients, subjects: reads},
 		{name: "read-beside-4-writers", clients: 1, writers: 4, subjects: reads},
 		{name: "write-1", clients: 1, subjects: writes},
-		{name: "write-64", clients: 64, subjects: writes},
+		{name: "write-64", clients: manyClients, subjects: writes},
 	}
 }
 
@@ -64,7 +78,7 @@ func (l load) compare(ctx context.Context, s *settings) (rows [][]string, err er
 	for range s.rounds {
 		for i, subject := range l.subjects {
 			if err := l.round(ctx, subject, s.length, &tallies[i]); err != nil {
-				return nil, fmt.Errorf("%s: %w", subject.title, err)
+				return nil, fmt.Errorf("%s: %w", subject.name, err)
 			}
 		}
 	}
@@ -72,7 +86,7 @@ func (l load) compare(ctx context.Context, s *settings) (rows [][]string, err er
 	for i, t := range tallies {
 		rate := quantile(t.rates, 0.5)
 		rows = append(rows, []string{
-			l.name, l.subjects[i].title,
+			l.name, l.subjects[i].name,
 			fmt.Sprintf("%.0f", rate), fmt.Sprintf("%.2f", rate/quantile(tallies[0].rates, 0.5)),
 			fmt.Sprintf("%.2f", quantile(t.latencies, 0.5)), fmt.Sprintf("%.1f", quantile(t.latencies, 0.99)),
 			fmt.Sprintf("%.0f", quantile(t.cpu, 0.5)),
@@ -111,7 +125,7 @@ func (l load) round(ctx context.Context, s subject, length time.Duration, t *tal
 		return err
 	}
 	latencies := slices.Concat(byClient[:l.clients]...)
-	count := float64(len(latencies))
+	count := float64(len(latencies) * max(1, l.requests))
 	t.latencies = append(t.latencies, latencies...)
 	t.rates = append(t.rates, count/elapsed.Seconds())
 	t.cpu = append(t.cpu, float64((cpuAfter-cpuBefore).Microseconds())/count)

@@ -1,5 +1,6 @@
-// Command metabench compares the metadata service of three nodes with a three-member etcd, and times the
-// cycle of a short-lived clone through HAProxy. All processes share one machine, and use no TLS.
+// Command metabench compares the metadata service of three nodes with a three-member etcd. It also times a mix of
+// requests, and the cycle of a short-lived clone through HAProxy. All processes share one machine. One cluster uses TLS
+// and a token, and gets each load twice: at its leader, and through HAProxy, as at a cluster's address.
 // It prints one table for the machine's disk, which all members share, and one for a model SSD under each member.
 //
 // The systems take turns in each round, so that other load on the machine affects them alike. The table has
@@ -119,17 +120,18 @@ func (s *settings) measure(ctx context.Context, setup string) (err error) {
 
 	var builds []*nodes
 	for _, b := range []struct {
-		title, binary string
-		sendsKeys     bool
+		title, binary     string
+		sendsKeys, secure bool
 	}{
-		{"baseline", s.baseline, false},
-		{"localsnap", s.binary, false},
-		{"with keys", s.binary, true},
+		{"baseline", s.baseline, false, false},
+		{"localsnap", s.binary, false, false},
+		{"with keys", s.binary, true, false},
+		{"with keys and TLS", s.binary, true, true},
 	} {
 		if b.binary == "" {
 			continue
 		}
-		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys, flags: []string{"--patience=10s"}}
+		n := &nodes{processes: processes{title: b.title}, sendsKeys: b.sendsKeys, secure: b.secure, flags: []string{"--patience=10s"}}
 		defer n.stop()
 		if err := n.start(ctx, s, on, b.binary); err != nil {
 			return fmt.Errorf("start %s: %w", b.binary, err)

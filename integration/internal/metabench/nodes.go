@@ -27,8 +27,28 @@ type nodes struct {
 	binary    string
 	flags     []string    // for the first start of each node
 	sendsKeys bool        // each request has a random idempotency key
+	secure    bool        // the nodes and the balancer use TLS, and each request has a token
 	writer    *nbd.Remote // keeps the origin open, as a database would
+	folders   chan string // the directories that no client of the mixed load is using
+
+	scheme, token string
+	http          *http.Client
 }
+
+// A route is the way by which the clients of a load reach a cluster.
+type route struct {
+	*nodes
+	balanced bool // through HAProxy, and not straight to the leader
+}
+
+func (r route) target() string {
+	if r.balanced {
+		return r.balancer()
+	}
+	return r.address(r.leader, 0)
+}
+
+func memberName(member int) string { return fmt.Sprint("m", member+1) }
 
 // start runs the nodes and their balancer, and fills the origin.
 func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary string) error {
@@ -39,7 +59,7 @@ func (n *nodes) start(ctx context.Context, s *settings, on *storage, binary stri
 	if err := n.launchBalancer(s.balancerConfig); err != nil {
 		return err
 	}
-	if err := n.await(ctx, n.openOrigin, n.findLeader); err != nil {
+	if err := n.await(ctx, n.openOrigin, n.findLeader, n.makeFolders); err != nil {
 		return err
 	}
 	return n.fillOrigin(ctx)
@@ -50,9 +70,14 @@ func (n *nodes) startMembers(ctx context.Context, on *storage, binary string) er
 	if err := n.prepare(on); err != nil {
 		return err
 	}
-	n.binary = binary
+	n.binary, n.scheme, n.http = binary, "http://", http1
+	if n.secure {
+		if err := n.certify(); err != nil {
+			return err
+		}
+	}
 	n.leads = func(ctx context.Context, member int) bool {
-		_, err := get(ctx, http1, "http://"+n.address(member, 0)+"/leader")
+		_, err := get(ctx, n.http, n.scheme+n.address(member, 0)+"/leader")
 		return err == nil
 	}
 
@@ -61,16 +86,22 @@ func (n *nodes) startMembers(ctx context.Context, on *storage, binary string) er
 			return err
 		}
 	}
+	if n.secure {
+		return n.await(ctx, n.createToken, n.checkComplete)
+	}
 	return n.await(ctx, n.checkComplete)
 }
 
 // nodeCommand returns the command that runs a member. It has all roles, unless a flag selects some.
 func (n *nodes) nodeCommand(i int, flags ...string) *exec.Cmd {
 	args := []string{
-		"node", "--data=" + n.dataDir(i), fmt.Sprint("--id=m", i), fmt.Sprint("--host=m", i),
+		"node", "--data=" + n.dataDir(i), "--id=" + memberName(i), "--host=" + memberName(i),
 		fmt.Sprint("--bootstrap=", i == 0), "--servers=" + n.address(0, 0),
 		"--address=" + host(i), fmt.Sprint("--port=", n.port), "--nbd-host=" + host(i), fmt.Sprint("--nbd-port=", n.port+9),
 		"--cache-size=32M",
+	}
+	if n.secure {
+		args = append(args, "--tls="+n.identityDir(i))
 	}
 	return exec.Command(n.binary, append(args, flags...)...)
 }
@@ -84,7 +115,8 @@ func (n *nodes) stop() {
 
 // checkComplete returns an error until all servers vote, and all drives have replicas.
 func (n *nodes) checkComplete(ctx context.Context) error {
-	api := client.New(n.address(0, 0))
+	api := client.New(n.scheme + n.address(0, 0))
+	api.HTTP, api.Token = n.http, n.token
 	servers, err := api.ListServers(ctx, client.ListServersRequest{})
 	if err != nil {
 		return err
@@ -118,31 +150,41 @@ func (n *nodes) launchBalancer(config string) error {
 	for i := range members {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("LOCALSNAP_SERVER_%d=%s", i+1, n.address(i, 0)))
 	}
+	if n.secure {
+		cmd.Env = append(cmd.Env, "LOCALSNAP_CA="+n.authorityFile(), "LOCALSNAP_CERTIFICATE="+n.balancerCertificate())
+	}
 	return n.launch(cmd)
 }
 
 // read describes one volume.
-func (n *nodes) read(ctx context.Context) error {
-	return n.callAPI(ctx, n.address(n.leader, 0), "ListFile&File="+origin)
+func (r route) read(ctx context.Context) error {
+	return r.callAPI(ctx, r.target(), "ListFile&File="+origin)
 }
 
 // write creates a volume.
-func (n *nodes) write(ctx context.Context) error {
-	return n.callAPI(ctx, n.address(n.leader, 0), fmt.Sprint("CreateFile&Size=1&File=/v", serial.Add(1)))
+func (r route) write(ctx context.Context) error {
+	return r.callAPI(ctx, r.target(), fmt.Sprint("CreateFile&Size=1&File=/v", serial.Add(1)))
 }
 
 // callAPI sends an action with its parameters. Like the client of etcd, it does not decode the reply.
 func (n *nodes) callAPI(ctx context.Context, address, action string) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/SnapshotCloneService?Version=1.5&User="+user+"&Action="+action, nil)
+	_, err := n.queryAPI(ctx, address, action)
+	return err
+}
+
+// queryAPI is like callAPI, and returns the reply.
+func (n *nodes) queryAPI(ctx context.Context, address, action string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, n.scheme+address+"/SnapshotCloneService?Version=1.5&User="+user+"&Action="+action, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if n.sendsKeys {
 		request.Header.Set("Idempotency-Key", uuid.NewString())
 	}
-
-	_, err = send(http1, request)
-	return err
+	if n.token != "" {
+		request.Header.Set("Authorization", "Bearer "+n.token)
+	}
+	return send(n.http, request)
 }
 
 // command returns a command of localsnap that acts as root at the given servers, and ignores the caller's settings.
@@ -158,10 +200,14 @@ func (n *nodes) purgesAreDone(ctx context.Context) (bool, error) {
 	return bytes.Contains(metrics, []byte(`localsnap_job_volumes{kind="purge"} 0`+"\n")), err
 }
 
+func (n *nodes) adminSocket(member int) string {
+	return filepath.Join(n.dataDir(member), "server", "admin.sock")
+}
+
 // saveProfile writes a member's CPU profile of the next seconds to a file.
 func (n *nodes) saveProfile(ctx context.Context, member, seconds int, path string) error {
 	admin := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(n.dataDir(member), "server", "admin.sock"))
+		return new(net.Dialer).DialContext(ctx, "unix", n.adminSocket(member))
 	}}}
 	defer admin.CloseIdleConnections()
 
