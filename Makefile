@@ -83,13 +83,17 @@ test-changed: lint-text ## lint and test only the packages that differ from BASE
 # Tests choose their own weight: with -short they shrink their counts and data. Tests use the
 # program's memory setting (see LDFLAGS).
 TEST := GODEBUG=madvdontneed=0 $(GO) test -vet=off -count=1 -timeout 15m -p 1 $(TESTFLAGS)
+# With small heaps, the default GOGC makes the compiler, the linters and most tests collect garbage constantly.
+# The tests that start the binary keep the default, because some check the memory of its processes.
+RARE_GC := 400
+IN_PROCESS := GOGC=$(RARE_GC) $(TEST)
 # The race detector crashes if two threads run timers of one synctest bubble at once (go.dev/issue/78156).
 # -cpu 1 prevents that. The detector still finds races, because it checks the order of accesses, not their times.
-RACE := CGO_ENABLED=1 $(TEST) -race -cpu 1
+RACE := CGO_ENABLED=1 $(IN_PROCESS) -race -cpu 1
 # The race detector needs a C compiler and its headers. A plain user who has none runs the same tests without it.
 NO_RACE := $(if $(PLAIN_USER),$(shell $$($(GO) env CC) -E -include stdio.h - </dev/null >/dev/null 2>&1 || echo yes))
 ifneq ($(NO_RACE),)
-RACE := $(TEST) -cpu 1
+RACE := $(IN_PROCESS) -cpu 1
 endif
 
 # ALL lists the directories of all packages. The groups below are patterns that select from it.
@@ -118,6 +122,10 @@ TWICE = \
 	./chunkserver/turn \
 	./chunkserver/volume \
 	./chunkserver/wire
+# BULKY tests of RACED packages repeat, thousands of times, steps that smaller tests take too. The race detector
+# would make them several times as slow, so only test-long gives it to them.
+BULKY_PACKAGES := ./api ./cluster/coordinator
+BULKY := '^Test(CodesOfEachState|NeitherSideOfAShareReachesTheOther|ReadsDoNotGrowWith.*|Rights|LeaderPrunesALargeGroup|ManyClonesExpireAtOnce)$$'
 # PURE packages start no goroutines, so the race detector has nothing to find there.
 PURE = \
 	./internal/bytesize \
@@ -142,23 +150,25 @@ IN_MEMORY = $(shell [ "$$(df --output=avail /dev/shm | tail -1)" -gt 4194304 ] &
 # All packages share one binary: see integration.Build.
 test-binary test-clusters test-races test-packages: export LOCALSNAP_TEST_BINARY = $(CURDIR)/bin/test/localsnap
 test-binary:
-	@CGO_ENABLED=0 $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
+	@CGO_ENABLED=0 GOGC=$(RARE_GC) $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
 # The tests of the commands assume a leader. An election takes several fsyncs, so on a busy disk it can last for seconds.
 test-clusters: $(TEST_DEPS) test-binary
 	@$(TEST) -parallel 4 -short ./integration
-	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap ./cmd/role
+	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap
+	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 ./cmd/role
 	@$(TEST) -parallel 4 ./cmd/internal/disk/mounts $(filter ./integration/%,$(ALL))
 
 test-races: $(TEST_DEPS) test-binary
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
-	@$(RACE) $(IN_MEMORY) $(RACED)
+	@$(RACE) $(IN_MEMORY) $(RACED) -skip $(BULKY)
+	@$(IN_PROCESS) $(IN_MEMORY) $(BULKY_PACKAGES) -run $(BULKY)
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
 test-packages: $(TEST_DEPS) test-binary
-	@$(TEST) $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
-	@$(TEST) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) ./cmd/role,$(OTHERS))
+	@$(IN_PROCESS) $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
+	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) ./cmd/role,$(OTHERS))
 
 # The Caddy that can repeat a body. It takes minutes to build, so it is cached outside the checkout.
 NEW_CADDY ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/caddy-2.11/caddy
@@ -169,6 +179,7 @@ $(NEW_CADDY):
 test-long: deps deps-balancers $(NEW_CADDY) ## run what make test leaves out or shortens; part of make chaos
 	$(RACE) $(IN_MEMORY) -p 2 -short -parallel 4 $(filter-out $(PURE) $(RACED),$(OTHERS))
 	$(RACE) -p 2 -short $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
+	$(RACE) $(IN_MEMORY) $(BULKY_PACKAGES) -run $(BULKY)
 	$(RACE) $(IN_MEMORY) ./chunkserver -run '^TestFlipsWithOutages$$' -seeds 6
 	$(TEST) -parallel 4 ./cmd/internal/disk/mounts -run '^TestMounts$$' -all
 	$(TEST) ./integration -run '^Test(Drives|NodeJobs|PostgresGroup|PostgresMove|FullPool|MoveJobs|Disaster)$$'
@@ -230,12 +241,13 @@ vulncheck: ## look for known vulnerabilities in the code that the binary can rea
 
 lint: lint-text lint-perl lint-go ## run gofmt, vet, staticcheck, apidiff, perlcritic and the text checks
 
+lint-go lint-api lint-text: export GOGC = $(RARE_GC)
+lint-go lint-api lint-text: export GODEBUG = madvdontneed=0
+lint-go: export GOMEMLIMIT ?= 3GiB
 lint-go:
 	@unformatted=$$(.ci/files | grep -z '\.go$$' | xargs -0r gofmt -l); \
 	if [ -n "$$unformatted" ]; then echo "gofmt these files:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
-	GOOS=darwin GOARCH=arm64 $(GO) test -c -vet=off -o /dev/null ./api/volumeio
-	GOOS=windows GOARCH=amd64 $(GO) test -c -vet=off -o /dev/null ./api/volumeio
 	$(GO) tool staticcheck ./...
 	@$(MAKE) --no-print-directory lint-api
 

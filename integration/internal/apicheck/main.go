@@ -1,8 +1,10 @@
 // Apicheck fails if the stable packages of the module in the current directory break the Go API of a release. Its
-// argument is the record of that API. With -write, it creates the record instead.
+// argument is the record of that API. With -write, it creates the record instead. It also fails if package volumeio
+// does not build for macOS or Windows.
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -19,7 +21,7 @@ func main() {
 		log.Fatal("usage: apicheck [-write] RECORD")
 	}
 
-	run := check
+	run := func(file string) error { return errors.Join(check(file), checkPortable()) }
 	if *write {
 		run = record
 	}

@@ -33,6 +33,22 @@ func TestCheck(t *testing.T) {
 	}
 }
 
+func TestCheckPortable(t *testing.T) {
+	t.Chdir(t.TempDir())
+	write(t, "go.mod", "module example.com/m\ngo 1.24")
+	write(t, "api/volumeio/volumeio.go", `package volumeio; import _ "example.com/m/lock"`)
+	write(t, "lock/lock.go", "package lock; func Lock() { flock() }")
+	write(t, "lock/flock.go", "//go:build unix\npackage lock; func flock() {}")
+	if err := checkPortable(); err == nil || !strings.Contains(err.Error(), "for windows") {
+		t.Errorf("a dependency that needs Unix: %v", err)
+	}
+
+	write(t, "lock/flock_windows.go", "package lock; func flock() {}")
+	if err := checkPortable(); err != nil {
+		t.Error(err)
+	}
+}
+
 func write(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
