@@ -128,9 +128,23 @@ func newCuttableLink(t *testing.T, gateway string) cuttableLink {
 				continue
 			}
 			context.AfterFunc(ctx, func() { near.Close(); far.Close() })
-			go io.Copy(near, far)
-			go io.Copy(far, near)
+			go io.Copy(writerUntil{ctx, near}, far)
+			go io.Copy(writerUntil{ctx, far}, near)
 		}
 	}()
 	return cuttableLink{listener.Addr().String(), cut}
+}
+
+// A writerUntil refuses all writes once its context has ended. So no byte passes a cut link, although other goroutines
+// close its connections only later.
+type writerUntil struct {
+	ctx context.Context
+	to  io.Writer
+}
+
+func (w writerUntil) Write(p []byte) (int, error) {
+	if err := w.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return w.to.Write(p)
 }
