@@ -40,6 +40,7 @@ func TestImages(t *testing.T) {
 		t.Helper()
 		r, err := c.Gateway.Open(ctx, volume)
 		if err != nil {
+			t.Log(err) // an incomplete volume is refused too, so only a failed test shows this
 			return false
 		}
 		defer r.Close(true)
