@@ -13,8 +13,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
@@ -256,19 +254,4 @@ func TestJoinAClusterWithoutAnID(t *testing.T) {
 	if id, err := findCluster(t.Context(), users, slog.New(slog.DiscardHandler)); id != ids[1] || err != nil {
 		t.Errorf("found %s, %v", id, err)
 	}
-}
-
-// A stopping server serves until it has yielded, however short its linger time.
-func TestOutlastWaitsForTheFinish(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, stop := context.WithCancel(t.Context())
-		longer, cancel := withGracePeriod(ctx, func() { time.Sleep(time.Minute) }, time.Second)
-		defer cancel()
-		began := time.Now()
-		stop()
-		<-longer.Done()
-		if lasted := time.Since(began); lasted != time.Minute+time.Second {
-			t.Errorf("it has lasted %v", lasted)
-		}
-	})
 }

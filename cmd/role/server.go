@@ -300,7 +300,7 @@ func (s *Server) serveOnce(ctx context.Context) error {
 		<-movesEnded // the worker needs the API to give up its lease
 		s.node.Yield()
 	}
-	ctx, cancel := withGracePeriod(ctx, handOver, s.Linger) // close waits for Yield
+	ctx, cancel := sleep.WithGracePeriod(ctx, handOver, s.Linger) // close waits for Yield
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Jobs: s.coordinator.StartJob, Identity: s.Identity, Log: s.log}
@@ -377,17 +377,6 @@ func (s *Server) apiAddresses() (all []string) {
 		all = append(all, member.API)
 	}
 	return all
-}
-
-// withGracePeriod calls finish when ctx ends, and returns a context that ends the given duration after
-// finish has returned.
-func withGracePeriod(ctx context.Context, finish func(), by time.Duration) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		finish()
-		time.AfterFunc(by, cancel)
-	})
-	return longer, func() { stop(); cancel() }
 }
 
 const (

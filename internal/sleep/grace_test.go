@@ -1,0 +1,23 @@
+package sleep
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A stopping server serves until it has yielded, however short its linger time.
+func TestGracePeriodWaitsForTheFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := context.WithCancel(t.Context())
+		longer, cancel := WithGracePeriod(ctx, func() { time.Sleep(time.Minute) }, time.Second)
+		defer cancel()
+		began := time.Now()
+		stop()
+		<-longer.Done()
+		if lasted := time.Since(began); lasted != time.Minute+time.Second {
+			t.Errorf("it has lasted %v", lasted)
+		}
+	})
+}
