@@ -325,9 +325,9 @@ func (c *Cluster) probeGateway(ctx context.Context, s client.Snapshot, key, why 
 	return r, errors.Join(err, c.unreserve(ctx, r))
 }
 
-// unreserve ends a reservation, even if ctx is canceled.
+// unreserve ends a reservation. It retries for up to c.Patience, but only for cleanupTime once ctx is canceled.
 func (c *Cluster) unreserve(ctx context.Context, r client.Reservation) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTime)
+	ctx, cancel := sleep.WithGracePeriod(ctx, func() {}, cleanupTime)
 	defer cancel()
 	return send(ctx, c, c.API.DeleteReservation, client.DeleteReservationRequest{User: c.User, UUID: r.UUID})
 }

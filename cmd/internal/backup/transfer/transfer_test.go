@@ -61,3 +61,46 @@ func TestFrozenOnlyBriefly(t *testing.T) {
 		}
 	})
 }
+
+// Backups, standby updates and failovers fail if they cannot end a reservation. So that request outlasts an outage
+// of the metadata servers like any other. After an interruption, it continues only briefly.
+func TestUnreserveDuringOutage(t *testing.T) {
+	t.Parallel()
+	const patience, never = 10 * time.Minute, 24 * time.Hour
+	for _, test := range []struct {
+		name              string
+		outage, interrupt time.Duration
+		wantFailureAfter  time.Duration // 0 for success
+	}{
+		{"outage within the patience", patience / 2, never, 0},
+		{"outage beyond the patience", never, never, patience},
+		{"interrupted before a brief outage", time.Second, 0, 0},
+		{"interrupted during a long outage", never, time.Minute, time.Minute + cleanupTime},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				api := client.New("server")
+				api.HTTP.Transport = fakeServer(func(string) string {
+					if time.Since(began) < test.outage {
+						return `{"Code": "-4", "Message": "Service is stop"}`
+					}
+					return `{"Code": "0", "Message": "Exec success."}`
+				})
+				c := &Cluster{API: api, User: "ann", Patience: patience}
+				ctx, cancel := context.WithTimeout(t.Context(), test.interrupt)
+				defer cancel()
+
+				var failedAfter time.Duration
+				err := c.unreserve(ctx, client.Reservation{UUID: "r"})
+				if err != nil {
+					failedAfter = time.Since(began)
+				}
+
+				if wantSuccess := test.wantFailureAfter == 0; (err == nil) != wantSuccess || failedAfter != test.wantFailureAfter {
+					t.Errorf("got %v after %v; want a failure after %v, where 0s means none", err, time.Since(began), test.wantFailureAfter)
+				}
+			})
+		})
+	}
+}
