@@ -103,7 +103,7 @@ func testRunSaves(t *testing.T, path writePath) {
 		`other() { localsnap run $driver --mount /srv/other /image "$@"; }`,
 		"fails 'no draft within 1s' other --save --wait 1s -- true",
 		"other --try-save -- sh -ec 'grep -x saved /srv/other/file; echo lost >/srv/other/file' 2>notes && grep 'private copy' notes",
-		"other --save -- sh -ec 'grep first /srv/other/file; echo saved >/srv/other/file' 2>notes & waiting=$!",
+		"rm notes; other --save -- sh -ec 'grep first /srv/other/file; echo saved >/srv/other/file' 2>notes & waiting=$!",
 		"eventually grep waiting notes && resume 'echo first >/srv/db/file' && wait $waiting && unsaved",
 	)
 

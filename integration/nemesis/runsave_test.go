@@ -11,6 +11,8 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 		firstImage,
 		`begin() { run /image --background --expires-in 1h "$@" && remember; }`,
 		`sandbox() { rm -f copied; /usr/bin/unshare --mount sh -c 'touch copied; exec sleep 600' & box=$!; eventually test -e copied; }`,
+		// The background shell may truncate the earlier notes only after a reader has seen them.
+		`start_save() { rm -f notes; localsnap detach /srv/db --save 2>notes & saver=$!; }`,
 	)
 
 	t.Log("== the disk's processes lack the job's environment, and a nested disk only delays the save")
@@ -25,7 +27,7 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 	t.Log("== a save waits for the sandbox of another job, and is killed meanwhile")
 	o.sh(
 		"begin --save && touch /srv/db/waited && sandbox",
-		`localsnap detach /srv/db --save 2>notes & saver=$!; eventually grep "waiting to save.*process $box" notes`,
+		`start_save; eventually grep "waiting to save.*process $box" notes`,
 		"kill -9 $saver $box; wait $saver $box; localsnap detach /srv/db --save && run /image -- test -e /srv/db/waited",
 	)
 
@@ -38,7 +40,7 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 	t.Log("== the save of a background job has the --timeout of its run, unless detach has its own")
 	o.sh(
 		"begin --try-save --timeout 10m && sandbox",
-		`localsnap detach /srv/db --save 2>notes & saver=$!; eventually grep "waiting to save" notes && grep "limit: 9m" notes`,
+		`start_save; eventually grep "waiting to save" notes && grep "limit: 9m" notes`,
 		"kill -9 $saver; wait $saver; exits 0 timeout 60 localsnap detach /srv/db --save --timeout 3s && grep \"process $box\" said",
 		"kill -9 $box; wait $box; eventually unsaved",
 	)
