@@ -60,10 +60,11 @@ TEST_DEPS  := $(if $(PLAIN_USER),,deps)
 # $(call SKIP,NEED,CHECK) adds a check to the list that .ci/skips prints.
 SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >>"$${LOCALSNAP_TEST_SKIPS:-/dev/null}"
 
-# The three parts run side by side, and each runs one package at a time. With more tests at once, those that use real
-# time would miss their timeouts on two cores. Lint runs first, so that the parts do not compile the same packages.
+# Two parts run side by side, one package each at a time, and test-clusters runs alone. With more tests at once, those
+# that use real time would miss their timeouts on two cores. Lint runs first, so that the parts do not compile the same packages.
+STAGE := --no-print-directory -k
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
-	@.ci/skips sh -c '$(MAKE) --no-print-directory -k lint && $(MAKE) --no-print-directory -k -j3 test-clusters test-races test-packages'
+	@.ci/skips sh -c '$(MAKE) $(STAGE) lint && $(MAKE) $(STAGE) -j2 test-races test-packages && $(MAKE) $(STAGE) test-clusters'
 
 # The commit with which test-changed and mutate compare the files.
 BASE ?= HEAD
@@ -152,12 +153,13 @@ test-binary test-clusters test-races test-packages: export LOCALSNAP_TEST_BINARY
 test-binary:
 	@CGO_ENABLED=0 GOGC=$(RARE_GC) $(GO) build -ldflags '-s -w -X main.version=0.0.0-built' -o "$$LOCALSNAP_TEST_BINARY" ./cmd/localsnap
 
-# The tests of the commands assume a leader. An election takes several fsyncs, so on a busy disk it can last for seconds.
+# Each of these packages runs many clusters at once, and keeps two cores busy. Beside one of them, another package can
+# get so little CPU time that its own clusters miss their timeouts.
+BUSY_IN_PROCESS := ./cmd/internal/backup/transfer ./cmd/role
 test-clusters: $(TEST_DEPS) test-binary
+	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 $(BUSY_IN_PROCESS)
 	@$(TEST) -parallel 4 -short ./integration
-	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap
-	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 ./cmd/role
-	@$(TEST) -parallel 4 ./cmd/internal/disk/mounts $(filter ./integration/%,$(ALL))
+	@$(TEST) -parallel 4 ./integration/nemesis
 
 test-races: $(TEST_DEPS) test-binary
 	@$(if $(NO_RACE),$(call SKIP,gcc and libc6-dev,the race detector))
@@ -166,9 +168,12 @@ test-races: $(TEST_DEPS) test-binary
 	@$(RACE) $(IN_MEMORY) -short $(TWICE)
 	@$(RACE) $(IN_MEMORY) -short ./cmd/role -run '^Test(RandomStories|ServerDoesNotRestartForever)$$'
 
+# The tests of the commands assume a leader. An election takes several fsyncs, so on a busy disk it can last for seconds.
 test-packages: $(TEST_DEPS) test-binary
 	@$(IN_PROCESS) $(filter-out $(CLUSTERS),$(filter $(STORES),$(ALL)))
-	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) ./cmd/role,$(OTHERS))
+	@$(IN_PROCESS) $(IN_MEMORY) -parallel 4 $(filter-out $(RACED) $(BUSY_IN_PROCESS),$(OTHERS))
+	@$(TEST) $(IN_MEMORY) -parallel 4 ./cmd/localsnap
+	@$(TEST) -parallel 4 ./cmd/internal/disk/mounts $(filter-out ./integration/nemesis,$(filter ./integration/%,$(ALL)))
 
 # The Caddy that can repeat a body. It takes minutes to build, so it is cached outside the checkout.
 NEW_CADDY ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/localsnap/caddy-2.11/caddy
