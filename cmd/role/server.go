@@ -300,7 +300,7 @@ func (s *Server) serveOnce(ctx context.Context) error {
 		<-movesEnded // the worker needs the API to give up its lease
 		s.node.Yield()
 	}
-	ctx, cancel := sleep.WithGracePeriod(ctx, handOver, s.Linger) // close waits for Yield
+	ctx, cancel := sleep.WithGracePeriod(ctx, handOver, s.Linger) // Server.close waits for the Yield of handOver
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	enrollment := &enroll.Server{Metadata: s.metadata, Servers: s.apiAddresses, Members: s.node, Jobs: s.coordinator.StartJob, Identity: s.Identity, Log: s.log}

@@ -11,7 +11,7 @@ func testRunKeepsItsResult(t *testing.T, path writePath) {
 		firstImage,
 		`begin() { run /image --background --expires-in 1h "$@" && remember; }`,
 		`sandbox() { rm -f copied; /usr/bin/unshare --mount sh -c 'touch copied; exec sleep 600' & box=$!; eventually test -e copied; }`,
-		// The background shell may truncate the earlier notes only after a reader has seen them.
+		// Without the rm, a grep could read the previous notes before the background shell truncates the file.
 		`start_save() { rm -f notes; localsnap detach /srv/db --save 2>notes & saver=$!; }`,
 	)
 

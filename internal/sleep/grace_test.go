@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A stopping server serves until it has yielded, however short its linger time.
+// The grace period begins only when finish has returned. The sleep uses the fake clock of synctest.
 func TestGracePeriodWaitsForTheFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())

@@ -78,7 +78,7 @@ const (
 	// of the hold that retains the snapshot for the next backup.
 	holdTime = 24 * time.Hour
 	baseTime = 90 * 24 * time.Hour
-	// cleanupTime bounds the snapshot cleanup after a backup, which runs even if the backup was canceled.
+	// cleanupTime bounds a cleanup that runs even if its command was canceled.
 	cleanupTime = 10 * time.Second
 	// frozenTime bounds how long the volume's writers are blocked while no metadata server responds.
 	frozenTime = 10 * time.Second
