@@ -402,8 +402,8 @@ mutate: ## break COUNT=40 random lines that differ from BASE=HEAD, and list thos
 	@$(GO) run ./integration/mutants/mutate -base '$(BASE)' $(if $(COUNT),-count $(COUNT)) $(if $(SEED),-seed $(SEED)) \
 	  -also '$(ALSO)' -testflags '$(TESTFLAGS)' $(PATHS)
 
-# The releases from which the upgrade tests start: versions 0.1.0 to 0.13.0.
-PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06 a2dcd794 c9345904 206d75c5 99f9306c 8bdc0088 24b04b41
+# The releases from which the upgrade tests start: versions 0.1.0 to 0.14.0.
+PREVIOUS ?= e9f4634 27a315d bdad5f0 d11a77ef 272ac260 85e6a5ea cec2ef06 a2dcd794 c9345904 206d75c5 99f9306c 8bdc0088 24b04b41 dfd7f4a7
 
 chaos: deps-balancers ## run the long random tests and some fixed ones within 5.5 hours, or in BUDGET=15m; ROTATE=false runs all, TARGETS='soak mutants' selects some, SEED=7 repeats a run
 	@$(GO) run ./integration/internal/chaos -previous '$(PREVIOUS)' $(if $(BUDGET),-budget $(BUDGET)) $(if $(SEED),-seed $(SEED)) \

@@ -32,7 +32,7 @@ const seedsPerRound = 1_000_000
 const nemesis = "integration/nemesis"
 
 // lastRelease is the release to which the manual describes the way back.
-const lastRelease = "24b04b41"
+const lastRelease = "dfd7f4a7"
 
 // failovers returns the step that strikes nodes behind a balancer with each fault once.
 func failovers(flags string) step {
