@@ -6,6 +6,7 @@ DATA    ?= ./data
 # The file VERSION names the release, and the script adds the commit to an untagged build.
 VERSION  = $(or $(shell deploy/release/version),$(error this source tree has no valid version))
 export CGO_ENABLED ?= 0
+export LOCALSNAP_TIER = long
 # -trimpath lets all clones share the build cache. The linker drops debug information anyway, and
 # generating it takes a tenth of the compiler's time.
 BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false
@@ -63,6 +64,7 @@ SKIP = echo 'skipping $(2), which needs $(1)'; printf '%s\t%s\n' '$(1)' '$(2)' >
 # Two parts run side by side, one package each at a time, and test-clusters runs alone. With more tests at once, those
 # that use real time would miss their timeouts on two cores. Lint runs first, so that the parts do not compile the same packages.
 STAGE := --no-print-directory -k
+test test-changed test-clusters test-races test-packages: export LOCALSNAP_TIER = full
 test: ## run all checks and tests, as CI does; without root, run those that can, and list the others
 	@.ci/skips sh -c '$(MAKE) $(STAGE) lint && $(MAKE) $(STAGE) -j2 test-races test-packages && $(MAKE) $(STAGE) test-clusters'
 
