@@ -45,7 +45,7 @@ var aboutThings = []string{
 	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",
 	"PlanCopy&UUID={reservation}", "GrantCopy&UUID={reservation}",
 	"TakeOver&UUID={reservation}", "PairReservation&UUID={reservation}", "MarkFile&UUID={reservation}", "DeleteReservation&UUID={reservation}",
-	"RecordBackup&UUID={snapshot}", "ExpectBackup&File={volume}&MaxAge=0", "ActivateStandby&File={volume}",
+	"RecordBackup&UUID={snapshot}", "ExpectBackup&File={volume}&MaxAge=0", "ActivateStandby&File={volume}", "SetSourceDeleted&File={volume}",
 	"CreateStandby&File={dir}/standby&Size=1&Cluster=c&Source=s&Machine=m&Device=d",
 	"CreateSnapshots&Snapshot.1={volume}@u", "CommitStaged&Snapshot.1={snapshot}",
 	"GroupFile&File={volume}&Group=g", "GetGroups&File={volume}", "SnapshotGroup&File={volume}&Name=g", "RecoverGroup&File={volume}&Name=g",

@@ -78,7 +78,7 @@ func (c ActivateStandby) companions(s *State, v Volume) []Volume {
 func (c ActivateStandby) activate(s *State, v Volume) {
 	v.ReadOnly = v.ReadOnly || v.Restored.ReadOnly
 	v.beginProtection()
-	v.Restored.State = Active
+	v.Restored.State, v.Restored.SourceDeleted = Active, false
 	if c.Failover {
 		v.Restored.State = FailedOver
 	}

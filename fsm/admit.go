@@ -71,6 +71,9 @@ func admit(c Command, format uint64) (Command, error) {
 		once.Command = inner
 		c = once
 	}
+	if report, isReport := c.(ReportRunner); isReport && format < 18 { // no tag can gate a nested field
+		c = report.withoutMinExpiries()
+	}
 
 	known := reflect.New(reflect.TypeOf(c)).Elem()
 	known.Set(reflect.ValueOf(c))

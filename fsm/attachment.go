@@ -268,6 +268,9 @@ func (s *State) attachableHead(c Attach, line uint64) (chunk.VolumeID, error) {
 	if v.Mark == Restoring {
 		return 0, v.unfinished()
 	}
+	if newWriter := !c.ReadOnly && line == 0; newWriter && s.OnlyUpdatesWrite(v) {
+		return 0, s.standbyRefusal(v)
+	}
 	if line != 0 && !v.unchangedSince(line, c.ReadOnly) {
 		return 0, refuse(Stale, "%s has had another writer, a rollback or a resize since the client lost it", c.Path)
 	}

@@ -167,6 +167,7 @@ var commands = [...]struct {
 	139: {RecordClientTokens{}, 16, 1, notByOwner, needsNoIDs | harmless},
 	140: {DeleteUser{}, 17, 1, notByOwner, takesClock | takesNote},
 	141: {AdvanceUserDeletion{}, 17, 1, notByOwner, 0},
+	142: {SetSourceDeleted{}, 18, 1, adminMay, 0},
 }
 
 // types is the inverse of commands.

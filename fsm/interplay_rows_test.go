@@ -224,6 +224,7 @@ func operations(v Volume) []act {
 		one(RecordBackup{User: ann, Snapshot: sceneSnapshot}),
 		one(CreateStandby{Reserve: Reserve{User: ann, Path: "/new", Machine: "m", Device: "new", UUID: sceneNew}, Owner: ann, Cluster: "c", Source: "s", Parent: sceneSnapshot}),
 		fixed("BeginUpdate and CommitUpdate", updateSubject, commitSubject),
+		one(SetSourceDeleted{User: ann, Path: path, Deleted: true}),
 		one(ActivateStandby{User: ann, Path: path}),
 		one(BeginMove{Path: path, Pool: "fast", Mover: sceneMover}),
 		one(CancelMove{Path: path}),

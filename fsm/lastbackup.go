@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/google/uuid"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -35,6 +36,10 @@ const (
 	neverBackedUp = "n"
 	healed        = "h"
 	maybeSkipped  = "d" // disposable clones; see SkipsBackup
+
+	// The volumes of backedUp that have OwnBackups. The owner's name follows ownBackupsOf.
+	ownBackups   = "o"
+	ownBackupsOf = "u"
 )
 
 // RecordBackup records that a snapshot was backed up.
@@ -99,14 +104,34 @@ func (v Volume) backupEntries() []indexEntry {
 		group = neverBackedUp
 	}
 	entries := []indexEntry{{byBackup, group, number(v.BackupDue()) + number(v.ID), ""}}
+	if group == backedUp && v.OwnBackups {
+		entries = append(entries, indexEntry{byBackup, ownBackups, number(v.ID), ""}, indexEntry{byBackup, ownBackupsOf + text(v.User), number(v.ID), ""})
+	}
 	if v.Healed != 0 {
 		entries = append(entries, indexEntry{byBackup, healed, number(v.Healed) + number(v.ID), ""})
 	}
 	return entries
 }
 
-// BackupsInUse reports whether any volume has a backup.
-func (s *State) BackupsInUse() bool { return s.count(byBackup, backedUp) > 0 }
+// ExpectsBackups reports whether a user's volumes can be overdue. That is so once an administrator has backed up any volume, or
+// the user has backed up one of its own. So no user can raise an alarm about the volumes of another.
+func (s *State) ExpectsBackups(user string) bool {
+	return s.expectsAllBackups() || s.count(byBackup, ownBackupsOf+text(user)) > 0
+}
+
+func (s *State) expectsAllBackups() bool {
+	return s.count(byBackup, backedUp) > s.count(byBackup, ownBackups)
+}
+
+// actsForCluster reports whether a command comes from an administrator or from Root.
+func actsForCluster(user string, byAdmin bool) bool { return byAdmin || user == Root }
+
+// attributeBackup sets v.OwnBackups for a backup that is about to be recorded. A backup from before format 18 counts as an
+// administrator's, so that a cluster keeps reporting its gaps after the upgrade.
+func (s *State) attributeBackup(v *Volume, forCluster bool) {
+	onlyOwn := v.BackedUp == 0 || v.OwnBackups
+	v.OwnBackups = s.Format() >= 18 && onlyOwn && !forCluster
+}
 
 // BackupGaps lists the volumes that backups do not protect, longest overdue first. Disposable clones come last.
 type BackupGaps struct {
@@ -117,9 +142,9 @@ type BackupGaps struct {
 	Doubtful []chunk.VolumeID // a backup of the last week found that earlier ones are wrong
 }
 
-// BackupGaps returns the gaps at a time of the wall clock. There are none until backups are in use.
+// BackupGaps returns the gaps at a time of the wall clock. It omits the users for which [State.ExpectsBackups] is false.
 func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
-	if !s.BackupsInUse() {
+	if s.count(byBackup, backedUp) == 0 {
 		return gaps
 	}
 	overdue := func(group string) (ids []chunk.VolumeID) {
@@ -132,11 +157,16 @@ func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
 		})
 		return ids
 	}
-	gaps.Stale, gaps.Missing = overdue(backedUp), overdue(neverBackedUp)
-	gaps.Pending = s.count(byBackup, neverBackedUp) - len(gaps.Missing)
+	gaps.Stale = overdue(backedUp)
+	if s.expectsAllBackups() {
+		gaps.Missing = overdue(neverBackedUp)
+		gaps.Pending = s.count(byBackup, neverBackedUp) - len(gaps.Missing)
+	} else {
+		gaps.Missing, gaps.Pending = s.missingOwnBackups(now)
+	}
 	for _, id := range overdue(maybeSkipped) {
 		switch v := s.volume(id); {
-		case s.SkipsBackup(v):
+		case s.SkipsBackup(v), !s.ExpectsBackups(v.User):
 		case v.BackedUp == 0:
 			gaps.Missing = append(gaps.Missing, id)
 		default:
@@ -151,6 +181,43 @@ func (s *State) BackupGaps(now uint64) (gaps BackupGaps) {
 	return gaps
 }
 
+// missingOwnBackups returns BackupGaps.Missing and Pending for the users that record their own backups. It reads only
+// the volumes of those users.
+func (s *State) missingOwnBackups(now uint64) (missing []chunk.VolumeID, pending int) {
+	users := make(map[string]bool)
+	s.scan(byBackup, ownBackupsOf, "", func(key, _ []byte) bool {
+		user, _, _ := strings.Cut(string(key), text(""))
+		users[user] = true
+		return true
+	})
+
+	var overdue []Volume
+	for user := range users {
+		s.scan(byPossession, text(user), "", func(_, ref []byte) bool {
+			switch v := s.file(ref).Volume; {
+			case v == nil || !v.awaitsFirstBackup():
+			case v.BackupDue() < now:
+				overdue = append(overdue, *v)
+			default:
+				pending++
+			}
+			return true
+		})
+	}
+
+	slices.SortFunc(overdue, func(a, b Volume) int {
+		return cmp.Or(cmp.Compare(a.BackupDue(), b.BackupDue()), cmp.Compare(a.ID, b.ID))
+	})
+	for _, v := range overdue {
+		missing = append(missing, v.ID)
+	}
+	return missing, pending
+}
+
+func (v Volume) awaitsFirstBackup() bool {
+	return slices.ContainsFunc(v.backupEntries(), func(e indexEntry) bool { return e.group == neverBackedUp })
+}
+
 // omitDeferred removes the volumes whose deletion is deferred from gaps, because backup runs may skip them.
 func (s *State) omitDeferred(gaps *BackupGaps, now uint64) {
 	deferred := make(map[chunk.VolumeID]bool)
@@ -158,8 +225,7 @@ func (s *State) omitDeferred(gaps *BackupGaps, now uint64) {
 		deferred[id] = true
 
 		v := s.volume(id)
-		awaitsFirst := slices.ContainsFunc(v.backupEntries(), func(e indexEntry) bool { return e.group == neverBackedUp })
-		if awaitsFirst && v.BackupDue() >= now {
+		if v.awaitsFirstBackup() && v.BackupDue() >= now && s.ExpectsBackups(v.User) {
 			gaps.Pending--
 		}
 	}
@@ -186,6 +252,8 @@ func (c RecordBackup) apply(s *State) (any, error) {
 			current = max(current, c.Time)
 		}
 	}
+
+	s.attributeBackup(&v, actsForCluster(c.User, c.ByAdmin))
 
 	// A time in the future came from a wrong clock, and would hide every later gap.
 	if current > v.BackedUp || v.BackedUp > c.Time {

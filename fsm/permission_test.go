@@ -84,6 +84,7 @@ func attempts(subject chunk.VolumeID) []attempt {
 		{updateSubject, reserved},
 		{commitSubject, []Command{reserveSubject, updateSubject}},
 		{CommitStaged{User: ann, Snapshots: []uuid.UUID{uuid.NewSHA1(sceneDisk, []byte("update"))}}, []Command{reserveSubject, updateSubject, stageSubject}},
+		{SetSourceDeleted{User: ann, Path: path, Deleted: true}, []Command{reserveSubject, updateSubject, commitSubject}},
 		{ActivateStandby{User: ann, Path: path}, []Command{reserveSubject, updateSubject, commitSubject}},
 	}
 }

@@ -103,7 +103,7 @@ func TestOwnerCausesNoExtraRun(t *testing.T) {
 
 func TestFailoverOfAProtectedVolume(t *testing.T) {
 	g := newProtectedGroup(t)
-	reserve := Reserve{User: "ann", Path: "/db", Machine: "m", Device: "d", UUID: sceneDisk}
+	reserve := Reserve{User: "ann", Path: "/db", Machine: "m", Device: "d", Mark: Restoring, UUID: sceneDisk}
 	update := g.do(reserve, ByAdmin(updateSubject), ByAdmin(commitSubject)).(Snapshot)
 	g.do(reserve, ByAdmin(updateSubject), Unreserve{User: "ann", UUID: sceneDisk})
 

@@ -447,6 +447,9 @@ func (s *State) canReserve(c Reserve, v Volume, r Reservation) error {
 	if r.Snapshot == uuid.Nil && v.Mark == Restoring && c.Mark != Restoring {
 		return v.unfinished()
 	}
+	if !r.ReadOnly && !r.Restores && s.OnlyUpdatesWrite(v) {
+		return s.standbyRefusal(v)
+	}
 	if s.count(byReservation, r.group()) >= maxReservations {
 		return refuse(Occupied, "%s has %d reservations of this kind, which is the limit", c.Path, maxReservations)
 	}

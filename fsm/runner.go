@@ -21,6 +21,10 @@ type AllowedRepository struct {
 	ID       string `json:",omitempty"` // empty if the runner cannot open it
 	MinKeep  string `json:",omitempty"` // the minimum retention; the runner enforces it
 	Trouble  string `json:",omitempty"` // why the runner cannot open it
+
+	// MinExpiry is the least number of seconds after which the runner lets the backups of a deleted volume expire,
+	// or 0 if it never does. It is nil if the runner has not reported that.
+	MinExpiry *uint64 `json:",omitempty"`
 }
 
 const (
@@ -67,4 +71,13 @@ func (c ReportRunner) apply(s *State) (any, error) {
 	r.Exposed = strings.FieldsFunc(clip(c.Exposed), func(r rune) bool { return r == '\n' })
 	put(s, r)
 	return nil, nil
+}
+
+// withoutMinExpiries returns c as the formats before 18 know it.
+func (c ReportRunner) withoutMinExpiries() ReportRunner {
+	c.Runner.Repositories = slices.Clone(c.Runner.Repositories)
+	for i := range c.Runner.Repositories {
+		c.Runner.Repositories[i].MinExpiry = nil
+	}
+	return c
 }

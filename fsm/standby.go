@@ -43,6 +43,8 @@ type Restored struct {
 
 	ReadOnly bool `json:",omitempty"` // the volume becomes read-only when it is activated
 	Deleting bool `json:",omitempty"` // the source's deletion is deferred; see ActivateStandby
+
+	SourceDeleted bool `json:",omitempty"` // see SetSourceDeleted
 }
 
 // RestoreState is the state of a restored volume. It is empty for other volumes.
@@ -124,6 +126,48 @@ type CommitStaged struct {
 	Snapshots []uuid.UUID
 
 	ByAdmin bool `json:",omitempty" since:"12,drop"` // see [ByAdmin]
+}
+
+// SetSourceDeleted records whether the source of a standby volume is deleted. A failover has no repository from which
+// it could learn that. The next update or the activation ends the record.
+type SetSourceDeleted struct {
+	User    string
+	Path    string
+	Deleted bool
+
+	ByAdmin bool `json:",omitempty"` // see [ByAdmin]
+}
+
+func (c SetSourceDeleted) apply(s *State) (any, error) {
+	v, err := s.liveVolume(c.User, c.Path)
+	if err != nil {
+		return nil, err
+	}
+	if v.Restored.State != Standby {
+		return nil, refuse(BadStatus, "%s is not a standby volume", v.Path)
+	}
+	if err := v.checkMayChange(c.ByAdmin, changeStandby); err != nil {
+		return nil, err
+	}
+
+	v.Restored.SourceDeleted = c.Deleted
+	put(s, v)
+	return nil, nil
+}
+
+// OnlyUpdatesWrite reports whether v accepts no writers except its updates. Any other write would stop the updates,
+// and a failover would then serve old data.
+func (s *State) OnlyUpdatesWrite(v Volume) bool {
+	return v.Restored.State == Standby && s.Format() >= 18
+}
+
+// standbyRefusal returns the error for such a writer.
+func (s *State) standbyRefusal(v Volume) error {
+	snapshot := "one of its snapshots"
+	if n, ok := s.lastUpdate(v.Restored); ok {
+		snapshot = "its snapshot " + v.Path + "@" + n.Name
+	}
+	return refuse(Unsupported, "%s is a standby volume, and a write would stop its updates: attach or clone %s, or put it into service with localsnap backup failover", v.Path, snapshot)
 }
 
 // quotaCheck is [State.checkQuota], or a substitute for a volume that is exempt.
@@ -320,7 +364,7 @@ func (c CommitUpdate) apply(s *State) (any, error) {
 		s.holdUpdate(n)
 		s.dropUpdate(had.Staged)
 		if !c.Stage {
-			s.completeUpdate(n)
+			s.completeUpdate(n, actsForCluster(c.User, c.ByAdmin))
 		}
 	case n.MadeBy != ByUser:
 		s.expireUpdate(n, updateRetention)
@@ -345,10 +389,11 @@ func (s *State) freeName(v Volume, name string) bool {
 	return true
 }
 
-// completeUpdate makes the staged snapshot n the last update of its volume.
-func (s *State) completeUpdate(n Snapshot) {
+// completeUpdate makes the staged snapshot n the last update of its volume. forCluster is as for attributeBackup.
+func (s *State) completeUpdate(n Snapshot, forCluster bool) {
 	v := s.volume(n.Volume)
 	before := v.Restored.Snapshot
+	s.attributeBackup(&v, forCluster)
 	v.Mark, v.BackedUp = "", n.Time
 	v.Restored.Snapshot, v.Restored.Time, v.Restored.Staged = n.UUID, n.Time, uuid.Nil
 	put(s, v)
@@ -378,7 +423,7 @@ func (c CommitStaged) apply(s *State) (any, error) {
 		}
 	}
 	for _, n := range staged {
-		s.completeUpdate(n)
+		s.completeUpdate(n, actsForCluster(c.User, c.ByAdmin))
 	}
 	return nil, nil
 }

@@ -42,6 +42,73 @@ func TestBackupGaps(t *testing.T) {
 	want(11*day, 1, 0, 0)
 }
 
+// A user's backup makes only that user's volumes due. An administrator's, or one from before format 18, makes all due.
+func TestBackupsOfUserAlarmNoOther(t *testing.T) {
+	t.Parallel()
+	record := RecordBackup{User: "ann", Time: 1, Snapshot: id(1)}
+	update := []Command{
+		CreateStandby{Reserve: Reserve{User: "ann", Path: "/copy", Machine: "m", Device: "d", UUID: id(2)}, Owner: "ann", Cluster: "c", Source: "s", Size: gib},
+		CommitUpdate{User: "ann", Reservation: id(2), Time: 1, Size: gib},
+	}
+	for _, c := range []struct {
+		name     string
+		format   uint64
+		commands []Command
+		ofAll    bool
+		missing  int
+	}{
+		{"a user's record", 18, []Command{record}, false, 1},
+		{"a user's update", 18, update, false, 2},
+		{"an administrator's record", 18, []Command{record, ByAdmin(record), record}, true, 2},
+		{"a record before the upgrade", 17, []Command{record, Upgrade{Format: 18}, record}, true, 2},
+	} {
+		f := open(t)
+		do(t, f, Upgrade{Format: c.format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, CreateVolume{User: "ann", Path: "/b", Size: gib},
+			CreateVolume{User: "bob", Path: "/c", Size: gib}, CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1), Time: 1})
+		do(t, f, c.commands...)
+
+		f.View(func(s *State) error {
+			early, late := s.BackupGaps(2), s.BackupGaps(2*defaultBackupAge)
+			if early.Pending != c.missing || len(late.Missing) != c.missing || len(late.Stale) != 1 || !s.ExpectsBackups("ann") || s.ExpectsBackups("bob") != c.ofAll {
+				t.Errorf("after %s: the gaps are %+v and then %+v, want %d without a backup", c.name, early, late, c.missing)
+			}
+			return nil
+		})
+	}
+}
+
+func TestStandbyRefusesWritersFromFormat18(t *testing.T) {
+	t.Parallel()
+	f := open(t)
+	disk := Reserve{User: "ann", Path: "/a", Machine: "m", Device: "d", UUID: id(2)}
+	do(t, f, Upgrade{Format: 17},
+		CreateStandby{Reserve: Reserve{User: "ann", Path: "/a", Machine: "m", Device: "d", UUID: id(1)}, Owner: "ann", Cluster: "c", Source: "s", Size: gib},
+		CommitUpdate{User: "ann", Reservation: id(1), Time: 1, Size: gib},
+		disk, Unreserve{User: "ann", UUID: id(2)}, Upgrade{Format: 18})
+
+	wantRefusal(t, f, Unsupported, disk)
+	wantRefusal(t, f, Unsupported, Attach{Path: "/a", Gateway: "g"})
+
+	do(t, f, Reserve{User: "ann", Path: "/a", Machine: "m", Device: "update", Mark: Restoring, UUID: id(3)})
+	disk.After = id(3)
+	wantRefusal(t, f, Unsupported, disk)
+	do(t, f, Unreserve{User: "ann", UUID: id(3)}, Attach{Path: "/a", Gateway: "g", ReadOnly: true})
+}
+
+func TestMinExpiryIsReportedFromFormat18(t *testing.T) {
+	t.Parallel()
+	report := ReportRunner{Runner: Runner{Name: "r", Repositories: []AllowedRepository{{Location: "/r", MinExpiry: new(uint64(1))}}}}
+	for _, format := range []uint64{17, 18} {
+		c, err := admit(report, format)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if reported := c.(ReportRunner).Runner.Repositories[0].MinExpiry != nil; reported != (format == 18) {
+			t.Errorf("in format %d, the report is %+v", format, c)
+		}
+	}
+}
+
 func TestHealedBackupsAreReportedForAWeek(t *testing.T) {
 	t.Parallel()
 	f := open(t)

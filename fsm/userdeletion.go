@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -20,7 +21,7 @@ import (
 // Throughout, the name gets no new volume, directory, token or quota, and its volumes get no new clients. Only backups continue.
 //
 // The state has no record of certificates, so it cannot revoke the user's. It keeps the time at which the name became free,
-// and the name then accepts only later certificates.
+// and the name then accepts only later certificates. Backups use that time to tell the former user from the next one.
 //
 // The lost history may have undone a deletion, so a restore of the metadata cancels each one. The user stays disabled.
 
@@ -193,4 +194,23 @@ func metaFreed(user string) string { return "freed/" + user }
 func (s *State) OfFormerUser(user string, issued time.Time) bool {
 	freed := s.meta(metaFreed(user))
 	return freed != 0 && issued.Before(time.UnixMicro(int64(freed)))
+}
+
+// A FreedName is a name that the deletion of a user has freed.
+type FreedName struct {
+	User string
+	Time uint64 // when that last happened, in microseconds since the epoch
+}
+
+// FreedNames returns up to limit freed names in sorted order, starting at the name from.
+func (s *State) FreedNames(from string, limit int) (names []FreedName) {
+	c := s.bucket(bucketMeta).cursor()
+	for key, value := c.Seek([]byte(metaFreed(from))); len(names) < limit; key, value = c.Next() {
+		user, isFreed := strings.CutPrefix(string(key), metaFreed(""))
+		if !isFreed {
+			break
+		}
+		names = append(names, FreedName{User: user, Time: fromNumber(value)})
+	}
+	return names
 }

@@ -99,6 +99,8 @@ type Volume struct {
 	BackupAge uint64   `json:",omitempty"` // see ExpectBackup; 0 for defaultBackupAge
 	Restored  Restored `json:",omitzero"`
 
+	OwnBackups bool `json:",omitempty"` // only its owner has recorded its backups; see ExpectsBackups
+
 	// See move.go and tombstone.go.
 	Move      *Move           `json:",omitempty"`
 	TargetOf  chunk.VolumeID  `json:",omitempty"` // the source, if this is the target of a move

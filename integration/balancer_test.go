@@ -492,6 +492,7 @@ func (l *life) follow(ctx context.Context, api *client.Client, volume string) {
 	l.must(err)
 	update := l.uuid(api.CommitUpdate(ctx, client.CommitUpdateRequest{User: user, UUID: disk.UUID, Time: 1e15, Size: 3, Stage: true}))
 	l.must(api.CommitStaged(ctx, client.CommitStagedRequest{User: user, Snapshot: []string{update}}))
+	l.must(api.SetSourceDeleted(ctx, client.SetSourceDeletedRequest{User: user, File: volume, Deleted: true}))
 	l.must(api.ActivateStandby(ctx, client.ActivateStandbyRequest{User: user, File: volume}))
 	l.must(api.RecordBackup(ctx, client.RecordBackupRequest{User: user, UUID: update}))
 	l.must(api.RecordBackupFailure(ctx, client.BackupFailureRequest{User: user, Reason: "a test of " + l.name}))

@@ -153,8 +153,20 @@ type BackupJob struct {
 	Fault   JobFault `json:",omitempty"` // the job's fault; empty if it has none
 	Trouble string   `json:",omitempty"` // explains Fault
 
+	// ExpiryInForce is ExpireDeleted as the runners' allow-lists permit it, or 0 for never. It is nil if no runner has reported its limit.
+	ExpiryInForce *uint64 `json:",omitempty"`
+
 	Runners []string // those that can open the repository
 	Unable  []string // the others, each as "NAME: REASON"
+}
+
+// Expiry returns the seconds after which the backups of a deleted volume expire, or 0 for never. That is ExpiryInForce or,
+// while no runner has reported its limit, ExpireDeleted.
+func (j BackupJob) Expiry() uint64 {
+	if j.ExpiryInForce == nil {
+		return j.ExpireDeleted
+	}
+	return *j.ExpiryInForce
 }
 
 // JobFault is what is wrong with a job.
@@ -180,6 +192,8 @@ type AllowedRepository struct {
 	ID       string `json:",omitempty"` // empty if the runner cannot open it
 	MinKeep  string `json:",omitempty"` // the minimum retention; if it is empty, the runner deletes nothing
 	Trouble  string `json:",omitempty"` // why the runner cannot open it
+
+	MinExpiry *uint64 `json:",omitempty"` // least seconds after which the backups of a deleted volume expire; 0 if they never do
 }
 
 // BackupRun is a piece of work that a runner does on a job's repository.

@@ -28,6 +28,11 @@ func (c *Client) GetDeletions(ctx context.Context, r DeletionsRequest) (Deletion
 	return get[DeletionsReply](ctx, c, "GetDeletions", r)
 }
 
+// ListFreedNames returns a page of the names that deletions of users have freed. Only administrators may call it.
+func (c *Client) ListFreedNames(ctx context.Context, r FreedNamesRequest) (FreedNamesReply, error) {
+	return get[FreedNamesReply](ctx, c, "ListFreedNames", r)
+}
+
 // ChangeOwner gives a directory, or a volume with its snapshots, to another user. Only
 // administrators may call it.
 func (c *Client) ChangeOwner(ctx context.Context, r ChangeOwnerRequest) error {
@@ -58,6 +63,11 @@ func (c *Client) CommitStaged(ctx context.Context, r CommitStagedRequest) error 
 	return c.do(ctx, "CommitStaged", r, new(Reply))
 }
 
+// SetSourceDeleted records whether the source of a standby volume is deleted.
+func (c *Client) SetSourceDeleted(ctx context.Context, r SetSourceDeletedRequest) error {
+	return c.do(ctx, "SetSourceDeleted", r, new(Reply))
+}
+
 // ActivateStandby puts a complete standby volume into service, which starts its schedule.
 func (c *Client) ActivateStandby(ctx context.Context, r ActivateStandbyRequest) error {
 	return c.do(ctx, "ActivateStandby", r, new(Reply))
@@ -81,6 +91,8 @@ type Restored struct {
 	Snapshot string       `json:",omitempty"` // UUID of the snapshot of the last completed update; it may be deleted
 	Time     uint64       `json:",omitempty"` // of the backup in that snapshot, in microseconds since the Unix epoch
 	Staged   string       `json:",omitempty"` // UUID of the snapshot of an update that awaits Client.CommitStaged
+
+	SourceDeleted bool `json:",omitempty"` // the source is deleted, so a failover leaves the volume on standby
 }
 
 // RestoreState is the state of a restored volume.
@@ -155,6 +167,25 @@ type DeletionsReply struct {
 	Next uint64   `json:",omitempty"` // From of the next page; 0 on the last page
 }
 
+// FreedNamesRequest is the request of [Client.ListFreedNames].
+type FreedNamesRequest struct {
+	From  string // the first name to return, such as FreedNamesReply.Next of the previous page
+	Limit uint64 `query:"omitzero"` // number of names; 0 for the maximum of 5,000
+}
+
+// FreedNamesReply is the reply of [Client.ListFreedNames].
+type FreedNamesReply struct {
+	Reply
+	Names []FreedName // sorted by name
+	Next  string      `json:",omitempty"` // From of the next page; empty on the last page
+}
+
+// FreedName is a name that the deletion of a user has freed.
+type FreedName struct {
+	User string // the name, which another user may have by now
+	Time uint64 // when it last became free, in microseconds since the Unix epoch
+}
+
 // ChangeOwnerRequest is the request of [Client.ChangeOwner].
 type ChangeOwnerRequest struct {
 	File  string
@@ -223,6 +254,13 @@ type CommitUpdateRequest struct {
 type CommitStagedRequest struct {
 	User     string
 	Snapshot []string // 1 to 64 UUIDs that CommitUpdate has returned
+}
+
+// SetSourceDeletedRequest is the request of [Client.SetSourceDeleted].
+type SetSourceDeletedRequest struct {
+	User    string
+	File    string
+	Deleted bool // false if the source exists again
 }
 
 // ActivateStandbyRequest is the request of [Client.ActivateStandby].

@@ -110,7 +110,7 @@ type FileInfo struct {
 	// text that those clones have in common.
 	Origin string `json:",omitempty"`
 
-	Backup   *BackupState `json:",omitempty"` // its last backup; only from ListFile and ListOverdueBackups; nil while no volume has a backup
+	Backup   *BackupState `json:",omitempty"` // its last backup; only from ListFile and ListOverdueBackups; nil while no backups are expected of its owner
 	Move     *VolumeMove  `json:",omitempty"` // its unfinished move, without Node, Note and Failure; only from ListFile
 	Restored *Restored    `json:",omitempty"` // set for a volume that was restored from a catalog
 }

@@ -100,6 +100,8 @@ type CallerReply struct {
 	// Every user may read these settings of the cluster.
 	ClusterName string  `json:",omitempty"` // the cluster's name in messages
 	RecycleTime *uint64 `json:",omitempty"` // seconds for which a deleted volume stays in /RecycleBin
+
+	Unaccepted bool `json:",omitempty"` // the metadata was restored, and waits for an administrator's acceptance
 }
 
 // KeepsDeletedClones reports whether a volume that moves to /RecycleBin leaves its clones there restorable.

@@ -347,8 +347,8 @@ func find(state *fsm.State, req wire.Open) (wire.Volume, error) {
 		req.Path, req.Snapshot = snapshot.Path, snapshot.Name
 	}
 	volume, err := state.Volume(fsm.Root, req.Path)
-	if err != nil || req.Snapshot == "" {
-		return describe(volume, uuid.Nil, false), err
+	if err != nil || req.Snapshot == "" { // an NBD client cannot ask for read-only access, so the export decides
+		return describe(volume, uuid.Nil, state.OnlyUpdatesWrite(volume)), err
 	}
 	snapshot, err := state.Snapshot(fsm.Root, req.Path, req.Snapshot)
 	volume.Size = snapshot.Size

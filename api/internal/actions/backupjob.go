@@ -91,7 +91,7 @@ func renderPlan(p fsm.BackupPlan) client.BackupPlan {
 func renderJob(s *fsm.State, j fsm.BackupJob, runners []client.Runner, now uint64) client.BackupJob {
 	shown := client.BackupJob{
 		Name: j.Name, BackupPlan: renderPlan(j.BackupPlan), Paused: client.Pause(j.Paused), Succeeded: j.Succeeded,
-		Runners: []string{}, Unable: []string{},
+		Runners: []string{}, Unable: []string{}, ExpiryInForce: expiryInForce(j.BackupPlan, runners),
 	}
 	for _, r := range runners {
 		if why := obstacle(r, shown.BackupPlan); why != "" {
@@ -139,6 +139,32 @@ func renderJob(s *fsm.State, j fsm.BackupJob, runners []client.Runner, now uint6
 		shown.Fault, shown.Trouble = client.JobFailed, shown.Last.Summary
 	}
 	return shown
+}
+
+// expiryInForce returns the shortest time after which some runner lets the backups of a deleted volume expire.
+// See [client.BackupJob.ExpiryInForce].
+func expiryInForce(p fsm.BackupPlan, runners []client.Runner) *uint64 {
+	var reported bool
+	var permitted []uint64
+	for _, r := range runners {
+		for _, a := range r.Repositories {
+			if a.Location != p.Repository || a.MinExpiry == nil {
+				continue
+			}
+			reported = true
+			if p.ExpireDeleted > 0 && *a.MinExpiry > 0 {
+				permitted = append(permitted, max(p.ExpireDeleted, *a.MinExpiry))
+			}
+		}
+	}
+
+	switch {
+	case len(permitted) > 0:
+		return new(slices.Min(permitted))
+	case reported:
+		return new(uint64(0))
+	}
+	return nil
 }
 
 // obstacle returns why a runner cannot serve a job, or "".

@@ -16,6 +16,9 @@ import (
 // deletionsPerPage is the number of IDs in a full reply of GetDeletions.
 const deletionsPerPage = 5000
 
+// freedNamesPerPage is the number of names in a full reply of ListFreedNames.
+const freedNamesPerPage = 5000
+
 func recordBackup(p *params) operation {
 	return just(fsm.RecordBackup{User: p.required("User"), Time: p.now, Snapshot: p.requiredUUID("UUID"), Healed: p.number("Healed", math.MaxUint64, 0)})
 }
@@ -51,9 +54,9 @@ func listOverdueBackups(p *params) operation {
 	})
 }
 
-// renderBackup returns nil while backups are not in use, unless the volume has a setting to show.
+// renderBackup returns nil while no backups are expected of the owner, unless the volume has a setting to show.
 func renderBackup(s *fsm.State, v fsm.Volume, now uint64) *client.BackupState {
-	inUse := s.BackupsInUse()
+	inUse := s.ExpectsBackups(v.User)
 	if !inUse && v.BackedUp == 0 && v.BackupAge == 0 {
 		return nil
 	}
@@ -79,6 +82,21 @@ func getDeletions(p *params) operation {
 			answer.Next = found[len(found)-1].Number + 1
 		}
 		return answer, err
+	})
+}
+
+func listFreedNames(p *params) operation {
+	from, limit := p.optional("From"), int(cmp.Or(p.number("Limit", freedNamesPerPage, 0), freedNamesPerPage))
+	return query(func(s *fsm.State) (reply, error) {
+		answer := &client.FreedNamesReply{Names: []client.FreedName{}}
+		for i, name := range s.FreedNames(from, limit+1) {
+			if i == limit {
+				answer.Next = name.User
+			} else {
+				answer.Names = append(answer.Names, client.FreedName(name))
+			}
+		}
+		return answer, nil
 	})
 }
 
@@ -142,6 +160,10 @@ func commitStaged(p *params) operation {
 	return just(c)
 }
 
+func setSourceDeleted(p *params) operation {
+	return just(fsm.SetSourceDeleted{User: p.required("User"), Path: p.required("File"), Deleted: p.flag("Deleted")})
+}
+
 func activateStandby(p *params) operation {
 	return just(fsm.ActivateStandby{User: p.required("User"), Time: p.now, Path: p.required("File"), Failover: p.flag("Failover")})
 }
@@ -151,5 +173,8 @@ func renderRestored(r fsm.Restored) *client.Restored {
 	if r.State == "" {
 		return nil
 	}
-	return &client.Restored{State: client.RestoreState(r.State), Cluster: r.Cluster, Source: r.Source, Snapshot: given(r.Snapshot), Time: r.Time, Staged: given(r.Staged)}
+	return &client.Restored{
+		State: client.RestoreState(r.State), Cluster: r.Cluster, Source: r.Source, Snapshot: given(r.Snapshot), Time: r.Time, Staged: given(r.Staged),
+		SourceDeleted: r.SourceDeleted,
+	}
 }

@@ -88,16 +88,18 @@ var table = map[string]row{
 	"GetReservations":   {handle: getReservations, rights: access.Owners | access.Readers},
 	"MarkFile":          {handle: markFile, rights: access.Owners, keyed: true},
 
-	"RecordBackup":    {handle: recordBackup, rights: access.Owners, keyed: true},
-	"ExpectBackup":    {handle: expectBackup, rights: access.Owners, keyed: true},
-	"GetDeletions":    {handle: getDeletions, rights: access.Owners | access.Readers},
-	"CreateStandby":   {handle: createStandby, rights: access.Owners, keyed: true},
-	"BeginUpdate":     {handle: beginUpdate, rights: access.Owners, keyed: true},
-	"CommitUpdate":    {handle: commitUpdate, rights: access.Owners, keyed: true},
-	"CommitStaged":    {handle: commitStaged, rights: access.Owners, keyed: true},
-	"ActivateStandby": {handle: activateStandby, rights: access.Owners, keyed: true},
-	"PlanCopy":        {handle: planCopy, rights: access.Owners, bearsRepeat: true},
-	"GrantCopy":       {handle: grantCopy, rights: access.Owners, bearsRepeat: true},
+	"RecordBackup":  {handle: recordBackup, rights: access.Owners, keyed: true},
+	"ExpectBackup":  {handle: expectBackup, rights: access.Owners, keyed: true},
+	"GetDeletions":  {handle: getDeletions, rights: access.Owners | access.Readers},
+	"CreateStandby": {handle: createStandby, rights: access.Owners, keyed: true},
+	"BeginUpdate":   {handle: beginUpdate, rights: access.Owners, keyed: true},
+	"CommitUpdate":  {handle: commitUpdate, rights: access.Owners, keyed: true},
+	"CommitStaged":  {handle: commitStaged, rights: access.Owners, keyed: true},
+
+	"SetSourceDeleted": {handle: setSourceDeleted, rights: access.Owners, keyed: true},
+	"ActivateStandby":  {handle: activateStandby, rights: access.Owners, keyed: true},
+	"PlanCopy":         {handle: planCopy, rights: access.Owners, bearsRepeat: true},
+	"GrantCopy":        {handle: grantCopy, rights: access.Owners, bearsRepeat: true},
 
 	"GetCaller": {handle: getCaller, rights: access.AnyUser | access.Readers},
 	"GetQuota":  {handle: getQuota, rights: access.Owners | access.Readers},
@@ -197,6 +199,7 @@ var table = map[string]row{
 
 	"ChangeOwner":        {handle: changeOwner, rights: access.Admins, keyed: true, audit: notes("%.400s was given to %s", "File", "Owner"), probe: probeOwner},
 	"ListOverdueClones":  {handle: listOverdueClones, rights: access.Admins | access.Readers},
+	"ListFreedNames":     {handle: listFreedNames, rights: access.Admins | access.Readers},
 	"ListOverdueBackups": {handle: listOverdueBackups, rights: access.Admins | access.Readers},
 
 	"SetBackupJob":    {handle: setBackupJob, rights: access.Admins, audit: notes("backup job %s was created or changed", "Name"), probe: probeBackupJob},

@@ -147,7 +147,7 @@ func getCaller(*params) operation {
 			settings := s.Settings()
 			return &client.CallerReply{
 				User: who.User, Admin: who.Admin, ReadOnly: who.ReadOnly, Data: who.Data, Expires: who.Expires, Cluster: given(settings.Cluster), Format: s.Format(),
-				ForUsers: who.Tenants.Pattern(), ClusterName: settings.Name, RecycleTime: new(settings.TimeInTrash() / second),
+				ForUsers: who.Tenants.Pattern(), ClusterName: settings.Name, RecycleTime: new(settings.TimeInTrash() / second), Unaccepted: s.Unaccepted(),
 			}, nil
 		})(ctx, m)
 	}

@@ -80,6 +80,7 @@ func (p *probe) status() (status client.AllowedRepository, good time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	status = client.AllowedRepository{Location: p.allowed.Location, MinKeep: allowlist.PolicyText(p.allowed.MinKeep)}
+	status.MinExpiry = new(uint64(p.allowed.MinExpiry.Seconds()))
 	switch {
 	case p.running && time.Since(p.began) > probeTimeout:
 		status.Trouble = errHung.Error()
