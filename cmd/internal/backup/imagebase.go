@@ -10,9 +10,9 @@ import (
 // The content of an image volume is its newest image, which can be much older than a backup of it. That backup has
 // the time of its run, like any other, so that retention and @latest treat both kinds of volumes alike.
 //
-// Version 0.10.0 looks for an image under the time of its snapshot. If it finds none, jobs get an older image after
-// its restore. So Create also stores a base at that time, the image base, which references the same pieces. Prune keeps
-// an image base as long as it retains a backup of that image.
+// A catalog names an image by the time of its snapshot. A run pins the image under that time, and a restore looks for it
+// there once the latest backup has another image. So Create also stores a base at that time, the image base, which
+// references the same pieces. Prune keeps an image base as long as it retains a backup of that image.
 //
 // Versions up to 0.13.0 have also given each image base a standing pin. Prune ignores that pin, and removes it together
 // with the base.

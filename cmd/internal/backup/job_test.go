@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -118,4 +119,9 @@ func TestFurtherRunsDisplaceNoGoodBackup(t *testing.T) {
 			}
 		}
 	})
+}
+
+// pruneMetadata is [Repository.PruneVerifiedMetadata] for a caller that trusts all copies.
+func (r *Repository) pruneMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool) error {
+	return r.PruneVerifiedMetadata(ctx, j, keep, func(Metadata) error { return nil })
 }

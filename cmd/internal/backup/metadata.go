@@ -142,11 +142,6 @@ func (r *Repository) VerifyMetadata(ctx context.Context, m Metadata, check Metad
 	return err
 }
 
-// pruneMetadata is [Repository.PruneVerifiedMetadata] for a caller that trusts all copies.
-func (r *Repository) pruneMetadata(ctx context.Context, j Job, keep func(times []time.Time) []bool) error {
-	return r.PruneVerifiedMetadata(ctx, j, keep, func(Metadata) error { return nil })
-}
-
 // PruneVerifiedMetadata applies a retention policy to a job's copies. It keeps the latest, those dated in the future,
 // and those that the job's minimum retains.
 //
