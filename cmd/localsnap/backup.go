@@ -250,11 +250,16 @@ func (c *backupCreate) setChecks(w *backup.Work) {
 	w.CheckPeriod, w.Full = time.Duration(c.Check)*time.Second, c.Full
 }
 
-// connect opens the cluster and the repository.
-func (c *backupCreate) connect(ctx context.Context, a *access) (*transfer.Cluster, *backup.Repository, error) {
+// connect opens the cluster and the repository. withCatalog means that the backup is of a directory.
+func (c *backupCreate) connect(ctx context.Context, a *access, withCatalog bool) (*transfer.Cluster, *backup.Repository, error) {
 	cluster, err := a.transfers(c.Gateway, c.repository)
 	if err != nil {
 		return nil, nil, err
+	}
+	if withCatalog { // before --init creates a repository
+		if err := cluster.CheckAccepted(ctx); err != nil {
+			return nil, nil, a.transferError(err)
+		}
 	}
 	if err := c.checkOutside(ctx, a.within(c.Waiting), c.Place, c.override()); err != nil {
 		return nil, nil, err
@@ -291,7 +296,7 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if _, rejected := errors.AsType[*client.Error](err); !rejected {
 		return err
 	}
-	cluster, to, err := c.connect(ctx, a)
+	cluster, to, err := c.connect(ctx, a, false)
 	if err != nil {
 		return err
 	}
@@ -306,12 +311,13 @@ func (c *backupCreate) run(ctx context.Context, a *access) error {
 	if err != nil {
 		return a.transferError(err)
 	}
-	a.warnOfBucket(ctx, to)
+	unrestorable := a.checkBucket(ctx, to)
 	others := ""
 	if len(made.Members) > 1 {
 		others = "; also the other volumes of group " + made.Group
 	}
-	return a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent%s", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent), others)
+	err = a.say(shownBackup(made), "backed up %v to %v: %s, of which %s were sent%s", made, to, bytesize.About(made.Data()), bytesize.About(made.Sent), others)
+	return errors.Join(err, unrestorable)
 }
 
 // warnOfObjectLock warns if the repository's bucket has a default retention.
@@ -321,12 +327,14 @@ func (a *access) warnOfObjectLock(ctx context.Context, r *backup.Repository) {
 	}
 }
 
-// warnOfBucket warns of the settings of a bucket that put a later restore at risk.
-func (a *access) warnOfBucket(ctx context.Context, r *backup.Repository) {
+// checkBucket warns of the settings of a bucket that put a later restore at risk. It fails if pieces are archived, so
+// that a timer reports a backup that cannot be restored.
+func (a *access) checkBucket(ctx context.Context, r *backup.Repository) error {
 	a.warnOfObjectLock(ctx, r)
 	if err := r.CheckReadable(ctx); errors.Is(err, place.ErrArchived) {
-		fmt.Fprintln(a.err, "warning: a restore would fail:", plain(err.Error()))
+		return fmt.Errorf("the backup is stored, but a restore would fail: %w", err)
 	}
+	return nil
 }
 
 // transferError adds the command's name and advice to an error from a backup or restore.
@@ -463,8 +471,8 @@ meanwhile, so that prune skips it. For example:
   localsnap backup restore s3://bucket/localsnap /db@2026-12-20 /db-restored
   localsnap backup restore /mnt/backup /db@latest --to-file db.raw
 
-An administrator's restore keeps the owner, unless --user names another one. With --all, a repeated command applies only what is missing or has changed, and
-never deletes a volume. See docs/protect/lost-cluster.md.
+An administrator's restore keeps the owner, unless --user names another one. The volumes of a user that was purged since go to root. With --all, a
+repeated command applies only what is missing or has changed, and never deletes a volume. See docs/protect/lost-cluster.md.
 
   localsnap backup restore --all /mnt/backup --pool fast=default
   localsnap backup restore --all --follow /mnt/backup

@@ -42,7 +42,7 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 	if err := a.actAsRoot(ctx, c.Waiting, true); err != nil {
 		return err
 	}
-	cluster, to, err := c.connect(ctx, a)
+	cluster, to, err := c.connect(ctx, a, true)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *backupCreate) runAll(ctx context.Context, a *access, dir string) error 
 		return err
 	})
 	if err == nil {
-		a.warnOfBucket(ctx, to)
+		err = a.checkBucket(ctx, to)
 	}
 	return a.showResults(results, err, "; "+bytesize.About(sent)+" sent to "+to.String())
 }
@@ -118,14 +118,19 @@ func (a *access) showResults(results []transfer.Result, err error, totals string
 type backupFailover struct {
 	access `embed:""`
 
-	Directory string `arg:"" default:"/" help:"Fail over only the volumes below this directory. Default: all."`
+	Directory string `arg:"" default:"/" help:"Fail over only the volumes below this directory, or this volume. Default: all."`
+
+	IncludeDeleted bool `help:"Also activate the volumes that were deleted at the source."`
 }
 
 func (*backupFailover) Help() string {
 	return `Run this against the cluster that follows a repository (backup job set --follow). Each standby volume returns to its last completed update, and
-its schedule starts. The follow job is paused. Later attempts to follow fail unless they have --overwrite. The repository is not needed. For example:
+its schedule starts. The follow job is paused. Later attempts to follow fail unless they have --overwrite. The repository is not needed.
+
+Volumes that were deleted at the source stay on standby. The exit code is 1 if no volume is in service then. For example:
 
   localsnap backup failover
+  localsnap backup failover --include-deleted /team/db
 
 See docs/protect/standby-site.md for the way back.`
 }
@@ -135,11 +140,18 @@ func (c *backupFailover) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	cluster := &transfer.Cluster{API: a.api, User: a.User, Patience: a.Timeout}
-	results, err := cluster.Failover(ctx, path.Clean(c.Directory))
+	dir := path.Clean(c.Directory)
+	results, err := cluster.FailoverWith(ctx, dir, transfer.FailoverOptions{IncludeDeleted: c.IncludeDeleted})
 	if len(results) > 0 {
 		noteFailover(ctx, a)
 	}
-	return a.showResults(results, err, "")
+
+	err = a.showResults(results, err, "")
+	if slices.ContainsFunc(results, func(r transfer.Result) bool { return r.SourceDeleted }) {
+		fmt.Fprintf(a.err, "note: the volumes that were deleted at the source stay on standby. This command activates all of them, or with another path only those of that path:\n"+
+			"  localsnap backup failover --include-deleted %s\n", argument(dir))
+	}
+	return err
 }
 
 type backupExpect struct {
@@ -176,8 +188,9 @@ func (b *backupAge) UnmarshalText(text []byte) error {
 }
 
 func (*backupExpect) Help() string {
-	return `Once any volume has a backup, volume list, doctor and the metrics report each volume whose last backup is older than two days. This command changes
-that age for one volume. It does not change which volumes are backed up. For example:
+	return `Once an administrator has backed up any volume, volume list, doctor and the metrics report each volume whose last backup is older than two days. Another
+user's backup starts that only for the volumes of that user. This command changes the age for one volume. It does not change which volumes are
+backed up. For example:
 
   localsnap backup expect /archive 8d
   localsnap backup expect /scratch never`

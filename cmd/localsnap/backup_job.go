@@ -159,7 +159,7 @@ func describeJob(j client.BackupJob) (f form) {
 		f.add("Keep", cmp.Or(retention.Display(j.Keep), "all"))
 	}
 	if j.ExpireDeleted > 0 {
-		f.add("Expire deleted", interval(j.ExpireDeleted).String())
+		f.add("Expire deleted", jobExpiryText(j))
 	}
 	if !j.Follow && j.Check != nil && *j.Check > 0 {
 		f.add("Check", interval(*j.Check).String())
@@ -171,6 +171,25 @@ func describeJob(j client.BackupJob) (f form) {
 	f.add("Runners", cmp.Or(strings.Join(j.Runners, ", "), "none"))
 	f.add("Unable", j.Unable...)
 	return f
+}
+
+// jobExpiryText says when the backups of a deleted volume expire, for a job that has asked for an expiry.
+func jobExpiryText(j client.BackupJob) string {
+	switch expiry := j.Expiry(); {
+	case j.ExpiryInForce == nil:
+		return interval(expiry).String() + ", if the allow-list permits it; no runner has reported that"
+	case expiry == 0:
+		return "never, because the allow-list permits no expiry; to change that, run as root: " + expiryCommand(j.Name, j.Repository, "DURATION")
+	case expiry != j.ExpireDeleted:
+		return interval(expiry).String() + ", the allow-list's minimum"
+	default:
+		return interval(expiry).String()
+	}
+}
+
+// expiryCommand returns the command that permits an expiry in the allow-list, and gives it to a job.
+func expiryCommand(job, repository, duration string) string {
+	return fmt.Sprintf("localsnap backup job set %s %s --expire-deleted %s", argument(job), argument(repository), duration)
 }
 
 // jobName is the argument of the commands that act on one job.

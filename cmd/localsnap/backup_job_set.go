@@ -45,7 +45,7 @@ type backupJobSet struct {
 	Limit     *jobLimit `placeholder:"SIZE" help:"Maximum throughput per second, such as 50M, or none. Default: none."`
 
 	Keep          keepFlag   `placeholder:"POLICY" help:"Retention policy per volume. Default: 7d,4w,12mo."`
-	ExpireDeleted *jobExpiry `placeholder:"DURATION" help:"Delete the backups of a volume this long after its deletion, such as 30d, or never. Default: never."`
+	ExpireDeleted *jobExpiry `placeholder:"DURATION" help:"Delete the backups of a volume this long after its deletion, such as 30d, or never. The first time, it needs the repository argument. Default: never."`
 	Check         *backupAge `placeholder:"DURATION" help:"Time within which the runs download all unchanged blocks from the repository and compare them, such as 180d, or never. Default: 30d."`
 
 	Follow bool     `help:"Keep standby volumes up to date with the repository, instead of backing up to it."`
@@ -223,10 +223,13 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	var notes []string
-	if c.Place != "" {
-		if notes, err = c.allow(ctx, a, &p, jobs.Jobs); err != nil {
-			return err
-		}
+	if c.Place == "" {
+		err = c.checkExpiry(p, reportedMinExpiry(jobs.Runners, p.Repository))
+	} else {
+		notes, err = c.allow(ctx, a, &p, jobs.Jobs)
+	}
+	if err != nil {
+		return err
 	}
 	if err := tell(ctx, a, a.api.SetBackupJob, client.SetBackupJobRequest{Name: c.Name, BackupPlan: p}); err != nil {
 		return err
@@ -244,7 +247,32 @@ func (c *backupJobSet) Run(ctx context.Context, a *access) error {
 	} else {
 		lines = append(lines, fmt.Sprintf("its next run is at %s; to run it now: localsnap backup job run %s", timeText(j.Next), argument(j.Name)))
 	}
+	if raised := c.Place == "" && c.ExpireDeleted != nil && j.Expiry() > j.ExpireDeleted; raised {
+		lines = append(lines, "the backups of a deleted volume expire after "+jobExpiryText(j)+", which only --min-expire-deleted changes")
+	}
 	return a.say(j, "%s", strings.Join(slices.Concat(lines, notes, c.adviseRunners(ctx, a, j)), "\n"))
+}
+
+// reportedMinExpiry returns the shortest expiry that a runner permits in a repository, or 0 if none permits any.
+func reportedMinExpiry(runners []client.Runner, location string) (shortest time.Duration) {
+	for _, r := range runners {
+		for _, allowed := range r.Repositories {
+			if allowed.Location == location && allowed.MinExpiry != nil && *allowed.MinExpiry > 0 {
+				permitted := time.Duration(*allowed.MinExpiry) * time.Second
+				shortest = min(cmp.Or(shortest, permitted), permitted)
+			}
+		}
+	}
+	return shortest
+}
+
+// checkExpiry fails if no run would apply --expire-deleted. minimum is that of the allow-list, or 0 if it has none.
+func (c *backupJobSet) checkExpiry(p client.BackupPlan, minimum time.Duration) error {
+	if c.ExpireDeleted == nil || *c.ExpireDeleted == 0 || minimum > 0 {
+		return nil
+	}
+	return fmt.Errorf("--expire-deleted would have no effect, because no runner is known to permit an expiry in %s: run this as root on a node, and copy the allow-list to the others: %s",
+		p.Repository, expiryCommand(c.Name, p.Repository, interval(p.ExpireDeleted).String()))
 }
 
 // allow opens or creates the repository, records its identity in p, and adds it to the allow-list. It
@@ -268,6 +296,9 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 		if err := cmp.Or(allowed.SetMinimum(c.minimum(p.Follow)), list.Set(allowed)); err != nil {
 			return nil, err
 		}
+	}
+	if err := c.checkExpiry(*p, allowed.MinExpiry); err != nil {
+		return nil, err
 	}
 	if !p.Follow {
 		if err := c.checkOutside(ctx, a, p.Repository, override{given: c.Init, how: "--init"}); err != nil {

@@ -8,6 +8,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,13 +17,19 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // commandsOnDev runs a cluster until the test ends. The function that it returns executes a command there, checks its exit
 // code and that its output has a text, and returns the output.
 func commandsOnDev(t *testing.T) (expect func(code int, text string, args ...string) string) {
-	port := freePorts(t)
+	return commandsAt(t, freePorts(t))
+}
+
+// commandsAt is commandsOnDev for a cluster at a port. Its gateway is at port+40.
+func commandsAt(t *testing.T, port int) (expect func(code int, text string, args ...string) string) {
 	dev := []string{"dev", "--data", filepath.Join(t.TempDir(), "dev"), fmt.Sprint("--api-port=", port), fmt.Sprint("--nbd-port=", port+40)}
 	launch.Run(t, func(ctx context.Context) error { return run(ctx, dev, io.Discard, io.Discard) })
 	return func(code int, text string, args ...string) string {
@@ -199,4 +207,77 @@ func TestZoneOfANewJob(t *testing.T) {
 			t.Errorf("TZ=%s gives the zone %q, want %q: %v", setting, p.Zone, want, err)
 		}
 	}
+}
+
+// A timer learns from the exit code that its backups cannot be restored.
+func TestBackupFailsWithArchivedPieces(t *testing.T) {
+	tier.Full(t)
+	var archived atomic.Bool
+	bucket := new(placetest.Memory).S3()
+	useBucket(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case archived.Load() && strings.Contains(r.URL.Query().Get("prefix"), "pieces"):
+			io.WriteString(w, "<ListBucketResult><Contents><Key>site/pieces/cold</Key><StorageClass>GLACIER</StorageClass></Contents></ListBucketResult>")
+		case strings.HasSuffix(r.URL.Path, "pieces/cold"):
+			http.Error(w, "<Error><Code>InvalidObjectState</Code></Error>", http.StatusForbidden)
+		default:
+			bucket.ServeHTTP(w, r)
+		}
+	}))
+	port := freePorts(t)
+	t.Setenv("LOCALSNAP_GATEWAY", address.Loopback(port+40).String())
+	expect := commandsAt(t, port)
+	expect(0, "", "copyset", "list", "--wait")
+	expect(0, "", "volume", "create", "/v", "1G")
+	expect(0, "backed up", "backup", "create", "/v", "s3://bucket/site", "--init", "--unencrypted")
+
+	archived.Store(true)
+	for _, what := range []string{"/v", "--all"} {
+		if out := expect(1, "a restore would fail", "backup", "create", what, "s3://bucket/site"); !strings.Contains(out, "backed up") {
+			t.Errorf("the backup of %s was not stored: %s", what, out)
+		}
+	}
+}
+
+// Only root's form of the command can permit an expiry, and a value that the cluster has stored does not.
+func TestExpiryOfJobIsInForceOrRefused(t *testing.T) {
+	tier.Full(t)
+	useBucket(t, new(placetest.Memory).S3())
+	port := freePorts(t)
+	servers := address.Loopback(port).String()
+	expect := commandsAt(t, port)
+	set := []string{"backup", "job", "set", "nightly"}
+	withRepository := slices.Concat(set, []string{"s3://bucket/site", "--unencrypted"})
+	wantExpiry := func(want string) {
+		t.Helper()
+		polltest.Await(t, "the expiry "+want, func() bool {
+			return regexp.MustCompile(`Expire deleted:? +` + want).MatchString(expect(0, "", "backup", "job", "list", "nightly"))
+		})
+	}
+
+	expect(0, "", "copyset", "list", "--wait")
+	launch.Run(t, func(ctx context.Context) error {
+		return run(ctx, []string{"backup", "runner", "--name=r", "--servers=" + servers, "--gateway=" + address.Loopback(port+40).String()}, io.Discard, io.Discard)
+	})
+	expect(0, "", withRepository...)
+	expect(1, "localsnap backup job set nightly s3://bucket/site --expire-deleted 30d", append(set, "--expire-deleted=30d")...)
+	expect(1, "no effect", append(withRepository, "--no-allow", "--expire-deleted=30d")...)
+
+	api := client.New(servers) // as the command of version 0.14.0 did
+	jobs, err := api.ListBackupJobs(t.Context(), client.ListBackupJobsRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	plan := jobs.Jobs[0].BackupPlan
+	plan.ExpireDeleted = 30 * 86400
+	if err := api.SetBackupJob(t.Context(), client.SetBackupJobRequest{Name: "nightly", BackupPlan: plan}); err != nil {
+		t.Fatal(err)
+	}
+	expect(0, "", withRepository...)
+	wantExpiry("never")
+
+	expect(0, "", append(withRepository, "--expire-deleted=30d")...)
+	wantExpiry("30d\n")
+	expect(0, "minimum", append(set, "--expire-deleted=7d")...)
+	wantExpiry("30d, ")
 }

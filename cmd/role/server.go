@@ -455,3 +455,16 @@ func (s *Server) expectMembers(ctx context.Context) {
 		}
 	}
 }
+
+// AdvanceClock moves the cluster clock forward, so that a test need not wait for an expiry. The server must be the ready leader.
+func (s *Server) AdvanceClock(ctx context.Context, by time.Duration) error {
+	var now uint64
+	err := s.node.Read(ctx, func(state *fsm.State) error {
+		now = state.Clock()
+		return nil
+	})
+	if err == nil {
+		_, err = s.node.Apply(ctx, fsm.Tick{Clock: now + uint64(by.Microseconds())})
+	}
+	return err
+}

@@ -90,6 +90,34 @@ func (r *Repository) Catalogs(ctx context.Context, cluster string) (contents [][
 	return contents, nil
 }
 
+// EachReadableCatalog calls visit with the content of each catalog. It warns of those that are damaged, that the
+// credentials cannot read, or that visit rejects.
+func (r *Repository) EachReadableCatalog(ctx context.Context, visit func(content []byte) error) error {
+	found, err := r.backend.List(ctx, catalogs)
+	if err != nil {
+		return err
+	}
+
+	for _, o := range found {
+		if _, isCatalog := catalogCluster(o.Name); !isCatalog {
+			continue
+		}
+		content, err := r.getConfirmed(ctx, o.Name)
+		switch {
+		case err == nil:
+			err = visit(content)
+		case errors.Is(err, place.ErrNotExist):
+			continue
+		case !errors.Is(err, ErrDamaged) && !errors.Is(err, place.ErrDenied):
+			return err
+		}
+		if err != nil {
+			r.log.Warn("ignoring an unreadable catalog, and the purges of users that only it records", "file", o.Name, "err", err)
+		}
+	}
+	return nil
+}
+
 // Until returns a view of the repository in which Latest and LatestInSet ignore the backups after t.
 func (r *Repository) Until(t time.Time) *Repository {
 	view := *r
@@ -98,19 +126,19 @@ func (r *Repository) Until(t time.Time) *Repository {
 }
 
 // Latest returns the latest backup of the volume with an ID, or [ErrNoBackup]. Like
-// [Repository.Find] it never substitutes an older backup for an unreadable one, and it returns a base only if
+// [Repository.Find] it never substitutes an older backup for an unreadable or lost one, and it returns a base only if
 // the volume has no other backup.
 func (r *Repository) Latest(ctx context.Context, id string) (Backup, error) {
-	found, err := r.listVolume(ctx, id)
+	all, err := r.recordedEntries(ctx, id)
 	if err != nil {
 		return Backup{}, err
 	}
-	return r.latestOf(ctx, found)
+	return r.latestOf(ctx, all)
 }
 
-// latestOf implements Latest for the objects in a volume's folder.
-func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup, error) {
-	all := entriesOf(found)
+// latestOf implements Latest for the entries of a volume, which are sorted by time.
+func (r *Repository) latestOf(ctx context.Context, entries []*entry) (Backup, error) {
+	all := slices.Clone(entries)
 	if !r.until.IsZero() {
 		all = slices.DeleteFunc(all, func(e *entry) bool { return e.Time.After(r.until) })
 	}
@@ -121,7 +149,10 @@ func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup
 		if err != nil {
 			return Backup{}, err
 		}
-		b, err := r.load(ctx, latest.object.Name)
+		b, err := r.loadEntry(ctx, latest)
+		if errors.Is(err, ErrDamaged) {
+			return Backup{}, r.explainUnreadable(ctx, err, all[:slices.Index(all, latest)])
+		}
 		if err != nil || !b.IsBase() {
 			return b, err
 		}
@@ -134,6 +165,24 @@ func (r *Repository) latestOf(ctx context.Context, found []place.Object) (Backup
 		return Backup{}, ErrNoBackup
 	}
 	return newestBase, nil
+}
+
+// loadEntry reads the manifest of an entry, unless that is lost.
+func (r *Repository) loadEntry(ctx context.Context, e *entry) (Backup, error) {
+	if e.err != nil {
+		return Backup{}, e.err
+	}
+	return r.load(ctx, e.object.Name)
+}
+
+// explainUnreadable adds the newest readable one of the older backups to the error of a backup.
+func (r *Repository) explainUnreadable(ctx context.Context, damage error, older []*entry) error {
+	for _, e := range slices.Backward(older) {
+		if b, err := r.loadEntry(ctx, e); err == nil {
+			return withOlder(damage, b)
+		}
+	}
+	return damage
 }
 
 // latestEntry returns the latest of a volume's entries, which are sorted by time. It passes over misdated ones.
@@ -176,7 +225,7 @@ func (r *Repository) Others(ctx context.Context, ids []string) ([]Other, []*Mani
 }
 
 func (r *Repository) others(ctx context.Context, ids []string, withDeleted bool) (others []Other, unreadable []*ManifestError, err error) {
-	found, err := r.backend.List(ctx, backups)
+	volumes, err := r.listOthers(ctx, ids)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -184,38 +233,26 @@ func (r *Repository) others(ctx context.Context, ids []string, withDeleted bool)
 	if err != nil {
 		return nil, nil, err
 	}
-	objects, newest := make(map[string][]place.Object), make(map[string]time.Time) // by folder
-	for _, o := range found {
-		t, ok := manifestTime(o.Name)
-		if !ok {
-			continue
-		}
-		folder := folderOf(o.Name)
-		objects[folder] = append(objects[folder], o)
-		if t.After(newest[folder]) {
-			newest[folder] = t
-		}
-	}
-	for _, id := range ids {
-		delete(objects, r.folder(id))
-	}
+
 	var mu sync.Mutex
-	err = inParallel(ctx, slices.Collect(maps.Keys(objects)), func(ctx context.Context, folder string) error {
+	err = inParallel(ctx, slices.Collect(maps.Keys(volumes)), func(ctx context.Context, folder string) error {
+		all := volumes[folder]
+		newest := all[len(all)-1].Time
 		var deletedAt time.Time
-		if d := deletions[folder]; !newest[folder].After(d.latest) {
+		if d := deletions[folder]; !newest.After(d.latest) {
 			if !withDeleted {
 				return nil
 			}
 			deletedAt = d.recorded
 		}
-		b, err := r.latestOf(ctx, objects[folder])
+		b, err := r.latestOf(ctx, all)
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
 		case err == nil:
 			others = append(others, Other{b, deletedAt})
 		case errors.Is(err, ErrDamaged) || errors.Is(err, place.ErrDenied) || errors.Is(err, errMisdated):
-			unreadable = append(unreadable, &ManifestError{Backup{Time: newest[folder]}, err})
+			unreadable = append(unreadable, &ManifestError{Backup{Time: newest}, err})
 		case !errors.Is(err, place.ErrNotExist):
 			return err
 		}
@@ -223,6 +260,36 @@ func (r *Repository) others(ctx context.Context, ids []string, withDeleted bool)
 	})
 	slices.SortFunc(others, func(a, b Other) int { return b.Latest.Time.Compare(a.Latest.Time) })
 	return others, unreadable, err
+}
+
+// listOthers returns the entries of the volumes that are not among ids, by folder and oldest first. It includes lost
+// manifests only if the volume has no others. Those name the volume, whose restore then finds the loss.
+func (r *Repository) listOthers(ctx context.Context, ids []string) (map[string][]*entry, error) {
+	found, err := r.backend.List(ctx, backups)
+	if err != nil {
+		return nil, err
+	}
+	unlisted, err := r.listReceipts(ctx, ledger)
+	if err != nil {
+		return nil, err
+	}
+
+	volumes := make(map[string][]*entry)
+	for _, e := range entriesOf(found) {
+		folder := folderOf(e.object.Name)
+		volumes[folder] = append(volumes[folder], e)
+		delete(unlisted, folder)
+	}
+	for _, id := range ids {
+		delete(volumes, r.folder(id))
+		delete(unlisted, r.folder(id))
+	}
+
+	lost, err := r.findLost(ctx, unlisted, nil)
+	for folder, entries := range lost {
+		volumes[folder] = sortByTime(entries)
+	}
+	return volumes, err
 }
 
 // At returns the backup that the volume with an ID has for an exact time, or [ErrNoBackup].

@@ -12,7 +12,7 @@ import (
 )
 
 // Package transfer defines the content of a catalog and of Backup.Settings. This file reads the few fields of
-// them that Prune needs.
+// them that Prune and Find need.
 
 // claims holds the backups that the catalogs name as bases.
 type claims struct {
@@ -62,7 +62,11 @@ func (c *claims) addCatalog(ctx context.Context, r *Repository, object string) e
 	case errors.Is(err, place.ErrNotExist):
 		return nil
 	case err == nil:
-		err = eachNamedBase(content, func(base Backup) { c.manifests[r.object(backups, base)] = true })
+		err = eachCataloged(content, func(v catalogedVolume) {
+			for _, base := range v.Bases {
+				c.manifests[r.object(backups, Backup{ID: v.ID, Time: base.Time})] = true
+			}
+		})
 	case !errors.Is(err, ErrDamaged) && !errors.Is(err, place.ErrDenied):
 		return err
 	}
@@ -78,9 +82,14 @@ func (c *claims) keeps(e *entry) bool {
 	return c.manifests[e.object.Name] || c.incomplete && e.IsBase()
 }
 
-// eachNamedBase calls visit with the ID and Time of each base in a catalog. It decodes one volume at a time, which
-// bounds its memory.
-func eachNamedBase(catalog []byte, visit func(Backup)) error {
+// catalogedVolume is a volume's entry in a catalog.
+type catalogedVolume struct {
+	Path, ID, Owner string
+	Bases           []struct{ Time time.Time }
+}
+
+// eachCataloged calls visit for each volume in a catalog. It decodes one volume at a time, which bounds its memory.
+func eachCataloged(catalog []byte, visit func(catalogedVolume)) error {
 	var top struct {
 		Format  int
 		Volumes json.RawMessage
@@ -97,16 +106,11 @@ func eachNamedBase(catalog []byte, visit func(Backup)) error {
 		return err // nil for the null of a catalog without volumes
 	}
 	for volumes.More() {
-		var v struct {
-			ID    string
-			Bases []struct{ Time time.Time }
-		}
+		var v catalogedVolume
 		if err := volumes.Decode(&v); err != nil {
 			return err
 		}
-		for _, base := range v.Bases {
-			visit(Backup{ID: v.ID, Time: base.Time})
-		}
+		visit(v)
 	}
 	return nil
 }

@@ -78,14 +78,9 @@ func (r *Repository) readDeletions(ctx context.Context) (map[string]deletion, er
 		if !isFolder(folder) || o.Name != deletionObject(folder) {
 			return nil
 		}
-		text, err := r.get(ctx, o.Name)
-		if err != nil && !isDamage(err) && !errors.Is(err, place.ErrDenied) {
+		d, readable, err := r.readDeletion(ctx, folder)
+		if !readable {
 			return err
-		}
-		var d deletionRecord
-		if err != nil || json.Unmarshal(text, &d) != nil || r.folder(d.ID) != folder {
-			r.log.Warn("ignoring an unreadable deletion record", "object", o.Name, "err", err)
-			return nil
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -93,4 +88,25 @@ func (r *Repository) readDeletions(ctx context.Context) (map[string]deletion, er
 		return nil
 	})
 	return all, err
+}
+
+// readDeletion reads the deletion record of a folder. It fails only if the backend does.
+func (r *Repository) readDeletion(ctx context.Context, folder string) (d deletionRecord, readable bool, err error) {
+	text, err := r.get(ctx, deletionObject(folder))
+	switch {
+	case errors.Is(err, place.ErrNotExist):
+		return d, false, nil
+	case err != nil && !isDamage(err) && !errors.Is(err, place.ErrDenied):
+		return d, false, err
+	case err != nil || json.Unmarshal(text, &d) != nil || r.folder(d.ID) != folder:
+		r.log.Warn("ignoring an unreadable deletion record", "object", deletionObject(folder), "err", err)
+		return d, false, nil
+	}
+	return d, true, nil
+}
+
+// IsDeleted reports whether a volume is recorded as deleted permanently, given its latest backup.
+func (r *Repository) IsDeleted(ctx context.Context, latest Backup) (bool, error) {
+	d, readable, err := r.readDeletion(ctx, r.folder(latest.ID))
+	return readable && !latest.Time.After(d.Latest), err
 }

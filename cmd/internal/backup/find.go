@@ -135,7 +135,7 @@ func checkOneLineage(matches []*entry, newest *entry, own string) error {
 // or is of an unrelated cluster.
 //
 // Find never substitutes an older backup. It returns a [ManifestError] if the latest match is
-// unreadable, and an error if a wrong date leaves open which match is the latest.
+// unreadable or lost, and an error if a wrong date leaves open which match is the latest.
 func (r *Repository) Find(ctx context.Context, text string) ([]Backup, error) {
 	return r.FindFor(ctx, "", text)
 }
@@ -147,6 +147,10 @@ func (r *Repository) FindFor(ctx context.Context, cluster, text string) ([]Backu
 	if err != nil {
 		return nil, err
 	}
+	if err := cmp.Or(r.addLost(ctx, m), r.nameUnreadable(ctx, m)); err != nil {
+		return nil, err
+	}
+
 	var misdated, matches []*entry
 	for _, e := range m.entries() {
 		switch {
@@ -159,6 +163,9 @@ func (r *Repository) FindFor(ctx context.Context, cluster, text string) ([]Backu
 	}
 	if others := without(matches, func(e *entry) bool { return e.IsBase() }); len(others) > 0 {
 		matches = others
+	}
+	if err := m.checkNewest(matches); err != nil {
+		return nil, err
 	}
 	if len(matches) > 0 && text == matches[0].Volume+"@"+latestName {
 		matches, err = r.dropPredecessors(matches, cluster)
@@ -201,4 +208,31 @@ func (r *Repository) FindFor(ctx context.Context, cluster, text string) ([]Backu
 		}
 	}
 	return found, nil
+}
+
+// checkNewest returns a [ManifestError] if the newest of some matches is unreadable. It names the backup that is left.
+func (m *manifests) checkNewest(matches []*entry) error {
+	byTime := func(a, b *entry) int { return a.Time.Compare(b.Time) }
+	if len(matches) == 0 {
+		return nil
+	}
+	newest := slices.MaxFunc(matches, byTime)
+	if newest.err == nil {
+		return nil
+	}
+
+	err := &ManifestError{newest.Backup, newest.err}
+	left := without(m.entries(), func(e *entry) bool {
+		related := e.ID == newest.ID || e.Volume == newest.Volume
+		return e.err != nil || !related || e.Time.After(newest.Time)
+	})
+	if len(left) == 0 {
+		return err
+	}
+
+	older := slices.MaxFunc(left, byTime)
+	if older.ID != newest.ID {
+		return fmt.Errorf("%w, of an earlier volume with this path", withOlder(err, older.Backup))
+	}
+	return withOlder(err, older.Backup)
 }

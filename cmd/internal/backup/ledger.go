@@ -29,7 +29,7 @@ import (
 // space, so it works in a full repository. A manifest that is missing although it has a receipt has vanished.
 //
 // Backends have no conditional writes, so locks prevent lost updates. A page is written under the lock of its
-// volume, and the index under a lock of its own. Prune's lock excludes both. audit.go has Prune's part.
+// volume, and the index under a lock of its own. Prune's lock excludes both. audit.go has Prune's part, and lost.go that of restores.
 const (
 	ledger      = "ledger"
 	ledgerIndex = ledger + "/index"
@@ -127,10 +127,8 @@ func (r *Repository) exists(ctx context.Context, object string) (bool, error) {
 	return err == nil, err
 }
 
-// putReceipt writes a receipt. It has content only because some tools do not copy empty files.
-func (r *Repository) putReceipt(ctx context.Context, manifest string) error {
-	return r.put(ctx, receiptObject(manifest), []byte("receipt\n"))
-}
+// receiptText begins each receipt, because some tools do not copy empty files. The JSON of a [VolumeName] may follow.
+const receiptText = "receipt\n"
 
 // addReceipts writes the missing receipts of some listed manifests.
 func (r *Repository) addReceipts(ctx context.Context, folder string, listed stamps) error {
@@ -146,7 +144,7 @@ func (r *Repository) addReceipt(ctx context.Context, manifest string) error {
 	if found, err := r.exists(ctx, receiptObject(manifest)); found || err != nil {
 		return err
 	}
-	if err := r.putReceipt(ctx, manifest); err != nil {
+	if err := r.put(ctx, receiptObject(manifest), []byte(receiptText)); err != nil {
 		return err
 	}
 
@@ -189,7 +187,11 @@ func (r *Repository) enterListed(ctx context.Context, folder string, listed []pl
 
 // enterPublished enters a new manifest in the ledger. The caller holds the volume's lock.
 func (r *Repository) enterPublished(ctx context.Context, b Backup) error {
-	if err := r.putReceipt(ctx, r.object(backups, b)); err != nil {
+	name, err := json.Marshal(VolumeName{b.Volume, b.ID, b.User})
+	if err != nil {
+		return err
+	}
+	if err := r.put(ctx, receiptObject(r.object(backups, b)), append([]byte(receiptText), name...)); err != nil {
 		return err
 	}
 

@@ -35,7 +35,8 @@ type Repository struct {
 	lockNames   *lockNames    // ownLocks, except in tests
 	upgraded    *atomic.Bool  // the repository has format 2 (format.go)
 	index       *indexCache
-	until       time.Time // see Until; zero for no limit
+	until       time.Time  // see Until; zero for no limit
+	known       VolumeName // see Knowing
 }
 
 // Top-level names in a repository. The package comment describes them.

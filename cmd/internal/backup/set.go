@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,7 @@ func (b Backup) set() setKey {
 }
 
 // Set returns all backups of the set that includes b. It returns [ErrNoBackup] if b is in no set, or
-// the set is incomplete.
+// the set is incomplete. A set with a lost manifest is damaged instead.
 func (r *Repository) Set(ctx context.Context, b Backup) ([]Backup, error) {
 	if len(b.Members) == 0 {
 		return nil, fmt.Errorf("%v was not made together with a group: %w", b, ErrNoBackup)
@@ -36,6 +37,9 @@ func (r *Repository) Set(ctx context.Context, b Backup) ([]Backup, error) {
 	var set []Backup
 	for _, id := range b.Members {
 		member, err := r.At(ctx, id, b.Time)
+		if errors.Is(err, ErrNoBackup) {
+			err = cmp.Or(r.checkNotLost(ctx, r.object(backups, Backup{ID: id, Time: b.Time})), err)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("the set of %v needs the volume with the ID %s: %w", b, id, err)
 		}
@@ -46,7 +50,7 @@ func (r *Repository) Set(ctx context.Context, b Backup) ([]Backup, error) {
 
 // LatestInSet is like [Repository.Latest], but considers only the backups of complete sets.
 func (r *Repository) LatestInSet(ctx context.Context, id string) (Backup, error) {
-	found, err := r.listVolume(ctx, id)
+	found, err := r.recordedEntries(ctx, id)
 	if err != nil {
 		return Backup{}, err
 	}
@@ -61,20 +65,21 @@ func (r *Repository) LatestInSet(ctx context.Context, id string) (Backup, error)
 		if complete, err := r.inCompleteSet(ctx, b); complete || err != nil {
 			return b, err
 		}
-		found = slices.DeleteFunc(found, func(o place.Object) bool {
-			t, _ := manifestTime(o.Name)
-			return !t.Before(b.Time.Truncate(time.Microsecond))
-		})
+		found = slices.DeleteFunc(found, func(e *entry) bool { return !e.Time.Before(b.Time.Truncate(time.Microsecond)) })
 	}
 }
 
+// inCompleteSet counts a lost manifest like a corrupt one. Only its own volume then fails, and no other gets older data.
 func (r *Repository) inCompleteSet(ctx context.Context, b Backup) (bool, error) {
 	for _, id := range b.Members {
-		_, err := r.backend.Stat(ctx, r.object(backups, Backup{ID: id, Time: b.Time}))
-		if errors.Is(err, place.ErrNotExist) {
-			return false, nil
-		}
-		if err != nil {
+		manifest := r.object(backups, Backup{ID: id, Time: b.Time})
+		_, err := r.backend.Stat(ctx, manifest)
+		switch {
+		case errors.Is(err, place.ErrNotExist):
+			if err := r.checkNotLost(ctx, manifest); !errors.Is(err, ErrDamaged) {
+				return false, err
+			}
+		case err != nil:
 			return false, err
 		}
 	}

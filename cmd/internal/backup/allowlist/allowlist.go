@@ -59,7 +59,7 @@ type Entry struct {
 // The variables of a section that are not credentials.
 const (
 	VarMinKeep   = "MIN_KEEP"
-	varMinExpiry = "MIN_EXPIRE_DELETED"
+	VarMinExpiry = "MIN_EXPIRE_DELETED"
 	varAdopt     = "ADOPT"
 	VarKeyFile   = "LOCALSNAP_BACKUP_KEY"
 
@@ -173,10 +173,10 @@ func (l *List) parse(line string) (err error) {
 		if a.MinKeep, err = retention.Parse(value); err != nil || len(ByTime(a.MinKeep)) == 0 {
 			err = fmt.Errorf("%s must be a retention policy that has a unit of time, as in 7d", VarMinKeep)
 		}
-	case name == varMinExpiry:
+	case name == VarMinExpiry:
 		days, err := strconv.ParseUint(strings.TrimSuffix(value, "d"), 10, 16)
 		if err != nil || days == 0 {
-			return fmt.Errorf("%s must be from 1d to %dd", varMinExpiry, math.MaxUint16)
+			return fmt.Errorf("%s must be from 1d to %dd", VarMinExpiry, math.MaxUint16)
 		}
 		a.MinExpiry = time.Duration(days) * day
 	case name == varAdopt:
@@ -184,7 +184,7 @@ func (l *List) parse(line string) (err error) {
 	case name == varKey, name == VarKeyFile, name == "SSL_CERT_FILE", awsVariable.MatchString(name):
 		a.Settings[name] = value
 	default:
-		return fmt.Errorf("unknown variable: use %s, %s, %s, %s, %s, SSL_CERT_FILE or AWS_*, in capitals", VarMinKeep, varMinExpiry, varAdopt, varKey, VarKeyFile)
+		return fmt.Errorf("unknown variable: use %s, %s, %s, %s, %s, SSL_CERT_FILE or AWS_*, in capitals", VarMinKeep, VarMinExpiry, varAdopt, varKey, VarKeyFile)
 	}
 	return err
 }
@@ -270,7 +270,7 @@ func (l *List) Write() error {
 		values := maps.Clone(a.Settings)
 		values[VarMinKeep], values[varAdopt] = PolicyText(a.MinKeep), strings.Join(a.Adopt, ",")
 		if a.MinExpiry > 0 {
-			values[varMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
+			values[VarMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
 		}
 		for _, name := range slices.Sorted(maps.Keys(values)) {
 			line, ok := envfile.Assignment(name, values[name])

@@ -158,6 +158,9 @@ func (t *task) prune(ctx context.Context, job backup.Job) error {
 	if t.plan.Keep != "" && o.Keep == nil {
 		t.done = append(t.done, "the retention was not applied, because the runner's allow-list has no "+allowlist.VarMinKeep)
 	}
+	if t.plan.ExpireDeleted > 0 && o.ExpireDeleted == nil {
+		t.done = append(t.done, "the backups of deleted volumes do not expire, because the runner's allow-list has no "+allowlist.VarMinExpiry)
+	}
 	if err != nil {
 		return err
 	}
@@ -266,10 +269,13 @@ func (t *task) restore(ctx context.Context) error {
 	}
 	// All runners reserve the volume under one name, so that any of them can resume.
 	options := transfer.RestoreOptions{Pool: t.run.Poolset, Machine: "the backup runners"}
+	var notes []string
+	t.cluster.Note = func(text string) { notes = append(notes, text) }
 	if _, err := t.cluster.RestoreWith(ctx, b, t.repository, t.run.File, options, t.work); err != nil {
 		return err
 	}
 	t.done = append(t.done, Restored(b, t.run.File, t.run.Poolset))
+	t.done = append(t.done, notes...)
 	return nil
 }
 

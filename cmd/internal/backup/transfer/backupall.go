@@ -25,6 +25,8 @@ import (
 //
 // The volumes with the least work go first (schedule.go). The members of a group are backed up from one
 // instant, including those outside dir.
+//
+// It returns [ErrUnaccepted], before it writes, while a restore of the metadata waits for its acceptance.
 func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Repository, w *backup.Work) ([]Result, error) {
 	patient := *c
 	patient.readTimeout = c.Patience // or a volume whose replicas are down would block the others
@@ -36,6 +38,7 @@ func (c *Cluster) BackupAll(ctx context.Context, dir string, to *backup.Reposito
 // clusterBackup holds the state of one call to BackupAll.
 type clusterBackup struct {
 	*Cluster
+	who     identity
 	to      *backup.Repository
 	work    *backup.Work
 	results results
@@ -51,6 +54,9 @@ type clusterBackup struct {
 }
 
 func (job *clusterBackup) run(ctx context.Context, dir string) error {
+	if err := job.CheckAccepted(ctx); err != nil {
+		return err
+	}
 	if err := job.checkReplicas(ctx); err != nil {
 		return err
 	}
@@ -65,6 +71,13 @@ func (job *clusterBackup) run(ctx context.Context, dir string) error {
 	if err := job.describeBases(ctx, previous); err != nil {
 		return err
 	}
+	if err := job.describeFreedNames(ctx, previous); err != nil {
+		return err
+	}
+	if err := job.CheckAccepted(ctx); err != nil { // again, because the requests above outlast a restore of the metadata
+		return err
+	}
+
 	if previous == nil { // the first run may take days, and its backups are useful before it ends
 		fitted, _ := job.catalog.fit(maxEntries)
 		if err := fitted.write(ctx, job.to); err != nil {
@@ -130,7 +143,7 @@ func (job *clusterBackup) describe(ctx context.Context, dir string) error {
 		return fmt.Errorf("%s holds deleted volumes, which cannot be backed up", dir)
 	}
 	c := &catalog{Format: catalogFormat, Cluster: who.cluster, Directory: dir, User: job.User, Time: time.Now().UTC()}
-	job.catalog = c
+	job.who, job.catalog = who, c
 	unlisted := make(map[string]bool)
 	files, err := job.walkUntilStable(ctx, dir, func(dir string, err error) {
 		if !unlisted[dir] {
@@ -224,7 +237,7 @@ func (job *clusterBackup) describeQuotas(ctx context.Context) error {
 	found, err := get(ctx, job.Cluster, job.API.ListQuotas, client.ListQuotasRequest{})
 	for _, q := range found.Quotas {
 		if c.Directory == "/" || owners[q.User] {
-			c.Quotas = append(c.Quotas, quotaEntry{q.User, q.MaxSize, q.MaxUsed})
+			c.Quotas = append(c.Quotas, quotaEntry{User: q.User, MaxSize: q.MaxSize, MaxUsed: q.MaxUsed})
 		}
 	}
 	return err

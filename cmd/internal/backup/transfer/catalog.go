@@ -41,6 +41,9 @@ type catalog struct {
 	// Partial holds the owners whose entries may be missing, because they were too many or could not be listed.
 	Partial entries[string] `json:",omitempty"`
 
+	// Freed has the times at which names became free (former.go). Version 0.14.0 ignores it.
+	Freed freedNames `json:",omitempty"`
+
 	parts []*catalog // from which this one was merged
 }
 
@@ -89,12 +92,17 @@ type poolEntry struct {
 type quotaEntry struct {
 	User             string
 	MaxSize, MaxUsed uint64 // bytes; 0 for no limit
+
+	listed time.Time // see volumeEntry
 }
 
 type directoryEntry struct {
 	Path, Owner string
 
 	implied bool // by the path of a volume; Owner is that of the volume
+
+	ownedAt     time.Time // see volumeEntry
+	formerOwner string
 }
 
 type volumeEntry struct {
@@ -162,6 +170,9 @@ type volumeEntry struct {
 	listed      time.Time // the Time of the catalog that has this entry; set by mergeCatalogs
 	imageChosen bool      // see chooseImage
 
+	ownedAt     time.Time // the time of the catalog or backup that names Owner
+	formerOwner string    // the purged user that root has replaced as Owner
+
 	// Set by chainSiblings and chainFlattened.
 	sibling string // ID of the previous clone in its chain
 	rank    int    // position in that chain
@@ -212,6 +223,10 @@ const maxEntries = 60 << 20
 // keep the catalog of all users from being written.
 func (c *catalog) fit(limit int) (fitted *catalog, omitted []string) {
 	sizes, total := make(map[string]int), 0
+	if len(c.Freed) > 0 { // it grows with each purge, and is never omitted
+		text, _ := encode(c.Freed)
+		total = len(text)
+	}
 	count := func(owner string, entry any) {
 		text, _ := encode(entry) // write reports an error
 		sizes[owner] += len(text)
@@ -296,17 +311,19 @@ func mergeCatalogs(all []*catalog) *catalog {
 		}
 		for _, q := range c.Quotas {
 			if first("quota", q.User) {
+				q.listed = c.Time
 				merged.Quotas = append(merged.Quotas, q)
 			}
 		}
 		for _, d := range c.Directories {
 			if !outdated(d.Path, d.Owner) && first("path", d.Path) {
+				d.ownedAt = c.Time
 				merged.Directories = append(merged.Directories, d)
 			}
 		}
 		for _, v := range c.Volumes {
 			if !outdated(v.Path, v.Owner) && first("id", v.ID) && first("path", v.Path) {
-				v.listed = c.Time
+				v.listed, v.ownedAt = c.Time, c.Time
 				merged.Volumes = append(merged.Volumes, v)
 			}
 		}
@@ -361,7 +378,7 @@ func (job *clusterRestore) candidates(ctx context.Context, byCluster map[string]
 		case job.Follow && id == job.cluster:
 		case len(c.Volumes)+len(c.Partial) > 0 || job.From != "":
 			found = append(found, c)
-		case !job.Follow:
+		default:
 			empty = append(empty, c)
 		}
 	}

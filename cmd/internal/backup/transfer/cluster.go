@@ -41,6 +41,9 @@ type Result struct {
 
 	// LacksShares means that the restore has not added the shares that Note lists. See [RestoreAllOptions.Shares].
 	LacksShares bool `json:",omitempty"`
+
+	// SourceDeleted means that the volume is on standby, and that a failover leaves it there. See [FailoverOptions.IncludeDeleted].
+	SourceDeleted bool `json:",omitempty"`
 }
 
 // Outcome summarizes what happened to a volume.
@@ -143,12 +146,31 @@ func each(ctx context.Context, stages [][]volumeEntry, do func(context.Context, 
 // identity is what a cluster reports about itself and the caller.
 type identity struct {
 	cluster string // UUID
-	admin   bool   // the caller acts as root, and may administer the cluster
+	format  uint64 // of the metadata
+
+	mayAdminister bool
+	admin         bool // the caller may administer the cluster, and acts as root
+
+	unaccepted bool // see client.CallerReply
 }
 
 func (c *Cluster) identify(ctx context.Context) (identity, error) {
 	who, err := get(ctx, c, c.API.GetCaller, client.CallerRequest{})
-	return identity{who.Cluster, c.User == root && (who.Admin || who.User == "")}, err
+	mayAdminister := who.Admin || who.User == ""
+	return identity{cluster: who.Cluster, format: who.Format, mayAdminister: mayAdminister, admin: mayAdminister && c.User == root, unaccepted: who.Unaccepted}, err
+}
+
+// ErrUnaccepted means that the cluster's metadata may be older than the repository's catalog.
+var ErrUnaccepted = errors.New("the cluster's metadata was restored and may be outdated, so no backup may describe it yet: " +
+	"an administrator must first accept the restore with localsnap cluster accept-access")
+
+// CheckAccepted returns [ErrUnaccepted] while a restore of the metadata waits for its acceptance.
+func (c *Cluster) CheckAccepted(ctx context.Context) error {
+	who, err := c.identify(ctx)
+	if who.unaccepted {
+		return ErrUnaccepted
+	}
+	return err
 }
 
 // checkReplicas fails if the cluster was restored from metadata and has found no replica at all. Its

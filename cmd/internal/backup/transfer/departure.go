@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 )
 
@@ -27,6 +28,10 @@ type departure struct {
 	// Gone is when the run found the volume deleted, or moved out of the catalog's directory. It is zero if
 	// the run could not list all volumes of the owner.
 	Gone time.Time `json:",omitzero"`
+
+	// Versions before 0.15.0 did not record these.
+	Remains bool      `json:",omitempty"` // at the time Gone, the volume was not deleted, but had only left the catalog
+	Listed  time.Time `json:",omitzero"`  // the Time of the catalog that has provided the entries
 }
 
 // recordDepartures stores a departure for each volume that is in the previous catalog but not in the next one.
@@ -46,7 +51,7 @@ func (job *clusterBackup) recordDepartures(ctx context.Context, previous, next *
 		if stays[v.ID] {
 			continue
 		}
-		d := departure{Volume: v}
+		d := departure{Volume: v, Listed: previous.Time}
 		d.Pools = slices.DeleteFunc(slices.Clone(previous.Pools), func(p poolEntry) bool { return p.Name != v.Pool })
 		for dir := path.Dir(v.Path); len(dir) > 1; dir = path.Dir(dir) {
 			if entry, known := directories[dir]; known {
@@ -56,9 +61,29 @@ func (job *clusterBackup) recordDepartures(ctx context.Context, previous, next *
 		if next.covers(v.Path, v.Owner) {
 			d.Gone = job.listed
 		}
-		group.Go(func() error { return d.write(ctx, job.to) })
+		group.Go(func() (err error) {
+			if !d.Gone.IsZero() {
+				d.Remains, err = job.remains(ctx, v)
+			}
+			if err != nil {
+				return fmt.Errorf("the catalog was not updated: check whether %s is deleted: %w", v.Path, err)
+			}
+			return d.write(ctx, job.to)
+		})
 	}
 	return group.Wait()
+}
+
+// remains reports whether the cluster still has a volume, outside the recycle bin.
+func (job *clusterBackup) remains(ctx context.Context, v volumeEntry) (bool, error) {
+	_, err := job.current(ctx, client.FileInfo{ID: v.ID, File: v.Path})
+	switch {
+	case errors.Is(err, errDeleted):
+		return false, nil
+	case client.Refused(err, client.InvalidUser): // it has another owner
+		return true, nil
+	}
+	return err == nil, err
 }
 
 func (d departure) write(ctx context.Context, to *backup.Repository) error {
@@ -84,6 +109,9 @@ func (job *clusterRestore) readDeparture(ctx context.Context, b backup.Backup) (
 		job.Log.Warn("ignoring the unreadable description of a deleted volume", "volume", b.Volume)
 		return departure{}, nil
 	}
+	for i := range d.Directories {
+		d.Directories[i].ownedAt = d.Listed
+	}
 	return d, nil
 }
 
@@ -95,6 +123,7 @@ func (c *catalog) entryOf(b backup.Backup, last volumeEntry) volumeEntry {
 		v.implied = last.ID == ""
 	}
 	v.Path, v.ID, v.Owner, v.Group, v.Source = b.Volume, b.ID, b.User, b.Group, b.Source
+	v.ownedAt = b.Time
 	v.Protected = v.Protected || last.Protected // an earlier time removes no protection
 	v.Parent, v.ParentTime, v.Hidden = last.Parent, last.ParentTime, last.Hidden
 	v.Bases = slices.DeleteFunc(slices.Clone(last.Bases), func(base baseEntry) bool { return base.Time.After(b.Time) })

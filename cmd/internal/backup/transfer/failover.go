@@ -16,15 +16,31 @@ import (
 //
 // A group fails over as a whole, including its members outside dir. It is an error if they do not end up
 // at the same instant.
+//
+// The volumes whose source is deleted stay on standby. It is an error if no volume is in service then.
 func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
+	return c.FailoverWith(ctx, dir, FailoverOptions{})
+}
+
+// FailoverOptions controls [Cluster.FailoverWith].
+type FailoverOptions struct {
+	IncludeDeleted bool // also activate the volumes whose source is deleted
+}
+
+// FailoverWith is Failover with options. Its path may also be that of a volume.
+func (c *Cluster) FailoverWith(ctx context.Context, dir string, o FailoverOptions) ([]Result, error) {
 	var all results
-	files, err := c.walk(ctx, dir, all.unlisted)
+	files, err := c.filesAt(ctx, dir, all.unlisted)
 	if err != nil {
 		return nil, err
 	}
 	if files, err = c.withGroups(ctx, files); err != nil {
 		return nil, err
 	}
+	if !o.IncludeDeleted {
+		files = leaveDeleted(files, &all)
+	}
+
 	instants := make(map[groupKey][]Result)
 	for _, f := range files {
 		if stateOf(f) == client.FailedOver {
@@ -47,7 +63,44 @@ func (c *Cluster) Failover(ctx context.Context, dir string) ([]Result, error) {
 	if len(all.all) == 0 {
 		return nil, fmt.Errorf("%s has no standby volumes: check --servers", dir)
 	}
-	return all.end(checkInstants(files, instants))
+	return all.end(errors.Join(checkInstants(files, instants), checkInService(dir, files, all.all)))
+}
+
+// filesAt is walk for a path that may also be that of a volume.
+func (c *Cluster) filesAt(ctx context.Context, at string, unlisted func(dir string, err error)) ([]client.FileInfo, error) {
+	files, err := c.walk(ctx, at, unlisted)
+	if _, rejected := errors.AsType[*client.Error](err); rejected {
+		if f, again := c.volume(ctx, at); again == nil {
+			return []client.FileInfo{f}, nil
+		}
+	}
+	return files, err
+}
+
+// leaveDeleted reports the standby volumes whose source is deleted, and returns the other files.
+func leaveDeleted(files []client.FileInfo, report *results) (others []client.FileInfo) {
+	for _, f := range files {
+		if stateOf(f) != client.Standby || !f.Restored.SourceDeleted {
+			others = append(others, f)
+			continue
+		}
+
+		r := Result{Volume: f.File, Outcome: Skipped, Note: "deleted at the source, so it stays on standby", SourceDeleted: true}
+		if f.Restored.Time != 0 {
+			r.Time = micros(f.Restored.Time)
+		}
+		report.add(r, nil)
+	}
+	return others
+}
+
+// checkInService returns an error if a failover has skipped all volumes, and no restored volume was in service before.
+func checkInService(dir string, files []client.FileInfo, results []Result) error {
+	attempted := slices.ContainsFunc(results, func(r Result) bool { return !r.SourceDeleted })
+	if attempted || slices.ContainsFunc(files, func(f client.FileInfo) bool { return stateOf(f) == client.Active }) {
+		return nil
+	}
+	return fmt.Errorf("no volume in %s is in service, because all were deleted at the source", dir)
 }
 
 // withGroups adds the other members of the groups that have a standby volume among files.

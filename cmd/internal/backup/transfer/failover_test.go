@@ -1,8 +1,11 @@
 package transfer
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"maps"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -158,4 +161,107 @@ func testFailoverAndBack(t *testing.T, a, b *site) {
 	if found, err := a.repo.Find(ctx, "/sites/db@latest"); err != nil || found[len(found)-1].ID != a.info("/sites/db").ID {
 		t.Errorf("after the way back, @latest selects %v, %v", found, err)
 	}
+}
+
+// wantFailover checks the outcomes of a failover, and whether it fails.
+func (s *site) wantFailover(at string, o FailoverOptions, want map[string]Outcome, wantErr bool) {
+	s.t.Helper()
+	results, err := s.FailoverWith(s.t.Context(), at, o)
+	if !maps.Equal(outcomes(results), want) || (err != nil) != wantErr {
+		s.t.Fatalf("the failover of %s with %+v: %+v, %v; want %v", at, o, results, err, want)
+	}
+}
+
+// followEmptyCatalog repeats a follow run that is killed at each request in turn. The last one reports that no volume is left.
+func (s *site) followEmptyCatalog(o RestoreAllOptions) {
+	follow := func(ctx context.Context) error {
+		_, err := s.RestoreAll(ctx, s.repo, o, new(backup.Work))
+		if err == nil || !strings.Contains(err.Error(), "has no volumes") {
+			return fmt.Errorf("the run of an empty catalog has ended with: %v", err)
+		}
+		return nil
+	}
+	for n := int64(1); s.killedAt(n, follow); n++ {
+	}
+}
+
+// A failover leaves the copies of deleted volumes on standby, until the source has them again or the operator asks for them.
+func testFailoverLeavesDeleted(t *testing.T, a, b *site) {
+	const back, binned, purged = "/gone/back", "/gone/binned", "/gone/purged"
+	ctx, follow := t.Context(), RestoreAllOptions{Follow: true, Directory: "/gone"}
+	for _, volume := range []string{back, binned, purged} {
+		a.newVolume(volume, 1)
+	}
+	a.backUp("/gone")
+	b.restore(follow, map[string]Outcome{back: Restored, binned: Restored, purged: Restored})
+
+	id := a.info(back).ID
+	for _, volume := range []string{back, binned, purged} {
+		a.destroy(a.info(volume), volume == purged)
+	}
+	a.backUp("/gone")
+	b.followEmptyCatalog(follow)
+	b.wantFailover("/gone", FailoverOptions{}, map[string]Outcome{back: Skipped, binned: Skipped, purged: Skipped}, true)
+
+	// The volume counts as live again even if its update fails.
+	found, err := a.API.ListFile(ctx, client.ListFileRequest{User: root, ID: id})
+	a.must(err)
+	a.must(a.API.RestoreFile(ctx, client.RestoreFileRequest{User: root, File: found.FileInfos[0].File}))
+	a.backUp("/gone")
+	b.reject(func(query url.Values) bool { return query.Get("Action") == "BeginUpdate" })
+	b.restore(follow, map[string]Outcome{back: Failed, binned: Skipped, purged: Skipped})
+	b.intercept.Store(nil)
+
+	b.wantFailover("/gone", FailoverOptions{}, map[string]Outcome{back: Activated, binned: Skipped, purged: Skipped}, false)
+	b.wantFailover(binned, FailoverOptions{IncludeDeleted: true}, map[string]Outcome{binned: Activated}, false)
+	b.wantFailover("/gone", FailoverOptions{IncludeDeleted: true}, map[string]Outcome{purged: Activated}, false)
+}
+
+// A volume that has left the catalog's directory, or whose directory could not be listed, is not deleted.
+func testAbsenceIsNoDeletion(t *testing.T, a, b *site) {
+	const moved, unlisted = "/moved/db", "/moved/dir/db"
+	ctx, follow := t.Context(), RestoreAllOptions{Follow: true, Directory: "/moved"}
+	a.must(a.API.CreateDir(ctx, client.CreateDirRequest{User: "bob", File: "/moved-dir"}),
+		a.API.CreateDir(ctx, client.CreateDirRequest{User: root, File: "/moved/dir"}), a.API.ChangeOwner(ctx, client.ChangeOwnerRequest{File: "/moved/dir", Owner: "bob"}),
+		a.API.CreateFile(ctx, client.CreateFileRequest{User: "bob", File: unlisted, Size: 1}))
+	a.newVolume(moved, 1)
+	a.backUp("/moved")
+	b.restore(follow, map[string]Outcome{moved: Restored, unlisted: Restored})
+
+	a.patiently(func() error {
+		return a.API.Rename(ctx, client.RenameRequest{User: root, File: moved, Destination: "/moved-dir/db"})
+	})
+	a.reject(func(query url.Values) bool { return query.Get("Dir") == "/moved/dir" })
+	if _, err := a.BackupAll(ctx, "/moved", a.repo, new(backup.Work)); err == nil {
+		t.Fatal("the run has listed all directories")
+	}
+	a.intercept.Store(nil)
+
+	b.must(failed(b.RestoreAll(ctx, b.repo, follow, new(backup.Work))))
+	b.wantFailover("/moved", FailoverOptions{}, map[string]Outcome{moved: Activated, unlisted: Activated}, false)
+}
+
+// A standby volume is read-only for NBD clients, and refuses a disk that writes. Its updates therefore continue.
+func testStandbyRefusesWriters(t *testing.T, a, b *site) {
+	const db = "/readers/db"
+	ctx, follow := t.Context(), RestoreAllOptions{Follow: true, Directory: "/readers"}
+	a.newVolume(db, 1)
+	a.write(db, 0, 1, 1)
+	a.backUp("/readers")
+	b.restore(follow, map[string]Outcome{db: Restored})
+
+	_, err := b.API.CreateReservation(ctx, client.CreateReservationRequest{User: "ann", File: db, Machine: "m", Device: "d"})
+	if !client.Refused(err, client.NotSupported) || !strings.Contains(err.Error(), "attach or clone its snapshot "+db+"@") {
+		t.Errorf("a writing disk: %v", err)
+	}
+	remote, err := b.Gateway.Open(ctx, db)
+	b.must(err)
+	if !remote.Info().ReadOnly {
+		t.Error("an NBD client may write")
+	}
+	remote.Close(true)
+	b.wantFirstBlock(1, db)
+
+	a.backUp("/readers")
+	b.restore(follow, map[string]Outcome{db: Updated})
 }

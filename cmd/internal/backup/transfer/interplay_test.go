@@ -37,7 +37,7 @@ const interplayLegend = `# Backups and restores of each state. To update: go tes
 #   g!        its deletion is deferred   a<hidden  reads from a hidden snapshot
 #   (42)      blocks that were written   a<TIME    reads from a snapshot that is named after its time
 #   @s+bob    is shared with bob         c*        was cloned through a share
-#   g#        is protected
+#   g#        is protected               -b        stays on standby, because its source is deleted
 #
 # The standby site has also followed an earlier backup. The test compares all content with the source's.
 
@@ -342,8 +342,17 @@ func (f *family) interplayRow(enter func(*family), restored, standby *site) stri
 		f.t.Errorf("%s: the restore wrote %d blocks, and the source only %d", f.dir, written, f.written)
 	}
 	f.restoreTo(standby, follow)
-	f.must(failed(standby.Failover(f.ctx, f.dir)))
-	return fmt.Sprintf("%s (%d)\t%s\t%s (%d)\t%s", source, f.written, Summary(results), f.compare(restored, content), written, f.compare(standby, content))
+	failedOver, err := standby.Failover(f.ctx, f.dir)
+	var left string
+	for _, r := range failedOver {
+		if r.SourceDeleted {
+			left += " -" + path.Base(r.Volume)
+		}
+	}
+	if slices.ContainsFunc(failedOver, func(r Result) bool { return !r.SourceDeleted }) {
+		f.must(err)
+	}
+	return fmt.Sprintf("%s (%d)\t%s\t%s (%d)\t%s", source, f.written, Summary(results), f.compare(restored, content), written, f.compare(standby, content)+left)
 }
 
 // TestInterplay crosses the states of volumes and snapshots with backups and restores. The test of the same

@@ -214,7 +214,7 @@ func testStandbySetListings(t *testing.T, a, b *site) {
 			a.must(at.Put(ctx, name, data))
 		}
 	}
-	b.restore(follow, map[string]Outcome{db: Failed, log: Failed})
+	b.restore(follow, map[string]Outcome{log: Failed})
 	if f := b.info(db); f.Mark != "" {
 		t.Errorf("an update of the other member has begun: %+v", f)
 	}
@@ -223,13 +223,59 @@ func testStandbySetListings(t *testing.T, a, b *site) {
 	b.restore(follow, map[string]Outcome{db: Updated, log: Updated})
 }
 
+// A volume whose latest manifest is lost fails, also in a group. The others get their latest data, and an earlier time still works.
+func testLostManifest(t *testing.T, a, b *site) {
+	const alone, member, other = "/lost/alone", "/lost/member", "/lost/other"
+	ctx, at := t.Context(), useOmitting(a, b)
+	a.newVolume(alone, 1)
+	a.newMember(member, "lost")
+	a.newMember(other, "lost")
+	backUp := func(value byte) {
+		for _, volume := range []string{alone, member, other} {
+			a.write(volume, 0, 1, value)
+		}
+		a.backUp("/lost")
+	}
+	backUp(1)
+	first, left := time.Now(), []backup.Backup{a.latest(alone), a.latest(member)}
+	before := at.Objects()
+	backUp(2)
+
+	intact := a.latest(other)
+	for name, data := range at.Objects() {
+		if _, old := before[name]; old || !strings.HasPrefix(name, "backups/") {
+			continue
+		}
+		a.must(at.Delete(ctx, name))
+		if _, err := a.repo.At(ctx, intact.ID, intact.Time); err != nil {
+			a.must(at.Put(ctx, name, data))
+		}
+	}
+
+	text, _ := b.restore(RestoreAllOptions{Directory: "/lost"}, map[string]Outcome{alone: Failed, member: Failed, other: Restored})
+	for _, older := range left {
+		if !strings.Contains(text, "that is left is "+older.String()) {
+			t.Errorf("the results do not name %v: %s", older, text)
+		}
+	}
+	b.wantFirstBlock(2, other)
+	b.restore(RestoreAllOptions{Directory: "/lost", At: first}, map[string]Outcome{alone: Restored, member: Restored, other: Skipped})
+	b.wantFirstBlock(1, alone, member)
+
+	candidates, err := a.repo.Find(ctx, other)
+	a.must(err)
+	if _, err := b.latestSet(ctx, candidates, b.repo); !errors.Is(err, backup.ErrDamaged) {
+		t.Errorf("the restore of the group: %v", err)
+	}
+}
+
 // The manifests of versions before 0.8.0 have no settings, so those come from the last catalog entry.
 func TestEntryOfOlderManifest(t *testing.T) {
 	t.Parallel()
 	b := backup.Backup{Volume: "/then", ID: "1", Time: time.Unix(2, 0)}
 	last := volumeEntry{Path: "/now", ID: "1", Pool: "fast", Label: "web", Parent: "2", Bases: entries[baseEntry]{{Time: time.Unix(1, 0)}, {Time: time.Unix(3, 0)}}}
 	want := last
-	want.Path, want.Bases = b.Volume, last.Bases[:1]
+	want.Path, want.Bases, want.ownedAt = b.Volume, last.Bases[:1], b.Time
 	if diff := cmp.Diff(want, new(catalog).entryOf(b, last), cmp.AllowUnexported(volumeEntry{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

@@ -80,6 +80,15 @@ func (s *site) write(volume string, at, count int64, value byte) {
 	s.must(err, s.awaitIdle(volume))
 }
 
+// writeToStandby fills a block of a standby volume, as any client could before metadata format 18.
+func (s *site) writeToStandby(volume string, at int64, value byte) {
+	s.t.Helper()
+	held, err := s.API.CreateReservation(s.t.Context(), client.CreateReservationRequest{User: root, File: volume, Machine: "m", Device: "d", Mark: client.Restoring})
+	s.must(err)
+	s.write(held.Export(), at, 1, value)
+	s.must(s.unreserve(s.t.Context(), held), s.awaitIdle(volume))
+}
+
 func (s *site) awaitIdle(volume string) error {
 	if strings.Contains(volume, "@") {
 		return nil
@@ -235,6 +244,7 @@ func TestRecovery(t *testing.T) {
 		{"withdrawn", testStandbyWithdrawsImage}, {"writtenimage", testFailoverKeepsWritesAsImage}, {"healedimage", testHealedImage}, {"v010", testImagesOfVersion0100},
 		{"unsureimage", testFailoverKeepsUnknownWritesAsImage}, {"v011", testImagesOfVersion0110}, {"timeofday", testStandbyFollowsTimeOfDay},
 		{"decay", testRunRepairsBase}, {"skipped", testRunReadsSkippedVolume}, {"listed", testRestoreListsShares}, {"heirs", testStandbyFollowsHeirs},
+		{"gone", testFailoverLeavesDeleted}, {"moved", testAbsenceIsNoDeletion}, {"lost", testLostManifest}, {"readers", testStandbyRefusesWriters},
 		{"badpiece", restoreWithDamagedBase("/badpiece", decaying.basePiece)}, {"badmanifest", restoreWithDamagedBase("/badmanifest", decaying.baseManifest)},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
@@ -391,7 +401,7 @@ func testFollow(t *testing.T, a, b *site) {
 	}
 
 	// Local writes are overwritten only on request, and survive in a snapshot.
-	b.write(db, 70, 1, 7)
+	b.writeToStandby(db, 70, 7)
 	written := b.read(db)
 	b.restore(follow, map[string]Outcome{db: Failed})
 	text, _ := b.restore(overwrite, map[string]Outcome{db: Updated})

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/internal/phrase"
@@ -48,6 +49,11 @@ func (c *Cluster) Find(ctx context.Context, from *backup.Repository, text string
 	if err != nil {
 		return nil, err
 	}
+
+	path, _ := chunk.SplitSnapshot(text)
+	if f, err := c.volume(ctx, path); err == nil { // the restore needs no such volume
+		from = from.Knowing(backup.VolumeName{Volume: f.File, ID: f.ID, User: f.User})
+	}
 	return from.FindFor(ctx, who.cluster, text)
 }
 
@@ -66,7 +72,8 @@ func deviceName(b backup.Backup) string {
 
 // Restore creates a volume from a backup, which it pins meanwhile. The volume cannot be used until it
 // is complete. Repeating an interrupted restore on the same machine resumes it. The volume belongs to
-// c.User, unless that is root and may administer the cluster: it then gets the owner of the backup.
+// c.User, unless that is root and may administer the cluster: it then gets the owner of the backup, unless that
+// user was purged since.
 //
 // If the backup is damaged, Restore writes the intact data, leaves the volume incomplete, and returns
 // a [backup.DamageError].
@@ -94,22 +101,22 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 	if err := c.checkReplicas(ctx); err != nil {
 		return nil, err
 	}
-	spec := volumeSpec{size: b.Size, pool: o.Pool, owner: c.User}
-	if c.User == root {
-		who, err := c.identify(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if who.admin {
-			spec.owner = b.User
-		}
+	owner, formerOwner, err := c.chooseOwner(ctx, b, from)
+	if err != nil {
+		return nil, err
 	}
+	spec := volumeSpec{size: b.Size, pool: o.Pool, owner: owner}
 	request := client.CreateReservationRequest{
 		User: c.User, File: volume, Machine: machine, Device: deviceName(b), Purpose: fitName(phrase.Restore + b.String()), Mark: client.Restoring,
 	}
 	state, err := c.targetState(ctx, request)
 	if err != nil {
 		return nil, err
+	}
+	if state == resumable && formerOwner != "" {
+		if err := c.checkResumedOwner(ctx, volume, formerOwner); err != nil {
+			return nil, err
+		}
 	}
 	if err := c.reachGateway(ctx); err != nil {
 		return nil, err
@@ -155,10 +162,40 @@ func (c *Cluster) RestoreWith(ctx context.Context, b backup.Backup, from *backup
 		return nil, fmt.Errorf("%w; the data is written, but %s may still be reserved: repeat the command to finish", err, volume)
 	}
 	pin.Release(ctx)
+	if formerOwner != "" {
+		c.note(formerOwnerNote(volume, formerOwner))
+	}
 	if damage != nil { // jobs must not start from an image with gaps
 		return damage, nil
 	}
 	return nil, c.convertRestored(ctx, volume, b)
+}
+
+// chooseOwner returns the user that gets the volume of b. If root gets it in place of a purged user, it also returns that name.
+func (c *Cluster) chooseOwner(ctx context.Context, b backup.Backup, from *backup.Repository) (owner, formerOwner string, err error) {
+	if c.User != root {
+		return c.User, "", nil
+	}
+	who, err := c.identify(ctx)
+	if err != nil || !who.admin || b.User == root {
+		return root, "", err
+	}
+
+	freed, _, err := c.freedAnywhere(ctx, who, from)
+	if owner = freed.ownerOf(b); owner != b.User {
+		formerOwner = b.User
+	}
+	return owner, formerOwner, err
+}
+
+// checkResumedOwner fails if an interrupted restore has given its volume to a user whose purge was recorded since.
+func (c *Cluster) checkResumedOwner(ctx context.Context, volume, formerOwner string) error {
+	f, err := c.volume(ctx, volume)
+	if err == nil && f.User == formerOwner {
+		return fmt.Errorf("the incomplete volume %s belongs to %s, and the backup is of an earlier user with that name: "+
+			"discard the volume with localsnap reservation delete and localsnap volume delete, and repeat the command", volume, formerOwner)
+	}
+	return err
 }
 
 // complete makes a restored volume usable.

@@ -41,7 +41,7 @@ type RestoreAllOptions struct {
 // The members of a group get their latest complete set; see restoregroup.go.
 //
 // Owners, limits, quotas and pools are restored only if c.User is root and may administer the cluster.
-// Any other user gets only their own volumes.
+// Any other user gets only their own volumes. Those of a purged user go to root; see former.go.
 func (c *Cluster) RestoreAll(ctx context.Context, from *backup.Repository, o RestoreAllOptions, w *backup.Work) ([]Result, error) {
 	if o.rewinds() && (o.Follow || o.Overwrite) {
 		return nil, errors.New("a restore to an earlier time can neither follow nor overwrite")
@@ -66,6 +66,9 @@ type clusterRestore struct {
 	lacking map[string]error         // why a pool of the catalog could not be created, by its name
 	serving map[string]bool          // owners with a volume that is in service here, and so does not follow
 
+	freed     freedNames // the latest times in the repository or this cluster
+	freedHere freedNames // those of this cluster
+
 	mu        sync.Mutex
 	paths     map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
 	attempted []*volumeRestore  // guarded by mu
@@ -87,6 +90,9 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if job.catalog, err = job.chooseCatalog(ctx); err != nil {
 		return err
 	}
+	if err := job.findFreedNames(ctx); err != nil {
+		return err
+	}
 	completeCatalog := job.addUncataloged
 	if job.rewinds() {
 		completeCatalog = job.rewind
@@ -95,6 +101,11 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := job.backdateOwners(ctx); err != nil {
+		return err
+	}
+	job.catalog.removeFormerUsers(job.freed)
+
 	files, err := job.walk(ctx, "/", job.results.unlisted)
 	if err != nil {
 		return err
@@ -104,8 +115,11 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	}
 	tree := newTree(files)
 	matches := tree.match(job.catalog) // before entries are dropped, so that their volumes do not count as deleted
-	if err := job.selectEntries(); err != nil {
-		return err
+	sources := job.catalog.sourcesOf(matches)
+	job.selectEntries()
+	empty := job.checkNotEmpty()
+	if followsCopies := job.Follow && job.hasCopies(tree); empty != nil && !followsCopies { // else their deletion is to be recorded
+		return empty
 	}
 	if err := job.findServing(matches); err != nil {
 		return err
@@ -116,6 +130,7 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err := job.restorePools(ctx, matches); err != nil {
 		return err
 	}
+	unrevoked := job.revokeAccess(ctx, tree, sources)
 	misplaced := job.arrange(ctx, tree, matches)
 	// Quotas come first so that a failover finds them. They do not limit what root does to standby volumes.
 	quotas := job.restoreQuotas(ctx)
@@ -126,7 +141,7 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err = each(ctx, job.catalog.generations(), job.restoreVolume); err == nil {
 		err = job.settleParents(ctx)
 	}
-	return errors.Join(err, job.lostBases(), unreadable, misplaced, quotas)
+	return errors.Join(err, empty, unrevoked, job.lostBases(), unreadable, misplaced, quotas)
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.
@@ -167,7 +182,7 @@ func (job *clusterRestore) mirrors(owner string) bool {
 }
 
 // selectEntries reduces the catalog to the directory and the owners that are to be restored.
-func (job *clusterRestore) selectEntries() error {
+func (job *clusterRestore) selectEntries() {
 	c := job.catalog
 	c.Volumes = slices.DeleteFunc(c.Volumes, func(v volumeEntry) bool { return !paths.Within(v.Path, job.Directory) })
 	c.Directories = slices.DeleteFunc(c.Directories, func(d directoryEntry) bool {
@@ -179,17 +194,25 @@ func (job *clusterRestore) selectEntries() error {
 		job.Log.Warn("only an administrator can restore the volumes of other users", "user", job.User, "skipped", others)
 	}
 	if job.Directory == "/" && job.admin {
-		return nil
-	}
-	if len(c.Volumes) == 0 {
-		return fmt.Errorf("the catalog of cluster %s has no volumes in %s that %s may restore", c.Cluster, job.Directory, job.User)
+		return
 	}
 	owners := make(map[string]bool)
 	for _, v := range c.Volumes {
 		owners[v.Owner] = job.admin
 	}
 	c.Quotas = slices.DeleteFunc(c.Quotas, func(q quotaEntry) bool { return !owners[q.User] })
-	return nil
+}
+
+// checkNotEmpty fails if no volume is selected. An administrator's restore of the whole cluster may find none, but a
+// standby site does so only for a cluster that the operator has named.
+func (job *clusterRestore) checkNotEmpty() error {
+	c := job.catalog
+	whole := job.Directory == "/" && job.admin
+	mayBeEmpty := whole && (!job.Follow || job.From != "" || len(c.Partial) > 0)
+	if len(c.Volumes) > 0 || mayBeEmpty {
+		return nil
+	}
+	return fmt.Errorf("the catalog of cluster %s has no volumes in %s that %s may restore", c.Cluster, job.Directory, job.User)
 }
 
 // pool returns the pool of this cluster that stands for a pool of the catalog.
@@ -282,10 +305,12 @@ type tree struct {
 	files   map[string]client.FileInfo // by path
 	paths   map[string]string          // of the volumes, by ID
 	matched map[string]bool            // IDs of the volumes that belong to an entry of the catalog
+
+	disowned map[string]string // the former owners of the volumes that this run has given to root, by ID
 }
 
 func newTree(files []client.FileInfo) *tree {
-	t := &tree{make(map[string]client.FileInfo), make(map[string]string), make(map[string]bool)}
+	t := &tree{make(map[string]client.FileInfo), make(map[string]string), make(map[string]bool), make(map[string]string)}
 	for _, f := range files {
 		t.files[f.File], t.paths[f.ID] = f, f.File
 	}
@@ -319,6 +344,17 @@ func (t *tree) match(c *catalog) map[string]client.FileInfo {
 		}
 	}
 	return matches
+}
+
+// sourcesOf returns the entries of the volumes that tree.match has returned, by the volume's ID.
+func (c *catalog) sourcesOf(matches map[string]client.FileInfo) map[string]volumeEntry {
+	sources := make(map[string]volumeEntry)
+	for _, v := range c.Volumes {
+		if f, ok := matches[v.ID]; ok {
+			sources[f.ID] = v
+		}
+	}
+	return sources
 }
 
 // arrange creates the catalog's directories, repeats the source's renames, and sets job.paths. It
@@ -359,12 +395,7 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 	}
 	for _, f := range t.files {
 		if !t.matched[f.ID] && (job.movable(t, f) || job.replaced(t, f)) && paths.Within(f.File, job.Directory) {
-			r := Result{Volume: f.File, Outcome: Skipped, Note: "not in the catalog; delete it when it is no longer needed"}
-			if holdsBackup := stateOf(f) == client.Standby && f.Restored.Time != 0; holdsBackup {
-				r.Time = micros(f.Restored.Time)
-			}
-			// It is no longer updated with its group, and would miss the end of a share.
-			job.results.add(r, errors.Join(job.ungroup(ctx, f), job.endShares(ctx, volumeEntry{}, f)))
+			job.reportRemnant(ctx, t, f)
 		}
 	}
 	return problems
@@ -374,6 +405,9 @@ func (job *clusterRestore) arrange(ctx context.Context, t *tree, matches map[str
 func (job *clusterRestore) movable(t *tree, f client.FileInfo) bool {
 	if job.rewinds() {
 		return false
+	}
+	if t.disowned[f.ID] != "" {
+		return true
 	}
 	standby := stateOf(f) == client.Standby
 	return t.matched[f.ID] && (standby || job.Overwrite || f.Readonly && job.mirrors(f.User)) || standby && f.Restored.Cluster == job.catalog.Cluster
@@ -420,6 +454,9 @@ func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d dire
 			return err
 		}
 		f.User = job.User
+		if d.formerOwner != "" {
+			job.note(formerOwnerNote(d.Path, d.formerOwner))
+		}
 	}
 	switch {
 	case f.User == d.Owner:
@@ -458,7 +495,7 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	case v.Every == 0:
 		errs = append(errs, send(ctx, job.Cluster, job.API.RemoveSchedule, client.RemoveScheduleRequest{User: user, File: f.File}))
 	default:
-		errs = append(errs, job.restoreSchedule(ctx, f.File, v.schedule()))
+		errs = append(errs, send(ctx, job.Cluster, job.API.SetSchedule, client.SetScheduleRequest{User: user, File: f.File, Every: v.Every, Keep: v.Keep, At: v.At}))
 	}
 	switch limit := (client.Limit{IOPS: v.IOPS, Bandwidth: v.Bandwidth, Burst: v.Burst}); {
 	case limit == client.Limit{IOPS: have.IOPS, Bandwidth: have.Bandwidth, Burst: have.Burst}:
@@ -476,23 +513,6 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 
 func (v volumeEntry) schedule() client.SnapshotSchedule {
 	return client.SnapshotSchedule{Every: v.Every, Keep: v.Keep, At: v.At}
-}
-
-// restoreSchedule sets a volume's schedule. A cluster whose upgrade is incomplete gets it without its time of day, so
-// that the volume still has snapshots.
-func (job *clusterRestore) restoreSchedule(ctx context.Context, path string, s client.SnapshotSchedule) error {
-	request := client.SetScheduleRequest{User: job.User, File: path, Every: s.Every, Keep: s.Keep, At: s.At}
-	err := send(ctx, job.Cluster, job.API.SetSchedule, request)
-	if s.At == "" || !client.Refused(err, client.NotSupported) {
-		return err
-	}
-
-	request.At = ""
-	if err := send(ctx, job.Cluster, job.API.SetSchedule, request); err != nil {
-		return err
-	}
-	job.Log.Warn("a schedule was restored without its time of day: upgrade all metadata servers, and then use localsnap schedule set --at", "volume", path, "at", s.At)
-	return nil
 }
 
 func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volumeEntry, f client.FileInfo) error {

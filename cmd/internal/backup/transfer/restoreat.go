@@ -53,7 +53,7 @@ func (job *clusterRestore) rewind(ctx context.Context) (unreadable, err error) {
 		return nil, err
 	}
 	for _, v := range c.Volumes {
-		candidates = append(candidates, pastVolume{departure{Volume: v}, backup.Backup{Volume: v.Path, ID: v.ID, User: v.Owner}})
+		candidates = append(candidates, pastVolume{departure{Volume: v}, backup.Backup{Volume: v.Path, ID: v.ID, User: v.Owner, Time: v.ownedAt}})
 	}
 
 	job.from = job.from.Until(job.cutoff())
@@ -66,7 +66,7 @@ func (job *clusterRestore) rewind(ctx context.Context) (unreadable, err error) {
 
 // selects reports whether a backup is of a volume that the caller has asked for and may restore.
 func (job *clusterRestore) selects(b backup.Backup) bool {
-	return paths.Within(b.Volume, job.Directory) && !job.foreign(b.User)
+	return paths.Within(b.Volume, job.Directory) && !job.foreign(job.freed.ownerOf(b))
 }
 
 // notYetDeleted returns the cluster's volumes among others that are not known to have been gone at job.At.

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,7 +94,10 @@ func (r *volumeRestore) choose(ctx context.Context) (err error) {
 	r.latest = newest
 	switch {
 	case g.includes(r.entry) && (err != nil || !newest.Time.Equal(g.set.Time)):
-		r.latest, err = r.from.At(ctx, r.entry.ID, g.set.Time)
+		unreadable := err
+		if r.latest, err = r.from.At(ctx, r.entry.ID, g.set.Time); err != nil {
+			err = cmp.Or(unreadable, err) // which names the backup that is left
+		}
 	case g == nil && err == nil && len(newest.Members) > 0: // it was grouped after the catalog was written
 		if b, inSet := r.from.LatestInSet(ctx, r.entry.ID); !errors.Is(inSet, backup.ErrNoBackup) {
 			r.latest, err = b, inSet

@@ -55,7 +55,7 @@ func (r *volumeRestore) chooseImage(ctx context.Context) error {
 	// An older backup may name guests that were removed since. The guests of one owner are not those of another.
 	guestsApply := backupIsNewer && r.latest.User == r.entry.Owner
 	if guestsApply && recorded.Guests != nil {
-		r.entry.setShare(image.Time, *recorded.Guests)
+		r.entry.setShare(image.Time, r.freed.presentGuests(*recorded.Guests, r.latest.Time))
 	}
 	return nil
 }

@@ -201,9 +201,9 @@ func testFailoverKeepsWritesAsImage(t *testing.T, a, b *site) {
 	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
 	a.backUp(dir)
 	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
-	b.write(db, 0, 1, 3)
+	b.writeToStandby(db, 0, 3)
 	b.must(b.keepWritesAsImage(t.Context(), b.info(db))) // a failover was interrupted after this step
-	b.write(db, 0, 1, 2)
+	b.writeToStandby(db, 0, 2)
 
 	failOver := func(ctx context.Context) error { return failed(b.Failover(ctx, dir)) }
 	for n := int64(1); b.killedAt(n, failOver); n++ {
@@ -217,7 +217,7 @@ func testFailoverKeepsUnknownWritesAsImage(t *testing.T, a, b *site) {
 	a.save(client.BeginDraftRequest{File: db, Bytes: 1 << 30}, 2, 1)
 	a.backUp(dir)
 	b.restore(RestoreAllOptions{Directory: dir, Follow: true}, map[string]Outcome{db: Restored})
-	b.write(db, 0, 1, 2)
+	b.writeToStandby(db, 0, 2)
 
 	failComparison := func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
 		if query := r.URL.Query(); query.Get("Action") == "GetChangedRanges" {

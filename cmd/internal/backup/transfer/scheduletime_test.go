@@ -1,14 +1,7 @@
 package transfer
 
 import (
-	"io"
-	"log/slog"
-	"net/http"
-	"net/http/httptest"
-	"slices"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 )
@@ -28,35 +21,5 @@ func testStandbyFollowsTimeOfDay(t *testing.T, a, b *site) {
 		if got := b.info(db).Schedule; got == nil || got.At != at {
 			t.Errorf("the standby's schedule is %+v, want the time %q", got, at)
 		}
-	}
-}
-
-// A cluster in format 15 still gets the schedule, and the restore says what is missing.
-func TestScheduleIsRestoredWithoutItsTime(t *testing.T) {
-	t.Parallel()
-	schedules := make(chan string, 2)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.FormValue("Action") == "SetSchedule" {
-			schedules <- r.FormValue("Keep") + "@" + r.FormValue("At")
-		}
-		io.WriteString(w, `{"Code":"0","Message":"-","Format":15}`)
-	}))
-	defer server.Close()
-	api := client.New(server.URL)
-	defer api.HTTP.CloseIdleConnections()
-
-	var log strings.Builder
-	job := &clusterRestore{Cluster: &Cluster{API: api, User: root, Patience: time.Minute, Log: slog.New(slog.NewTextHandler(&log, nil))}}
-	if err := job.restoreSchedule(t.Context(), "/db", client.SnapshotSchedule{Every: 86400, Keep: "7d", At: "02:00"}); err != nil {
-		t.Fatal(err)
-	}
-
-	close(schedules)
-	var sent []string
-	for s := range schedules {
-		sent = append(sent, s)
-	}
-	if !slices.Equal(sent, []string{"7d@"}) || !strings.Contains(log.String(), "at=02:00") {
-		t.Errorf("the restore sent %q, and logged %q", sent, &log)
 	}
 }

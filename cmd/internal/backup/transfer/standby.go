@@ -93,8 +93,14 @@ func (job *clusterRestore) restoreVolume(ctx context.Context, v volumeEntry) err
 }
 
 func (r *volumeRestore) result() Result {
+	volume, notes := cmp.Or(r.file.File, r.entry.Path), r.notes
+	keepsOwner := r.outcome == Skipped || r.outcome == Unchanged && r.file.User != root
+	if r.entry.formerOwner != "" && !keepsOwner {
+		notes = append(slices.Clone(notes), formerOwnerNote(volume, r.entry.formerOwner))
+	}
+
 	return Result{
-		Volume: cmp.Or(r.file.File, r.entry.Path), Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(r.notes, "; "),
+		Volume: volume, Outcome: r.outcome, Time: r.latest.Time.UTC(), Note: strings.Join(notes, "; "),
 		Lags: r.lags, LacksShares: r.lacksShares,
 	}
 }
@@ -126,6 +132,9 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 		return "", err
 	}
 	r.before = r.file
+	if err := r.recordLiveSource(ctx); err != nil {
+		return "", err
+	}
 	err = r.chooseContent(ctx)
 	if stateOf(r.file) == client.Standby && r.related() { // even without a backup to apply
 		err = errors.Join(err, r.endShares(ctx, r.entry, r.file))
@@ -162,6 +171,15 @@ func (r *volumeRestore) run(ctx context.Context) (outcome Outcome, err error) {
 		return outcome, err
 	}
 	return outcome, r.finish(ctx)
+}
+
+// recordLiveSource tells the cluster if the volume's source, which was deleted, exists again.
+func (r *volumeRestore) recordLiveSource(ctx context.Context) error {
+	wasDeleted := stateOf(r.file) == client.Standby && r.file.Restored.SourceDeleted
+	if !wasDeleted || !r.related() || r.rewinds() {
+		return nil
+	}
+	return r.setSourceDeleted(ctx, r.file, false)
 }
 
 // chooseContent selects the backup and the image that the volume is to have.
@@ -542,6 +560,10 @@ func (r *volumeRestore) leastGrowth(ctx context.Context, s step) (uint64, error)
 
 // create creates and reserves the volume, as a clone if its source is one.
 func (r *volumeRestore) create(ctx context.Context, s step) (client.Reservation, error) {
+	if err := r.checkOwnerRemains(ctx); err != nil {
+		return client.Reservation{}, err
+	}
+
 	v := r.entry
 	request := client.CreateStandbyRequest{
 		User: r.User, File: v.Path, Owner: v.Owner, Cluster: r.catalog.Cluster, Source: v.ID, FromShare: v.FromShare,

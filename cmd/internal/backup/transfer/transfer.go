@@ -49,7 +49,7 @@ type Cluster struct {
 	// and belongs to the same cluster. Otherwise they reach the data through the metadata servers.
 	Remote bool
 
-	// Note, if set, receives what the operator should know before a restore of several volumes copies data.
+	// Note, if set, receives what the operator should know about a restore, beside its results.
 	Note func(text string)
 
 	// Job is the name of the backup job that the backups belong to, if any.

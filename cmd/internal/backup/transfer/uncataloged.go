@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/internal/quote"
@@ -109,17 +110,17 @@ func (c *catalog) addParents() {
 	for _, d := range c.Directories {
 		known[d.Path] = true
 	}
-	add := func(below, owner string) {
+	add := func(below, owner string, ownedAt time.Time) {
 		for dir := path.Dir(below); len(dir) > 1 && len(dir) < maxPath && !known[dir]; dir = path.Dir(dir) {
 			known[dir] = true
-			c.Directories = append(c.Directories, directoryEntry{Path: dir, Owner: owner, implied: true})
+			c.Directories = append(c.Directories, directoryEntry{Path: dir, Owner: owner, implied: true, ownedAt: ownedAt})
 		}
 	}
 	for _, d := range c.Directories {
-		add(d.Path, d.Owner)
+		add(d.Path, d.Owner, d.ownedAt)
 	}
 	for _, v := range c.Volumes {
-		add(v.Path, v.Owner)
+		add(v.Path, v.Owner, v.ownedAt)
 	}
 	slices.SortFunc(c.Directories, func(a, b directoryEntry) int { return strings.Compare(a.Path, b.Path) })
 }
