@@ -13,6 +13,8 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // connectFrom returns the client's and the gateway's end of a connection from a loopback address.
@@ -97,6 +99,9 @@ func unplug(t *testing.T, socket *net.TCPConn) {
 	failed := raw.Control(func(fd uintptr) {
 		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
 	})
+	if errors.Is(err, unix.EPERM) {
+		testneed.Missing(t, "CAP_NET_ADMIN") // newer kernels require it for a filter on a TCP socket
+	}
 	if err := errors.Join(failed, err, socket.SetKeepAlive(false)); err != nil {
 		t.Fatal(err)
 	}
@@ -104,6 +109,7 @@ func unplug(t *testing.T, socket *net.TCPConn) {
 
 // A dead machine loses its volume, and must not get it back with stale caches once another has written.
 func TestDeadMachineFreesItsVolume(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for state, reply := range map[string]string{"idle": "", "with a reply in flight": "data"} {
 		t.Run(state, func(t *testing.T) {
