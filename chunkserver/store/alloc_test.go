@@ -2,18 +2,23 @@ package store
 
 import (
 	"testing"
+	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/race"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A small write does not allocate, apart from amortized growth.
 func TestSmallWritesCostNoMemory(t *testing.T) {
+	tier.Full(t)
 	if race.Enabled {
 		t.Skip("the race detector changes allocation counts")
 	}
 	opts := full()
 	opts.ReserveBytes = 64 << 20 // else it looks each time how full the disk is
+	// The count includes all goroutines. On a busy machine, the writes last long enough for periodic checkpoints.
+	opts.FreeEvery = time.Hour
 	c := &client{Store: mustOpen(t, t.TempDir(), opts)}
 	entries, written := make([]chunk.Entry, 1), make(chan error, 1)
 	done := func(err error) { written <- err }
